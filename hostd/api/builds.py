@@ -11,11 +11,11 @@ import msgspec
 from aiohttp import web
 
 from hostd.api.routes import LINES, V1, Route, body_of, line_of, start_lines
-from hostd.api.services import services_of
+from hostd.api.services import Services, services_of
 from hostd.build import Build
 from hostd.errors import InvalidError
 from hostd.ids import BuildId
-from hostd.model import AgentAnswer, BuildEvent, BuildRequest, From
+from hostd.model import AgentAnswer, BuildEvent, BuildRequest, Call, From, Recipe, Run
 
 
 async def build_image(request: web.Request) -> web.StreamResponse:
@@ -27,7 +27,22 @@ async def build_image(request: web.Request) -> web.StreamResponse:
         wanted = msgspec.structs.replace(
             wanted, registry_auth=_with_secret(wanted, variables), registry_secret=None
         )
-    return await follow(request, services.builder.build(wanted))
+    return await follow(request, services.builder.build(await _with_step_secrets(services, wanted)))
+
+
+async def _with_step_secrets(services: Services, wanted: BuildRequest) -> BuildRequest:
+    """Open the secrets that steps name: the builder knows only those that a request brings."""
+    steps, values = list(wanted.recipe.steps), dict(wanted.secrets)
+    for number, step in enumerate(steps):
+        if not isinstance(step, Run | Call) or not step.secrets:
+            continue
+        ids = dict(step.secret_env)
+        for reference in step.secrets:
+            for name, value in (await services.attachments.variables(reference)).items():
+                ids[name] = f"{name} of step {number}"
+                values[ids[name]] = base64.b64encode(value.encode()).decode()
+        steps[number] = msgspec.structs.replace(step, secrets=[], secret_env=ids)
+    return msgspec.structs.replace(wanted, recipe=Recipe(steps=steps), secrets=values)
 
 
 async def answer_for_agent(request: web.Request) -> web.Response:

@@ -193,7 +193,7 @@ class Executor:
             rootfs=root,
             args=work.args if work.script is None else (SCRIPT_PATH,),
             # The image wins: who sets ENV PIP_INDEX_URL means it.
-            env={**env, **step.config.env},
+            env={**env, **step.config.env, **dict(work.env)},
             cwd=step.config.workdir,
             user=step.config.user,
             hostname="build",

@@ -275,7 +275,16 @@ def _plan_run(step: Run, planner: Planner) -> None:
     if any("\0" in arg for arg in args):
         raise InvalidError("run has a NUL character in its command")
     stdin = None if step.heredoc is None else step.heredoc.encode()
-    planner.add(text, work=RunWork(args=args, stdin=stdin), force=step.force)
+    env = tuple(sorted(step.env.items()))
+    work = RunWork(args=args, stdin=stdin, env=env, mounts=_secret_mounts(step))
+    planner.add(text, work=work, force=step.force)
+
+
+def _secret_mounts(step: Run | Call) -> tuple[Mount, ...]:
+    return tuple(
+        Mount(kind="secret", target="", id=secret_id, variable=name, is_required=True)
+        for name, secret_id in sorted(step.secret_env.items())
+    )
 
 
 def _plan_call(step: Call, planner: Planner) -> None:
@@ -287,8 +296,11 @@ def _plan_call(step: Call, planner: Planner) -> None:
     work = RunWork(
         args=("python3", CALLER, f"{SOURCE_TARGET}/root", step.module, step.function),
         stdin=data,
-        build_args=tuple(sorted({**step.env, "HOSTD_IS_REMOTE": "1"}.items())),
-        mounts=(Mount(kind="bind", target=SOURCE_TARGET, files=files, read_only=True),),
+        env=tuple(sorted({**step.env, "HOSTD_IS_REMOTE": "1"}.items())),
+        mounts=(
+            Mount(kind="bind", target=SOURCE_TARGET, files=files, read_only=True),
+            *_secret_mounts(step),
+        ),
         has_sdk=True,
         identity=step.identity,
     )
@@ -346,7 +358,7 @@ def image_key(layer: str, config: ImageConfig) -> str:
 def _canonical(work: Work, config: ImageConfig) -> object:
     match work:
         case RunWork(identity=identity) if identity:
-            return ("call", identity, work.build_args, sorted(config.env.items()), config.user)
+            return ("call", identity, work.env, sorted(config.env.items()), config.user)
         case RunWork():
             return (
                 "run",
@@ -359,6 +371,7 @@ def _canonical(work: Work, config: ImageConfig) -> object:
                 config.workdir,
                 *([[_canonical_mount(each) for each in work.mounts]] if work.mounts else []),
                 *([] if work.has_network else ["no network"]),
+                *([{"env": work.env}] if work.env else []),
             )
         case CopyWork():
             sources = [_canonical_source(source) for source in work.sources]

@@ -37,6 +37,8 @@ class RunWork:
     """A heredoc with ``#!``: put where SCRIPT_PATH says, and run instead of ``args``."""
     build_args: tuple[tuple[str, str], ...] = ()
     """ARG values in scope: environment of the command, part of the key, not of the image."""
+    env: tuple[tuple[str, str], ...] = ()
+    """The same from the SDK; unlike those, they win over the image's own."""
     unkeyed: tuple[tuple[str, str], ...] = ()
     """Docker's predefined proxy arguments: environment that is not even part of the key."""
     mounts: tuple[Mount, ...] = ()

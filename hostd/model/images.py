@@ -19,20 +19,31 @@ class From(Record, frozen=True, kw_only=True, tag_field="op", tag="from"):
     """For ``debian_slim``: the minor version wanted, or None for the distribution's own."""
 
 
-class Run(Record, frozen=True, kw_only=True, tag_field="op", tag="run"):
+class CommandStep(Record, frozen=True, kw_only=True):
+    """What the steps that run in a container have in common."""
+
+    force: bool = False
+    """Do not use the cache for this step and those after it."""
+    env: EnvMap = {}
+    """For this step only; a part of its key."""
+    secrets: Annotated[list[str], Meta(max_length=100)] = []
+    """As in FunctionSpec, for this step only; their values are in no key and no layer."""
+    secret_env: EnvMap = {}
+    """The same from the request's own ``secrets``: name of a variable, and id there."""
+
+
+class Run(CommandStep, frozen=True, kw_only=True, tag_field="op", tag="run"):
     """Run a command in a container on what was built so far; keep what it changed."""
 
     command: str | None = None
     """Shell form: given to the shell of the image config. Exactly one of command and args."""
     args: list[str] | None = None
     """Exec form."""
-    force: bool = False
-    """Do not use the cache for this step and those after it."""
     heredoc: str | None = None
     """Standard input of the command (Dockerfile heredocs)."""
 
 
-class Call(Record, frozen=True, kw_only=True, tag_field="op", tag="call"):
+class Call(CommandStep, frozen=True, kw_only=True, tag_field="op", tag="call"):
     """Call a Python function in a container on what was built so far; keep what it changed."""
 
     module: str
@@ -44,8 +55,6 @@ class Call(Record, frozen=True, kw_only=True, tag_field="op", tag="call"):
     """Its source, with absolute paths; there while it runs, and in no layer."""
     identity: Annotated[str, Meta(min_length=32, max_length=128)]
     """Stands for all of that in the layer's key."""
-    env: EnvMap = {}
-    force: bool = False
 
 
 class Copy(Record, frozen=True, kw_only=True, tag_field="op", tag="copy"):

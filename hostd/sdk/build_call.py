@@ -29,7 +29,7 @@ _PLAIN = (int, float, str, bytes, bool, tuple, frozenset, type(None))
 class BuildCall:
     """The call as a step that is resolved when the image is built."""
 
-    __slots__ = ("_args", "_env", "_force", "_kwargs", "_raw")
+    __slots__ = ("_args", "_fields", "_force", "_kwargs", "_raw")
 
     def __init__(
         self,
@@ -37,7 +37,7 @@ class BuildCall:
         args: tuple[Any, ...],
         kwargs: dict[str, Any],
         *,
-        env: dict[str, str],
+        fields: dict[str, object],
         force: bool,
     ) -> None:
         raw = getattr(raw, "_hostd_raw", raw)
@@ -48,7 +48,7 @@ class BuildCall:
         self._raw = raw
         self._args = args
         self._kwargs = kwargs
-        self._env = env
+        self._fields = fields
         self._force = force
 
     def describe(self) -> str:
@@ -89,7 +89,7 @@ class BuildCall:
             "data": base64.b64encode(data).decode(),
             "files": contents.describe(self.entries()) if module else [],
             "identity": self._identity(),
-            "env": self._env,
+            **self._fields,
             "force": self._force,
         }
 

@@ -15,8 +15,6 @@ from typing import NoReturn
 
 import rattler  # type: ignore[import-not-found,unused-ignore]  # in the step only
 
-ANACONDA = "https://conda.anaconda.org"
-
 
 def specified(path: str) -> tuple[list[str], list[str], list[str]]:
     """Channels, conda's packages and pip's packages of an environment file."""
@@ -38,10 +36,10 @@ def leave(status: int) -> NoReturn:
 
 async def main(prefix: str, named: str, file: str, *specs: str) -> list[str]:
     """Add the packages to what the prefix has already; those that are left to pip."""
-    alias = os.environ.get("CONDA_CHANNEL_ALIAS") or ANACONDA
+    alias = os.environ.get("CONDA_CHANNEL_ALIAS")
     channels, wanted, of_pip = specified(file) if file else ([], [], [])
     channels = [*filter(None, named.split(",")), *channels] or ["conda-forge"]
-    config = rattler.ChannelConfig(alias.rstrip("/") + "/")
+    config = rattler.ChannelConfig(alias.rstrip("/") + "/") if alias else rattler.ChannelConfig()
     records = sorted(Path(prefix, "conda-meta").glob("*.json"))
     present = [rattler.PrefixRecord.from_path(path) for path in records]
     try:
@@ -53,7 +51,7 @@ async def main(prefix: str, named: str, file: str, *specs: str) -> list[str]:
         )
     except Exception as error:  # noqa: BLE001 - rattler's errors have no common class
         reason = str(error).replace("\n", " ")
-        where = f"{', '.join(channels)} at {alias}"
+        where = ", ".join(channels) + (f" at {alias}" if alias else "")
         sys.stderr.write(f"hint: build.env can set CONDA_CHANNEL_ALIAS\n{where}: {reason}\n")
         leave(1)
     await rattler.install(

@@ -12,8 +12,8 @@ import os
 from hostd.errors import InvalidError
 from hostd.sdk.arguments import checked_class
 from hostd.sdk.context import is_local
-from hostd.sdk.installers import Installers, system_python
-from hostd.sdk.options import check_env, flag, refuse_unsupported
+from hostd.sdk.installers import Installers, step_fields, system_python
+from hostd.sdk.options import check_env, flag
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -31,6 +31,8 @@ if TYPE_CHECKING:
 
 PYTHON = "python3"
 """Every image with Python has this name; ``python`` alone is missing on Debian."""
+DEBIAN_PYTHON = "3.11"
+"""Of the base image (``hostd/build/base.py``)."""
 SOURCE_ROOT = "/root"
 """Where the user's modules lie in containers."""
 _PLAIN = dict.fromkeys(map(ord, "+-.:=_/"), "a")
@@ -71,7 +73,9 @@ class Image(Installers):
 
     @staticmethod
     def debian_slim(python_version: str | None = None, *, force_build: bool = False) -> Image:
-        """Debian stable with Python and pip; its own version of Python unless one is named."""
+        """Debian stable with Python and pip; a version other than its own is conda-forge's."""
+        if python_version not in (None, DEBIAN_PYTHON):
+            return Image.micromamba(python_version, force_build=force_build)
         step: dict[str, object] = {"op": "from", "image": "debian_slim"}
         if python_version is not None:
             step["python_version"] = _python_version(python_version)
@@ -146,8 +150,16 @@ class Image(Installers):
 
     # --- steps that run commands --------------------------------------------------------------
 
-    def apt_install(self, *packages: str | Sequence[str], force_build: bool = False) -> Image:
+    def apt_install(
+        self,
+        *packages: str | Sequence[str],
+        force_build: bool = False,
+        env: Mapping[str, str] | None = None,
+        secrets: Sequence[object] = (),
+        gpu: object = None,
+    ) -> Image:
         """Install Debian packages."""
+        own = step_fields("apt_install", env, secrets, gpu=gpu)
         names = " ".join(_quoted(flat("apt_install", packages)))
         if not names:
             return self
@@ -155,7 +167,7 @@ class Image(Installers):
             "apt-get update && DEBIAN_FRONTEND=noninteractive apt-get install -y "
             f"--no-install-recommends {names} && rm -rf /var/lib/apt/lists/*"
         )
-        return self._then(run_step(command, force=force_build))
+        return self._then(run_step(command, force=force_build, **own))
 
     def pip_install(  # noqa: PLR0913 - Modal's keywords
         self,
@@ -171,12 +183,12 @@ class Image(Installers):
         gpu: object = None,
     ) -> Image:
         """Install Python packages with pip, as one layer."""
-        refuse_unsupported("pip_install", {"env": env, "secrets": secrets, "gpu": gpu})
+        own = step_fields("pip_install", env, secrets, gpu=gpu)
         names = sorted(flat("pip_install", packages))
         if not names:
             return self
         options = pip_options(find_links, index_url, extra_index_url, pre=pre, extra=extra_options)
-        return self._then(run_step([*_pip(), *options, *names], force=force_build))
+        return self._then(run_step([*_pip(), *options, *names], force=force_build, **own))
 
     def pip_install_from_requirements(  # noqa: PLR0913 - Modal's keywords
         self,
@@ -195,14 +207,12 @@ class Image(Installers):
         """Install what a requirements file lists; its content is a part of the layer's key."""
         from hostd.sdk.local_files import LocalCopy
 
-        refuse_unsupported(
-            "pip_install_from_requirements", {"env": env, "secrets": secrets, "gpu": gpu}
-        )
+        own = step_fields("pip_install_from_requirements", env, secrets, gpu=gpu)
         options = pip_options(find_links, index_url, extra_index_url, pre=pre, extra=extra_options)
         command = [*_pip(), *options, "-r", REQUIREMENTS_PATH]
         return self._then(
             LocalCopy.of_file(absolute(requirements_txt), REQUIREMENTS_PATH),
-            run_step(command, force=force_build),
+            run_step(command, force=force_build, **own),
         )
 
     def run_commands(
@@ -215,11 +225,9 @@ class Image(Installers):
         gpu: object = None,
     ) -> Image:
         """Run shell commands, one layer each."""
-        refuse_unsupported(
-            "run_commands", {"env": env, "secrets": secrets, "volumes": volumes, "gpu": gpu}
-        )
+        own = step_fields("run_commands", env, secrets, volumes=volumes, gpu=gpu)
         lines = flat("run_commands", commands)
-        return self._then(*(run_step(line, force=force_build) for line in lines))
+        return self._then(*(run_step(line, force=force_build, **own) for line in lines))
 
     def dockerfile_commands(
         self,
@@ -411,9 +419,9 @@ def _quoted(words: list[str]) -> list[str]:
     return [shlex.quote(word) for word in words]
 
 
-def run_step(command: str | list[str], *, force: bool) -> dict[str, object]:
+def run_step(command: str | list[str], *, force: bool, **fields: object) -> dict[str, object]:
     """A command for the shell, or a program with its arguments, as a step."""
-    step: dict[str, object] = {"op": "run"}
+    step: dict[str, object] = {"op": "run", **fields}
     step["command" if isinstance(command, str) else "args"] = command
     if flag("force_build", force):
         step["force"] = True

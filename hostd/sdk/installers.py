@@ -10,6 +10,7 @@ import os
 
 from hostd.errors import InvalidError
 from hostd.sdk.arguments import checked_class
+from hostd.sdk.attached import attached_fields
 from hostd.sdk.options import check_env, refuse_unsupported
 
 TYPE_CHECKING = False
@@ -35,6 +36,17 @@ if [ ! -x "$tool/%(program)s" ] && [ ! -d "$tool/%(program)s" ]; then
 fi
 """
 """Installs a tool beside the image when it is not there."""
+
+
+def step_fields(what: str, env: Any, secrets: Any, **unsupported: object) -> dict[str, object]:
+    """``env=`` and ``secrets=`` of one build step; ``recipe.build_request`` resolves the secrets.
+
+    Raises:
+        InvalidError: they are something else, or a keyword that steps do not have is set.
+    """
+    refuse_unsupported(what, unsupported)
+    fields = attached_fields(what, secrets, {})
+    return {**fields, "env": check_env("env", env)} if env else fields
 
 
 def uv_command(arguments: Sequence[str], version: str | None) -> str:
@@ -94,7 +106,7 @@ class Installers:
         from hostd.sdk.image import absolute, flat, pip_options, run_step
         from hostd.sdk.local_files import LocalCopy
 
-        refuse_unsupported("uv_pip_install", {"env": env, "secrets": secrets, "gpu": gpu})
+        own = step_fields("uv_pip_install", env, secrets, gpu=gpu)
         names = sorted(flat("uv_pip_install", packages))
         copies = []
         for number, path in enumerate(requirements or ()):
@@ -109,7 +121,7 @@ class Installers:
         options += ["--prerelease", "allow"] if pre else []
         arguments = ["pip", "install", "--system", "--break-system-packages", "--compile-bytecode"]
         command = uv_command([*arguments, *options, *names], uv_version)
-        return self._then(*copies, run_step(command, force=force_build))
+        return self._then(*copies, run_step(command, force=force_build, **own))
 
     def uv_sync(  # noqa: PLR0913 - Modal's keywords
         self: Self,
@@ -129,7 +141,7 @@ class Installers:
         from hostd.sdk.image import absolute, run_step
         from hostd.sdk.local_files import LocalCopy, LocalDockerfile
 
-        refuse_unsupported("uv_sync", {"env": env, "secrets": secrets, "gpu": gpu})
+        own = step_fields("uv_sync", env, secrets, gpu=gpu)
         folder = absolute(uv_project_dir)
         names = ["pyproject.toml", *(["uv.lock"] if frozen else [])]
         copies = [LocalCopy.of_file(os.path.join(folder, n), f"{PROJECT}/{n}") for n in names]
@@ -141,7 +153,7 @@ class Installers:
         activate = f'ENV VIRTUAL_ENV={PROJECT}/.venv PATH="{PROJECT}/.venv/bin:$PATH"\n'
         return self._then(
             *copies,
-            run_step(uv_command(arguments, uv_version), force=force_build),
+            run_step(uv_command(arguments, uv_version), force=force_build, **own),
             LocalDockerfile(text=activate, context_dir="/", build_args={}, ignore=None),
         )
 
@@ -209,6 +221,7 @@ class Installers:
         spec_file: LocalPath | None = None,
         channels: Sequence[str] = (),
         force_build: bool = False,
+        env: Mapping[str, str] | None = None,
         secrets: Sequence[object] = (),
         gpu: object = None,
     ) -> Self:
@@ -221,7 +234,7 @@ class Installers:
         from hostd.sdk.image import absolute, flat, run_step
         from hostd.sdk.local_files import LocalCopy, LocalDockerfile
 
-        refuse_unsupported("micromamba_install", {"secrets": secrets, "gpu": gpu})
+        own = step_fields("micromamba_install", env, secrets, gpu=gpu)
         names = sorted(flat("micromamba_install", packages))
         if not names and spec_file is None:
             return self
@@ -231,7 +244,7 @@ class Installers:
             file = "/.hostd/environment.yml"
             copies.append(LocalCopy.of_file(absolute(spec_file), file))
         command = conda_command([CONDA, ",".join(channels), file, *names])
-        step = run_step(command, force=force_build)
+        step = run_step(command, force=force_build, **own)
         step["heredoc"] = Path(__file__).with_name("conda_step.py").read_text()
         activate = f'ENV CONDA_PREFIX={CONDA} PATH="{CONDA}/bin:$PATH"\n'
         return self._then(
@@ -259,16 +272,14 @@ class Installers:
         """Call a function while the image is built: what it writes is a layer.
 
         It is called again when its source, a function or plain value of its module that it uses, or
-        an argument changes.
+        an argument changes. ``cpu`` and ``memory`` change nothing: steps may use the whole host.
         """
         from hostd.sdk.build_call import BuildCall
 
-        refused = {"secrets": secrets, "volumes": volumes, "gpu": gpu, "cpu": cpu, "memory": memory}
-        refuse_unsupported("run_function", refused)
+        own = step_fields("run_function", env, secrets, volumes=volumes, gpu=gpu)
         if timeout is not None and timeout > 3_600:
             raise InvalidError(f"run_function: timeout is {timeout} s, a build step has 3,600 s")
-        variables = check_env("run_function", dict(env or {}))
-        call = BuildCall(raw_f, tuple(args), dict(kwargs or {}), env=variables, force=force_build)
+        call = BuildCall(raw_f, tuple(args), dict(kwargs or {}), fields=own, force=force_build)
         return self._then(call)
 
 

@@ -43,13 +43,18 @@ def build_request(
     client: Client | None = None,
     environment: str | None = None,
 ) -> dict[str, object]:
-    """A BuildRequest record. The client is asked about secrets that images of registries need."""
+    """A BuildRequest record. The client is asked about secrets that steps and registries need."""
     recipe = recipe_of(image, contents)
     steps: list[dict[str, object]] = recipe["steps"]  # type: ignore[assignment]  # see recipe_of
     request: dict[str, object] = {"recipe": recipe, "force": image.force_all}
     auth = registry_auth(references_of(steps))
     if auth:
         request["registry_auth"] = auth
+    for number, step in enumerate(steps):
+        secrets: list[Secret] = step.get("secrets", [])  # type: ignore[assignment]  # step_fields
+        if secrets and client is not None:
+            references = [each.reference(client, environment) for each in secrets]
+            steps[number] = {**step, "secrets": references}
     first = steps[0]
     if "secret" in first and client is not None:
         recipe["steps"] = [{k: v for k, v in first.items() if k != "secret"}, *steps[1:]]

@@ -11,6 +11,7 @@ import pytest
 
 import hostd
 from hostd import exception, model
+from hostd.build import base
 from hostd.sdk.recipe import build_request
 from hostd.sdk.upload import Contents
 from tests.fakes.fake_api import FakeAPI
@@ -36,9 +37,10 @@ def sha256(text: str) -> str:
 
 def test_images_begin_from_a_base() -> None:
     assert steps_of(slim()) == [model.From(image="debian_slim")]
-    assert steps_of(hostd.Image.debian_slim("3.12")) == [
-        model.From(image="debian_slim", python_version="3.12")
+    assert steps_of(hostd.Image.debian_slim(base.PYTHON)) == [
+        model.From(image="debian_slim", python_version=base.PYTHON)
     ]
+    assert steps_of(hostd.Image.debian_slim("3.12")) == steps_of(hostd.Image.micromamba("3.12"))
     assert steps_of(hostd.Image.from_name("mine")) == [model.From(image="mine")]
     assert steps_of(hostd.Image.from_id("im-1")) == [model.From(image="im-1")]
     assert steps_of(hostd.Image.from_registry("python:3.12")) == [model.From(image="python:3.12")]
