@@ -146,6 +146,18 @@ async def forward(
             raise ConnectionError(f"host {host_id} did not answer: {error}") from error
 
 
+def session_with(services: Services, host_id: HostId, *, timeout_s: float) -> aiohttp.ClientSession:
+    """A client for this daemon's own questions to another host about itself."""
+    relay = services.cluster.relay
+    assert relay is not None, "who has peers has a relay"
+    return aiohttp.ClientSession(
+        connector=aiohttp.UnixConnector(str(relay.path(host_id, "api")), force_close=True),
+        timeout=aiohttp.ClientTimeout(total=timeout_s),
+        headers={HERE: "1"},
+        raise_for_status=True,
+    )
+
+
 def seen_from(request: web.BaseRequest) -> str:
     """X-Forwarded-For with the address that this request came from; none on a unix socket."""
     addresses = [request.headers.get("X-Forwarded-For", ""), request.remote or ""]

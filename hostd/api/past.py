@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 import aiohttp
 import msgspec
 
-from hostd.api.forwarding import HERE
+from hostd.api.forwarding import session_with
 from hostd.api.routes import V1
 from hostd.errors import Error
 from hostd.log import get_logger
@@ -50,13 +50,7 @@ async def gather(services: Services) -> None:
 
 
 async def _copy(services: Services, host_id: HostId) -> None:
-    relay = services.cluster.relay
-    assert relay is not None, "who has peers has a relay"
-    connector = aiohttp.UnixConnector(str(relay.path(host_id, "api")), force_close=True)
-    timeout = aiohttp.ClientTimeout(total=TIMEOUT_S)
-    async with aiohttp.ClientSession(
-        connector=connector, timeout=timeout, headers={HERE: "1"}, raise_for_status=True
-    ) as session:
+    async with session_with(services, host_id, timeout_s=TIMEOUT_S) as session:
         for name, kind in KINDS:
             async with session.get(f"http://localhost{V1}/{name}?limit={LATEST}") as reply:
                 items = msgspec.json.decode(await reply.read())["items"]

@@ -60,4 +60,7 @@ async def answer_problems(request: web.Request, handler: Handler) -> web.StreamR
         response.headers["Allow"] = error.headers.get("Allow", "")
         return response
     except Exception as error:  # noqa: BLE001 - the root of a request: every error becomes an answer
+        if request.writer.output_size and request.transport is not None:
+            # Too late for a problem document: it would pass for the answer to the next request.
+            request.transport.close()
         return problem_response(problem_of(error))

@@ -60,9 +60,10 @@ def follow(settings: Settings, call: str, *, tail: int) -> int | None:
 
 
 def _show_logs(settings: Settings, call_id: str, tail: int) -> None:
-    path = f"/api/v1/logs/{call_id}?tail={tail}&follow=1"
+    from hostd.sdk.logs import read_lines
+
     try:
-        for line in settings.client().lines("GET", path):
+        for line in read_lines(settings.client(), call_id, tail=tail, follow=True):
             target = sys.stdout if line["stream"] == "stdout" else sys.stderr
             print(line["text"], file=target, flush=True)
     except Error:

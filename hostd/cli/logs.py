@@ -6,7 +6,6 @@ import json
 import sys
 from collections.abc import Mapping
 from typing import Any
-from urllib.parse import quote
 
 import click
 
@@ -41,10 +40,10 @@ def command(
     Apps go by id or name. Everything goes to standard output; -o jsonl says the stream of each
     line.
     """
+    from hostd.sdk.logs import read_lines
+
     ref = id if id.startswith(PREFIXES) else app_id(settings, id)
-    path = f"/api/v1/logs/{quote(ref, safe='')}?tail={tail}&follow={int(follow)}"
-    path += f"&text={quote(grep, safe='')}" if grep else ""
-    for line in settings.client().lines("GET", path):
+    for line in read_lines(settings.client(), ref, tail=tail, follow=follow, text=grep):
         print(_text(settings, line, timestamps))
         if follow:
             sys.stdout.flush()

@@ -38,6 +38,8 @@ class Lines:
     count: int
     call_id: str | None = None
     """Of this call only."""
+    since_us: int = 0
+    """Written then or later."""
     until_us: int | None = None
     """Written until then; lines of that very moment are among them."""
     text: str = ""
@@ -62,6 +64,11 @@ def last_lines(parts: Iterable[Part], wanted: Lines) -> list[LogLine]:
     return [_decoder.decode(raw) for _, _, raw in sorted(latest)]
 
 
+def merged(count: int, *logs: Iterable[LogLine]) -> list[LogLine]:
+    """The latest lines of several hosts' parts of a log, by time."""
+    return list(deque(heapq.merge(*logs, key=lambda line: line.at_us), count))
+
+
 def _matching(part: Part, wanted: Lines) -> Iterator[tuple[bytes, LogLine]]:
     """Lines of a file, the last first, at most ``count``."""
     if wanted.until_us is not None:
@@ -75,6 +82,8 @@ def _matching(part: Part, wanted: Lines) -> Iterator[tuple[bytes, LogLine]]:
         if needle and needle not in raw:
             continue
         line = _decoded(raw)
+        if line is not None and line.at_us < wanted.since_us:
+            return
         if (
             line is None
             or wanted.call_id not in (None, line.call_id)

@@ -19,7 +19,7 @@ from __future__ import annotations
 import asyncio
 import re
 from collections import OrderedDict, deque
-from collections.abc import AsyncGenerator, AsyncIterator, Iterable
+from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -30,7 +30,7 @@ from hostd.clock import Clock, SystemClock
 from hostd.errors import ConflictError, NotFoundError
 from hostd.log import get_logger
 from hostd.model import LogLine
-from hostd.runtime.logread import Lines, Part, last_lines
+from hostd.runtime.logread import Lines, Part, last_lines, merged
 
 log = get_logger(__name__)
 
@@ -327,20 +327,26 @@ class LogStore:
         *,
         tail: int,
         follow: bool = False,
+        since_us: int = 0,
         until_us: int | None = None,
         text: str = "",
+        elsewhere: Sequence[Sequence[LogLine]] = (),
     ) -> AsyncGenerator[LogLine, None]:
         """The last lines of an app, container or call; then new ones until it ends.
 
         Every line appears once. A reader that is too slow gets a ``system`` line with the number of
         lines it missed. With ``until_us`` the last lines until then, with ``text`` those that
-        contain it.
+        contain it. ``elsewhere`` has what other hosts answered to the same question.
 
         Raises:
             NotFoundError: nothing is known of this id, or its log is gone.
             ConflictError: it begins several ids.
         """
-        ident = self._whole(ident)
+        try:
+            ident = self._whole(ident)
+        except NotFoundError:
+            if not elsewhere:
+                raise
         follower = _Follower(ident, is_over=ident not in self._live)
         if follow:
             self._followers.setdefault(ident, []).append(follower)
@@ -350,8 +356,13 @@ class LogStore:
             parts = [Part(self._sources[each].path, self._sources[each].size) for each in names]
             await self._flushed()
             call_id = ident if ident in self._calls else None
-            wanted = Lines(count=tail, call_id=call_id, until_us=until_us, text=text)
-            for line in await asyncio.to_thread(last_lines, parts, wanted):
+            wanted = Lines(
+                count=tail, call_id=call_id, since_us=since_us, until_us=until_us, text=text
+            )
+            found = await asyncio.to_thread(last_lines, parts, wanted)
+            if elsewhere:
+                found = await asyncio.to_thread(merged, tail, *elsewhere, found)
+            for line in found:
                 yield line
             for name in names:
                 source = self._sources.get(name)
@@ -364,6 +375,10 @@ class LogStore:
         finally:
             if follow:
                 self._forget(follower)
+
+    def is_live(self, ref: str) -> bool:
+        """Whether more lines can come for the id that begins so."""
+        return ref in self._live or any(each.startswith(ref) for each in self._live)
 
     def _forget(self, follower: _Follower) -> None:
         remaining = [each for each in self._followers[follower.ident] if each is not follower]

@@ -163,9 +163,17 @@ class Client:
         data = _encoded(body)
         connection, response = self._send(method, path, data, _JSON, timeout)
         with _Exchange(self, connection, timeout):
-            while line := response.readline(LINE_BYTES_MAX):
-                if line.strip():
-                    yield json.loads(line)
+            # Not readline: it takes a stream that broke off for one that has ended.
+            begun = bytearray()
+            while piece := response.read1(UPLOAD_CHUNK_BYTES):
+                begun += piece
+                if b"\n" in piece:
+                    *whole, begun = begun.split(b"\n")
+                    yield from (json.loads(line) for line in whole if line.strip())
+                if len(begun) > LINE_BYTES_MAX:
+                    raise ConnectionError(f"{self.where} sent a line over {LINE_BYTES_MAX} bytes")
+            if (begun := begun + response.read()).strip():
+                yield json.loads(begun)
 
     def chunks(
         self,
