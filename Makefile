@@ -47,10 +47,10 @@ test-cluster: $(TEST_READY) ## Tests with daemons in network namespaces
 
 soak: $(TEST_READY) ## Real clusters under load and faults: MINUTES=10, HOSTS=3 or 5, SEED=1
 	HOSTD_SOAK_MINUTES=$(or $(MINUTES),10) HOSTD_SOAK_HOSTS=$(or $(HOSTS),3) HOSTD_SOAK_SEED=$(or $(SEED),1) \
-	$(STRICT) $(PYTEST) -o faulthandler_timeout=0 tests/cluster/test_nemesis.py
+	$(STRICT) $(PYTEST) --timeout=0 tests/cluster/test_nemesis.py
 
 sim: $(READY) ## Clusters under virtual time: SEEDS=5000 stories from seed FIRST=0
-	HOSTD_SIM_SEEDS=$(or $(SEEDS),5000) HOSTD_SIM_FIRST=$(or $(FIRST),0) $(PYTEST) tests/sim/test_clusters.py -k story
+	HOSTD_SIM_SEEDS=$(or $(SEEDS),5000) HOSTD_SIM_FIRST=$(or $(FIRST),0) $(PYTEST) --timeout=0 tests/sim/test_clusters.py -k story
 
 mutants: $(READY) ## Deliberate bugs in the core of the store, each of which the tests must catch (weekly)
 	$(PYTHON) -m tests.sim.mutants

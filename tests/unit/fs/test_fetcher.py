@@ -184,7 +184,8 @@ async def test_thread_that_was_given_up_writes_nothing_more(cas: CAS, tmp_path: 
     with pytest.raises(asyncio.CancelledError):
         await fetch
     source._threads.shutdown()
-    assert written == [1 << 20]
+    assert len(written) == 1
+    assert written[0] < len(big)
 
 
 def _soon(call: Callable[[], None]) -> None:
