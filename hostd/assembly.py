@@ -266,12 +266,18 @@ class Assembly:
     def _schedule(self) -> None:
         """What decides: on the leader for all hosts, elsewhere it waits."""
         config, clock = self.config, self.clock
+        meter = GPUMeter(self.gpus.devices)
+        self.stack.callback(meter.close)
+        self.reporter = Reporter(
+            self.data, self.gpus.devices, lambda: meter.latest, self.fs.mounted_images
+        )
         self.custody = Custody(self.launcher)
         self.everywhere = ClusterLauncher(
             self.custody,
             self.cluster,
             capacity=host_capacity(self.gpus.devices),
             containers_max=config.limits.containers_max,
+            report_here=self.reporter.report,
         )
         self.scheduler = Scheduler(
             launcher=self.everywhere,
@@ -311,9 +317,6 @@ class Assembly:
 
     def _offer(self) -> None:
         """What other hosts may ask of this one."""
-        meter = GPUMeter(self.gpus.devices)
-        self.stack.callback(meter.close)
-        self.reporter = Reporter(self.data, self.gpus.devices, lambda: meter.latest)
         containers = ContainerService(self.custody, self.cluster, self.clock)
         self.stack.callback(containers.close)
         self.upgrades = Upgrades(

@@ -1,8 +1,9 @@
 """Running a host's parts: start, the leader's work, a clean stop.
 
 SIGTERM and SIGINT stop it cleanly: open calls end with ``daemon_stopped``, containers stop, mounts
-go. A host that joins a cluster starts again in the same process. One that loses the lead goes on:
-it votes, keeps its sandboxes, and forgets what is another host's business now.
+go. A leader hands over first, and ends its own containers only. A host that joins a cluster starts
+again in the same process. One that loses the lead goes on: it votes, keeps its sandboxes, and
+forgets what is another host's business now.
 
 SIGHUP begins anew and leaves functions' containers running, and so does SIGTERM when systemd says
 that the service is being restarted. That is a crash with good manners: the next daemon finds
@@ -33,6 +34,7 @@ from hostd.api.web_server import WebServer
 from hostd.assembly import Assembly
 from hostd.clock import SystemClock
 from hostd.config import Config
+from hostd.errors import Error
 from hostd.log import configure, get_logger
 from hostd.peer import program
 from hostd.scheduler.draining import drain_hosts
@@ -177,6 +179,18 @@ def step_down(services: Services) -> None:
         transport.abort()
 
 
+async def hand_over(services: Services) -> None:
+    """Let another voter lead before this host stops, so that work on the others goes on."""
+    if not services.cluster.leads or services.cluster.is_alone:
+        return
+    try:
+        await services.store.transfer_leadership()
+    except Error as error:
+        log.warning("no other host takes the lead; all containers end", why=str(error))
+    else:
+        step_down(services)
+
+
 async def run_daemon(config: Config, orders: Orders, ready: Callable[[], None]) -> bool:
     """Run until it is told to stop or a part fails; whether it shall start again."""
     restarts = False
@@ -220,8 +234,10 @@ async def run_daemon(config: Config, orders: Orders, ready: Callable[[], None]) 
                 ready()
                 await stop.wait()
                 log.info("stopping")
+                await hand_over(services)
                 async with asyncio.TaskGroup() as ends:
                     ends.create_task(services.scheduler.drain())
+                    ends.create_task(services.launcher.drain())
                     ends.create_task(services.sandboxes.drain())
             finally:
                 await endpoints.close()

@@ -184,7 +184,7 @@ async def _restore(services: Services, row: AppRow) -> None:
         )
         definitions = _with_ids(await define_functions(services, row.id, request), ids)
         if not services.scheduler.has_app(row.id) and await services.store.apps.is_live(row.id):
-            services.scheduler.add_app(row.name, definitions, row.id, None)
+            services.scheduler.add_app(row.name, definitions, row.id, None, is_resumed=True)
     log.info("app is back", app=row.name, id=row.id, version=row.version)
 
 
@@ -233,7 +233,7 @@ async def replace(services: Services, app_id: AppId, request: AppRequest) -> Non
             spec.name: known.get(spec.name) or FunctionId(new_id("fu"))
             for spec in request.functions
         }
-        definitions = _with_ids(await define_functions(services, app_id, request), ids)
+        definitions = _with_ids(await define_functions(services, app_id, request, space="dev"), ids)
         services.scheduler.replace_app(
             app_id, definitions, recreate=True, reason="a newer version takes its place"
         )

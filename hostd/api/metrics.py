@@ -101,7 +101,7 @@ class Metrics:
         found = self._hosts.get(host_id)
         if found is None:
             return None
-        return HostUsage(**{name: getattr(found, name) for name in HostReport.__struct_fields__})
+        return HostUsage(**{name: getattr(found, name) for name in HostUsage.__struct_fields__})
 
     def history(self, span: str) -> MetricsHistory:
         """The samples of ``15m`` or ``24h``, column by column.

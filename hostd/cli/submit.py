@@ -66,6 +66,8 @@ def _directives(path: str) -> list[str]:
 @click.option("--cpu", type=float, metavar="CORES", help="Cores asked for.")
 @click.option("--memory", metavar="SIZE", help="Memory asked for: 512M, 16G; MiB without a unit.")
 @click.option("--gpus", metavar="N|TYPE[:N]", help="GPUs for it alone: 2, A100, H100:2.")
+@click.option("--host", multiple=True, metavar="HOST", help="Run on one of these; repeatable.")
+@click.option("--label", multiple=True, metavar="KEY=VALUE", help="Of its host; repeatable.")
 @click.option("--time", "time_limit", metavar="TIME", help="30m, 12h (24h, the most).")
 @click.option("--retries", type=click.IntRange(0, 100), default=0, help="After failures.")
 @click.option("--env", multiple=True, metavar="KEY[=VALUE]", help="Set it, or pass it on.")
@@ -107,6 +109,8 @@ def _submit(settings: Settings, words: tuple[str, ...], options: dict[str, Any])
         cpu=options["cpu"],
         memory=_mebibytes(options["memory"]),
         gpu=_gpus(options["gpus"]),
+        hosts=options["host"],
+        labels=dict(pair.partition("=")[::2] for pair in options["label"]),
         timeout=_seconds(options["time_limit"]),
         retries=options["retries"],
         env=_variables(options["env"]),

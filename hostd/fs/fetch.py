@@ -277,7 +277,7 @@ class Fetcher:
             except BaseException:
                 writer.abort()
                 raise
-            log.info("blob fetched", source=source.name, blob=d)
+            log.debug("blob fetched", source=source.name, blob=d)
 
         async with self._limited(f"blob {d}"):
             await self._ask_all(ask, _nowhere(d))

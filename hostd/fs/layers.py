@@ -108,9 +108,9 @@ class ImageLayers:
             root = reader.stat(reader.root_nid)
             self._layers[image, mode] = Layer(is_ready=True, path=entry.path, root=root)
 
-    def ready_count(self) -> int:
-        """How many images are mounted or served."""
-        return sum(layer.is_ready for layer in self._layers.values())
+    def ready(self) -> list[ImageId]:
+        """The images that are mounted or served."""
+        return [image for (image, _), layer in self._layers.items() if layer.is_ready]
 
     @contextlib.contextmanager
     def pinned(self, images: Sequence[ImageId], mode: FSMode) -> Iterator[Sequence[Layer]]:

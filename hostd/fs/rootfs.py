@@ -417,12 +417,16 @@ class FileSystem:
         if self._layers is not None:
             self._layers.expect_deletions()
 
+    def mounted_images(self) -> list[ImageId]:
+        """Those that were used lately."""
+        return self._layers.ready() if self._layers else []
+
     def statistics(self) -> FileSystemStatistics:
         """Counters since the start."""
         return FileSystemStatistics(
             mode=self.mode,
             why=self.why,
-            images_mounted=self._layers.ready_count() if self._layers else 0,
+            images_mounted=len(self.mounted_images()),
             rootfs=len(self._roots),
             fetch=self._fetcher.statistics(),
             server=self._supervisor.statistics(),

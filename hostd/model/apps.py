@@ -10,6 +10,7 @@ from msgspec import Meta
 from hostd.ids import AppId, Digest, FunctionId, ImageId
 from hostd.model.base import DigestText, EnvMap, Name, Record, Reply
 from hostd.model.files import SourceFile
+from hostd.model.hosts import LabelMap
 from hostd.model.objects import Mount
 from hostd.model.schedules import Schedule
 
@@ -91,6 +92,12 @@ class FunctionSpec(Record, frozen=True, kw_only=True):
     """At this limit the kernel kills; None: the request, or the host's default."""
     gpu: Annotated[list[GPUWish], Meta(max_length=20)] = []
     """Whole GPUs for each container, as ``H100:2`` or ``ANY:1``; the first that can be had."""
+    hosts: Annotated[list[Annotated[str, Meta(max_length=253)]], Meta(max_length=100)] = []
+    """It runs on one of these, by name or id; none: on any."""
+    labels: LabelMap = {}
+    """Its host must have all of them."""
+    disk_mib: Annotated[int, Meta(ge=1, le=1 << 30)] | None = None
+    """Free on its host when it starts, and the most that it may write outside of volumes."""
     pids_max: Annotated[int, Meta(ge=8, le=1 << 20)] = 1024
     timeout_s: Annotated[float, Meta(ge=0.01, le=86_400)] = 300.0
     """Of one input, from its hand-over to the runner until its result."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import time
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -30,7 +31,7 @@ class HostReport(msgspec.Struct, frozen=True, array_like=True):
 
     cpu_count: int
     cpu_used: float
-    """Cores that were busy since the last report."""
+    """Cores that were busy in the last seconds."""
     memory_bytes: int
     memory_free_bytes: int
     """What could be given to programs now."""
@@ -39,6 +40,8 @@ class HostReport(msgspec.Struct, frozen=True, array_like=True):
     """Where the data directory is."""
     gpus: list[GPU] = []
     gpu_use: Mapping[str, GPUUse] = {}
+    images: list[str] = []
+    """Mounted now: what their containers read at the start is on this host."""
 
 
 class Reporter:
@@ -49,26 +52,33 @@ class Reporter:
         data_dir: Path,
         gpus: Sequence[GPU] = (),
         gpu_use: Callable[[], Mapping[str, GPUUse]] = dict,
+        images: Callable[[], Sequence[str]] = tuple,
     ) -> None:
+        self._images = images
         self._data_dir = data_dir
         self._gpu_use = gpu_use
         self._gpus = list(gpus)
         psutil.cpu_percent()
+        self._cpu_share, self._measured_s = 0.0, time.monotonic()
 
     def report(self) -> HostReport:
         """The machine as it is now; takes about a millisecond."""
         memory = psutil.virtual_memory()
         disk = shutil.disk_usage(self._data_dir)
         cores = os.cpu_count() or 1
+        # Every other host asks: over the moment between two of them the figure would be noise.
+        if (now_s := time.monotonic()) - self._measured_s >= EVERY_S / 2:
+            self._cpu_share, self._measured_s = psutil.cpu_percent() / 100, now_s
         return HostReport(
             cpu_count=cores,
-            cpu_used=psutil.cpu_percent() / 100 * cores,
+            cpu_used=self._cpu_share * cores,
             memory_bytes=memory.total,
             memory_free_bytes=memory.available,
             disk_bytes=disk.total,
             disk_free_bytes=disk.free,
             gpus=self._gpus,
             gpu_use=self._gpu_use(),
+            images=list(self._images()),
         )
 
     def offer(self, peers: Peers) -> None:

@@ -32,6 +32,7 @@ from hostd.errors import (
     ContainerStartError,
     Error,
     InternalError,
+    ResourceExhaustedError,
     StorageFullError,
     TimeoutError,
 )
@@ -39,7 +40,7 @@ from hostd.ids import ContainerId
 from hostd.log import get_logger
 from hostd.model import FunctionDefinition, HeldInput, InputTimings, OutputStatus, RunnerInput
 from hostd.runner import wire
-from hostd.runtime import web_hub
+from hostd.runtime import disk_use, web_hub
 from hostd.runtime.attachments import Attached
 from hostd.runtime.ending import Stage, Tail, Verdict, exit_error, with_tail
 from hostd.runtime.events import ContainerEvents
@@ -241,8 +242,23 @@ class FunctionContainer:
             if self._web is not None:
                 self._task(self._accept_web)
             await self._container.start()
+        await self._wait_end()
+
+    async def _wait_end(self) -> None:
+        assert self._container is not None, self.id
+        if self._function.spec.disk_mib:
+            self._task(self._limit_disk)
         await self._container.wait()
         self._decide(Verdict(by_itself=True))
+
+    async def _limit_disk(self) -> None:
+        assert self._rootfs is not None, self.id
+        limit_mib = self._function.spec.disk_mib or 0
+        used = await disk_use.wait_exceeded(self._rootfs.upper, limit_mib * 2**20)
+        raise ResourceExhaustedError(
+            f"{self.who} was killed: it wrote {used / 2**20:.0f} MiB, ephemeral_disk={limit_mib}",
+            hint="raise ephemeral_disk, delete temporary files, or write to a volume",
+        )
 
     async def _take_over(self) -> None:
         """Get what an earlier daemon made; also when it shall end at once."""
@@ -262,8 +278,7 @@ class FunctionContainer:
         self._shop.memory.show_in(io)
         self._socket = await asyncio.to_thread(RunnerSocket, io, is_adopted=True)
         self._task(self._accept)
-        await self._container.wait()
-        self._decide(Verdict(by_itself=True))
+        await self._wait_end()
 
     async def _attach(self) -> Attached:
         spec, attachments = self._function.spec, self._shop.attachments

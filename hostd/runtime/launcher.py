@@ -10,6 +10,7 @@ function resumes them; those that nobody wants end.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -17,7 +18,7 @@ from typing import TYPE_CHECKING
 
 from hostd.clock import Clock
 from hostd.config import Config
-from hostd.errors import AlreadyExistsError
+from hostd.errors import AlreadyExistsError, DaemonStoppedError
 from hostd.ids import ContainerId
 from hostd.log import get_logger
 from hostd.model import FunctionDefinition
@@ -117,6 +118,7 @@ class Launcher:
         self._containers: dict[ContainerId, FunctionContainer] = {}
         self._tasks: asyncio.TaskGroup | None = None
         self._launched = 0
+        self._is_draining = False
         self._none_left = asyncio.Event()
         self._none_left.set()
 
@@ -141,6 +143,15 @@ class Launcher:
                 await self._end_all()
                 self.memory.close()
 
+    async def drain(self) -> None:
+        """Give all containers their grace period, whoever started them: this host stops."""
+        self._is_draining = True
+        for container in self._containers.values():
+            container.stop()
+        with contextlib.suppress(TimeoutError):  # The end of ``run`` kills the rest.
+            async with asyncio.timeout(self._shop.config.runtime.stop_grace_s):
+                await self._none_left.wait()
+
     def _end_survivors(self) -> None:
         for container_id in tuple(self.survivors):
             log.info("nobody goes on with a container", container=container_id)
@@ -161,7 +172,10 @@ class Launcher:
 
         Raises:
             AlreadyExistsError: the id is taken.
+            DaemonStoppedError: this host stops.
         """
+        if self._is_draining:
+            raise DaemonStoppedError("hostd is stopping and starts no more containers")
         if container_id in self._containers:
             raise AlreadyExistsError(f"container {container_id} exists")
         container = FunctionContainer(container_id, function, events, self._shop, gpus)

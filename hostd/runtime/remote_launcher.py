@@ -15,7 +15,14 @@ from typing import Any
 
 import msgspec
 
-from hostd.errors import ConnectionError, Error, NotFoundError, TimeoutError, from_problem
+from hostd.errors import (
+    ConnectionError,
+    DaemonStoppedError,
+    Error,
+    NotFoundError,
+    TimeoutError,
+    from_problem,
+)
 from hostd.ids import ContainerId, HostId
 from hostd.model import FunctionDefinition, RunnerInput
 from hostd.peer import Channel, Peers
@@ -67,6 +74,8 @@ class RemoteContainer:
         self.host_id = host_id
         self.pid: int | None = None
         """On its own host."""
+        self.was_refused = False
+        """By its host, which stops."""
         self._peers = peers
         self._function = function
         self._usage: RemoteUsage | None = None
@@ -135,7 +144,9 @@ class RemoteContainer:
 
     async def follow(self, events: ContainerEvents) -> None:
         """Pass on what its host tells, until it is gone. Its host's loss is its end, in time."""
-        lost = ConnectionError(f"host {self.host_id} was lost with container {self.id}")
+        lost = ConnectionError(
+            f"host {self.host_id} was lost with container {self.id}", host_id=self.host_id
+        )
         while self._channel is not None:
             try:
                 async for message in self._channel:
@@ -146,6 +157,9 @@ class RemoteContainer:
                         return
                     self._pass_on(report, events)
             except NotFoundError:  # The host began anew, or gave it up.
+                break
+            except DaemonStoppedError:
+                self.was_refused = True
                 break
             except ConnectionError:
                 pass

@@ -11,7 +11,14 @@ from typing import Any
 import msgspec
 
 from hostd.clock import Clock
-from hostd.errors import ConnectionError, Error, InvalidError, NotFoundError, to_problem
+from hostd.errors import (
+    ConnectionError,
+    DaemonStoppedError,
+    Error,
+    InvalidError,
+    NotFoundError,
+    to_problem,
+)
 from hostd.ids import ContainerId, HostId
 from hostd.model import HeldInput, InputTimings, OutputStatus, RunnerInput
 from hostd.peer import Channel, Cluster, Peers
@@ -99,7 +106,7 @@ class ContainerService:
         order = _orders.decode(await channel.receive() or b"")
         assert isinstance(order, Launch | Resume), order
         if self._is_closed:
-            raise ConnectionError("this host stops")
+            raise DaemonStoppedError("this host stops")
         container_id = order.container_id
         reporter = _Reporter(channel)
         handle = self._begin(channel.host_id, order, reporter)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import reduce
 from typing import TYPE_CHECKING
@@ -18,13 +18,14 @@ import msgspec
 from hostd.errors import ConnectionError, Error
 from hostd.ids import ContainerId, FunctionId, HostId, ImageId
 from hostd.log import get_logger
-from hostd.model import GPU, FunctionDefinition
+from hostd.model import GPU, FunctionDefinition, FunctionSpec
 from hostd.peer.reports import EVERY_S, REPORT, Ask, HostReport
 from hostd.runtime.events import ContainerEvents
 from hostd.runtime.remote_launcher import RemoteContainer
 from hostd.runtime.remote_wire import CLAIM, Claim, Claimed, LeftContainer
 from hostd.runtime.survivors import LEASE_S, RESUME_S, is_exclusive
-from hostd.scheduler.capacity import NOTHING, Resources, demand_of
+from hostd.scheduler import constraints
+from hostd.scheduler.capacity import NOTHING, Resources, check_possible, demand_of
 from hostd.scheduler.gpus import choose_first
 from hostd.scheduler.placement import HostView, place
 from hostd.scheduler.ports import ContainerHandle, HostLauncher, Survivor
@@ -48,11 +49,21 @@ class _Host:
 
     capacity: Resources
     report: HostReport | None = None
+    is_stopping: bool = False
+    """It refused a container; the next one is tried after its next report."""
     promised: Resources = NOTHING
     containers: set[ContainerId] = field(default_factory=set)
     left: dict[ContainerId, Survivor] = field(default_factory=dict)
     """Containers of earlier leaders that nobody has resumed."""
+    waiting: set[ContainerId] = field(default_factory=set)
+    """Those that only wait for calls of their own, which may have their share (``nesting``)."""
     images: dict[ImageId, None] = field(default_factory=dict)
+
+    def note_images(self, images: Iterable[str]) -> None:
+        """Their content is there, or is about to be."""
+        self.images.update(dict.fromkeys(map(ImageId, images)))
+        while len(self.images) > IMAGES_MAX:
+            del self.images[next(iter(self.images))]
 
 
 class ClusterLauncher:
@@ -65,9 +76,11 @@ class ClusterLauncher:
         *,
         capacity: Resources,
         containers_max: int,
+        report_here: Callable[[], HostReport] | None = None,
     ) -> None:
         """``capacity`` and ``containers_max`` are this host's; the others are taken to be alike."""
         self._local = local
+        self._report_here = report_here
         self._cluster = cluster
         self._containers_max = containers_max
         self._here = cluster.host_id
@@ -106,6 +119,8 @@ class ClusterLauncher:
             if not self._hosts[host_id].containers:
                 del self._hosts[host_id]
                 self._seen = None
+        if self._report_here is not None:
+            self._note(self._hosts[self._here], self._report_here())
         async with asyncio.TaskGroup() as asking:
             for host_id in hosts:
                 asking.create_task(self._ask(host_id))
@@ -125,12 +140,17 @@ class ClusterLauncher:
             gpus=tuple(report.gpus),
         )
         host = self._hosts.setdefault(host_id, _Host(capacity))
-        host.capacity, host.report = capacity, report
+        host.capacity = capacity
+        self._note(host, report)
+
+    def _note(self, host: _Host, report: HostReport) -> None:
+        host.report, host.is_stopping = report, False
+        host.note_images(report.images)
         self._seen = None
 
     @property
     def reports(self) -> dict[HostId, HostReport]:
-        """What each of the other hosts told last."""
+        """What each host told last."""
         return {
             host_id: host.report for host_id, host in self._hosts.items() if host.report is not None
         }
@@ -211,23 +231,59 @@ class ClusterLauncher:
         """Of hosts that take containers."""
         return tuple(gpu for view in self._views() if view.is_open for gpu in view.room.gpus)
 
+    def check_possible(self, spec: FunctionSpec) -> None:
+        """Refuse what no host could run; one that is cordoned, or named and away, is waited for."""
+        found = [host_id for host_id in self._hosts if self._fits(spec, host_id, is_now=False)]
+        if found:
+            check_possible(spec, [self._hosts[host_id].capacity for host_id in found])
+            return
+        rows = self._cluster.hosts.values()
+        if not any(row.id not in self._hosts and constraints.matches(spec, row) for row in rows):
+            raise constraints.unsatisfiable(spec, rows)
+
+    def _fits(self, spec: FunctionSpec, host_id: HostId, *, is_now: bool = True) -> bool:
+        """Whether a host meets the constraints: now, or if its disk were empty."""
+        row, report = self._cluster.hosts.get(host_id), self._hosts[host_id].report
+        if (spec.hosts or spec.labels) and (row is None or not constraints.matches(spec, row)):
+            return False
+        if report is None or spec.disk_mib is None:
+            return True
+        return spec.disk_mib * 2**20 <= (report.disk_free_bytes if is_now else report.disk_bytes)
+
+    def _eligible(self, spec: FunctionSpec) -> Collection[HostView]:
+        if not constraints.is_constrained(spec):
+            return self._views()
+        return [view for view in self._views() if self._fits(spec, view.id)]
+
+    def hosts_for(self, spec: FunctionSpec) -> set[HostId]:
+        """Those that take containers and meet its constraints, however busy they are."""
+        return {view.id for view in self._eligible(spec) if view.is_open}
+
     def has_gpus(self, function: FunctionDefinition) -> bool:
         """Whether a host has the GPUs free that a container of this function needs."""
         wishes = function.spec.gpu
         return not wishes or any(
-            view.is_open and choose_first(wishes, view.room.gpus) for view in self._views()
+            view.is_open and choose_first(wishes, view.room.gpus)
+            for view in self._eligible(function.spec)
         )
 
-    def has_room(self, function: FunctionDefinition) -> bool:
+    def has_room(self, function: FunctionDefinition, *, is_nested: bool = False) -> bool:
         """Whether a container of this function may start somewhere now."""
-        return self._choose(function) is not None
+        return self._choose(function, is_nested=is_nested) is not None
+
+    def set_waiting(self, container_id: ContainerId, *, waits: bool) -> None:
+        """A container lends its cores and memory to nested calls, or takes them back."""
+        waiting = self._hosts[self.host_of(container_id)].waiting
+        (waiting.add if waits else waiting.discard)(container_id)
 
     def gone(self, container_id: ContainerId) -> None:
         """A container has ended: its share of its host is free."""
         host_id, demand = self._places.pop(container_id)
-        self._remote.pop(container_id, None)
-        host = self._hosts[host_id]
+        remote, host = self._remote.pop(container_id, None), self._hosts[host_id]
+        if remote is not None and remote.was_refused:
+            host.is_stopping, self._seen = True, None
         host.containers.discard(container_id)
+        host.waiting.discard(container_id)
         host.promised = host.promised.minus(demand)
         self._changed(host_id)
 
@@ -253,7 +309,7 @@ class ClusterLauncher:
         self, container_id: ContainerId, function: FunctionDefinition, events: ContainerEvents
     ) -> ContainerHandle:
         """Begin to start one on the best host; here when there is no other."""
-        chosen = self._choose(function)
+        chosen = self._choose(function) or self._choose(function, is_nested=True)
         host_id = chosen.id if chosen is not None else self._here
         host = self._hosts[host_id]
         gpus = choose_first(function.spec.gpu, chosen.room.gpus) if chosen is not None else ()
@@ -261,9 +317,7 @@ class ClusterLauncher:
         gpu_ids = [gpu.id for gpu in gpus]
         host.containers.add(container_id)
         host.promised = host.promised.plus(demand)
-        host.images[function.layers[-1]] = None
-        if len(host.images) > IMAGES_MAX:
-            del host.images[next(iter(host.images))]
+        host.note_images(function.layers[-1:])
         self._places[container_id] = (host_id, demand)
         self._changed(host_id)
         if host_id == self._here:
@@ -314,7 +368,7 @@ class ClusterLauncher:
         host, demand = self._hosts[host_id], self._demand(host_id, survivor)
         host.containers.add(container_id)
         host.promised = host.promised.plus(demand)
-        host.images[survivor.function.layers[-1]] = None
+        host.note_images(survivor.function.layers[-1:])
         self._places[container_id] = (host_id, demand)
         if host_id == self._here:
             return self._local.resume(container_id, events)
@@ -329,16 +383,23 @@ class ClusterLauncher:
         held = tuple(gpu for gpu in gpus if gpu.id in survivor.gpus)
         return demand_of(survivor.function.spec).plus(Resources(gpus=held))
 
-    def _choose(self, function: FunctionDefinition) -> HostView | None:
+    def _choose(self, function: FunctionDefinition, *, is_nested: bool = False) -> HostView | None:
         if is_exclusive(function.spec) and not self._knows_all():
             return None
+        views = self._eligible(function.spec)
         return place(
             demand_of(function.spec),
             function.layers[-1],
-            self._views(),
+            map(self._without_waiting, views) if is_nested else views,
             containers_max=self._containers_max,
             gpu=function.spec.gpu,
         )
+
+    def _without_waiting(self, view: HostView) -> HostView:
+        """A host as nested calls see it. Parents keep their GPUs: their data is in them."""
+        lent = [replace(self._places[each][1], gpus=()) for each in self._hosts[view.id].waiting]
+        promised = reduce(Resources.minus, lent, view.promised)
+        return replace(view, promised=promised, containers=view.containers - len(lent))
 
     def _knows_all(self) -> bool:
         """Whether no host can run a container of an earlier leader that was not claimed."""
@@ -373,7 +434,7 @@ class ClusterLauncher:
     def _view(self, host_id: HostId) -> HostView:
         host, row = self._hosts[host_id], self._cluster.hosts.get(host_id)
         is_here = host_id == self._here
-        is_active = row.state == "active" if row is not None else is_here
+        is_active = (row.state == "active" if row is not None else is_here) and not host.is_stopping
         peers = self._cluster.peers
         # Those that nobody has resumed hold their share all the same.
         waiting = self._left(host_id).values()

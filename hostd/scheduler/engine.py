@@ -398,11 +398,14 @@ class Engine:
         # Backwards: those that go back to the front of the line keep their order.
         for entry, was_running in reversed(entries):
             # A lost host is nobody's fault: the input runs elsewhere, and that is no retry.
-            is_host_lost = isinstance(error, ConnectionError)
+            # Without an error, and without our asking, its host has stopped it on the way out.
+            is_host_lost = error is None or isinstance(error, ConnectionError)
             by_itself = was_running and before is Phase.READY and not is_host_lost
             self.answers.did_not_succeed(entry, Cause.DIED if by_itself else Cause.LOST, died)
         failure = container.start_failure or (died if was_useless else None)
-        if failure is not None and self.fleet.start_failed(pool, failure):
+        if failure is died and (error is None or "host_id" in error.fields):
+            self.fleet.start_lost(pool)
+        elif failure is not None and self.fleet.start_failed(pool, failure):
             self.refuse_waiting(pool, failure)
         # Others may have waited longer for the place than this function has.
         self.fleet.serve_held()

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from itertools import islice
 
 from hostd.model import GPU, CallInfo, ContainerInfo, Explanation
+from hostd.scheduler import constraints
 from hostd.scheduler.allocation import tell
 from hostd.scheduler.calls import Call, CallState, Input, InputPhase
 from hostd.scheduler.capacity import Resources, demand_of
@@ -170,7 +171,7 @@ def _place_in_line(call: Call) -> int:
 def why_pool_waits(pool: Pool, host: HostView) -> str:
     """Why the first input in line has no container."""
     most = pool.limits.max_containers
-    if pool.is_held_by == "backoff":
+    if pool.is_held_by == "backoff" and pool.failures:
         wait = span(max(pool.retry_start_us - host.now_us, 0))
         why = str(pool.last_failure).partition("\n")[0][:300]
         return f"{pool.failures} container starts in a row failed, the next is in {wait} ({why})"
@@ -183,6 +184,8 @@ def why_pool_waits(pool: Pool, host: HostView) -> str:
             f"this host runs {host.containers} containers, limits.containers_max ="
             f" {host.containers_max}, and none of them can be ended for it"
         )
+    if constraints.is_constrained(pool.function.spec) and pool.is_held_by not in ("", "starts"):
+        return _why_constrained(pool)
     if pool.is_held_by == "capacity":
         need = demand_of(pool.function.spec)
         return f"it needs {need}; of this host's {host.capacity} there is {host.room} left"
@@ -194,6 +197,15 @@ def why_pool_waits(pool: Pool, host: HostView) -> str:
     if pool.stopping and not pool.ready:
         return f"{pool.stopping} containers must end before a new one may start"
     return f"{pool.busy} of {pool.ready} containers are busy{_longest(pool, host)}"
+
+
+def _why_constrained(pool: Pool) -> str:
+    spec = pool.function.spec
+    hosts = f"host with {constraints.described(spec)}"
+    if pool.is_held_by == "constraints":
+        return f"it needs a {hosts}; none is connected and takes containers"
+    need = f"gpu={' or '.join(spec.gpu)}" if pool.is_held_by == "gpus" else demand_of(spec)
+    return f"it needs {need}; no {hosts} has that left"
 
 
 def _why_starting(pool: Pool, host: HostView) -> str:

@@ -44,6 +44,7 @@ from hostd.scheduler.allocation import (
 from hostd.scheduler.autoscaler import START_FAILURES_MAX, backoff_us
 from hostd.scheduler.calls import Input
 from hostd.scheduler.capacity import NOTHING, Resources, check_possible, demand_of
+from hostd.scheduler.constraints import is_constrained
 from hostd.scheduler.container import Container
 from hostd.scheduler.dispatch import Pool
 from hostd.scheduler.ports import ContainerLauncher, LogWriter, Places, Timers
@@ -132,8 +133,10 @@ class Fleet:
 
     def check_possible(self, spec: FunctionSpec) -> None:
         """Refuse what no host could ever run: NoCapacityError."""
-        hosts = self._places.capacities if self._places is not None else (self._capacity,)
-        check_possible(spec, hosts)
+        if self._places is None:
+            check_possible(spec, (self._capacity,))
+        else:
+            self._places.check_possible(spec)
 
     @property
     def free_gpus(self) -> Sequence[GPU]:
@@ -190,16 +193,19 @@ class Fleet:
 
     def _obstacle(self, pool: Pool) -> str:
         """Why no container of this function may be started now; empty: one may."""
+        places, spec = self._places, pool.function.spec
+        if places is not None and is_constrained(spec) and not places.hosts_for(spec):
+            return "constraints"
         is_nested = pool.line.nested > 0
         spared = self.waiting if is_nested else 0
         if len(self.containers) - spared >= self.containers_max:
             return "host"
-        if self._places is not None and not self._places.has_gpus(pool.function):
+        if places is not None and not places.has_gpus(pool.function):
             return "gpus"
         room = self.room.plus(self.promised_waiting) if is_nested else self.room
-        if not demand_of(pool.function.spec).fits(room):
+        if not demand_of(spec).fits(room):
             return "capacity"
-        if self._places is not None and not self._places.has_room(pool.function):
+        if places is not None and not places.has_room(pool.function, is_nested=is_nested):
             return "capacity"
         return "starts" if self.starting >= self.starts_max else ""
 
@@ -238,14 +244,19 @@ class Fleet:
     def _whose_end_helps(self, pool: Pool) -> list[Container]:
         """Containers that hold what the pool lacks."""
         needs_gpus = pool.is_held_by == "gpus"
-        return [c for c in self.containers.values() if c.pool.function.spec.gpu or not needs_gpus]
+        found = [c for c in self.containers.values() if c.pool.function.spec.gpu or not needs_gpus]
+        if self._places is None or not is_constrained(pool.function.spec):
+            return found
+        hosts = self._places.hosts_for(pool.function.spec)
+        return [each for each in found if each.host_id in hosts]
 
     def _share(self, pool: Pool) -> None:
         """Let the function with the most containers give one up, after the input it runs."""
-        others = {each.pool for each in self._whose_end_helps(pool)} - {pool}
+        helpful = self._whose_end_helps(pool)
+        others = {each.pool for each in helpful} - {pool}
         greedy = max(others, key=lambda each: each.ready - each.limits.min_containers, default=None)
         if greedy is not None and greedy.ready > max(greedy.limits.min_containers, 1):
-            busy = (each for each in reversed(greedy.containers.values()) if each.in_flight)
+            busy = (each for each in reversed(helpful) if each.pool is greedy and each.in_flight)
             newest = next((each for each in busy if each.is_ready), None)
             if newest is not None:
                 self.drain(newest, f"{pool.name} has no container yet")
@@ -255,6 +266,8 @@ class Fleet:
         if container.is_waiting == waits:
             return
         container.pool.set_waiting(container, waits=waits)
+        if self._places is not None:
+            self._places.set_waiting(container.id, waits=waits)
         demand = demand_of(container.pool.function.spec)
         if waits:
             self.waiting += 1
@@ -403,6 +416,10 @@ class Fleet:
         log.info("container did not start", function=pool.name, failures=count, why=str(error))
         # Containers that run prove that it can work.
         return not pool.ready and _is_certain(pool, error)
+
+    def start_lost(self, pool: Pool) -> None:
+        """A container went with its host before it was of use: nothing against the function."""
+        pool.retry_start_us = max(pool.retry_start_us, self._clock.monotonic_us() + backoff_us(1))
 
     def refusal(self, pool: Pool) -> Error | None:
         """Why a new input need not wait: its function's containers fail to start these days."""

@@ -14,6 +14,7 @@ from hostd.model import (
     GPU,
     ContainerEvent,
     FunctionDefinition,
+    FunctionSpec,
     HeldInput,
     LogLine,
     OutputStatus,
@@ -180,11 +181,20 @@ class Places(Protocol):
     def free_gpus(self) -> Sequence[GPU]:
         """Of hosts that take containers."""
 
+    def check_possible(self, spec: FunctionSpec) -> None:
+        """Refuse what no host could ever run: NoCapacityError."""
+
+    def hosts_for(self, spec: FunctionSpec) -> set[HostId]:
+        """Those that take containers and meet its constraints, however busy they are."""
+
     def has_gpus(self, function: FunctionDefinition) -> bool:
         """Whether one of them has the GPUs free that each container of this function needs."""
 
-    def has_room(self, function: FunctionDefinition) -> bool:
-        """Whether a container of this function may start somewhere now."""
+    def has_room(self, function: FunctionDefinition, *, is_nested: bool = False) -> bool:
+        """Whether a container of it may start now; for a nested call, in a parent's place too."""
+
+    def set_waiting(self, container_id: ContainerId, *, waits: bool) -> None:
+        """A container begins to wait for calls that it made, or goes on."""
 
     def host_of(self, container_id: ContainerId) -> HostId:
         """Where a container runs that has not ended."""

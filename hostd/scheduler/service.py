@@ -154,6 +154,7 @@ class Scheduler:
         sink: AppSink | None,
         *,
         is_watched: bool = False,
+        is_resumed: bool = False,
     ) -> None:
         """Take an app and start the containers that its functions ask for from the beginning.
 
@@ -164,6 +165,7 @@ class Scheduler:
             sink: for its logs and progress.
             is_watched: somebody attaches next; containers that are there already go on then, so
                 that nothing of their output is missed.
+            is_resumed: an earlier scheduler accepted it; if its hosts are away now, its calls wait.
 
         Raises:
             AlreadyExistsError: the app, or one of its functions.
@@ -175,7 +177,8 @@ class Scheduler:
         apps = self._engine.apps
         if len(apps.running) >= APPS_MAX:
             raise ResourceExhaustedError(f"{APPS_MAX} apps are running, the most there may be")
-        self.check_possible(functions)
+        if not is_resumed:
+            self.check_possible(functions)
         pools = {each.id: Pool(each, name, self._clock) for each in functions}
         app = App(id=app_id, name=name, created_at_us=self._clock.wall_us(), pools=pools)
         if sink is not None:
@@ -456,6 +459,10 @@ class Scheduler:
             NotFoundError: it does not exist or has ended.
         """
         self._engine.fleet.stop(self._lookup.live_container(container_id), "stopped by request")
+
+    def use_free_places(self) -> None:
+        """Hosts may have come back, or have other labels: start what was held back."""
+        self._engine.fleet.serve_held()
 
     def empty_host(self, host_id: HostId, *, at_once: bool) -> None:
         """End the containers of a host: each after the inputs that it has, or all at once."""

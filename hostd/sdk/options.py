@@ -28,12 +28,14 @@ TIMEOUT_S_MAX = 86_400
 CPU_MAX = 1024
 MEMORY_MIB_MIN, MEMORY_MIB_MAX = 16, 1 << 24
 CONTAINERS_MAX = 10_000
+DISK_MIB_MAX = 1 << 30
+HOST_NAME_LENGTH_MAX, LABEL_LENGTH_MAX = 253, 63
 SCALEDOWN_S_MIN, SCALEDOWN_S_MAX = 2, 1_200
 GPU_PATTERN = r"([A-Za-z0-9]+(?:-[A-Za-z0-9]+)*)!?(?::([1-9][0-9]?))?"
 """``H100!`` is Modal's for no better one instead; hostd never takes another."""
 
 
-_UNSUPPORTED = ("network_file_systems", "ephemeral_disk", "proxy")
+_UNSUPPORTED = ("proxy",)
 """Keywords that this version accepts only without a wish."""
 _OF_CLOUDS = ("cloud", "region", "routing_region", "i6pn", "experimental_options")
 """Wishes that mean nothing on hosts of one's own: scripts that have them run all the same."""
@@ -65,7 +67,8 @@ def function_fields(
             get("scaledown_window"),
         ),
         **time_fields(get("timeout"), get("startup_timeout"), get("retries")),
-        **_attached(what, get("secrets") or (), get("volumes") or {}, app),
+        **_attached(what, get("secrets") or (), _volumes(what, given), app),
+        **constraint_fields(get("hosts"), get("labels"), get("ephemeral_disk")),
     }
     if get("gpu") is not None:
         fields["gpu"] = gpu_wishes(what, get("gpu"))
@@ -83,6 +86,16 @@ def function_fields(
             if field is not None:
                 fields[field] = value
     return fields
+
+
+def _volumes(what: str, given: Mapping[str, Any]) -> Any:
+    """``network_file_systems`` is Modal's older keyword for what is mounted."""
+    volumes, older = given.get("volumes") or {}, given.get("network_file_systems")
+    if not older:
+        return volumes
+    for each in (older, volumes):
+        attached_fields(what, (), each)
+    return {**older, **volumes}
 
 
 def _attached(what: str, secrets: Any, volumes: Any, app: App | None) -> dict[str, object]:
@@ -252,6 +265,30 @@ def resource_fields(cpu: Request, memory: Request) -> dict[str, object]:
         if limit is not None:
             fields["memory_limit_mib"] = int(limit)
     return fields
+
+
+def constraint_fields(hosts: Any, labels: Any, disk_mib: object) -> dict[str, object]:
+    """``hosts=``, ``labels=`` and ``ephemeral_disk=``: where containers may run."""
+    fields: dict[str, object] = {}
+    if hosts is not None:
+        names = items_of("hosts", hosts)
+        fields["hosts"] = [_word("hosts", name, HOST_NAME_LENGTH_MAX) for name in names]
+    if labels is not None:
+        if not hasattr(labels, "items"):
+            raise InvalidError(f"labels is {labels!r:.80}, expected a dict of texts")
+        fields["labels"] = {
+            _word("labels", key, LABEL_LENGTH_MAX): _word("labels", value, LABEL_LENGTH_MAX)
+            for key, value in labels.items()
+        }
+    if disk_mib is not None:
+        fields["disk_mib"] = whole_number("ephemeral_disk", disk_mib, 1, DISK_MIB_MAX)
+    return fields
+
+
+def _word(what: str, text: object, most: int) -> str:
+    if not isinstance(text, str) or not text.isprintable() or not 0 < len(text) <= most:
+        raise InvalidError(f"{what} has {text!r:.80}, expected a text of 1 to {most} characters")
+    return text
 
 
 def gpu_wishes(what: str, given: Any) -> list[str]:

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import signal
+import subprocess
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import aiohttp
@@ -173,7 +175,8 @@ def test_sandboxes_run_on_several_hosts_and_outlive_a_leader(lab, use):
     wait_for("the cluster", lambda: lab.is_whole(asked))
 
 
-def test_inputs_of_a_lost_host_run_elsewhere_without_a_retry(lab, use):
+@pytest.mark.parametrize("end", [DaemonProcess.kill9, DaemonProcess.stop])
+def test_inputs_of_a_lost_host_run_elsewhere_without_a_retry(lab, use, end):
     import spread
 
     leader = lab.leader()
@@ -194,7 +197,7 @@ def test_inputs_of_a_lost_host_run_elsewhere_without_a_retry(lab, use):
                 each["host_id"] == victim_id and each["inputs_done"] for each in containers(leader)
             ),
         )
-        victim.kill9()
+        end(victim)
         thread.join(60)
         assert results == [n * n for n in range(200)]
     victim.start()
@@ -207,7 +210,7 @@ def test_map_goes_on_when_the_leader_is_killed(lab, use):
     leader = lab.leader()
     others = [host for host in lab.hosts if host is not leader]
     use(others[0])
-    count = 2_000
+    count = 10_000
     with spread.app.run():
         results: list[int] = []
 
@@ -227,6 +230,61 @@ def test_map_goes_on_when_the_leader_is_killed(lab, use):
     assert label.returncode == 0, label.stderr
     leader.start()
     wait_for("the host is back", lambda: lab.is_whole(others[0]))
+
+
+def follow(stack, host, output, *arguments):
+    """Run hostctl beside the test; it writes to a file."""
+    command = [sys.executable, "-m", "hostd.cli", *arguments]
+    with output.open("wb") as file:
+        process = stack.enter_context(subprocess.Popen(command, env=host.environ, stdout=file))
+    stack.callback(process.kill)
+    return process
+
+
+def numbers_in(text):
+    whole = text.split("\n")[:-1]
+    return [int(line.split()[1]) for line in whole if line.startswith("number ")]
+
+
+@pytest.mark.parametrize("end", [DaemonProcess.kill9, DaemonProcess.stop])
+def test_work_on_a_chosen_host_and_its_followers_outlive_the_leader(lab, tmp_path, end):
+    lab.wait_safe()
+    leader = lab.leader()
+    asked, chosen = (host for host in lab.hosts if host is not leader)
+    client = asked.client()
+    for host in lab.hosts:
+        labels = {"place": "chosen" if host is chosen else ""}
+        client.request("PATCH", f"/api/v1/hosts/{host_id_of(host)}", {"labels": labels})
+    deployed = asked.hostctl("deploy", str(PROGRAMS / "placed.py"))
+    assert deployed.returncode == 0, deployed.stderr
+    call = hostd.Function.from_name("placed", "count_until", client=client).spawn(end.__name__)
+    outputs = [tmp_path / "logs", tmp_path / "attach"]
+    with ExitStack() as stack:
+        followers = [
+            follow(stack, asked, outputs[0], "logs", "-f", "--tail=9999", call.object_id),
+            follow(stack, asked, outputs[1], "attach", call.object_id),
+        ]
+        wait_for("lines", lambda: all(len(numbers_in(each.read_text())) > 5 for each in outputs))
+        [container] = [each for each in containers(asked) if each["function"] == "count_until"]
+        assert container["host_id"] == host_id_of(chosen)
+        end(leader)
+        seen = max(numbers_in(each.read_text())[-1] for each in outputs)
+        wait_for(
+            "more lines",
+            lambda: all(numbers_in(each.read_text())[-1] > seen + 3 for each in outputs),
+        )
+        with closing(Client(socket_path=str(asked.run_dir / "web.sock"))) as web:
+            assert web.read("/web/placed/") == b"here"
+        hostd.Dict.from_name("orders", client=client)[end.__name__] = True
+        assert [each.wait(60) for each in followers] == [0, 0]
+    assert outputs[1].read_text().split()[-1] == container["id"]
+    for numbers in (numbers_in(each.read_text()) for each in outputs):
+        assert numbers == sorted(set(numbers))
+    leader.start()
+    wait_for("the host is back", lambda: lab.is_whole(asked))
+    kept = numbers_in("".join(f"{line.text}\n" for line in call.logs.fetch()))
+    assert (kept[0], kept[-1]) == (0, numbers[-1]), "the parts of both leaders"
+    assert asked.hostctl("app", "stop", "placed").returncode == 0
 
 
 def browser_of(host, directory):

@@ -47,22 +47,21 @@ class ClusterOfOne:
         starts_max: int = 100,
         history: Any = None,
         capacity: Resources = AMPLE,
-        has_placement: bool = False,
         clock: VirtualClock | None = None,
     ):
-        """``has_placement``: containers go the way they do in a cluster, as GPUs need."""
         self.clock = clock or VirtualClock()
         self.timers = VirtualTimers(self.clock)
         self.launcher = FakeLauncher()
         self.sink = RecordingSink()
         self.logs = RecordingLogs()
         cluster: Any = SimpleNamespace(host_id=HostId("ho-1"), peers=None, hosts={})
+        self.cluster = cluster
         everywhere = ClusterLauncher(
             self.launcher, cluster, capacity=capacity, containers_max=containers_max
         )
         self.scheduler = Scheduler(
-            launcher=everywhere if has_placement else self.launcher,
-            places=everywhere if has_placement else None,
+            launcher=everywhere,
+            places=everywhere,
             clock=self.clock,
             limits=LimitsConfig(containers_max=containers_max),
             capacity=capacity,

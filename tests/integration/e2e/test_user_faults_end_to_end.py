@@ -12,6 +12,7 @@ from hostd.errors import (
     FunctionTimeoutError,
     OutOfMemoryError,
     RemoteError,
+    ResourceExhaustedError,
     SerializationError,
 )
 
@@ -98,6 +99,11 @@ def test_a_function_over_its_timeout_is_stopped():
 def test_endless_recursion_is_the_users_error():
     with pytest.raises(RecursionError):
         basics.recurse.remote(0)
+
+
+def test_a_container_over_its_ephemeral_disk_is_killed():
+    with pytest.raises(ResourceExhaustedError, match=r"wrote \d+ MiB, ephemeral_disk=8"):
+        basics.fill_disk.remote()
 
 
 def test_code_that_ignores_sigterm_ends_when_the_app_stops(daemon):

@@ -130,7 +130,7 @@ def test_a_container_of_another_version_is_not_used(one: Restarted) -> None:
 def test_gpus_of_a_container_that_nobody_resumed_are_not_free() -> None:
     gpu = GPU(id="GPU-0", model="Tesla T4", minor=0)
     capacity = Resources(cpu=8, memory_mib=8_000, gpus=(gpu,))
-    one = Restarted(capacity=capacity, has_placement=True)
+    one = Restarted(capacity=capacity)
     one.leave(one.definition(gpu=["T4:1"]), gpus=("GPU-0",))
     function = one.function(gpu=["T4:1"])
     one.call(function, b"x")
@@ -142,7 +142,7 @@ def test_gpus_of_a_container_that_nobody_resumed_are_not_free() -> None:
 
 
 async def test_exclusive_function_waits_until_all_hosts_have_said_what_they_run() -> None:
-    one = Restarted(has_placement=True)
+    one = Restarted()
     places: Any = one.scheduler._engine.fleet._places
     exclusive = one.definition(single_use=True, nonpreemptible=True)
     assert places.has_room(exclusive)

@@ -49,8 +49,8 @@ class Host:
         launcher = self.cluster.launcher
         plain_launch = launcher.launch
 
-        def launch(container_id, function, events):
-            container = plain_launch(container_id, function, events)
+        def launch(container_id, function, events, **more):
+            container = plain_launch(container_id, function, events, **more)
             loop = asyncio.get_running_loop()
             container.on_input = lambda each, _: (
                 loop.call_soon(each.answer) if self.answers else self.holds.set()

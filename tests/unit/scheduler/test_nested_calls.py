@@ -53,7 +53,8 @@ async def test_clients_inputs_stay_within_the_maximum(one: ClusterOfOne) -> None
 
 
 async def test_child_has_a_place_on_a_full_host() -> None:
-    one = ClusterOfOne(containers_max=1, capacity=Resources(cpu=1, memory_mib=1_000))
+    capacity = Resources(cpu=1, memory_mib=1_000)
+    one = ClusterOfOne(containers_max=1, capacity=capacity)
     outer = one.function("outer", cpu=1.0)
     inner = one.function("inner", cpu=1.0)
     parent = busy(one, outer)

@@ -6,6 +6,7 @@ import msgspec
 import pytest
 
 from hostd.errors import (
+    ConnectionError,
     ContainerExitedError,
     ContainerStartError,
     FunctionImportError,
@@ -492,3 +493,14 @@ async def test_input_that_a_hanging_container_cannot_take_runs_in_another(
     other.answer()
     assert one.sink.results(call) == [(0, "ok")]
     one.scheduler.check()
+
+
+@pytest.mark.parametrize("error", [None, ConnectionError("host was lost", host_id="ho-2")])
+async def test_starts_that_go_with_their_host_fail_no_input(one: ClusterOfOne, error) -> None:
+    call = one.call(one.function(), b"x")
+    for _ in range(START_FAILURES_MAX + 1):
+        one.launcher.last.exit(error)
+        one.advance(1)
+    one.launcher.last.ready()
+    one.launcher.last.answer()
+    assert one.sink.results(call) == [(0, "ok")]

@@ -69,7 +69,7 @@ def test_containers_go_where_they_leave_most_gpus_together(wishes: Any, expected
 @pytest.fixture
 def host() -> ClusterOfOne:
     capacity = Resources(cpu=8, memory_mib=8_000, gpus=gpus(A100, A100))
-    return ClusterOfOne(capacity=capacity, has_placement=True)
+    return ClusterOfOne(capacity=capacity)
 
 
 async def test_no_gpu_has_two_owners_and_an_end_sets_it_free(host: ClusterOfOne) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from hostd.errors import ContainerExitedError
 from hostd.model import AutoscalerUpdate
 from tests.fakes.cluster_of_one import ClusterOfOne
 
@@ -64,7 +65,7 @@ async def test_input_that_ignores_its_cancel_ends_the_container_last(one: Cluste
 async def test_crash_fails_every_input_that_ran(one: ClusterOfOne) -> None:
     call = one.call(one.function(inputs_max=2), b"a", b"b")
     one.launcher.last.ready()
-    one.launcher.last.exit(None, "signal 11")
+    one.launcher.last.exit(ContainerExitedError("killed by signal 11"), "signal 11")
     assert one.sink.problem_codes(call) == ["container_exited"] * 2
 
 

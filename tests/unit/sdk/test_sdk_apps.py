@@ -104,7 +104,7 @@ def test_equal_images_are_built_once(api: FakeAPI) -> None:
 @pytest.mark.parametrize(
     ("keyword", "value"),
     [
-        ("ephemeral_disk", 1024), ("proxy", object()), ("network_file_systems", {"/n": object()}),
+        ("proxy", object()),
     ],
 )  # fmt: skip
 def test_keywords_of_later_versions_are_refused_by_name(keyword: str, value: object) -> None:

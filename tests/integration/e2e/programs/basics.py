@@ -260,3 +260,10 @@ def _state(pid: str) -> str:
 @app.function(image=image)
 def echo(value: object) -> object:
     return value
+
+
+@app.function(ephemeral_disk=8)
+def fill_disk():
+    with open("/tmp/filler", "wb") as file:
+        file.write(bytes(20 * 2**20))
+    time.sleep(600)

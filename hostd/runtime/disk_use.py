@@ -1,0 +1,44 @@
+"""The limit on what a container writes to its own root (``ephemeral_disk``).
+
+The upperdir is measured now and then, as the kubelet does for ephemeral storage: project quotas
+need a file system that was made for them, and a loop device would cost each start a mkfs. So a
+container may be over its limit until the next look; deleted files that it holds open do not count.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+from pathlib import Path
+
+LOOK_S = 1.0
+REST_FACTOR = 20
+"""The pause is so many times as long as the last look: large trees cost 5 % of a core."""
+BLOCK_BYTES = 512
+"""The unit of ``st_blocks`` (stat(2))."""
+
+
+def used_bytes(top: Path) -> int:
+    """Disk space below a directory that changes meanwhile, hard links counted once; blocking."""
+    blocks: dict[int, int] = {}
+    waiting = [str(top)]
+    while waiting:
+        with contextlib.suppress(OSError), os.scandir(waiting.pop()) as entries:
+            for entry in entries:
+                with contextlib.suppress(FileNotFoundError):
+                    blocks[entry.inode()] = entry.stat(follow_symlinks=False).st_blocks
+                if entry.is_dir(follow_symlinks=False):
+                    waiting.append(entry.path)
+    return sum(blocks.values()) * BLOCK_BYTES
+
+
+async def wait_exceeded(top: Path, limit_bytes: int) -> int:
+    """Return the bytes in use when they are over the limit. Callers cancel it."""
+    loop, pause_s = asyncio.get_running_loop(), LOOK_S
+    while True:
+        await asyncio.sleep(pause_s)
+        begun_s = loop.time()
+        if (used := await asyncio.to_thread(used_bytes, top)) > limit_bytes:
+            return used
+        pause_s = max(LOOK_S, REST_FACTOR * (loop.time() - begun_s))
