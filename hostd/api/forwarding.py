@@ -124,7 +124,7 @@ async def forward(
     relay = services.cluster.relay
     assert relay is not None, "a host that is alone leads"
     socket = relay.path(host_id, target)
-    unsent = _HOP_BY_HOP | {FORWARDED.lower()}
+    unsent = _HOP_BY_HOP | {FORWARDED.lower(), "x-forwarded-for", "x-forwarded-proto"}
     headers = {k: v for k, v in request.headers.items() if k.lower() not in unsent}
     headers |= identity_header(request)
     if path:
@@ -132,6 +132,7 @@ async def forward(
     if target == "web":
         headers["Host"] = request.headers.get("Host", "")
         headers["X-Forwarded-For"] = seen_from(request)
+        headers["X-Forwarded-Proto"] = scheme_of(request)
     path = path or request.path_qs
     connector = aiohttp.UnixConnector(str(socket), force_close=True)
     timeout = aiohttp.ClientTimeout(total=None, sock_connect=10)
@@ -162,6 +163,12 @@ def seen_from(request: web.BaseRequest) -> str:
     """X-Forwarded-For with the address that this request came from; none on a unix socket."""
     addresses = [request.headers.get("X-Forwarded-For", ""), request.remote or ""]
     return ", ".join(address for address in addresses if address)
+
+
+def scheme_of(request: web.BaseRequest) -> str:
+    """What the client spoke. Without TLS only another host or a local proxy can ask: it may say."""
+    is_secure = request.secure or request.headers.get("X-Forwarded-Proto") == "https"
+    return "https" if is_secure else "http"
 
 
 async def _body_of(request: web.BaseRequest) -> bytes | AsyncIterator[bytes] | None:

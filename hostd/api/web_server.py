@@ -22,8 +22,8 @@ import msgspec
 from aiohttp import WSMsgType, web
 from multidict import CIMultiDict
 
-from hostd.api.admission import identity_with
-from hostd.api.forwarding import forward, leading, seen_from
+from hostd.api.forwarding import forward, leading, scheme_of, seen_from
+from hostd.api.proxy_auth import check_proxy_auth, drop_tokens
 from hostd.api.services import Services
 from hostd.api.web_exchange import (
     MESSAGE_BYTES_MAX,
@@ -34,9 +34,8 @@ from hostd.api.web_exchange import (
     mutable,
     small_request,
 )
-from hostd.errors import AuthError, ConfigError, Error, ResourceExhaustedError, to_problem
+from hostd.errors import ConfigError, Error, ResourceExhaustedError, to_problem
 from hostd.log import get_logger
-from hostd.model import may
 from hostd.scheduler.endpoints import Endpoint
 
 log = get_logger(__name__)
@@ -53,7 +52,6 @@ PING_S = 30.0
 SHUTDOWN_TIMEOUT_S = 2.0
 ENDED = frozenset({"container_exited", "out_of_memory"})
 """Errors that are a broken upstream to a client of HTTP."""
-TOKEN_HEADERS = frozenset({"hostd-token", "modal-key", "modal-secret"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -177,23 +175,14 @@ class WebServer:
         return Place(endpoint, target, prefix)
 
     async def _admit(self, request: web.BaseRequest, endpoint: Endpoint) -> None:
-        if endpoint.spec.requires_proxy_auth and not await self._has_token(request):
-            raise AuthError("this endpoint needs a token in the header Hostd-Token")
+        if endpoint.spec.requires_proxy_auth:
+            await check_proxy_auth(self._services, request, endpoint.pool.function.environment)
         if endpoint.pool.queued >= WAITING_MAX:
             text = f"{WAITING_MAX} requests wait for {endpoint.name} already"
             raise ResourceExhaustedError(text)
 
-    async def _has_token(self, request: web.BaseRequest) -> bool:
-        """Whether it shows the host's token, or one of a user who may run code."""
-        scheme, _, bearer = request.headers.get("Authorization", "").partition(" ")
-        given = [request.headers.get("Hostd-Token", ""), request.headers.get("Modal-Secret", "")]
-        if scheme.lower() == "bearer":
-            given.append(bearer)
-        found = [await identity_with(self._services, token) for token in given if token]
-        return any(each is not None and may(each[0].role, "user") for each in found)
-
     async def _http(self, request: web.BaseRequest, place: Place) -> web.StreamResponse:
-        headers = _request_headers(request, place)
+        headers = _request_headers(self._services, request, place)
         body: bytes | aiohttp.StreamReader | None = request.content if request.body_exists else None
         small = b""
         if _is_small(request):
@@ -273,7 +262,7 @@ class WebServer:
         exchange = Exchange(self._client, place.endpoint.reference)
         offered = request.headers.get("Sec-WebSocket-Protocol", "")
         protocols = [name.strip() for name in offered.split(",") if name.strip()]
-        headers = _request_headers(request, place, drop=WEBSOCKET_HEADERS)
+        headers = _request_headers(self._services, request, place, drop=WEBSOCKET_HEADERS)
         try:
             inner = await exchange.websocket(place.target, headers, protocols)
         except aiohttp.WSServerHandshakeError as refused:
@@ -350,11 +339,16 @@ def _is_small(request: web.BaseRequest) -> bool:
 
 
 def _request_headers(
-    request: web.BaseRequest, place: Place, *, drop: frozenset[str] = frozenset()
+    services: Services,
+    request: web.BaseRequest,
+    place: Place,
+    *,
+    drop: frozenset[str] = frozenset(),
 ) -> CIMultiDict[str]:
-    headers = forwarded(mutable(request.headers), drop | TOKEN_HEADERS)
+    headers = forwarded(mutable(request.headers), drop)
+    drop_tokens(services, headers)
     headers["X-Forwarded-For"] = seen_from(request)
-    headers.setdefault("X-Forwarded-Proto", "http")
+    headers["X-Forwarded-Proto"] = scheme_of(request)
     headers.setdefault("X-Forwarded-Host", request.headers.get("Host", ""))
     headers.pop("X-Forwarded-Prefix", None)
     if place.prefix:

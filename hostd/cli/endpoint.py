@@ -1,4 +1,4 @@
-"""hostctl endpoint: list, show."""
+"""hostctl endpoint: list, show, and proxy auth tokens."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ import click
 from hostd.cli.group import CommandGroup
 from hostd.cli.output import Columns, print_list, print_record
 from hostd.cli.settings import Settings
+from hostd.cli.units import age
 
 BASE = "/api/v1/endpoints"
 COLUMNS: Columns = (
@@ -20,6 +21,14 @@ COLUMNS: Columns = (
     (">WAITING", lambda item: str(item["requests_queued"])),
     (">RUNNING", lambda item: str(item["requests_running"])),
     ("AUTH", lambda item: "token" if item["requires_proxy_auth"] else "-"),
+)
+TOKENS = "/api/v1/proxy-tokens"
+TOKEN_COLUMNS: Columns = (
+    ("KEY", lambda item: item["id"]),
+    ("ENVIRONMENTS", lambda item: ",".join(item["environments"])),
+    ("USER", lambda item: item["user"] or "-"),
+    ("FOR", lambda item: item["name"] or "-"),
+    (">AGE", lambda item: age(item["created_at_us"])),
 )
 
 
@@ -50,6 +59,48 @@ def show(settings: Settings, label: str) -> None:
         ("auth", "token" if record["requires_proxy_auth"] else "none"),
     ]
     print_record(settings, record, lines)
+
+
+@command.group("token", cls=CommandGroup)
+def token() -> None:
+    """Let programs use endpoints with requires_proxy_auth, and nothing else."""
+
+
+@token.command("list")
+@click.pass_obj
+def list_tokens(settings: Settings) -> None:
+    """List proxy auth tokens."""
+    print_list(settings, settings.request("GET", TOKENS), TOKEN_COLUMNS)
+
+
+@token.command("create")
+@click.option(
+    "-e",
+    "--environment",
+    "environments",
+    multiple=True,
+    default=["main"],
+    envvar="HOSTD_ENVIRONMENT",
+    metavar="NAME",
+    help="Whose endpoints it opens (main); repeatable.",
+)
+@click.option("--for", "name", default="", metavar="TEXT", help="What it is for.")
+@click.pass_obj
+def create_token(settings: Settings, environments: tuple[str, ...], name: str) -> None:
+    """Make a proxy auth token. Its secret is shown once."""
+    record = settings.client().request("POST", TOKENS, {"environments": environments, "name": name})
+    lines = [("Modal-Key", record["id"]), ("Modal-Secret", record["secret"])]
+    print_record(settings, record, [*lines, ("environments", ", ".join(record["environments"]))])
+
+
+@token.command("revoke")
+@click.argument("keys", nargs=-1, required=True, metavar="KEY...")
+@click.pass_obj
+def revoke_tokens(settings: Settings, keys: tuple[str, ...]) -> None:
+    """Make proxy auth tokens useless."""
+    for key in keys:
+        record = settings.request("DELETE", f"{TOKENS}/{quote(key, safe='')}")
+        print_record(settings, record, [("revoked", record["id"])])
 
 
 def addresses(settings: Settings, app_ids: Iterable[str]) -> list[str]:

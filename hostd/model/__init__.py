@@ -73,7 +73,7 @@ from hostd.model.content import (
     StoreInfo,
     VerifyProgress,
 )
-from hostd.model.endpoints import EndpointInfo
+from hostd.model.endpoints import EndpointInfo, ProxyTokenInfo, ProxyTokenRequest
 from hostd.model.events import EventInfo
 from hostd.model.files import BlobReply, MissingReply, MissingRequest, SourceFile
 from hostd.model.hosts import (
@@ -209,6 +209,8 @@ __all__ = [
     "BundleRef",
     "HostUpgrade",
     "HostVersionChange",
+    "ProxyTokenInfo",
+    "ProxyTokenRequest",
     "UpgradePlan",
     "GPU",
     "INPUTS_OUTSTANDING_MAX",

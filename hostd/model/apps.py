@@ -35,7 +35,7 @@ class WebSpec(Record, frozen=True, kw_only=True):
     label: Annotated[str, Meta(pattern=r"^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$")] | None = None
     """A part of its address; None: made of the names of app and function."""
     requires_proxy_auth: bool = False
-    """Requests must bring a token of the API."""
+    """Requests must bring a proxy auth token, or a token of the API."""
     method: str = "GET"
     docs: bool = False
     """fastapi: which requests it answers, and whether it has /docs."""

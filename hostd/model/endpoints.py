@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Literal
+from typing import Annotated, Literal
 
-from hostd.model.base import Reply
+from msgspec import Meta
+
+from hostd.model.base import Name, Record, Reply
 
 
 class EndpointInfo(Reply, frozen=True, kw_only=True):
@@ -21,3 +23,24 @@ class EndpointInfo(Reply, frozen=True, kw_only=True):
     containers: int
     requests_queued: int
     requests_running: int
+
+
+class ProxyTokenRequest(Record, frozen=True, kw_only=True):
+    """Make a token that opens the web endpoints of these environments."""
+
+    environments: Annotated[tuple[Name, ...], Meta(min_length=1, max_length=100)] = ("main",)
+    name: Annotated[str, Meta(max_length=200)] = ""
+    """What it is for."""
+
+
+class ProxyTokenInfo(Reply, frozen=True, kw_only=True):
+    """A proxy auth token; its id is what the header Modal-Key takes."""
+
+    id: str
+    name: str
+    environments: list[str]
+    user: str
+    """Who made it; empty: an admin of a host."""
+    created_at_us: int
+    secret: str = ""
+    """For the header Modal-Secret; told once, when it is made."""

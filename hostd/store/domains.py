@@ -17,6 +17,7 @@ from hostd.store import (
     hosts,
     images,
     objects,
+    proxy_tokens,
     queues,
     replies,
     sandboxes,
@@ -43,6 +44,7 @@ DOMAINS: tuple[Domain, ...] = (
     traces.DOMAIN,
     volumes.DOMAIN,
     users.DOMAIN,
+    proxy_tokens.DOMAIN,
 )
 
 TABLES = "\n".join(domain.tables for domain in DOMAINS)

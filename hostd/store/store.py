@@ -41,6 +41,7 @@ from hostd.store.hosts import Hosts
 from hostd.store.images import Images
 from hostd.store.mentions import Mentions
 from hostd.store.objects import Objects
+from hostd.store.proxy_tokens import ProxyTokens
 from hostd.store.queues import Queues
 from hostd.store.raft import Membership, RefusedError
 from hostd.store.reading import Reader
@@ -105,6 +106,7 @@ class Store:
         self.volumes = Volumes(reader)
         self.hosts = Hosts(reader)
         self.users = Users(reader)
+        self.proxy_tokens = ProxyTokens(reader)
         self._loop = asyncio.get_running_loop()
         self._transport: Transport | None = None
         self._failure: Error | None = None

@@ -1,6 +1,7 @@
 """Web endpoints through everything real: the port, the scheduler, containers without a web server."""
 
 import asyncio
+import json
 import time
 import urllib.error
 import urllib.request
@@ -95,6 +96,44 @@ def test_guarded_endpoints_want_a_token_and_do_not_pass_it_on(urls, daemon):
     assert fetch(urls["guarded"], headers={"Hostd-Token": "wrong"})[0] == 401
     token = (daemon.data_dir / "api-token").read_text().strip()
     assert fetch(urls["guarded"], headers={"Hostd-Token": token})[0] == 200
+
+
+@pytest.mark.parametrize("name", ["guarded", "asgi"])
+def test_an_app_sees_its_own_bearer_tokens_and_none_of_the_cluster(urls, daemon, name):
+    ask = daemon.client().request
+    ask("POST", "/api/v1/users", {"name": "web"})
+    of_user = ask("POST", "/api/v1/tokens", {"user": "web"})["token"]
+    of_host = (daemon.data_dir / "api-token").read_text().strip()
+    proxy = ask("POST", "/api/v1/proxy-tokens", {})
+    url = urls[name] + "headers"
+    for token in (of_user, of_host, f"{proxy['id']}.{proxy['secret']}"):
+        status, _, seen = fetch(url, headers={"Authorization": f"Bearer {token}"})
+        assert (status, token.encode() in seen) == (200, False)
+    seen = fetch(url, headers={**headers_of(proxy), "Authorization": "Bearer its-own"})[2]
+    assert (b"Bearer its-own" in seen, proxy["secret"].encode() in seen) == (True, False)
+    ask("DELETE", "/api/v1/users/web")
+    ask("DELETE", f"/api/v1/proxy-tokens/{proxy['id']}")
+
+
+def headers_of(token):
+    return {"Modal-Key": token["id"], "Modal-Secret": token["secret"]}
+
+
+def test_a_proxy_token_opens_its_environments_until_it_is_revoked(urls, daemon):
+    def status(token):
+        return fetch(urls["guarded"], headers=headers_of(token))[0]
+
+    ask = daemon.client().request
+    ask("POST", "/api/v1/environments", {"name": "far"})
+    other = ask("POST", "/api/v1/proxy-tokens", {"environments": ["far"]})
+    made = daemon.hostctl("endpoint", "token", "create", "-e", "far", "-e", "main", "-o", "json")
+    token = json.loads(made.stdout)
+    assert (status(token), status(other)) == (200, 401)
+    assert [status({**token, "secret": s}) for s in (other["secret"], "", "ws-\xff")] == [401] * 3
+    ask("DELETE", "/api/v1/environments/far")
+    assert daemon.hostctl("endpoint", "token", "list").stdout.split()[5:7] == [token["id"], "main"]
+    assert daemon.hostctl("endpoint", "token", "revoke", token["id"]).returncode == 0
+    assert status(token) == 401
 
 
 def test_websockets(urls):

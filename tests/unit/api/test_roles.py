@@ -6,6 +6,7 @@ import json
 import re
 import urllib.request
 from collections.abc import Iterator
+from contextlib import closing
 
 import pytest
 
@@ -132,3 +133,21 @@ def test_names_are_given_once_and_a_deleted_users_tokens_are_gone(
     root.request("DELETE", "/api/v1/users/carol")
     with pytest.raises(AuthError):
         Client(url=host.url, token=token).request("GET", "/api/v1/status")
+
+
+def test_a_proxy_token_is_its_makers_and_useless_for_the_api(
+    host: StateHost, root: Client, people: dict[str, Client]
+) -> None:
+    made = people["user"].request("POST", "/api/v1/proxy-tokens", {})
+    key, secret = made["id"], made["secret"]
+    for token in (secret, f"{key}.{secret}"):
+        with closing(Client(url=host.url, token=token)) as client, pytest.raises(AuthError):
+            client.request("GET", "/api/v1/proxy-tokens")
+    assert root.request("GET", "/api/v1/proxy-tokens")["items"] == [{**made, "secret": ""}]
+    for is_disabled in (True, False):
+        root.request("PATCH", "/api/v1/users/the-user", {"is_disabled": is_disabled})
+        opens = host.do(host.services.store.proxy_tokens.opens("main", key=key, secret=secret))
+        assert opens is not is_disabled
+    with pytest.raises(PermissionDeniedError):
+        people["operator"].request("DELETE", f"/api/v1/proxy-tokens/{key}")
+    people["user"].request("DELETE", f"/api/v1/proxy-tokens/{key}")

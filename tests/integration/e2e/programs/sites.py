@@ -37,6 +37,8 @@ async def site(scope, receive, send):
             more = message["more_body"]
             await send({"type": "http.response.body", "body": message["body"], "more_body": True})
         await send({"type": "http.response.body", "body": b""})
+    elif path == "/headers":
+        await answer(send, b"\n".join(b": ".join(each) for each in scope["headers"]))
     elif path == "/slow":
         await asyncio.sleep(float(scope["query_string"] or b"1"))
         await answer(send, b"at last")
