@@ -23,7 +23,7 @@ async def create_app(request: web.Request) -> web.Response:
     wanted = await body_of(request, ClientAppRequest)
     await services.store.apps.check_environment(wanted.environment)
     app_id = AppId(wanted.id or new_id("ap"))
-    functions = await define_functions(services, app_id, wanted, space="dev")
+    functions = await define_functions(services, app_id, wanted, is_deployed=False)
     if wanted.id:
         ids = wanted.function_ids
         functions = [

@@ -73,7 +73,10 @@ async def publish(services: Services, request: DeployRequest) -> Published:
         plain = AppRequest(
             name=request.name, environment=request.environment, functions=request.functions
         )
-        definitions = _with_ids(await define_functions(services, app_id, plain), functions)
+        defined = await define_functions(
+            services, app_id, plain, is_deployed=request.kind == "deployed"
+        )
+        definitions = _with_ids(defined, functions)
         services.scheduler.check_possible(definitions)
         definition = Definition.of(await _settled(services, request.functions))
         published = await services.store.propose(
@@ -182,7 +185,10 @@ async def _restore(services: Services, row: AppRow) -> None:
         request = AppRequest(
             name=row.name, environment=row.environment, functions=definition.specs()
         )
-        definitions = _with_ids(await define_functions(services, row.id, request), ids)
+        defined = await define_functions(
+            services, row.id, request, is_deployed=row.state == "deployed"
+        )
+        definitions = _with_ids(defined, ids)
         if not services.scheduler.has_app(row.id) and await services.store.apps.is_live(row.id):
             services.scheduler.add_app(row.name, definitions, row.id, None, is_resumed=True)
     log.info("app is back", app=row.name, id=row.id, version=row.version)
@@ -233,7 +239,8 @@ async def replace(services: Services, app_id: AppId, request: AppRequest) -> Non
             spec.name: known.get(spec.name) or FunctionId(new_id("fu"))
             for spec in request.functions
         }
-        definitions = _with_ids(await define_functions(services, app_id, request, space="dev"), ids)
+        defined = await define_functions(services, app_id, request, is_deployed=False)
+        definitions = _with_ids(defined, ids)
         services.scheduler.replace_app(
             app_id, definitions, recreate=True, reason="a newer version takes its place"
         )

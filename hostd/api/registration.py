@@ -41,12 +41,12 @@ async def digests_of(services: Services, names: Iterable[str]) -> dict[str, Dige
 
 
 async def define_functions(
-    services: Services, app_id: AppId, request: AppRequest, *, space: str = ""
+    services: Services, app_id: AppId, request: AppRequest, *, is_deployed: bool
 ) -> list[FunctionDefinition]:
     """Resolve every function of an app.
 
     Args:
-        space: what the addresses of its web endpoints end with: ``dev`` for an ephemeral app.
+        is_deployed: otherwise the labels of its web endpoints end in ``-dev``.
 
     Raises:
         NotFoundError: an image is not known here, or a file was not uploaded.
@@ -67,7 +67,7 @@ async def define_functions(
         key = (image, tuple(spec.source))
         if key not in layers:
             layers[key] = await layers_of(services, image, tuple(spec.source))
-        addressed = _with_address(spec, request.name, space)
+        addressed = _with_address(spec, request, is_deployed=is_deployed)
         definitions.append(
             await _define(services, app_id, request.environment, addressed, layers[key])
         )
@@ -116,11 +116,13 @@ async def layers_of(
     return (await asyncio.to_thread(services.images.source_index, rows, base=image), image)
 
 
-def _with_address(spec: FunctionSpec, app_name: str, space: str) -> FunctionSpec:
+def _with_address(spec: FunctionSpec, app: AppRequest, *, is_deployed: bool) -> FunctionSpec:
     """Web functions with their labels; requests are not repeated, since clients see failures."""
 
     def addressed(web: WebSpec, *names: str) -> WebSpec:
-        return replace(web, label=label_of(web.label or label_of(app_name, *names), space))
+        own = web.label or label_of(app.name, *names)
+        label = label_of(own, "" if is_deployed else "dev", environment=app.environment)
+        return replace(web, label=label)
 
     methods = [
         each if each.web is None else replace(each, web=addressed(each.web, spec.name, each.name))

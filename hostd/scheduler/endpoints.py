@@ -16,10 +16,15 @@ LABEL_CHARS_MAX = 63
 """Of one part of a host name (RFC 1035)."""
 
 
-def label_of(*words: str) -> str:
-    """Names as one part of a host name; long ones end in a hash, so that they stay apart."""
+def label_of(*words: str, environment: str = "main") -> str:
+    """Names as one part of a host name; long ones end in a hash, so that they stay apart.
+
+    An environment other than main follows after two hyphens, which no words can make.
+    """
     text = "-".join(word for word in words if word)
     label = re.sub(r"[^a-z0-9]+", "-", text.lower()).strip("-") or "web"
+    if environment != "main":
+        text = label = f"{label}--{label_of(environment)}"
     if len(label) <= LABEL_CHARS_MAX:
         return label
     return f"{label[:54].rstrip('-')}-{hashlib.blake2b(text.encode(), digest_size=4).hexdigest()}"

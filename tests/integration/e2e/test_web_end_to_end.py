@@ -215,6 +215,24 @@ def test_deploy_tells_the_address_and_explain_why_it_does_not_answer(daemon, tmp
     assert daemon.hostctl("stop", "lacking").returncode == 0
 
 
+def test_no_other_copy_of_an_app_takes_the_address_of_the_deployed_one(urls, daemon):
+    ask = daemon.client().request
+    image = ask("GET", f"/api/v1/apps/{sites.app.app_id}")["functions"][0]["image_id"]
+    spec = {"name": "f", "image_id": image, "module": "m", "qualname": "f", "web": {"kind": "asgi"}}
+    app = {"name": "twin", "functions": [spec]}
+    ask("POST", "/api/v1/environments", {"name": "dev"})
+    deployed = ask("POST", "/api/v1/deployments", app)["app"]["id"]
+    elsewhere = ask("POST", "/api/v1/deployments", {**app, "environment": "dev"})["app"]["id"]
+    served = ask("POST", "/api/v1/apps", app)["id"]
+    ask("PUT", f"/api/v1/apps/{served}", app)
+    found = ask("GET", "/api/v1/endpoints")["items"]
+    labels = {each["id"]: each["app_id"] for each in found if each["app"] == "twin"}
+    assert labels == {"twin-f": deployed, "twin-f--dev": elsewhere, "twin-f-dev": served}
+    for app_id in labels.values():
+        ask("POST", f"/api/v1/apps/{app_id}/stop")
+    ask("DELETE", "/api/v1/environments/dev")
+
+
 def test_functions_without_a_web_app_have_no_address(urls):
     with pytest.raises(hostd.exception.InvalidError, match="no web endpoint"):
         sites.plain.get_web_url()
