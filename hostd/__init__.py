@@ -40,6 +40,7 @@ if TYPE_CHECKING:
     from hostd.sdk.schedules import Cron as Cron
     from hostd.sdk.schedules import Period as Period
     from hostd.sdk.secrets import Secret as Secret
+    from hostd.sdk.server import Server as Server
     from hostd.sdk.volumes import HostDirectory as HostDirectory
     from hostd.sdk.volumes import Volume as Volume
     from hostd.sdk.web import asgi_app as asgi_app
@@ -66,6 +67,7 @@ _HOMES = {
     "Retries": "hostd.sdk.retries",
     "HostDirectory": "hostd.sdk.volumes",
     "Secret": "hostd.sdk.secrets",
+    "Server": "hostd.sdk.server",
     "Sandbox": "hostd.sdk.sandbox",
     "Tunnel": "hostd.sdk.sandbox",
     "Volume": "hostd.sdk.volumes",

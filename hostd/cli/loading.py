@@ -157,6 +157,14 @@ def _methods(service: Function[Any, Any, Any]) -> dict[str, Target]:
     return {f"{service.name}.{each['name']}": made.method(each["name"]) for each in methods}
 
 
+def is_web(target: Target) -> bool:
+    """Whether it answers HTTP requests instead of calls."""
+    from hostd.sdk.function import Function
+    from hostd.sdk.marks import own_notes
+
+    return isinstance(target, Function) and "web" in own_notes(target.get_raw_f())
+
+
 def _only(module: ModuleType, targets: dict[str, Target]) -> Target:
     from hostd.sdk.entrypoint import LocalEntrypoint
 
@@ -172,7 +180,7 @@ def _only(module: ModuleType, targets: dict[str, Target]) -> Target:
         raise InvalidError(
             f"{_file(module)} has an app without functions", hint="decorate one: @app.function()"
         )
-    if all("web" in getattr(target, "fields", ()) for target in candidates):
+    if all(is_web(target) for target in candidates):
         return candidates[0]  # The whole app is served, whichever is meant.
     raise InvalidError(f"{_file(module)} has several functions", hint=_choices(targets))
 

@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from hostd.cli.group import Command
-from hostd.cli.loading import find, load
+from hostd.cli.loading import find, is_web, load
 from hostd.cli.progress import Progress, progress
 from hostd.cli.settings import Settings, in_environment
 from hostd.cli.units import duration
 from hostd.cli.user_code import UserCodeError, is_remote, text_of
-from hostd.errors import ConnectionError, Error
+from hostd.errors import ConflictError, ConnectionError, Error
 
 if TYPE_CHECKING:
     from hostd.cli.loading import Target
@@ -133,8 +133,8 @@ def _call(settings: Settings, target: Target, args: list[Any], kwargs: dict[str,
 
             asyncio.run(result)
         return
-    if "web" in target.fields:
-        _serve(target)
+    if is_web(target):
+        _serve(settings, target)
     elif target.is_generator:
         for value in target.remote_gen(*args, **kwargs):
             _print_value(settings, value)
@@ -142,14 +142,17 @@ def _call(settings: Settings, target: Target, args: list[Any], kwargs: dict[str,
         _print_value(settings, target.remote(*args, **kwargs))
 
 
-def _serve(target: Function[Any, Any, Any]) -> None:
+def _serve(settings: Settings, target: Function[Any, Any, Any]) -> None:
     """Print where the app's web functions are, and let them answer until Ctrl-C."""
     import time
 
-    for function in target.app.registered_functions.values():
-        if "web" in function.fields:
-            print(function.get_web_url(), flush=True)
-    while target.target is not None and target.target.stream.error is None:
+    for endpoint in settings.request("GET", "/api/v1/endpoints")["items"]:
+        if endpoint["app_id"] == target.app.app_id:
+            if not endpoint["url"]:
+                raise ConflictError("the host serves no web endpoints: web.listen is empty")
+            print(endpoint["url"], flush=True)
+    service = target.base or target
+    while service.target is not None and service.target.stream.error is None:
         time.sleep(SERVE_POLL_S)
     raise ConnectionError("hostd stopped, and with it the web endpoints")
 

@@ -43,6 +43,7 @@ if TYPE_CHECKING:
     from hostd.sdk.output import Observer
     from hostd.sdk.retries import Retries
     from hostd.sdk.schedules import Cron, Period
+    from hostd.sdk.server import Server
     from hostd.sdk.session import AppRun, Session
 
     P = ParamSpec("P")
@@ -283,6 +284,27 @@ class App:
             return Cls(raw, service)
 
         return decorate
+
+    def server(
+        self,
+        _missing_parentheses: object = None,
+        *,
+        name: str | None = None,
+        port: int = 8000,
+        startup_timeout: float = 30,
+        target_concurrency: int | None = None,
+        unauthenticated: bool = False,
+        scaleup_window: int | None = None,
+        exit_grace_period: int = 0,
+        h2_enabled: bool = False,
+        **options: Any,
+    ) -> Callable[[type], Server]:
+        """Register a class whose enter hooks start an HTTP server; ``options`` as of ``cls``."""
+        given = dict(locals())
+        refuse_bare("app.server", _missing_parentheses)
+        from hostd.sdk.server import server_decorator
+
+        return server_decorator(self, given)
 
     @checked
     def local_entrypoint(

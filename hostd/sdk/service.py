@@ -39,12 +39,12 @@ def open_service(found: Any, parameters: str) -> Service:
     """What a container serves.
 
     Args:
-        found: the user's class, or what ``@app.cls()`` made of it.
+        found: the user's class, or what ``@app.cls()`` or ``@app.server()`` made of it.
         parameters: a JSON object as ``encoded`` makes it.
     """
     values = decoded(parameters)
     user_class = getattr(found, "user_class", found)
-    owner = found(**values) if user_class is not found else None
+    owner = found(**values) if user_class is not found and callable(found) else None
     return Service(user_class, make(user_class, values, owner))
 
 

@@ -5,6 +5,7 @@ import json
 import time
 import urllib.error
 import urllib.request
+from concurrent.futures import ThreadPoolExecutor
 
 import aiohttp
 import pytest
@@ -189,6 +190,41 @@ def test_hostctl_lists_endpoints(urls, daemon):
     listed = daemon.hostctl("endpoint", "list").stdout
     assert all(url in listed for url in urls.values())
     assert urls["wsgi"] in daemon.hostctl("endpoint", "show", "old-school-dev").stdout
+
+
+MEETING = """
+import threading
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+import hostd
+
+app = hostd.App("meeting")
+three = threading.Barrier(3, timeout=50)
+
+class Handler(BaseHTTPRequestHandler):
+    def do_GET(self):
+        self.send_response(200 + three.wait())
+        self.end_headers()
+
+@app.server(name="room", port=8123)
+class Room:
+    @hostd.enter()
+    def start(self):
+        server = ThreadingHTTPServer(("0.0.0.0", 8123), Handler)
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+"""
+
+
+def test_a_server_is_guarded_and_answers_side_by_side_in_one_container(daemon, program):
+    done = daemon.hostctl("deploy", str(program(MEETING)))
+    assert done.returncode == 0, done.stderr
+    server = hostd.Server.from_name("meeting", "room")
+    server.update_autoscaler(max_containers=1)
+    url = server.get_url() + "/"
+    assert fetch(url)[0] == 401
+    headers = {"Hostd-Token": (daemon.data_dir / "api-token").read_text().strip()}
+    with ThreadPoolExecutor(3) as pool:
+        assert set(pool.map(lambda _: fetch(url, headers=headers)[0], range(3))) == {200, 201, 202}
+    assert daemon.hostctl("stop", "meeting").returncode == 0
 
 
 LACKING = """
