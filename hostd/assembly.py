@@ -27,6 +27,7 @@ from hostd.fs import CAS, BlobSource, DirectorySource, Fetcher, FileSystem, Imag
 from hostd.ids import HostId, ImageId, new_id
 from hostd.log import get_logger
 from hostd.peer import Cluster, Peers, Upgrades, apply_leaving, apply_pending
+from hostd.peer.certificates import DomainCertificates
 from hostd.peer.copies import Copies
 from hostd.peer.exchange import BlobServer, PeerSource
 from hostd.peer.people import ANY_ADDRESS, PeopleTLS
@@ -387,6 +388,9 @@ class Assembly:
             everywhere=self.everywhere,
             copies=self.copies,
             tls=PeopleTLS(self.config, self.cluster, self.clock),
+            certificates=DomainCertificates(
+                self.config.web, store=self.store, sealer=self.sealer, clock=self.clock
+            ),
             metrics=metrics,
             upgrades=self.upgrades,
             restart=self.restart,

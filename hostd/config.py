@@ -52,6 +52,10 @@ dotted name in upper case with ``_``; the flag is ``--`` and the dotted name wit
     listen = "127.0.0.1:7902"       host:port of web endpoints and tunnels; "": no web endpoints
     domain = ""                     endpoints are also at <label>.<domain>; "": by path only
     redirect_after_s = 150.0        then a silent response is fetched from another address; 0: never
+    custom_domains = ""             what apps may claim, with all below: "lab.example,b.example"
+    acme_directory = ""             URL of the ACME CA for custom domains; "": the cluster's CA
+    acme_listen = "0.0.0.0:80"      host:port where its challenges are answered
+    acme_ca_bundle = ""             CA file to check its server with; "": the public CAs
 
 Unknown keys are errors that name the nearest known one.
 """
@@ -146,6 +150,15 @@ class WebConfig:
     listen: str = "127.0.0.1:7902"
     domain: str = ""
     redirect_after_s: float = 150.0
+    custom_domains: str = ""
+    acme_directory: str = ""
+    acme_listen: str = "0.0.0.0:80"
+    acme_ca_bundle: str = ""
+
+    def allows(self, domain: str) -> bool:
+        """Whether the administrator lets apps answer at this name."""
+        zones = self.custom_domains.replace(",", " ").split()
+        return any(f".{domain}".endswith(f".{zone}") for zone in zones)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -354,6 +367,17 @@ def _check_bucket(address: str) -> None:
         raise ConfigError(f"peer.bucket is {address!r}, expected s3://name or s3://name/prefix")
 
 
+def _check_web(web: WebConfig) -> None:
+    if not re.fullmatch(r"[a-z0-9., -]*", web.custom_domains):
+        raise ConfigError(
+            f"web.custom_domains is {web.custom_domains!r}, expected domains in small letters,"
+            " separated by commas",
+            hint="a domain includes all names below it: no * is needed",
+        )
+    if web.acme_directory and not web.acme_directory.startswith("https://"):
+        raise ConfigError(f"web.acme_directory is {web.acme_directory!r}, expected an https:// URL")
+
+
 def _check(config: Config) -> None:
     value = operator.attrgetter
     for key, choices in _CHOICES.items():
@@ -378,9 +402,10 @@ def _check(config: Config) -> None:
                 " commas, each with or without :ro and :owner=NAME"
             )
     _check_bucket(config.peer.bucket)
-    for key in ("api.listen", "web.listen", "peer.listen"):
+    _check_web(config.web)
+    for key in ("api.listen", "web.listen", "web.acme_listen", "peer.listen"):
         listen = value(key)(config)
         host, _, port = listen.rpartition(":")
         is_address = host and port.isdigit() and int(port) <= PORT_MAX
-        if not is_address and (listen or key == "peer.listen"):
+        if not is_address and (listen or key in ("peer.listen", "web.acme_listen")):
             raise ConfigError(f"{key} is {listen!r}, expected host:port")

@@ -28,6 +28,7 @@ from typing import NoReturn
 import uvloop
 
 from hostd.api import deployments, past
+from hostd.api.custom_domains import keep_certificates
 from hostd.api.server import APIServer
 from hostd.api.services import Services
 from hostd.api.web_server import WebServer
@@ -161,6 +162,7 @@ async def _work_as_leader(services: Services, ready: asyncio.Event) -> None:
             partial(past.gather, services),
             Housekeeper(services.store, services.clock).run,
             partial(deployments.tend, services),
+            partial(keep_certificates, services),
         ]
         for part in parts:
             tasks.create_task(_run_part(part))

@@ -16,6 +16,7 @@ import msgspec
 from aiohttp import web
 
 from hostd.api.apps import describe, find_app
+from hostd.api.custom_domains import check_domains
 from hostd.api.registration import define_functions, digests_of
 from hostd.api.routes import V1, Route, body_of, reply, reply_list
 from hostd.api.services import Services, services_of
@@ -78,6 +79,7 @@ async def publish(services: Services, request: DeployRequest) -> Published:
         )
         definitions = _with_ids(defined, functions)
         services.scheduler.check_possible(definitions)
+        check_domains(services, definitions)
         definition = Definition.of(await _settled(services, request.functions))
         published = await services.store.propose(
             PublishApp(

@@ -16,12 +16,16 @@ from hostd.scheduler.endpoints import Endpoint
 
 def url_of(config: WebConfig, label: str) -> str:
     """Where an endpoint is; empty when this host serves none."""
-    host, _, port = config.listen.rpartition(":")
-    if not host:
+    if not config.listen:
         return ""
     if config.domain:
-        return f"{scheme_at(config.listen)}://{label}.{config.domain}:{port}/"
+        return url_at_domain(config, f"{label}.{config.domain}")
     return f"{url_at(config.listen)}/web/{label}/"
+
+
+def url_at_domain(config: WebConfig, domain: str) -> str:
+    """The address of the web port under this name."""
+    return f"{scheme_at(config.listen)}://{domain}:{config.listen.rpartition(':')[2]}/"
 
 
 def _info(services: Services, endpoint: Endpoint) -> EndpointInfo:
@@ -43,6 +47,7 @@ def _info(services: Services, endpoint: Endpoint) -> EndpointInfo:
         containers=function.containers,
         requests_queued=function.inputs_queued,
         requests_running=function.inputs_running,
+        custom_urls=[url_at_domain(services.config.web, d) for d in endpoint.spec.custom_domains],
     )
 
 

@@ -46,7 +46,7 @@ async def define_functions(
     """Resolve every function of an app.
 
     Args:
-        is_deployed: otherwise the labels of its web endpoints end in ``-dev``.
+        is_deployed: otherwise its web endpoints have labels with ``-dev`` and no custom domains.
 
     Raises:
         NotFoundError: an image is not known here, or a file was not uploaded.
@@ -122,7 +122,7 @@ def _with_address(spec: FunctionSpec, app: AppRequest, *, is_deployed: bool) -> 
     def addressed(web: WebSpec, *names: str) -> WebSpec:
         own = web.label or label_of(app.name, *names)
         label = label_of(own, "" if is_deployed else "dev", environment=app.environment)
-        return replace(web, label=label)
+        return replace(web, label=label, custom_domains=web.custom_domains if is_deployed else ())
 
     methods = [
         each if each.web is None else replace(each, web=addressed(each.web, spec.name, each.name))

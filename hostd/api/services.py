@@ -15,6 +15,7 @@ from hostd.config import Config
 from hostd.fs import CAS, FileSystem, ImageStore, StoreKeeper
 from hostd.ids import HostId
 from hostd.peer import Cluster, Upgrades
+from hostd.peer.certificates import DomainCertificates
 from hostd.peer.copies import Copies
 from hostd.peer.people import PeopleTLS
 from hostd.runtime import Runtime
@@ -74,6 +75,7 @@ class Services:
     """Sees that accepted content is on enough hosts."""
     tls: PeopleTLS
     """Of the ports for people."""
+    certificates: DomainCertificates
     metrics: Metrics
     upgrades: Upgrades
     """Of this host to other versions of hostd."""

@@ -1,8 +1,8 @@
 """The port of users' web endpoints: finds the function, holds the request until it is answered.
 
 A port of its own, so that no page that a user serves shares an origin with the API or the UI.
-Endpoints are at ``<label>.<web.domain>`` and at ``/web/<label>/``; those by path share one origin
-among themselves.
+Endpoints are at their custom domains, at ``<label>.<web.domain>`` and at ``/web/<label>/``; those
+by path share one origin among themselves.
 
 A response that has not begun after ``web.redirect_after_s`` is answered with 303 and an address
 where it can be fetched: proxies and browsers give up on requests that are silent for minutes. Such
@@ -13,8 +13,10 @@ from __future__ import annotations
 
 import asyncio
 import secrets
+import ssl
 from collections.abc import Coroutine
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 import aiohttp
@@ -22,6 +24,7 @@ import msgspec
 from aiohttp import WSMsgType, web
 from multidict import CIMultiDict
 
+from hostd.api.custom_domains import host_name_of, serve_challenges
 from hostd.api.forwarding import forward, leading, scheme_of, seen_from
 from hostd.api.proxy_auth import check_proxy_auth, drop_tokens
 from hostd.api.services import Services
@@ -85,10 +88,14 @@ class WebServer:
         self._tasks: asyncio.TaskGroup | None = None
         server = web.Server(self._serve, handler_cancellation=True, access_log=None)
         self._runner = web.ServerRunner(server, shutdown_timeout=SHUTDOWN_TIMEOUT_S)
+        plain = web.Server(partial(serve_challenges, services), access_log=None)
+        self._challenges = web.ServerRunner(plain, shutdown_timeout=SHUTDOWN_TIMEOUT_S)
 
     async def run(self) -> None:
         """Carry requests that outlive their connection, until cancelled."""
         async with asyncio.TaskGroup() as self._tasks:
+            if self._config.custom_domains:
+                self._tasks.create_task(self._services.certificates.follow())
             await asyncio.Event().wait()
 
     async def start(self) -> None:
@@ -102,23 +109,23 @@ class WebServer:
         path.unlink(missing_ok=True)
         await web.UnixSite(self._runner, str(path)).start()
         path.chmod(0o600)
-        host, _, port = self._config.listen.rpartition(":")
-        if not host:
+        if not self._config.listen:
             return
-        try:
-            context = await self._services.tls.context(self._config.listen)
-            await web.TCPSite(self._runner, host, int(port), ssl_context=context).start()
-        except OSError as error:
-            raise ConfigError(
-                f"web.listen {self._config.listen} cannot be used: {error.strerror}",
-                hint='another program has this port: choose another with --web-listen, or ""',
-            ) from error
+        context = await self._services.tls.context(self._config.listen)
+        if context is not None and self._config.custom_domains:
+            await self._services.certificates.load()
+            context = self._services.certificates.context(context)
+            if self._config.acme_directory:
+                await self._challenges.setup()
+                await _listen(self._challenges, "web.acme_listen", self._config.acme_listen, None)
+        await _listen(self._runner, "web.listen", self._config.listen, context)
 
     async def close(self) -> None:
         """Stop listening and end every request."""
         for key in list(self._parked):
             self._drop(key, "hostd stops")
         await self._runner.cleanup()
+        await self._challenges.cleanup()
         await self._client.close()
 
     # --- a request ----------------------------------------------------------------------------
@@ -154,8 +161,12 @@ class WebServer:
         domain, path = self._config.domain, request.raw_path
         if not path.startswith("/"):
             return _plain(400, "the request names no path")
+        name = host_name_of(request)
+        if "." in name and self._config.allows(name):
+            endpoint = self._services.scheduler.endpoints.find(name)
+            if endpoint is not None:
+                return Place(endpoint, path, "")
         if domain:
-            name = request.headers.get("Host", "").lower().partition(":")[0]
             label, _, rest = name.partition(".")
             if rest == domain:
                 return self._place(label, path, "")
@@ -297,6 +308,20 @@ WEBSOCKET_HEADERS = frozenset(
         "sec-websocket-version",
     }
 )
+
+
+async def _listen(
+    runner: web.ServerRunner, setting: str, address: str, context: ssl.SSLContext | None
+) -> None:
+    host, _, port = address.rpartition(":")
+    try:
+        await web.TCPSite(runner, host, int(port), ssl_context=context).start()
+    except OSError as error:
+        flag = "--" + setting.replace(".", "-").replace("_", "-")
+        raise ConfigError(
+            f"{setting} {address} cannot be used: {error.strerror}",
+            hint=f"another program has this port: choose another with {flag}",
+        ) from error
 
 
 def _pairs(

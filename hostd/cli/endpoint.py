@@ -8,7 +8,7 @@ from urllib.parse import quote
 import click
 
 from hostd.cli.group import CommandGroup
-from hostd.cli.output import Columns, print_list, print_record
+from hostd.cli.output import Columns, Item, print_list, print_record
 from hostd.cli.settings import Settings
 from hostd.cli.units import age
 
@@ -51,7 +51,7 @@ def show(settings: Settings, label: str) -> None:
     """Show a web endpoint."""
     record = settings.request("GET", f"{BASE}/{quote(label, safe='')}")
     lines = [
-        ("url", record["url"]),
+        *(("url", url) for url in _urls(record)),
         ("kind", record["kind"]),
         ("function", f"{record['app']}.{record['function']} ({record['function_id']})"),
         ("containers", record["containers"]),
@@ -107,4 +107,13 @@ def addresses(settings: Settings, app_ids: Iterable[str]) -> list[str]:
     """A line with name and address for each web function of these apps."""
     wanted = set(app_ids)
     found = settings.request("GET", BASE)["items"]
-    return [f"{each['function']}  {each['url']}" for each in found if each["app_id"] in wanted]
+    return [
+        f"{each['function']}  {url}"
+        for each in found
+        if each["app_id"] in wanted
+        for url in _urls(each)
+    ]
+
+
+def _urls(endpoint: Item) -> list[str]:
+    return [endpoint["url"], *endpoint.get("custom_urls", ())]

@@ -34,6 +34,8 @@ class WebSpec(Record, frozen=True, kw_only=True):
     kind: Literal["fastapi", "asgi", "wsgi", "server"]
     label: Annotated[str, Meta(pattern=r"^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$")] | None = None
     """A part of its address; None: made of the names of app and function."""
+    custom_domains: Annotated[tuple[str, ...], Meta(max_length=20)] = ()
+    """More host names that it answers at, in a deployed app."""
     requires_proxy_auth: bool = False
     """Requests must bring a proxy auth token, or a token of the API."""
     method: str = "GET"

@@ -23,6 +23,8 @@ class EndpointInfo(Reply, frozen=True, kw_only=True):
     containers: int
     requests_queued: int
     requests_running: int
+    custom_urls: list[str] = []
+    """At its custom domains."""
 
 
 class ProxyTokenRequest(Record, frozen=True, kw_only=True):

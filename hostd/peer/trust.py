@@ -88,6 +88,23 @@ def key_hash(certificate: x509.Certificate) -> bytes:
     return hashlib.sha256(public).digest()
 
 
+def thumbprint(key: ec.EllipticCurvePrivateKey) -> str:
+    """Of the public key as a JWK (RFC 7638): how ACME challenges name an account."""
+
+    def text(data: bytes) -> str:
+        return base64.urlsafe_b64encode(data).rstrip(b"=").decode()
+
+    point = key.public_key().public_numbers()
+    x, y = text(point.x.to_bytes(32)), text(point.y.to_bytes(32))
+    jwk = f'{{"crv":"P-256","kty":"EC","x":"{x}","y":"{y}"}}'
+    return text(hashlib.sha256(jwk.encode()).digest())
+
+
+def expiry_of(chain: str) -> datetime.datetime:
+    """When the first certificate of a chain (PEM) ends."""
+    return x509.load_pem_x509_certificate(chain.encode()).not_valid_after_utc
+
+
 def make_ca(cluster_id: str, now: datetime.datetime) -> tuple[str, str]:
     """Certificate and key of a new cluster's CA, in PEM."""
     key = new_key()
@@ -135,7 +152,7 @@ def sign_server(
     ca = x509.load_pem_x509_certificate(ca_certificate.encode())
     key = serialization.load_pem_private_key(ca_key.encode(), None)
     assert isinstance(key, ec.EllipticCurvePrivateKey)
-    known = [_general_name(name) for name in names if not name.endswith(SUFFIX)]
+    known = [_general_name(name) for name in names if not name.lower().endswith(SUFFIX)]
     return _sign(ca, key, public, "hostd", known, [ExtendedKeyUsageOID.SERVER_AUTH], now)
 
 
@@ -186,7 +203,11 @@ def verify_pinned(leaf: bytes, ca_certificate: str, pin: bytes) -> None:
         ca = x509.load_pem_x509_certificate(ca_certificate.encode())
         if key_hash(ca) != pin:
             raise AuthError("this is not the cluster that the join token is from", hint=hint)
-        x509.load_der_x509_certificate(leaf).verify_directly_issued_by(ca)
+        shown = x509.load_der_x509_certificate(leaf)
+        shown.verify_directly_issued_by(ca)
+        names = shown.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+        if not any(name.endswith(SUFFIX) for name in names.get_values_for_type(x509.DNSName)):
+            raise AuthError("this is a web port of the cluster, not its port for hosts", hint=hint)
     except AuthError:
         raise
     except Exception as error:  # the library raises five kinds for a certificate that does not fit

@@ -75,10 +75,15 @@ class Endpoints:
     def all(self) -> list[Endpoint]:
         """By label."""
         self._look()
-        return [self._known[label] for label in sorted(self._known)]
+        return [each for name, each in sorted(self._known.items()) if name == each.label]
+
+    def domains(self) -> list[str]:
+        """All custom domains."""
+        self._look()
+        return [name for name, each in self._known.items() if name != each.label]
 
     def find(self, label: str) -> Endpoint | None:
-        """The function with this label."""
+        """The function with this label, or custom domain: only those have a dot."""
         pools = self._apps.pools
         found = self._known.get(label)
         is_old = next(reversed(pools), None) != self._newest
@@ -90,4 +95,9 @@ class Endpoints:
     def _look(self) -> None:
         pools = self._apps.pools
         self._newest = next(reversed(pools), None)
-        self._known = {each.label: each for pool in pools.values() for each in endpoints_of(pool)}
+        self._known = {
+            name: each
+            for pool in pools.values()
+            for each in endpoints_of(pool)
+            for name in (each.label, *each.spec.custom_domains)
+        }

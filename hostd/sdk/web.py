@@ -9,7 +9,7 @@ from __future__ import annotations
 from hostd.errors import InvalidError
 from hostd.sdk.arguments import checked
 from hostd.sdk.marks import NOTES
-from hostd.sdk.options import flag, number, whole_number
+from hostd.sdk.options import flag, items_of, number, whole_number
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -90,13 +90,10 @@ def web_server(
 def _common(
     label: str | None, custom_domains: Sequence[str] | None, requires_proxy_auth: bool
 ) -> dict[str, object]:
-    if custom_domains:
-        raise InvalidError(
-            f"custom_domains is {custom_domains!r:.80}, which is not supported",
-            hint="set web.domain on the host, and point *.<domain> to it",
-        )
     needs_auth = flag("requires_proxy_auth", requires_proxy_auth)
     fields: dict[str, object] = {"requires_proxy_auth": needs_auth}
+    if custom_domains is not None:
+        fields["custom_domains"] = [_domain(d) for d in items_of("custom_domains", custom_domains)]
     if label is not None:
         rest = label.replace("-", "a") if isinstance(label, str) else ""
         if not rest.isascii() or not rest.isalnum() or rest != rest.lower() or len(label) > 59:
@@ -106,6 +103,16 @@ def _common(
             )
         fields["label"] = label
     return fields
+
+
+def _domain(name: object) -> str:
+    parts = name.replace("-", "a").split(".") if isinstance(name, str) else []
+    if len(parts) < 2 or not all(part.isascii() and part.isalnum() for part in parts):
+        raise InvalidError(
+            f"custom_domains has {name!r:.80}, expected a host name such as api.example.org",
+            hint="without scheme, port and wildcard",
+        )
+    return str(name).lower()
 
 
 def _decorator(name: str, missing: object, fields: dict[str, object]) -> Callable[[F], F]:

@@ -13,6 +13,7 @@ import msgspec
 from hostd.store import (
     apps,
     calls,
+    certificates,
     dicts,
     hosts,
     images,
@@ -44,6 +45,7 @@ DOMAINS: tuple[Domain, ...] = (
     traces.DOMAIN,
     volumes.DOMAIN,
     users.DOMAIN,
+    certificates.DOMAIN,
     proxy_tokens.DOMAIN,
 )
 

@@ -34,6 +34,7 @@ from hostd.log import get_logger
 from hostd.store import domains, snapshot
 from hostd.store.apps import Apps
 from hostd.store.calls import Calls
+from hostd.store.certificates import Certificates
 from hostd.store.change import Change
 from hostd.store.dicts import Dicts
 from hostd.store.disk import BALLAST_BYTES, Disk, Outcome
@@ -106,6 +107,7 @@ class Store:
         self.volumes = Volumes(reader)
         self.hosts = Hosts(reader)
         self.users = Users(reader)
+        self.certificates = Certificates(reader)
         self.proxy_tokens = ProxyTokens(reader)
         self._loop = asyncio.get_running_loop()
         self._transport: Transport | None = None

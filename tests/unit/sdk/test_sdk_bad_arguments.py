@@ -338,7 +338,7 @@ TABLE: dict[str, list[Call]] = {
         *each(hostd.web_server, [plain, 0, 65_536, "80", nan]),
         *keyword(partial(hostd.web_server, 80), "startup_timeout", 0, -1, nan, "5"),
         *keyword(partial(hostd.web_server, 80), "label", "a/b", 7),
-        *keyword(partial(hostd.web_server, 80), "custom_domains", ["a.b"], 7),
+        *keyword(partial(hostd.web_server, 80), "custom_domains", "a.b", ["a"], ["a.b:1"], [7], 7),
     ],
 }
 WITHOUT_ARGUMENTS = {

@@ -38,7 +38,7 @@ async def coroutine():
         (lambda: hostd.fastapi_endpoint(method="get"), "method is 'get'"),
         (lambda: hostd.asgi_app(label="a/b"), "no part of a host name"),
         (lambda: hostd.asgi_app(label="x" * 60), "no part of a host name"),
-        (lambda: hostd.asgi_app(custom_domains=["a.example"]), "not supported"),
+        (lambda: hostd.asgi_app(custom_domains=["*.example"]), "expected a host name"),
         (lambda: hostd.asgi_app()(coroutine), "is async"),
         (lambda: hostd.wsgi_app()(lambda environ, start: None), "without arguments, it has 2"),
         (lambda: hostd.wsgi_app()(hostd.asgi_app()(lambda: None)), "two web decorators"),

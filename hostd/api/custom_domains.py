@@ -1,0 +1,98 @@
+"""Custom domains: which names an app may claim, and the way to their certificates.
+
+Browsers of a lab trust the cluster's CA, and the CA signs for every custom domain. So the
+administrator says which there may be, and names of the cluster itself are never among them.
+"""
+
+from __future__ import annotations
+
+import re
+import socket
+from collections.abc import Sequence
+
+from aiohttp import web
+
+from hostd.api.endpoints import url_at_domain
+from hostd.api.services import Services
+from hostd.errors import AlreadyExistsError, InvalidError, PermissionDeniedError
+from hostd.model import FunctionDefinition
+from hostd.peer.people import is_beyond_loopback
+from hostd.peer.trust import SUFFIX
+
+DOMAIN = re.compile(r"(?=.{1,253}$)([a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?\.)+[a-z][a-z0-9-]{0,62}")
+"""RFC 1123; the last part begins with a letter, so that no IP address is one."""
+CHALLENGE = re.compile(r"/\.well-known/acme-challenge/([A-Za-z0-9_-]{1,256})")
+
+
+def check_domains(services: Services, functions: Sequence[FunctionDefinition]) -> None:
+    """Refuse an app that may not have its custom domains; with ``services.deploying`` held.
+
+    Raises:
+        InvalidError: one is no host name.
+        PermissionDeniedError: it is not allowed, or the cluster's own.
+        AlreadyExistsError: another endpoint has it.
+    """
+    specs = [each for f in functions for each in (f.spec.web, *(m.web for m in f.spec.methods))]
+    seen = set()
+    for domain in (name for spec in specs if spec is not None for name in spec.custom_domains):
+        _check_allowed(services, domain)
+        if domain in seen:
+            raise AlreadyExistsError(f"custom domain {domain} is named twice in this app")
+        seen.add(domain)
+        other = services.scheduler.endpoints.find(domain)
+        if other is not None and other.pool.function.app_id != functions[0].app_id:
+            raise AlreadyExistsError(
+                f"custom domain {domain} belongs to app {other.pool.app_name}",
+                hint="stop that app, or deploy it without the domain",
+            )
+
+
+def _check_allowed(services: Services, domain: str) -> None:
+    if not DOMAIN.fullmatch(domain):
+        raise InvalidError(f"custom domain {domain[:80]!r} is no host name in small letters")
+    if _is_of_cluster(services, domain):
+        raise PermissionDeniedError(
+            f"custom domain {domain} is a name of the cluster itself",
+            hint="choose one that is not below web.domain and does not begin with a host's name",
+        )
+    if not services.config.web.allows(domain):
+        raise PermissionDeniedError(
+            f"custom domain {domain} is not allowed on this cluster",
+            hint="an administrator adds it, or a domain above it, to web.custom_domains",
+        )
+
+
+def _is_of_cluster(services: Services, domain: str) -> bool:
+    rows = services.cluster.hosts.values()
+    # Hosts are known by their short names, which any search domain may complete.
+    names = (socket.gethostname(), "localhost", *(row.name for row in rows))
+    return (
+        f".{domain}".endswith((SUFFIX, f".{services.config.web.domain}"))
+        or any(domain.partition(".")[0] == name.lower().partition(".")[0] for name in names)
+        or any(domain == row.address.rpartition(":")[0].lower() for row in rows)
+    )
+
+
+def host_name_of(request: web.BaseRequest) -> str:
+    """The name that a client asks for, without its port."""
+    return request.headers.get("Host", "").lower().partition(":")[0].removesuffix(".")
+
+
+async def keep_certificates(services: Services) -> None:
+    """While this host leads: see that every custom domain has a certificate, if TLS is spoken."""
+    config = services.config.web
+    if config.custom_domains and is_beyond_loopback(config.listen):
+        trust = await services.cluster.found()
+        await services.certificates.keep(trust, services.scheduler.endpoints.domains)
+
+
+async def serve_challenges(services: Services, request: web.BaseRequest) -> web.Response:
+    """Answer on ``web.acme_listen``: the CA gets its proof, all others are sent to the web port."""
+    name, config = host_name_of(request), services.config.web
+    if not (DOMAIN.fullmatch(name) and config.allows(name)):
+        return web.Response(status=404)
+    if challenge := CHALLENGE.fullmatch(request.path):
+        proof = await services.certificates.key_authorization(challenge[1])
+        return web.Response(status=200 if proof else 404, text=proof)
+    location = url_at_domain(config, name) + request.raw_path.removeprefix("/")
+    return web.Response(status=308, headers={"Location": location})
