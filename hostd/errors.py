@@ -14,6 +14,7 @@
     ├── ResourceExhaustedError  a limit was reached
     │   ├── NoCapacityError     no host is large enough, even when idle
     │   ├── StorageFullError    the data directory has no space left
+    │   ├── QuotaExceededError  a volume or its owner may not have more
     │   ├── PayloadTooLargeError
     │   └── QueueFullError      a partition of a Queue has no room
     ├── FileError               a sandbox's file system refused, with its errno
@@ -178,6 +179,13 @@ class StorageFullError(ResourceExhaustedError):
 
     code = "storage_full"
     exit_status = 1
+    http_status = 507
+
+
+class QuotaExceededError(ResourceExhaustedError):
+    """A volume, or all volumes of its owner, would grow beyond a quota; nothing was committed."""
+
+    code = "quota_exceeded"
     http_status = 507
 
 

@@ -6,7 +6,7 @@ from typing import Final, get_args
 
 from aiohttp import web
 
-from hostd.api.admission import check_may
+from hostd.api.admission import caller_of, check_may, identity_of
 from hostd.api.border import check_environment, own_object, unguarded
 from hostd.api.routes import V1, Route, body_of, reply, reply_list
 from hostd.api.services import Services, services_of
@@ -74,11 +74,12 @@ async def create_object(request: web.Request) -> web.Response:
             raise missing(wanted.kind, wanted.name, wanted.environment)
         if wanted.kind == "secret":
             raise InvalidError("a secret is made with its content: PUT /api/v1/secrets")
-        row = await required(services, await _create(services, wanted))
+        owner = "" if caller_of(request) else identity_of(request).user_id
+        row = await required(services, await _create(services, wanted, owner))
     return reply(object_info(row))
 
 
-async def _create(services: Services, wanted: ObjectRequest) -> str:
+async def _create(services: Services, wanted: ObjectRequest, owner: str) -> str:
     now_us = services.clock.wall_us()
     new = new_id(PREFIXES[wanted.kind])
     is_ephemeral = wanted.name is None
@@ -88,6 +89,7 @@ async def _create(services: Services, wanted: ObjectRequest) -> str:
         object_kind=wanted.kind,
         environment=wanted.environment,
         name=wanted.name or new,
+        owner=owner,
         expires_at_us=now_us + HOLDER_SILENT_US_MAX if is_ephemeral else 0,
         must_be_new=wanted.create == "new",
     )

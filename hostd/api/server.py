@@ -48,6 +48,7 @@ from hostd.api import (
     tunnels,
     upgrades,
     users,
+    volume_usage,
     volumes,
     webui,
 )
@@ -104,6 +105,7 @@ ROUTES: tuple[Route, ...] = (
     *sandboxes.ROUTES,
     *sandbox_files.ROUTES,
     *volumes.ROUTES,
+    *volume_usage.ROUTES,
     *stream.ROUTES,
     *events.ROUTES,
     *metrics.ROUTES,

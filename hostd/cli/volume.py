@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import sys
 from typing import TYPE_CHECKING
 
@@ -28,6 +29,12 @@ VERSIONS: Columns = (
     (">SIZE", lambda item: size(item["size_bytes"])),
     ("WRITER", lambda item: item["writer"] or "client"),
     (">AGE", lambda item: age(item["at_us"])),
+)
+USAGE: Columns = (
+    ("NAME", lambda item: item["name"] or "(no owner)"),
+    (">LOGICAL", lambda item: size(item["logical_bytes"])),
+    (">PHYSICAL", lambda item: size(item["physical_bytes"])),
+    (">QUOTA", lambda item: size(item["quota_bytes"])),
 )
 
 
@@ -181,3 +188,59 @@ def restore(settings: Settings, name: str, version: int, environment: str) -> No
     if is_terminal(sys.stdin) and not settings.yes:
         click.confirm(f"Give volume {name} the files of version {version}?", abort=True, err=True)
     _volume(settings, name, environment).restore(version)
+
+
+@command.command("du")
+@click.argument("names", nargs=-1, metavar="[NAME]...")
+@click.option("--by-user", is_flag=True, help="Of each user's volumes, in all environments.")
+@environment_option
+@click.pass_obj
+def usage(settings: Settings, names: tuple[str, ...], by_user: bool, environment: str) -> None:
+    """Show what volumes take.
+
+    LOGICAL is the size of the files now. PHYSICAL has all versions, and equal content once.
+    """
+    if by_user:
+        if names:
+            raise click.UsageError("--by-user takes no names")
+        print_list(settings, settings.request("GET", "/api/v1/volume-usage"), USAGE)
+        return
+    ids = [_volume(settings, name, environment).object_id for name in names]
+    if not names:
+        found = settings.request("GET", f"/api/v1/objects?kind=volume&environment={environment}")
+        ids = [each["id"] for each in found["items"]]
+    items = [settings.request("GET", f"/api/v1/volumes/{each}/usage") for each in ids]
+    print_list(settings, {"items": items, "next_cursor": None}, USAGE)
+
+
+@command.command("quota")
+@click.argument("name")
+@click.argument("limit", metavar="SIZE|none")
+@click.option("--user", "is_user", is_flag=True, help="NAME is a user: for all their volumes.")
+@environment_option
+@click.pass_obj
+def quota(settings: Settings, name: str, limit: str, is_user: bool, environment: str) -> None:
+    """Limit the size of a volume's files: 500M, 2T, or none."""
+    from urllib.parse import quote
+
+    found = re.fullmatch(r"(\d{1,19}(?:\.\d+)?) ?([KMGT]?)(?:I?B)?", limit.upper())
+    if found is None and limit != "none":
+        raise click.UsageError(f"{limit!r:.40} is no size: expected 500M, 2T or none")
+    size_bytes = round(float(found[1]) * 1024 ** "BKMGT".index(found[2] or "B")) if found else None
+    if is_user:
+        subject = f"users/{quote(name, safe='')}"
+    else:
+        subject = f"volumes/{_volume(settings, name, environment).object_id}"
+    settings.client().request("PUT", f"/api/v1/{subject}/quota", {"size_bytes": size_bytes})
+
+
+@command.command("prune")
+@click.argument("name")
+@environment_option
+@click.pass_obj
+def prune(settings: Settings, name: str, environment: str) -> None:
+    """Drop all versions but the newest, so that the space of removed files can be freed."""
+    object_id = _volume(settings, name, environment).object_id
+    if is_terminal(sys.stdin) and not settings.yes:
+        click.confirm(f"Drop the earlier versions of volume {name}?", abort=True, err=True)
+    settings.request("POST", f"/api/v1/volumes/{object_id}/prune")

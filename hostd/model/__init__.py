@@ -154,9 +154,11 @@ from hostd.model.objects import (
     VolumeDone,
     VolumeFile,
     VolumeMount,
+    VolumeQuota,
     VolumeRemove,
     VolumeRestore,
     VolumeUpload,
+    VolumeUsage,
     VolumeVersion,
 )
 from hostd.model.sandboxes import (
@@ -383,9 +385,11 @@ __all__ = [
     "VolumeDone",
     "VolumeFile",
     "VolumeMount",
+    "VolumeQuota",
     "VolumeRemove",
     "VolumeRestore",
     "VolumeUpload",
+    "VolumeUsage",
     "VolumeVersion",
     "WantedResults",
     "WebSpec",

@@ -302,3 +302,22 @@ class VolumeDone(Reply, frozen=True, kw_only=True):
     """The change is durable and others see it."""
 
     version: int
+
+
+class VolumeQuota(Record, frozen=True, kw_only=True):
+    """A limit on logical bytes; None: no limit."""
+
+    size_bytes: Annotated[int, Meta(ge=0, le=1 << 62)] | None
+
+
+class VolumeUsage(Reply, frozen=True, kw_only=True):
+    """What a volume takes, or all volumes of a user."""
+
+    id: str
+    name: str
+    """Both empty: the volumes without an owner."""
+    logical_bytes: int
+    """Sizes of the files in the newest versions."""
+    physical_bytes: int
+    """Blobs of all versions that are kept, each counted once, without replicas."""
+    quota_bytes: int | None

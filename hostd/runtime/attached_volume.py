@@ -22,7 +22,14 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from hostd.clock import Clock
-from hostd.errors import ConflictError, ContainerStartError, Error, InvalidError, NotFoundError
+from hostd.errors import (
+    ConflictError,
+    ContainerStartError,
+    Error,
+    InvalidError,
+    NotFoundError,
+    QuotaExceededError,
+)
 from hostd.fs import Node, Tree, merge_layer
 from hostd.fs.tree import directory
 from hostd.fs.volumes import Known, changes_between, read_layer
@@ -166,6 +173,8 @@ class AttachedVolume:
                 return True  # The volume was deleted: its files are wanted no more.
             except (Error, OSError) as error:
                 log.warning("volume not committed", volume=self.mount.volume_id, error=str(error))
+                if isinstance(error, QuotaExceededError):
+                    break  # Waiting does not help.
                 await asyncio.sleep(LAST_PAUSE_S * 2**attempt)
             else:
                 return True
@@ -202,10 +211,14 @@ class AttachedVolume:
             await self._parts.fs.unmount_rootfs(new)
             raise
         # Written between the commit and the swap: committed now, seen at the next reload.
-        await self._commit()
-        await self._parts.fs.unmount_rootfs(old)
-        self._root, self._seen = new, version
-        self._told, self._known = directory(implicit=True), {}
+        is_saved = False
+        try:
+            await self._commit()
+            is_saved = True
+        finally:  # Even over a quota: the container writes to the new layer from now on.
+            self._root, self._seen = new, version
+            self._told, self._known = directory(implicit=True), {}
+            await self._parts.fs.unmount_rootfs(old, keep_upper=not is_saved)
 
     async def _replace_mount(self, pid: int, source: Path) -> None:
         target = self.mount.path

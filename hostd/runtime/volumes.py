@@ -5,19 +5,21 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
 
 from hostd.clock import Clock
 from hostd.errors import BlobMissingError, ConflictError, NotFoundError
 from hostd.fs import Tree
 from hostd.fs.volumes import empty_volume
-from hostd.ids import ImageId
+from hostd.ids import Digest, ImageId
 from hostd.model import ImageConfig
 from hostd.store import CommitVolume, Store, VersionRow
 from hostd.store.objects import missing
 
 if TYPE_CHECKING:
     from hostd.fs import FileSystem, ImageStore
+
+T = TypeVar("T")
 
 TRIES = 50
 """Of a commit that others overtake. Each try means that another one succeeded."""
@@ -68,13 +70,22 @@ class VolumeWriter:
 
     async def tree(self, image: ImageId) -> Tree:
         """The files of a version, which may have been written on another host."""
+        return await self._read(self._images.tree, image)
+
+    async def blob_sizes(self, image: ImageId) -> dict[Digest, int]:
+        """All that a version takes in the content store: its index holds the small files."""
+        sizes = await self._read(self._images.blob_sizes, image)
+        manifest = self._images.manifest(image)
+        return {**sizes, Digest(manifest.index): manifest.index_bytes}
+
+    async def _read(self, read: Callable[[ImageId], T], image: ImageId) -> T:
         try:
-            return await asyncio.to_thread(self._images.tree, image)
+            return await asyncio.to_thread(read, image)
         except (NotFoundError, BlobMissingError):
             if self._fs is None:
                 raise
             await self._fs.prepare_image(image)
-            return await asyncio.to_thread(self._images.tree, image)
+            return await asyncio.to_thread(read, image)
 
     async def change(
         self,

@@ -26,6 +26,7 @@ CREATE TABLE objects (
     kind           TEXT NOT NULL,      -- dict, queue, secret or volume
     environment    TEXT NOT NULL,
     name           TEXT NOT NULL,      -- of ephemeral ones: the id
+    owner          TEXT NOT NULL,      -- users.id of who made it; '': no user did
     expires_at_us  INTEGER NOT NULL,   -- ephemeral: when the holder counts as gone; 0: never
     created_at_us  INTEGER NOT NULL
 ) STRICT;
@@ -44,6 +45,7 @@ class CreateObject(Change, frozen=True, kw_only=True):
     environment: str
     name: str
     expires_at_us: int = 0
+    owner: str = ""
     must_be_new: bool = False
     """Rejected when another object has the name."""
 
@@ -114,13 +116,14 @@ def create_object(db: sqlite3.Connection, _index: int, command: CreateObject) ->
     if db.execute("SELECT 1 FROM objects WHERE id = ?", (command.id,)).fetchone() is not None:
         return command.id
     db.execute(
-        "INSERT INTO objects (id, kind, environment, name, expires_at_us, created_at_us)"
-        " VALUES (?, ?, ?, ?, ?, ?)",
+        "INSERT INTO objects (id, kind, environment, name, owner, expires_at_us, created_at_us)"
+        " VALUES (?, ?, ?, ?, ?, ?, ?)",
         (
             command.id,
             command.object_kind,
             command.environment,
             command.name,
+            command.owner,
             command.expires_at_us,
             command.at_us,
         ),
@@ -177,7 +180,7 @@ DOMAIN = Domain(
 
 # --- queries --------------------------------------------------------------------------------------
 
-_SELECT = "SELECT id, kind, environment, name, expires_at_us, created_at_us FROM objects "
+_SELECT = "SELECT id, kind, environment, name, expires_at_us, created_at_us, owner FROM objects "
 
 
 @dataclass(frozen=True, slots=True)
@@ -190,6 +193,7 @@ class ObjectRow:
     name: str
     expires_at_us: int
     created_at_us: int
+    owner: str
 
 
 class Objects:

@@ -3,6 +3,9 @@
 Who commits names the version that the change was made from; when another was faster, the command is
 rejected and the change is made again on the newest. A container that goes on working writes a
 version every few seconds: of those only the last stays.
+
+Quotas count the sizes of the files in newest versions: the state knows them, so commits that race
+on several hosts cannot pass a quota together, and removing files always makes room.
 """
 
 from __future__ import annotations
@@ -10,7 +13,7 @@ from __future__ import annotations
 import sqlite3
 from dataclasses import dataclass
 
-from hostd.errors import ConflictError
+from hostd.errors import ConflictError, QuotaExceededError
 from hostd.ids import ImageId
 from hostd.store import objects
 from hostd.store.change import Change, Domain, Reject
@@ -31,14 +34,19 @@ CREATE TABLE volume_versions (
     at_us       INTEGER NOT NULL,
     PRIMARY KEY (volume_id, version)
 ) STRICT;
+CREATE TABLE quotas (
+    subject     TEXT PRIMARY KEY,      -- objects.id of a volume, or users.id for all that they own
+    size_bytes  INTEGER NOT NULL
+) STRICT;
 CREATE TRIGGER volume_versions_go AFTER DELETE ON objects WHEN old.kind = 'volume' BEGIN
     DELETE FROM volume_versions WHERE volume_id = old.id;
+    DELETE FROM quotas WHERE subject = old.id;
 END;
 """
 
 
 class CommitVolume(Change, frozen=True, kw_only=True):
-    """Append a version; its proposer learns the number. Rejected when it is taken."""
+    """Append a version; its proposer learns the number. Rejected when taken, or over a quota."""
 
     volume_id: str
     version: int
@@ -48,6 +56,59 @@ class CommitVolume(Change, frozen=True, kw_only=True):
     size_bytes: int
     writer: str = ""
     is_draft: bool = False
+
+
+class SetQuota(Change, frozen=True, kw_only=True):
+    """Limit a volume, or the volumes of a user; None: no limit."""
+
+    subject: str
+    size_bytes: int | None
+
+
+class PruneVolume(Change, frozen=True, kw_only=True):
+    """Drop the versions before this one; its proposer learns how many."""
+
+    volume_id: str
+    version: int
+
+
+_USED = """
+SELECT coalesce(sum((
+    SELECT size_bytes FROM volume_versions WHERE volume_id = o.id ORDER BY version DESC LIMIT 1
+)), 0) FROM objects o WHERE o.kind = 'volume' AND ? IN (o.id, o.owner)
+"""
+
+
+def _check_quotas(db: sqlite3.Connection, command: CommitVolume) -> None:
+    quotas = db.execute(
+        "SELECT q.subject, q.size_bytes, o.name, u.name FROM objects o"
+        " LEFT JOIN users u ON u.id = o.owner JOIN quotas q ON q.subject IN (o.id, u.id)"
+        " WHERE o.id = ? ORDER BY q.subject",
+        (command.volume_id,),
+    ).fetchall()
+    for subject, limit, volume, user in quotas:
+        growth = command.size_bytes - db.execute(_USED, (command.volume_id,)).fetchone()[0]
+        total = db.execute(_USED, (subject,)).fetchone()[0] + growth
+        if growth > 0 and total > limit:
+            what = f"volume {volume}" if subject == command.volume_id else f"the volumes of {user}"
+            raise Reject(
+                QuotaExceededError(
+                    f"{what} would have {total:,} bytes, the quota is {limit:,}",
+                    hint="remove files, or ask an operator for more: hostctl volume quota",
+                )
+            )
+
+
+def _set_quota(db: sqlite3.Connection, _index: int, command: SetQuota) -> None:
+    db.execute("DELETE FROM quotas WHERE subject = ?", (command.subject,))
+    if command.size_bytes is not None:
+        values = (command.subject, command.size_bytes)
+        db.execute("INSERT INTO quotas (subject, size_bytes) VALUES (?, ?)", values)
+
+
+def _prune(db: sqlite3.Connection, _index: int, command: PruneVolume) -> int:
+    sql = "DELETE FROM volume_versions WHERE volume_id = ? AND version < ?"
+    return db.execute(sql, (command.volume_id, command.version)).rowcount
 
 
 def _commit(db: sqlite3.Connection, _index: int, command: CommitVolume) -> int:
@@ -63,6 +124,7 @@ def _commit(db: sqlite3.Connection, _index: int, command: CommitVolume) -> int:
     if command.version != last[0] + 1:
         text = f"volume {command.volume_id} is at version {last[0]}, not {command.version - 1}"
         raise Reject(ConflictError(text))
+    _check_quotas(db, command)
     db.execute(
         "INSERT INTO volume_versions"
         " (volume_id, version, image_id, entries, size_bytes, writer, is_draft, at_us)"
@@ -89,7 +151,9 @@ def _commit(db: sqlite3.Connection, _index: int, command: CommitVolume) -> int:
     return command.version
 
 
-DOMAIN = Domain(tables=TABLES, commands={CommitVolume: _commit})
+DOMAIN = Domain(
+    tables=TABLES, commands={CommitVolume: _commit, SetQuota: _set_quota, PruneVolume: _prune}
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,3 +195,8 @@ class Volumes:
         """All versions that are kept, newest first."""
         rows = await self._reader.rows(_SELECT + "ORDER BY version DESC", (volume_id,))
         return [VersionRow(*row) for row in rows]
+
+    async def quotas(self) -> dict[str, int]:
+        """In bytes, by the id of a volume or a user."""
+        rows = await self._reader.rows("SELECT subject, size_bytes FROM quotas", ())
+        return {row[0]: row[1] for row in rows}

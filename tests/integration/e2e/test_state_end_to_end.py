@@ -40,6 +40,11 @@ def test_volumes_are_written_committed_and_reloaded(daemon):
             batch.put_file(__file__, "from-client")
         with pytest.raises(RuntimeError, match="/data/a/x is open"):
             stateful.look.remote("from-client", hold="a/x")
+        quota = f"/api/v1/volumes/{data.object_id}/quota"
+        daemon.client().request("PUT", quota, {"size_bytes": 0})
+        with pytest.raises(hostd.exception.QuotaExceededError):
+            stateful.write.remote("over", "over")
+        daemon.client().request("PUT", quota, {"size_bytes": None})
         stateful.write.remote("late", "late", commit=False)
         # Without a commit of its own: every few seconds, and at the end of the container.
         deadline = time.monotonic() + 60

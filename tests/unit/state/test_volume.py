@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import io
+import json
+from contextlib import closing
 
 import pytest
 
 import hostd
 from hostd.cli.group import run_command_line
-from hostd.errors import InvalidError, NotFoundError
+from hostd.errors import InvalidError, NotFoundError, QuotaExceededError
 from hostd.sdk.client import Client
 
 pytestmark = pytest.mark.usefixtures("host")
@@ -132,3 +134,62 @@ def test_commands_move_files_in_and_out(tmp_path, capfdbinary):
     assert b"in" in hostctl("ls", "files")
     hostctl("delete", "files")
     hostctl("ls", "files", status=3)
+
+
+def put(volume, **files):
+    with volume.batch_upload(force=True) as batch:
+        for name, data in files.items():
+            batch.put_file(io.BytesIO(data), name)
+
+
+def usage(capfd, name, *arguments):
+    """Logical and physical, in whole megabytes: indexes are far smaller."""
+    capfd.readouterr()
+    assert run_command_line(["volume", "du", *arguments, "-o", "json"]) == 0
+    [item] = [each for each in json.loads(capfd.readouterr().out)["items"] if each["name"] == name]
+    return item["logical_bytes"] // 10**6, item["physical_bytes"] // 10**6
+
+
+def test_usage_counts_each_blob_once_until_its_versions_are_pruned(volume, capfd):
+    name, same = volume.object_id, b"s" * 10**6
+    put(volume, a=same, b=same, c=b"c" * 10**6)
+    assert usage(capfd, name) == (3, 2)
+    volume.remove_file("c")
+    assert usage(capfd, name, name) == (2, 2)
+    assert run_command_line(["volume", "prune", name, "--yes"]) == 0
+    assert (usage(capfd, name), read(volume, "b")) == ((2, 1), same)
+
+
+def test_a_volume_over_its_quota_can_only_shrink(volume):
+    put(volume, a=b"a" * 2000, b=b"b")
+    assert run_command_line(["volume", "quota", volume.object_id, "1K"]) == 0
+    volume.remove_file("b")
+    for grow in (
+        lambda: put(volume, c=b"c"),
+        lambda: volume.copy_files(["a"], "c"),
+        lambda: volume.restore(1),
+    ):
+        with pytest.raises(QuotaExceededError, match="quota is 1,024"):
+            grow()
+    assert paths(volume) == ["a"]
+    assert run_command_line(["volume", "quota", volume.object_id, "much"]) == 2
+    assert run_command_line(["volume", "quota", volume.object_id, "none"]) == 0
+    volume.restore(1)
+
+
+def test_the_volumes_of_a_user_count_together(host, capfd):
+    ask = Client.shared().request
+    ask("POST", "/api/v1/users", {"name": "ada"})
+    token = ask("POST", "/api/v1/tokens", {"user": "ada"})["token"]
+    assert run_command_line(["volume", "quota", "--user", "ada", "2000000"]) == 0
+    with (
+        closing(Client(url=host.url, token=token)) as ada,
+        hostd.Volume.ephemeral(client=ada) as one,
+        hostd.Volume.ephemeral(client=ada) as two,
+    ):
+        put(one, a=b"s" * 10**6)
+        put(two, a=b"s" * 10**6)
+        assert usage(capfd, "ada", "--by-user") == (2, 1)
+        with pytest.raises(QuotaExceededError, match="volumes of ada"):
+            put(two, b=b"b")
+    ask("DELETE", "/api/v1/users/ada")
