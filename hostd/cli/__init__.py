@@ -50,6 +50,7 @@ COMMANDS: dict[str, tuple[str, str, str]] = {
     "dict": ("dict", "Look at dicts and what they hold.", "Things"),
     "queue": ("queue", "Look at queues and what waits in them.", "Things"),
     "volume": ("volume", "Keep files for containers; look at them from here.", "Things"),
+    "fetch": ("fetch", "Put a model or data set of Hugging Face into the model cache.", "Things"),
     "secret": ("secret", "Keep environment variables for containers.", "Things"),
     "host": ("host", "Look at the cluster's hosts; add, rest and remove them.", "Things"),
     "user": ("user", "Decide who may use the cluster, and for what.", "Access"),

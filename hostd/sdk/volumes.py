@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 CHUNK_BYTES = 8 << 20
 """Of a file that is read: one request each, so that a broken connection costs one."""
 FILE_BYTES_MAX = VERSION_MAX = 1 << 62
+MODEL_CACHE = "model-cache"
 
 
 class FileEntry:
@@ -72,6 +73,15 @@ class Volume(StoredObject):
     objects = objects_of_class()
     read_only = False
     sub_path = ""
+
+    @classmethod
+    def model_cache(
+        cls, *, environment_name: str | None = None, client: Client | None = None
+    ) -> Self:
+        """The volume that ``hostctl fetch`` fills, for ``/root/.cache/huggingface/hub``."""
+        return cls.from_name(
+            MODEL_CACHE, environment_name=environment_name, create_if_missing=True, client=client
+        )
 
     def with_mount_options(
         self, *, read_only: bool | None = None, sub_path: str | None = None
