@@ -12,6 +12,7 @@ a request waits PARKED_S for somebody who asks again.
 from __future__ import annotations
 
 import asyncio
+import math
 import secrets
 import ssl
 from collections.abc import Coroutine
@@ -27,6 +28,7 @@ from multidict import CIMultiDict
 from hostd.api.custom_domains import host_name_of, serve_challenges
 from hostd.api.forwarding import forward, leading, scheme_of, seen_from
 from hostd.api.proxy_auth import check_proxy_auth, drop_tokens
+from hostd.api.rate_limit import RateLimits
 from hostd.api.services import Services
 from hostd.api.web_exchange import (
     MESSAGE_BYTES_MAX,
@@ -85,6 +87,7 @@ class WebServer:
         self._config = services.config.web
         self._client = WebClient(services.launcher.web, services.scheduler)
         self._parked: dict[str, Parked] = {}
+        self._rates = RateLimits()
         self._tasks: asyncio.TaskGroup | None = None
         server = web.Server(self._serve, handler_cancellation=True, access_log=None)
         self._runner = web.ServerRunner(server, shutdown_timeout=SHUTDOWN_TIMEOUT_S)
@@ -153,6 +156,11 @@ class WebServer:
         await self._admit(request, place.endpoint)
         if (again := request.query.get(RESULT_PARAMETER)) is not None:
             return await self._take_up(request, again)
+        if (rate := place.endpoint.spec.rate_limit) is not None:
+            now_us = self._services.clock.monotonic_us()
+            if wait_s := self._rates.take(place.endpoint.label, rate, now_us=now_us):
+                error = ResourceExhaustedError(f"this endpoint takes {rate:g} requests a second")
+                return _problem(error, retry_after_s=math.ceil(wait_s))
         if request.headers.get("Upgrade", "").lower() == "websocket":
             return await self._websocket(request, place)
         return await self._http(request, place)
@@ -399,7 +407,7 @@ def _plain(status: int, text: str) -> web.Response:
     return web.Response(status=status, text=text + "\n")
 
 
-def _problem(error: Error) -> web.Response:
+def _problem(error: Error, *, retry_after_s: int = 1) -> web.Response:
     """What strangers may know of a failure: its kind. The rest is for ``hostctl logs``."""
     public = {
         "resource_exhausted": error.text,
@@ -411,7 +419,7 @@ def _problem(error: Error) -> web.Response:
     text = public.get(error.code, unknown)
     status = 502 if error.code in ENDED else error.http_status
     status = 500 if status == 422 else status
-    headers = {"Retry-After": "1"} if status in (429, 503) else None
+    headers = {"Retry-After": str(retry_after_s)} if status in (429, 503) else None
     document = to_problem(type(error)(text)) | {"status": status}
     return web.Response(
         body=msgspec.json.encode(document),

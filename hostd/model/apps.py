@@ -38,6 +38,8 @@ class WebSpec(Record, frozen=True, kw_only=True):
     """More host names that it answers at, in a deployed app."""
     requires_proxy_auth: bool = False
     """Requests must bring a proxy auth token, or a token of the API."""
+    rate_limit: Annotated[float, Meta(ge=0.001, le=1_000_000)] | None = None
+    """Requests per second, of all clients together."""
     method: str = "GET"
     docs: bool = False
     """fastapi: which requests it answers, and whether it has /docs."""

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
 METHOD = "_server"
 WINDOW_S_MAX = 3_600
-OF_ENDPOINTS = ("label", "custom_domains")
+OF_ENDPOINTS = ("label", "custom_domains", "rate_limit")
 """Keywords that are passed on to ``@web_server``."""
 OF_CALLS = frozenset(("retries", "single_use_containers"))
 """Keywords of ``@app.cls`` that a server does not have."""

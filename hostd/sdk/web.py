@@ -30,6 +30,7 @@ def fastapi_endpoint(
     custom_domains: Sequence[str] | None = None,
     docs: bool = False,
     requires_proxy_auth: bool = False,
+    rate_limit: float | None = None,
 ) -> Callable[[F], F]:
     """Answer requests with what the function returns; needs FastAPI in the image."""
     if method not in METHODS:
@@ -37,7 +38,7 @@ def fastapi_endpoint(
             f"method is {method!r:.80}, expected one of {', '.join(sorted(METHODS))}"
         )
     fields: dict[str, object] = {"kind": "fastapi", "method": method, "docs": flag("docs", docs)}
-    common = _common(label, custom_domains, requires_proxy_auth)
+    common = _common(label, custom_domains, requires_proxy_auth, rate_limit)
     return _decorator("fastapi_endpoint", _missing_parentheses, {**fields, **common})
 
 
@@ -48,9 +49,10 @@ def asgi_app(
     label: str | None = None,
     custom_domains: Sequence[str] | None = None,
     requires_proxy_auth: bool = False,
+    rate_limit: float | None = None,
 ) -> Callable[[F], F]:
     """Serve the ASGI app that the function returns: FastAPI, Starlette, Django, Litestar, …"""
-    fields = {"kind": "asgi", **_common(label, custom_domains, requires_proxy_auth)}
+    fields = {"kind": "asgi", **_common(label, custom_domains, requires_proxy_auth, rate_limit)}
     return _decorator("asgi_app", _missing_parentheses, fields)
 
 
@@ -61,9 +63,10 @@ def wsgi_app(
     label: str | None = None,
     custom_domains: Sequence[str] | None = None,
     requires_proxy_auth: bool = False,
+    rate_limit: float | None = None,
 ) -> Callable[[F], F]:
     """Serve the WSGI app that the function returns: Flask, Django, …"""
-    fields = {"kind": "wsgi", **_common(label, custom_domains, requires_proxy_auth)}
+    fields = {"kind": "wsgi", **_common(label, custom_domains, requires_proxy_auth, rate_limit)}
     return _decorator("wsgi_app", _missing_parentheses, fields)
 
 
@@ -74,6 +77,7 @@ def web_server(
     label: str | None = None,
     custom_domains: Sequence[str] | None = None,
     requires_proxy_auth: bool = False,
+    rate_limit: float | None = None,
 ) -> Callable[[F], F]:
     """Pass requests on to a server that the function starts, on this port, and then returns."""
     if callable(port):
@@ -83,17 +87,22 @@ def web_server(
         "port": whole_number("port", port, 1, 65_535),
         "startup_timeout_s": number("startup_timeout", startup_timeout, 0.001, 86_400),
     }
-    common = _common(label, custom_domains, requires_proxy_auth)
+    common = _common(label, custom_domains, requires_proxy_auth, rate_limit)
     return _decorator("web_server", None, {**fields, **common})
 
 
 def _common(
-    label: str | None, custom_domains: Sequence[str] | None, requires_proxy_auth: bool
+    label: str | None,
+    custom_domains: Sequence[str] | None,
+    requires_proxy_auth: bool,
+    rate_limit: float | None,
 ) -> dict[str, object]:
     needs_auth = flag("requires_proxy_auth", requires_proxy_auth)
     fields: dict[str, object] = {"requires_proxy_auth": needs_auth}
     if custom_domains is not None:
         fields["custom_domains"] = [_domain(d) for d in items_of("custom_domains", custom_domains)]
+    if rate_limit is not None:
+        fields["rate_limit"] = number("rate_limit", rate_limit, 0.001, 1_000_000)
     if label is not None:
         rest = label.replace("-", "a") if isinstance(label, str) else ""
         if not rest.isascii() or not rest.isalnum() or rest != rest.lower() or len(label) > 59:

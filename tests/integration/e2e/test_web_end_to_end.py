@@ -137,6 +137,12 @@ def test_a_proxy_token_opens_its_environments_until_it_is_revoked(urls, daemon):
     assert status(token) == 401
 
 
+def test_a_request_beyond_the_rate_limit_is_status_429(urls):
+    assert fetch(urls["rare"])[0] == 200
+    status, headers, _ = fetch(urls["rare"])
+    assert (status, "Retry-After" in headers) == (429, True)
+
+
 def test_websockets(urls):
     async def converse():
         async with aiohttp.ClientSession() as session:

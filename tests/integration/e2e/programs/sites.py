@@ -124,6 +124,12 @@ def guarded():
 
 
 @app.function()
+@hostd.asgi_app(rate_limit=0.001)
+def rare():
+    return site
+
+
+@app.function()
 def tunnelled(text: str):
     with socket.create_server(("0.0.0.0", 7777)) as server, hostd.forward(7777) as tunnel:
         yield tunnel.url
