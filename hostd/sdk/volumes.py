@@ -75,6 +75,26 @@ class Volume(StoredObject):
     sub_path = ""
 
     @classmethod
+    def from_name(
+        cls,
+        name: str,
+        *,
+        environment_name: str | None = None,
+        create_if_missing: bool = False,
+        version: int | None = None,
+        client: Client | None = None,
+    ) -> Self:
+        """The volume with this name. ``version`` is Modal's format, 1 or 2: here they are one."""
+        if version is not None:
+            whole_number("version", version, 1, 2)
+        return super().from_name(
+            name,
+            environment_name=environment_name,
+            create_if_missing=create_if_missing,
+            client=client,
+        )
+
+    @classmethod
     def model_cache(
         cls, *, environment_name: str | None = None, client: Client | None = None
     ) -> Self:

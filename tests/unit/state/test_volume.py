@@ -193,3 +193,8 @@ def test_the_volumes_of_a_user_count_together(host, capfd):
         with pytest.raises(QuotaExceededError, match="volumes of ada"):
             put(two, b=b"b")
     ask("DELETE", "/api/v1/users/ada")
+
+
+def test_both_formats_of_modal_mean_the_same_volume(volume):
+    found = {hostd.Volume.from_name(volume.object_id, version=n).object_id for n in (1, 2)}
+    assert found == {volume.object_id}
