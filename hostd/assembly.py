@@ -337,8 +337,9 @@ class Assembly:
     def _services(self) -> Services:
         listen = self.config.web.listen.rpartition(":")[0] or "127.0.0.1"
         is_any = listen in ANY_ADDRESS
+        tls = PeopleTLS(self.config, self.cluster, self.clock)
         tunnels = Tunnels(
-            listen, shown=self.cluster.address.rpartition(":")[0] if is_any else listen
+            listen, tls, shown=self.cluster.address.rpartition(":")[0] if is_any else listen
         )
         sandboxes = Sandboxes(
             runtime=self.runtime,
@@ -387,7 +388,7 @@ class Assembly:
             cluster=self.cluster,
             everywhere=self.everywhere,
             copies=self.copies,
-            tls=PeopleTLS(self.config, self.cluster, self.clock),
+            tls=tls,
             certificates=DomainCertificates(
                 self.config.web, store=self.store, sealer=self.sealer, clock=self.clock
             ),

@@ -124,9 +124,7 @@ async def forward(
     relay = services.cluster.relay
     assert relay is not None, "a host that is alone leads"
     socket = relay.path(host_id, target)
-    unsent = _HOP_BY_HOP | {FORWARDED.lower(), "x-forwarded-for", "x-forwarded-proto"}
-    headers = {k: v for k, v in request.headers.items() if k.lower() not in unsent}
-    headers |= identity_header(request)
+    headers = end_to_end(request) | identity_header(request)
     if path:
         headers[HERE] = "1"
     if target == "web":
@@ -140,9 +138,7 @@ async def forward(
         connector=connector, timeout=timeout, auto_decompress=False
     ) as session:
         try:
-            if request.headers.get("Upgrade", "").lower() == "websocket":
-                return await _forward_socket(request, session, path, headers)
-            return await _forward_request(request, session, path, headers)
+            return await proxy(request, session, url=f"http://localhost{path}", headers=headers)
         except aiohttp.ClientError as error:
             raise ConnectionError(f"host {host_id} did not answer: {error}") from error
 
@@ -157,6 +153,26 @@ def session_with(services: Services, host_id: HostId, *, timeout_s: float) -> ai
         headers={HERE: "1"},
         raise_for_status=True,
     )
+
+
+def end_to_end(request: web.BaseRequest) -> dict[str, str]:
+    """The headers that a proxy passes on."""
+    unsent = _HOP_BY_HOP | {FORWARDED.lower(), "x-forwarded-for", "x-forwarded-proto"}
+    return {k: v for k, v in request.headers.items() if k.lower() not in unsent}
+
+
+async def proxy(
+    request: web.BaseRequest,
+    session: aiohttp.ClientSession,
+    *,
+    url: str,
+    headers: dict[str, str],
+    message_bytes_max: int = 0,
+) -> web.StreamResponse:
+    """Stream a request or WebSocket to a server, and its answer back; aiohttp.ClientError."""
+    if request.headers.get("Upgrade", "").lower() == "websocket":
+        return await _forward_socket(request, session, url, headers, message_bytes_max)
+    return await _forward_request(request, session, url, headers)
 
 
 def seen_from(request: web.BaseRequest) -> str:
@@ -178,11 +194,11 @@ async def _body_of(request: web.BaseRequest) -> bytes | AsyncIterator[bytes] | N
 
 
 async def _forward_request(
-    request: web.BaseRequest, session: aiohttp.ClientSession, path: str, headers: dict[str, str]
+    request: web.BaseRequest, session: aiohttp.ClientSession, url: str, headers: dict[str, str]
 ) -> web.StreamResponse:
     async with session.request(
         request.method,
-        f"http://localhost{path}",
+        url,
         headers=headers,
         data=await _body_of(request),
         allow_redirects=False,
@@ -200,21 +216,24 @@ async def _forward_request(
 
 
 async def _forward_socket(
-    request: web.BaseRequest, session: aiohttp.ClientSession, path: str, headers: dict[str, str]
+    request: web.BaseRequest,
+    session: aiohttp.ClientSession,
+    url: str,
+    headers: dict[str, str],
+    bytes_max: int,
 ) -> web.StreamResponse:
     kept = {k: v for k, v in headers.items() if not k.lower().startswith("sec-websocket")}
-    url = f"http://localhost{path}"
     offered = request.headers.get("Sec-WebSocket-Protocol", "").split(",")
     protocols = [name.strip() for name in offered if name.strip()]
     try:
         there = await session.ws_connect(
-            url, headers=kept, protocols=protocols, max_msg_size=0, compress=0
+            url, headers=kept, protocols=protocols, max_msg_size=bytes_max, compress=0
         )
     except aiohttp.WSServerHandshakeError as refused:
         return web.Response(status=refused.status)
     async with there:
         chosen = (there.protocol,) if there.protocol else ()
-        here = web.WebSocketResponse(protocols=chosen, max_msg_size=0, compress=False)
+        here = web.WebSocketResponse(protocols=chosen, max_msg_size=bytes_max, compress=False)
         request[BEGUN] = True
         await here.prepare(request)
         async with asyncio.TaskGroup() as tasks:

@@ -24,7 +24,6 @@ from hostd.model import (
     SandboxRequest,
     SnapshotReply,
     TagsRequest,
-    Tunnel,
 )
 from hostd.peer.people import is_beyond_loopback
 from hostd.sandbox import TERMINATED, Sandbox, SandboxProcess
@@ -57,7 +56,7 @@ def info_of(services: Services, row: SandboxRow) -> SandboxInfo:
         ended_at_us=row.ended_at_us,
         returncode=row.returncode,
         reason=row.reason,
-        tunnels=[Tunnel(port=t.port, host=t.host, host_port=t.host_port) for t in tunnels],
+        tunnels=tunnels,
     )
 
 
@@ -117,7 +116,7 @@ async def _host_for(services: Services, wanted: SandboxRequest, image: ImageId) 
     Raises:
         ResourceExhaustedError: every host has as many as it may.
     """
-    if wanted.ports and not is_beyond_loopback(services.config.web.listen):
+    if wanted.tunnels and not is_beyond_loopback(services.config.web.listen):
         return services.host_id  # On another host nobody could reach them.
     running = Counter(row.host_id for row in await services.store.sandboxes.all(ended=False))
     most = services.config.limits.sandboxes_max

@@ -15,7 +15,8 @@ from hostd.errors import NotFoundError, SandboxTerminatedError
 
 if TYPE_CHECKING:
     from hostd.sdk.image import Image
-    from hostd.sdk.sandbox import Sandbox, Tunnel
+    from hostd.sdk.sandbox import Sandbox
+    from hostd.sdk.sandbox_network import Tunnel
 
 APP = "jupyter"
 PORT = 8888

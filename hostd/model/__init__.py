@@ -162,9 +162,13 @@ from hostd.model.objects import (
     VolumeVersion,
 )
 from hostd.model.sandboxes import (
+    ConnectToken,
+    ConnectTokenRequest,
+    Denial,
     FileEvent,
     FileInfo,
     FileRequest,
+    OutboundPolicy,
     ProcessInfo,
     ProcessRequest,
     SandboxInfo,
@@ -172,6 +176,7 @@ from hostd.model.sandboxes import (
     SnapshotReply,
     TagsRequest,
     Tunnel,
+    TunnelKind,
 )
 from hostd.model.schedules import FireInfo, Schedule, ScheduleInfo
 from hostd.model.stream import (
@@ -354,6 +359,11 @@ __all__ = [
     "RollbackRequest",
     "Run",
     "SandboxInfo",
+    "ConnectToken",
+    "ConnectTokenRequest",
+    "Denial",
+    "OutboundPolicy",
+    "TunnelKind",
     "SandboxRequest",
     "Schedule",
     "ScheduleInfo",

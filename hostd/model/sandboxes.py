@@ -13,6 +13,11 @@ CIDR = Annotated[str, Meta(pattern=r"^[0-9.]{7,15}(/[0-9]{1,2})?$")]
 Port = Annotated[int, Meta(ge=1, le=65_535)]
 Tags = dict[Annotated[str, Meta(min_length=1, max_length=64)], Annotated[str, Meta(max_length=256)]]
 Isolation = Literal["auto", "runc", "gvisor"]
+TunnelKind = Literal["tcp", "tls", "h2"]
+"""Bytes untouched; TLS ends at the host; the same, and clients are offered HTTP/2 (ALPN)."""
+Networks = Annotated[list[CIDR], Meta(max_length=100)]
+Domain = Annotated[str, Meta(pattern=r"^(\*|[a-z0-9_-]+)(\.[a-z0-9_-]+)*$", max_length=253)]
+Domains = Annotated[list[Domain], Meta(max_length=100)]
 
 
 class SandboxRequest(Record, frozen=True, kw_only=True):
@@ -36,11 +41,54 @@ class SandboxRequest(Record, frozen=True, kw_only=True):
     cpu_limit: Annotated[float, Meta(gt=0, le=1024)] | None = None
     memory_limit_mib: Annotated[int, Meta(ge=16, le=1 << 24)] | None = None
     block_network: bool = False
-    cidr_allowlist: Annotated[list[CIDR], Meta(max_length=100)] | None = None
-    """What it may reach; everything else is refused. None: the internet, but not the LAN."""
+    cidr_allowlist: Networks | None = None
+    domain_allowlist: Domains | None = None
+    """Both as in OutboundPolicy."""
+    inbound_cidr_allowlist: Networks | None = None
+    """Who may connect to its tunnels; None: whoever reaches them."""
     ports: Annotated[list[Port], Meta(max_length=16)] = []
     """Ports of its servers that get an address outside."""
+    tls_ports: Annotated[list[Port], Meta(max_length=16)] = []
+    h2_ports: Annotated[list[Port], Meta(max_length=16)] = []
+    """The same with TLS; see TunnelKind."""
     isolation: Isolation = "auto"
+
+    def __post_init__(self) -> None:
+        if len(self.tunnels) < sum(
+            len({*of}) for of in (self.ports, self.tls_ports, self.h2_ports)
+        ):
+            raise ValueError("a port is in more than one of ports, tls_ports and h2_ports")
+
+    @property
+    def tunnels(self) -> dict[int, TunnelKind]:
+        """All ports that get an address outside."""
+        kinds: dict[TunnelKind, list[int]]
+        kinds = {"tcp": self.ports, "tls": self.tls_ports, "h2": self.h2_ports}
+        return {port: kind for kind, ports in kinds.items() for port in ports}
+
+
+class OutboundPolicy(Record, frozen=True, kw_only=True):
+    """What a sandbox may reach: what either list has; without both the internet. Never the LAN."""
+
+    cidr_allowlist: Networks | None = None
+    domain_allowlist: Domains | None = None
+    """``*.example.org`` means that domain and all below it."""
+
+
+class Denial(Reply, frozen=True, kw_only=True):
+    """Something that a sandbox's network policy refused, once or more."""
+
+    kind: Literal["domain", "outbound", "inbound"]
+    target: str
+    """The name that was looked up, ``address:port`` that was dialled, or the client's address."""
+
+
+class ConnectTokenRequest(Record, frozen=True, kw_only=True):
+    """Let somebody use an HTTP server in a sandbox."""
+
+    port: Port = 8080
+    user_metadata: Annotated[str, Meta(pattern=r"^[ -~]*$(?!\n)", max_length=512)] = ""
+    """The server gets it with each request, as the header X-Verified-User-Data."""
 
 
 class TagsRequest(Record, frozen=True, kw_only=True):
@@ -56,6 +104,16 @@ class Tunnel(Reply, frozen=True, kw_only=True):
     """In the container."""
     host: str
     host_port: int
+    kind: TunnelKind = "tcp"
+    ca: str = ""
+    """Who signed its certificate (PEM); empty: it has that of the site, or none."""
+
+
+class ConnectToken(Reply, frozen=True, kw_only=True):
+    """An address for HTTPS and the token that it asks for; good until the sandbox ends."""
+
+    tunnel: Tunnel
+    token: str
 
 
 class SandboxInfo(Reply, frozen=True, kw_only=True):

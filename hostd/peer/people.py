@@ -13,13 +13,22 @@ import datetime
 import ipaddress
 import socket
 import ssl
+import tempfile
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from hostd.errors import ConfigError
 from hostd.log import get_logger
 from hostd.peer.joining import PKI
-from hostd.peer.trust import HOST_CERTIFICATE, HOST_KEY, write_secret
+from hostd.peer.trust import (
+    HOST_CERTIFICATE,
+    HOST_KEY,
+    key_text,
+    make_ca,
+    new_key,
+    sign_server,
+    write_secret,
+)
 
 if TYPE_CHECKING:
     from hostd.clock import Clock
@@ -99,6 +108,34 @@ class PeopleTLS:
         await self.look()
         return self._context
 
+    async def for_tunnel(self) -> tuple[ssl.SSLContext, str]:
+        """A new context with this host's certificate, and ``ca_certificate`` to check it with.
+
+        Raises:
+            ConfigError: the site's certificate cannot be used.
+        """
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        if not self.is_of_site and self._cluster.trust is None:
+            return context, self._load_temporary(context)
+        await self.look()
+        certificate, key = self._files()
+        context.load_cert_chain(certificate, key if key.name else None)
+        return context, self.ca_certificate
+
+    def _load_temporary(self, context: ssl.SSLContext) -> str:
+        """Use a CA for this one context; returns it.
+
+        Making the cluster's CA would open the port for other hosts, which is up to an admin.
+        """
+        now = datetime.datetime.fromtimestamp(self._clock.wall_us() / 1e6, datetime.UTC)
+        ca, ca_key = make_ca("hostd tunnel", now)
+        key, names = new_key(), ["localhost", "127.0.0.1", "::1"]
+        with tempfile.NamedTemporaryFile("w", dir=self._config.run_dir) as file:
+            file.write(key_text(key) + sign_server(ca, ca_key, key.public_key(), names, now))
+            file.flush()
+            context.load_cert_chain(file.name)
+        return ca
+
     async def run(self) -> None:
         """Use new certificates for new connections, until cancelled."""
         while True:
@@ -115,10 +152,7 @@ class PeopleTLS:
         Raises:
             ConfigError: the site's certificate cannot be used; the one before stays.
         """
-        if self.is_of_site:
-            certificate, key = Path(self._config.api.certificate), Path(self._config.api.key)
-        else:
-            certificate, key = self._own()
+        certificate, key = self._files()
         try:
             if (changed := certificate.stat().st_mtime) != self._seen:
                 self._context.load_cert_chain(certificate, key if key.name else None)
@@ -128,6 +162,11 @@ class PeopleTLS:
                 f"api.certificate {certificate} cannot be used: {error}",
                 hint="api.certificate is a PEM file with the chain, api.key one with its key",
             ) from error
+
+    def _files(self) -> tuple[Path, Path]:
+        if self.is_of_site:
+            return Path(self._config.api.certificate), Path(self._config.api.key)
+        return self._own()
 
     def _own(self) -> tuple[Path, Path]:
         """A certificate by the cluster's CA; new at each start, as names change, and when due."""

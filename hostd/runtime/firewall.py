@@ -22,6 +22,8 @@ from hostd.errors import InvalidError
 from hostd.runtime.resolver import Resolver
 
 NFT_TIMEOUT_S = 10.0
+DENIED_MAX = 4_096
+"""Refused destinations that the kernel notes between two looks; more are only refused."""
 _OUTPUT_HANDLES = 1 << 3  # NFT_CTX_OUTPUT_HANDLE of libnftables.h.
 
 CLOSED_IPV4 = (
@@ -62,7 +64,7 @@ def allowable(text: str) -> ipaddress.IPv4Network:
         InvalidError: no IPv4 network.
     """
     try:
-        return ipaddress.IPv4Network(text)
+        return ipaddress.IPv4Network(text, strict=False)
     except ValueError as error:
         raise InvalidError(
             f"{text!r} is no IPv4 network such as 198.51.100.0/24: {error}"
@@ -71,6 +73,15 @@ def allowable(text: str) -> ipaddress.IPv4Network:
 
 class FirewallError(OSError):
     """nft refused a change; the text is its own."""
+
+
+@dataclass(frozen=True, slots=True)
+class Limit:
+    """All that one container may reach, as far as it is open to containers at all."""
+
+    networks: tuple[ipaddress.IPv4Network, ...]
+    dns_port: int | None = None
+    """Its DNS queries go to this UDP port of the gateway, whichever server they are meant for."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,21 +117,23 @@ class Rules:
         pairs = ", ".join(f"{source} . {target}" for target in targets)
         return f"delete element inet {self.table} opened4 {{ {pairs} }}\n"
 
-    def limit(
-        self, source: ipaddress.IPv4Address, networks: Iterable[ipaddress.IPv4Network]
-    ) -> str:
-        """Commands that let one container reach these networks only, as far as they are open."""
-        allowed = ", ".join(f"{source} . {network}" for network in _apart(networks))
-        add = f"add element inet {self.table} allowed4 {{ {allowed} }}\n" if allowed else ""
-        return f"{add}add element inet {self.table} limited4 {{ {source} }}\n"
+    def limit(self, source: ipaddress.IPv4Address, old: Limit | None, new: Limit | None) -> str:
+        """Commands that change the limit of one container; None is no limit."""
+        before, after = _elements(source, old), _elements(source, new)
+        return "".join(
+            f"{verb} element inet {self.table} {element}\n"
+            for verb, elements in (("delete", before - after), ("add", after - before))
+            for element in sorted(elements)
+        )
 
-    def unlimit(
-        self, source: ipaddress.IPv4Address, networks: Iterable[ipaddress.IPv4Network]
-    ) -> str:
-        """Commands that undo ``limit``."""
-        allowed = ", ".join(f"{source} . {network}" for network in _apart(networks))
-        drop = f"delete element inet {self.table} allowed4 {{ {allowed} }}\n" if allowed else ""
-        return f"{drop}delete element inet {self.table} limited4 {{ {source} }}\n"
+    def take_denied(self, nft: Nft) -> list[tuple[str, str, str]]:
+        """Source, destination and port of what limits have refused since the last call."""
+        listing = nft.run(f"list set inet {self.table} denied4\n")
+        found = re.findall(r"([\d.]+) \. ([\d.]+) \. (\d+)", listing)
+        if found:
+            elements = ", ".join(" . ".join(each) for each in found)
+            nft.run(f"delete element inet {self.table} denied4 {{ {elements} }}\n")
+        return found
 
     def unload(self) -> str:
         """Commands that remove the table, whether it is there or not."""
@@ -139,20 +152,30 @@ class Rules:
             "  set opened4 { type ipv4_addr . ipv4_addr; }\n"
             "  set limited4 { type ipv4_addr; }\n"
             "  set allowed4 { type ipv4_addr . ipv4_addr; flags interval; }\n"
+            "  map filtered4 { type ipv4_addr : inet_service; }\n"
+            "  set denied4 { type ipv4_addr . ipv4_addr . inet_service; flags dynamic;"
+            f" size {DENIED_MAX}; }}\n"
         )
 
     def _forwarded(self) -> str:
-        return f"""  chain from_containers {{
+        # Limits come before the state of connections: a new limit ends those that it forbids.
+        return f"""  chain deny {{
+    meta l4proto {{ tcp, udp }} add @denied4 {{ ip saddr . ip daddr . th dport }}
+    meta l4proto tcp reject with tcp reset
+    reject with icmpx admin-prohibited
+  }}
+  chain from_containers {{
     type filter hook forward priority -10; policy accept;
     iifname != "{self.bridge}" oifname != "{self.bridge}" accept
+    ip saddr @limited4 ip saddr . ip daddr != @allowed4 goto deny
     ct state established,related accept
     oifname "{self.bridge}" drop
     ip saddr != {self.pool} drop
     meta nfproto ipv6 drop
-    ip saddr @limited4 ip saddr . ip daddr != @allowed4 reject with icmpx admin-prohibited
     ip daddr @dns4 udp dport 53 accept
     ip daddr @dns4 tcp dport 53 accept
     ip saddr . ip daddr @opened4 accept
+    ip saddr @limited4 ip daddr @closed4 goto deny
     ip daddr @closed4 reject with icmpx admin-prohibited
   }}
 """
@@ -167,6 +190,8 @@ class Rules:
         return f"""  chain to_host {{
     type filter hook input priority -10; policy accept;
     iifname != "{self.bridge}" accept
+    ip saddr @limited4 ip daddr {self.gateway} meta l4proto udp ct status dnat accept
+    ip saddr @limited4 ct direction original goto deny
     ct state established,related accept
     ip saddr @limited4 reject with icmpx admin-prohibited
     ip daddr @dns4 udp dport 53 accept
@@ -187,16 +212,26 @@ class Rules:
     iifname "{self.bridge}" ip daddr {self.gateway} tcp dport 53 {to}
   }}
 """
-        return f"""{dns}  chain to_internet {{
+        return f"""{dns}  chain ask_filter {{
+    type nat hook prerouting priority -120; policy accept;
+    iifname "{self.bridge}" udp dport 53 redirect to : ip saddr map @filtered4
+  }}
+  chain to_internet {{
     type nat hook postrouting priority 100; policy accept;
     ip saddr {self.pool} ip daddr != {self.pool} masquerade
   }}
 """
 
 
-def _apart(networks: Iterable[ipaddress.IPv4Network]) -> list[ipaddress.IPv4Network]:
-    """The same addresses in networks that do not overlap, which an nft set refuses."""
-    return list(ipaddress.collapse_addresses(networks))
+def _elements(source: ipaddress.IPv4Address, limit: Limit | None) -> set[str]:
+    """What stands for a limit in the table: names of sets, each with an element."""
+    if limit is None:
+        return set()
+    apart = ipaddress.collapse_addresses(limit.networks)  # A set refuses networks that overlap.
+    found = {f"limited4 {{ {source} }}", *(f"allowed4 {{ {source} . {each} }}" for each in apart)}
+    if limit.dns_port is not None:
+        found.add(f"filtered4 {{ {source} : {limit.dns_port} }}")
+    return found
 
 
 def docker_rules(bridge: str) -> str:

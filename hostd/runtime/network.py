@@ -24,9 +24,9 @@ from hostd.errors import ConfigError, ContainerStartError, ResourceExhaustedErro
 from hostd.log import get_logger
 from hostd.runtime import rtnetlink
 from hostd.runtime.firewall import (
+    Limit,
     Nft,
     Rules,
-    allowable,
     docker_rules,
     openable,
     stale_docker_rules,
@@ -151,7 +151,7 @@ class Network:
         self._rules: Rules | None = None
         self._addresses: _Addresses | None = None
         self._opened: dict[ipaddress.IPv4Address, tuple[ipaddress.IPv4Address, ...]] = {}
-        self._limited: dict[ipaddress.IPv4Address, tuple[ipaddress.IPv4Network, ...]] = {}
+        self._limited: dict[ipaddress.IPv4Address, Limit] = {}
         self._bridge_index = 0
         self._mtu = MTU_DEFAULT
 
@@ -188,26 +188,43 @@ class Network:
         """The addresses of this daemon's containers; None before ``start``."""
         return self._addresses.block if self._addresses is not None else None
 
-    async def take(
-        self,
-        kind: NetworkMode,
-        opened: Sequence[str] = (),
-        *,
-        allowed: Sequence[str] | None = None,
-    ) -> NetworkNamespace:
+    @property
+    def name_servers(self) -> list[str]:
+        """Those of containers, as this host reaches them."""
+        assert self._rules is not None, "not started"
+        resolver = self._rules.resolver
+        return [str(each) for each in resolver.servers or (resolver.loopback,) if each is not None]
+
+    async def limit(self, address: str, limit: Limit | None) -> None:
+        """Replace a container's limit, also for its open connections; in the order of calls.
+
+        Raises:
+            ContainerStartError: nft refused; the old limit holds.
+        """
+        try:
+            await self._call(lambda: self._limit(ipaddress.IPv4Address(address), limit))
+        except OSError as error:
+            raise ContainerStartError(f"network policy cannot be set: {error}") from error
+
+    async def take_denied(self) -> list[tuple[str, str, str]]:
+        """Source, destination and port of what limits have refused since the last call. OSError."""
+        rules, nft = self._rules, self._nft
+        if rules is None or nft is None:
+            return []
+        return await self._call(lambda: rules.take_denied(nft))
+
+    async def take(self, kind: NetworkMode, opened: Sequence[str] = ()) -> NetworkNamespace:
         """A namespace for one container; give it to ``release`` in the end.
 
         Args:
             kind: connected to the bridge, or with a loopback device only.
             opened: addresses in closed ranges that it may reach.
-            allowed: networks outside which it reaches nothing; None: no such limit.
 
         Raises:
-            InvalidError: an address or network that is none.
+            InvalidError: an address that is none.
             ContainerStartError, ResourceExhaustedError: none can be made.
         """
         targets = tuple(openable(text) for text in opened)
-        networks = None if allowed is None else tuple(allowable(text) for text in allowed)
         self._refresh_resolver()
         ready = self._ready[kind]
         try:
@@ -216,9 +233,9 @@ class Network:
             raise ContainerStartError(f"network namespace cannot be made: {error}") from error
         self._refill(kind)
         source = namespace.address
-        if source is not None and (targets or networks is not None):
+        if source is not None and targets:
             try:
-                await self._call(lambda: self._open(source, targets, networks))
+                await self._call(lambda: self._open(source, targets))
             except BaseException:
                 self.release(namespace)
                 raise
@@ -325,11 +342,11 @@ class Network:
             gateway=block.network_address + 1,
             resolver=resolver,
         )
-        self._nft.run(self._rules.load())
+        # One transaction: no container is without its limit for a moment.
+        limits = (self._rules.limit(source, None, each) for source, each in self._limited.items())
+        self._nft.run(self._rules.load() + "".join(limits))
         for source, targets in self._opened.items():
             self._nft.run(self._rules.open_addresses(source, targets))
-        for source, networks in self._limited.items():
-            self._nft.run(self._rules.limit(source, networks))
         self._write_resolv_conf()
 
     def _write_resolv_conf(self) -> None:
@@ -381,26 +398,29 @@ class Network:
             raise
 
     def _open(
-        self,
-        source: ipaddress.IPv4Address,
-        targets: tuple[ipaddress.IPv4Address, ...],
-        networks: tuple[ipaddress.IPv4Network, ...] | None,
+        self, source: ipaddress.IPv4Address, targets: tuple[ipaddress.IPv4Address, ...]
     ) -> None:
         assert self._nft is not None
         assert self._rules is not None
-        if networks is not None:
-            self._nft.run(self._rules.limit(source, networks))
-            self._limited[source] = networks
-        if targets:
-            self._nft.run(self._rules.open_addresses(source, targets))
-            self._opened[source] = targets
+        self._nft.run(self._rules.open_addresses(source, targets))
+        self._opened[source] = targets
+
+    def _limit(self, source: ipaddress.IPv4Address, limit: Limit | None) -> None:
+        assert self._nft is not None
+        assert self._rules is not None
+        if commands := self._rules.limit(source, self._limited.get(source), limit):
+            self._nft.run(commands)
+        if limit is None:
+            self._limited.pop(source, None)
+        else:
+            self._limited[source] = limit
 
     def _close(self, source: ipaddress.IPv4Address) -> None:
-        targets, networks = self._opened.pop(source, ()), self._limited.pop(source, None)
+        targets, limit = self._opened.pop(source, ()), self._limited.pop(source, None)
         if self._nft is None or self._rules is None:
             return
         undo = self._rules.close_addresses(source, targets) if targets else ""
-        undo += self._rules.unlimit(source, networks) if networks is not None else ""
+        undo += self._rules.limit(source, limit, None)
         if undo:
             try:
                 self._nft.run(undo)

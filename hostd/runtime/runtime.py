@@ -370,7 +370,7 @@ class Runtime:
             self._executor.submit(host.places.tree.warm_up)
         self._in_creation += 1
         try:
-            namespace = await self._network.take(spec.network, spec.opened, allowed=spec.allowed)
+            namespace = await self._network.take(spec.network, spec.opened)
             try:
                 container = await self._create(spec, output, host, namespace)
             except BaseException:

@@ -58,8 +58,6 @@ class ContainerSpec:
         network: ``bridge``: own address, internet through NAT; ``none``: a loopback device only.
         opened: IPv4 addresses in closed ranges that this container may reach all the same: the
             site's proxy and package mirrors for a build step. Never link-local ones.
-        allowed: IPv4 networks outside which it reaches nothing, name servers included; they open no
-            closed range. None: no such limit.
         isolation: ``gvisor``: a kernel of its own between its programs and this host's
             (``Runtime.has_gvisor``).
         first_id: of the host's user and group ids that are the container's 0 to 65,535. It then
@@ -86,7 +84,6 @@ class ContainerSpec:
     pids_max: int = PIDS_MAX
     network: NetworkMode = "bridge"
     opened: Sequence[str] = ()
-    allowed: Sequence[str] | None = None
     isolation: Isolation = "oci"
     first_id: int = 0
     profile: Profile = "function"

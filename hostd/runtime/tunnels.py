@@ -1,4 +1,4 @@
-"""Addresses of this host that lead to a port of a container: bytes in both directions, untouched.
+"""Addresses of this host that lead to a port of a container, as plain TCP or with TLS ending here.
 
 The host connects to the container's own address, so its server must listen on 0.0.0.0. A connection
 lasts until both sides have closed; a container that is gone refuses new ones.
@@ -8,11 +8,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator
-from dataclasses import dataclass
+import ssl
+from collections.abc import AsyncIterator, Callable
+from typing import Protocol
 
 from hostd.errors import ConflictError, ResourceExhaustedError
 from hostd.log import get_logger
+from hostd.model import Tunnel, TunnelKind
 
 log = get_logger(__name__)
 
@@ -22,65 +24,105 @@ TUNNELS_MAX = 1_000
 """Ports of the host in use at a time."""
 
 
-@dataclass(frozen=True, slots=True)
-class OpenTunnel:
-    """A port of the host and where it leads."""
+class Certificates(Protocol):
+    """``hostd.peer.people.PeopleTLS``; called on the event loop."""
 
-    port: int
-    host: str
-    host_port: int
+    async def for_tunnel(self) -> tuple[ssl.SSLContext, str]:
+        """A new server context, and the CA that clients need for it (PEM; empty: none)."""
+
+
+def reachable(address: str | None, port: int) -> str:
+    """The address of a container whose port is wanted.
+
+    Raises:
+        ConflictError: the container has no network.
+    """
+    if address is None:
+        raise ConflictError(
+            f"port {port} cannot be reached: the container has no network",
+            hint="leave block_network out",
+        )
+    return address
 
 
 class Tunnels:
     """All tunnels of this daemon. They listen on ``host``, at ports chosen by the kernel."""
 
-    def __init__(self, host: str, *, shown: str = "") -> None:
+    def __init__(self, host: str, certificates: Certificates, *, shown: str = "") -> None:
         """``shown`` is what clients are told, where ``host`` means any address."""
         self._host = host
         self._shown = shown or host
+        self._certificates = certificates
         self._count = 0
 
     @contextlib.asynccontextmanager
-    async def open(self, address: str | None, port: int) -> AsyncIterator[OpenTunnel]:
-        """Listen on a new port of the host as long as the block lasts.
+    async def listen(
+        self, serve: Callable[[], asyncio.BaseProtocol], port: int, *, kind: TunnelKind
+    ) -> AsyncIterator[Tunnel]:
+        """Listen on a new port of the host as long as the block lasts; the caller ends connections.
+
+        Raises:
+            ResourceExhaustedError: TUNNELS_MAX are open.
+        """
+        context, ca = (None, "") if kind == "tcp" else await self._certificates.for_tunnel()
+        if context is not None and kind == "h2":
+            context.set_alpn_protocols(["h2", "http/1.1"])
+        if self._count >= TUNNELS_MAX:
+            raise ResourceExhaustedError(f"{TUNNELS_MAX} tunnels are open, the most there may be")
+        self._count += 1
+        try:
+            loop = asyncio.get_running_loop()
+            server = await loop.create_server(serve, self._host, 0, ssl=context)
+            with contextlib.closing(server):
+                chosen = server.sockets[0].getsockname()[1]
+                yield Tunnel(port=port, host=self._shown, host_port=chosen, kind=kind, ca=ca)
+        finally:
+            self._count -= 1
+
+    @contextlib.asynccontextmanager
+    async def open(
+        self,
+        address: str | None,
+        port: int,
+        *,
+        kind: TunnelKind,
+        admits: Callable[[str], bool] = lambda _: True,
+    ) -> AsyncIterator[Tunnel]:
+        """Pass connections on to a container as long as the block lasts.
 
         Args:
             address: of the container; None: it has no network.
+            admits: whether a client with this address may connect.
 
         Raises:
             ConflictError: the container has no network.
             ResourceExhaustedError: TUNNELS_MAX are open.
         """
-        if address is None:
-            raise ConflictError(
-                f"port {port} cannot be reached: the container has no network",
-                hint="leave block_network out",
-            )
-        if self._count >= TUNNELS_MAX:
-            raise ResourceExhaustedError(f"{TUNNELS_MAX} tunnels are open, the most there may be")
-
+        target = reachable(address, port)
         clients: set[asyncio.Task[None] | None] = set()
+        is_open = True  # A TLS handshake may end after the block has.
 
         async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-            task = asyncio.current_task()
+            task, peer = asyncio.current_task(), writer.get_extra_info("peername")
             clients.add(task)
             try:
-                await _relay(reader, writer, address, port)
+                if is_open and peer and admits(peer[0]):
+                    await _relay(reader, writer, target, port)
             finally:
+                writer.close()
                 clients.discard(task)
 
-        self._count += 1
+        def protocol() -> asyncio.BaseProtocol:
+            return asyncio.StreamReaderProtocol(asyncio.StreamReader(CHUNK_BYTES), serve)
+
         try:
-            server = await asyncio.start_server(serve, self._host, 0, limit=CHUNK_BYTES)
-            try:
-                yield OpenTunnel(port, self._shown, server.sockets[0].getsockname()[1])
-            finally:
-                server.close()
-                for client in clients:
-                    if client is not None:
-                        client.cancel()
+            async with self.listen(protocol, port, kind=kind) as tunnel:
+                yield tunnel
         finally:
-            self._count -= 1
+            is_open = False
+            for client in clients:
+                if client is not None:
+                    client.cancel()
 
 
 async def _relay(
@@ -94,7 +136,6 @@ async def _relay(
             )
     except OSError as error:  # The builtin TimeoutError is one.
         log.debug("tunnel refused", address=address, port=port, why=str(error))
-        writer.close()
         return
     try:
         async with asyncio.TaskGroup() as tasks:
@@ -102,14 +143,15 @@ async def _relay(
             tasks.create_task(_pass(inner_reader, writer))
     finally:
         inner_writer.close()
-        writer.close()
 
 
 async def _pass(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     """One direction; its end is passed on as well, while the other may go on."""
-    with contextlib.suppress(ConnectionError):
+    with contextlib.suppress(OSError):
         while data := await reader.read(CHUNK_BYTES):
             writer.write(data)
             await writer.drain()
         if writer.can_write_eof():
             writer.write_eof()
+            return
+    writer.close()  # The connection broke, or has TLS, which asyncio cannot half-close.

@@ -9,8 +9,9 @@ A sandbox is one task. What ends it decides its return code; later reasons do no
 from __future__ import annotations
 
 import asyncio
+import secrets
 from collections import OrderedDict
-from contextlib import AsyncExitStack
+from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from dataclasses import dataclass
 from typing import Protocol
 
@@ -27,13 +28,22 @@ from hostd.errors import (
 from hostd.fs import FileSystem, ImageStore, RootFS
 from hostd.ids import HostId, ImageId, new_id
 from hostd.log import get_logger
-from hostd.model import ImageConfig, ProcessRequest, SandboxRequest, VolumeMount
+from hostd.model import (
+    Denial,
+    ImageConfig,
+    OutboundPolicy,
+    ProcessRequest,
+    SandboxRequest,
+    Tunnel,
+    VolumeMount,
+)
 from hostd.runtime import Container, ContainerSpec, Runtime
 from hostd.runtime.attachments import Attached, Attachments
 from hostd.runtime.bundle import INIT_TARGET
 from hostd.runtime.spec import Isolation
-from hostd.runtime.tunnels import OpenTunnel, Tunnels
+from hostd.runtime.tunnels import Tunnels, reachable
 from hostd.sandbox.files import Files
+from hostd.sandbox.policy import NetworkPolicy
 from hostd.sandbox.process import SandboxProcess
 from hostd.store import EndSandbox, EndSandboxes, RecordSandbox, Store
 
@@ -50,6 +60,8 @@ ENDED_PROCESSES_MAX = 32
 """Whose output is kept; a client reads it soon after the end."""
 LOOK_S = 5.0
 """How often the state is asked whether a running sandbox should have ended."""
+GATES_MAX = 16
+"""Ports of one sandbox with connect tokens: as many as it may have tunnels of a kind."""
 ENDED_MAX = 32
 """Ended sandboxes whose commands can still be asked for output."""
 
@@ -85,7 +97,15 @@ class Sandbox:
         self.processes: OrderedDict[str, SandboxProcess] = OrderedDict()
         self.ready: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.gone = asyncio.Event()
-        self.tunnels: list[OpenTunnel] = []
+        self.tunnels: list[Tunnel] = []
+        self.policy: NetworkPolicy | None = None
+        """None: it has no network."""
+        self.key = secrets.token_bytes(32)
+        """Signs its connect tokens."""
+        self.changing = asyncio.Lock()
+        """Held by who adds to what its end must remove; the end waits for it."""
+        self.stack = AsyncExitStack()
+        self._gates: dict[int, Tunnel] = {}
         self.files: Files | None = None
         self._ending: asyncio.Future[Ending] = asyncio.get_running_loop().create_future()
         self._idle: asyncio.TimerHandle | None = None
@@ -130,6 +150,37 @@ class Sandbox:
         if self.container is None or self._ending.done():
             raise ConflictError(f"sandbox {self.id} has ended")
         return self.container
+
+    def networked(self) -> NetworkPolicy:
+        """Its network policy.
+
+        Raises:
+            ConflictError: it has ended, or has no network.
+        """
+        self.running()
+        if self.policy is None:
+            raise ConflictError(
+                f"sandbox {self.id} has no network",
+                hint="instead of block_network, begin with outbound_cidr_allowlist=[]",
+            )
+        return self.policy
+
+    async def gate(self, port: int, new: AbstractAsyncContextManager[Tunnel]) -> Tunnel:
+        """Where connect tokens for a port are taken; ``new`` is entered if there is no such place.
+
+        Raises:
+            ConflictError: it has ended.
+            ResourceExhaustedError: it has GATES_MAX.
+        """
+        async with self.changing:
+            self.running()
+            if port not in self._gates:
+                if len(self._gates) >= GATES_MAX:
+                    raise ResourceExhaustedError(
+                        f"sandbox {self.id} has connect tokens for {GATES_MAX} ports already"
+                    )
+                self._gates[port] = await self.stack.enter_async_context(new)
+            return self._gates[port]
 
     async def exec(self, request: ProcessRequest) -> SandboxProcess:
         """Start a command.
@@ -182,6 +233,7 @@ class Sandbox:
         try:
             async with asyncio.TaskGroup() as self._tasks:
                 self._tasks.create_task(self._watch(container))
+                dns = self._tasks.create_task(self.policy.serve_dns()) if self.policy else None
                 if self.request.args:
                     command = ProcessRequest(args=self.request.args, tty=self.request.tty)
                     self.main = await self.exec(command)
@@ -189,7 +241,10 @@ class Sandbox:
                 self.touch()
                 self.ready.set_result(None)
                 ending = await asyncio.shield(self._ending)
-                container.kill()
+                async with self.changing:
+                    container.kill()
+                if dns is not None:
+                    dns.cancel()
         finally:
             timer.cancel()
             if self._idle is not None:
@@ -265,6 +320,7 @@ class Sandboxes:
                 while True:
                     await asyncio.sleep(LOOK_S)
                     await self._agree()
+                    await self.note_denials()
             finally:
                 self._tasks = None
 
@@ -296,6 +352,18 @@ class Sandboxes:
             row = await self._store.sandboxes.find(sandbox.id)
             if row is not None and row.ended_at_us is not None:
                 sandbox.end(row.returncode or TERMINATED, row.reason)
+
+    async def note_denials(self) -> None:
+        """Tell the sandboxes' policies what the firewall has refused."""
+        policies = {s.policy.address: s.policy for s in self._running.values() if s.policy}
+        try:
+            denied = await self._runtime.network.take_denied() if policies else []
+        except OSError as error:
+            log.warning("denials of the firewall not read", why=str(error))
+            return
+        for source, address, port in denied:
+            if source in policies:
+                policies[source].note(Denial(kind="outbound", target=f"{address}:{port}"))
 
     async def drain(self) -> None:
         """End all of them, and wait until nothing of them is left."""
@@ -381,7 +449,7 @@ class Sandboxes:
         """The whole life of one; a failure is its creator's, or ends it."""
         ending = Ending(TERMINATED, "it could not be started")
         try:
-            async with AsyncExitStack() as stack:
+            async with sandbox.stack as stack:
                 root = await self._fs.mount_rootfs(
                     sandbox.id,
                     [sandbox.image],
@@ -397,9 +465,7 @@ class Sandboxes:
                 sandbox.files = await asyncio.to_thread(
                     Files.of, root.path, sandbox.config.user, root.first_id
                 )
-                for port in sandbox.request.ports:
-                    tunnel = self._tunnels.open(container.address, port)
-                    sandbox.tunnels.append(await stack.enter_async_context(tunnel))
+                await self._connect(sandbox, container.address)
                 await container.start()
                 ending = await sandbox.live(container)
         except* Error as group:
@@ -415,6 +481,30 @@ class Sandboxes:
                 self._ended.popitem(last=False)
             await asyncio.shield(self._record_end(sandbox, ending))
             sandbox.gone.set()
+
+    async def _connect(self, sandbox: Sandbox, address: str | None) -> None:
+        """Its network policy and its tunnels, before anything runs in it."""
+        request = sandbox.request
+        if address is None:
+            for port in request.tunnels:
+                reachable(address, port)
+            return
+        policy = sandbox.policy = NetworkPolicy(
+            self._runtime.network,
+            address,
+            sandbox_id=sandbox.id,
+            inbound=request.inbound_cidr_allowlist,
+        )
+        sandbox.stack.callback(policy.close)
+        sandbox.stack.push_async_callback(self.note_denials)
+        await policy.set_outbound(
+            OutboundPolicy(
+                cidr_allowlist=request.cidr_allowlist, domain_allowlist=request.domain_allowlist
+            )
+        )
+        for port, kind in request.tunnels.items():
+            tunnel = self._tunnels.open(address, port, kind=kind, admits=policy.admits)
+            sandbox.tunnels.append(await sandbox.stack.enter_async_context(tunnel))
 
     async def _record_end(self, sandbox: Sandbox, ending: Ending) -> None:
         end = EndSandbox(
@@ -459,7 +549,6 @@ class Sandboxes:
             memory_limit_bytes=limit_mib * MIB if limit_mib else None,
             pids_max=PIDS_MAX,
             network="none" if request.block_network else "bridge",
-            allowed=request.cidr_allowlist,
             isolation=sandbox.isolation,
             first_id=root.first_id,
         )

@@ -6,8 +6,9 @@ terminates it; any client may attach by id or name.
 
 from __future__ import annotations
 
+import json
 import os
-from typing import TYPE_CHECKING, NamedTuple, Union
+from typing import TYPE_CHECKING, Union
 from urllib.parse import quote
 
 from hostd.errors import (
@@ -25,7 +26,6 @@ from hostd.sdk.options import (
     check_absolute,
     check_env,
     check_name,
-    check_networks,
     flag,
     number,
     refuse_unsupported,
@@ -33,6 +33,13 @@ from hostd.sdk.options import (
     whole_number,
 )
 from hostd.sdk.sandbox_files import SandboxFilesystem
+from hostd.sdk.sandbox_network import (
+    SandboxConnectCredentials,
+    Tunnel,
+    policy_fields,
+    port_fields,
+    tunnel_of,
+)
 from hostd.sdk.sandbox_process import ContainerProcess, StreamReader, StreamWriter
 from hostd.sdk.twin import both, both_static
 
@@ -53,23 +60,6 @@ SNAPSHOT_TIMEOUT_S = 55
 LIFE_S_MAX = 7 * 86_400
 WORD_LENGTH_MAX = 131_071
 """Of an argument in Linux (MAX_ARG_STRLEN)."""
-
-
-class Tunnel(NamedTuple):
-    """An address that leads to a port of a container."""
-
-    host: str
-    port: int
-
-    @property
-    def url(self) -> str:
-        """For a server that speaks HTTP."""
-        return f"http://{self.host}:{self.port}"
-
-    @property
-    def tcp_socket(self) -> tuple[str, int]:
-        """For ``socket.create_connection``."""
-        return self.host, self.port
 
 
 @checked_class
@@ -125,6 +115,8 @@ class Sandbox:
         Args:
             isolation: ``gvisor`` or ``runc``; ``auto`` takes gVisor where the host has it.
             cidr_allowlist: it reaches these networks only, and no name server that is not in them.
+            outbound_domain_allowlist: it resolves these names only, and reaches their addresses.
+            inbound_cidr_allowlist: only clients in these networks may use its tunnels.
 
         Raises:
             InvalidError: a keyword is out of range or not supported.
@@ -134,8 +126,7 @@ class Sandbox:
             "Sandbox.create",
             {
                 "gpu": gpu, "cloud": cloud, "region": region, "proxy": proxy,
-                "outbound_domain_allowlist": outbound_domain_allowlist,
-                "inbound_cidr_allowlist": inbound_cidr_allowlist, "custom_domain": custom_domain,
+                "custom_domain": custom_domain,
             },
         )  # fmt: skip
         request: dict[str, object] = {
@@ -147,18 +138,18 @@ class Sandbox:
             "workdir": _workdir(workdir),
             "tty": flag("pty", pty),
             "block_network": flag("block_network", block_network),
-            "ports": sorted(
-                {
-                    whole_number("port", port, 1, 65_535)
-                    for port in (*encrypted_ports, *h2_ports, *unencrypted_ports)
-                }
-            ),
+            **port_fields(unencrypted_ports, encrypted_ports, h2_ports),
             "isolation": isolation,
             **_limits(cpu, memory),
         }
         allowed = outbound_cidr_allowlist if cidr_allowlist is None else cidr_allowlist
-        if allowed is not None:
-            request["cidr_allowlist"] = check_networks("cidr_allowlist", allowed)
+        policy = policy_fields(allowed, outbound_domain_allowlist, inbound=inbound_cidr_allowlist)
+        if block_network and policy:
+            raise InvalidError(
+                "Sandbox.create: with block_network=True an allow-list can allow nothing",
+                hint="leave block_network out: an allow-list refuses all that it does not name",
+            )
+        request.update(policy)
         if name is not None:
             request["name"] = check_name("sandbox name", name)
         if app is not None:
@@ -327,7 +318,45 @@ class Sandbox:
     def tunnels(self, timeout: float = 50) -> dict[int, Tunnel]:
         """Where its ports are reached from outside, by port; those that ``create`` was given."""
         record = self._client.request("GET", self._path, timeout=timeout)
-        return {t["port"]: Tunnel(t["host"], t["host_port"]) for t in record["tunnels"]}
+        return {t["port"]: tunnel_of(t) for t in record["tunnels"]}
+
+    @both
+    def create_connect_token(
+        self, user_metadata: Union[str, Mapping[str, Any], None] = None, port: int = 8080
+    ) -> SandboxConnectCredentials:
+        """An HTTPS address of its HTTP server at this port, and a token without which it refuses.
+
+        The server gets ``user_metadata`` as the header X-Verified-User-Data, a dict as JSON.
+        """
+        if user_metadata is not None and not isinstance(user_metadata, str):
+            try:
+                user_metadata = json.dumps(dict(user_metadata))
+            except (TypeError, ValueError) as error:
+                raise InvalidError(f"user_metadata cannot be JSON: {error}") from None
+        request = {
+            "port": whole_number("port", port, 1, 65_535),
+            "user_metadata": user_metadata or "",
+        }
+        reply = self._client.request("POST", f"{self._path}/tokens", request)
+        tunnel = tunnel_of(reply["tunnel"])
+        return SandboxConnectCredentials(tunnel.url, reply["token"], tunnel)
+
+    @both
+    def set_outbound_network_policy(
+        self,
+        *,
+        outbound_cidr_allowlist: Sequence[str] | None = None,
+        outbound_domain_allowlist: Sequence[str] | None = None,
+    ) -> None:
+        """Replace both lists, also for open connections; without any it reaches the internet."""
+        policy = policy_fields(outbound_cidr_allowlist, outbound_domain_allowlist)
+        self._client.request("PUT", f"{self._path}/network", policy)
+
+    @both
+    def network_denials(self) -> List[tuple[str, str]]:
+        """What its allow-lists refused: ``domain``, ``outbound`` or ``inbound``, and which."""
+        found = self._client.request("GET", f"{self._path}/denials")["items"]
+        return [(each["kind"], each["target"]) for each in found]
 
     @both
     def set_tags(self, tags: Mapping[str, str]) -> None:

@@ -9,9 +9,11 @@ import sys
 import time
 import urllib.request
 
+import aiohttp
 import pytest
 
 import hostd
+from hostd.api.sessions import COOKIE
 from hostd.errors import (
     AlreadyExistsError,
     ConflictError,
@@ -277,6 +279,116 @@ def test_networks_are_as_allowed(sandbox, internet):
     with hostd.Sandbox.create(block_network=True) as closed:
         assert "unreachable" in reach(closed, internet, 80)
     assert socket.inet_aton(internet)
+
+
+SERVERS = """
+import base64, hashlib, http.server, socket, threading
+class Handler(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        if self.path == "/away":
+            return self.wfile.write(b"HTTP/1.0 302 Found\\r\\nLocation: /\\r\\n\\r\\n")
+        text = f"{self.headers.get_all('X-Verified-User-Data')} {self.headers['Cookie']}".encode()
+        head = b"HTTP/1.0 200 OK\\r\\n\\r\\n"
+        if key := self.headers["Sec-WebSocket-Key"]:
+            proof = hashlib.sha1(key.encode() + b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11").digest()
+            head = b"HTTP/1.1 101 OK\\r\\nUpgrade: websocket\\r\\nConnection: upgrade\\r\\n"
+            head += b"Sec-WebSocket-Accept: %s\\r\\n\\r\\n\\x81%c" % (base64.b64encode(proof), len(text))
+        self.wfile.write(head + text)
+threading.Thread(target=http.server.socketserver.TCPServer(("", 8080), Handler).serve_forever).start()
+echo = socket.create_server(("", 7))
+print("ready", flush=True)
+while True:
+    with echo.accept()[0] as client, client.makefile("rb") as file:
+        client.sendall(file.read())
+"""
+
+
+@pytest.fixture(scope="module")
+def servers(daemon):
+    """HTTP on port 8080; port 7 sends back what it got, after the end of that."""
+    with hostd.Sandbox.create(
+        *("python3", "-c", SERVERS),
+        encrypted_ports=[8080],
+        h2_ports=[7],
+        inbound_cidr_allowlist=["127.0.0.1/32"],
+        isolation="runc",
+        timeout=600,
+    ) as made:
+        assert next(made.stdout) == "ready\n"
+        yield made
+
+
+def dial(tunnel, source="127.0.0.1"):
+    context = tunnel.ssl_context()
+    context.set_alpn_protocols(["h2"])
+    return context.wrap_socket(socket.create_connection(tunnel.tls_socket, DEADLINE_S, (source, 0)))
+
+
+def test_tls_ends_at_the_host_for_clients_that_are_allowed(servers):
+    tls, h2 = servers.tunnels()[8080], servers.tunnels()[7]
+    with urllib.request.urlopen(tls.url, timeout=DEADLINE_S, context=tls.ssl_context()) as answer:
+        assert answer.read() == b"None None"
+    with dial(tls) as one, dial(h2) as two:
+        assert (one.selected_alpn_protocol(), two.selected_alpn_protocol()) == (None, "h2")
+    with dial(tls, "127.0.0.2") as stranger:
+        assert stranger.recv(1) == b""
+    assert servers.network_denials() == [("inbound", "127.0.0.2")]
+    with pytest.raises(InvalidError, match="is encrypted"):
+        socket.create_connection(tls.tcp_socket)
+
+
+def test_a_connect_token_opens_one_port_and_its_metadata_cannot_be_forged(servers):
+    url, token, tunnel = servers.create_connect_token({"id": 1})
+    of_other_port = servers.create_connect_token({"id": 1}, port=9).token
+    headers = {"X-Verified-User-Data": "forged", "Cookie": f"{COOKIE}=secret; a=b"}
+    bearer, seen = {"Authorization": f"Bearer {token}"}, """['{"id": 1}'] a=b"""
+
+    async def converse():
+        connector = aiohttp.TCPConnector(ssl=tunnel.ssl_context())
+        async with aiohttp.ClientSession(url, connector=connector, headers=headers) as session:
+            assert await (await session.get("/", headers=bearer)).text() == seen
+            for wrong in ("", "é", token + "20", of_other_port):
+                async with session.get(f"/?_modal_connect_token={wrong}") as answer:
+                    assert answer.status == 401
+            async with session.ws_connect(f"/?_modal_connect_token={token}") as connection:
+                assert await connection.receive_str() == seen
+            with pytest.raises(aiohttp.WSServerHandshakeError, match="502"):
+                await session.ws_connect("/away", headers=bearer)
+
+    asyncio.run(converse())
+    with pytest.raises(InvalidError):
+        servers.create_connect_token("line\n")
+
+
+def test_hostctl_forward_carries_tcp_through_the_api(servers, daemon):
+    words = ["-m", "hostd.cli", "forward", servers.object_id, "7", "--local-port", "0"]
+    data = bytes(range(256)) * 10_000
+    with subprocess.Popen(
+        [sys.executable, *words], env=daemon.environ, stdout=subprocess.PIPE, text=True
+    ) as run:
+        try:
+            host, _, port = run.stdout.readline().partition(":")
+            with (
+                socket.create_connection((host, int(port)), DEADLINE_S) as connection,
+                connection.makefile("rb") as file,
+            ):
+                connection.sendall(data)
+                connection.shutdown(socket.SHUT_WR)
+                assert file.read() == data
+        finally:
+            run.kill()
+
+
+def test_the_network_policy_changes_while_it_runs_and_denials_are_logged(sandbox, internet, daemon):
+    sandbox.set_outbound_network_policy(outbound_domain_allowlist=["allowed.test"])
+    with pytest.raises(InvalidError):
+        path = f"/api/v1/sandboxes/{sandbox.object_id}/network"
+        daemon.client().request("PUT", path, {"cidr_allowlist": ["999.0.0.0/8"]})
+    assert "refused" in reach(sandbox, internet, 80)
+    assert ("outbound", f"{internet}:80") in sandbox.network_denials()
+    assert "network access denied" in daemon.log()
+    sandbox.set_outbound_network_policy()
+    assert reach(sandbox, internet, 80) == "connected"
 
 
 def test_hostctl_works_with_sandboxes(daemon, tmp_path):

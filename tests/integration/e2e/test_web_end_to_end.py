@@ -282,8 +282,11 @@ def test_functions_without_a_web_app_have_no_address(urls):
 
 def test_forward_gives_a_port_an_address_while_it_is_wanted(urls):
     values = sites.tunnelled.remote_gen("from inside")
-    url = next(values)
-    assert fetch(url)[2] == b"from inside"
+    tunnel = next(values)
+    url = tunnel.url
+    assert url.startswith("https://")
+    with urllib.request.urlopen(url, timeout=60, context=tunnel.ssl_context()) as answer:
+        assert answer.read() == b"from inside"
     assert list(values) == []
     with pytest.raises(OSError, match="refused"):
         urllib.request.urlopen(url, timeout=10)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import socket
 import subprocess
@@ -15,7 +16,9 @@ from pathlib import Path
 import pytest
 
 from hostd.errors import InvalidError
+from hostd.model import OutboundPolicy
 from hostd.runtime.resolver import Resolver
+from hostd.sandbox.policy import NetworkPolicy
 
 pytestmark = pytest.mark.root
 
@@ -200,6 +203,77 @@ async def test_a_name_server_on_loopback_is_asked_through_the_bridge(ward):
 
     assert answers == ["local hello", "closed", "closed"]
     assert sink.text() == [f"nameserver {gateway}"]
+
+
+class NameServer(asyncio.DatagramProtocol):
+    """Every name is an alias of the world: of its LAN address when it begins with lan."""
+
+    def __init__(self, world):
+        self.world, self.asked = world, b""
+
+    def connection_made(self, transport):
+        self.transport = transport
+
+    def datagram_received(self, data, peer):
+        question = data[12 : data.index(0, 12) + 5]
+        self.asked += question
+        address = self.world.lan if question.startswith(b"\3lan") else self.world.internet
+        head = data[:2] + bytes.fromhex("8180 0001 0002 0000 0000")
+        records = bytes.fromhex(
+            "c00c 0005 0001 00000001 0003 017800  017800 0001 0001 00000001 0004"
+        )
+        self.transport.sendto(head + question + records + socket.inet_aton(address), peer)
+
+
+DIAL = """
+import socket, sys
+for line in sys.stdin:
+    try:
+        if line.strip():
+            kept = socket.create_connection((line.strip(), 80), 30)
+        else:
+            kept.send(b"more")
+        print("open", end="", flush=True)
+    except OSError as error:
+        print(type(error).__name__, end="", flush=True)
+"""
+
+
+async def test_listed_domains_open_their_public_addresses_until_the_list_changes(ward, world):
+    network, loop = ward.runtime.network, asyncio.get_running_loop()
+    transport, server = await loop.create_datagram_endpoint(
+        lambda: NameServer(world), ("127.0.0.78", 53)
+    )
+    container, _ = await ward.begin("sleep", "600")
+    process = await container.exec(["python3", "-I", "-S", "-c", DIAL])
+    policy = NetworkPolicy(network, container.address, sandbox_id="sb-1", inbound=None)
+
+    async def dial(name):
+        await process.write(f"{name}\n".encode())
+        return (await process.read())[1].decode()
+
+    with contextlib.closing(transport), contextlib.closing(policy):
+        async with asyncio.TaskGroup() as tasks, asyncio.timeout(60):
+            serving = tasks.create_task(policy.serve_dns())
+            await policy.set_outbound(OutboundPolicy(domain_allowlist=["*.good.test"]))
+            await network.use_resolver(Resolver(loopback=IPv4Address("127.0.0.78")))
+            assert await dial(world.internet) == "ConnectionRefusedError"
+            assert await dial("nogood.test") == "gaierror"
+            assert await dial("lan.good.test") == "ConnectionRefusedError"
+            assert await dial("WWW.good.test") == "open"
+            await policy.set_outbound(OutboundPolicy(cidr_allowlist=[f"{world.internet}/24"]))
+            assert await dial(world.internet) == "open"
+            await network.take_denied()
+            await policy.set_outbound(OutboundPolicy(domain_allowlist=["other.test"]))
+            while (container.address, world.internet, "80") not in await network.take_denied():
+                await dial("")  # Sends on the connection that is open.
+            assert await dial("good.test") == "gaierror"
+            serving.cancel()
+    await process.close()
+    await container.delete()
+
+    assert [each.target for each in policy.denials] == ["nogood.test", "good.test"]
+    assert b"nogood" not in server.asked
 
 
 LISTEN = """

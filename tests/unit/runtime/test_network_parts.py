@@ -114,7 +114,7 @@ def test_rules_name_the_bridge_and_the_pool_never_the_uplink():
     assert "ip saddr 10.0.0.0/22 ip daddr != 10.0.0.0/22 masquerade" in text
     assert "elements = { 192.168.0.1 }" in text
     assert "eth0" not in text
-    assert "dnat" not in text
+    assert "dnat ip to" not in text
     assert text.startswith("add table inet hostd_t\ndelete table inet hostd_t\n")
 
 

@@ -132,7 +132,7 @@ def rare():
 @app.function()
 def tunnelled(text: str):
     with socket.create_server(("0.0.0.0", 7777)) as server, hostd.forward(7777) as tunnel:
-        yield tunnel.url
+        yield tunnel
         connection, _ = server.accept()
         connection.recv(65_536)
         connection.sendall(b"HTTP/1.0 200 OK\r\n\r\n" + text.encode())
