@@ -18,11 +18,13 @@ from hostd.errors import ConflictError, InvalidError, NotFoundError, ResourceExh
 from hostd.ids import HostId, ImageId
 from hostd.model import (
     Done,
+    ImageMountRequest,
     ProcessInfo,
     ProcessRequest,
     SandboxInfo,
     SandboxRequest,
     SnapshotReply,
+    SnapshotRequest,
     TagsRequest,
 )
 from hostd.peer.people import is_beyond_loopback
@@ -209,8 +211,9 @@ async def terminate_sandbox(request: web.Request) -> web.StreamResponse:
 async def reload_sandbox_volumes(request: web.Request) -> web.Response:
     """POST /api/v1/sandboxes/{id}/reload."""
     services = services_of(request)
-    sandbox_id = (await row_of(services, request.match_info["id"])).id
-    return reply(Done(count=await services.attachments.reload_all(sandbox_id)))
+    sandbox = await running_of(request)
+    count = await sandbox.with_mounts(lambda mounts: mounts.reload(services.attachments))
+    return reply(Done(count=count))
 
 
 async def tag_sandbox(request: web.Request) -> web.Response:
@@ -227,8 +230,24 @@ async def tag_sandbox(request: web.Request) -> web.Response:
 async def snapshot_sandbox(request: web.Request) -> web.Response:
     """POST /api/v1/sandboxes/{id}/snapshot."""
     sandbox = await running_of(request)
-    image = await services_of(request).sandboxes.snapshot(sandbox)
+    wanted = await body_of(request, SnapshotRequest) if await request.read() else SnapshotRequest()
+    image = await services_of(request).sandboxes.snapshot(sandbox, wanted)
     return reply(SnapshotReply(image_id=image), status=201)
+
+
+@there
+async def mount_in_sandbox(request: web.Request) -> web.Response:
+    """PUT /api/v1/sandboxes/{id}/mounts."""
+    services, wanted = services_of(request), await body_of(request, ImageMountRequest)
+    sandbox = await running_of(request)
+    if wanted.image_id is None:
+        await sandbox.with_mounts(lambda mounts: mounts.unmount_image(wanted.path))
+    else:
+        await services.store.barrier()  # The image may be brand new.
+        image = await known_image(services, wanted.image_id)
+        await services.fs.prepare_image(image)
+        await sandbox.with_mounts(lambda mounts: mounts.mount_image(wanted.path, image))
+    return reply(Done(count=1))
 
 
 # --- its commands ---------------------------------------------------------------------------------
@@ -347,7 +366,16 @@ ROUTES = (
         ONE + "/snapshot",
         snapshot_sandbox,
         "Make an image of its files",
+        request=SnapshotRequest,
         reply=SnapshotReply,
+    ),
+    Route(
+        "PUT",
+        ONE + "/mounts",
+        mount_in_sandbox,
+        "Mount or unmount an image in it",
+        request=ImageMountRequest,
+        reply=Done,
     ),
     Route(
         "POST",

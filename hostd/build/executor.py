@@ -248,7 +248,7 @@ class Executor:
         asyncio.get_running_loop().run_in_executor(None, read)
 
     def collect(
-        self, parent: ImageId, root: RootFS, spec: ContainerSpec, *, move: bool = True
+        self, parent: ImageId, root: RootFS, spec: ContainerSpec | None, *, move: bool = True
     ) -> Tree:
         """The tree of a root as its container left it; blocking.
 
@@ -256,7 +256,7 @@ class Executor:
             move: the root's own files may be taken; it is of no use afterwards.
         """
         before = self._images.tree(parent)
-        targets = [os.fsencode(path) for path in self._runtime.mount_targets(spec)]
+        targets = [os.fsencode(path) for path in self._runtime.mount_targets(spec)] if spec else []
         drop = traces(before, root.upper, targets)
         return apply_upper(before, root.upper, self._cas, drop=drop, move=move)
 

@@ -126,10 +126,14 @@ class Layers:
         """The tree of an image."""
         return await asyncio.to_thread(self._images.tree, image)
 
-    async def record(self, image: ImageId, history: Sequence[str]) -> None:
+    async def record(
+        self, image: ImageId, history: Sequence[str], *, expires_at_us: int | None = None
+    ) -> None:
         """Make an image known to the cluster."""
         manifest = await asyncio.to_thread(self._images.manifest, image)
-        await self._store.propose(_record(image, manifest, history, self._clock.wall_us()))
+        await self._store.propose(
+            _record(image, manifest, history, self._clock.wall_us(), expires_at_us)
+        )
 
     async def uploaded(self, steps: Sequence[PlannedStep]) -> dict[str, Digest]:
         """For every file that these steps copy, the blob that a client sent.
@@ -155,7 +159,11 @@ class Layers:
 
 
 def _record(
-    image: ImageId, manifest: ImageManifest, history: Sequence[str], at_us: int
+    image: ImageId,
+    manifest: ImageManifest,
+    history: Sequence[str],
+    at_us: int,
+    expires_at_us: int | None,
 ) -> RecordImage:
     return RecordImage(
         id=image,
@@ -167,6 +175,7 @@ def _record(
         config=manifest.config,
         history=tuple(history),
         python=manifest.python,
+        expires_at_us=expires_at_us,
         at_us=at_us,
     )
 

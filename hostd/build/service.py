@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import shutil
 from collections import OrderedDict
 from collections.abc import AsyncGenerator, Awaitable, Callable
@@ -43,10 +44,10 @@ from hostd.errors import (
     NotFoundError,
     to_problem,
 )
-from hostd.fs import CAS, FileSystem, ImageStore, RootFS
+from hostd.fs import CAS, FileSystem, ImageStore, RootFS, Tree
 from hostd.ids import BuildId, ImageId, new_id
 from hostd.log import get_logger
-from hostd.model import BuildEvent, BuildRequest, PushRequest
+from hostd.model import BuildEvent, BuildRequest, ImageConfig, PushRequest
 from hostd.runtime import ContainerSpec, Runtime
 from hostd.store import ImageRow, NameImage, Store
 
@@ -238,22 +239,40 @@ class Builder:
         return build
 
     async def snapshot(
-        self, parent: ImageId, root: RootFS, spec: ContainerSpec, *, history: str
+        self,
+        parent: ImageId,
+        root: RootFS,
+        spec: ContainerSpec | None,
+        *,
+        history: str,
+        directory: str | None,
+        expires_at_us: int,
     ) -> ImageId:
         """Make an image of a container's files; nothing may write to them meanwhile.
 
         Args:
             parent: the image that the root was made from.
             history: what the image's history says of it.
+            spec: of the container that has this as its root; None: nothing is mounted in it.
+            directory: becomes the image's root; None: all, with the parent's configuration.
+            expires_at_us: as in ``RecordImage``.
 
         Raises:
+            NotFoundError: there is no such directory.
             StorageFullError: no space is left.
             ConflictError: a file changed meanwhile.
         """
         tree = await asyncio.to_thread(self.executor.collect, parent, root, spec, move=False)
         config = await self._layers.config(parent)
+        if directory is not None:
+            node = tree.lookup(os.fsencode(directory))
+            if node is None or not node.is_dir:
+                raise NotFoundError(
+                    f"{directory} is no directory", hint="symbolic links are not followed"
+                )
+            tree, config = Tree(node), ImageConfig()
         image = await self._layers.save(tree, config, ())
-        await self._layers.record(image, (history,))
+        await self._layers.record(image, (history,), expires_at_us=expires_at_us)
         return image
 
     def find(self, build_id: BuildId) -> Build:

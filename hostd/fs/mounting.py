@@ -33,6 +33,7 @@ UMOUNT_NOFOLLOW = 8
 OPTIONS_BYTES_MAX = 4095
 """mount(2) copies one page of options and drops the rest without an error."""
 
+PATH_BYTES_MAX = 4096
 SWEEP_PASSES_MAX = 20
 """Mounts can be stacked on one point; each pass takes the topmost ones off."""
 
@@ -216,7 +217,10 @@ def sweep(directory: Path, *, spare: Collection[Path] = ()) -> int:
         entries = mounts_below(directory, spare=spare)
         if not entries:
             break
-        removed += sum(unmount(entry.path, lazy=True) for entry in reversed(entries))
+        for entry in reversed(entries):
+            # A sandbox may have moved a mount out of any path's reach; it goes with its root.
+            if len(os.fsencode(entry.path)) < PATH_BYTES_MAX:
+                removed += unmount(entry.path, lazy=True)
     return removed
 
 

@@ -193,6 +193,23 @@ class FileEvent(Reply, frozen=True, kw_only=True):
     path: str
 
 
+class SnapshotRequest(Record, frozen=True, kw_only=True):
+    """Make an image of a sandbox's files."""
+
+    path: AbsolutePath | None = None
+    """Of this directory alone, which becomes the image's root."""
+    ttl_s: Annotated[float, Meta(gt=0, le=3_650 * 86_400)] | None = None
+    """None: it is kept until somebody deletes it."""
+
+
+class ImageMountRequest(Record, frozen=True, kw_only=True):
+    """Say which image a running sandbox has at a path."""
+
+    path: AbsolutePath
+    image_id: str | None
+    """None: none any more."""
+
+
 class SnapshotReply(Reply, frozen=True, kw_only=True):
     """The image made of a sandbox's files."""
 

@@ -13,8 +13,6 @@ from __future__ import annotations
 import asyncio
 import errno
 import os
-import subprocess
-import sys
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -36,7 +34,7 @@ from hostd.fs.volumes import Known, changes_between, read_layer
 from hostd.log import get_logger
 from hostd.model import VolumeMount
 from hostd.runtime import rootfs as roots
-from hostd.runtime import swap_mount
+from hostd.runtime.live_mount import LiveMount, change_inside
 from hostd.runtime.spec import BindMount
 from hostd.runtime.volumes import VolumeWriter
 
@@ -51,7 +49,6 @@ READ_SHARE: Final = 20
 LAST_TRIES: Final = 6
 LAST_PAUSE_S: Final = 1.0
 """Doubles: the last commit is tried for half a minute."""
-SWAP_TIMEOUT_S: Final = 20.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -85,6 +82,8 @@ class AttachedVolume:
         """Held by commits and reloads: one at a time."""
         self._root: RootFS | None = None
         self._roots_made = 0
+        self._live: LiveMount | None = None
+        self._is_propagated = False
         self._seen = 0
         """The version that the container sees; -1: its own changes over an older one."""
         self._told: Node = directory(implicit=True)
@@ -100,6 +99,13 @@ class AttachedVolume:
             target=self.mount.path,
             read_only=self.mount.read_only,
         )
+
+    async def show_at(self, place: LiveMount, *, is_propagated: bool) -> None:
+        """Mount it there too; if that is propagated, the container needs no bind. OSError."""
+        assert self._root is not None
+        self._live, self._is_propagated = place, is_propagated
+        source = await asyncio.to_thread(self._source, self._root)
+        await asyncio.to_thread(place.mount, self._root, source, read_only=self.mount.read_only)
 
     async def _mounted(self) -> tuple[int, RootFS]:
         version, image = await self._parts.writer.newest(self.mount.volume_id)
@@ -206,7 +212,7 @@ class AttachedVolume:
         version, new = await self._mounted()
         try:
             source = await asyncio.to_thread(self._source, new)
-            await self._replace_mount(pid, source)
+            await asyncio.to_thread(self._replace_mount, pid, new, source)
         except BaseException:
             await self._parts.fs.unmount_rootfs(new)
             raise
@@ -220,34 +226,31 @@ class AttachedVolume:
             self._told, self._known = directory(implicit=True), {}
             await self._parts.fs.unmount_rootfs(old, keep_upper=not is_saved)
 
-    async def _replace_mount(self, pid: int, source: Path) -> None:
-        target = self.mount.path
-        access = "ro" if self.mount.read_only else "rw"
-        command = [sys.executable, "-I", "-S", swap_mount.__file__, str(pid), str(source), target]
-        done = await asyncio.to_thread(
-            subprocess.run,
-            [*command, access],
-            check=False,
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            timeout=SWAP_TIMEOUT_S,
+    def _replace_mount(self, pid: int, new: RootFS, source: Path) -> None:
+        read_only = self.mount.read_only
+        try:
+            if not self._is_propagated:
+                change_inside(pid, source, target=self.mount.path, how="ro" if read_only else "rw")
+            if self._live is not None:
+                self._live.unmount(lazy=not self._is_propagated)
+                self._live.mount(new, source, read_only=read_only)
+        except OSError as error:
+            raise _not_reloaded(pid, self.mount.path, error) from error
+
+
+def _not_reloaded(pid: int, target: str, error: OSError) -> Error:
+    text = f"volume at {target} cannot be reloaded"
+    if error.errno == errno.EBUSY:
+        user = open_below(pid, target)
+        return ConflictError(
+            f"{text}: {user or 'a file in it'} is open",
+            hint="close files and leave the directory, then reload",
+            path=user,
         )
-        if done.returncode == errno.EBUSY:
-            user = await asyncio.to_thread(open_below, pid, target)
-            raise ConflictError(
-                f"volume at {target} cannot be reloaded: {user or 'a file in it'} is open",
-                hint="close files and leave the directory, then reload",
-                path=user,
-            )
-        if done.returncode == errno.ENOENT:
-            raise InvalidError(
-                f"volume at {target} cannot be reloaded: gVisor keeps the mounts of a sandbox",
-                hint='Sandbox.create(…, isolation="runc") can reload; a new sandbox sees all',
-            )
-        if done.returncode != 0:
-            raise InvalidError(
-                f"volume at {target} cannot be reloaded: {done.stderr.decode().strip()}"
-            )
+    return InvalidError(
+        f"{text}: {error.strerror}",
+        hint="mount it at a path without links and apart from other mounts, such as /data",
+    )
 
 
 def _over(changes: Node) -> Callable[[Tree], Tree]:

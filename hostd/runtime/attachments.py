@@ -169,7 +169,7 @@ class Attachments:
 
     async def commit(self, container_id: str, volume_id: str) -> int:
         """Commit a volume for code in a container; the newest version."""
-        volume = self._volume(container_id, volume_id)
+        volume = self.volume(container_id, volume_id)
         version = await volume.commit()
         return version
 
@@ -179,7 +179,7 @@ class Attachments:
         Raises:
             ConflictError: a file of the volume is open there.
         """
-        volume = self._volume(container_id, volume_id)
+        volume = self.volume(container_id, volume_id)
         assert self._runtime is not None
         pid = self._runtime.container(container_id).pid
         if pid is None:
@@ -193,7 +193,8 @@ class Attachments:
             await self.reload(container_id, volume.mount.volume_id)
         return len(volumes)
 
-    def _volume(self, container_id: str, volume_id: str) -> AttachedVolume:
+    def volume(self, container_id: str, volume_id: str) -> AttachedVolume:
+        """One of a container's volumes; InvalidError."""
         held = self._held.get(container_id, _Held())
         for volume in held.volumes:
             if volume.mount.volume_id == volume_id:

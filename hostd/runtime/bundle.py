@@ -155,6 +155,7 @@ def make_config(spec: ContainerSpec, placement: Placement, limits: HostLimits) -
             "resources": _resources(spec, limits),
             "namespaces": _namespaces(placement.netns, has_user=spec.first_id > 0),
             **_id_mappings(spec.first_id),
+            **({"rootfsPropagation": "rslave"} if spec.follows else {}),
             "seccomp": oci_profile(spec.profile),
             "maskedPaths": [*MASKED_PATHS, *limits.thermal_paths],
             "readonlyPaths": list(READONLY_PATHS),
@@ -170,7 +171,7 @@ def make_process(spec: ContainerSpec, user: User, limits: HostLimits) -> dict[st
     return process_object(
         args,
         env=spec.env,
-        cwd=spec.cwd,
+        cwd=spec.init_cwd or spec.cwd,
         user=user,
         profile=spec.profile,
         tty=spec.tty,
@@ -236,7 +237,8 @@ def _shm(spec: ContainerSpec) -> dict[str, Any]:
 
 def _bind(mount: BindMount) -> dict[str, Any]:
     access = ["ro", "nosuid", "nodev"] if mount.read_only else ["rw", "nosuid", "nodev"]
-    return _mount(mount.target, "bind", "rbind", "rprivate", *access, source=str(mount.source))
+    propagation = "rslave" if mount.follows else "rprivate"
+    return _mount(mount.target, "bind", "rbind", propagation, *access, source=str(mount.source))
 
 
 def _base_mounts(sysfs: Path | None) -> Sequence[dict[str, Any]]:

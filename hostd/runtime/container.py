@@ -270,6 +270,16 @@ class Container:
         """Everything that runs in it. Reads /proc: in a thread."""
         return describe(self._cgroup.processes())
 
+    def open_paths(self) -> set[str]:
+        """What its processes on the host have open, gVisor's own included. In a thread."""
+        found = set()
+        for pid in self._cgroup.processes():
+            with contextlib.suppress(OSError):  # It has ended.
+                for link in Path(f"/proc/{pid}/fd").iterdir():
+                    with contextlib.suppress(OSError):  # It was closed.
+                        found.add(os.readlink(link))
+        return found
+
     async def delete(self) -> None:
         """End it if it runs, and remove everything of it; may be repeated.
 

@@ -494,7 +494,9 @@ class Runtime:
             rootfs.make_directory(root_fd, spec.cwd, owner=spec.first_id)
             if spec.isolation == "gvisor" and rootfs.is_directory(root_fd, "tmp"):
                 # It would mount an empty /tmp of its own, where the host sees no files.
-                tmp = BindMount(source=spec.rootfs / "tmp", target="/tmp", read_only=False)
+                tmp = BindMount(
+                    source=spec.rootfs / "tmp", target="/tmp", read_only=False, follows=spec.follows
+                )
                 files.append(tmp)
         sysfs = bundle / SYSFS
         if spec.first_id:

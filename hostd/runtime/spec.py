@@ -29,6 +29,8 @@ class BindMount:
     source: Path
     target: str
     read_only: bool = True
+    follows: bool = False
+    """What the host mounts below the source later appears as well."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -50,6 +52,7 @@ class ContainerSpec:
         args: the program and its arguments; found through PATH in the container.
         env: the whole environment; PATH, HOME and TERM are added when absent.
         cwd: absolute; made when absent.
+        init_cwd: of the first process, if ``cwd`` is for ``Container.exec`` only.
         user: ``name`` or ``uid``, optionally ``:group``; names are looked up in the rootfs.
         mounts: in the order given; targets are absolute and made when absent.
         devices: of the host's, such as GPUs; open to every user of the container.
@@ -67,6 +70,7 @@ class ContainerSpec:
         tty: rows and columns of a terminal; output then comes through ``Container.terminal``.
         init: run catatonit as PID 1, which collects zombies and forwards signals.
         stdin: what the program reads; None: nothing.
+        follows: what the host mounts below the rootfs later appears in it (``live_mount``).
         outlives: it goes on when the daemon is gone, and the next one finds it (``Runtime.adopt``).
     """
 
@@ -75,6 +79,7 @@ class ContainerSpec:
     args: Sequence[str]
     env: Mapping[str, str] = field(default_factory=dict)
     cwd: str = "/"
+    init_cwd: str = ""
     user: str = ""
     hostname: str = ""
     mounts: Sequence[BindMount] = ()
@@ -91,6 +96,7 @@ class ContainerSpec:
     init: bool = True
     stdin: bytes | None = None
     outlives: bool = False
+    follows: bool = False
 
 
 class OutputSink(Protocol):

@@ -11,9 +11,10 @@ from __future__ import annotations
 import asyncio
 import secrets
 from collections import OrderedDict
+from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
-from dataclasses import dataclass
-from typing import Protocol
+from dataclasses import dataclass, replace
+from typing import Protocol, TypeVar
 
 from hostd.clock import Clock
 from hostd.config import LimitsConfig
@@ -34,6 +35,7 @@ from hostd.model import (
     OutboundPolicy,
     ProcessRequest,
     SandboxRequest,
+    SnapshotRequest,
     Tunnel,
     VolumeMount,
 )
@@ -43,11 +45,14 @@ from hostd.runtime.bundle import INIT_TARGET
 from hostd.runtime.spec import Isolation
 from hostd.runtime.tunnels import Tunnels, reachable
 from hostd.sandbox.files import Files
+from hostd.sandbox.mounts import Mounts, Part
 from hostd.sandbox.policy import NetworkPolicy
 from hostd.sandbox.process import SandboxProcess
 from hostd.store import EndSandbox, EndSandboxes, RecordSandbox, Store
+from hostd.store.images import NEVER_US
 
 log = get_logger(__name__)
+T = TypeVar("T")
 
 TIMED_OUT, TERMINATED = 124, 137
 """Return codes of a sandbox that did not end by itself."""
@@ -107,6 +112,9 @@ class Sandbox:
         self.stack = AsyncExitStack()
         self._gates: dict[int, Tunnel] = {}
         self.files: Files | None = None
+        self.mounts: Mounts | None = None
+        self.spec: ContainerSpec | None = None
+        """With all its volumes, also those that ``mounts`` has."""
         self._ending: asyncio.Future[Ending] = asyncio.get_running_loop().create_future()
         self._idle: asyncio.TimerHandle | None = None
         self._tasks: asyncio.TaskGroup | None = None
@@ -182,6 +190,22 @@ class Sandbox:
                 self._gates[port] = await self.stack.enter_async_context(new)
             return self._gates[port]
 
+    async def with_mounts(self, work: Callable[[Mounts], Awaitable[T]]) -> T:
+        """Do something with its mounts, alone and to its end, also if the client goes.
+
+        Raises:
+            ConflictError: it has ended.
+        """
+
+        async def alone() -> T:
+            async with self.changing:
+                self.running()
+                self.touch()
+                assert self.mounts is not None, self.id
+                return await work(self.mounts)
+
+        return await asyncio.shield(alone())
+
     async def exec(self, request: ProcessRequest) -> SandboxProcess:
         """Start a command.
 
@@ -241,15 +265,15 @@ class Sandbox:
                 self.touch()
                 self.ready.set_result(None)
                 ending = await asyncio.shield(self._ending)
-                async with self.changing:
-                    container.kill()
+                container.kill()
                 if dns is not None:
                     dns.cancel()
         finally:
             timer.cancel()
             if self._idle is not None:
                 self._idle.cancel()
-        return ending
+        async with self.changing:
+            return ending
 
     async def _watch(self, container: Container) -> None:
         """PID 1 only waits: when it ends, something killed the whole container."""
@@ -271,7 +295,14 @@ class Images(Protocol):
     """Makes images; ``hostd.build.Builder``."""
 
     async def snapshot(
-        self, parent: ImageId, root: RootFS, spec: ContainerSpec, *, history: str
+        self,
+        parent: ImageId,
+        root: RootFS,
+        spec: ContainerSpec | None,
+        *,
+        history: str,
+        directory: str | None,
+        expires_at_us: int,
     ) -> ImageId:
         """An image of a container's files, while nothing writes to them."""
 
@@ -458,15 +489,14 @@ class Sandboxes:
                 )
                 stack.push_async_callback(self._fs.unmount_rootfs, root)
                 sandbox.root = root
-                attached = await self._attach(sandbox, stack)
-                spec = self._spec(sandbox, root, attached)
-                container = await self._runtime.create(spec, _Silent())
-                stack.push_async_callback(container.delete)
+                container = await self._create_container(sandbox, root)
                 sandbox.files = await asyncio.to_thread(
                     Files.of, root.path, sandbox.config.user, root.first_id
                 )
                 await self._connect(sandbox, container.address)
                 await container.start()
+                assert sandbox.mounts is not None, sandbox.id
+                await sandbox.mounts.begin(container, self._attachments)
                 ending = await sandbox.live(container)
         except* Error as group:
             error = _first(group)
@@ -481,6 +511,20 @@ class Sandboxes:
                 self._ended.popitem(last=False)
             await asyncio.shield(self._record_end(sandbox, ending))
             sandbox.gone.set()
+
+    async def _create_container(self, sandbox: Sandbox, root: RootFS) -> Container:
+        stack, follows = sandbox.stack, sandbox.isolation == "gvisor"
+        spec = sandbox.spec = self._spec(sandbox, root, await self._attach(sandbox, stack))
+        mounts = sandbox.mounts = Mounts(
+            self._fs, Part(sandbox.image, root), given=sandbox.request.mounts, is_propagated=follows
+        )
+        stack.push_async_callback(mounts.close)
+        live = await asyncio.to_thread(mounts.prepare)
+        binds = [each for each in spec.mounts if each.target not in live]
+        spec = replace(spec, mounts=binds, follows=follows)
+        container = await self._runtime.create(spec, _Silent())
+        stack.push_async_callback(container.delete)
+        return container
 
     async def _connect(self, sandbox: Sandbox, address: str | None) -> None:
         """Its network policy and its tunnels, before anything runs in it."""
@@ -544,6 +588,7 @@ class Sandboxes:
             env={**config.env, **attached.env, **request.env, **own},
             mounts=attached.mounts,
             cwd=request.workdir or config.workdir or "/",
+            init_cwd="/",  # It must keep no volume busy.
             user=config.user,
             cpu_limit=request.cpu_limit,
             memory_limit_bytes=limit_mib * MIB if limit_mib else None,
@@ -553,20 +598,28 @@ class Sandboxes:
             first_id=root.first_id,
         )
 
-    async def snapshot(self, sandbox: Sandbox) -> ImageId:
+    async def snapshot(self, sandbox: Sandbox, wanted: SnapshotRequest) -> ImageId:
         """Make an image of a sandbox's files as they are now; it stands still meanwhile.
 
         Raises:
             ConflictError: it has ended.
             StorageFullError: no space for what it wrote.
         """
-        container = sandbox.running()
-        sandbox.touch()
-        assert sandbox.root is not None, sandbox.id
-        async with container.frozen():
-            return await self._images.snapshot(
-                sandbox.image, sandbox.root, container.spec, history=f"snapshot of {sandbox.id}"
-            )
+        ttl_s = wanted.ttl_s
+
+        async def take(mounts: Mounts) -> ImageId:
+            part = mounts.part_at(wanted.path or "/")
+            async with sandbox.running().frozen():
+                return await self._images.snapshot(
+                    part.image,
+                    part.root,
+                    sandbox.spec if part.root is sandbox.root else None,
+                    history=f"snapshot of {sandbox.id}",
+                    directory=part.directory if wanted.path else None,
+                    expires_at_us=self._clock.wall_us() + int(ttl_s * 1e6) if ttl_s else NEVER_US,
+                )
+
+        return await sandbox.with_mounts(take)
 
 
 def _first(group: BaseExceptionGroup[Error]) -> Error:

@@ -11,8 +11,8 @@ import asyncio
 import contextlib
 from typing import TYPE_CHECKING
 
-from hostd.errors import TimeoutError
-from hostd.store import EMPTIED, EndSandbox
+from hostd.errors import Error, TimeoutError
+from hostd.store import EMPTIED, EndSandbox, ExpireImages
 
 if TYPE_CHECKING:
     from hostd.clock import Clock
@@ -27,7 +27,7 @@ TERMINATED = 137
 
 
 async def keep_sandboxes(store: Store, cluster: Cluster, clock: Clock) -> None:
-    """End those of lost and emptied hosts, for ever. Runs on the leader."""
+    """End those of lost and emptied hosts and expire snapshots, for ever. Runs on the leader."""
     loop = asyncio.get_running_loop()
     seen_at: dict[HostId, float] = {}
     while True:
@@ -49,4 +49,7 @@ async def keep_sandboxes(store: Store, cluster: Cluster, clock: Clock) -> None:
                 )
                 with contextlib.suppress(TimeoutError):  # Then at the next look.
                     await store.propose(end)
+        if await store.images.any_expired(clock.wall_us()):
+            with contextlib.suppress(Error):  # No majority or no space: at the next look.
+                await store.propose(ExpireImages(at_us=clock.wall_us()))
         await asyncio.sleep(LOOK_EVERY_S)

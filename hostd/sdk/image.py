@@ -69,6 +69,14 @@ class Image(Installers):
         self.import_error: Exception | None = None
         """What ``imports()`` caught."""
 
+    @property
+    def object_id(self) -> str | None:
+        """For ``from_id``, of a snapshot or another finished image; None: it has steps to build."""
+        first = self.steps[0]
+        name = str(first.get("image", "")) if isinstance(first, dict) else ""
+        is_finished = len(self.steps) == 1 and not self.attached
+        return name if is_finished and name.startswith("im-") else None
+
     # --- where images begin -------------------------------------------------------------------
 
     @staticmethod

@@ -45,6 +45,7 @@ from hostd.sdk.twin import both, both_static
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
+    from pathlib import PurePath
     from typing import IO, Any, List, Literal
 
     from hostd.sdk.app import App
@@ -57,6 +58,7 @@ WAIT_S = 50
 START_TIMEOUT_S = 300.0
 """A large image that lies on another host takes a while."""
 SNAPSHOT_TIMEOUT_S = 55
+TTL_S, TTL_S_MAX = 30 * 86_400, 3_650 * 86_400
 LIFE_S_MAX = 7 * 86_400
 WORD_LENGTH_MAX = 131_071
 """Of an argument in Linux (MAX_ARG_STRLEN)."""
@@ -109,6 +111,7 @@ class Sandbox:
         isolation: Literal["auto", "runc", "gvisor"] = "auto",
         verbose: bool = False,
         client: Client | None = None,
+        _experimental_enable_snapshot: bool = False,
     ) -> Sandbox:
         """Start a container with a command, or one that waits for ``exec`` until its time is over.
 
@@ -122,6 +125,8 @@ class Sandbox:
             InvalidError: a keyword is out of range or not supported.
             AlreadyExistsError: a running sandbox of the app has this name.
         """
+        if _experimental_enable_snapshot:
+            raise _no_memory_snapshots()
         refuse_unsupported(
             "Sandbox.create",
             {
@@ -309,10 +314,53 @@ class Sandbox:
         return ContainerProcess(self._client, path, text=text)
 
     @both
-    def snapshot_filesystem(self, timeout: float = SNAPSHOT_TIMEOUT_S) -> Image:
-        """An image of its files as they are now. It stands still for that moment."""
-        reply = self._client.request("POST", f"{self._path}/snapshot", timeout=timeout)
+    def snapshot_filesystem(
+        self, timeout: float = SNAPSHOT_TIMEOUT_S, *, ttl: float | None = TTL_S
+    ) -> Image:
+        """An image of its files as they are now, without mounts. It stands still for that moment.
+
+        The image is deleted after ``ttl`` seconds; None: never.
+        """
+        return self._snapshot(None, timeout, ttl)
+
+    @both
+    def snapshot_directory(
+        self,
+        path: Union[str, PurePath],
+        *,
+        timeout: float = SNAPSHOT_TIMEOUT_S,
+        ttl: float | None = TTL_S,
+    ) -> Image:
+        """The same of one directory, for ``mount_image``."""
+        return self._snapshot(check_absolute("path", os.fspath(path)), timeout, ttl)
+
+    def _snapshot(self, path: str | None, timeout: float, ttl: float | None) -> Image:
+        request = {
+            "path": path,
+            "ttl_s": None if ttl is None else number("ttl", ttl, 0.1, TTL_S_MAX),
+        }
+        reply = self._client.request("POST", f"{self._path}/snapshot", request, timeout=timeout)
         return Image.from_id(reply["image_id"])
+
+    @both
+    def _experimental_snapshot(self) -> None:
+        """Modal's snapshot of memory."""
+        raise _no_memory_snapshots()
+
+    @both
+    def mount_image(self, path: Union[str, PurePath], image: Image) -> None:
+        """Show an image's files in a directory; they can be changed there, the image stays."""
+        request = {
+            "path": check_absolute("path", os.fspath(path)),
+            "image_id": _built(self._client, image, verbose=False),
+        }
+        self._client.request("PUT", f"{self._path}/mounts", request, timeout=START_TIMEOUT_S)
+
+    @both
+    def unmount_image(self, path: Union[str, PurePath]) -> None:
+        """Undo ``mount_image``; what was written there is gone."""
+        request = {"path": check_absolute("path", os.fspath(path)), "image_id": None}
+        self._client.request("PUT", f"{self._path}/mounts", request)
 
     @both
     def tunnels(self, timeout: float = 50) -> dict[int, Tunnel]:
@@ -401,6 +449,13 @@ class Sandbox:
 
     def __repr__(self) -> str:
         return f"<hostd.Sandbox {self.object_id}>"
+
+
+def _no_memory_snapshots() -> InvalidError:
+    return InvalidError(
+        "snapshots of a sandbox's memory are not supported",
+        hint="snapshot_filesystem() keeps its files; start its programs again from that image",
+    )
 
 
 def _listed(client: Client, query: str) -> List[Sandbox]:

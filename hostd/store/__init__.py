@@ -25,6 +25,7 @@ from hostd.store.housekeeping import Housekeeper
 from hostd.store.images import (
     DeleteImage,
     DropLayers,
+    ExpireImages,
     ForgetUploads,
     ImageRow,
     NameImage,
@@ -83,6 +84,7 @@ __all__ = [
     "CommitVolume",
     "CreateObject",
     "DeleteImage",
+    "ExpireImages",
     "DeleteObject",
     "DeleteUser",
     "DropExpiredObjects",

@@ -15,6 +15,9 @@ from hostd.model import ImageConfig
 from hostd.store.change import Change, Domain, Reject
 from hostd.store.reading import Reader
 
+NEVER_US = 2**62
+"""When an image expires that is kept until somebody deletes it."""
+
 TABLES = """
 CREATE TABLE images (
     id             TEXT PRIMARY KEY,   -- im-…, derived from the manifest's content
@@ -26,6 +29,7 @@ CREATE TABLE images (
     python         TEXT,               -- major.minor of the interpreter found in it; NULL: none
     config         TEXT NOT NULL,      -- JSON of model.ImageConfig
     history        TEXT NOT NULL,      -- JSON list of the instructions that made it, oldest first
+    expires_at_us  INTEGER NOT NULL,   -- of a snapshot with a time to live; else NEVER_US
     created_at_us  INTEGER NOT NULL    -- when it was first recorded
 ) STRICT;
 
@@ -67,6 +71,12 @@ class RecordImage(Change, frozen=True, kw_only=True):
     config: ImageConfig
     history: tuple[str, ...] = ()
     python: str | None = None
+    expires_at_us: int | None = None
+    """Of an image that is there the later time counts. None: as it is; never for a new one."""
+
+
+class ExpireImages(Change, frozen=True, kw_only=True):
+    """Forget images whose time is over, but those with a name, an app or a running sandbox."""
 
 
 class NameImage(Change, frozen=True, kw_only=True):
@@ -141,13 +151,33 @@ def _record_image(db: sqlite3.Connection, _index: int, command: RecordImage) -> 
         msgspec.json.encode(command.config).decode(),
         msgspec.json.encode(command.history).decode(),
         command.at_us,
+        command.expires_at_us or NEVER_US,
     )
     found = db.execute(
         "INSERT OR IGNORE INTO images (id, index_digest, index_bytes, entries, size_bytes, blobs,"
-        " python, config, history, created_at_us) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)",
+        " python, config, history, created_at_us, expires_at_us)"
+        " VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)",
         row,
     )
+    db.execute(
+        "UPDATE images SET expires_at_us = ?1 WHERE id = ?2 AND expires_at_us < ?1",
+        (command.expires_at_us, command.id),
+    )
     return found.rowcount == 1
+
+
+_EXPIRED = """
+SELECT id FROM images WHERE expires_at_us <= ?
+AND id NOT IN (SELECT image_id FROM image_names)
+AND id NOT IN (SELECT image_id FROM sandboxes WHERE ended_at_us IS NULL)
+AND NOT EXISTS (SELECT 1 FROM app_versions WHERE instr(CAST(definition AS TEXT), images.id))
+"""
+
+
+def _expire_images(db: sqlite3.Connection, index: int, command: ExpireImages) -> object:
+    for (image_id,) in db.execute(_EXPIRED, (command.at_us,)).fetchall():
+        _delete_image(db, index, DeleteImage(at_us=command.at_us, image_id=image_id))
+    return None
 
 
 def _name_image(db: sqlite3.Connection, _index: int, command: NameImage) -> object:
@@ -211,6 +241,7 @@ DOMAIN = Domain(
     tables=TABLES,
     commands={
         RecordImage: _record_image,
+        ExpireImages: _expire_images,
         NameImage: _name_image,
         UnnameImage: _unname_image,
         DeleteImage: _delete_image,
@@ -301,6 +332,10 @@ class Images:
             _image_row(row)
             for row in await self._reader.rows(_IMAGES + "ORDER BY created_at_us DESC, id")
         ]
+
+    async def any_expired(self, now_us: int) -> bool:
+        """Whether ``ExpireImages`` has something to do."""
+        return bool(await self._reader.rows(_EXPIRED + "LIMIT 1", (now_us,)))
 
     async def layer(self, key: str) -> ImageId | None:
         """The image that a build step with this cache key made."""

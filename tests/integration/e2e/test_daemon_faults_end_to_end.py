@@ -292,6 +292,8 @@ def test_a_killed_daemons_sandboxes_have_ended_and_leave_nothing(own_daemon):
         hostd.Sandbox.create("sleep", "600", name=kind, isolation=kind, client=client)
         for kind in kinds
     ]
+    for sandbox in lost:
+        sandbox.mount_image("/mnt/work", hostd.Image.from_scratch())
     own_daemon.kill9()
     own_daemon.start()
     commands = [path.read_bytes() for path in Path("/proc").glob("[0-9]*/cmdline") if path.exists()]
@@ -301,6 +303,7 @@ def test_a_killed_daemons_sandboxes_have_ended_and_leave_nothing(own_daemon):
         with pytest.raises(hostd.exception.SandboxTerminatedError, match="hostd was restarted"):
             found.wait()
         assert not [text for text in commands if sandbox.object_id.encode() in text]
+        assert sandbox.object_id not in Path("/proc/mounts").read_text()
     # Its name is free again.
     assert hostd.Sandbox.create("true", name="runc", isolation="runc", client=client).wait() == 0
 

@@ -181,6 +181,77 @@ def test_snapshot_becomes_an_image(sandbox):
     assert sandbox.poll() is None
 
 
+def shell(sandbox, script):
+    return sandbox.exec("sh", "-c", f"exec 2>&1; {script}").stdout.read().strip()
+
+
+@pytest.mark.parametrize("place", ["/mnt/work", "/tmp/work"])
+def test_a_directory_becomes_an_image_that_is_mounted_while_it_runs(sandbox, place):
+    shell(sandbox, f"mkdir -p /srv/work {place}; echo 1 > /srv/work/a; echo 0 > {place}/a")
+    first = sandbox.snapshot_directory("/srv/work")
+    sandbox.mount_image(place, first)
+    assert shell(sandbox, f"echo 2 >> {place}/a; cat {place}/a") == "1\n2"
+    second = sandbox.snapshot_directory(place, ttl=None)
+    sandbox.mount_image(place, first)
+    assert shell(sandbox, f"cat {place}/a") == "1"
+    sandbox.mount_image(place, second)
+    assert sandbox.filesystem.read_text(f"{place}/a") == "1\n2\n"
+    sandbox.unmount_image(place)
+    assert shell(sandbox, f"cat {place}/a") == "0"
+
+
+def test_mounts_and_snapshots_refuse_what_is_no_plain_directory(servers):
+    shell(servers, "ln -s /proc /srv/link")
+    for path in ("/", "/srv/../proc/x", "/srv/link", "/srv/link/x", "/etc/passwd"):
+        with pytest.raises(InvalidError):
+            servers.mount_image(path, hostd.Image.from_scratch())
+    with pytest.raises(NotFoundError):
+        servers.snapshot_directory("/etc/passwd")
+    with pytest.raises(NotFoundError):
+        servers.unmount_image("/srv")
+    servers.mount_image("/srv/moved/sys", hostd.Image.from_scratch())
+    assert shell(servers, "mv /srv/moved /srv/away && ln -s /proc /srv/moved") == ""
+    with pytest.raises(InvalidError, match="file system of the kernel"):
+        servers.unmount_image("/srv/moved/sys")
+
+
+def test_a_snapshot_is_deleted_after_its_longest_ttl(servers, daemon):
+    def images():
+        return {each["id"] for each in daemon.client().request("GET", "/api/v1/images")["items"]}
+
+    servers.snapshot_directory("/etc/apt", ttl=None)
+    kept = images()
+    servers.snapshot_directory("/etc/apt", ttl=0.1)
+    servers.snapshot_directory("/etc/skel", ttl=0.1)
+    deadline = time.monotonic() + DEADLINE_S
+    while images() != kept:
+        assert time.monotonic() < deadline
+        time.sleep(0.05)
+
+
+@pytest.mark.parametrize("isolation", ["runc", "gvisor"])
+def test_volumes_are_reloaded_unless_a_file_is_open(daemon, isolation):
+    if isolation == "gvisor" and shutil.which("runsc") is None:
+        pytest.skip("not here: gVisor is not installed")
+    with hostd.Volume.ephemeral() as volume, hostd.Volume.ephemeral() as other:
+        volumes = {"/data": volume, "/other": other.with_mount_options(read_only=True)}
+        with hostd.Sandbox.create(volumes=volumes, workdir="/data/in", isolation=isolation) as box:
+            assert "Read-only" in shell(box, "echo > /other/a")
+            writer = box.exec("sh", "-c", "exec 3> own; cd /; echo open; read a; echo $a >&3")
+            assert next(writer.stdout) == "open\n"
+            with volume.batch_upload() as batch:
+                batch.put_file(__file__, "in/new")
+            with pytest.raises(RuntimeError, match="is open"):
+                box.reload_volumes()
+            writer.stdin.write("late\n")
+            writer.stdin.drain()
+            writer.wait()
+            box.reload_volumes()
+            box.filesystem.write_text("/data/in/sent", "text")
+            assert shell(box, "echo *; cat own") == "new own sent\nlate"
+        assert b"".join(volume.read_file("in/sent")) == b"text"
+
+
 def test_ports_are_reached_from_outside(sandbox):
     sandbox.exec("python3", "-m", "http.server", "8000", "--directory", "/etc")
     tunnel = sandbox.tunnels()[8000]

@@ -301,6 +301,7 @@ TABLE: dict[str, list[Call]] = {
         *keyword(hostd.Sandbox.create, "outbound_domain_allowlist", ["http://a.b"], ["*a.b"], "a"),
         partial(hostd.Sandbox.create, encrypted_ports=[80], unencrypted_ports=[80]),
         partial(hostd.Sandbox.create, block_network=True, outbound_domain_allowlist=["a.b"]),
+        partial(hostd.Sandbox.create, _experimental_enable_snapshot=True),
         *keyword(hostd.Sandbox.create, "isolation", "docker", 7),
         *keyword(hostd.Sandbox.create, "tags", "a=b", {"a": 1}),
         *keyword(hostd.Sandbox.create, "name", *BAD_NAMES),
