@@ -243,7 +243,8 @@ class Runtime:
         root = self._run_dir / f"trial-{isolation}"
         root.mkdir(exist_ok=True)
         spec = ContainerSpec(
-            id=f"trial-{isolation}",
+            # gVisor names an abstract socket after it, which all daemons of a machine share.
+            id=f"trial-{isolation}-{self._names.tag}",
             isolation=isolation,
             rootfs=root,
             args=["/program", "-V"],
