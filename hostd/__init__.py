@@ -37,6 +37,7 @@ if TYPE_CHECKING:
     from hostd.sdk.retries import Retries as Retries
     from hostd.sdk.sandbox import Sandbox as Sandbox
     from hostd.sdk.sandbox_network import Tunnel as Tunnel
+    from hostd.sdk.sandbox_process import StreamType as StreamType
     from hostd.sdk.schedules import Cron as Cron
     from hostd.sdk.schedules import Period as Period
     from hostd.sdk.secrets import Secret as Secret
@@ -69,6 +70,7 @@ _HOMES = {
     "Secret": "hostd.sdk.secrets",
     "Server": "hostd.sdk.server",
     "Sandbox": "hostd.sdk.sandbox",
+    "StreamType": "hostd.sdk.sandbox_process",
     "Tunnel": "hostd.sdk.sandbox_network",
     "Volume": "hostd.sdk.volumes",
     "current_function_call_id": "hostd.sdk.context",

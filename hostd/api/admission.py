@@ -112,6 +112,11 @@ async def _with_session(request: web.Request) -> Identity:
     return identity
 
 
+def is_on_own_socket(request: web.Request) -> bool:
+    """Whether it came through the host's own socket, as from other hosts: no container has that."""
+    return _from_socket(request, services_of(request).config.socket) is not None
+
+
 def caller_of(request: web.Request) -> ContainerId | None:
     """The container whose code asks; None: a person, or a program outside of containers."""
     caller = request.get(_CALLER)

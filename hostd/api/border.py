@@ -16,7 +16,8 @@ from typing import Final
 
 from aiohttp import web
 
-from hostd.api.admission import FOR_CONTAINERS, caller_of
+from hostd.api.admission import FOR_CONTAINERS, caller_of, is_on_own_socket
+from hostd.api.forwarding import HERE
 from hostd.api.problems import Handler
 from hostd.api.services import Services, services_of
 from hostd.errors import NotFoundError, PermissionDeniedError
@@ -30,7 +31,8 @@ HINT: Final = "code in containers uses what is in its own environment: deploy th
 async def keep_border(request: web.Request, handler: Handler) -> web.StreamResponse:
     """Ask the route's guard about requests of code in containers."""
     caller = caller_of(request)
-    if caller is not None:
+    # What the leader asks another host on a container's behalf has passed the guard there.
+    if caller is not None and not (HERE in request.headers and is_on_own_socket(request)):
         await request.app[FOR_CONTAINERS][request.match_info.handler](request, caller)
     return await handler(request)
 
@@ -76,6 +78,17 @@ async def own_call(request: web.Request, caller: ContainerId) -> None:
     """The call of the path is of the container's environment; its id is whole."""
     services, call_id = services_of(request), request.match_info["id"]
     await check_apps(services, caller, (await services.store.calls.find(call_id)).app_id)
+
+
+async def own_sandbox(request: web.Request, caller: ContainerId) -> None:
+    """The sandbox of the path is of the container's environment."""
+    services, ref = services_of(request), request.match_info["id"]
+    own = services.scheduler.function_of(caller).environment
+    row = await services.store.sandboxes.find(ref)
+    if row is None:
+        raise NotFoundError(f"sandbox {ref} does not exist")
+    if row.environment != own:
+        raise _beyond(f"sandbox {row.id}", row.environment, own)
 
 
 async def check_apps(services: Services, caller: ContainerId | None, *app_ids: str) -> None:

@@ -10,7 +10,9 @@ from contextlib import aclosing
 import msgspec
 from aiohttp import web
 
+from hostd.api.admission import caller_of
 from hostd.api.routes import LINES, V1, Route, body_of, line_of, start_lines
+from hostd.api.sandbox_border import plain_build
 from hostd.api.services import Services, services_of
 from hostd.build import Build
 from hostd.errors import InvalidError
@@ -22,6 +24,8 @@ async def build_image(request: web.Request) -> web.StreamResponse:
     """POST /api/v1/builds: JSON lines of BuildEvent; identical builds at once share one log."""
     services = services_of(request)
     wanted = await body_of(request, BuildRequest)
+    if caller_of(request) is not None:
+        wanted = msgspec.structs.replace(wanted, shares_packages=False)
     if wanted.registry_secret is not None:
         variables = await services.attachments.variables(wanted.registry_secret)
         wanted = msgspec.structs.replace(
@@ -89,6 +93,7 @@ ROUTES = (
         build_image,
         "Build an image and follow its log",
         request=BuildRequest,
+        containers=plain_build,
         reply=BuildEvent,
         media=LINES,
     ),

@@ -8,6 +8,7 @@ import os
 from aiohttp import web
 
 from hostd.api.routes import Route, body_of, line_of, reply, reply_list, start_lines
+from hostd.api.sandbox_border import for_code
 from hostd.api.sandboxes import ONE, running_of, there
 from hostd.errors import FileError, InvalidError
 from hostd.model import FileEvent, FileInfo, FileRequest
@@ -117,7 +118,7 @@ async def watch_directory(request: web.Request) -> web.StreamResponse:
 
 
 _PATH = ("path", "absolute, in the sandbox")
-ROUTES = (
+ROUTES = for_code(
     Route(
         "GET",
         ONE + "/file",

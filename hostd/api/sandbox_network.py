@@ -17,6 +17,7 @@ from aiohttp import web
 
 from hostd.api.forwarding import BEGUN, end_to_end, proxy
 from hostd.api.routes import Route, body_of, reply, reply_list
+from hostd.api.sandbox_border import for_code
 from hostd.api.sandboxes import ONE, running_of, there
 from hostd.api.services import services_of
 from hostd.api.sessions import COOKIE
@@ -148,7 +149,7 @@ async def list_denials(request: web.Request) -> web.Response:
     return reply_list(sandbox.policy.denials if sandbox.policy is not None else [])
 
 
-ROUTES = (
+ROUTES = for_code(
     Route(
         "POST",
         ONE + "/tokens",

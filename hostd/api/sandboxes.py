@@ -8,11 +8,14 @@ import signal
 from collections import Counter
 from typing import TYPE_CHECKING
 
+import msgspec
 from aiohttp import web
 
+from hostd.api.border import check_environment, unguarded
 from hostd.api.forwarding import HERE, ask_its_host, forward
 from hostd.api.registration import known_image
 from hostd.api.routes import V1, Route, body_of, reply, reply_list
+from hostd.api.sandbox_border import for_code, new_mount, new_process, new_sandbox
 from hostd.api.services import Services, services_of
 from hostd.errors import ConflictError, InvalidError, NotFoundError, ResourceExhaustedError
 from hostd.ids import HostId, ImageId
@@ -48,6 +51,7 @@ def info_of(services: Services, row: SandboxRow) -> SandboxInfo:
     return SandboxInfo(
         id=row.id,
         app=row.app,
+        environment=row.environment,
         name=row.name,
         tags=row.tags,
         image_id=row.image_id,
@@ -150,6 +154,7 @@ async def list_sandboxes(request: web.Request) -> web.Response:
     """GET /api/v1/sandboxes."""
     services = services_of(request)
     rows = await services.store.sandboxes.all(ended=request.query.get("all") == "1")
+    environment = check_environment(request, request.query.get("environment"))
     app, name = request.query.get("app"), request.query.get("name")
     wanted = [text.partition("=")[::2] for text in request.query.getall("tag", [])]
     return reply_list(
@@ -157,6 +162,7 @@ async def list_sandboxes(request: web.Request) -> web.Response:
             info_of(services, row)
             for row in rows
             if (app is None or row.app == app)
+            and environment in (None, row.environment)
             and (name is None or row.name == name)
             and all(row.tags.get(key) == value for key, value in wanted)
         ]
@@ -271,7 +277,13 @@ async def _wait(condition: object, request: web.Request) -> None:
 async def exec_in_sandbox(request: web.Request) -> web.Response:
     """POST /api/v1/sandboxes/{id}/processes."""
     sandbox = await running_of(request)
-    process = await sandbox.exec(await body_of(request, ProcessRequest))
+    services, wanted = services_of(request), await body_of(request, ProcessRequest)
+    if wanted.secrets and HERE in request.headers:
+        await services.store.barrier()  # They may be brand new.
+    env: dict[str, str] = {}
+    for secret in wanted.secrets:
+        env |= await services.attachments.variables(secret)
+    process = await sandbox.exec(msgspec.structs.replace(wanted, env=env | wanted.env))
     return reply(process.info, status=201)
 
 
@@ -324,9 +336,15 @@ async def signal_process(request: web.Request) -> web.Response:
     return reply(process.info)
 
 
-ROUTES = (
+ROUTES = for_code(
     Route(
-        "POST", BASE, create_sandbox, "Start a sandbox", request=SandboxRequest, reply=SandboxInfo
+        "POST",
+        BASE,
+        create_sandbox,
+        "Start a sandbox",
+        request=SandboxRequest,
+        containers=new_sandbox,
+        reply=SandboxInfo,
     ),
     Route(
         "GET",
@@ -335,8 +353,10 @@ ROUTES = (
         "List sandboxes",
         reply=SandboxInfo,
         many=True,
+        containers=unguarded,
         query=(
             ("all", "1: also those that ended in the last week"),
+            ("environment", "of this environment"),
             ("app", "of this app"),
             ("name", "of this name"),
             ("tag", "NAME=VALUE; may be repeated"),
@@ -375,6 +395,7 @@ ROUTES = (
         mount_in_sandbox,
         "Mount or unmount an image in it",
         request=ImageMountRequest,
+        containers=new_mount,
         reply=Done,
     ),
     Route(
@@ -383,6 +404,7 @@ ROUTES = (
         exec_in_sandbox,
         "Run a command in a sandbox",
         request=ProcessRequest,
+        containers=new_process,
         reply=ProcessInfo,
     ),
     Route(

@@ -50,6 +50,7 @@ class Granted:
     secrets: Mapping[str, str]
     """In base64."""
     agents: Agents
+    shares_packages: bool = True
 
 
 class Attachments:
@@ -88,7 +89,9 @@ class Attachments:
         Raises:
             InvalidError: a secret or an agent is required and was not given.
         """
-        packages = await stack.enter_async_context(self._caches.use("packages", mode=0o1777))
+        sharing = "shared" if granted.shares_packages else "never"
+        cache = self._caches.use("packages", sharing=sharing, mode=0o1777)
+        packages = await stack.enter_async_context(cache)
         mounts = [BindMount(source=packages, target=PACKAGES_DIR, read_only=False)]
         staged = await asyncio.to_thread(site_settings.stage, site, self._site_dir)
         mounts += site_settings.mounts(site, staged)

@@ -54,13 +54,13 @@ class Caches:
 
         Args:
             sharing: ``shared``: others may use it now; ``locked``: wait for them; ``private``: an
-                empty directory of this step's own, if others use it.
+                empty directory of this step's own, if others use it; ``never``: always that.
             mode: of a new one, as ``uid`` and ``gid``.
             first: a directory whose content a new one begins with.
         """
         key = blake3(name.encode()).hexdigest()[:32]
         async with contextlib.AsyncExitStack() as stack:
-            if sharing == "private" and self._users[key]:
+            if sharing == "never" or (sharing == "private" and self._users[key]):
                 key = new_id("tmp")
                 stack.callback(shutil.rmtree, self._root / key, ignore_errors=True)
             if sharing == "locked":

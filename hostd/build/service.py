@@ -318,7 +318,7 @@ class Builder:
         shop = Shop(
             request=request,
             events=build.log,
-            granted=Granted(request.secrets, build.agents),
+            granted=Granted(request.secrets, build.agents, request.shares_packages),
             layers=self._layers,
             bases=self._bases,
             executor=self.executor,

@@ -84,6 +84,7 @@ def command() -> None:
 @click.pass_obj
 def create(settings: Settings, /, **options: Any) -> None:
     """Start a sandbox; without COMMAND it waits for exec until its time is over."""
+    from hostd.sdk.context import environment_of
     from hostd.sdk.options import check_networks
 
     words = options["words"]
@@ -91,6 +92,7 @@ def create(settings: Settings, /, **options: Any) -> None:
         "image_id": _image(settings, options["image"]),
         "args": list(words[1:] if words[:1] == ("--",) else words),
         "app": options["app"],
+        "environment": environment_of(None),
         "tags": _pairs("--tag", options["tags"]),
         "env": _pairs("--env", options["env"]),
         "timeout_s": options["timeout_s"],

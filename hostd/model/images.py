@@ -159,6 +159,8 @@ class BuildRequest(Record, frozen=True, kw_only=True):
     """Ignore the cache for every step after the base."""
     pull: bool = False
     """Ask the registry for the image of ``from``, also when it is here under that name."""
+    shares_packages: bool = True
+    """Steps use the host's cache of pip and uv; never for code in containers."""
     registry_auth: dict[str, str] = {}
     """``user:password`` by registry (``host:port``); they are in no key and no log."""
     registry_secret: str | None = None

@@ -25,6 +25,7 @@ class SandboxRequest(Record, frozen=True, kw_only=True):
 
     image_id: str
     args: list[str] = []
+    environment: Name = "main"
     app: Name = "default"
     """Names are unique within an app; no such app need run."""
     name: Name | None = None
@@ -127,6 +128,7 @@ class SandboxInfo(Reply, frozen=True, kw_only=True):
     state: Literal["running", "stopped"]
     isolation: str
     """``runc`` or ``gvisor``."""
+    environment: str = "main"
     host_id: str = ""
     """Where it runs."""
     created_at_us: int
@@ -143,9 +145,13 @@ class ProcessRequest(Record, frozen=True, kw_only=True):
 
     args: Annotated[list[str], Meta(min_length=1)]
     env: EnvMap = {}
+    secrets: Annotated[list[str], Meta(max_length=100)] = []
+    """As in FunctionSpec; ``env`` wins."""
     workdir: AbsolutePath | None = None
     timeout_s: Annotated[float, Meta(gt=0, le=7 * 86_400)] | None = None
     tty: bool = False
+    stdout: Literal["pipe", "devnull"] = "pipe"
+    stderr: Literal["pipe", "devnull"] = "pipe"
     rows: Annotated[int, Meta(ge=1, le=65_535)] = 24
     columns: Annotated[int, Meta(ge=1, le=65_535)] = 80
 

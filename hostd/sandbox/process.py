@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
 
 from hostd.ids import new_id
-from hostd.model import ProcessInfo
+from hostd.model import ProcessInfo, ProcessRequest
 from hostd.runtime import ExecProcess
 from hostd.sandbox.spool import Spool
 
@@ -17,16 +16,15 @@ TIMED_OUT = -1
 class SandboxProcess:
     """One command from its start on. Its sandbox runs ``live`` as a task."""
 
-    def __init__(
-        self, args: Sequence[str], process: ExecProcess, *, timeout_s: float | None
-    ) -> None:
+    def __init__(self, request: ProcessRequest, process: ExecProcess) -> None:
         self.id = new_id("pr")
-        self.args = list(args)
+        self.args = request.args
         self.stdout = Spool()
         self.stderr = Spool()
         self.returncode: int | None = None
         self._process = process
-        self._timeout_s = timeout_s
+        self._timeout_s = request.timeout_s
+        self._wanted = {"stdout": request.stdout, "stderr": request.stderr}
         self._ended = asyncio.Event()
 
     @property
@@ -41,7 +39,8 @@ class SandboxProcess:
             async with asyncio.timeout(self._timeout_s):
                 while (piece := await self._process.read()) is not None:
                     stream, data = piece
-                    await (self.stderr if stream == "stderr" else self.stdout).write(data)
+                    if self._wanted[stream] == "pipe":
+                        await (self.stderr if stream == "stderr" else self.stdout).write(data)
                 returncode = await self._process.wait()
         except TimeoutError:
             pass

@@ -220,7 +220,7 @@ class Sandbox:
             raise ResourceExhaustedError(f"sandbox {self.id} runs {PROCESSES_MAX} commands already")
         size = (request.rows, request.columns) if request.tty else None
         made = await container.exec(request.args, env=request.env, cwd=request.workdir, tty=size)
-        process = SandboxProcess(request.args, made, timeout_s=request.timeout_s)
+        process = SandboxProcess(request, made)
         if self._tasks is None or self._ending.done():
             await made.close()
             raise ConflictError(f"sandbox {self.id} has ended")
@@ -468,6 +468,7 @@ class Sandboxes:
             at_us=self._clock.wall_us(),
             id=sandbox.id,
             app=request.app,
+            environment=request.environment,
             name=request.name,
             tags=request.tags,
             image_id=sandbox.image,

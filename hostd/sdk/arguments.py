@@ -124,7 +124,9 @@ _SIMPLE: dict[str, Test] = {
     "PurePath": is_path,
     "PathLike": is_path,
 }
-_CLASSES = frozenset(["App", "Client", "FunctionCall", "Image", "Probe", "Secret", "datetime"])
+_CLASSES = frozenset(
+    ["App", "Client", "FunctionCall", "Image", "Probe", "Secret", "StreamType", "datetime"]
+)
 """Told by the names of a value's classes, which need not be imported here."""
 _LISTS = frozenset(["Sequence", "Iterable", "List", "list"])
 _DICTS = frozenset(["Mapping", "dict"])

@@ -25,6 +25,7 @@ _MODULES = {
     "sandbox": "hostd.sdk.sandbox",
     "schedule": "hostd.sdk.schedules",
     "secret": "hostd.sdk.secrets",
+    "stream_type": "hostd.sdk.sandbox_process",
     "volume": "hostd.sdk.volumes",
 }
 """Submodules that scripts import names from, and where hostd has these names."""

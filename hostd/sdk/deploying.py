@@ -85,6 +85,8 @@ def look_up(
     except NotFoundError:
         if not flag("create_if_missing", create_if_missing):
             raise
+        if not is_local():
+            return app  # Code cannot deploy, and sandboxes need no more of an app than its name.
         request = {"name": name, "environment": environment, "functions": []}
         app.deployment = ask(client, "POST", "/api/v1/deployments", request)
     return app

@@ -56,7 +56,7 @@ def function_fields(
     """
     get = given.get
     refuse_unsupported(what, {name: get(name) for name in _UNSUPPORTED})
-    _warn_of_clouds(what, [name for name in _OF_CLOUDS if get(name)])
+    warn_of_clouds(what, [name for name in _OF_CLOUDS if get(name)])
     check_image(what, get("image"))
     fields = {
         **resource_fields(get("cpu"), get("memory")),
@@ -119,12 +119,13 @@ _FLAGS = {
 start."""
 
 
-def _warn_of_clouds(what: str, names: list[str]) -> None:
+def warn_of_clouds(what: str, names: list[str], *, stacklevel: int = 4) -> None:
+    """Say that these keywords are ignored."""
     if names and is_local():
         import warnings
 
         text = f"{what}: {', '.join(names)} has no meaning on hosts of your own and is ignored"
-        warnings.warn(text, stacklevel=4)
+        warnings.warn(text, stacklevel=stacklevel)
 
 
 def check_image(what: str, image: Any) -> Any:

@@ -21,6 +21,7 @@ from hostd.errors import (
 from hostd.sdk.arguments import checked_class
 from hostd.sdk.attached import attached_fields, resolved
 from hostd.sdk.client import Client
+from hostd.sdk.context import environment_of
 from hostd.sdk.image import Image
 from hostd.sdk.options import (
     check_absolute,
@@ -30,6 +31,7 @@ from hostd.sdk.options import (
     number,
     refuse_unsupported,
     resource_fields,
+    warn_of_clouds,
     whole_number,
 )
 from hostd.sdk.sandbox_files import SandboxFilesystem
@@ -40,7 +42,7 @@ from hostd.sdk.sandbox_network import (
     port_fields,
     tunnel_of,
 )
-from hostd.sdk.sandbox_process import ContainerProcess, StreamReader, StreamWriter
+from hostd.sdk.sandbox_process import ContainerProcess, StreamReader, StreamType, StreamWriter
 from hostd.sdk.twin import both, both_static
 
 if TYPE_CHECKING:
@@ -74,6 +76,7 @@ class Sandbox:
         self._returncode: int | None = record["returncode"]
         self._probe: Probe | None = None
         self._main = ContainerProcess(client, f"{self._path}/processes/main")
+        self._environment: str = record["environment"]
         self.object_id: str = record["id"]
         self.name: str | None = record["name"]
         self.filesystem = SandboxFilesystem(client, self._path)
@@ -107,9 +110,11 @@ class Sandbox:
         unencrypted_ports: Sequence[int] = (),
         custom_domain: str | None = None,
         proxy: object = None,
+        include_oidc_identity_token: bool = False,
         readiness_probe: Probe | None = None,
         isolation: Literal["auto", "runc", "gvisor"] = "auto",
         verbose: bool = False,
+        environment_name: str | None = None,
         client: Client | None = None,
         _experimental_enable_snapshot: bool = False,
     ) -> Sandbox:
@@ -130,11 +135,15 @@ class Sandbox:
         refuse_unsupported(
             "Sandbox.create",
             {
-                "gpu": gpu, "cloud": cloud, "region": region, "proxy": proxy,
-                "custom_domain": custom_domain,
+                "gpu": gpu, "proxy": proxy, "custom_domain": custom_domain,
+                "include_oidc_identity_token": include_oidc_identity_token,
             },
         )  # fmt: skip
+        ignored = [word for word, value in (("cloud", cloud), ("region", region)) if value]
+        warn_of_clouds("Sandbox.create", ignored, stacklevel=5)
+        environment = _environment(app, environment_name)
         request: dict[str, object] = {
+            "environment": environment,
             "args": _words(args),
             "tags": dict(tags or {}),
             "env": check_env("env", dict(env or {})),
@@ -160,7 +169,9 @@ class Sandbox:
         if app is not None:
             request["app"] = _app_name(app)
         client = client or Client.shared()
-        request.update(resolved(attached_fields("Sandbox.create", secrets, volumes or {}), client))
+        request.update(
+            resolved(attached_fields("Sandbox.create", secrets, volumes or {}), client, environment)
+        )
         request["image_id"] = _built(client, image or Image.debian_slim(), verbose=verbose)
         made = Sandbox(client, client.request("POST", BASE, request, timeout=START_TIMEOUT_S))
         made._probe = readiness_probe
@@ -173,9 +184,17 @@ class Sandbox:
         return Sandbox(client, client.request("GET", f"{BASE}/{quote(sandbox_id, safe='')}"))
 
     @both_static
-    def from_name(app_name: str, name: str, *, client: Client | None = None) -> Sandbox:
+    def from_name(
+        app_name: str,
+        name: str,
+        *,
+        environment_name: str | None = None,
+        client: Client | None = None,
+    ) -> Sandbox:
         """The running sandbox of this name."""
-        found = _listed(client or Client.shared(), f"app={quote(app_name)}&name={quote(name)}")
+        query = f"app={quote(app_name)}&name={quote(name)}"
+        query += f"&environment={environment_of(environment_name)}"
+        found = _listed(client or Client.shared(), query)
         if not found:
             raise NotFoundError(f"no running sandbox of app {app_name} is named {name}")
         return found[0]
@@ -189,6 +208,7 @@ class Sandbox:
     ) -> List[Sandbox]:
         """Running sandboxes, newest first: of an app, with all of these tags."""
         words = [f"tag={quote(f'{key}={value}')}" for key, value in (tags or {}).items()]
+        words.append(f"environment={_environment(app, None)}")
         if app is not None:
             words.append(f"app={quote(_app_name(app))}")
         return _listed(client or Client.shared(), "&".join(words))
@@ -244,9 +264,13 @@ class Sandbox:
         return self._returncode
 
     @both
-    def terminate(self) -> None:
-        """End it with everything that runs in it; nothing when it has ended."""
+    def terminate(self, wait: bool = False) -> int | None:
+        """End it with everything that runs in it; with ``wait``, its return code.
+
+        Either way it has ended, and its volumes are committed, when this returns.
+        """
         self._returncode = self._client.request("POST", f"{self._path}/terminate")["returncode"]
+        return self._returncode if wait else None
 
     @both
     def wait_until_ready(self, timeout: float = 300) -> None:
@@ -282,9 +306,11 @@ class Sandbox:
     # --- more commands, files, addresses --------------------------------------------------------
 
     @both
-    def exec(
+    def exec(  # noqa: PLR0913 - Modal's keywords
         self,
         *args: str,
+        stdout: StreamType = StreamType.PIPE,
+        stderr: StreamType = StreamType.PIPE,
         timeout: float | None = None,
         workdir: str | None = None,
         env: Mapping[str, str] | None = None,
@@ -299,7 +325,6 @@ class Sandbox:
             ContainerStartError: there is no such program.
             ConflictError: the sandbox has ended.
         """
-        refuse_unsupported("Sandbox.exec", {"secrets": secrets})
         if not args:
             raise InvalidError("exec was given no command", hint='sandbox.exec("ls", "-l")')
         request = {
@@ -308,10 +333,15 @@ class Sandbox:
             "workdir": _workdir(workdir),
             "env": check_env("env", dict(env or {})),
             "tty": pty,
+            "stdout": "devnull" if stdout == StreamType.DEVNULL else "pipe",
+            "stderr": "devnull" if stderr == StreamType.DEVNULL else "pipe",
+            **resolved(
+                attached_fields("Sandbox.exec", secrets, {}), self._client, self._environment
+            ),
         }
         info = self._client.request("POST", f"{self._path}/processes", request)
         path = f"{self._path}/processes/{info['id']}"
-        return ContainerProcess(self._client, path, text=text)
+        return ContainerProcess(self._client, path, text=text, stdout=stdout, stderr=stderr)
 
     @both
     def snapshot_filesystem(
@@ -487,6 +517,12 @@ def _optional_s(name: str, value: float | None) -> float | None:
 
 def _workdir(path: str | None) -> str | None:
     return None if path is None else check_absolute("workdir", path)
+
+
+def _environment(app: Union[App, str, None], name: str | None) -> str:
+    """The one that is named, else that of an app that was looked up, else this program's."""
+    deployment = getattr(app, "deployment", None) or {}
+    return environment_of(name or deployment.get("environment"))
 
 
 def _app_name(app: Union[App, str]) -> str:

@@ -75,7 +75,7 @@ class _RemoteFile(io.BytesIO):
         """Put it into the sandbox."""
         if self.is_changed:
             self.is_changed = False
-            self._filesystem.write_bytes(self._path, self.getvalue())
+            self._filesystem.write_bytes(self.getvalue(), self._path)
 
     def close(self) -> None:
         """Put it into the sandbox and forget it."""
@@ -134,22 +134,22 @@ class SandboxFilesystem:
         return self.read_bytes(path).decode()
 
     @both
-    def write_bytes(self, path: str, data: bytes) -> None:
+    def write_bytes(self, data: bytes, remote_path: str) -> None:
         """Make a file, or replace its content."""
         with _errors():
-            for _ in self._client.chunks("PUT", self._at("file", path), bytes(data)):
+            for _ in self._client.chunks("PUT", self._at("file", remote_path), bytes(data)):
                 pass
 
     @both
-    def write_text(self, path: str, text: str) -> None:
+    def write_text(self, data: str, remote_path: str) -> None:
         """The same with text (UTF-8)."""
-        self.write_bytes(path, text.encode())
+        self.write_bytes(data.encode(), remote_path)
 
     @both
     def copy_from_local(self, local_path: Union[str, os.PathLike[str]], path: str) -> None:
         """Put a file of this machine into the sandbox."""
         with open(local_path, "rb") as file:
-            self.write_bytes(path, file.read())
+            self.write_bytes(file.read(), path)
 
     @both
     def copy_to_local(self, path: str, local_path: Union[str, os.PathLike[str]]) -> None:

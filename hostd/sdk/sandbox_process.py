@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import enum
+import sys
+import threading
+from contextlib import suppress
 from typing import TYPE_CHECKING, Union
 
-from hostd.errors import InvalidError, TimeoutError
+from hostd.errors import Error, InvalidError, TimeoutError
 from hostd.sdk.twin import both
 
 if TYPE_CHECKING:
@@ -18,13 +22,27 @@ WAIT_S = 50
 Text = Union[str, bytes]
 
 
+class StreamType(enum.IntEnum):
+    """What becomes of a command's output; the values are those of ``subprocess``."""
+
+    PIPE = -1
+    """It is kept to be read."""
+    STDOUT = -2
+    """It is printed to this program's standard output."""
+    DEVNULL = -3
+    """It is dropped."""
+
+
 class StreamReader:
     """What a command writes on one stream: text, or bytes for commands with ``text=False``.
 
     Iterating gives lines as they come, with their newline. ``read`` waits for the end.
     """
 
-    def __init__(self, client: Client, path: str, *, text: bool) -> None:
+    def __init__(
+        self, client: Client, path: str, *, text: bool, kind: StreamType = StreamType.PIPE
+    ) -> None:
+        self._kind = kind
         self._client = client
         self._path = path
         self._text = text
@@ -74,6 +92,10 @@ class StreamReader:
 
     def _pieces(self) -> Iterator[bytes]:
         """The bytes as they come; asks again when the command was silent for long."""
+        if self._kind != StreamType.PIPE:
+            raise InvalidError(
+                f"output that goes to {self._kind.name} cannot be read", hint="use StreamType.PIPE"
+            )
         while True:
             try:
                 for piece in self._client.chunks("GET", f"{self._path}?after={self._taken}"):
@@ -123,14 +145,34 @@ class ContainerProcess:
     """A command that runs in a sandbox."""
 
     def __init__(
-        self, client: Client, path: str, *, text: bool = True, returncode: int | None = None
+        self,
+        client: Client,
+        path: str,
+        *,
+        text: bool = True,
+        returncode: int | None = None,
+        stdout: StreamType = StreamType.PIPE,
+        stderr: StreamType = StreamType.PIPE,
     ) -> None:
         self._client = client
         self._path = path
         self._returncode = returncode
-        self.stdout = StreamReader(client, f"{path}/stdout", text=text)
-        self.stderr = StreamReader(client, f"{path}/stderr", text=text)
+        self.stdout = StreamReader(client, f"{path}/stdout", text=text, kind=stdout)
+        self.stderr = StreamReader(client, f"{path}/stderr", text=text, kind=stderr)
         self.stdin = StreamWriter(client, f"{path}/stdin")
+        self._printers = [
+            threading.Thread(target=self._print, args=(name,), daemon=True)
+            for name, kind in (("stdout", stdout), ("stderr", stderr))
+            if kind == StreamType.STDOUT
+        ]
+        for printer in self._printers:
+            printer.start()
+
+    def _print(self, stream: str) -> None:
+        with suppress(Error):  # ``wait`` tells of a host that is gone.
+            for line in StreamReader(self._client, f"{self._path}/{stream}", text=True):
+                sys.stdout.write(line)
+                sys.stdout.flush()
 
     @property
     def returncode(self) -> int | None:
@@ -147,6 +189,8 @@ class ContainerProcess:
         """Wait for its end: its exit status, 128 + n after signal n, -1 when its time was over."""
         while (returncode := self._ask(WAIT_S)) is None:
             pass
+        for printer in self._printers:
+            printer.join(WAIT_S)
         return returncode
 
     def _ask(self, wait_s: int) -> int | None:

@@ -19,6 +19,7 @@ KEPT_US = 7 * 86_400 * 1_000_000
 TABLES = """
 CREATE TABLE sandboxes (
     id             TEXT PRIMARY KEY,   -- sb-…
+    environment    TEXT NOT NULL,      -- code in containers uses those of its own only
     app            TEXT NOT NULL,      -- the names of its sandboxes are unique while they run
     name           TEXT,               -- chosen by the user; NULL: none
     tags           TEXT NOT NULL,      -- JSON object of texts
@@ -30,7 +31,7 @@ CREATE TABLE sandboxes (
     returncode     INTEGER,            -- of its command, 124 or 137; NULL: it runs
     reason         TEXT NOT NULL       -- why it ended; empty: it runs
 ) STRICT;
-CREATE UNIQUE INDEX sandboxes_by_name ON sandboxes (app, name)
+CREATE UNIQUE INDEX sandboxes_by_name ON sandboxes (environment, app, name)
     WHERE name IS NOT NULL AND ended_at_us IS NULL;
 CREATE INDEX sandboxes_by_end ON sandboxes (ended_at_us);
 """
@@ -48,6 +49,7 @@ class RecordSandbox(Change, frozen=True, kw_only=True):
     image_id: ImageId
     isolation: str
     host_id: HostId
+    environment: str = "main"
 
 
 class TagSandbox(Change, frozen=True, kw_only=True):
@@ -80,8 +82,9 @@ def _record(db: sqlite3.Connection, _index: int, command: RecordSandbox) -> obje
     if db.execute("SELECT 1 FROM sandboxes WHERE id = ?", (command.id,)).fetchone() is not None:
         return None
     taken = db.execute(
-        "SELECT id FROM sandboxes WHERE app = ? AND name = ? AND ended_at_us IS NULL",
-        (command.app, command.name),
+        "SELECT id FROM sandboxes "
+        "WHERE environment = ? AND app = ? AND name = ? AND ended_at_us IS NULL",
+        (command.environment, command.app, command.name),
     ).fetchone()
     if taken is not None:
         text = f"sandbox {command.name} of app {command.app} runs already ({taken[0]})"
@@ -89,8 +92,8 @@ def _record(db: sqlite3.Connection, _index: int, command: RecordSandbox) -> obje
     db.execute("DELETE FROM sandboxes WHERE ended_at_us < ?", (command.at_us - KEPT_US,))
     db.execute(
         "INSERT INTO sandboxes"
-        " (id, app, name, tags, image_id, isolation, host_id, created_at_us, reason)"
-        " VALUES (?, ?, ?, ?, ?, ?, ?, ?, '')",
+        " (id, app, name, tags, image_id, isolation, host_id, created_at_us, environment, reason)"
+        " VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, '')",
         (
             command.id,
             command.app,
@@ -100,6 +103,7 @@ def _record(db: sqlite3.Connection, _index: int, command: RecordSandbox) -> obje
             command.isolation,
             command.host_id,
             command.at_us,
+            command.environment,
         ),
     )
     return None
@@ -164,11 +168,12 @@ class SandboxRow:
     ended_at_us: int | None
     returncode: int | None
     reason: str
+    environment: str
 
 
 _COLUMNS = (
     "SELECT id, app, name, tags, image_id, isolation, host_id, created_at_us, ended_at_us,"
-    " returncode, reason FROM sandboxes "
+    " returncode, reason, environment FROM sandboxes "
 )
 
 
@@ -185,6 +190,7 @@ def _row(row: Any) -> SandboxRow:
         ended_at_us=row[8],
         returncode=row[9],
         reason=row[10],
+        environment=row[11],
     )
 
 
@@ -207,12 +213,6 @@ class SandboxRecords:
         found = await self._reader.rows(_COLUMNS + where, (ref, ref + "{"))
         if len(found) > 1:
             raise ConflictError(f"{ref} begins several sandboxes: {found[0][0]}, {found[1][0]}, …")
-        return _row(found[0]) if found else None
-
-    async def named(self, app: str, name: str) -> SandboxRow | None:
-        """The running sandbox of this name."""
-        where = "WHERE app = ? AND name = ? AND ended_at_us IS NULL"
-        found = await self._reader.rows(_COLUMNS + where, (app, name))
         return _row(found[0]) if found else None
 
     async def all(self, *, ended: bool) -> list[SandboxRow]:

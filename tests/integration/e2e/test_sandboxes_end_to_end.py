@@ -107,7 +107,7 @@ def test_files_behave_as_pythons_own(sandbox, tmp_path):
         file.write("two\n")
     assert sandbox.exec("cat", "/tmp/a.txt").stdout.read() == "one\ntwo\n"
     sandbox.mkdir("/tmp/deep/er", parents=True)
-    sandbox.filesystem.write_bytes("/tmp/deep/er/b", bytes(range(256)) * 5_000)
+    sandbox.filesystem.write_bytes(bytes(range(256)) * 5_000, "/tmp/deep/er/b")
     sandbox.filesystem.copy_to_local("/tmp/deep/er/b", tmp_path / "b")
     assert (tmp_path / "b").stat().st_size == 1_280_000
     assert sandbox.ls("/tmp/deep") == ["er"]
@@ -194,7 +194,7 @@ def test_a_directory_becomes_an_image_that_is_mounted_while_it_runs(sandbox, pla
     second = sandbox.snapshot_directory(place, ttl=None)
     sandbox.mount_image(place, first)
     assert shell(sandbox, f"cat {place}/a") == "1"
-    sandbox.mount_image(place, second)
+    sandbox.mount_image(place, hostd.Image.from_id(second.object_id))
     assert sandbox.filesystem.read_text(f"{place}/a") == "1\n2\n"
     sandbox.unmount_image(place)
     assert shell(sandbox, f"cat {place}/a") == "0"
@@ -245,9 +245,9 @@ def test_volumes_are_reloaded_unless_a_file_is_open(daemon, isolation):
                 box.reload_volumes()
             writer.stdin.write("late\n")
             writer.stdin.drain()
-            writer.wait()
+            assert (list(writer.stdout), writer.wait()) == ([], 0)
             box.reload_volumes()
-            box.filesystem.write_text("/data/in/sent", "text")
+            box.filesystem.write_text("text", "/data/in/sent")
             assert shell(box, "echo *; cat own") == "new own sent\nlate"
         assert b"".join(volume.read_file("in/sent")) == b"text"
 
@@ -387,6 +387,7 @@ def servers(daemon):
     ) as made:
         assert next(made.stdout) == "ready\n"
         yield made
+    assert list(made.stdout) == []  # Read to its end, its connection is closed.
 
 
 def dial(tunnel, source="127.0.0.1"):
@@ -460,6 +461,50 @@ def test_the_network_policy_changes_while_it_runs_and_denials_are_logged(sandbox
     assert "network access denied" in daemon.log()
     sandbox.set_outbound_network_policy()
     assert reach(sandbox, internet, 80) == "connected"
+
+
+def test_a_command_gets_secrets_and_its_output_is_printed_or_dropped(servers, capsys):
+    process = servers.exec(
+        *("sh", "-c", "echo dropped; echo $A $B >&2"),
+        secrets=[hostd.Secret.from_dict({"A": "secret", "B": "secret"})],
+        env={"B": "env"},
+        stdout=hostd.StreamType.DEVNULL,
+        stderr=hostd.StreamType.STDOUT,
+    )
+    assert (process.wait(), capsys.readouterr().out) == (0, "secret env\n")
+    with pytest.raises(InvalidError, match="DEVNULL"):
+        process.stdout.read()
+
+
+def test_a_function_has_sandboxes_within_its_border(servers, daemon):
+    import boxing
+
+    with pytest.warns(UserWarning, match="cloud, region has no meaning"):
+        far = hostd.Sandbox.create(
+            environment_name="far", cloud="aws", region="eu", isolation="runc"
+        )
+    own = f"sandboxes/{servers.object_id}"
+    image = daemon.client().request("GET", f"/api/v1/{own}")["image_id"]
+    directory = {"kind": "host", "path": "/x", "host_path": "/srv"}
+    with far, boxing.app.run():
+        assert boxing.run_in_sandbox.remote() == "built\nsealed\n"
+        for path in (f"sandboxes/{far.object_id}/stat", "sandboxes?environment=far"):
+            assert "this code runs in main" in boxing.refusal.remote("GET", path)
+        for text, path, body in (
+            ("runs in main", "sandboxes", {"image_id": image, "environment": "far"}),
+            ("secret st-1", "sandboxes", {"image_id": image, "secrets": ["st-1"]}),
+            ("mounted at /x", "sandboxes", {"image_id": image, "mounts": [directory]}),
+            ("whole id", "sandboxes", {"image_id": image[:-1]}),
+            ("secret st-1", f"{own}/processes", {"args": ["env"], "secrets": ["st-1"]}),
+            (
+                "whole id",
+                "builds",
+                {"recipe": {"steps": [{"op": "from", "image": "127.0.0.1:1/a"}]}},
+            ),
+            ("Dockerfiles", "builds", {"recipe": {"steps": [{"op": "dockerfile", "text": ""}]}}),
+        ):
+            assert text in boxing.refusal.remote("POST", path, body)
+        assert far.terminate(wait=True) == 137
 
 
 def test_hostctl_works_with_sandboxes(daemon, tmp_path):

@@ -351,7 +351,7 @@ WITHOUT_ARGUMENTS = {
 }  # fmt: skip
 ELSEWHERE = {
     "FilePatternMatcher", "LocalEntrypoint", "Tunnel", "forward", "load_ipython_extension",
-    "register_joblib",
+    "register_joblib", "StreamType",
 }  # fmt: skip
 """They are made by other calls, or need a host to say no: their own tests have such cases."""
 ROWS = [
@@ -369,7 +369,8 @@ def test_bad_arguments_are_refused_at_once(call: Call) -> None:
 
 
 OF_FUNCTIONS = {
-    "App", "Cls", "Executor", "Function", "LocalEntrypoint", "Tunnel", "enable_output", "web_server"
+    "App", "Cls", "Executor", "Function", "LocalEntrypoint", "Tunnel", "enable_output",
+    "web_server", "StreamType",
 }  # fmt: skip
 """Their keywords have rows above."""
 TWINS = (twin.both, twin.both_iterate, twin.both_of_class, twin.both_static)
