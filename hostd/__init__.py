@@ -43,6 +43,7 @@ if TYPE_CHECKING:
     from hostd.sdk.secrets import Secret as Secret
     from hostd.sdk.server import Server as Server
     from hostd.sdk.volumes import HostDirectory as HostDirectory
+    from hostd.sdk.volumes import HostPath as HostPath
     from hostd.sdk.volumes import Volume as Volume
     from hostd.sdk.web import asgi_app as asgi_app
     from hostd.sdk.web import fastapi_endpoint as fastapi_endpoint
@@ -67,6 +68,7 @@ _HOMES = {
     "Queue": "hostd.sdk.queues",
     "Retries": "hostd.sdk.retries",
     "HostDirectory": "hostd.sdk.volumes",
+    "HostPath": "hostd.sdk.volumes",
     "Secret": "hostd.sdk.secrets",
     "Server": "hostd.sdk.server",
     "Sandbox": "hostd.sdk.sandbox",

@@ -12,6 +12,7 @@ the leader, which knows every container.
 
 from __future__ import annotations
 
+import asyncio
 from typing import Final
 
 from aiohttp import web
@@ -23,6 +24,9 @@ from hostd.api.services import Services, services_of
 from hostd.errors import NotFoundError, PermissionDeniedError
 from hostd.ids import AppId, ContainerId
 
+ADOPTION_S: Final = 45.0
+"""Less than clients wait for an answer."""
+LOOK_S: Final = 0.05
 READING: Final = frozenset(("GET", "HEAD"))
 HINT: Final = "code in containers uses what is in its own environment: deploy the app there, too"
 
@@ -33,8 +37,19 @@ async def keep_border(request: web.Request, handler: Handler) -> web.StreamRespo
     caller = caller_of(request)
     # What the leader asks another host on a container's behalf has passed the guard there.
     if caller is not None and not (HERE in request.headers and is_on_own_socket(request)):
+        await _wait_adopted(services_of(request), caller)
         await request.app[FOR_CONTAINERS][request.match_info.handler](request, caller)
     return await handler(request)
+
+
+async def _wait_adopted(services: Services, caller: ContainerId) -> None:
+    """Code that outlived a leader may ask before the next one has taken its container over."""
+    loop = asyncio.get_running_loop()
+    until_s = loop.time() + ADOPTION_S
+    while services.cluster.is_elected and loop.time() < until_s:
+        if services.restored.is_set() and not services.everywhere.may_appear(caller):
+            return
+        await asyncio.sleep(LOOK_S)
 
 
 async def unguarded(request: web.Request, caller: ContainerId) -> None:

@@ -74,12 +74,14 @@ async def new_mount(request: web.Request, caller: ContainerId) -> None:
 async def plain_build(request: web.Request, caller: ContainerId) -> None:
     """The build changes nothing that others use, and the daemon fetches nothing that it names.
 
-    Dockerfiles have shared caches and addresses; a ``call`` step chooses its own key in the cache.
+    Dockerfiles have shared caches and addresses; a ``call`` step chooses its own key in the cache,
+    and the values of secrets are in none.
     """
     services, wanted = services_of(request), await body_of(request, BuildRequest)
     function, steps = services.scheduler.function_of(caller), wanted.recipe.steps
     if wanted != BuildRequest(recipe=wanted.recipe) or any(
-        isinstance(step, Dockerfile | Call) or (isinstance(step, Run) and step.force)
+        isinstance(step, Dockerfile | Call)
+        or (isinstance(step, Run) and (step.force or step.secrets))
         for step in steps
     ):
         raise PermissionDeniedError(

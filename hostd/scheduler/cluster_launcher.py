@@ -176,6 +176,8 @@ class ClusterLauncher:
 
     async def _claim(self, peers: Peers, host_id: HostId) -> None:
         claim = Claim(self._cluster.term)
+        if host_id not in self._hosts:
+            await self._ask(host_id)  # It connected after the last round of reports.
         try:
             found = await peers.request(host_id, CLAIM, claim, Claimed, timeout_s=CLAIM_TIMEOUT_S)
         except Error as error:
@@ -357,6 +359,14 @@ class ClusterLauncher:
         everywhere = (self._left(host_id).values() for host_id in self._hosts)
         found = itertools.chain.from_iterable(everywhere)
         return [each for each in found if each.function.id == function_id]
+
+    def may_appear(self, container_id: ContainerId) -> bool:
+        """Whether it may be a container of an earlier leader that is still to be resumed."""
+        if container_id in self._places:
+            return False
+        peers = self._cluster.peers
+        is_unheard = peers is not None and not self._known_hosts.issuperset(peers.connected)
+        return is_unheard or any(container_id in self._left(each) for each in self._hosts)
 
     def _left(self, host_id: HostId) -> Mapping[ContainerId, Survivor]:
         return self._local.survivors if host_id == self._here else self._hosts[host_id].left

@@ -323,3 +323,7 @@ def _absent(error: NotFoundError, path: str) -> Exception:
     if "path" in error.fields:
         return FileNotFoundError(str(error))
     return error
+
+
+HostPath = HostDirectory
+"""Its name in Kubernetes."""

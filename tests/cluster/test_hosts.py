@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import signal
+import socket
 import subprocess
 import sys
 import threading
@@ -149,8 +151,18 @@ def test_queues_and_volumes_are_shared_by_all_hosts(lab, use):
         assert b"".join(volume.read_file("5")) == b"lab" * 1000
 
 
-def test_sandboxes_run_on_several_hosts_and_outlive_a_leader(lab, use):
+GREETS = """
+import socket
+server = socket.create_server(("", 7))
+print("listening", flush=True)
+server.accept()[0].send(b"!")
+"""
+
+
+def test_sandboxes_run_on_several_hosts_and_outlive_a_leader(lab, use, tmp_path):
     """All is asked of one host, about a sandbox that is neither there nor on the leader."""
+    import sharing
+
     asked, leader = lab.hosts[1], lab.leader()
     use(asked)
     near = {host_id_of(asked), host_id_of(leader)}
@@ -166,6 +178,15 @@ def test_sandboxes_run_on_several_hosts_and_outlive_a_leader(lab, use):
     assert far.exec("cat", "/tmp/note").stdout.read() == "from outside"
     copy = hostd.Sandbox.create("cat", "/tmp/note", image=far.snapshot_filesystem())
     assert (copy.wait(), copy.stdout.read()) == (0, "from outside")
+    with sharing.app.run():
+        assert sharing.read_in_sandbox.remote(far.object_id, "/tmp/note") == "from outside"
+    next(iter(far.exec("python3", "-c", GREETS).stdout))
+    with ExitStack() as stack:
+        output = tmp_path / "forward"
+        follow(stack, asked, output, "forward", far.object_id, "7", "--local-port", "0")
+        address, port = wait_for("a port", output.read_text).split(":")
+        with socket.create_connection((address, int(port)), 60) as connection:
+            assert connection.recv(1) == b"!"
 
     assert asked.hostctl("cluster", "transfer-leader").returncode == 0
     wait_for("another leader", lambda: lab.leader() is not leader)
@@ -258,6 +279,8 @@ def test_work_on_a_chosen_host_and_its_followers_outlive_the_leader(lab, tmp_pat
     deployed = asked.hostctl("deploy", str(PROGRAMS / "placed.py"))
     assert deployed.returncode == 0, deployed.stderr
     call = hostd.Function.from_name("placed", "count_until", client=client).spawn(end.__name__)
+    made = json.loads(asked.hostctl("endpoint", "token", "create", "--json").stdout)
+    token = f"{made['id']}.{made['secret']}"
     outputs = [tmp_path / "logs", tmp_path / "attach"]
     with ExitStack() as stack:
         followers = [
@@ -273,7 +296,7 @@ def test_work_on_a_chosen_host_and_its_followers_outlive_the_leader(lab, tmp_pat
             "more lines",
             lambda: all(numbers_in(each.read_text())[-1] > seen + 3 for each in outputs),
         )
-        with closing(Client(socket_path=str(asked.run_dir / "web.sock"))) as web:
+        with closing(Client(socket_path=str(asked.run_dir / "web.sock"), token=token)) as web:
             assert web.read("/web/placed/") == b"here"
         hostd.Dict.from_name("orders", client=client)[end.__name__] = True
         assert [each.wait(60) for each in followers] == [0, 0]

@@ -22,7 +22,7 @@ def count_until(order: str) -> str:
 
 
 @app.function(labels={"place": "chosen"})
-@hostd.wsgi_app(label="placed")
+@hostd.wsgi_app(label="placed", requires_proxy_auth=True)
 def site():
     def answer(environ, start_response):
         start_response("200 OK", [])

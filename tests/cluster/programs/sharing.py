@@ -14,3 +14,8 @@ def note(number: int) -> str:
         file.write(os.environ["WHO"] * 1000)
     notes.commit()
     return os.environ["HOSTD_CONTAINER_ID"]
+
+
+@app.function()
+def read_in_sandbox(sandbox_id: str, path: str) -> str:
+    return hostd.Sandbox.from_id(sandbox_id).exec("cat", path).stdout.read()

@@ -130,6 +130,7 @@ TABLE: dict[str, list[Call]] = {
         lambda: hostd.App("a").local_entrypoint(plain),
         lambda: hostd.App("a").local_entrypoint()(7),  # type: ignore[arg-type]  # on purpose
     ],
+    "HostPath": each(hostd.HostPath, ["relative", 7]),
     "Function": [
         *definitions(app.function),
         *keyword(lambda name: app.function(name=name)(plain), "name", *BAD_NAMES, 7),
