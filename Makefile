@@ -10,7 +10,7 @@ PYTEST := $(PYTHON) -m pytest -q
 # A test that should run here and was skipped is a failure (tests/conftest.py).
 STRICT := HOSTD_TEST_STRICT=1
 SHELL_FILES := install.sh $(wildcard scripts/*.sh)
-BENCHMARKS := $(filter-out measure functions docker_engine peer_calls,$(basename $(notdir $(wildcard benchmarks/*.py))))
+BENCHMARKS := $(filter-out arrays measure functions docker_engine peer_calls,$(basename $(notdir $(wildcard benchmarks/*.py))))
 FORMATTED := hostd tests benchmarks scripts
 
 .PHONY: help setup demo test test-fast fuzz test-root test-cluster soak sim mutants bench screenshots fmt lint type house check clean
@@ -55,7 +55,8 @@ sim: $(READY) ## Clusters under virtual time: SEEDS=5000 stories from seed FIRST
 mutants: $(READY) ## Deliberate bugs in the core of the store, each of which the tests must catch (weekly)
 	$(PYTHON) -m tests.sim.mutants
 
-bench: $(READY) ## Benchmarks, as JSON
+bench: $(TEST_READY) ## Benchmarks, as JSON; docs/benchmarks.md names the peers to install
+	$(PYTHON) -m pip install -q numpy uvicorn
 	@for name in $(BENCHMARKS); do echo "== benchmarks/$$name.py"; $(PYTHON) -m benchmarks.$$name || exit 1; done
 
 screenshots: $(READY) ## Pictures of the web UI in docs/ui, from a real host

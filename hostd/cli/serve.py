@@ -59,7 +59,7 @@ def _serve(settings: Settings, shown: Progress, loader: _Loader, *, reloads: boo
     apps: dict[str, str] = {}
     try:
         while True:
-            begun = time.monotonic()
+            begun, begun_ns = time.monotonic(), time.time_ns()
             loaded = loader.load(apps)
             for name, app_id in loaded["apps"].items():
                 if name not in apps:
@@ -72,16 +72,20 @@ def _serve(settings: Settings, shown: Progress, loader: _Loader, *, reloads: boo
                     shown.say(line)
             elif not apps:
                 raise click.exceptions.Exit(1)
-            _wait(loaded["files"] if reloads else [], stream)
+            _wait(loaded["files"] if reloads else [], stream, loaded_ns=begun_ns)
     finally:
         stream.close()
         loader.close()
 
 
-def _wait(files: Iterable[str], stream: Any) -> None:
+def _wait(files: Iterable[str], stream: Any, *, loaded_ns: int) -> None:
     """Return when one of the files has changed; raises when the host has gone."""
     watched = sorted({*files, *map(os.path.dirname, files)})
     before = _stamps(watched)
+    for path, stamp in before.items():
+        # Saved while the version was loaded or its image was built: that may not have seen it.
+        if path.endswith(".py") and stamp is not None and loaded_ns <= stamp[0] <= time.time_ns():
+            before[path] = None
     while True:
         time.sleep(LOOK_EVERY_S)
         if stream.error is not None:

@@ -239,7 +239,10 @@ def test_saved_file_is_live_and_a_broken_one_leaves_the_last_version(daemon, pro
     try:
         until(lambda: count("is live"))
         assert answer() == "one"
-        path.write_text(SERVED.replace("one", "two"))
+        # This version saves the next one while it is loaded, as a person does during a build.
+        second = SERVED.replace("one", "two")
+        path.write_text(f"{SERVED}\nif hostd.is_local(): open(__file__, 'w').write({second!r})\n")
+        until(lambda: count("is live") >= 3)
         until(lambda: answer() == "two")
         path.write_text("def broken(:\n")
         until(lambda: count("SyntaxError"))
