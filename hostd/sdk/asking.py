@@ -54,7 +54,7 @@ def repeat(client: Client, act: Callable[[], T]) -> T:
     Raises:
         Error: what the host says; ConnectionError when none was ever there, or for too long.
     """
-    give_up = time.monotonic() + AGAIN_S
+    give_up = None  # Counted from the loss: a build or a wait may have taken long before it.
     pause_s = PAUSE_S
     while True:
         try:
@@ -62,6 +62,7 @@ def repeat(client: Client, act: Callable[[], T]) -> T:
         except (ConnectionError, DaemonStoppedError) as error:
             if error.__cause__ is None:
                 _reached.add(client)  # A host said so: it lost the one that it had asked.
+            give_up = give_up or time.monotonic() + AGAIN_S
             if client not in _reached or is_interrupted() or time.monotonic() > give_up:
                 raise
             time.sleep(pause_s)

@@ -118,9 +118,7 @@ def test_a_daemon_with_other_data_sweeps_what_a_killed_one_left(own_daemon, prog
     assert done.returncode == 0, done.stderr
 
 
-def test_daemon_killed_during_a_build_leaves_nothing_and_the_build_works_again(
-    own_daemon, tmp_path
-):
+def test_daemon_killed_during_a_build_leaves_nothing_and_the_build_goes_on(own_daemon, tmp_path):
     (tmp_path / "Dockerfile").write_text(
         f"FROM debian:bookworm-slim\nRUN echo {os.getpid()} {time.monotonic_ns()}; sleep 3; echo made > /made\n"
     )
@@ -129,13 +127,15 @@ def test_daemon_killed_during_a_build_leaves_nothing_and_the_build_works_again(
         lambda: "overlay" in mounts_below(own_daemon.run_dir, own_daemon.data_dir),
         "no build step began",
     )
-    own_daemon.kill9()
-    _, errors = build.communicate(timeout=60)
-    assert build.returncode == 6, errors
-    own_daemon.start()
-    assert "overlay" not in mounts_below(own_daemon.run_dir, own_daemon.data_dir)
-    done = own_daemon.hostctl("build", str(tmp_path))
-    assert done.returncode == 0, done.stderr
+    build.send_signal(signal.SIGSTOP)  # Or it would begin again before anybody has looked.
+    try:
+        own_daemon.kill9()
+        own_daemon.start()
+        assert "overlay" not in mounts_below(own_daemon.run_dir, own_daemon.data_dir)
+    finally:
+        build.send_signal(signal.SIGCONT)
+        _, errors = build.communicate(timeout=120)
+    assert build.returncode == 0, errors
 
 
 def test_what_was_acknowledged_survives_kill_9(own_daemon):

@@ -53,7 +53,8 @@ def kill_during(daemon, args, is_under_way):
         assert time.monotonic() < deadline
         time.sleep(0.005)
     daemon.kill9()
-    assert client.wait(UNDER_WAY_S) != 0
+    client.kill()  # That of a build would wait for the next daemon, and go on.
+    client.wait(UNDER_WAY_S)
     daemon.start()
     assert " 0 damaged" in succeed(daemon, "cas", "verify")
     assert [path for path in (daemon.data_dir / "cas/tmp").rglob("*") if path.is_file()] == []
