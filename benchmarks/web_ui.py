@@ -1,6 +1,6 @@
 """The web UI in a real browser against its budgets: size, first paint, ticks, long logs, memory.
 
-    python benchmarks/web_ui.py [--ticks 4] [--calls 100000] [--lines 200000] [--soak 900]
+    python benchmarks/web_ui.py [--ticks 4] [--calls 100000] [--lines 1000000] [--soak 900]
 
 A tick is what happens every two seconds while a page is looked at: the host says that figures have
 changed, the page asks for them and draws. The daemon is real; the replies about 50 hosts, 400 GPUs
@@ -255,7 +255,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--ticks", type=int, default=4)
     parser.add_argument("--calls", type=int, default=100_000)
-    parser.add_argument("--lines", type=int, default=200_000)
+    parser.add_argument("--lines", type=int, default=1_000_000)
     parser.add_argument("--soak", type=int, default=900, metavar="TICKS")
     options = parser.parse_args()
     with daemon(**{"api.listen": "127.0.0.1:0"}) as host, open_browser() as browser:

@@ -63,3 +63,17 @@ class Tab:
         self.page.goto(self.base + path)
         self.page.wait_for_selector("main h1")
         return self.page
+
+
+def act(page, name, *, typed="", row="", **fields):
+    """Press a button, in the row with a text if one is given; fill in its dialog and confirm."""
+    place = page.get_by_role("row").filter(has_text=row) if row else page.locator("main")
+    place.get_by_role("button", name=name, exact=True).first.click()
+    dialog = page.locator("dialog")
+    expect(dialog).to_be_visible()
+    for label, value in fields.items():
+        dialog.get_by_label(label).fill(value)
+    if typed:
+        dialog.get_by_label("to confirm").fill(typed)
+    dialog.get_by_role("button", name=name, exact=True).click()
+    expect(dialog.get_by_role("button", name=name, exact=True)).to_have_count(0)

@@ -19,7 +19,7 @@ from playwright.sync_api import expect
 
 import hostd
 from hostd.sdk.client import Client
-from tests.browser import Tab, open_browser
+from tests.browser import Tab, act, open_browser
 from tests.bundle import bundle_of
 from tests.cluster.lab import make_environment, wait_for
 from tests.daemon_process import DaemonProcess
@@ -349,7 +349,10 @@ def test_a_follower_shows_every_page_and_what_is_on_other_hosts(lab, tmp_path):
             page.locator("dialog").get_by_role("button", name="Add a host").click()
             expect(page.locator("dialog.once pre")).to_contain_text("join")
             page.get_by_role("button", name="Done").click()
-            assert leader.client().request("GET", "/api/v1/host-tokens")["items"]
+            [token] = [each["id"] for each in listed(leader, "host-tokens") if each["uses_left"]]
+            row = tab.open("/admin?tab=tokens").get_by_role("row").filter(has_text=token)
+            row.get_by_role("button", name="Revoke").click()
+            expect(row).to_have_count(0)
 
             page = tab.open(f"/hosts/{host_id_of(other)}?tab=checks")
             page.get_by_role("button", name="Show all").click()
@@ -470,10 +473,17 @@ def test_the_leader_leaves_and_joins_again(lab, use):
     assert known_as not in ids_of_hosts(leader)
 
 
-def test_a_removed_host_says_so_and_may_join_again(lab):
-    leader = lab.leader()
-    gone = next(host for host in lab.hosts if host is not leader)
-    assert leader.hostctl("host", "remove", "--yes", host_id_of(gone)).returncode == 0
+def test_a_removed_host_says_so_and_may_join_again(lab, tmp_path):
+    """The leader hands over and is removed, both in the web UI of another host."""
+    lab.wait_safe()
+    gone = lab.leader()
+    asked = next(host for host in lab.hosts if host is not gone)
+    with browser_of(asked, tmp_path) as browser:
+        tab = Tab(browser, asked)
+        act(tab.open("/admin?tab=members"), "Let it lead")
+        wait_for("another leader", lambda: lab.leader() is not gone and lab.is_whole(asked))
+        page = tab.open(f"/hosts/{host_id_of(gone)}")
+        act(page, "Remove", typed=socket.gethostname())
     wait_for(
         "it knows",
         lambda: "was removed from its cluster" in gone.hostctl("host", "list").stderr,

@@ -55,3 +55,10 @@ def add_driver_library(root: Path, version: str = "570.10") -> None:
     (root / "etc").mkdir()
     (root / "etc/ld.so.conf").write_text(f"/{libraries}\n")
     subprocess.run(["ldconfig", "-r", str(root)], check=True, timeout=20)
+
+
+def build_nvml(directory: Path) -> Path:
+    """A library that answers as NVML does: see ``nvml.c``."""
+    library, source = directory / "libnvidia-ml.so.1", Path(__file__).with_name("nvml.c")
+    subprocess.run(["cc", "-shared", "-fPIC", "-o", library, source], check=True, timeout=60)
+    return library

@@ -6,6 +6,7 @@ import { digits, moment } from "./fmt.js";
 
 const PAGE = 1_000;
 const BLOCK = 200;
+const AGAIN_MS = 1_000;
 const BLOCKS_MAX = 60;
 const DRAW_MS = 100;
 const TYPING_MS = 300;
@@ -74,7 +75,7 @@ export function LogView({ of }) {
     const draw = () => (timer ||= setTimeout(() => ((timer = 0), redraw((n) => n + 1)), DRAW_MS));
     setProblem("");
     setOlder("more");
-    read(address({ follow: 1 }), stop.signal, (line) => (mine.add(line), draw())).then(draw, (error) => stop.signal.aborted || setProblem(error.message));
+    followLog(address, stop.signal, (line) => (mine.add(line), draw())).then(draw, (error) => stop.signal.aborted || setProblem(error.message));
     return () => (stop.abort(), clearTimeout(timer));
   }, [of, text, round]);
   useEffect(() => {
@@ -128,5 +129,21 @@ async function read(address, signal, take) {
     const parts = (rest + value).split("\n");
     rest = parts.pop() ?? "";
     for (const part of parts) if (part) take(JSON.parse(part));
+  }
+}
+
+/**
+ * Read to the log's end; after the loss of the host or the leader, go on behind the last line.
+ * @param {(more: Record<string, number>) => string} address @param {AbortSignal} signal @param {(line: any) => void} take
+ */
+async function followLog(address, signal, take) {
+  let latest = 0;
+  for (;;) {
+    try {
+      return await read(address({ follow: 1, ...(latest && { since_us: latest + 1 }) }), signal, (line) => ((latest = line.at_us), take(line)));
+    } catch (/** @type {any} */ error) {
+      if (signal.aborted || error.status <= 500) throw error;
+      await new Promise((done) => setTimeout(done, AGAIN_MS));
+    }
   }
 }

@@ -23,8 +23,21 @@ export function Actions({ host, inList }) {
     ? html`<${Action} text="Drain" ...${change} body=${() => ({ state: "draining" })} what=${`Drain ${host.name}?`} done=${`${host.name} takes no new work`} command=${`hostctl host drain ${host.name}`}
         consequence="It gets no new work; what runs there has an hour to finish." />`
     : html`<${Action} text="Take back" ...${change} body=${() => ({ state: "active" })} done=${`${host.name} takes work again`} command=${`hostctl host uncordon ${host.name}`} />`}
-    ${inList ? null : html`<${Action} text="Remove" danger ...${change} needs="admin" method="DELETE" what=${`Remove ${host.name}?`} typed=${host.name} done=${`${host.name} is removed`} command=${`hostctl host remove ${host.name}`}
+    ${inList || host.state !== "active" ? null : html`<${Action} text="Cordon" ...${change} body=${() => ({ state: "cordoned" })} what=${`Cordon ${host.name}?`} done=${`Nothing new starts on ${host.name}`} command=${`hostctl host cordon ${host.name}`}
+      consequence="No new container starts there; those that run stay." />`}
+    ${inList ? null : html`<${Label} host=${host} /><${Action} text="Remove" danger ...${change} needs="admin" method="DELETE" what=${`Remove ${host.name}?`} typed=${host.name} done=${`${host.name} is removed`} command=${`hostctl host remove ${host.name}`}
       consequence="It leaves the cluster for good. To come back it has to join again." />`}`;
+}
+
+/** @param {{host: any}} props */
+function Label({ host }) {
+  const [key, setKey] = useState("");
+  const [value, setValue] = useState("");
+  return html`<${Action} text="Set a label" what=${`A label of ${host.name}`} method="PATCH" path=${`/hosts/${host.id}`} needs="operator" body=${() => ({ labels: { [key]: value } })}
+    command=${`hostctl host label ${host.name} ${key || "KEY"}${value ? `=${value}` : "-"}`} consequence="Functions choose hosts by their labels. An empty value removes the label.">
+    <label>Key <input required value=${key} onInput=${(/** @type {any} */ e) => setKey(e.target.value)} /></label>
+    <label>Value <input value=${value} onInput=${(/** @type {any} */ e) => setValue(e.target.value)} /></label>
+  <//>`;
 }
 
 const COLUMNS = [

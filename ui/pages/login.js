@@ -11,9 +11,9 @@ export default function Login() {
   const enter = async (given) => {
     try {
       await signIn(given);
-      const next = query("next", "/");
+      const next = new URL(query("next", "/"), location.origin);
       // Only a path of this host: the address may have come from anybody.
-      location.replace(/^\/(?![/\\])/.test(next) ? next : "/");
+      location.replace(next.origin === location.origin ? next.href : "/");
     } catch (problem) {
       setError(problem);
     }

@@ -5,7 +5,7 @@ import { APIError, problemOf, request } from "../lib/api.js";
 import { Folders, Preview } from "../lib/files.js";
 import { bytes, digits } from "../lib/fmt.js";
 import { changed, useResource } from "../lib/live.js";
-import { Ago, Empty, Loaded, Page, State, Tabs } from "../lib/page.js";
+import { Ago, Empty, Facts, Loaded, Page, State, Tabs } from "../lib/page.js";
 import { go, query, setQuery } from "../lib/router.js";
 import { refusal } from "../lib/session.js";
 import { Table } from "../lib/table.js";
@@ -24,7 +24,7 @@ export default function Volume({ id }) {
   return html`<${Page} title=${name} crumbs=${[["Volumes", "/volumes"]]} actions=${remove} command=${`hostctl volume ls ${name} /${query("path")}`}>
     <${Loaded} of=${shown}>${() => html`
       <${Tabs} tabs=${[["files", "Files"], ["versions", "Versions"]]} chosen=${tab} choose=${(/** @type {string} */ to) => setQuery({ tab: to })} />
-      ${tab === "versions" ? html`<${Versions} id=${id} />` : html`<${Files} id=${id} name=${name} />`}`}<//>
+      ${tab === "versions" ? html`<${Usage} id=${id} /><${Versions} id=${id} />` : html`<${Files} id=${id} name=${name} />`}`}<//>
   <//>`;
 }
 
@@ -93,4 +93,10 @@ function Versions({ id }) {
       what=${`Restore version ${each.version}?`} consequence="It becomes the newest version; nothing is lost." done=${`Version ${each.version} is back`} command=${`hostctl volume restore ${id} ${each.version}`} />` },
   ];
   return html`<${Loaded} of=${shown}>${(/** @type {any} */ data) => html`<${Table} rows=${data.items} columns=${columns} name="versions" id=${(/** @type {any} */ each) => String(each.version)} />`}<//>`;
+}
+
+/** Asked for once: the host reads the index of every version for it. @param {{id: string}} props */
+function Usage({ id }) {
+  return html`<${Loaded} of=${useResource(`/volumes/${id}/usage`)}>${(/** @type {any} */ use) => html`<${Facts} rows=${[
+    ["Newest version", bytes(use.logical_bytes)], ["All versions on disk", bytes(use.physical_bytes)], ["Quota", use.quota_bytes === null ? "none" : bytes(use.quota_bytes)]]} />`}<//>`;
 }

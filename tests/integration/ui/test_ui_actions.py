@@ -3,6 +3,7 @@
 import pytest
 from playwright.sync_api import expect
 
+from tests.browser import act
 from tests.cluster.lab import wait_for
 
 WAITS = """
@@ -16,19 +17,6 @@ def waits(seconds: int = 600): time.sleep(seconds)
 @pytest.fixture
 def api(host):
     return lambda path: host.client().request("GET", f"/api/v1/{path}")
-
-
-def act(page, name, *, typed="", **fields):
-    """Press a button; when it asks, fill in the dialog and press the same there."""
-    page.locator("main").get_by_role("button", name=name, exact=True).first.click()
-    dialog = page.locator("dialog")
-    expect(dialog).to_be_visible()
-    for label, value in fields.items():
-        dialog.get_by_label(label).fill(value)
-    if typed:
-        dialog.get_by_label("to confirm").fill(typed)
-    dialog.get_by_role("button", name=name, exact=True).click()
-    expect(dialog.get_by_role("button", name=name, exact=True)).to_have_count(0)
 
 
 def test_work_is_stopped_and_scaled(tab, host, api, tmp_path):
@@ -73,7 +61,12 @@ def test_schedules_run_by_hand_and_apps_stop(tab, host, api, tmp_path):
     row.get_by_role("button", name="Run now").click()
     wait_for("it ran", lambda: api("calls?function=clean&state=succeeded")["items"])
     app = next(each for each in api("apps")["items"] if each["name"] == "nightly")
-    act(one.open(f"/apps/{app['id']}"), "Stop")
+    with (tmp_path / "nightly.py").open("a") as file:
+        file.write("# changed\n")
+    assert host.hostctl("deploy", str(tmp_path / "nightly.py")).returncode == 0
+    act(one.open(f"/apps/{app['id']}?tab=versions"), "Go back")
+    assert api(f"apps/{app['id']}/versions")["items"][0]["tag"] == "as version 1"
+    act(page, "Stop")
     wait_for("it stopped", lambda: api(f"apps/{app['id']}")["state"] == "stopped")
 
 
@@ -109,6 +102,7 @@ def test_what_is_kept_is_made_and_deleted(tab, host, api, tmp_path):
     act(page, "Remove")
     expect(page.locator(".empty")).to_be_visible()
     page.get_by_role("tab", name="Versions").click()
+    expect(page.locator("main")).to_contain_text("All versions on disk")
     act(page, "Restore")
     files = f"volumes/{volume}/files?path=/"
     wait_for("the file is back", lambda: api(files)["items"])
@@ -131,11 +125,14 @@ def test_a_host_rests_and_tokens_come_and_go(tab, host, api):
     one = tab()
     name = api("hosts")["items"][0]["id"]
     page = one.open(f"/hosts/{name}")
-    act(page, "Drain")
-    expect(page.locator("h1")).to_contain_text("draining")
-    page.get_by_role("button", name="Take back").click()
-    expect(page.locator("h1")).to_contain_text("ready")
-    assert api(f"hosts/{name}")["state"] == "active"
+    for action, state in (("Drain", "draining"), ("Cordon", "cordoned")):
+        act(page, action)
+        expect(page.locator("h1")).to_contain_text(state)
+        page.get_by_role("button", name="Take back").click()
+        expect(page.locator("h1")).to_contain_text("ready")
+        assert api(f"hosts/{name}")["state"] == "active"
+    act(page, "Set a label", Key="rack", Value="a")
+    assert api(f"hosts/{name}")["labels"] == {"rack": "a"}
     page.get_by_role("tab", name="Store").click()
     act(page, "Collect garbage")
 
@@ -153,3 +150,37 @@ def test_a_host_rests_and_tokens_come_and_go(tab, host, api):
     expect(row).to_have_count(0)
     assert "desk" not in {each["name"] for each in api("tokens")["items"]}
     host.hostctl("user", "delete", "linus")
+
+    act(one.open("/endpoints?tab=tokens"), "New token", **{"What it is for": "shop"})
+    [token] = api("proxy-tokens")["items"]
+    expect(page.locator("dialog.once pre")).to_contain_text(f"Modal-Key: {token['id']}")
+    page.get_by_role("button", name="Done").click()
+    act(page, "Revoke", row="shop")
+    assert api("proxy-tokens")["items"] == []
+
+
+def test_a_user_is_enabled_promoted_and_removed_and_the_admin_signs_out(tab, host, api):
+    def ada():
+        return [each for each in api("users")["items"] if each["name"] == "ada"]
+
+    assert host.hostctl("user", "add", "ada").returncode == 0
+    assert host.hostctl("user", "change", "ada", "--disable").returncode == 0
+    one = tab()
+    page = one.open("/admin")
+    row = page.get_by_role("row").filter(has_text="ada")
+    row.get_by_role("button", name="Enable").click()
+    expect(row).to_contain_text("active")
+    row.get_by_role("button", name="Change role").click()
+    page.get_by_label("Role").select_option("operator")
+    page.locator("dialog").get_by_role("button", name="Change role").click()
+    expect(page.locator("dialog")).to_have_count(0)
+    assert [(each["role"], each["is_disabled"]) for each in ada()] == [("operator", False)]
+    act(page, "Remove", row="ada", typed="ada")
+    assert ada() == []
+
+    page.locator("button.person").click()
+    page.get_by_role("button", name="Sign out").click()
+    expect(page.locator("h1")).to_contain_text("Sign in")
+    assert page.request.get(f"{one.base}/api/v1/calls").status == 401
+    page.close()
+    one.wrong.clear()  # the browser notes requests that were under way

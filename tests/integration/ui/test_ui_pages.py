@@ -7,7 +7,10 @@ from importlib.resources import files
 
 from playwright.sync_api import expect
 
+from tests.browser import Tab
 from tests.cluster.lab import wait_for
+from tests.daemon_process import DaemonProcess
+from tests.fakes.nvidia_host import add_gpus, build_nvml
 
 AXE = (files("axe_playwright_python") / "axe.min.js").read_text()
 
@@ -44,6 +47,7 @@ def pages(host):
         "checks": f"/hosts/{host_name}?tab=checks",
         "hosts": "/hosts",
         "endpoints": "/endpoints",
+        "proxy-tokens": "/endpoints?tab=tokens",
         "gpus": "/gpus",
         "events": "/events",
         "users": "/admin",
@@ -120,6 +124,13 @@ def test_foreign_text_stays_text_in_logs(tab, host):
     page = tab().open(pages(host)["call-log"])
     expect(page.locator(".lines")).to_contain_text("red <img src=x")
     assert page.title().endswith("hostd")
+
+
+def test_a_log_whose_connection_broke_is_asked_for_again(tab, host):
+    one = tab()
+    one.page.route("**/api/v1/logs/**", lambda route: route.abort(), times=1)
+    expect(one.open(pages(host)["call-log"]).locator(".lines")).to_contain_text("alpha=")
+    one.wrong.clear()  # the browser notes the break
 
 
 def test_a_new_call_appears_by_itself_and_its_time_is_shown(tab, host, tmp_path):
@@ -200,7 +211,8 @@ def test_a_link_works_once_and_strangers_see_the_login(browser, host):
     for signed_in in (True, False):
         context = browser.new_context()
         page = context.new_page()
-        page.goto(base + link["path"])
+        # Browsers drop the tab, and would go to another site.
+        page.goto(base + link["path"].replace("#", "?next=/%09/127.0.0.1:1/#"))
         page.wait_for_selector("nav.places" if signed_in else ".failure")
         context.close()
     context = browser.new_context()
@@ -230,10 +242,11 @@ def test_a_command_in_a_sandbox_shows_what_it_wrote(tab, host):
 def test_a_schedule_is_paused_and_a_secret_made_and_deleted(tab, host):
     one = tab()
     page = one.open("/schedules")
-    page.get_by_role("button", name="Pause").click()
-    expect(page.locator("tbody")).to_contain_text("paused")
-    page.get_by_role("button", name="Resume").click()
-    expect(page.get_by_role("button", name="Pause")).to_be_visible()
+    row = page.get_by_role("row").filter(has_text="morning")
+    row.get_by_role("button", name="Pause").click()
+    expect(row).to_contain_text("paused")
+    row.get_by_role("button", name="Resume").click()
+    expect(row.get_by_role("button", name="Pause")).to_be_visible()
 
     page = one.open("/secrets")
     page.get_by_role("button", name="New secret").click()
@@ -305,3 +318,17 @@ def test_gpus_of_fifty_hosts_are_shown_with_their_users(tab):
     expect(page.locator("main p").first).to_have_text("100 GPUs are free of 400.")
     user = page.get_by_role("link", name="llm.train").first
     expect(user).to_have_attribute("href", "/containers/ct-1")
+
+
+def test_what_nvml_tells_a_daemon_is_shown(browser, tmp_path):
+    add_gpus(tmp_path, ["NVIDIA L4"] * 2)
+    build_nvml(tmp_path)
+    daemon = DaemonProcess(tmp_path / "data", **{"api.listen": "127.0.0.1:0"})
+    script = 'mount --bind "$0/proc/driver" /proc/driver && LD_LIBRARY_PATH="$0" exec "$@"'
+    daemon.prefix = ["unshare", "--mount", "sh", "-c", script, str(tmp_path)]
+    with daemon:
+        wait_for("a report", lambda: "50" in daemon.hostctl("gpu").stdout)
+        one = Tab(browser, daemon)
+        with one.context:
+            tiles = one.open("/gpus").locator(".gpus .tile")
+            expect(tiles).to_contain_text([re.compile("50 %.*61 °C")] * 2)

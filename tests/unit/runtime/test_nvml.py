@@ -2,22 +2,19 @@
 
 from __future__ import annotations
 
-import subprocess
 import threading
 from pathlib import Path
 
 from hostd.model import GPU, GPUUse
 from hostd.runtime.nvml import GPUMeter
-from tests import fakes
 from tests.cluster.lab import wait_for
+from tests.fakes.nvidia_host import build_nvml
 
-SOURCE = Path(fakes.__path__[0]) / "nvml.c"
 HALF = GPUUse(busy_pct=50, memory_bytes=1024, memory_used_bytes=1000, temperature_c=61)
 
 
 def test_the_use_of_gpus_is_known_but_of_those_that_are_gone(tmp_path: Path) -> None:
-    library = tmp_path / "libnvidia-ml.so.1"
-    subprocess.run(["cc", "-shared", "-fPIC", "-o", library, SOURCE], check=True, timeout=60)
+    library = build_nvml(tmp_path)
     gpus = [GPU(id=each, model="NVIDIA H100", minor=0) for each in ("GPU-here", "GPU-gone")]
     meter = GPUMeter(gpus, str(library))
     assert wait_for("an answer", lambda: meter.latest) == {"GPU-here": HALF}
