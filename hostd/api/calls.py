@@ -87,12 +87,17 @@ async def find_call(services: Services, ref: str) -> CallInfo:
         return _stored_info(row)
 
 
+def state_of(row: CallRow) -> Literal["open", "succeeded", "failed", "cancelled"]:
+    """How a durable call has ended, or that it has not."""
+    if not row.ended_at_us:
+        return "open"
+    if row.problem and row.problem.get("code") == CancelledError.code:
+        return "cancelled"
+    return "failed" if row.failed or row.problem else "succeeded"
+
+
 def _stored_info(row: CallRow) -> CallInfo:
-    state: Literal["queued", "succeeded", "failed", "cancelled"] = "queued"
-    if row.ended_at_us:
-        state = "failed" if row.failed or row.problem else "succeeded"
-        if row.problem and row.problem.get("code") == CancelledError.code:
-            state = "cancelled"
+    state = state_of(row)
     return CallInfo(
         id=row.id,
         app_id=row.app_id,
@@ -100,7 +105,7 @@ def _stored_info(row: CallRow) -> CallInfo:
         function_id=Reference.parse(row.function_id).function_id,
         function=row.function,
         kind=row.kind,
-        state=state,
+        state="queued" if state == "open" else state,
         created_at_us=row.created_at_us,
         finished_at_us=row.ended_at_us or None,
         inputs_total=row.inputs,

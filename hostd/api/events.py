@@ -21,7 +21,7 @@ from hostd.model import EventInfo
 
 LIMIT_DEFAULT = 100
 LIMIT_MAX = 10_000
-UNNOTED = ("/blobs", "/dicts/", "/queues/", "/results", "/objects/heartbeat")
+UNNOTED = ("/blobs", "/call/", "/dicts/", "/queues/", "/results", "/objects/heartbeat")
 """Paths below /api/v1 that carry data or keep something alive."""
 
 SUMMARIES: web.AppKey[Mapping[Handler, str]] = web.AppKey("summaries", dict)

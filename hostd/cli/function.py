@@ -48,6 +48,8 @@ def _print(settings: Settings, record: Mapping[str, Any]) -> None:
         ("scaledown", f"after {record['scaledown_window_s']:g} idle seconds"),
         ("inputs", f"{record['inputs_running']} run, {record['inputs_queued']} wait"),
     ]
+    for method, signature in record["signatures"].items():
+        lines.append(("signature", f"{method or record['name']}{signature['text']}"))
     print_record(settings, record, lines)
 
 

@@ -181,6 +181,7 @@ from hostd.model.sandboxes import (
     TunnelKind,
 )
 from hostd.model.schedules import FireInfo, Schedule, ScheduleInfo
+from hostd.model.signatures import JSONCall, JSONResult, Schema, Signature
 from hostd.model.stream import (
     Attach,
     CallDone,
@@ -214,6 +215,10 @@ from hostd.model.users import (
 )
 
 __all__ = [
+    "JSONCall",
+    "JSONResult",
+    "Schema",
+    "Signature",
     "AgentAnswer",
     "BundleRef",
     "HostUpgrade",

@@ -13,6 +13,7 @@ from hostd.model.files import SourceFile
 from hostd.model.hosts import LabelMap
 from hostd.model.objects import Mount
 from hostd.model.schedules import Schedule
+from hostd.model.signatures import Signature
 
 
 class Retries(Record, frozen=True, kw_only=True):
@@ -80,6 +81,8 @@ class FunctionSpec(Record, frozen=True, kw_only=True):
     methods: Annotated[list[MethodSpec], Meta(max_length=1_000)] = []
     parameters: Annotated[str, Meta(max_length=65_536)] = ""
     """Of a class: what its objects are made with, a JSON object; opened in the container."""
+    signatures: Annotated[dict[str, Signature], Meta(max_length=1_000)] = {}
+    """In deployed apps, by method; a function's own has the empty name."""
     inputs_max: Annotated[int, Meta(ge=1, le=1_000)] = 1
     """Inputs that one container runs side by side."""
     inputs_target: Annotated[int, Meta(ge=1, le=1_000)] | None = None
@@ -221,6 +224,8 @@ class FunctionDetails(FunctionInfo, frozen=True, kw_only=True):
     max_containers: int | None
     buffer_containers: int
     scaledown_window_s: float
+    signatures: dict[str, Signature] = {}
+    """Of what can be called, by method; see FunctionSpec."""
 
 
 class AppInfo(Reply, frozen=True, kw_only=True):

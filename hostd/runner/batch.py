@@ -31,7 +31,7 @@ class Batches:
     def _run(self, inputs, method):
         begun = loaded = ran = monotonic_ns()
         runner, cancel = self._runner, self._cancel
-        inputs = self._open(inputs)
+        inputs, packers = self._open(inputs, method)
         if not inputs:
             return
         tokens = [token for token, _, _ in inputs]
@@ -47,7 +47,7 @@ class Batches:
             finally:
                 cancel.batch = ()
             ran = monotonic_ns()
-            answers = self._answers(found, len(tokens))
+            answers = self._answers(found, packers)
         except values.PayloadError as error:
             answers = [failed(error.code, error.text, error.hint)] * len(tokens)
         except SystemExit:
@@ -59,29 +59,31 @@ class Batches:
         for token, (kind, fields) in zip(tokens, answers):
             runner.send(kind, token, (timings(begun, loaded, ran), *fields))
 
-    def _open(self, inputs):
+    def _open(self, inputs, method):
         """Unpickle the arguments; what cannot be is answered here."""
-        opened = []
+        opened, packers = [], []
         for token, payload in inputs:
             begun = monotonic_ns()
             try:
-                args, kwargs = values.arguments(payload, self._runner.name)
+                function, _ = self._runner.find(method)
+                args, kwargs, packed = values.arguments(payload, self._runner.name, function, True)
+                packers.append(packed)
                 opened.append((token, args, kwargs))
             except values.PayloadError as error:
                 kind, fields = failed(error.code, error.text, error.hint)
                 self._runner.send(kind, token, (timings(begun, begun, begun), *fields))
-        return opened
+        return opened, packers
 
-    def _answers(self, found, count):
-        name = self._runner.name
+    def _answers(self, found, packers):
+        name, count = self._runner.name, len(packers)
         if not isinstance(found, list) or len(found) != count:
             what = "%d results" % len(found) if isinstance(found, list) else type(found).__name__
             text = "batched function %s returned %s for %d inputs" % (name, what, count)
             raise values.PayloadError("invalid", text, "return a list with one result per input")
         answers = []
-        for value in found:
+        for value, packed in zip(found, packers):
             try:
-                answers.append((wire.OK, (values.result(value, name),)))
+                answers.append((wire.OK, (packed(value, name),)))
             except values.PayloadError as error:
                 answers.append(failed(error.code, error.text, error.hint))
         return answers

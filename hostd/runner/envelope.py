@@ -16,6 +16,8 @@ from _struct import Struct
 
 PROTOCOL = 5
 MAGIC = b"\xffhb5"
+JSON_MAGIC = b"json"
+"""Before the JSON of a call that was made with JSON, and of its result; begins no pickle either."""
 HEAD = Struct("<4sIQ")
 LARGE_BYTES_MIN = 1 << 20
 """Smaller buffers stay in the pickle: a copy costs less than keeping them apart."""
@@ -84,7 +86,12 @@ def holds_long_bytes(value: "Any") -> bool:
 
 def unpack(payload: "bytes | memoryview") -> "Any":
     """The value of a payload; its arrays lie on the payload's own memory."""
-    if payload[:4] != MAGIC:
+    magic = payload[:4]
+    if magic == JSON_MAGIC:
+        import json
+
+        return json.loads(bytes(payload[4:]))
+    if magic != MAGIC:
         return loads(payload)
     view = memoryview(payload)
     if view.readonly:

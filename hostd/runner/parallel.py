@@ -103,7 +103,7 @@ class Parallel:
             if self._cancel.wanted(token):
                 raise cancellation()
             function, streams = runner.find(method)
-            args, kwargs = values.arguments(payload, runner.name)
+            args, kwargs, packed = values.arguments(payload, runner.name, function)
             del payload
             loaded = ran = monotonic_ns()
             context.scope.set((str(call_id, "utf-8") or None, str(input_id, "utf-8") or None))
@@ -117,7 +117,7 @@ class Parallel:
                 if hasattr(type(value), "__await__"):
                     value = await value
                 ran = monotonic_ns()
-                kind, fields = wire.OK, (values.result(value, runner.name),)
+                kind, fields = wire.OK, (packed(value, runner.name),)
         except values.PayloadError as error:
             kind, fields = failed(error.code, error.text, error.hint)
         except BaseException as error:  # the user's function may raise anything

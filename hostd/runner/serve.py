@@ -157,7 +157,7 @@ class Runner:
             function, streams = self._function, self._streams
             if len(method):
                 function, streams = self.find(method)
-            args, kwargs = values.arguments(payload, self.name)
+            args, kwargs, packed = values.arguments(payload, self.name, function)
             del payload
             loaded = ran = monotonic_ns()
             context.call_id = str(call_id, "utf-8") or None
@@ -171,7 +171,7 @@ class Runner:
             else:
                 value = self.run(token, function, args, kwargs)
                 ran = monotonic_ns()
-                kind, fields = wire.OK, (values.result(value, self.name),)
+                kind, fields = wire.OK, (packed(value, self.name),)
         except values.PayloadError as error:
             kind, fields = failed(error.code, error.text, error.hint)
         except SystemExit:

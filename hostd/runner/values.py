@@ -4,7 +4,7 @@ The C pickler alone: the ``pickle`` module would cost a millisecond and adds not
 imported only for what the C pickler refuses (lambdas, classes of ``__main__``).
 """
 
-from hostd.runner.envelope import PROTOCOL, pack, unpack
+from hostd.runner.envelope import JSON_MAGIC, PROTOCOL, pack, unpack
 from hostd.runner.wire import PAYLOAD_BYTES_MAX
 
 class PayloadError(Exception):
@@ -36,8 +36,10 @@ def dump(value):
         return dumps_by_value(value, PROTOCOL)
 
 
-def arguments(payload, name):
-    """``(args, kwargs)`` of an input."""
+def arguments(payload, name, function, is_batched=False):
+    """``args`` and ``kwargs`` of an input, and what makes the payload of its result."""
+    if payload[:4] == JSON_MAGIC:
+        return (*_json_arguments(payload, name, function, is_batched), _json_result)
     try:
         args, kwargs = unpack(payload)
     except ModuleNotFoundError as error:
@@ -57,7 +59,31 @@ def arguments(payload, name):
             error,
         )
         raise PayloadError("not_deserializable", text) from None
-    return args, kwargs
+    return args, kwargs, result
+
+
+def _json_arguments(payload, name, function, is_batched):
+    from hostd.sdk.hints import arguments_of
+
+    try:
+        return arguments_of(function, *unpack(payload), is_batched=is_batched)
+    except Exception as error:
+        text = "the arguments of %s do not fit its type hints: %s" % (name, error)
+        raise PayloadError("not_deserializable", text) from None
+
+
+def _json_result(value, name):
+    import json
+
+    from hostd.sdk.hints import plain
+
+    try:
+        text = json.dumps(value, default=plain, allow_nan=False, separators=(",", ":"))
+    except Exception as error:
+        text = "the result of %s cannot be written as JSON: %s" % (name, error)
+        hint = "return finite numbers, strings, lists, dicts or dataclasses, or call it from Python"
+        raise PayloadError("not_serializable", text, hint) from None
+    return _bounded(JSON_MAGIC + text.encode(), name, "as JSON")
 
 
 def result(value, name):
@@ -73,10 +99,15 @@ def result(value, name):
         )
         hint = "return plain values: files, locks, connections and generators stay in a container"
         raise PayloadError("not_serializable", text, hint) from None
+    return _bounded(data, name, "pickled")
+
+
+def _bounded(data, name, form):
     if len(data) > PAYLOAD_BYTES_MAX:
-        text = "the result of %s is %d bytes pickled, the limit is %d" % (
+        text = "the result of %s is %d bytes %s, the limit is %d" % (
             name,
             len(data),
+            form,
             PAYLOAD_BYTES_MAX,
         )
         raise PayloadError("payload_too_large", text, "return it in parts from a generator")

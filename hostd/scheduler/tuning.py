@@ -60,6 +60,7 @@ def _shrink(engine: Engine, pool: Pool, most: int) -> None:
 def details(pool: Pool) -> FunctionDetails:
     """What a function needs, and its limits of this moment."""
     spec, limits = pool.function.spec, pool.limits
+    web = {""} if spec.web else {each.name for each in spec.methods if each.web}
     return FunctionDetails(
         id=pool.function.id,
         name=spec.name,
@@ -70,6 +71,7 @@ def details(pool: Pool) -> FunctionDetails:
         inputs_running=pool.running,
         is_generator=spec.is_generator,
         methods=spec.methods,
+        signatures={name: each for name, each in spec.signatures.items() if name not in web},
         cpu=spec.cpu,
         memory_mib=spec.memory_mib,
         gpu=list(spec.gpu),

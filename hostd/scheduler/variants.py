@@ -36,7 +36,7 @@ VARIANTS_MAX = 10_000
 """Pools in memory, of all apps together. Those without work make room for new ones."""
 _FIXED = frozenset(FunctionSpec.__struct_fields__) & {
     "name", "image_id", "module", "qualname", "source", "serialized", "python_version",
-    "is_generator", "is_class", "methods", "parameters",
+    "is_generator", "is_class", "methods", "parameters", "signatures",
 }  # fmt: skip
 """What makes it this function; everything else is an option."""
 

@@ -15,6 +15,7 @@ from hostd.sdk.options import check_name, flag
 from hostd.sdk.output import default_observer
 from hostd.sdk.session import Session
 from hostd.sdk.shared import shared_client
+from hostd.sdk.signatures import signatures_of
 
 if TYPE_CHECKING:
     from typing import Any
@@ -58,7 +59,10 @@ def deploy(
         request = {
             "name": wanted,
             "environment": environment,
-            "functions": session.prepare(),
+            "functions": [
+                {**spec, "signatures": signatures_of(app.registered_functions[str(spec["name"])])}
+                for spec in session.prepare()
+            ],
             "tag": tag,
             "commit_info": commit_info(),
             "strategy": strategy,

@@ -7,6 +7,7 @@ import { Ago, Empty, Facts, Loaded, Page, State, Tabs } from "../lib/page.js";
 import { query, setQuery } from "../lib/router.js";
 import { Strip } from "../lib/strip.js";
 import { Table } from "../lib/table.js";
+import { TryIt } from "../lib/tryit.js";
 
 /** @param {{id: string, name: string}} props id: of the app */
 export default function Function({ id, name }) {
@@ -16,15 +17,17 @@ export default function Function({ id, name }) {
   const calls = useResource(`/calls?limit=200&function=${encodeURIComponent(name)}`, "work");
   const tab = query("tab", "calls");
   const ref = `${app?.name ?? id}.${name}`;
+  const signatures = (app?.kind === "deployed" && shown.data?.signatures) || {};
+  const canTry = Object.keys(signatures).length > 0;
   const isIts = (/** @type {any} */ call) => call.function.split(".")[0] === name;
-  return html`<${Page} title=${ref} crumbs=${[["Apps", "/apps"], [app?.name ?? id, `/apps/${id}`]]} command=${`hostctl function show ${ref}`} actions=${shown.data && html`<${Scale} of=${shown.data} name=${ref} />`}>
+  return html`<${Page} title=${ref} crumbs=${[["Apps", "/apps"], [app?.name ?? id, `/apps/${id}`]]} command=${tab === "try" && canTry ? `hostctl call ${ref}${signatures[""] ? "" : ".METHOD"} JSON -e ${app.environment}` : `hostctl function show ${ref}`} actions=${shown.data && html`<${Scale} of=${shown.data} name=${ref} />`}>
     ${app && !shown.data && !shown.error ? html`<p class="muted">Its app has stopped.</p>` : html`<${Loaded} of=${shown}>${(/** @type {any} */ now) => html`<${About} of=${now} />`}<//>`}
     <${Strip} calls=${(calls.data?.items ?? []).filter(isIts)} />
-    <${Tabs} tabs=${[["calls", "Latest calls"], ["errors", "Errors"]]} chosen=${tab} choose=${(/** @type {string} */ to) => setQuery({ tab: to })} />
-    <${Loaded} of=${calls}>${(/** @type {any} */ data) => {
+    <${Tabs} tabs=${[["calls", "Latest calls"], ["errors", "Errors"], ...(canTry ? [["try", "Try it"]] : [])]} chosen=${tab} choose=${(/** @type {string} */ to) => setQuery({ tab: to })} />
+    ${tab === "try" && canTry ? html`<${TryIt} app=${app} of=${shown.data} />` : html`<${Loaded} of=${calls}>${(/** @type {any} */ data) => {
       const its = data.items.filter(isIts);
       return tab === "errors" ? html`<${Errors} calls=${its} />` : its.length ? html`<${Table} rows=${its} columns=${CALLS} name="calls" id=${(/** @type {any} */ each) => each.id} />` : html`<${Empty} title="Nobody has called it lately" />`;
-    }}<//>
+    }}<//>`}
   <//>`;
 }
 

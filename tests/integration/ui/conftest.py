@@ -35,6 +35,11 @@ app = hostd.App("report")
 
 @app.function(schedule=hostd.Cron("0 8 * * 1-5", timezone="Europe/Berlin"))
 def morning(): ...
+
+@app.function()
+def greet(name: str, times: int = 1, *, loud: bool = False) -> list[str]:
+    "Say hello, as often as asked."
+    return [name.upper() if loud else name] * times
 """
 
 

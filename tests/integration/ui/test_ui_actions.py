@@ -19,6 +19,22 @@ def api(host):
     return lambda path: host.client().request("GET", f"/api/v1/{path}")
 
 
+def test_function_is_tried_with_the_form_of_its_signature(tab, api):
+    one = tab()
+    page = one.open(f"/apps/{api('deployments/main/report')['app']['id']}/greet?tab=try")
+    form = page.locator(".try")
+    expect(form).to_contain_text("greet(name: str, times: int = 1, *, loud: bool = False)")
+    form.get_by_label("name").fill("ada")
+    form.get_by_label("times").fill("twice")
+    form.get_by_role("button", name="Call").click()
+    expect(form.get_by_role("alert")).to_contain_text('times is "twice", expected integer')
+    form.get_by_label("times").fill("2")
+    form.get_by_label("loud").select_option("true")
+    form.get_by_role("button", name="Call").click()
+    expect(form.locator("pre")).to_have_text('[ "ADA", "ADA" ]')
+    one.wrong[:] = [each for each in one.wrong if "status of 4" not in each]  # the refusal
+
+
 def test_work_is_stopped_and_scaled(tab, host, api, tmp_path):
     (tmp_path / "patient.py").write_text(WAITS)
     one = tab()

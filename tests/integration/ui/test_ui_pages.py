@@ -36,6 +36,7 @@ def pages(host):
         "containers": "/containers?all=1",
         "container": f"/containers/{call['container_id']}",
         "function": f"/apps/{deployed['id']}/morning",
+        "try-it": f"/apps/{deployed['id']}/greet?tab=try",
         "versions": f"/apps/{deployed['id']}?tab=versions",
         "sandboxes": "/sandboxes",
         "sandbox": f"/sandboxes/{sandbox}",

@@ -1,0 +1,108 @@
+"""hostctl call: a deployed function, with JSON."""
+
+from __future__ import annotations
+
+import json
+import sys
+from collections import deque
+from typing import IO, Any
+from urllib.parse import quote
+
+import click
+
+from hostd.cli.group import Command
+from hostd.cli.settings import Settings, in_environment
+from hostd.cli.user_code import UserCodeError
+from hostd.errors import InvalidError, RemoteError, from_problem
+
+WAIT_S = 50
+"""Of one request; the host allows 55."""
+AHEAD_MAX = 1_000
+"""Calls of ``--map`` whose results are not printed yet."""
+
+
+@click.command(cls=Command)
+@click.argument("function", metavar="APP.FUNCTION")
+@click.argument("arguments", metavar="[JSON]", required=False)
+@click.option("--spawn", is_flag=True, help="Print the id of the call and do not wait.")
+@click.option("--map", "lines", type=click.File(), help="One call for each JSON line of this file.")
+@click.option("--parameters", metavar="JSON", default="{}", help="Of the class of a method.")
+@in_environment
+@click.pass_obj
+def command(
+    settings: Settings,
+    function: str,
+    arguments: str | None,
+    *,
+    spawn: bool,
+    lines: IO[str] | None,
+    parameters: str,
+) -> None:
+    """Call a deployed function with JSON arguments.
+
+    An object has arguments by name, an array by position; anything else is the only one, and -
+    reads standard input. A method is APP.CLASS.METHOD. Ctrl-C leaves the call running.
+    """
+    from hostd.ids import new_id
+    from hostd.sdk.asking import ask
+
+    if lines is not None and arguments is not None:
+        raise click.UsageError("arguments come from JSON or from --map, not from both")
+    given = sys.stdin.read() if arguments == "-" else arguments or "{}"
+    common = {"parameters": _parsed(parameters), "wait_s": 0}
+    path = _path(settings, function)
+    waiting: deque[str] = deque()
+    for text in [given] if lines is None else filter(str.strip, lines):
+        # The key makes a request that is repeated the same call.
+        body = {**common, **_arguments(_parsed(text)), "key": new_id("rq")}
+        record = ask(settings.client(), "POST", path, body)
+        if spawn:
+            print(json.dumps(record) if "json" in settings.output else record["id"])
+        else:
+            waiting.append(record["id"])
+        if len(waiting) >= AHEAD_MAX:
+            _print_result(settings, waiting.popleft())
+    for call_id in waiting:
+        _print_result(settings, call_id)
+
+
+def _path(settings: Settings, ref: str) -> str:
+    from hostd.sdk.context import environment_of
+
+    app, _, name = ref.partition(".")
+    if not app or not name:
+        raise click.UsageError(f"{ref!r} is not APP.FUNCTION; hostctl calls looks at calls")
+    if "." in name:  # Names of apps may have dots, too.
+        names = [each["name"] for each in settings.request("GET", "/api/v1/apps")["items"]]
+        app = max((each for each in names if ref.startswith(f"{each}.")), key=len, default=app)
+    parts = (environment_of(None), app, ref[len(app) + 1 :])
+    return "/api/v1/call/" + "/".join(quote(part, safe="") for part in parts)
+
+
+def _parsed(text: str) -> Any:
+    try:
+        return json.loads(text)
+    except (ValueError, RecursionError) as error:
+        raise InvalidError(
+            f"{text.strip()[:80]!r} is not JSON: {error}",
+            hint="""quote it for the shell: '{"name": "text"}'""",
+        ) from None
+
+
+def _arguments(value: object) -> dict[str, object]:
+    if isinstance(value, dict):
+        return {"kwargs": value}
+    return {"args": value if isinstance(value, list) else [value]}
+
+
+def _print_result(settings: Settings, call_id: str) -> None:
+    from hostd.sdk.asking import ask
+
+    path = f"/api/v1/calls/{call_id}/result?wait_s={WAIT_S}"
+    while (record := ask(settings.client(), "GET", path, wait_s=WAIT_S))["state"] == "open":
+        pass
+    if error := record["error"]:
+        if error["code"] == RemoteError.code:
+            raise UserCodeError(error["traceback"], RemoteError.exit_status)
+        raise from_problem(error)
+    print(json.dumps(record["result"]), flush=True)

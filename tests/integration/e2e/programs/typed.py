@@ -1,0 +1,40 @@
+"""A user's program whose functions are called with JSON."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import date, timedelta
+
+import hostd
+
+app = hostd.App("typed")
+
+
+@dataclass
+class Stay:
+    first: date
+    nights: int = 1
+
+
+@app.function()
+def postpone(stay: Stay, days: int = 1) -> Stay | object:
+    print(f"by {days} days", flush=True)
+    if days < 0:
+        raise ValueError("no way back")
+    return Stay(stay.first + timedelta(days), stay.nights) if days else object()
+
+
+@app.function()
+@hostd.batched(max_batch_size=4, wait_ms=1)
+def years(days: list[date]) -> list[int]:
+    return [day.year for day in days]
+
+
+@app.cls()
+@hostd.concurrent(max_inputs=4)
+class Scale:
+    factor: int = hostd.parameter(default=1)
+
+    @hostd.method()
+    def apply(self, value: int) -> int:
+        return self.factor * value

@@ -1,0 +1,68 @@
+"""Deployed functions for the world outside of Python, and what their calls leave."""
+
+import pytest
+import typed
+
+import hostd
+from hostd.errors import InvalidError, NotFoundError
+from hostd.sdk.client import Client
+from tests.daemon_process import DaemonProcess, free_port, shared_data_dir
+
+STAY = {"first": "2030-01-31"}
+
+
+@pytest.fixture(scope="module")
+def host():
+    settings = {"api.listen": f"127.0.0.1:{free_port()}"}
+    with (
+        DaemonProcess(shared_data_dir(), **settings) as process,
+        pytest.MonkeyPatch.context() as patch,
+    ):
+        patch.setenv("HOSTD_SOCKET", str(process.socket))
+        typed.app.deploy()
+        yield process
+        process.client().request("POST", f"/api/v1/apps/{typed.app.app_id}/stop")
+        Client.shared().close()
+
+
+def call(host, name, *args, **body):
+    path = f"/api/v1/call/main/typed/{name}"
+    return host.client().request("POST", path, {"args": args, **body})
+
+
+def get(host, path):
+    return host.client().request("GET", f"/api/v1/{path}")
+
+
+def test_functions_batches_and_methods_take_and_give_json(host):
+    moved = call(host, "postpone", STAY, kwargs={"days": 2})
+    assert (moved["state"], moved["result"]) == ("succeeded", {"first": "2030-02-02", "nights": 1})
+    assert call(host, "years", "2031-05-06")["result"] == 2031
+    assert call(host, "Scale.apply", 7, parameters={"factor": 3})["result"] == 21
+
+
+def test_spawned_json_call_is_read_later_and_made_once_for_a_key(host):
+    first = call(host, "years", "2031-05-06", wait_s=0, key="once")["id"]
+    assert call(host, "years", "1999-01-01", wait_s=0, key="once")["id"] == first
+    assert get(host, f"calls/{first}/result?wait_s=55")["result"] == 2031
+    assert hostd.FunctionCall.from_id(first).get() == 2031
+
+
+def test_failures_of_json_calls_are_typed(host):
+    with pytest.raises(InvalidError, match=r'stay\.nights is "2", expected integer'):
+        call(host, "postpone", {**STAY, "nights": "2"})
+    with pytest.raises(NotFoundError, match="has no function Scale"):
+        call(host, "Scale")
+    raised = call(host, "postpone", STAY, -1)
+    assert (raised["state"], raised["error"]["detail"]) == ("failed", "ValueError: no way back")
+    assert call(host, "postpone", STAY, 0)["error"]["code"] == "not_serializable"
+    assert call(host, "postpone", {"first": "soon"})["error"]["code"] == "not_deserializable"
+
+
+def test_hostctl_call_prints_results_in_order_and_then_the_traceback(host):
+    lines = '{"stay": {"first": "2030-01-01"}}\n[{"first": "2030-01-01"}, -1]\n'
+    done = host.hostctl("call", "typed.postpone", "--map", "-", input=lines)
+    assert (done.returncode, done.stdout) == (10, '{"first": "2030-01-02", "nights": 1}\n')
+    assert 'raise ValueError("no way back")' in done.stderr
+    done = host.hostctl("call", "typed.Scale.apply", "5", "--parameters", '{"factor": 3}')
+    assert done.stdout == "15\n"
