@@ -21,6 +21,9 @@ from hypothesis import settings
 # A shell that starts the suite in the background makes it ignore Ctrl-C, and programs inherit that.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
+# Whoever runs the tests may be logged in to a real cluster.
+os.environ["HOSTD_CONFIG"] = os.devnull
+
 # The same examples in every run: what passed here passes there. `make fuzz` looks for new ones.
 settings.register_profile("same", derandomize=True, deadline=None, print_blob=True)
 settings.register_profile("new", derandomize=False, deadline=None, print_blob=True)

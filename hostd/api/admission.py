@@ -106,7 +106,7 @@ async def _with_session(request: web.Request) -> Identity:
     if identity is None:
         raise AuthError(
             "the bearer token is missing",
-            hint="set HOSTD_TOKEN to a token of hostctl token create; browsers: hostctl open",
+            hint="hostctl login, or HOSTD_TOKEN from hostctl token create; browsers: hostctl open",
         )
     check_own_page(request)
     return identity

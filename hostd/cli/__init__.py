@@ -56,6 +56,9 @@ COMMANDS: dict[str, tuple[str, str, str]] = {
     "host": ("host", "Look at the cluster's hosts; add, rest and remove them.", "Things"),
     "user": ("user", "Decide who may use the cluster, and for what.", "Access"),
     "token": ("token", "Let programs and laptops in, as a user.", "Access"),
+    "login": ("login", "Keep the address of a cluster and your token for it.", "Access"),
+    "logout": ("logout", "Forget the token of the context in use.", "Access"),
+    "context": ("context", "Choose among the clusters that you have logged in to.", "Access"),
     "whoami": ("whoami", "Say who you are to the host, and your role.", "Access"),
     "cluster": ("cluster", "Look at the replicated state: members, leader, safety.", "Tools"),
     "upgrade": (

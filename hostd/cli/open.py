@@ -52,8 +52,8 @@ def command(settings: Settings, ident: str, role: str | None, user: str, only_pr
 
 def _address(settings: Settings) -> str:
     """Where a browser on this machine finds the host."""
-    if settings.url and settings.url.startswith("http"):
-        return settings.url.rstrip("/")
+    if url := settings.client().url:
+        return url
     status: dict[str, Any] = settings.request("GET", "/api/v1/status")
     if not status["url"]:
         raise ConfigError(

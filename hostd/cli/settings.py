@@ -24,6 +24,7 @@ class Settings:
     """What the global options and the environment say."""
 
     url: str | None = None
+    context: str | None = None
     output: str = "table"
     no_color: bool = False
     quiet: bool = False
@@ -37,11 +38,17 @@ class Settings:
         if self._client is None:
             from hostd.sdk.client import Client
 
-            # The user's own script may make its client from the environment: both must agree.
-            if self.url is not None:
-                os.environ["HOSTD_URL"] = self.url
             self._client = Client.from_env()
         return self._client
+
+    def export(self) -> None:
+        """Put the options into the environment, where the SDK and the user's own script look."""
+        if self.context is not None:
+            for name in ("HOSTD_URL", "HOSTD_SOCKET", "HOSTD_TOKEN", "HOSTD_CA"):
+                os.environ.pop(name, None)
+            os.environ["HOSTD_CONTEXT"] = self.context
+        if self.url is not None:
+            os.environ["HOSTD_URL"] = self.url
 
     def close(self) -> None:
         """Close what the command opened."""
@@ -84,11 +91,18 @@ def environment_option(
         "environment",
         envvar="HOSTD_ENVIRONMENT",
         metavar="NAME",
-        default=default,
+        default=lambda: _configured_environment() or default,
         expose_value=is_passed,
         callback=_use_environment,
-        help="Environment (HOSTD_ENVIRONMENT; main).",
+        help="Environment (HOSTD_ENVIRONMENT; the context's; main).",
     )(command)
+
+
+def _configured_environment() -> str:
+    # click asks for defaults after the options that were given, --context among them.
+    from hostd.sdk.context import configured_environment
+
+    return configured_environment()
 
 
 def in_environment(command: Any) -> Any:
@@ -115,6 +129,7 @@ def _store(context: click.Context, parameter: click.Parameter, value: Any) -> No
         settings.output = "json"
     else:
         setattr(settings, str(parameter.name), value)
+    settings.export()
 
 
 def _global(*names: str, help_text: str, **attributes: Any) -> click.Option:
@@ -126,6 +141,12 @@ def _global(*names: str, help_text: str, **attributes: Any) -> click.Option:
 def global_options(*, hidden: bool) -> list[click.Option]:
     """New option objects for one command; commands hide them, the overview shows them."""
     return [
+        _global(
+            "--context",
+            metavar="NAME",
+            help_text="Cluster to talk to (HOSTD_CONTEXT).",
+            hidden=hidden,
+        ),
         _global("--url", help_text="Daemon to talk to (HOSTD_URL).", hidden=hidden),
         _global(
             "-o",

@@ -16,7 +16,8 @@ from typing import TYPE_CHECKING, Union
 from urllib.parse import urlsplit
 
 from hostd.errors import ConnectionError, Error, InvalidError, TimeoutError, from_problem
-from hostd.sdk import interrupting, websocket
+from hostd.sdk import contexts, interrupting, websocket
+from hostd.sdk.context import is_local
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -83,22 +84,23 @@ class Client:
 
     @classmethod
     def from_env(cls) -> Client:
-        """The host that the environment names: HOSTD_URL, else HOSTD_SOCKET; with HOSTD_TOKEN.
+        """The host that the environment names: HOSTD_URL, else HOSTD_SOCKET, else a context.
 
         ``HOSTD_CA`` says whom to trust when the address begins with https.
 
         In a container these lead to its own host, as what that container may do there.
         """
-        token = os.environ.get("HOSTD_TOKEN")
-        url = os.environ.get("HOSTD_URL")
+        context = contexts.current() if is_local() else contexts.Context()
+        token = os.environ.get("HOSTD_TOKEN") or context.secret()
+        url = os.environ.get("HOSTD_URL") or ",".join(context.urls)
         if url:
-            return cls(url=url, token=token, ca=os.environ.get("HOSTD_CA"))
+            return cls(url=url, token=token, ca=os.environ.get("HOSTD_CA") or context.ca)
         return cls(socket_path=os.environ.get("HOSTD_SOCKET") or DEFAULT_SOCKET, token=token)
 
     @classmethod
     def shared(cls) -> Client:
         """The one client of this process for the host that the environment names now."""
-        names = ("HOSTD_URL", "HOSTD_TOKEN", "HOSTD_SOCKET", "HOSTD_CA")
+        names = ("HOSTD_TOKEN", "HOSTD_CA", *contexts.VARIABLES)
         # The process: connections must not be shared with a forked child.
         key = (str(os.getpid()), *(os.environ.get(name) for name in names))
         if key not in _shared:
@@ -112,6 +114,11 @@ class Client:
             scheme = "https" if self._tls is not None else "http"
             return " and ".join(f"{scheme}://{host}:{port}" for host, port in self._addresses)
         return f"unix socket {self._socket_path}"
+
+    @property
+    def url(self) -> str:
+        """Of the host that answered last; empty for a unix socket."""
+        return self.where.partition(" ")[0] if self._addresses else ""
 
     @property
     def is_single(self) -> bool:
@@ -384,10 +391,14 @@ _JSON = {"Content-Type": "application/json", "Accept": "application/json, applic
 
 
 def _address(url: str) -> tuple[str, int]:
-    parts = urlsplit(url)
+    try:
+        parts = urlsplit(url)
+        port = parts.port
+    except ValueError as error:
+        raise InvalidError(f"HOSTD_URL is {url!r}: {error}", hint="https://host:port") from None
     if parts.scheme not in ("http", "https") or not parts.hostname or parts.path not in ("", "/"):
         raise InvalidError(f"HOSTD_URL is {url!r}, expected https://host:port")
-    return parts.hostname, parts.port or 7900
+    return parts.hostname, port or 7900
 
 
 def _unix_socket(path: str, timeout: float | None) -> socket.socket:

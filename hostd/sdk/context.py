@@ -18,18 +18,25 @@ def is_local() -> bool:
 
 
 def environment_of(name: str | None) -> str:
-    """The environment that is meant: the argument, HOSTD_ENVIRONMENT, or ``main``.
+    """The environment that is meant: the argument, HOSTD_ENVIRONMENT, the context's, ``main``.
 
     Raises:
         InvalidError: it is no name.
     """
-    found = name or os.environ.get("HOSTD_ENVIRONMENT") or "main"
+    found = name or os.environ.get("HOSTD_ENVIRONMENT") or configured_environment() or "main"
     if not is_name(found):
         raise InvalidError(
             f"environment is {found!r:.80}, expected a name such as main or dev",
-            hint="it comes from environment_name=, else from HOSTD_ENVIRONMENT",
+            hint="it comes from environment_name=, HOSTD_ENVIRONMENT, the project or the context",
         )
     return found
+
+
+def configured_environment() -> str:
+    """The environment of the project or of the context in use; empty: they name none."""
+    from hostd.sdk.contexts import current
+
+    return current().environment if is_local() else ""
 
 
 def current_input_id() -> str | None:
