@@ -11,6 +11,7 @@ dotted name in upper case with ``_``; the flag is ``--`` and the dotted name wit
     listen = "127.0.0.1:7900"       host:port for people; "": unix socket only; TLS beyond loopback
     certificate = ""                PEM file of the site's certificate; "": one by the cluster's CA
     key = ""                        PEM file of its key; "": it is in the same file
+    callback_networks = ""          private networks that webhooks may go to: "10.1.0.0/16,…"
 
     [peer]
     listen = "0.0.0.0:7901"         host:port for other hosts; opened by the first join token
@@ -64,6 +65,7 @@ from __future__ import annotations
 
 import dataclasses
 import difflib
+import ipaddress
 import operator
 import re
 import tomllib
@@ -85,6 +87,7 @@ class APIConfig:
     listen: str = "127.0.0.1:7900"
     certificate: str = ""
     key: str = ""
+    callback_networks: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -362,6 +365,16 @@ _RUN_DIR_LENGTH_MAX = 60
 """A socket's name has 108 bytes (unix(7)), and ours lie some directories below."""
 
 
+def _check_callback_networks(networks: str) -> None:
+    for network in networks.replace(",", " ").split():
+        try:
+            ipaddress.IPv4Network(network)
+        except ValueError:
+            raise ConfigError(
+                f"api.callback_networks has {network!r}, expected networks such as 10.1.0.0/16"
+            ) from None
+
+
 def _check_bucket(address: str) -> None:
     if not re.fullmatch(r"(s3://[a-z0-9][a-z0-9.-]+(/.*)?)?", address):
         raise ConfigError(f"peer.bucket is {address!r}, expected s3://name or s3://name/prefix")
@@ -401,6 +414,7 @@ def _check(config: Config) -> None:
                 f"runtime.host_directories has {entry!r}, expected absolute paths, separated by"
                 " commas, each with or without :ro and :owner=NAME"
             )
+    _check_callback_networks(config.api.callback_networks)
     _check_bucket(config.peer.bucket)
     _check_web(config.web)
     for key in ("api.listen", "web.listen", "web.acme_listen", "peer.listen"):

@@ -27,7 +27,7 @@ from typing import NoReturn
 
 import uvloop
 
-from hostd.api import deployments, past
+from hostd.api import callbacks, deployments, past
 from hostd.api.custom_domains import keep_certificates
 from hostd.api.server import APIServer
 from hostd.api.services import Services
@@ -156,6 +156,7 @@ async def _work_as_leader(services: Services, ready: asyncio.Event) -> None:
             partial(services.copies.fill_vault, needed),
             partial(drain_hosts, services.scheduler, services.cluster, services.clock),
             services.durable.run,
+            partial(callbacks.deliver, services),
             partial(keep_sandboxes, services.store, services.cluster, services.clock),
             services.schedules.run,
             services.metrics.run,

@@ -11,6 +11,7 @@ from hostd.api.border import own_app
 from hostd.api.registration import define_functions
 from hostd.api.routes import V1, Route, body_of, reply, reply_list
 from hostd.api.services import Services, services_of
+from hostd.api.webhook import check_keys
 from hostd.errors import ConflictError
 from hostd.ids import AppId, FunctionId, new_id
 from hostd.model import AppInfo, ClientAppRequest
@@ -22,6 +23,7 @@ async def create_app(request: web.Request) -> web.Response:
     services = services_of(request)
     wanted = await body_of(request, ClientAppRequest)
     await services.store.apps.check_environment(wanted.environment)
+    await check_keys(services, wanted)
     app_id = AppId(wanted.id or new_id("ap"))
     functions = await define_functions(services, app_id, wanted, is_deployed=False)
     if wanted.id:

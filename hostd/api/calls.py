@@ -5,13 +5,22 @@ from __future__ import annotations
 from typing import Literal
 
 from aiohttp import web
+from msgspec.structs import asdict
 
 from hostd.api.border import own_call
 from hostd.api.routes import V1, Route, reply, reply_list
 from hostd.api.services import Services, services_of
 from hostd.errors import CancelledError, InvalidError, NotFoundError
 from hostd.ids import CallId
-from hostd.model import CallInfo, CallInputs, CallNode, Explanation, InputState
+from hostd.model import (
+    CallbackInfo,
+    CallDetails,
+    CallInfo,
+    CallInputs,
+    CallNode,
+    Explanation,
+    InputState,
+)
 from hostd.scheduler import CallFilter
 from hostd.scheduler.variants import Reference
 from hostd.store.calls import CallRow, Calls
@@ -67,7 +76,14 @@ async def list_call_inputs(request: web.Request) -> web.Response:
 
 async def show_call(request: web.Request) -> web.Response:
     """GET /api/v1/calls/{id}."""
-    return reply(await find_call(services_of(request), request.match_info["id"]))
+    services = services_of(request)
+    call = await find_call(services, request.match_info["id"])
+    fields = asdict(call)
+    if (row := await services.store.callbacks.find(call.id)) is not None:
+        fields["callback"] = CallbackInfo(
+            state=row.state, attempts=row.attempts, failure=row.failure
+        )
+    return reply(CallDetails(**fields))
 
 
 async def find_call(services: Services, ref: str) -> CallInfo:
@@ -175,7 +191,7 @@ ROUTES = (
         "How each input of a map is",
         reply=CallInputs,
     ),
-    Route("GET", V1 + "/calls/{id}", show_call, "Show a call", reply=CallInfo),
+    Route("GET", V1 + "/calls/{id}", show_call, "Show a call", reply=CallDetails),
     Route(
         "POST",
         V1 + "/calls/{id}/cancel",

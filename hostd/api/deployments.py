@@ -20,6 +20,7 @@ from hostd.api.custom_domains import check_domains
 from hostd.api.registration import define_functions, digests_of
 from hostd.api.routes import V1, Route, body_of, reply, reply_list
 from hostd.api.services import Services, services_of
+from hostd.api.webhook import check_keys
 from hostd.errors import ConflictError, Error, NotFoundError
 from hostd.ids import AppId, FunctionId, new_id
 from hostd.log import get_logger
@@ -64,6 +65,7 @@ async def publish(services: Services, request: DeployRequest) -> Published:
         NotFoundError: the environment, an image or a file is not there.
         NoCapacityError: a function asks for more than a host has.
     """
+    await check_keys(services, request)
     async with services.deploying:
         known_id, known = await _known(services, request)
         functions = {

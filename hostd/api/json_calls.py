@@ -19,6 +19,7 @@ from hostd.api.calls import number_of, state_of
 from hostd.api.routes import V1, Route, body_of, reply
 from hostd.api.services import Services, services_of
 from hostd.api.validation import check_arguments
+from hostd.api.webhook import signing_key
 from hostd.errors import (
     DeserializationError,
     InvalidError,
@@ -47,8 +48,12 @@ async def call_function(request: web.Request) -> web.Response:
         raise InvalidError(f"request: {error}", hint="send UTF-8, nested less deeply") from None
     if (signature := function.spec.signatures.get(method)) is not None:
         await asyncio.to_thread(check_arguments, path["function"], signature, call)
+    if call.callback_url:
+        await signing_key(services, function.spec.secrets)
     reference = _reference(function, method, call)
-    call_id = await services.durable.spawn(reference, [payload], key=call.key)
+    call_id = await services.durable.spawn(
+        reference, [payload], key=call.key, callback_url=call.callback_url
+    )
     return await _answer(services, call_id, call.wait_s)
 
 

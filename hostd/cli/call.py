@@ -27,6 +27,7 @@ AHEAD_MAX = 1_000
 @click.option("--spawn", is_flag=True, help="Print the id of the call and do not wait.")
 @click.option("--map", "lines", type=click.File(), help="One call for each JSON line of this file.")
 @click.option("--parameters", metavar="JSON", default="{}", help="Of the class of a method.")
+@click.option("--callback-url", metavar="URL", help="Gets a signed POST when the call has ended.")
 @in_environment
 @click.pass_obj
 def command(
@@ -37,6 +38,7 @@ def command(
     spawn: bool,
     lines: IO[str] | None,
     parameters: str,
+    callback_url: str | None,
 ) -> None:
     """Call a deployed function with JSON arguments.
 
@@ -49,7 +51,7 @@ def command(
     if lines is not None and arguments is not None:
         raise click.UsageError("arguments come from JSON or from --map, not from both")
     given = sys.stdin.read() if arguments == "-" else arguments or "{}"
-    common = {"parameters": _parsed(parameters), "wait_s": 0}
+    common = {"parameters": _parsed(parameters), "wait_s": 0, "callback_url": callback_url}
     path = _path(settings, function)
     waiting: deque[str] = deque()
     for text in [given] if lines is None else filter(str.strip, lines):

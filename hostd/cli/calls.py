@@ -102,6 +102,9 @@ def show_call(settings: Settings, call: str) -> None:
         ("container", record.get("container_id") or "-"),
         ("why", record.get("why") or "-"),
     ]
+    if callback := record.get("callback"):
+        facts = (callback["state"], f"attempts: {callback['attempts']}", callback["failure"])
+        lines.append(("callback", "; ".join(filter(None, facts))))
     error = record.get("error")
     if error:
         lines.append(("error", error.get("detail") or error.get("code")))

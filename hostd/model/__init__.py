@@ -44,6 +44,8 @@ from hostd.model.base import (
 )
 from hostd.model.calls import (
     PHASES,
+    CallbackInfo,
+    CallDetails,
     CallInfo,
     CallInputs,
     CallNode,
@@ -215,6 +217,8 @@ from hostd.model.users import (
 )
 
 __all__ = [
+    "CallbackInfo",
+    "CallDetails",
     "JSONCall",
     "JSONResult",
     "Schema",

@@ -8,7 +8,7 @@ from typing import Annotated, Literal
 from msgspec import Meta
 
 from hostd.ids import AppId, Digest, FunctionId, ImageId
-from hostd.model.base import DigestText, EnvMap, Name, Record, Reply
+from hostd.model.base import CallbackURL, DigestText, EnvMap, Name, Record, Reply
 from hostd.model.files import SourceFile
 from hostd.model.hosts import LabelMap
 from hostd.model.objects import Mount
@@ -111,6 +111,8 @@ class FunctionSpec(Record, frozen=True, kw_only=True):
     startup_timeout_s: Annotated[float, Meta(ge=0.01, le=86_400)] | None = None
     """From the decision to start a container until the function is imported; None: timeout_s."""
     retries: Retries = Retries()
+    callback_url: CallbackURL | None = None
+    """Gets a signed POST when a durable call has ended."""
     min_containers: Annotated[int, Meta(ge=0, le=10_000)] = 0
     max_containers: Annotated[int, Meta(ge=1, le=10_000)] | None = None
     buffer_containers: Annotated[int, Meta(ge=0, le=10_000)] = 0

@@ -55,6 +55,21 @@ class CallInfo(Reply, frozen=True, kw_only=True):
     """One sentence with numbers: why it waits, was slow, or failed."""
 
 
+class CallbackInfo(Reply, frozen=True, kw_only=True):
+    """How far the webhook of a call is."""
+
+    state: Literal["pending", "delivered", "failed"]
+    attempts: int
+    failure: str
+    """Of the last attempt."""
+
+
+class CallDetails(CallInfo, frozen=True, kw_only=True):
+    """A call with what only the store knows of it."""
+
+    callback: CallbackInfo | None = None
+
+
 InputState = Literal["queued", "running", "succeeded", "failed"]
 
 

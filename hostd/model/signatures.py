@@ -6,7 +6,7 @@ from typing import Annotated, Literal
 
 from msgspec import Meta
 
-from hostd.model.base import Record, Reply
+from hostd.model.base import CallbackURL, Record, Reply
 
 Scalar = str | int | float | bool | None
 JSONType = Literal["null", "boolean", "integer", "number", "string", "array", "object"]
@@ -63,6 +63,8 @@ class JSONCall(Record, frozen=True, kw_only=True):
     """For the result; 0: only spawn the call."""
     key: Annotated[str, Meta(min_length=1, max_length=256)] | None = None
     """Idempotency key: a second call of the function with the same one is the first one."""
+    callback_url: CallbackURL | None = None
+    """In place of the function's own."""
 
 
 class JSONResult(Reply, frozen=True, kw_only=True):

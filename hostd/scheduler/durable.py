@@ -33,6 +33,7 @@ from hostd.log import get_logger
 from hostd.scheduler.adoption import CLAIM_S
 from hostd.scheduler.journal import Blobs, Journal
 from hostd.store import Store
+from hostd.store.callbacks import Callback
 from hostd.store.calls import CallRow, Ending, ExpireCalls, NewCall, NewInputs, Payload, Result
 
 if TYPE_CHECKING:
@@ -157,6 +158,7 @@ class DurableCalls:
         parent: str | None = None,
         is_map: bool = False,
         last: bool = True,
+        callback_url: str | None = None,
     ) -> CallId:
         """Begin a call that runs to its end; returns when the store has it.
 
@@ -168,6 +170,7 @@ class DurableCalls:
             parent: the call whose code does this.
             is_map: it may have any number of inputs, which ``add_inputs`` brings.
             last: there will be no others.
+            callback_url: is told of its end, in place of the function's own.
 
         Returns:
             The id of the call; another one's when the key was used before.
@@ -196,10 +199,11 @@ class DurableCalls:
             self._running[call_id] = running
             lane.active += 1
         batch = self._journal.batch(sum(map(len, payloads)))
+        url = callback_url or function.spec.callback_url
         batch.calls.append(
             NewCall(
                 call_id, function.app_id, function_id, function.spec.name,
-                kind, key, parent,
+                kind, key, parent, Callback(url, tuple(function.spec.secrets)) if url else None,
             )
         )  # fmt: skip
         batch.inputs.append(NewInputs(call_id, 0, tuple(map(Payload, payloads)), last))

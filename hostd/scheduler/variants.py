@@ -93,6 +93,8 @@ def _rights(spec: FunctionSpec) -> set[str]:
             rights.add(f"directory {mount.host_path} of the host")
     # Sealed variables are no right: who names them has sealed them.
     rights.update(f"secret {each}" for each in secrets if not each.startswith(SEALED))
+    if spec.callback_url:
+        rights.add(f"a callback to {spec.callback_url}")
     if not spec.block_network:
         rights.add("the network")
     if not spec.restrict_access:

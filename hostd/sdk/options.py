@@ -69,6 +69,7 @@ def function_fields(
         **time_fields(get("timeout"), get("startup_timeout"), get("retries")),
         **_attached(what, get("secrets") or (), _volumes(what, given), app),
         **constraint_fields(get("hosts"), get("labels"), get("ephemeral_disk")),
+        **_callback_fields(what, get("callback_url")),
     }
     if get("gpu") is not None:
         fields["gpu"] = gpu_wishes(what, get("gpu"))
@@ -96,6 +97,14 @@ def _volumes(what: str, given: Mapping[str, Any]) -> Any:
     for each in (older, volumes):
         attached_fields(what, (), each)
     return {**older, **volumes}
+
+
+def _callback_fields(what: str, url: object) -> dict[str, object]:
+    if url is None:
+        return {}
+    if not isinstance(url, str) or not url.startswith(("http://", "https://")):
+        raise InvalidError(f"{what}: callback_url is {url!r:.80}, expected https://… or http://…")
+    return {"callback_url": url}
 
 
 def _attached(what: str, secrets: Any, volumes: Any, app: App | None) -> dict[str, object]:

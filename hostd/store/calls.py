@@ -18,6 +18,7 @@ import msgspec
 
 from hostd.errors import NotFoundError
 from hostd.ids import AppId, CallId, Digest, FunctionId
+from hostd.store.callbacks import Callback, add_callback
 from hostd.store.change import Change, Domain
 from hostd.store.reading import Reader
 
@@ -79,6 +80,7 @@ class NewCall(msgspec.Struct, frozen=True, array_like=True):
     kind: Literal["unary", "map"] = "unary"
     key: str | None = None
     parent: str | None = None
+    callback: Callback | None = None
 
 
 class NewInputs(msgspec.Struct, frozen=True, array_like=True):
@@ -197,6 +199,8 @@ def _open_call(
     if written.rowcount == 0:
         found = db.execute("SELECT id FROM calls WHERE id = ? OR key = ?", (call.id, key))
         return CallId(found.fetchone()[0])
+    if call.callback is not None:
+        add_callback(db, call.id, call.callback)
     if first:
         rows += _input_rows(first, 0)
         del inputs[0]
@@ -266,6 +270,7 @@ def _expire_calls(db: sqlite3.Connection, _index: int, command: ExpireCalls) -> 
     db.execute(
         "DELETE FROM calls WHERE ended_at_us > 0 AND ended_at_us < ?", (command.calls_before_us,)
     )
+    db.execute("DELETE FROM callbacks WHERE call_id NOT IN (SELECT id FROM calls)")
     return expired
 
 

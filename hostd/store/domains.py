@@ -12,6 +12,7 @@ import msgspec
 
 from hostd.store import (
     apps,
+    callbacks,
     calls,
     certificates,
     dicts,
@@ -35,6 +36,7 @@ DOMAINS: tuple[Domain, ...] = (
     hosts.DOMAIN,
     apps.DOMAIN,
     calls.DOMAIN,
+    callbacks.DOMAIN,
     schedules.DOMAIN,
     replies.DOMAIN,
     objects.DOMAIN,

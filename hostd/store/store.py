@@ -33,6 +33,7 @@ from hostd.errors import (
 from hostd.log import get_logger
 from hostd.store import domains, snapshot
 from hostd.store.apps import Apps
+from hostd.store.callbacks import Callbacks
 from hostd.store.calls import Calls
 from hostd.store.certificates import Certificates
 from hostd.store.change import Change
@@ -96,6 +97,7 @@ class Store:
         self.images = Images(reader)
         self.apps = Apps(reader)
         self.calls = Calls(reader)
+        self.callbacks = Callbacks(reader)
         self.schedules = Schedules(reader)
         self.objects = Objects(reader)
         self.dicts = Dicts(reader)

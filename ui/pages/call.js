@@ -12,7 +12,7 @@ const COMPARED_MIN = 3;
 
 /** @param {{id: string}} props */
 export default function Call({ id }) {
-  const shown = useResource(`/calls/${id}`, "work");
+  const shown = useResource(`/calls/${id}`, "work", "state");
   const why = useResource(`/explain/${id}`, "work").data;
   const call = shown.data;
   const app = useResource(call ? `/apps/${call.app_id}` : null).data;
@@ -28,6 +28,7 @@ export default function Call({ id }) {
         ["Took", call.finished_at_us ? duration(call.finished_at_us - call.created_at_us) : "not finished"],
         ["Container", call.container_id && html`<a href=${`/containers/${call.container_id}`}>${{ cold: "a new one", warm: "one that was warm" }[/** @type {"cold" | "warm"} */ (call.start)] ?? "open"}</a>`],
         ["Called by", call.parent && html`<a href=${`/calls/${call.parent.split(":")[0]}`}>another call</a>`],
+        ["Webhook", call.callback && [call.callback.state, call.callback.failure].filter(Boolean).join(": ")],
         ["Inputs", call.inputs_total > 1 ? `${call.inputs_done} of ${call.inputs_total} done, ${call.inputs_failed} failed` : null],
       ]} />
       <${Tabs} tabs=${[["time", "Where the time went"], ...(call.inputs_total > 1 ? [["inputs", "Inputs"]] : []), ["logs", "Logs"], ...(call.error ? [["error", "Error"]] : [])]} chosen=${tab} choose=${(/** @type {string} */ to) => setQuery({ tab: to })} />

@@ -1,11 +1,17 @@
 """Deployed functions for the world outside of Python, and what their calls leave."""
 
+import hmac
+import json
+from http.server import BaseHTTPRequestHandler
+from socketserver import TCPServer
+
 import pytest
 import typed
 
 import hostd
 from hostd.errors import InvalidError, NotFoundError
 from hostd.sdk.client import Client
+from tests.cluster.lab import wait_for
 from tests.daemon_process import DaemonProcess, free_port, shared_data_dir
 
 STAY = {"first": "2030-01-31"}
@@ -13,15 +19,17 @@ STAY = {"first": "2030-01-31"}
 
 @pytest.fixture(scope="module")
 def host():
-    settings = {"api.listen": f"127.0.0.1:{free_port()}"}
+    settings = {"api.listen": f"127.0.0.1:{free_port()}", "api.callback_networks": "127.0.0.2"}
     with (
         DaemonProcess(shared_data_dir(), **settings) as process,
         pytest.MonkeyPatch.context() as patch,
     ):
         patch.setenv("HOSTD_SOCKET", str(process.socket))
+        process.hostctl("secret", "create", "typed-hook", "HOSTD_CALLBACK_KEY=key")
         typed.app.deploy()
         yield process
         process.client().request("POST", f"/api/v1/apps/{typed.app.app_id}/stop")
+        process.hostctl("secret", "delete", "typed-hook", "-y")
         Client.shared().close()
 
 
@@ -66,3 +74,46 @@ def test_hostctl_call_prints_results_in_order_and_then_the_traceback(host):
     assert 'raise ValueError("no way back")' in done.stderr
     done = host.hostctl("call", "typed.Scale.apply", "5", "--parameters", '{"factor": 3}')
     assert done.stdout == "15\n"
+
+
+def test_webhook_needs_a_key_and_goes_to_no_private_address(host):
+    with pytest.raises(InvalidError, match="HOSTD_CALLBACK_KEY"):
+        call(host, "years", "2031-05-06", callback_url="http://127.0.0.2/")
+    path = f"calls/{hostd.Cls.from_name('typed', 'Scale')(factor=3).apply.spawn(1).object_id}"
+    failure = wait_for("an attempt", lambda: get(host, path)["callback"]["failure"])
+    assert "api.callback_networks" in failure
+
+
+class Receiver(BaseHTTPRequestHandler):
+    def do_POST(self):
+        self.server.got = self.headers, self.rfile.read(int(self.headers["Content-Length"]))
+        self.send_response_only(self.server.status)
+        self.send_header("Location", "/elsewhere")
+        self.end_headers()
+
+
+@pytest.fixture(scope="module")
+def redelivered(host):
+    """A call, and its webhook: refused before the daemon was killed, and taken afterwards."""
+    with TCPServer(("127.0.0.2", 0), Receiver) as server:
+        server.timeout, server.status = 60, 307
+        made = call(
+            host, "postpone", STAY, callback_url=f"http://127.0.0.2:{server.server_address[1]}/"
+        )
+
+        def callback():
+            return get(host, f"calls/{made['id']}")["callback"]
+
+        server.handle_request()
+        assert wait_for("an attempt", lambda: callback()["failure"]) == "the receiver answered 307"
+        host.kill9()
+        host.start()
+        server.timeout, server.status = 0.05, 204
+        wait_for("delivery", lambda: server.handle_request() or callback()["state"] == "delivered")
+    return made, *server.got
+
+
+def test_signed_webhook_is_tried_again_after_kill_9(redelivered):
+    made, headers, body = redelivered
+    signed = hmac.digest(b"key", f"{headers['Hostd-Timestamp']}.".encode() + body, "sha256")
+    assert (json.loads(body), headers["Hostd-Signature"]) == (made, f"sha256={signed.hex()}")

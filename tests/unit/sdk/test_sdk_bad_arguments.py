@@ -102,6 +102,7 @@ def definitions(decorator: Callable[..., Any]) -> list[Call]:
         *keywords(decorator),
         *keyword(decorator, "image", "python:3.12", object()),
         *keyword(decorator, "min_containers", -1, nan, 1.5, "1", 1e9),
+        *keyword(decorator, "callback_url", "", "file:///etc/passwd", 7),
         *keyword(decorator, "startup_timeout", -1, 0, nan, "1"),
         *keyword(decorator, "hosts", "gpu1", [""], [7], ["nul\0"], ["x" * 1_000_000]),
         *keyword(decorator, "labels", "a=b", ["a"], {"a": 1}, {"": "b"}, {"a": "x" * 64}),

@@ -16,7 +16,10 @@ class Stay:
     nights: int = 1
 
 
-@app.function()
+KEY = hostd.Secret.from_name("typed-hook")
+
+
+@app.function(secrets=[KEY])
 def postpone(stay: Stay, days: int = 1) -> Stay | object:
     print(f"by {days} days", flush=True)
     if days < 0:
@@ -30,7 +33,7 @@ def years(days: list[date]) -> list[int]:
     return [day.year for day in days]
 
 
-@app.cls()
+@app.cls(secrets=[KEY], callback_url="http://localhost:1/closed")
 @hostd.concurrent(max_inputs=4)
 class Scale:
     factor: int = hostd.parameter(default=1)
