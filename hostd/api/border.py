@@ -22,7 +22,7 @@ from hostd.api.forwarding import HERE
 from hostd.api.problems import Handler
 from hostd.api.services import Services, services_of
 from hostd.errors import NotFoundError, PermissionDeniedError
-from hostd.ids import AppId, ContainerId
+from hostd.ids import AppId, CallId, ContainerId
 
 ADOPTION_S: Final = 45.0
 """Less than clients wait for an answer."""
@@ -90,9 +90,13 @@ async def own_app(request: web.Request, caller: ContainerId) -> None:
 
 
 async def own_call(request: web.Request, caller: ContainerId) -> None:
-    """The call of the path is of the container's environment; its id is whole."""
+    """The call of the path is of the container's environment."""
     services, call_id = services_of(request), request.match_info["id"]
-    await check_apps(services, caller, (await services.store.calls.find(call_id)).app_id)
+    try:
+        app_id = (await services.scheduler.call(CallId(call_id))).app_id
+    except NotFoundError:
+        app_id = (await services.store.calls.find(call_id)).app_id
+    await check_apps(services, caller, app_id)
 
 
 async def own_sandbox(request: web.Request, caller: ContainerId) -> None:

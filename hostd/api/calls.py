@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Literal
 
 from aiohttp import web
@@ -17,17 +18,15 @@ from hostd.model import (
     CallDetails,
     CallInfo,
     CallInputs,
-    CallNode,
     Explanation,
     InputState,
 )
 from hostd.scheduler import CallFilter
 from hostd.scheduler.variants import Reference
-from hostd.store.calls import CallRow, Calls
+from hostd.store.calls import CallRow
 
 LIMIT_DEFAULT = 50
 LIMIT_MAX = 1_000
-GRAPH_DEPTH_MAX = 20
 
 
 def number_of(request: web.Request, name: str, default: int, most: int) -> int:
@@ -79,6 +78,8 @@ async def show_call(request: web.Request) -> web.Response:
     services = services_of(request)
     call = await find_call(services, request.match_info["id"])
     fields = asdict(call)
+    with suppress(NotFoundError):  # The scheduler does not know who spawned a call.
+        fields["parent"] = (await services.store.calls.find(call.id)).parent or ""
     if (row := await services.store.callbacks.find(call.id)) is not None:
         fields["callback"] = CallbackInfo(
             state=row.state, attempts=row.attempts, failure=row.failure
@@ -100,7 +101,7 @@ async def find_call(services: Services, ref: str) -> CallInfo:
             row = await services.store.calls.find(ref)
         except NotFoundError:
             raise error from None
-        return _stored_info(row)
+        return stored_info(row)
 
 
 def state_of(row: CallRow) -> Literal["open", "succeeded", "failed", "cancelled"]:
@@ -112,7 +113,8 @@ def state_of(row: CallRow) -> Literal["open", "succeeded", "failed", "cancelled"
     return "failed" if row.failed or row.problem else "succeeded"
 
 
-def _stored_info(row: CallRow) -> CallInfo:
+def stored_info(row: CallRow) -> CallInfo:
+    """A durable call as the API shows it."""
     state = state_of(row)
     return CallInfo(
         id=row.id,
@@ -127,6 +129,7 @@ def _stored_info(row: CallRow) -> CallInfo:
         inputs_total=row.inputs,
         inputs_done=row.answered,
         inputs_failed=row.failed,
+        parent=row.parent or "",
         error=row.problem,
         why="" if row.ended_at_us else "it waits in the store for its turn",
     )
@@ -141,27 +144,6 @@ async def cancel_call(request: web.Request) -> web.Response:
     except NotFoundError:
         services.scheduler.cancel_call(CallId(call.id), "cancelled by request")
     return reply(await find_call(services, call.id))
-
-
-async def show_graph(request: web.Request) -> web.Response:
-    """GET /api/v1/calls/{id}/graph."""
-    calls = services_of(request).store.calls
-    return reply(await _graph(calls, await calls.find(request.match_info["id"]), GRAPH_DEPTH_MAX))
-
-
-async def _graph(calls: Calls, row: CallRow, depth: int) -> CallNode:
-    children = await calls.children(row.id) if depth else []
-    state: Literal["open", "succeeded", "failed"] = "open"
-    if row.ended_at_us:
-        state = "failed" if row.problem is not None or row.failed else "succeeded"
-    return CallNode(
-        id=row.id,
-        function=row.function,
-        state=state,
-        inputs_total=row.inputs,
-        inputs_done=row.answered,
-        children=[await _graph(calls, child, depth - 1) for child in children],
-    )
 
 
 async def explain(request: web.Request) -> web.Response:
@@ -198,14 +180,6 @@ ROUTES = (
         cancel_call,
         "Cancel a call",
         reply=CallInfo,
-        containers=own_call,
-    ),
-    Route(
-        "GET",
-        V1 + "/calls/{id}/graph",
-        show_graph,
-        "A durable call and those that its code spawned",
-        reply=CallNode,
         containers=own_call,
     ),
     Route(

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any
 from urllib.parse import quote, urlencode
 
@@ -109,6 +109,23 @@ def show_call(settings: Settings, call: str) -> None:
     if error:
         lines.append(("error", error.get("detail") or error.get("code")))
     print_record(settings, record, lines)
+
+
+@command.command("graph")
+@click.argument("call")
+@click.pass_obj
+def show_graph(settings: Settings, call: str) -> None:
+    """Show the calls that its code made, and theirs."""
+    record = settings.request("GET", f"/api/v1/calls/{quote(call, safe='')}/graph")
+    more = [("…", "there are more")] if record["is_truncated"] else []
+    print_record(settings, record, [*_tree(record, ""), *more])
+
+
+def _tree(node: Mapping[str, Any], indent: str) -> Iterator[tuple[str, str]]:
+    inputs = f"{node['inputs_done']}/{node['inputs_total']}"
+    yield indent + node["function"], f"{node['id']}  {node['state']:9}  {inputs}"
+    for child in node["children"]:
+        yield from _tree(child, indent + "  ")
 
 
 @command.command("cancel")

@@ -49,7 +49,7 @@ class CallInfo(Reply, frozen=True, kw_only=True):
     start: Literal["cold", "warm"] | None = None
     container_id: str | None = None
     parent: str = ""
-    """The input whose code made this call; empty: a client did."""
+    """The input whose code made this call, or the call that spawned it; empty: a client did."""
     error: dict[str, object] | None = None
     why: str = ""
     """One sentence with numbers: why it waits, was slow, or failed."""
@@ -151,14 +151,18 @@ class ResultsHeader(Reply, frozen=True, kw_only=True):
 
 
 class CallNode(Reply, frozen=True, kw_only=True):
-    """A durable call and those that its code spawned."""
+    """A call and those that its code made."""
 
     id: str
     function: str
-    state: Literal["open", "succeeded", "failed"]
+    state: Literal["open", "succeeded", "failed", "cancelled"]
     inputs_total: int
     inputs_done: int
     children: list[CallNode] = []
+    parent: str = ""
+    """As in CallInfo."""
+    is_truncated: bool = False
+    """Of the root: the graph is larger or deeper than a reply may be."""
 
 
 class Explanation(Reply, frozen=True, kw_only=True):

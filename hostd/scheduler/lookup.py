@@ -179,6 +179,16 @@ class Lookup:
         newest = sorted(ended.values(), key=lambda each: (each.created_at_us, each.id))
         return found + newest[: -left - 1 : -1]
 
+    async def nested_calls(self, parents: set[str], *, limit: int) -> list[CallInfo]:
+        """Calls that the code of these made and waits, or waited, for."""
+        found = {
+            each.id: call_info(each, why="")
+            for each in self._engine.answers.calls.values()
+            if each.parent is not None and each.parent.input_id.partition(":")[0] in parents
+        }
+        past = await self._history.nested_calls([*parents], limit=limit) if self._history else []
+        return [*found.values(), *(each for each in past if each.id not in found)]
+
     def open_call(self, ref: str) -> Call | None:
         """An open call by id or unique prefix."""
         calls = self._engine.answers.calls

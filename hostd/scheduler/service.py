@@ -546,6 +546,10 @@ class Scheduler:
         """Open calls, then ended ones; newest first."""
         return await self._lookup.calls(wanted, limit=limit)
 
+    async def nested_calls(self, parents: set[str], *, limit: int) -> list[CallInfo]:
+        """Calls that the code of these made and waits, or waited, for."""
+        return await self._lookup.nested_calls(parents, limit=limit)
+
     def call_inputs(self, call_id: CallId) -> CallInputs | None:
         """How each input of a call is; None: it ended long ago."""
         return self._lookup.call_inputs(call_id)

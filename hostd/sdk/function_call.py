@@ -146,7 +146,7 @@ class FunctionCall(Generic[R_co]):
 
     @both
     def get_call_graph(self) -> list[dict[str, Any]]:
-        """This call and those that its code spawned, each with its ``children``."""
+        """This call and those that its code made, each with its ``children``."""
         graph = self.client.request("GET", f"/api/v1/calls/{self.object_id}/graph")
         return [graph]
 

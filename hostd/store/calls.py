@@ -367,10 +367,11 @@ class Calls:
         )
         return int(rows[0][0])
 
-    async def children(self, call_id: str) -> list[CallRow]:
-        """Calls that the code of this one spawned."""
-        sql = _CALLS + "WHERE parent = ? ORDER BY number LIMIT 10000"
-        return [_call_row(row) for row in await self._reader.rows(sql, (call_id,))]
+    async def children(self, call_ids: Sequence[str], *, limit: int) -> list[CallRow]:
+        """Calls that the code of these spawned."""
+        where = "WHERE parent IN (SELECT value FROM json_each(?)) ORDER BY number LIMIT ?"
+        rows = await self._reader.rows(_CALLS + where, (_json(call_ids), limit))
+        return [_call_row(row) for row in rows]
 
     async def unanswered(
         self, call_id: str, *, first: int, limit: int

@@ -27,7 +27,7 @@ from hostd.model import CallInfo, ContainerInfo, EventInfo
 
 log = get_logger(__name__)
 
-HISTORY_VERSION = 2
+HISTORY_VERSION = 3
 CALLS_MAX = 200_000
 """About 200 MB with typical phases; a month of a busy host."""
 CONTAINERS_MAX = 50_000
@@ -60,7 +60,7 @@ CREATE TABLE containers (
 CREATE INDEX containers_by_time ON containers (at_us);
 CREATE INDEX containers_by_app ON containers (app_id, at_us);
 """
-_EVENTS = f"""
+_EVENTS = """
 CREATE TABLE events (
     id             TEXT PRIMARY KEY,  -- ev-…
     at_us          INTEGER NOT NULL,  -- when it was asked for
@@ -68,12 +68,16 @@ CREATE TABLE events (
     record         BLOB NOT NULL      -- JSON of model.EventInfo
 ) STRICT;
 CREATE INDEX events_by_time ON events (at_us);
+"""
+_PARENTS = f"""
+ALTER TABLE calls ADD COLUMN parent TEXT;  -- the call whose code waited for it; NULL: none
+CREATE INDEX calls_by_parent ON calls (parent) WHERE parent IS NOT NULL;
 PRAGMA user_version = {HISTORY_VERSION};
 """
-_MIGRATIONS = {0: _TABLES + _EVENTS, 1: _EVENTS}
+_MIGRATIONS = {0: _TABLES + _EVENTS + _PARENTS, 1: _EVENTS + _PARENTS, 2: _PARENTS}
 """Version of a file to what brings it to the newest."""
 _PUT = {
-    CallInfo: "INSERT OR REPLACE INTO calls (id, at_us, app_id, record) VALUES (?, ?, ?, ?)",
+    CallInfo: "INSERT OR REPLACE INTO calls VALUES (?, ?, ?, ?, ?)",
     ContainerInfo: (
         "INSERT OR REPLACE INTO containers (id, at_us, app_id, record) VALUES (?, ?, ?, ?)"
     ),
@@ -294,6 +298,12 @@ class History:
         """
         return await asyncio.to_thread(self._one, CallInfo, ref)
 
+    async def nested_calls(self, parents: Sequence[str], *, limit: int) -> list[CallInfo]:
+        """Ended calls that the code of these made and waited for."""
+        sql = "SELECT record FROM calls WHERE parent IN (SELECT value FROM json_each(?)) LIMIT ?"
+        parameters = (msgspec.json.encode(parents).decode(), limit)
+        return await asyncio.to_thread(self._select, CallInfo, sql, parameters)
+
     async def containers(self, *, limit: int, app_id: str | None = None) -> list[ContainerInfo]:
         """The latest containers that have ended, newest first."""
         return await asyncio.to_thread(self._latest, ContainerInfo, limit, app_id)
@@ -364,5 +374,7 @@ def _connect(path: Path) -> sqlite3.Connection:
 def _row(record: Past) -> tuple[object, ...]:
     if isinstance(record, EventInfo):
         return (record.id, record.at_us, "", msgspec.json.encode(record))
-    at_us = record.created_at_us if isinstance(record, CallInfo) else record.started_at_us
-    return (record.id, at_us, record.app_id, msgspec.json.encode(record))
+    if isinstance(record, CallInfo):
+        parent = record.parent.partition(":")[0] or None
+        return (record.id, record.created_at_us, record.app_id, msgspec.json.encode(record), parent)
+    return (record.id, record.started_at_us, record.app_id, msgspec.json.encode(record))

@@ -78,7 +78,7 @@ export const Meter = ({ share, calm }) => html`<span class="meter" aria-hidden="
 
 const SHAPES = /** @type {Record<string, [string, string]>} */ ({
   // state: what it means, a shape that tells without colour
-  running: ["good", "●"], busy: ["good", "●"], deployed: ["good", "●"], ready: ["good", "●"], live: ["good", "●"], active: ["good", "●"], on: ["good", "●"],
+  open: ["good", "●"], running: ["good", "●"], busy: ["good", "●"], deployed: ["good", "●"], ready: ["good", "●"], live: ["good", "●"], active: ["good", "●"], on: ["good", "●"],
   leader: ["good", "★"], voter: ["good", "●"], learner: ["calm", "○"], disabled: ["bad", "✕"], ok: ["good", "✓"], done: ["good", "✓"], "to do": ["calm", "○"], warn: ["wait", "!"], fail: ["bad", "✕"], info: ["calm", "i"],
   idle: ["calm", "○"], cold: ["calm", "○"], succeeded: ["calm", "✓"], completed: ["calm", "✓"], cached: ["calm", "✓"],
   queued: ["wait", "◔"], pulling: ["wait", "◔"], creating: ["wait", "◔"], starting: ["wait", "◔"], warming: ["wait", "◔"], building: ["wait", "◔"],

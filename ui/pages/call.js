@@ -6,6 +6,7 @@ import { Inputs } from "../lib/inputs.js";
 import { LogView } from "../lib/logview.js";
 import { Ago, Empty, Facts, Loaded, Page, State, Tabs } from "../lib/page.js";
 import { query, setQuery } from "../lib/router.js";
+import { Table } from "../lib/table.js";
 import { usual, Waterfall } from "../lib/waterfall.js";
 
 const COMPARED_MIN = 3;
@@ -20,7 +21,7 @@ export default function Call({ id }) {
   const open = call && !call.finished_at_us;
   const cancel = open && html`<${Action} text="Cancel" danger path=${`/calls/${id}/cancel`} what="Cancel this call?" done="The call is cancelled" command=${`hostctl calls cancel ${id}`}
     consequence="Inputs that wait are dropped; those that run are interrupted." />`;
-  return html`<${Page} title=${call?.function ?? id} badge=${call && html`<${State} state=${call.state} />`} crumbs=${[["Calls", "/calls"]]} actions=${cancel} command=${tab === "inputs" ? `hostctl calls inputs ${id}` : tab === "logs" ? `hostctl logs ${id}` : `hostctl explain ${id}`}>
+  return html`<${Page} title=${call?.function ?? id} badge=${call && html`<${State} state=${call.state} />`} crumbs=${[["Calls", "/calls"]]} actions=${cancel} command=${["inputs", "graph"].includes(tab) ? `hostctl calls ${tab} ${id}` : tab === "logs" ? `hostctl logs ${id}` : `hostctl explain ${id}`}>
     <${Loaded} of=${shown}>${() => html`
       ${call.why || why ? html`<div class=${`explain ${call.state}`}><strong>${call.why || why.sentence}</strong>${open && why?.lines.length ? html`<${Details} lines=${why.lines} open=${call.state === "queued"} />` : null}</div>` : null}
       <${Facts} rows=${[
@@ -31,8 +32,9 @@ export default function Call({ id }) {
         ["Webhook", call.callback && [call.callback.state, call.callback.failure].filter(Boolean).join(": ")],
         ["Inputs", call.inputs_total > 1 ? `${call.inputs_done} of ${call.inputs_total} done, ${call.inputs_failed} failed` : null],
       ]} />
-      <${Tabs} tabs=${[["time", "Where the time went"], ...(call.inputs_total > 1 ? [["inputs", "Inputs"]] : []), ["logs", "Logs"], ...(call.error ? [["error", "Error"]] : [])]} chosen=${tab} choose=${(/** @type {string} */ to) => setQuery({ tab: to })} />
+      <${Tabs} tabs=${[["time", "Where the time went"], ...(call.inputs_total > 1 ? [["inputs", "Inputs"]] : []), ["logs", "Logs"], ["graph", "Call graph"], ...(call.error ? [["error", "Error"]] : [])]} chosen=${tab} choose=${(/** @type {string} */ to) => setQuery({ tab: to })} />
       ${tab === "inputs" && call.inputs_total > 1 ? html`<${Grid} id=${call.id} />` : tab === "logs" ? html`<${LogView} of=${id} />` : tab === "error" && call.error ? html`<pre class="text">${call.error.traceback ?? call.error.detail}</pre>`
+        : tab === "graph" ? html`<${Graph} id=${call.id} />`
         : Object.keys(call.phases_us).length ? html`<${Times} call=${call} />` : html`<p class="muted">Its first input is not finished yet.</p>`}`}<//>
   <//>`;
 }
@@ -48,6 +50,24 @@ function Times({ call }) {
 function Grid({ id }) {
   const shown = useResource(`/calls/${id}/inputs`, "work");
   return html`<${Loaded} of=${shown}>${(/** @type {any} */ data) => (data.runs.length ? html`<${Inputs} total=${data.total} runs=${data.runs} />` : html`<${Empty} title="This call ended too long ago">How each input ended is known of the last 200 maps.<//>`)}<//>`;
+}
+
+/** A tree as rows. @param {any} node @returns {any[]} */
+const rowsOf = (node, depth = 0) => [{ ...node, depth }, ...node.children.flatMap((/** @type {any} */ each) => rowsOf(each, depth + 1))];
+
+const NODES = [
+  { name: "Function", grow: true, of: (/** @type {any} */ each) => html`<span class="muted" style=${{ marginLeft: `${Math.max(Math.min(each.depth, 12) - 1, 0) * 18}px` }}>${each.depth ? "└ " : ""}</span>${each.function}` },
+  { name: "Call", of: (/** @type {any} */ each) => html`<a class="mono" href=${`/calls/${each.id}`}>${each.id}</a>` },
+  { name: "State", of: (/** @type {any} */ each) => html`<${State} state=${each.state} />` },
+  { name: "Inputs done", right: true, of: (/** @type {any} */ each) => `${each.inputs_done} of ${each.inputs_total}` },
+];
+
+/** @param {{id: string}} props */
+function Graph({ id }) {
+  const shown = useResource(`/calls/${id}/graph`, "metrics");
+  return html`<${Loaded} of=${shown}>${(/** @type {any} */ root) => (root.children.length
+    ? html`${root.is_truncated ? html`<p class="muted">There are more: open a call to see those below it.</p>` : null}<${Table} rows=${rowsOf(root)} columns=${NODES} name="calls" id=${(/** @type {any} */ each) => each.id} />`
+    : html`<${Empty} title="Its code has called no other function" />`)}<//>`;
 }
 
 /** Lines of an explanation begin with what they are about; of a call that waits all are of interest. @param {{lines: string[], open: boolean}} props */

@@ -76,6 +76,19 @@ def test_hostctl_call_prints_results_in_order_and_then_the_traceback(host):
     assert done.stdout == "15\n"
 
 
+def test_graph_has_nested_calls_of_every_kind(host):
+    [root] = hostd.Function.from_name("typed", "plan").remote(1)
+    [inner] = root["children"]
+    assert (root["state"], inner["function"], inner["parent"]) == (
+        "open",
+        "plan",
+        f"{root['id']}:0",
+    )
+    assert [each["inputs_done"] for each in inner["children"]] == [2, 1]
+    assert get(host, f"calls/{inner['children'][1]['id']}")["parent"] == inner["id"]
+    assert "\n    years  fc-" in host.hostctl("calls", "graph", root["id"]).stdout
+
+
 def test_webhook_needs_a_key_and_goes_to_no_private_address(host):
     with pytest.raises(InvalidError, match="HOSTD_CALLBACK_KEY"):
         call(host, "years", "2031-05-06", callback_url="http://127.0.0.2/")

@@ -41,3 +41,14 @@ class Scale:
     @hostd.method()
     def apply(self, value: int) -> int:
         return self.factor * value
+
+
+@app.function()
+def plan(depth: int) -> list[dict]:
+    print(f"plan {depth}", flush=True)
+    if depth:
+        plan.remote(depth - 1)
+    else:
+        list(years.map([date.min, date.max]))
+        years.spawn(date.min).get()
+    return hostd.FunctionCall.from_id(hostd.current_function_call_id()).get_call_graph()
