@@ -1,4 +1,4 @@
-"""Routes for logs: of a container, a call, an app or a build, as JSON lines."""
+"""Routes for logs: of a container, a call, a function, an app or a build, as JSON lines."""
 
 from __future__ import annotations
 
@@ -17,6 +17,7 @@ from hostd.api.services import Services, services_of
 from hostd.errors import NotFoundError
 from hostd.ids import BuildId, HostId
 from hostd.model import LogLine
+from hostd.scheduler.variants import Reference
 
 TAIL_DEFAULT = 100
 TAIL_MAX = 1_000_000
@@ -50,6 +51,9 @@ async def _stored_lines(request: web.Request, ident: str) -> AsyncGenerator[LogL
     since_us = number_of(request, "since_us", 0, 2**62)
     until_us = number_of(request, "until_us", 0, 2**62) or None
     follow = request.query.get("follow") == "1" and until_us is None
+    function_id = Reference.parse(ident).function_id if ident.startswith("fu-") else None
+    if function_id and HERE not in request.headers:  # Only the leader knows the function's app.
+        ident = services.scheduler.definition(function_id).app_id
     if follow:
         await _wait_live(services, ident, is_resumed=since_us > 0)
     return services.logs.read(
@@ -59,6 +63,7 @@ async def _stored_lines(request: web.Request, ident: str) -> AsyncGenerator[LogL
         since_us=since_us,
         until_us=until_us,
         text=request.query.get("text", ""),
+        function_id=function_id or "",
         elsewhere=await _of_earlier_leaders(request),
     )
 

@@ -303,6 +303,11 @@ class FunctionDefinition:
     difference: str = ""
     """Of a variant: what it was made with; see ``hostd/scheduler/variants.py``."""
 
+    @property
+    def base_id(self) -> FunctionId:
+        """Its own id; of a variant that of its function."""
+        return self.variant_of or self.id
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class InputTimings:

@@ -1,7 +1,7 @@
 """The logs of this host on its disk: one append-only file per container, JSON lines.
 
     <directory>/<app id>/<container id>.jsonl      model.LogLine
-    <directory>/calls.index                        "<call id> <container id>": who wrote for whom
+    <directory>/calls.index                        "<call or function id> <container id>"
 
 Lines gather in memory for ``GATHER_S`` and are written by one thread, so the event loop never waits
 for the disk; a read first waits for the lines before it. Nothing is synced: logs may lose their
@@ -66,6 +66,7 @@ class _Source:
     """Lines beyond the limits."""
     waiting: list[bytes] = field(default_factory=list)
     last_call: str | None = None
+    function_id: str = ""
 
 
 @dataclass(slots=True)
@@ -133,11 +134,11 @@ class LogStore:
 
     # --- what the scheduler calls --------------------------------------------------------------
 
-    def begin(self, ident: str, app_id: str) -> None:
+    def begin(self, ident: str, app_id: str, function_id: str = "") -> None:
         """An app, container or call exists now and may write lines."""
         self._live.add(ident)
-        if ident.startswith("ct-"):
-            self._source(ident, app_id)
+        if ident.startswith("ct-") and (source := self._source(ident, app_id)) is not None:
+            source.function_id = function_id
 
     def append(self, line: LogLine, app_id: str) -> None:
         """Keep a line and hand it to those who follow. Never raises, never waits."""
@@ -180,6 +181,9 @@ class LogStore:
             source.dropped += 1
             self._dropped += 1
             return
+        if source.function_id:
+            self._note_call(source.function_id, line.container_id)
+            self._calls.move_to_end(source.function_id)  # It outlives its calls.
         if line.call_id is not None and line.call_id != source.last_call:
             source.last_call = line.call_id
             self._note_call(line.call_id, line.container_id)
@@ -330,13 +334,15 @@ class LogStore:
         since_us: int = 0,
         until_us: int | None = None,
         text: str = "",
+        function_id: str = "",
         elsewhere: Sequence[Sequence[LogLine]] = (),
     ) -> AsyncGenerator[LogLine, None]:
         """The last lines of an app, container or call; then new ones until it ends.
 
         Every line appears once. A reader that is too slow gets a ``system`` line with the number of
         lines it missed. With ``until_us`` the last lines until then, with ``text`` those that
-        contain it. ``elsewhere`` has what other hosts answered to the same question.
+        contain it, with ``function_id`` those of its containers. ``elsewhere`` has what other hosts
+        answered to the same question.
 
         Raises:
             NotFoundError: nothing is known of this id, or its log is gone.
@@ -352,10 +358,10 @@ class LogStore:
             self._followers.setdefault(ident, []).append(follower)
         try:
             # No await between the subscription and the sizes: no line is missed or read twice.
-            names = self._sources_of(ident)
+            names = self._sources_of(function_id or ident)
             parts = [Part(self._sources[each].path, self._sources[each].size) for each in names]
             await self._flushed()
-            call_id = ident if ident in self._calls else None
+            call_id = ident if ident in self._calls and not function_id else None
             wanted = Lines(
                 count=tail, call_id=call_id, since_us=since_us, until_us=until_us, text=text
             )
@@ -370,7 +376,8 @@ class LogStore:
                     yield self._truncated(name, source)
             if follow:
                 async for line in _followed(follower):
-                    if text.lower() in line.text.lower():
+                    is_its = line.container_id in self._calls.get(function_id, ())
+                    if (is_its or not function_id) and text.lower() in line.text.lower():
                         yield line
         finally:
             if follow:

@@ -291,7 +291,7 @@ class Fleet:
             pool.startup_timeout_s + START_SLACK_S, lambda: self._start_timed_out(container)
         )
         if self._logs is not None:
-            self._logs.begin(container_id, pool.function.app_id)
+            self._logs.begin(container_id, pool.function.app_id, pool.function.base_id)
         self._announce(container, container.state)
         container.handle = self._launcher.launch(container_id, pool.function, self._events)
         if self._places is not None:
@@ -308,7 +308,7 @@ class Fleet:
         self.promised = self.promised.plus(demand_of(pool.function.spec))
         pool.adopted(container, now_us)
         if self._logs is not None:
-            self._logs.begin(container_id, pool.function.app_id)
+            self._logs.begin(container_id, pool.function.app_id, pool.function.base_id)
         container.handle = self._launcher.resume(container_id, self._events)
         if self._places is not None:
             container.host_id = self._places.host_of(container_id)

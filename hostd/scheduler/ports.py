@@ -55,7 +55,7 @@ class AppSink(Protocol):
 class LogWriter(Protocol):
     """Where log lines are kept."""
 
-    def begin(self, ident: str, app_id: str) -> None:
+    def begin(self, ident: str, app_id: str, function_id: str = "") -> None:
         """An app, container or call exists now: its log may be read and followed."""
 
     def append(self, line: LogLine, app_id: str) -> None:

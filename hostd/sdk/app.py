@@ -18,6 +18,7 @@ from hostd.sdk.marks import (
 )
 from hostd.sdk.naming import as_name, class_name, function_name
 from hostd.sdk.options import check_image, check_name, flag, function_fields, refuse_unsupported
+from hostd.sdk.twin import both, both_static
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -361,7 +362,7 @@ class App:
             environment=environment_name,
         )
 
-    @checked
+    @both
     def deploy(
         self,
         *,
@@ -394,8 +395,8 @@ class App:
         )
         return self
 
+    @both_static
     @staticmethod
-    @checked
     def lookup(
         name: str,
         *,

@@ -4,16 +4,15 @@ from __future__ import annotations
 
 import _thread
 import os
-import sys
-import warnings
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from hostd.errors import Error, InternalError, InvalidError, from_problem
 from hostd.ids import new_id
-from hostd.sdk.context import is_interactive, is_local
+from hostd.sdk.context import is_local
 from hostd.sdk.flag import LoopFlag
 from hostd.sdk.payload import pack_input, pack_parts, unpack, unpack_exception
+from hostd.sdk.twin import warn_if_in_loop
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -142,17 +141,6 @@ def refuse_generator(function: Function[Any, Any, Any], method: str = "remote") 
             f"function {function.name} is a generator: .{method} cannot return its values",
             hint=f"iterate over {function.name}.remote_gen(...)",
         )
-
-
-def warn_if_in_loop(name: str, method: str) -> None:
-    """Warn when a blocking method is about to stop a running event loop."""
-    events = sys.modules.get("asyncio.events")
-    if events is None or events._get_running_loop() is None or is_interactive():
-        return
-    warnings.warn(
-        f"{name}.{method}() blocks the running event loop: use {name}.{method}.aio()",
-        stacklevel=4,
-    )
 
 
 def value_of(waiter: _Result) -> Any:

@@ -22,6 +22,7 @@ from hostd.sdk.service import (
     parameters_of,
     streams,
 )
+from hostd.sdk.twin import both
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -139,13 +140,14 @@ class Obj:
         self._hostd_local: Service | None = None
         self._hostd_lock = threading.RLock()
 
+    @both
     def update_autoscaler(
         self,
         *,
         min_containers: int | None = None,
         max_containers: int | None = None,
         buffer_containers: int | None = None,
-        scaledown_window: int | None = None,
+        scaledown_window: float | None = None,
     ) -> None:
         """Change how many containers serve this object's methods."""
         self._hostd_service.update_autoscaler(
@@ -228,6 +230,7 @@ class BoundMethod(Function["Any", "Any", "Any"]):
             return super().__call__(*args, **kwargs)
         return self.local(*args, **kwargs)
 
+    @both
     def update_autoscaler(self, **_: Any) -> NoReturn:
         """Refused: all methods of an object share its containers."""
         raise InvalidError(

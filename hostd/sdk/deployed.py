@@ -15,6 +15,7 @@ from hostd.sdk.context import current_input_id, environment_of, is_local
 from hostd.sdk.function import Function
 from hostd.sdk.options import check_name, whole_number
 from hostd.sdk.shared import shared_client, shared_stream
+from hostd.sdk.twin import both
 
 if TYPE_CHECKING:
     from typing import Any, NoReturn
@@ -73,6 +74,7 @@ class DeployedFunction(Function["Any", "Any", "Any"]):
             hint=f"{self.name}.remote(...) runs it in a container",
         )
 
+    @both
     def hydrate(self) -> DeployedFunction:
         """Ask the host now whether the function exists; NotFoundError."""
         self.info()

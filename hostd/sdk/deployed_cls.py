@@ -8,6 +8,7 @@ from hostd.errors import InvalidError, NotFoundError
 from hostd.sdk.deployed import DeployedFunction
 from hostd.sdk.function import Function
 from hostd.sdk.service import encoded
+from hostd.sdk.twin import both
 from hostd.sdk.variation import varied
 
 if TYPE_CHECKING:
@@ -53,6 +54,7 @@ class DeployedObj:
         self._service = service
         self._known = known
 
+    @both
     def update_autoscaler(self, **limits: Any) -> None:
         """Change how many containers serve this object's methods."""
         self._service.update_autoscaler(**limits)

@@ -11,6 +11,7 @@ from hostd.errors import InvalidError
 from hostd.sdk.arguments import checked
 from hostd.sdk.context import is_local
 from hostd.sdk.generic import Generic, L_co, P, R_co, Y_co, overload
+from hostd.sdk.twin import Both, both
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -25,11 +26,14 @@ if TYPE_CHECKING:
     )
     from typing import Any, Literal, NoReturn, Union
 
+    from typing_extensions import Concatenate
+
     from hostd.sdk.app import App
     from hostd.sdk.calling import Target
     from hostd.sdk.client import Client
     from hostd.sdk.function_call import FunctionCall
     from hostd.sdk.image import Image
+    from hostd.sdk.logs import Logs
     from hostd.sdk.options import Request
     from hostd.sdk.retries import Retries
     from hostd.sdk.variation import FunctionStats
@@ -38,12 +42,7 @@ if TYPE_CHECKING:
 
 CO_GENERATOR, CO_ASYNC_GENERATOR = 0x20, 0x200
 """Flags of code objects; the module ``inspect`` costs too much to import for two numbers."""
-_LATER = frozenset(
-    [
-        "keep_warm",
-        "logs",
-    ]
-)
+_LATER = frozenset(["keep_warm"])
 
 
 class Function(Generic[P, R_co, L_co]):
@@ -113,6 +112,13 @@ class Function(Generic[P, R_co, L_co]):
         """Run a generator function in a container; its values arrive as it yields them."""
         return RemoteGen(self)
 
+    @property
+    def logs(self) -> Logs:
+        """What its containers wrote; of a method or a variant, all of its class or function."""
+        from hostd.sdk.variation import logs_of
+
+        return logs_of(self)
+
     @staticmethod
     @checked
     def from_name(
@@ -130,6 +136,7 @@ class Function(Generic[P, R_co, L_co]):
             app_name, name, version=version, environment=environment_name, client=client
         )
 
+    @both
     def get_web_url(self) -> str:
         """Where its web endpoint is, while its app runs."""
         from hostd.sdk.web_url import web_url
@@ -180,13 +187,14 @@ class Function(Generic[P, R_co, L_co]):
 
         return varied(self, batch_fields(max_batch_size, wait_ms), {})
 
+    @both
     def update_autoscaler(
         self,
         *,
         min_containers: int | None = None,
         max_containers: int | None = None,
         buffer_containers: int | None = None,
-        scaledown_window: int | None = None,
+        scaledown_window: float | None = None,
     ) -> None:
         """Change how many containers the running function has, until it is deployed again."""
         from hostd.sdk.options import scaling_fields
@@ -195,6 +203,7 @@ class Function(Generic[P, R_co, L_co]):
         fields = scaling_fields(min_containers, max_containers, buffer_containers, scaledown_window)
         update_autoscaler(self, fields)
 
+    @both
     def get_current_stats(self) -> FunctionStats:
         """How many inputs wait and run now, and in how many containers."""
         from hostd.sdk.variation import current_stats
@@ -280,14 +289,19 @@ class Spawn(_Method, Generic[P, R_co]):
 
         return await spawn_async(self._function, args, kwargs)
 
-    def once(self, key: str, /, *args: P.args, **kwargs: P.kwargs) -> FunctionCall[R_co]:
-        """The same, but only the first time with this key; later it gives that first call.
+    @property
+    def once(self) -> Both[Concatenate[str, P], FunctionCall[R_co]]:
+        """``once(key, ...)``: only the first time with this key; later it gives that first call.
 
         Keys belong to the function and are kept as long as the call: 30 days after its end.
         """
         from hostd.sdk.spawning import spawn
 
-        return spawn(self._function, args, kwargs, key=key)
+        def once(key: str, /, *args: P.args, **kwargs: P.kwargs) -> FunctionCall[R_co]:
+            return spawn(self._function, args, kwargs, key=key)
+
+        once.__qualname__ = f"{self._function.name}.spawn.once"
+        return Both(once)
 
 
 class SpawnMap(_Method, Generic[R_co]):
@@ -309,8 +323,8 @@ class SpawnMap(_Method, Generic[R_co]):
         """The same without blocking the event loop."""
         import asyncio
 
-        loop = asyncio.get_running_loop()
-        return await loop.run_in_executor(None, lambda: self(*input_iterators, kwargs=kwargs))
+        # With the context of this task, which says whose input makes the call.
+        return await asyncio.to_thread(self, *input_iterators, kwargs=kwargs)
 
 
 class RemoteGen(_Method, Generic[P, Y_co]):

@@ -21,11 +21,11 @@ from hostd.sdk.arguments import checked_class
 from hostd.sdk.context import current_input_id
 from hostd.sdk.generic import Generic, R_co
 from hostd.sdk.options import whole_number
-from hostd.sdk.twin import both, both_static
+from hostd.sdk.twin import both, both_iterate, both_static
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Iterator
+    from collections.abc import Iterator
     from typing import Any
 
     from hostd.sdk.client import Client
@@ -94,6 +94,7 @@ class FunctionCall(Generic[R_co]):
             return _value(items[0])  # type: ignore[no-any-return]  # a pickled R_co
         raise _why_nothing(call[0], index)
 
+    @both_iterate
     def iter(self, start: int = 0, end: int | None = None) -> Iterator[R_co]:
         """Results in the order of the inputs, as they come; raises the first failure."""
         position = whole_number("start", start, 0, INPUTS_MAX)
@@ -113,15 +114,6 @@ class FunctionCall(Generic[R_co]):
                 if call["is_last"] and position >= call["inputs"] and not call["is_expired"]:
                     return
                 raise _why_nothing(call, position)
-
-    async def iter_async(self, start: int = 0, end: int | None = None) -> AsyncIterator[R_co]:
-        """``iter`` for ``async for``."""
-        import asyncio
-
-        values, nothing = self.iter(start, end), object()
-        loop = asyncio.get_running_loop()
-        while (value := await loop.run_in_executor(None, next, values, nothing)) is not nothing:
-            yield value  # type: ignore[misc]  # not ``nothing``, hence an R_co
 
     @both
     def num_inputs(self) -> int:

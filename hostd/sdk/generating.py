@@ -11,9 +11,10 @@ import threading
 from typing import TYPE_CHECKING
 
 from hostd.errors import InternalError, InvalidError, ResourceExhaustedError, from_problem
-from hostd.sdk.calling import failure_of, new_call_id, target_of, warn_if_in_loop
+from hostd.sdk.calling import failure_of, new_call_id, target_of
 from hostd.sdk.flag import LoopFlag, ThreadFlag
 from hostd.sdk.payload import pack_input, unpack
+from hostd.sdk.twin import warn_if_in_loop
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterator, Sequence

@@ -37,7 +37,7 @@ class LogEntry(NamedTuple):
 
 
 class Logs:
-    """The lines of an app or of a call, oldest first."""
+    """The lines of an app, a function or a call, oldest first."""
 
     def __init__(self, reference: str, client: Client | None) -> None:
         self._reference = reference

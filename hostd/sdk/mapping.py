@@ -10,11 +10,12 @@ from collections.abc import AsyncIterable
 from typing import TYPE_CHECKING
 
 from hostd.sdk import options
-from hostd.sdk.calling import failure_of, refuse_generator, target_of, warn_if_in_loop
+from hostd.sdk.calling import failure_of, refuse_generator, target_of
 from hostd.sdk.flag import LoopFlag, ThreadFlag
 from hostd.sdk.map_call import MapCall
 from hostd.sdk.payload import pack_input, unpack
 from hostd.sdk.pump import AsyncPump, start_pump
+from hostd.sdk.twin import warn_if_in_loop
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterable, Iterator, Mapping

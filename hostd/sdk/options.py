@@ -325,7 +325,7 @@ def scaling_fields(
     min_containers: int | None,
     max_containers: int | None,
     buffer_containers: int | None,
-    scaledown_window: int | None,
+    scaledown_window: float | None,
 ) -> dict[str, object]:
     """How many containers, and for how long they stay without work."""
     fields: dict[str, object] = {}

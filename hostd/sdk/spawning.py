@@ -18,6 +18,7 @@ from hostd.sdk.context import current_function_call_id
 from hostd.sdk.function_call import FunctionCall
 from hostd.sdk.payload import pack_input
 from hostd.sdk.shared import shared_stream
+from hostd.sdk.twin import warn_if_in_loop
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -67,6 +68,8 @@ def spawn(
     key: str | None = None,
 ) -> FunctionCall[Any]:
     """Begin a call and return when the cluster has it for certain."""
+    if key is None:  # spawn.once has said so itself.
+        warn_if_in_loop(function.name, "spawn")
     refuse_generator(function, "spawn")
     payload = pack_input(function, args, kwargs)
     call_id = new_call_id()
@@ -105,6 +108,7 @@ def spawn_map(
     function: Function[Any, Any, Any], inputs: Iterable[Sequence[Any]], kwargs: dict[str, Any]
 ) -> FunctionCall[Any]:
     """Begin a call with any number of inputs and return when the cluster has all of them."""
+    warn_if_in_loop(function.name, "spawn_map")
     refuse_generator(function, "spawn_map")
     call_id = new_call_id()
     payloads = (pack_input(function, args, kwargs) for args in inputs)

@@ -8,7 +8,10 @@ nothing.
 
 from __future__ import annotations
 
+import sys
+
 from hostd.sdk.arguments import checked
+from hostd.sdk.context import is_interactive
 from hostd.sdk.generic import Generic
 
 TYPE_CHECKING = False
@@ -25,6 +28,27 @@ else:
     P = R = S = None
 
 
+def warn_if_in_loop(name: str, method: str) -> None:
+    """Warn when a blocking method is about to stop a running event loop."""
+    events = sys.modules.get("asyncio.events")
+    if events is None or events._get_running_loop() is None or is_interactive():
+        return
+    import warnings
+
+    warnings.warn(
+        f"{name}.{method}() blocks the running event loop: use {name}.{method}.aio()",
+        stacklevel=4,
+    )
+
+
+def _warn_user(method: Any) -> None:
+    """Not of what the SDK calls on the way: nobody could follow that advice."""
+    caller = sys._getframe(1).f_back  # None: the first call of a bare thread
+    if caller is not None and caller.f_globals.get("__package__") != __package__:
+        name, _, own = getattr(method, "__qualname__", "").rpartition(".")
+        warn_if_in_loop(name, own)
+
+
 class Both(Generic[P, R]):
     """A method that can be called, and awaited through ``aio``."""
 
@@ -35,6 +59,7 @@ class Both(Generic[P, R]):
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
         """Do it and wait."""
+        _warn_user(self.__wrapped__)
         return self.__wrapped__(*args, **kwargs)
 
     async def aio(self, *args: P.args, **kwargs: P.kwargs) -> R:
@@ -55,6 +80,7 @@ class BothIterate(Generic[P, R]):
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Iterator[R]:
         """Iterate, blocking."""
+        _warn_user(self.__wrapped__)
         return self.__wrapped__(*args, **kwargs)
 
     async def aio(self, *args: P.args, **kwargs: P.kwargs) -> AsyncIterator[R]:
@@ -127,7 +153,7 @@ class both_static(Generic[P, R]):
     """Give a function that lives in a class its ``aio`` twin."""
 
     def __init__(self, function: Callable[P, R]) -> None:
-        self._both: Both[P, R] = Both(checked(function))
+        self._both: Both[P, R] = Both(checked(getattr(function, "__func__", function)))
 
     def __get__(self, owner: object, kind: Any = None) -> Both[P, R]:
         """The same from the class and from its objects."""

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from hostd.sdk.attached import resolved
 from hostd.sdk.calling import target_of
 from hostd.sdk.function import Function
+from hostd.sdk.logs import Logs
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -122,3 +123,11 @@ def current_stats(function: Function[Any, Any, Any]) -> FunctionStats:
     path = f"/api/v1/functions/{target.function_id}/stats"
     found = client_of(target).request("GET", path)
     return FunctionStats(*(found[name] for name in FunctionStats._fields))
+
+
+def logs_of(function: Function[Any, Any, Any]) -> Logs:
+    """The lines of a running function and of all that is made of it."""
+    while function.base is not None:
+        function = function.base
+    target = target_of(function)
+    return Logs(target.function_id, client_of(target))

@@ -27,7 +27,7 @@ class RecordingLogs:
         self.begun: list[str] = []
         self.ended: list[str] = []
 
-    def begin(self, ident: str, app_id: str) -> None:
+    def begin(self, ident: str, app_id: str, function_id: str = "") -> None:
         self.begun.append(ident)
 
     def append(self, line: LogLine, app_id: str) -> None:

@@ -89,6 +89,26 @@ def test_graph_has_nested_calls_of_every_kind(host):
     assert "\n    years  fc-" in host.hostctl("calls", "graph", root["id"]).stdout
 
 
+def test_logs_of_a_function_leave_out_the_others_of_its_app(host):
+    call(host, "postpone", STAY, 9)
+    call(host, "plan", 0)
+    lines = [each.text for each in hostd.Function.from_name("typed", "postpone").logs.fetch()]
+    assert ("by 9 days" in lines, "plan 0" in lines) == (True, False)
+
+
+async def test_blocking_methods_have_twins_and_warn_in_a_loop(host):
+    assert not (await typed.app.deploy.aio()).deployment["is_changed"]
+    scale = hostd.Cls.from_name("typed", "Scale")(factor=3)
+    await scale.update_autoscaler.aio(max_containers=1)
+    spawned = await scale.apply.spawn.once.aio("twin", 2)
+    assert [each async for each in spawned.iter.aio()] == [6]
+    assert (await scale.apply.get_current_stats.aio()).backlog == 0
+    with pytest.warns(UserWarning, match=r"use App\.lookup\.aio\(\)") as warned:
+        app = hostd.App.lookup("typed")
+    assert __file__ in [each.filename for each in warned]
+    assert (await hostd.App.lookup.aio("typed")).app_id == app.app_id
+
+
 def test_webhook_needs_a_key_and_goes_to_no_private_address(host):
     with pytest.raises(InvalidError, match="HOSTD_CALLBACK_KEY"):
         call(host, "years", "2031-05-06", callback_url="http://127.0.0.2/")

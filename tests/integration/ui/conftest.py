@@ -27,6 +27,8 @@ def pytest_collection_modifyitems(items):
     for item in items:
         if Path(__file__).parent in Path(item.fspath).parents:
             item.add_marker(pytest.mark.root)
+            # The browser has the loop of this thread.
+            item.add_marker(pytest.mark.filterwarnings("ignore:.*blocks the running event loop"))
 
 
 REPORT = """
