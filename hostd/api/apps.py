@@ -14,8 +14,8 @@ from hostd.api.services import Services, services_of
 from hostd.api.webhook import check_keys
 from hostd.errors import ConflictError
 from hostd.ids import AppId, FunctionId, new_id
-from hostd.model import AppInfo, ClientAppRequest
-from hostd.store.apps import AppRow
+from hostd.model import AppInfo, AppTags, ClientAppRequest
+from hostd.store.apps import AppRow, TagApp
 
 
 async def create_app(request: web.Request) -> web.Response:
@@ -37,6 +37,7 @@ async def create_app(request: web.Request) -> web.Response:
     services.scheduler.add_app(
         wanted.name, functions, app_id, None, is_watched=True, is_resumed=bool(wanted.id)
     )
+    services.scheduler.tag_app(app_id, wanted.tags)
     return reply(services.scheduler.app(app_id), status=201)
 
 
@@ -49,6 +50,7 @@ def _with_row(info: AppInfo, row: AppRow | None) -> AppInfo:
         kind="detached" if row.state == "detached" else "deployed",
         environment=row.environment,
         version=row.version,
+        tags=msgspec.json.decode(row.tags),
     )
 
 
@@ -76,6 +78,23 @@ async def show_app(request: web.Request) -> web.Response:
     return reply(await find_app(services_of(request), request.match_info["id"]))
 
 
+async def tag(services: Services, app_id: AppId, tags: dict[str, str]) -> None:
+    """Replace the tags of an app, of whatever kind it is."""
+    row = await services.store.apps.get(app_id)
+    if row is None:
+        services.scheduler.tag_app(app_id, tags)
+    elif msgspec.json.decode(row.tags) != tags:
+        await services.store.propose(TagApp(at_us=services.clock.wall_us(), id=app_id, tags=tags))
+
+
+async def set_app_tags(request: web.Request) -> web.Response:
+    """PUT /api/v1/apps/{id}/tags."""
+    services = services_of(request)
+    app = await find_app(services, request.match_info["id"])
+    await tag(services, AppId(app.id), (await body_of(request, AppTags)).tags)
+    return reply(await find_app(services, app.id))
+
+
 ROUTES = (
     Route(
         "POST",
@@ -87,4 +106,12 @@ ROUTES = (
     ),
     Route("GET", V1 + "/apps", list_apps, "List apps", reply=AppInfo, many=True),
     Route("GET", V1 + "/apps/{id}", show_app, "Show an app", reply=AppInfo, containers=own_app),
+    Route(
+        "PUT",
+        V1 + "/apps/{id}/tags",
+        set_app_tags,
+        "Replace the tags of an app",
+        request=AppTags,
+        reply=AppInfo,
+    ),
 )

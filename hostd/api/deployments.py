@@ -15,7 +15,7 @@ from typing import Literal
 import msgspec
 from aiohttp import web
 
-from hostd.api.apps import describe, find_app
+from hostd.api.apps import describe, find_app, tag
 from hostd.api.custom_domains import check_domains
 from hostd.api.registration import define_functions, digests_of
 from hostd.api.routes import V1, Route, body_of, reply, reply_list
@@ -25,6 +25,7 @@ from hostd.errors import ConflictError, Error, NotFoundError
 from hostd.ids import AppId, FunctionId, new_id
 from hostd.log import get_logger
 from hostd.model import (
+    AppEnd,
     AppInfo,
     AppRequest,
     AppVersion,
@@ -248,6 +249,7 @@ async def replace(services: Services, app_id: AppId, request: AppRequest) -> Non
         services.scheduler.replace_app(
             app_id, definitions, recreate=True, reason="a newer version takes its place"
         )
+        services.scheduler.tag_app(app_id, request.tags)
 
 
 async def stop(services: Services, app_id: AppId, reason: str) -> None:
@@ -276,7 +278,9 @@ async def deployment_of(services: Services, row: AppRow, *, is_changed: bool) ->
 async def deploy(request: web.Request) -> web.Response:
     """POST /api/v1/deployments."""
     services = services_of(request)
-    published = await publish(services, await body_of(request, DeployRequest))
+    wanted = await body_of(request, DeployRequest)
+    published = await publish(services, wanted)
+    await tag(services, published.app_id, wanted.tags)
     row = await services.store.apps.get(published.app_id)
     assert row is not None
     return reply(await deployment_of(services, row, is_changed=published.is_changed), status=201)
@@ -351,7 +355,8 @@ async def stop_app(request: web.Request) -> web.Response:
     """POST /api/v1/apps/{id}/stop."""
     services = services_of(request)
     app = await find_app(services, request.match_info["id"])
-    await stop(services, AppId(app.id), "stopped by request")
+    end = await body_of(request, AppEnd) if await request.read() else AppEnd()
+    await stop(services, AppId(app.id), end.reason)
     return reply(await find_app(services, app.id))
 
 
@@ -414,7 +419,12 @@ ROUTES = (
         reply=Deployment,
     ),
     Route(
-        "POST", V1 + "/apps/{id}/stop", stop_app, "Stop an app and its containers", reply=AppInfo
+        "POST",
+        V1 + "/apps/{id}/stop",
+        stop_app,
+        "Stop an app and its containers",
+        request=AppEnd,
+        reply=AppInfo,
     ),
     Route(
         "GET",

@@ -95,6 +95,7 @@ def show_app(settings: Settings, app: str) -> None:
     ]
     if record.get("reason"):
         lines.append(("reason", record["reason"]))
+    lines += [("tag", f"{name}={value}") for name, value in record.get("tags", {}).items()]
     lines += [("function", _function_line(function)) for function in record["functions"]]
     print_record(settings, record, lines)
 

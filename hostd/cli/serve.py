@@ -204,7 +204,12 @@ def _load(
         known = apps.get(name)
         path = "/api/v1/apps" if known is None else f"/api/v1/apps/{known}"
         method = "POST" if known is None else "PUT"
-        wanted = {"name": name, "environment": environment_of(None), "functions": specs}
+        wanted = {
+            "name": name,
+            "environment": environment_of(None),
+            "functions": specs,
+            "tags": app.tags,
+        }
         info = client.request(method, path, wanted)
         answer["apps"][name] = info["id"]
 

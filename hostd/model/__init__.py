@@ -9,8 +9,10 @@ Records only grow, with defaults; a rename is a new field. Units are the last wo
 """
 
 from hostd.model.apps import (
+    AppEnd,
     AppInfo,
     AppRequest,
+    AppTags,
     AppVersion,
     AutoscalerUpdate,
     ClientAppRequest,
@@ -217,6 +219,8 @@ from hostd.model.users import (
 )
 
 __all__ = [
+    "AppTags",
+    "AppEnd",
     "CallbackInfo",
     "CallDetails",
     "JSONCall",

@@ -133,6 +133,21 @@ class FunctionSpec(Record, frozen=True, kw_only=True):
     """When it runs by itself, in deployed apps."""
 
 
+Tags = Annotated[dict[Name, Annotated[str, Meta(max_length=256)]], Meta(max_length=64)]
+
+
+class AppTags(Record, frozen=True, kw_only=True):
+    """All tags of an app, in place of those that it has."""
+
+    tags: Tags
+
+
+class AppEnd(Record, frozen=True, kw_only=True):
+    """Why an app is stopped; the request may have no body."""
+
+    reason: Annotated[str, Meta(max_length=256)] = "stopped by request"
+
+
 class AppRequest(Record, frozen=True, kw_only=True):
     """Create an ephemeral app: it lives as long as the stream that attached to it."""
 
@@ -140,6 +155,7 @@ class AppRequest(Record, frozen=True, kw_only=True):
     environment: Name = "main"
     """Where its code finds what it looks up by name, and the border of what it may use."""
     functions: Annotated[list[FunctionSpec], Meta(max_length=1_000)]
+    tags: Tags = {}
 
 
 class ClientAppRequest(AppRequest, frozen=True, kw_only=True):
@@ -242,6 +258,7 @@ class AppInfo(Reply, frozen=True, kw_only=True):
     """Why it stopped."""
     kind: Literal["ephemeral", "deployed", "detached"] = "ephemeral"
     environment: str | None = None
+    tags: dict[str, str] = {}
     version: int | None = None
 
 

@@ -29,6 +29,8 @@ class App:
     """Of earlier versions, while their containers end."""
     sinks: list[AppSink] = field(default_factory=list)
     is_running: bool = True
+    tags: dict[str, str] = field(default_factory=dict)
+    """Of an app that the store does not know."""
     reason: str = ""
     """Why it stopped."""
 

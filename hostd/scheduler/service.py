@@ -235,6 +235,10 @@ class Scheduler:
         for each in functions:
             self._engine.fleet.check_possible(each.spec)
 
+    def tag_app(self, app_id: AppId, tags: dict[str, str]) -> None:
+        """Replace the tags of an app; NotFoundError."""
+        self._engine.apps.find(app_id).tags = tags
+
     def has_app(self, app_id: AppId) -> bool:
         """Whether this app runs."""
         return app_id in self._engine.apps.running

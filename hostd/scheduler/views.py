@@ -49,6 +49,7 @@ def app_info(app: App) -> AppInfo:
             if pool.function.variant_of is None
         ],
         reason=app.reason,
+        tags=app.tags,
         environment=next((pool.function.environment for pool in app.pools.values()), None),
     )
 

@@ -89,6 +89,15 @@ else:
 
 
 TAG_LENGTH_MAX = 256
+TAGS_MAX = 64
+
+
+def _checked_tags(tags: Mapping[str, str]) -> dict[str, str]:
+    if len(tags) > TAGS_MAX or any(len(value) > TAG_LENGTH_MAX for value in tags.values()):
+        raise InvalidError(
+            f"tags are {tags!r:.80}, expected at most {TAGS_MAX} of {TAG_LENGTH_MAX} characters"
+        )
+    return {check_name("tag", name): value for name, value in tags.items()}
 
 
 class App:
@@ -112,7 +121,7 @@ class App:
         self.name = None if name is None else check_name("app name", name)
         self.image = check_image("App", image)
         attached_fields("App", secrets, volumes or {})
-        self.tags = dict(tags or {})
+        self.tags = _checked_tags(tags or {})
         self.includes_source = flag("include_source", include_source)
         self.secrets = tuple(secrets)
         """Of all its functions, before their own."""
@@ -123,6 +132,8 @@ class App:
         """Set while the app runs."""
         self.deployment: dict[str, Any] | None = None
         """What the host said when the app was deployed or looked up."""
+        self.client: Client | None = None
+        """By which that was done; None: the usual one."""
 
     @property
     def app_id(self) -> str | None:
@@ -141,7 +152,7 @@ class App:
                 f"app {self.description} neither runs nor was deployed here",
                 hint="hostd.App.lookup(name).logs reads those of a deployed app",
             )
-        return Logs(self.app_id, None if self.session is None else self.session.client)
+        return Logs(self.app_id, self.client if self.session is None else self.session.client)
 
     @property
     def description(self) -> str:
@@ -393,6 +404,7 @@ class App:
             strategy=strategy,
             observer=observer,
         )
+        self.client = client
         return self
 
     @both_static
@@ -409,14 +421,30 @@ class App:
 
         return look_up(name, client, environment_name, create_if_missing=create_if_missing)
 
+    @both
+    def set_tags(self, tags: Mapping[str, str], *, client: Client | None = None) -> None:
+        """Replace all tags of the running or deployed app."""
+        from hostd.sdk.deploying import ask_about
+
+        self.tags = ask_about(self, client, "PUT", "/tags", {"tags": _checked_tags(tags)})["tags"]
+
+    @both
+    def get_tags(self, *, client: Client | None = None) -> dict[str, str]:
+        """The tags that the running or deployed app has now."""
+        from hostd.sdk.deploying import ask_about
+
+        return dict(ask_about(self, client, "GET", "")["tags"])
+
     @checked
     def include(self, /, other_app: App, inherit_tags: bool = True) -> App:
         """Add the functions of another app, so that an app may be written in several files.
 
-        Where both have a function of one name, this app's stays.
+        Where both have a function or a tag of one name, this app's stays.
         """
         if not isinstance(other_app, App):
             raise InvalidError(f"app.include was given {other_app!r:.80}, expected a hostd.App")
+        if inherit_tags:
+            self.tags = _checked_tags({**other_app.tags, **self.tags})
         for key, function in other_app.registered_functions.items():
             known = self.registered_functions.setdefault(key, function)
             if known is not function and is_local():

@@ -64,6 +64,7 @@ def deploy(
                 for spec in session.prepare()
             ],
             "tag": tag,
+            "tags": app.tags,
             "commit_info": commit_info(),
             "strategy": strategy,
         }
@@ -93,7 +94,23 @@ def look_up(
             return app  # Code cannot deploy, and sandboxes need no more of an app than its name.
         request = {"name": name, "environment": environment, "functions": []}
         app.deployment = ask(client, "POST", "/api/v1/deployments", request)
+    app.client = client
     return app
+
+
+def ask_about(app: App, client: Client | None, method: str, path: str, body: object = None) -> Any:
+    """Ask the host of an app that runs or is deployed; ``path`` is below the app's own.
+
+    Raises:
+        InvalidError: it is neither.
+    """
+    if app.app_id is None:
+        raise InvalidError(
+            f"app {app.description} neither runs nor was deployed here",
+            hint="hostd.App.lookup(name) finds a deployed app; App(tags=...) tags a new one",
+        )
+    client = client or (app.session.client if app.session else app.client) or shared_client()
+    return ask(client, method, f"/api/v1/apps/{app.app_id}{path}", body)
 
 
 def commit_info() -> str:

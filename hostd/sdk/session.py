@@ -86,7 +86,7 @@ class AppRun:
         traceback: TracebackType | None,
     ) -> None:
         if self._app.session is not None:
-            self._app.session.stop()
+            self._app.session.stop(_reason(error))
 
     async def __aenter__(self) -> App:
         import asyncio
@@ -102,7 +102,7 @@ class AppRun:
         import asyncio
 
         # Also when this task is cancelled: the app must not go on running.
-        work = asyncio.get_running_loop().run_in_executor(None, self.__exit__, None, None, None)
+        work = asyncio.get_running_loop().run_in_executor(None, self.__exit__, kind, error, None)
         await asyncio.shield(work)
 
 
@@ -161,7 +161,7 @@ class Session:
         """Local files that the app is made of, once it was prepared."""
         return self._contents.files
 
-    def stop(self) -> None:
+    def stop(self, reason: str = "completed") -> None:
         """End the app and the stream; calls that are still open fail."""
         self._app.session = None
         for function in self._functions:
@@ -172,17 +172,17 @@ class Session:
                 # What was cancelled last must be on its way before the connection closes.
                 self._stream.flush(FLUSH_TIMEOUT_S)
                 if not self._is_detached:
-                    self._request_stop()
+                    self._request_stop(reason)
         finally:
             # Also when Ctrl-C comes a second time: this alone stops the app.
             self._stream.close()
             self.client.close()
         self._observer.stopped(self.app_id)
 
-    def _request_stop(self) -> None:
+    def _request_stop(self, reason: str) -> None:
         try:
             path = f"/api/v1/apps/{self.app_id}/stop"
-            self.client.request("POST", path, timeout=STOP_TIMEOUT_S)
+            self.client.request("POST", path, {"reason": reason}, timeout=STOP_TIMEOUT_S)
         except Error:
             pass  # The end of the stream stops the app as well.
 
@@ -263,6 +263,7 @@ class Session:
             "name": self._name,
             "environment": self._environment,
             "functions": specs,
+            "tags": self._app.tags,
             **(known or {}),
         }
         if self._is_detached:
@@ -272,6 +273,11 @@ class Session:
             info = ask(self.client, "POST", "/api/v1/apps", request)
         self.app_id = info["id"]
         return dict(info)
+
+
+def _reason(error: BaseException | None) -> str:
+    """Why an app ends; without the message of an exception, which viewers would read."""
+    return "completed" if error is None else f"its client ended with {type(error).__name__:.100}"
 
 
 def _function_ids(info: dict[str, Any]) -> dict[str, str]:

@@ -39,7 +39,8 @@ CREATE TABLE apps (
     version        INTEGER NOT NULL,     -- the one that runs, from 1
     created_at_us  INTEGER NOT NULL,
     stopped_at_us  INTEGER NOT NULL,     -- 0: it lives
-    reason         TEXT NOT NULL         -- why it stopped
+    reason         TEXT NOT NULL,        -- why it stopped
+    tags           TEXT NOT NULL         -- JSON object; no part of a version
 ) STRICT;
 CREATE UNIQUE INDEX apps_deployed ON apps (environment, name) WHERE state = 'deployed';
 CREATE INDEX apps_stopped ON apps (stopped_at_us);
@@ -125,6 +126,13 @@ class PublishApp(Change, frozen=True, kw_only=True):
     tag: str = ""
     commit_info: str = ""
     strategy: Literal["rolling", "recreate"] = "rolling"
+
+
+class TagApp(Change, frozen=True, kw_only=True):
+    """Replace the tags of an app. Nothing when it is not here."""
+
+    id: AppId
+    tags: dict[str, str]
 
 
 class StopApp(Change, frozen=True, kw_only=True):
@@ -214,7 +222,7 @@ def _publish_app(db: sqlite3.Connection, _index: int, command: PublishApp) -> Pu
         )
     if current is None:
         db.execute(
-            "INSERT INTO apps VALUES (?, ?, ?, ?, 1, ?, 0, '')",
+            "INSERT INTO apps VALUES (?, ?, ?, ?, 1, ?, 0, '', '{}')",
             (app_id, command.environment, command.name, command.state, command.at_us),
         )
     version = _add_version(db, app_id, command)
@@ -277,6 +285,12 @@ def _add_version(db: sqlite3.Connection, app_id: str, command: PublishApp) -> in
     return version
 
 
+def _tag_app(db: sqlite3.Connection, _index: int, command: TagApp) -> object:
+    tags = msgspec.json.encode(command.tags).decode()
+    db.execute("UPDATE apps SET tags = ? WHERE id = ?", (tags, command.id))
+    return None
+
+
 def _stop_app(db: sqlite3.Connection, _index: int, command: StopApp) -> bool:
     """Whether it lived."""
     stopped = db.execute(
@@ -302,6 +316,7 @@ DOMAIN = Domain(
         CreateEnvironment: _create_environment,
         DeleteEnvironment: _delete_environment,
         PublishApp: _publish_app,
+        TagApp: _tag_app,
         StopApp: _stop_app,
     },
 )
@@ -321,6 +336,7 @@ class AppRow:
     created_at_us: int
     stopped_at_us: int
     reason: str
+    tags: str
 
 
 @dataclass(frozen=True, slots=True)

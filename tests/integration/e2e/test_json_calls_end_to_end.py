@@ -2,6 +2,7 @@
 
 import hmac
 import json
+from contextlib import suppress
 from http.server import BaseHTTPRequestHandler
 from socketserver import TCPServer
 
@@ -107,6 +108,23 @@ async def test_blocking_methods_have_twins_and_warn_in_a_loop(host):
         app = hostd.App.lookup("typed")
     assert __file__ in [each.filename for each in warned]
     assert (await hostd.App.lookup.aio("typed")).app_id == app.app_id
+
+
+def test_tags_of_a_deployed_app_are_replaced(host):
+    app = hostd.App.lookup("typed")
+    assert app.get_tags() == {"team": "vision"}
+    app.set_tags({"cost": "7"})
+    assert typed.app.get_tags() == {"cost": "7"}
+
+
+def test_ephemeral_app_inherits_tags_and_records_why_it_ended(host):
+    app = hostd.App("tagged", tags={"a": "own"}).include(hostd.App(tags={"a": "1", "b": "2"}))
+    app.include(hostd.App(tags={"c": "3"}), inherit_tags=False)
+    with suppress(KeyError), app.run():
+        path = f"apps/{app.app_id}"
+        assert app.get_tags() == {"a": "own", "b": "2"}
+        raise KeyError
+    assert get(host, path)["reason"] == "its client ended with KeyError"
 
 
 def test_webhook_needs_a_key_and_goes_to_no_private_address(host):

@@ -126,6 +126,8 @@ TABLE: dict[str, list[Call]] = {
         *keyword(hostd.App, "include_source", "no"),
         lambda: hostd.App("a").run(name="a/b"),
         lambda: hostd.App("a").include("b"),  # type: ignore[arg-type]  # on purpose
+        *keyword(hostd.App, "tags", {"a b": "c"}, {"a": 1}, {"a": "x" * 257}),
+        lambda: hostd.App("a").get_tags(),
         lambda: hostd.App().deploy(),
         lambda: hostd.App("a").deploy(strategy="blue-green"),  # type: ignore[arg-type]  # on purpose
         lambda: hostd.App("a").local_entrypoint(plain),

@@ -7,7 +7,7 @@ from datetime import date, timedelta
 
 import hostd
 
-app = hostd.App("typed")
+app = hostd.App("typed", tags={"team": "vision"})
 
 
 @dataclass
