@@ -55,7 +55,7 @@ def schema_of(hint: Any, within: tuple[Any, ...] = ()) -> dict[str, Any]:
         return {"anyOf": [schema_of(part, within) for part in parts]}
     if kind is Literal or _is_enum(kind):
         values = list(parts) or [each.value for each in kind]
-        return {"enum": values} if all(type(each) in _SCALARS for each in values) else {}
+        return {"enum": values} if all(map(_is_scalar, values)) else {}
     if not isinstance(kind, type) or kind in within:
         return {}
     if kind in _SCALARS:
@@ -83,6 +83,11 @@ def _schema_of_many(kind: Any, parts: tuple[Any, ...], within: tuple[Any, ...]) 
         "required": [name for name, is_required in fields.items() if is_required],
         "additionalProperties": False,
     }
+
+
+def _is_scalar(value: Any) -> bool:
+    """Whether every encoding between hosts can hold it: not nan, infinity or over 64 bits."""
+    return abs(value) < 2**63 if type(value) in (int, float) else type(value) in _SCALARS
 
 
 def _is_enum(kind: Any) -> bool:
