@@ -231,7 +231,7 @@ class BoundMethod(Function["Any", "Any", "Any"]):
         return self.local(*args, **kwargs)
 
     @both
-    def update_autoscaler(self, **_: Any) -> NoReturn:
+    def update_autoscaler(self, /, **_: Any) -> NoReturn:  # type: ignore[override]  # refuses all
         """Refused: all methods of an object share its containers."""
         raise InvalidError(
             f"method {self.name} has no containers of its own",

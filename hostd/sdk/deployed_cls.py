@@ -55,7 +55,7 @@ class DeployedObj:
         self._known = known
 
     @both
-    def update_autoscaler(self, **limits: Any) -> None:
+    def update_autoscaler(self, /, **limits: Any) -> None:
         """Change how many containers serve this object's methods."""
         self._service.update_autoscaler(**limits)
 
