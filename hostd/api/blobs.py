@@ -52,15 +52,24 @@ async def put_blob(request: web.Request) -> web.Response:
 
 
 async def get_blob(request: web.Request) -> web.StreamResponse:
-    """GET /api/v1/blobs/{digest}: verified before the first byte leaves."""
-    services = services_of(request)
+    """GET /api/v1/blobs/{digest}."""
     name = request.match_info["digest"]
     if not is_digest(name):
         raise InvalidError(f"blob name {name[:80]!r} is not blake3: and 64 hexadecimal digits")
-    await services.fs.have_blob(Digest(name))
-    descriptor = await asyncio.to_thread(services.cas.open, Digest(name))
+    return await send_blob(request, Digest(name), {})
+
+
+async def send_blob(
+    request: web.Request, blob: Digest, headers: dict[str, str]
+) -> web.StreamResponse:
+    """A blob of any host, verified before the first byte leaves."""
+    services = services_of(request)
+    await services.fs.have_blob(blob)
+    descriptor = await asyncio.to_thread(services.cas.open, blob)
     try:
-        response = web.StreamResponse(headers={"Content-Type": "application/octet-stream"})
+        response = web.StreamResponse(
+            headers={"Content-Type": "application/octet-stream", **headers}
+        )
         response.content_length = os.fstat(descriptor).st_size
         await response.prepare(request)
         while chunk := await asyncio.to_thread(os.read, descriptor, READ_BYTES):

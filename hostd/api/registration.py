@@ -21,7 +21,7 @@ from hostd.model import (
     WebSpec,
 )
 from hostd.runtime.bundle import INIT_TARGET
-from hostd.runtime.function_spec import API_TARGET, IO_TARGET, LIB_TARGET
+from hostd.runtime.function_spec import API_TARGET, IO_TARGET, LIB_TARGET, OUTPUT_TARGET
 from hostd.scheduler import calendar
 from hostd.scheduler.endpoints import label_of
 
@@ -91,6 +91,7 @@ def mount_points(services: Services) -> list[SourceEntry]:
     empty = services.cas.put_bytes(b"")
     targets = (LIB_TARGET, IO_TARGET, API_TARGET)
     rows: list[SourceEntry] = [(path, None, 0o755, "dir", None) for path in targets]
+    rows.append((OUTPUT_TARGET, None, 0o777, "dir", None))
     return [*rows, (INIT_TARGET, empty, 0o755, "file", None)]
 
 

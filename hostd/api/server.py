@@ -11,6 +11,7 @@ from aiohttp import web
 from hostd.api import (
     access,
     apps,
+    artifacts,
     blobs,
     builds,
     call_graph,
@@ -96,6 +97,7 @@ ROUTES: tuple[Route, ...] = (
     *terminal.ROUTES,
     *calls.ROUTES,
     *results.ROUTES,
+    *artifacts.ROUTES,
     *call_graph.ROUTES,
     *json_calls.ROUTES,
     *schedules.ROUTES,

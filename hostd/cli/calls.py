@@ -1,4 +1,4 @@
-"""hostctl calls: list, show, cancel."""
+"""hostctl calls: list, show, cancel; their inputs, graphs and artifacts."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import click
 from hostd.cli.group import CommandGroup
 from hostd.cli.output import Columns, print_list, print_record
 from hostd.cli.settings import Settings
-from hostd.cli.units import age, duration, moment
+from hostd.cli.units import age, duration, moment, size
 
 LIMIT_DEFAULT = 50
 STATES = ("queued", "running", "succeeded", "failed", "cancelled")
@@ -126,6 +126,49 @@ def _tree(node: Mapping[str, Any], indent: str) -> Iterator[tuple[str, str]]:
     yield indent + node["function"], f"{node['id']}  {node['state']:9}  {inputs}"
     for child in node["children"]:
         yield from _tree(child, indent + "  ")
+
+
+@command.command("artifacts")
+@click.argument("call")
+@click.pass_obj
+def list_artifacts(settings: Settings, call: str) -> None:
+    """List the files that a call wrote to $HOSTD_OUTPUT."""
+    found = settings.request("GET", f"/api/v1/calls/{quote(call, safe='')}/artifacts")
+    columns: Columns = (
+        ("PATH", lambda item: item["path"]),
+        (">SIZE", lambda item: size(item["size_bytes"])),
+        (">AGE", lambda item: age(item["created_at_us"])),
+    )
+    print_list(settings, found, columns)
+
+
+@command.command("get")
+@click.argument("call")
+@click.argument("path")
+@click.argument("local", required=False)
+@click.pass_obj
+def get_artifact(settings: Settings, call: str, path: str, local: str | None) -> None:
+    """Download a file of a call; - is standard output."""
+    from hostd.sdk.artifacts import Artifact
+
+    pieces = Artifact(settings.client(), call, path).read()
+    first = next(pieces, b"")  # A refusal comes before a local file is replaced.
+    with click.open_file(local or path.rpartition("/")[2], "wb", lazy=True) as file:
+        file.write(first)
+        file.writelines(pieces)
+
+
+@command.command("link")
+@click.argument("call")
+@click.argument("path")
+@click.option("--expires", default=3_600, metavar="S", help="Seconds that it is valid (3600).")
+@click.pass_obj
+def link_artifact(settings: Settings, call: str, path: str, expires: int) -> None:
+    """Print an address at which anybody can download a file of a call."""
+    from hostd.sdk.artifacts import Artifact
+
+    url = Artifact(settings.client(), call, path).public_url(expires)
+    print_record(settings, {"id": url, "url": url}, [("url", url)])
 
 
 @command.command("cancel")

@@ -32,6 +32,7 @@ from hostd.model.apps import (
     RollbackRequest,
     WebSpec,
 )
+from hostd.model.artifacts import ArtifactInfo, ArtifactLink, ArtifactLinkRequest, NewArtifacts
 from hostd.model.base import (
     INPUTS_OUTSTANDING_MAX,
     PAYLOAD_BYTES_MAX,
@@ -219,6 +220,10 @@ from hostd.model.users import (
 )
 
 __all__ = [
+    "ArtifactInfo",
+    "ArtifactLink",
+    "ArtifactLinkRequest",
+    "NewArtifacts",
     "AppTags",
     "AppEnd",
     "CallbackInfo",

@@ -66,6 +66,13 @@ class Loop:
             self._loop.call_soon(on_readable)
         self._loop.run_until_complete(ended)
 
+    async def in_thread(self, function, *args):
+        """Let other tasks run while it blocks. A late cancel must not keep an input unanswered."""
+        try:
+            await self._loop.run_in_executor(None, function, *args)
+        except asyncio.CancelledError:
+            pass
+
     async def pause(self):
         """Let other tasks run."""
         await asyncio.sleep(0)

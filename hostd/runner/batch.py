@@ -21,9 +21,9 @@ class Batches:
 
     def take(self, token, input_fields):
         """Take an input; the last one of a batch runs it."""
-        payload, _, _, method, goes_on = input_fields
+        payload, _, input_id, method, goes_on = input_fields
         input_fields.clear()
-        self._inputs.append((token, payload))
+        self._inputs.append((token, payload, input_id))
         if not len(goes_on):
             inputs, self._inputs = self._inputs, []
             self._run(inputs, method)
@@ -31,6 +31,7 @@ class Batches:
     def _run(self, inputs, method):
         begun = loaded = ran = monotonic_ns()
         runner, cancel = self._runner, self._cancel
+        input_ids = [bytes(each[2]) for each in inputs]
         inputs, packers = self._open(inputs, method)
         if not inputs:
             return
@@ -56,13 +57,15 @@ class Batches:
             cancel.running = 0
             ran = monotonic_ns()
             answers = [runner.raised(tokens[0], error)] * len(tokens)
+        if runner.output.is_used():
+            runner.output.attach(input_ids)
         for token, (kind, fields) in zip(tokens, answers):
             runner.send(kind, token, (timings(begun, loaded, ran), *fields))
 
     def _open(self, inputs, method):
         """Unpickle the arguments; what cannot be is answered here."""
         opened, packers = [], []
-        for token, payload in inputs:
+        for token, payload, _ in inputs:
             begun = monotonic_ns()
             try:
                 function, _ = self._runner.find(method)

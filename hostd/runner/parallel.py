@@ -125,6 +125,11 @@ class Parallel:
             kind, fields = runner.raised(token, error)
         if self._running.pop(token, None) is None and kind == wire.OK and self._threads:
             _let_strike()
+        if runner.output.is_used():
+            if str(method, "utf-8") in self._async:
+                await self._loop.in_thread(runner.output.attach, [input_id], True)
+            else:
+                runner.output.attach([input_id], True)
         self._send(kind, token, (timings(begun, loaded, ran), *fields))
 
     def _cancelled(self, token):

@@ -12,6 +12,7 @@ from posix import _exit, getpid
 from time import monotonic_ns
 
 from hostd.runner import context, values, wire
+from hostd.runner.artifacts import OutputDirectory
 from hostd.runner.cancel import Cancellation, cancellation, is_cancellation
 
 
@@ -32,6 +33,7 @@ class Runner:
         self.loop = None
         """The event loop, when something needed one."""
         self.name = ""
+        self.output = OutputDirectory()
 
     def load(self, fields):
         """Load the function and say READY; or say LOAD_FAILED and return False."""
@@ -182,6 +184,8 @@ class Runner:
             kind, fields = self.raised(token, error)
         finally:
             context.call_id = context.input_id = None
+        if self.output.is_used():
+            self.output.attach([input_id])
         self.send(kind, token, (timings(begun, loaded, ran), *fields))
 
     def send(self, kind, token, fields):

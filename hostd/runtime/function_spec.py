@@ -17,6 +17,8 @@ LIB_TARGET = "/run/hostd/lib"
 IO_TARGET = "/run/hostd/io"
 API_TARGET = "/run/hostd/api"
 """A directory and not the socket itself: a daemon that starts again makes a new one in it."""
+OUTPUT_TARGET = "/run/hostd/output"
+"""No mount: a directory of the container's own root; see ``hostd/runner/artifacts.py``."""
 HOME = "/root"
 """Where the user's source lies, and the working directory unless the image names one."""
 MODAL_NAMES = {
@@ -72,6 +74,7 @@ def container_spec(
         "HOSTD_APP_ID": function.app_id,
         "HOSTD_ENVIRONMENT": function.environment,
         "HOSTD_FUNCTION": spec.name,
+        "HOSTD_OUTPUT": OUTPUT_TARGET,
     }
     if spec.env.get("HOSTD_AS_MODAL") == "1":
         own |= {modal: own[ours] for modal, ours in MODAL_NAMES.items()}
@@ -106,7 +109,7 @@ def memory_limit_bytes(function: FunctionDefinition, default_mib: int) -> int | 
 
 
 def allow_source(root: Path, user: str) -> None:
-    """Let a user who is not root read the source in ``/root`` of a container's own root; blocking.
+    """Let a user who is not root read the source and write artifacts; blocking.
 
     Raises:
         ContainerStartError: ``/root`` of the image is no directory.
@@ -114,12 +117,19 @@ def allow_source(root: Path, user: str) -> None:
     if user.partition(":")[0] in ("", "0", "root"):
         return
     with rootfs.opened(root) as root_fd:
-        rootfs.make_directory(root_fd, HOME)
-        try:
-            descriptor = syscalls.open_in_root(root_fd, HOME, os.O_RDONLY | os.O_DIRECTORY)
-        except OSError as error:
-            raise ContainerStartError(f"{HOME} of the image: {error.strerror}") from error
-        try:
-            os.fchmod(descriptor, 0o755)
-        finally:
-            os.close(descriptor)
+        _open_up(root_fd, HOME, 0o755)
+        _open_up(root_fd, OUTPUT_TARGET, 0o777)
+
+
+def _open_up(root_fd: int, path: str, mode: int) -> None:
+    rootfs.make_directory(root_fd, path)
+    try:
+        descriptor = syscalls.open_in_root(root_fd, path, os.O_RDONLY | os.O_DIRECTORY)
+    except OSError as error:
+        raise ContainerStartError(f"{path} of the image: {error.strerror}") from error
+    try:
+        if os.fstat(descriptor).st_mode & 0o7777 != mode:
+            os.fchmod(descriptor, mode)
+            os.utime(descriptor, (0, 0))  # By this the runner knows that it is unused.
+    finally:
+        os.close(descriptor)

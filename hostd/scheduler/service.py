@@ -261,6 +261,17 @@ class Scheduler:
             raise NotFoundError(f"container {container_id} has ended")
         return container.pool.function
 
+    def places_of(
+        self, container_id: ContainerId, input_ids: Sequence[str]
+    ) -> list[tuple[CallId, int | None]]:
+        """Of those of the inputs that a live container has: the call, and the number in a map."""
+        wanted = set(input_ids)
+        return [
+            (each.call.id, each.number if each.call.kind == "map" or each.number else None)
+            for each in self._lookup.live_container(container_id).in_flight.values()
+            if each.id in wanted
+        ]
+
     def environment_of(self, app_id: AppId) -> str | None:
         """Of an app that runs or stopped lately and has functions; None: ask the store."""
         apps = self._engine.apps

@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from typing import Any
 
+    from hostd.sdk.artifacts import Artifact
     from hostd.sdk.client import Client
     from hostd.sdk.logs import Logs
 
@@ -141,6 +142,17 @@ class FunctionCall(Generic[R_co]):
         """This call and those that its code made, each with its ``children``."""
         graph = self.client.request("GET", f"/api/v1/calls/{self.object_id}/graph")
         return [graph]
+
+    @both
+    def artifacts(self) -> list[Artifact]:
+        """The files that its answered inputs wrote to ``$HOSTD_OUTPUT``."""
+        from hostd.sdk.artifacts import Artifact
+
+        found = self.client.request("GET", f"/api/v1/calls/{self.object_id}/artifacts")["items"]
+        return [
+            Artifact(self.client, self.object_id, each["path"], each["size_bytes"])
+            for each in found
+        ]
 
     @both_static
     def gather(*function_calls: FunctionCall[Any]) -> list[Any]:

@@ -48,6 +48,12 @@ class Contents:
         self._sources[digest] = data
         return digest
 
+    def add_file(self, path: str) -> str:
+        """Note a local file; its digest."""
+        digest, _ = file_digest(path)
+        self._sources[digest] = path
+        return digest
+
     def upload(self, client: Client, observer: Observer) -> None:
         """Upload what the host lacks, and forget it.
 

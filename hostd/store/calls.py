@@ -271,6 +271,7 @@ def _expire_calls(db: sqlite3.Connection, _index: int, command: ExpireCalls) -> 
         "DELETE FROM calls WHERE ended_at_us > 0 AND ended_at_us < ?", (command.calls_before_us,)
     )
     db.execute("DELETE FROM callbacks WHERE call_id NOT IN (SELECT id FROM calls)")
+    db.execute("DELETE FROM artifacts WHERE at_us < ?", (command.results_before_us,))
     return expired
 
 

@@ -12,6 +12,7 @@ import msgspec
 
 from hostd.store import (
     apps,
+    artifacts,
     callbacks,
     calls,
     certificates,
@@ -37,6 +38,7 @@ DOMAINS: tuple[Domain, ...] = (
     apps.DOMAIN,
     calls.DOMAIN,
     callbacks.DOMAIN,
+    artifacts.DOMAIN,
     schedules.DOMAIN,
     replies.DOMAIN,
     objects.DOMAIN,

@@ -7,6 +7,8 @@ directory). A sealed value is 12 random bytes and the ciphertext with its tag.
 from __future__ import annotations
 
 import base64
+import hmac
+import json
 import os
 from collections.abc import Mapping
 from typing import Final
@@ -31,6 +33,13 @@ class Sealer:
         key = bytes.fromhex(key_hex)
         assert len(key) == KEY_BYTES, len(key)
         self._cipher = AESGCM(key)
+        self._signing_key = hmac.digest(key, b"hostd signature 1", "sha256")
+
+    def sign(self, purpose: str, *parts: str) -> str:
+        """A MAC that every host can check. Sealing would not do: anybody may have things sealed."""
+        return hmac.digest(
+            self._signing_key, json.dumps([purpose, *parts]).encode(), "sha256"
+        ).hex()
 
     def seal(self, env: Mapping[str, str]) -> bytes:
         """The variables, encrypted; different each time."""

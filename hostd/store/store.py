@@ -33,6 +33,7 @@ from hostd.errors import (
 from hostd.log import get_logger
 from hostd.store import domains, snapshot
 from hostd.store.apps import Apps
+from hostd.store.artifacts import Artifacts
 from hostd.store.callbacks import Callbacks
 from hostd.store.calls import Calls
 from hostd.store.certificates import Certificates
@@ -98,6 +99,7 @@ class Store:
         self.apps = Apps(reader)
         self.calls = Calls(reader)
         self.callbacks = Callbacks(reader)
+        self.artifacts = Artifacts(reader)
         self.schedules = Schedules(reader)
         self.objects = Objects(reader)
         self.dicts = Dicts(reader)

@@ -1,11 +1,12 @@
-import { html } from "../vendor/preact.js";
+import { html, useState } from "../vendor/preact.js";
 import { Action } from "../lib/action.js";
-import { duration } from "../lib/fmt.js";
+import { bytes, duration } from "../lib/fmt.js";
 import { useResource } from "../lib/live.js";
 import { Inputs } from "../lib/inputs.js";
 import { LogView } from "../lib/logview.js";
-import { Ago, Empty, Facts, Loaded, Page, State, Tabs } from "../lib/page.js";
+import { Ago, Empty, Facts, Loaded, Page, Secret, State, Tabs } from "../lib/page.js";
 import { query, setQuery } from "../lib/router.js";
+import { refusal } from "../lib/session.js";
 import { Table } from "../lib/table.js";
 import { usual, Waterfall } from "../lib/waterfall.js";
 
@@ -21,7 +22,7 @@ export default function Call({ id }) {
   const open = call && !call.finished_at_us;
   const cancel = open && html`<${Action} text="Cancel" danger path=${`/calls/${id}/cancel`} what="Cancel this call?" done="The call is cancelled" command=${`hostctl calls cancel ${id}`}
     consequence="Inputs that wait are dropped; those that run are interrupted." />`;
-  return html`<${Page} title=${call?.function ?? id} badge=${call && html`<${State} state=${call.state} />`} crumbs=${[["Calls", "/calls"]]} actions=${cancel} command=${["inputs", "graph"].includes(tab) ? `hostctl calls ${tab} ${id}` : tab === "logs" ? `hostctl logs ${id}` : `hostctl explain ${id}`}>
+  return html`<${Page} title=${call?.function ?? id} badge=${call && html`<${State} state=${call.state} />`} crumbs=${[["Calls", "/calls"]]} actions=${cancel} command=${["inputs", "graph", "artifacts"].includes(tab) ? `hostctl calls ${tab} ${id}` : tab === "logs" ? `hostctl logs ${id}` : `hostctl explain ${id}`}>
     <${Loaded} of=${shown}>${() => html`
       ${call.why || why ? html`<div class=${`explain ${call.state}`}><strong>${call.why || why.sentence}</strong>${open && why?.lines.length ? html`<${Details} lines=${why.lines} open=${call.state === "queued"} />` : null}</div>` : null}
       <${Facts} rows=${[
@@ -32,9 +33,9 @@ export default function Call({ id }) {
         ["Webhook", call.callback && [call.callback.state, call.callback.failure].filter(Boolean).join(": ")],
         ["Inputs", call.inputs_total > 1 ? `${call.inputs_done} of ${call.inputs_total} done, ${call.inputs_failed} failed` : null],
       ]} />
-      <${Tabs} tabs=${[["time", "Where the time went"], ...(call.inputs_total > 1 ? [["inputs", "Inputs"]] : []), ["logs", "Logs"], ["graph", "Call graph"], ...(call.error ? [["error", "Error"]] : [])]} chosen=${tab} choose=${(/** @type {string} */ to) => setQuery({ tab: to })} />
+      <${Tabs} tabs=${[["time", "Where the time went"], ...(call.inputs_total > 1 ? [["inputs", "Inputs"]] : []), ["logs", "Logs"], ["graph", "Call graph"], ["artifacts", "Artifacts"], ...(call.error ? [["error", "Error"]] : [])]} chosen=${tab} choose=${(/** @type {string} */ to) => setQuery({ tab: to })} />
       ${tab === "inputs" && call.inputs_total > 1 ? html`<${Grid} id=${call.id} />` : tab === "logs" ? html`<${LogView} of=${id} />` : tab === "error" && call.error ? html`<pre class="text">${call.error.traceback ?? call.error.detail}</pre>`
-        : tab === "graph" ? html`<${Graph} id=${call.id} />`
+        : tab === "graph" ? html`<${Graph} id=${call.id} />` : tab === "artifacts" ? html`<${Artifacts} id=${call.id} />`
         : Object.keys(call.phases_us).length ? html`<${Times} call=${call} />` : html`<p class="muted">Its first input is not finished yet.</p>`}`}<//>
   <//>`;
 }
@@ -68,6 +69,21 @@ function Graph({ id }) {
   return html`<${Loaded} of=${shown}>${(/** @type {any} */ root) => (root.children.length
     ? html`${root.is_truncated ? html`<p class="muted">There are more: open a call to see those below it.</p>` : null}<${Table} rows=${rowsOf(root)} columns=${NODES} name="calls" id=${(/** @type {any} */ each) => each.id} />`
     : html`<${Empty} title="Its code has called no other function" />`)}<//>`;
+}
+
+/** @param {{id: string}} props */
+function Artifacts({ id }) {
+  const route = `/calls/${id}/artifacts`;
+  const shown = useResource(route, "state");
+  const [link, setLink] = useState("");
+  const columns = [
+    { name: "File", grow: true, of: (/** @type {any} */ each) => (refusal("user") ? each.path : html`<a download href=${`/api/v1${route}/file?path=${encodeURIComponent(each.path)}`}>${each.path}</a>`) },
+    { name: "Size", right: true, of: (/** @type {any} */ each) => bytes(each.size_bytes) },
+    { name: "Share", right: true, of: (/** @type {any} */ each) => html`<${Action} text="Public link" path=${`${route}/links`} body=${() => ({ path: each.path })} after=${(/** @type {any} */ made) => setLink(location.origin + made.path)} />` },
+  ];
+  return html`<${Loaded} of=${shown}>${(/** @type {any} */ data) => (data.items.length ? html`<${Table} rows=${data.items} columns=${columns} name="artifacts" id=${(/** @type {any} */ each) => each.path} />`
+    : html`<${Empty} title="It has left no files">What a function writes to <code>$HOSTD_OUTPUT</code> is kept here.<//>`)}<//>
+    <${Secret} title="Anybody can download it here, for an hour" text=${link} done=${() => setLink("")} />`;
 }
 
 /** Lines of an explanation begin with what they are about; of a call that waits all are of interest. @param {{lines: string[], open: boolean}} props */

@@ -2,7 +2,8 @@
 
 import hmac
 import json
-from contextlib import suppress
+import os
+from contextlib import closing, suppress
 from http.server import BaseHTTPRequestHandler
 from socketserver import TCPServer
 
@@ -125,6 +126,46 @@ def test_ephemeral_app_inherits_tags_and_records_why_it_ended(host):
         assert app.get_tags() == {"a": "own", "b": "2"}
         raise KeyError
     assert get(host, path)["reason"] == "its client ended with KeyError"
+
+
+def files_of(call_id):
+    found = hostd.FunctionCall.from_id(call_id).artifacts()
+    return {each.path: b"".join(each.read()) for each in found}
+
+
+def test_output_files_go_to_their_own_call_also_when_it_fails(host):
+    found = [files_of(call(host, "postpone", STAY, days)["id"]) for days in (2, 1, -1)]
+    assert found == [{"notes/by 2.txt": b"2"}, {}, {"notes/by -1.txt": b"-1"}]
+    assert files_of(call(host, "years", "2031-05-06")["id"]) == {"batch": b"any"}
+
+
+@pytest.mark.parametrize("method", ["apply", "apply_later"])
+def test_concurrent_inputs_keep_their_files_apart(host, method):
+    spawned = getattr(hostd.Cls.from_name("typed", "Scale")(factor=3), method).spawn_map([5, 6])
+    assert list(spawned.iter()) == [15, 18]
+    assert files_of(spawned.object_id) == {"0/value": b"5", "1/value": b"6"}
+
+
+@pytest.mark.parametrize("user", ["root", "1000"])
+def test_function_without_source_has_its_output_directory(host, user):
+    app = hostd.App(image=hostd.Image.debian_slim().dockerfile_commands(f"USER {user}"))
+
+    @app.function(serialized=True, include_source=False, name="write")
+    def write():
+        return os.system("printf x > $HOSTD_OUTPUT/x; mkfifo $HOSTD_OUTPUT/pipe")
+
+    with app.run():
+        spawned = write.spawn()
+        assert (spawned.get(), files_of(spawned.object_id)) == (0, {"x": b"x"})
+
+
+def test_hostctl_lists_downloads_and_links_artifacts(host):
+    made, name = call(host, "postpone", STAY, 2)["id"], "notes/by 2.txt"
+    assert name in host.hostctl("calls", "artifacts", made).stdout
+    assert host.hostctl("calls", "get", made, name, "-").stdout == "2"
+    url, api, rest = host.hostctl("calls", "link", made, name, "-o", "id").stdout.partition("/api")
+    with closing(Client(url=url)) as anybody:
+        assert anybody.read(api + rest.strip()) == b"2"
 
 
 def test_webhook_needs_a_key_and_goes_to_no_private_address(host):

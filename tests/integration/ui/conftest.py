@@ -32,7 +32,7 @@ def pytest_collection_modifyitems(items):
 
 
 REPORT = """
-import hostd
+import hostd, os, pathlib
 app = hostd.App("report")
 
 @app.function(schedule=hostd.Cron("0 8 * * 1-5", timezone="Europe/Berlin"))
@@ -41,6 +41,8 @@ def morning(): ...
 @app.function()
 def greet(name: str, times: int = 1, *, loud: bool = False) -> list[str]:
     "Say hello, as often as asked."
+    pathlib.Path(os.environ["HOSTD_OUTPUT"], "name.txt").write_text(name)
+    morning.remote()
     return [name.upper() if loud else name] * times
 """
 

@@ -19,7 +19,7 @@ def api(host):
     return lambda path: host.client().request("GET", f"/api/v1/{path}")
 
 
-def test_function_is_tried_with_the_form_of_its_signature(tab, api):
+def test_function_is_tried_with_a_form_and_its_call_has_graph_and_files(tab, api):
     one = tab()
     page = one.open(f"/apps/{api('deployments/main/report')['app']['id']}/greet?tab=try")
     form = page.locator(".try")
@@ -33,6 +33,16 @@ def test_function_is_tried_with_the_form_of_its_signature(tab, api):
     form.get_by_role("button", name="Call").click()
     expect(form.locator("pre")).to_have_text('[ "ADA", "ADA" ]')
     one.wrong[:] = [each for each in one.wrong if "status of 4" not in each]  # the refusal
+
+    form.get_by_role("link").click()
+    page.get_by_role("tab", name="Call graph").click()
+    expect(page.get_by_role("cell", name="└ morning")).to_be_visible()
+    page.get_by_role("tab", name="Artifacts").click()
+    with page.expect_download() as download:
+        page.get_by_role("link", name="name.txt").click()
+    assert download.value.path().read_text() == "ada"
+    page.get_by_role("button", name="Public link").click()
+    assert page.request.get(page.locator("dialog pre").inner_text()).text() == "ada"
 
 
 def test_work_is_stopped_and_scaled(tab, host, api, tmp_path):

@@ -2,12 +2,20 @@
 
 from __future__ import annotations
 
+import os
 from dataclasses import dataclass
 from datetime import date, timedelta
+from pathlib import Path
 
 import hostd
 
 app = hostd.App("typed", tags={"team": "vision"})
+
+
+def write(name: str, text: object) -> None:
+    path = Path(os.environ["HOSTD_OUTPUT"], name)
+    path.parent.mkdir(exist_ok=True)
+    path.write_text(str(text))
 
 
 @dataclass
@@ -22,6 +30,8 @@ KEY = hostd.Secret.from_name("typed-hook")
 @app.function(secrets=[KEY])
 def postpone(stay: Stay, days: int = 1) -> Stay | object:
     print(f"by {days} days", flush=True)
+    if days != 1:
+        write(f"notes/by {days}.txt", days)
     if days < 0:
         raise ValueError("no way back")
     return Stay(stay.first + timedelta(days), stay.nights) if days else object()
@@ -30,6 +40,7 @@ def postpone(stay: Stay, days: int = 1) -> Stay | object:
 @app.function()
 @hostd.batched(max_batch_size=4, wait_ms=1)
 def years(days: list[date]) -> list[int]:
+    write("batch", "any")
     return [day.year for day in days]
 
 
@@ -40,7 +51,12 @@ class Scale:
 
     @hostd.method()
     def apply(self, value: int) -> int:
+        write(f"{hostd.current_input_id()}/value", value)
         return self.factor * value
+
+    @hostd.method()
+    async def apply_later(self, value: int) -> int:
+        return self.apply(value)
 
 
 @app.function()

@@ -1,0 +1,78 @@
+"""Files of calls, durable or not. A row keeps its blob; it expires with results (``calls.py``)."""
+
+from __future__ import annotations
+
+import sqlite3
+
+from hostd.errors import NotFoundError, ResourceExhaustedError
+from hostd.ids import Digest
+from hostd.model import ArtifactInfo
+from hostd.store.change import Change, Domain, Reject
+from hostd.store.reading import Reader
+
+OF_CALL_MAX = 10_000
+"""They are listed in one reply, and every voter keeps their rows."""
+
+TABLES = """
+CREATE TABLE artifacts (
+    call_id     TEXT NOT NULL,     -- fc-…
+    path        TEXT NOT NULL,     -- relative, without . and ..
+    blob        TEXT NOT NULL,     -- blake3:…
+    size_bytes  INTEGER NOT NULL,
+    at_us       INTEGER NOT NULL,
+    PRIMARY KEY (call_id, path)
+) STRICT;
+"""
+
+
+class AddArtifacts(Change, frozen=True, kw_only=True):
+    """Files of a call; they replace those of the same path. Rejected when the call has too many."""
+
+    call_id: str
+    files: tuple[tuple[str, Digest, int], ...]
+    """Path, blob and size."""
+
+
+def _add(db: sqlite3.Connection, _index: int, command: AddArtifacts) -> object:
+    found = db.execute("SELECT count(*) FROM artifacts WHERE call_id = ?", (command.call_id,))
+    if found.fetchone()[0] + len(command.files) > OF_CALL_MAX:
+        text = f"call {command.call_id} would have more than {OF_CALL_MAX} artifacts"
+        raise Reject(ResourceExhaustedError(text, hint="so many belong in a Volume"))
+    db.executemany(
+        "INSERT OR REPLACE INTO artifacts VALUES (?, ?, ?, ?, ?)",
+        [(command.call_id, *file, command.at_us) for file in command.files],
+    )
+    return None
+
+
+DOMAIN = Domain(tables=TABLES, commands={AddArtifacts: _add})
+
+
+class Artifacts:
+    """What the state knows about files of calls."""
+
+    def __init__(self, reader: Reader) -> None:
+        self._reader = reader
+
+    async def of_call(self, call_id: str) -> list[ArtifactInfo]:
+        """All of one call, by path."""
+        sql = "SELECT path, size_bytes, at_us FROM artifacts WHERE call_id = ? ORDER BY path"
+        return [
+            ArtifactInfo(path=row[0], size_bytes=row[1], created_at_us=row[2])
+            for row in await self._reader.rows(sql, (call_id,))
+        ]
+
+    async def has_call(self, call_id: str) -> bool:
+        """Whether a call has any."""
+        sql = "SELECT 1 FROM artifacts WHERE call_id = ? LIMIT 1"
+        return bool(await self._reader.rows(sql, (call_id,)))
+
+    async def blob(self, call_id: str, path: str) -> Digest:
+        """The content of one; NotFoundError."""
+        sql = "SELECT blob FROM artifacts WHERE call_id = ? AND path = ?"
+        if not (rows := await self._reader.rows(sql, (call_id, path))):
+            raise NotFoundError(
+                f"call {call_id} has no artifact {path[:200]!r}",
+                hint="hostctl calls artifacts lists them; they are kept for limits.results_days",
+            )
+        return Digest(rows[0][0])
