@@ -72,10 +72,10 @@ class Mentions:
             # Names of tables and columns are the schema's own.
             text = f'CAST("{column}" AS TEXT)'
             rows = await self._reader.rows(
-                f'SELECT {text} FROM "{table}"'  # noqa: S608
+                f'SELECT CAST({text} AS BLOB) FROM "{table}"'  # noqa: S608
                 f" WHERE {text} LIKE '%blake3:%' OR {text} LIKE '%sha256:%'"
                 f" OR {text} LIKE '%im-%'"
             )
             for (value,) in rows:
-                found.update(_NAME.findall(value))
+                found.update(_NAME.findall(value.decode("latin-1")))  # Pickles are no UTF-8.
         return found

@@ -18,6 +18,7 @@ from hostd.store import (
     Store,
     Upload,
 )
+from hostd.store.calls import ChangeCalls, NewCall, NewInputs, Payload
 from hostd.store.traces import TRACES_PER_IMAGE_MAX
 
 A, B, C = (ImageId("im-" + letter * 26) for letter in "abc")
@@ -72,3 +73,10 @@ async def test_whatever_any_table_names_is_mentioned(store: Store) -> None:
     assert found.images == {A, B}
     assert found.cached_images == {C}
     assert {name for name in found.blobs if name.startswith("blake3:")} == set(map(blob, "1235"))
+
+
+async def test_names_are_found_in_payloads_that_are_not_text(store: Store) -> None:
+    inputs = NewInputs("fc-1", 0, (Payload(f"ValueError: {A}".encode() + b"\x80\x05"),))
+    call = NewCall("fc-1", "ap-1", "fu-1", "f")
+    await store.propose(ChangeCalls(at_us=1, calls=(call,), inputs=(inputs,)))
+    assert (await store.mentions.all(uploads_since_us=0)).images == {A}
