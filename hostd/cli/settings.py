@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from hostd.sdk.client import Client
 
 OUTPUTS = ("table", "json", "jsonl", "id")
+_OF_CLUSTER = ("HOSTD_URL", "HOSTD_SOCKET", "HOSTD_TOKEN", "HOSTD_CA", "HOSTD_CONTEXT")
 TIMEOUT_DEFAULT_S = 30.0
 """Of one request to the API that is not a stream."""
 
@@ -32,6 +33,7 @@ class Settings:
     timeout_s: float = TIMEOUT_DEFAULT_S
     yes: bool = False
     _client: Client | None = field(default=None, compare=False)
+    _replaced: dict[str, str | None] = field(default_factory=dict, compare=False, repr=False)
 
     def client(self) -> Client:
         """The client of the daemon that ``--url`` or the environment names; one per command."""
@@ -44,14 +46,19 @@ class Settings:
     def export(self) -> None:
         """Put the options into the environment, where the SDK and the user's own script look."""
         if self.context is not None:
-            for name in ("HOSTD_URL", "HOSTD_SOCKET", "HOSTD_TOKEN", "HOSTD_CA"):
-                os.environ.pop(name, None)
+            for name in _OF_CLUSTER:
+                self._replaced.setdefault(name, os.environ.pop(name, None))
             os.environ["HOSTD_CONTEXT"] = self.context
         if self.url is not None:
+            self._replaced.setdefault("HOSTD_URL", os.environ.get("HOSTD_URL"))
             os.environ["HOSTD_URL"] = self.url
 
     def close(self) -> None:
-        """Close what the command opened."""
+        """Close what the command opened, and take back what it exported."""
+        for name, value in self._replaced.items():
+            os.environ.pop(name, None)
+            if value is not None:
+                os.environ[name] = value
         if self._client is not None:
             self._client.close()
 
@@ -130,6 +137,7 @@ def _store(context: click.Context, parameter: click.Parameter, value: Any) -> No
     else:
         setattr(settings, str(parameter.name), value)
     settings.export()
+    context.find_root().call_on_close(settings.close)
 
 
 def _global(*names: str, help_text: str, **attributes: Any) -> click.Option:
