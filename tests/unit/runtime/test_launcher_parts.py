@@ -147,6 +147,7 @@ def test_environment_of_the_function_goes_over_that_of_the_image() -> None:
         "HOSTD_IMAGE_ID": "im-base",
         "HOSTD_APP_ID": "ap-1",
         "HOSTD_ENVIRONMENT": "main",
+        "HOSTD_OUTPUT": "/run/hostd/output",
         "HOSTD_FUNCTION": "f",
     }
 
