@@ -65,6 +65,20 @@ def build(
     return run(whole)
 
 
+def build_whole(client: Client, image: Image, *, verbose: bool) -> str:
+    """Build an image; its id. Added files are built in, copy=True or not: snapshots have them."""
+    from hostd.sdk.image import Image
+    from hostd.sdk.output import PlainOutput
+    from hostd.sdk.recipe import build_request
+    from hostd.sdk.upload import Contents
+
+    whole = Image((*image.steps, *image.attached), force_all=image.force_all)
+    contents, observer = Contents(), PlainOutput(is_verbose=verbose)
+    request = build_request(whole, contents, client)
+    contents.upload(client, observer)
+    return build(client, request, observer, whole)
+
+
 def follow(
     client: Client,
     path: str,

@@ -14,6 +14,7 @@ from hostd.sdk.arguments import checked_class
 from hostd.sdk.context import is_local
 from hostd.sdk.installers import Installers, step_fields, system_python
 from hostd.sdk.options import check_env, flag
+from hostd.sdk.twin import both
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -22,6 +23,7 @@ if TYPE_CHECKING:
     from types import TracebackType
     from typing import Any, Union
 
+    from hostd.sdk.app import App
     from hostd.sdk.local_files import LocalStep
     from hostd.sdk.secrets import Secret
 
@@ -43,7 +45,6 @@ _LATER = frozenset(
     [
         "pip_install_private_repos",
         "publish",
-        "build",
         "from_gcp",
     ]
 )
@@ -97,7 +98,12 @@ class Image(Installers):
 
     @staticmethod
     def from_registry(
-        tag: str, *, secret: Secret | None = None, add_python: str | None = None
+        tag: str,
+        *,
+        secret: Secret | None = None,
+        add_python: str | None = None,
+        setup_dockerfile_commands: Sequence[str] = (),
+        force_build: bool = False,
     ) -> Image:
         """An image of a registry, brought when it is not here yet.
 
@@ -105,15 +111,17 @@ class Image(Installers):
             tag: ``host/path:tag`` or with ``@sha256:…``; credentials are those of ``docker login``.
             secret: with ``REGISTRY_USERNAME`` and ``REGISTRY_PASSWORD``, instead of those.
             add_python: install this Python from the packages of the image's distribution.
+            setup_dockerfile_commands: run before that.
         """
         image = _from(tag)
         if secret is not None:
             if not hasattr(secret, "reference"):
                 raise InvalidError(f"secret is {secret!r:.80}, expected a hostd.Secret")
             image = Image(({**image.steps[0], "secret": secret},))  # type: ignore[dict-item]  # a record
-        if add_python is None:
-            return image
-        return image._then(run_step(system_python(_python_version(add_python)), force=False))
+        image = Image(image.steps, force_all=force_build)
+        if setup_dockerfile_commands:
+            image = image.dockerfile_commands(setup_dockerfile_commands)
+        return image._with_python(add_python)
 
     @staticmethod
     def from_name(name: str) -> Image:
@@ -138,6 +146,7 @@ class Image(Installers):
         build_args: Mapping[str, str] | None = None,
         ignore: Ignore | None = None,
         target: str = "",
+        add_python: str | None = None,
         force_build: bool = False,
     ) -> Image:
         """What a Dockerfile describes; COPY takes from ``context_dir`` (default: the current one).
@@ -154,7 +163,7 @@ class Image(Installers):
             ignore=ignore,
             target=target,
         )
-        return Image((step,), force_all=force_build)
+        return Image((step,), force_all=force_build)._with_python(add_python)
 
     # --- steps that run commands --------------------------------------------------------------
 
@@ -323,6 +332,14 @@ class Image(Installers):
 
     # --- in the user's module -----------------------------------------------------------------
 
+    @both
+    def build(self, app: App | None = None) -> Image:
+        """Build it now, not at its first use; the finished image. Images belong to no app."""
+        from hostd.sdk.building import build_whole
+        from hostd.sdk.client import Client
+
+        return _from(build_whole(Client.shared(), self, verbose=False))
+
     def imports(self) -> Imports:
         """Guard imports that only work in this image: ``with image.imports(): import torch``.
 
@@ -340,6 +357,11 @@ class Image(Installers):
                 hint="put add_local_* last, or write copy=True to make it a part of the image",
             )
         return Image(self.steps + steps, force_all=self.force_all)
+
+    def _with_python(self, version: str | None) -> Image:
+        if version is None:
+            return self
+        return self._then(run_step(system_python(_python_version(version)), force=False))
 
     def _add(self, files: LocalStep, *, copy: bool) -> Image:
         if copy:

@@ -306,6 +306,8 @@ fi
 found=$(python3 -c 'import sys; print("%d.%d" % sys.version_info[:2])')
 if [ "$found" != WANTED ]; then
     echo "add_python: this image's distribution has Python $found, not WANTED;" >&2
-    echo "micromamba_install('python=WANTED', 'pip') brings any" >&2
+    echo "add_python='$found' and then micromamba_install('python=WANTED', 'pip') bring it" >&2
     exit 1
-fi"""
+fi
+# The image is the environment: pip may install into it (PEP 668).
+rm -f /usr/lib*/python3*/EXTERNALLY-MANAGED"""

@@ -135,6 +135,12 @@ class StoredObject:
         """
         return self.id_in(environment_of(None))
 
+    @both
+    def hydrate(self) -> Any:
+        """Look it up, or make it, now and not at its first use; the object itself."""
+        self.id_in(environment_of(None))
+        return self
+
     def id_in(self, environment: str) -> str:
         """The id, where a name without an environment of its own means one of this.
 

@@ -20,6 +20,7 @@ from hostd.errors import (
 )
 from hostd.sdk.arguments import checked_class
 from hostd.sdk.attached import attached_fields, resolved
+from hostd.sdk.building import build_whole
 from hostd.sdk.client import Client
 from hostd.sdk.context import environment_of
 from hostd.sdk.image import Image
@@ -172,7 +173,7 @@ class Sandbox:
         request.update(
             resolved(attached_fields("Sandbox.create", secrets, volumes or {}), client, environment)
         )
-        request["image_id"] = _built(client, image or Image.debian_slim(), verbose=verbose)
+        request["image_id"] = build_whole(client, image or Image.debian_slim(), verbose=verbose)
         made = Sandbox(client, client.request("POST", BASE, request, timeout=START_TIMEOUT_S))
         made._probe = readiness_probe
         return made
@@ -382,7 +383,7 @@ class Sandbox:
         """Show an image's files in a directory; they can be changed there, the image stays."""
         request = {
             "path": check_absolute("path", os.fspath(path)),
-            "image_id": _built(self._client, image, verbose=False),
+            "image_id": build_whole(self._client, image, verbose=False),
         }
         self._client.request("PUT", f"{self._path}/mounts", request, timeout=START_TIMEOUT_S)
 
@@ -537,17 +538,3 @@ def _limits(cpu: Request, memory: Request) -> dict[str, object]:
         "memory_limit_mib": fields.get("memory_limit_mib", fields.get("memory_mib")),
     }
     return {name: value for name, value in limits.items() if value is not None}
-
-
-def _built(client: Client, image: Image, *, verbose: bool) -> str:
-    """Build an image; its id. Added files are built in, copy=True or not: snapshots have them."""
-    from hostd.sdk.building import build
-    from hostd.sdk.output import PlainOutput
-    from hostd.sdk.recipe import build_request
-    from hostd.sdk.upload import Contents
-
-    whole = Image((*image.steps, *image.attached), force_all=image.force_all)
-    contents, observer = Contents(), PlainOutput(is_verbose=verbose)
-    request = build_request(whole, contents, client)
-    contents.upload(client, observer)
-    return build(client, request, observer, whole)

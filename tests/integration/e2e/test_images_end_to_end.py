@@ -27,6 +27,8 @@ def test_functions_see_what_build_steps_prepared(daemon):
         prepared, has_source = program.read.remote()
     assert prepared == "[0, 1, 2]! six me"
     assert not has_source
+    shown = daemon.hostctl("image", "show", program.image.build().object_id, "--json")
+    assert "CALL program_of_images.prepare" in shown.stdout
 
 
 @pytest.fixture
