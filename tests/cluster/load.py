@@ -8,6 +8,7 @@ the hosts, and ends. The file gets one ``Event`` per line.
 
 from __future__ import annotations
 
+import errno
 import hashlib
 import io
 import itertools
@@ -58,6 +59,11 @@ class Load:
             end = time.monotonic()
         except Error as problem:
             error = f"{problem.code}: {problem} ({time.monotonic() - start:.1f} s)"
+        except OSError as problem:
+            # The function's own: its host's disk is full, or it is cut off from its image.
+            if problem.errno not in (errno.ENOSPC, errno.EIO):
+                raise
+            error = str(problem)
         event = Event(
             subject=subject,
             op=op,

@@ -281,6 +281,8 @@ def test_work_on_a_chosen_host_and_its_followers_outlive_the_leader(lab, tmp_pat
     call = hostd.Function.from_name("placed", "count_until", client=client).spawn(end.__name__)
     made = json.loads(asked.hostctl("endpoint", "token", "create", "--json").stdout)
     token = f"{made['id']}.{made['secret']}"
+    reported = asked.hostctl("call", "placed.report", '["all well"]', "--spawn").stdout.strip()
+    assert asked.hostctl("attach", reported).stdout == "8\n"
     outputs = [tmp_path / "logs", tmp_path / "attach"]
     with ExitStack() as stack:
         followers = [
@@ -298,6 +300,8 @@ def test_work_on_a_chosen_host_and_its_followers_outlive_the_leader(lab, tmp_pat
         )
         with closing(Client(socket_path=str(asked.run_dir / "web.sock"), token=token)) as web:
             assert web.read("/web/placed/") == b"here"
+        asked.hostctl("calls", "get", reported, "report.txt", str(tmp_path / "report"))
+        assert (tmp_path / "report").read_text() == "all well"
         hostd.Dict.from_name("orders", client=client)[end.__name__] = True
         assert [each.wait(60) for each in followers] == [0, 0]
     assert outputs[1].read_text().split()[-1] == container["id"]

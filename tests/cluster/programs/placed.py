@@ -29,3 +29,9 @@ def site():
         return [b"here"]
 
     return answer
+
+
+@app.function(labels={"place": "chosen"})
+def report(text: str) -> int:
+    with open(os.path.join(os.environ["HOSTD_OUTPUT"], "report.txt"), "w") as file:
+        return file.write(text)
