@@ -35,7 +35,7 @@ from hostd.peer.reports import Reporter
 from hostd.peer.trust import write_secret
 from hostd.runtime import Runtime
 from hostd.runtime.attached_volume import VolumeParts
-from hostd.runtime.attachments import Attachments
+from hostd.runtime.attachments import Attachments, read_mounts
 from hostd.runtime.credentials import ContainerCredentials
 from hostd.runtime.custody import Custody
 from hostd.runtime.gpus import HostGPUs
@@ -191,7 +191,8 @@ class Assembly:
         self.images = ImageStore(self.cas, data / "images")
         self.runtime = Runtime(config=config.runtime, run_dir=self.run, clock=self.clock)
         found = await asyncio.to_thread(read_survivors, self.run, self.host_id)
-        live = await self.runtime.start([each.container for each in found])
+        self.mounts = await asyncio.to_thread(read_mounts, self.run)
+        self.live = live = await self.runtime.start([each.container for each in found])
         self.survivors = [each for each in found if each.id in live]
         self.stack.push_async_callback(self.runtime.close)
         self.bucket = open_bucket(config, self.cas, self.images)
@@ -208,7 +209,10 @@ class Assembly:
             fetcher=self.fetcher,
             traces=StoredTraces(self.store, self.clock),
         )
-        await self.fs.start(keep={each.id for each in self.survivors})
+        await self.fs.start(
+            keep=live.union(*(each.roots for each in self.mounts.values())),
+            spare=[Path(path) for each in self.mounts.values() for path in each.directories],
+        )
         self.stack.push_async_callback(self.fs.close)
 
     def _buckets(self) -> list[BlobSource]:
@@ -238,7 +242,8 @@ class Assembly:
             store=self.store, images=self.images, fs=self.fs, clock=clock, secure=self._secure
         )
         buckets = BucketMounts(self.run)
-        await asyncio.to_thread(buckets.start)
+        kept = [Path(path) for each in self.mounts.values() for path in each.buckets]
+        await asyncio.to_thread(buckets.start, kept)
         self.stack.push_async_callback(buckets.close)
         self.attachments = Attachments(
             store=self.store,
@@ -246,9 +251,10 @@ class Assembly:
             volumes=VolumeParts(fs=self.fs, cas=self.cas, writer=self.volumes, clock=clock),
             runtime=self.runtime,
             host_directories=self.config.runtime.host_directories,
-            places=self.run / "rootfs",
+            run_dir=self.run,
             buckets=buckets,
         )
+        await self.attachments.adopt(self.mounts, self.live)
         self.gpus = await asyncio.to_thread(HostGPUs, Path("/"))
         self.launcher = Launcher(
             fs=self.fs,

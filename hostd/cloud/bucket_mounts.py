@@ -1,6 +1,7 @@
 """Mounted buckets of this host: one process each, shared by all containers that want the same.
 
-Mount points lie in ``<run_dir>/buckets``; what an earlier daemon left there is taken off first.
+Mount points lie in ``<run_dir>/buckets``. A process ends with its mount, not with the daemon: the
+next one keeps those that containers use, and takes the others off.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ import os
 import select
 import subprocess
 import sys
+from collections.abc import Collection
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
@@ -21,7 +23,7 @@ from blake3 import blake3
 import hostd
 from hostd.cloud.bucket_options import BucketOptions
 from hostd.errors import ContainerStartError
-from hostd.fs.mounting import sweep, unmount_or_detach
+from hostd.fs.mounting import sweep
 from hostd.log import get_logger
 
 log = get_logger(__name__)
@@ -29,6 +31,8 @@ log = get_logger(__name__)
 READY_TIMEOUT_S: Final = 60.0
 """The service is asked four times, for up to 20 s; a wrong address fails earlier."""
 END_TIMEOUT_S: Final = 20.0
+ANSWER_TIMEOUT_S: Final = 20.0
+"""For a process to show that it serves; that needs no network."""
 
 
 @dataclass(slots=True)
@@ -36,6 +40,7 @@ class _Mounted:
     path: Path
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     process: subprocess.Popen[bytes] | None = None
+    """None also when an earlier daemon started it."""
     users: int = 0
 
 
@@ -43,12 +48,12 @@ class BucketMounts:
     """Mounts and unmounts (``runtime.attachments.BucketMounter``); on the daemon's loop."""
 
     def __init__(self, run_dir: Path) -> None:
-        self._directory = run_dir / "buckets"
+        self._directory = run_dir.resolve() / "buckets"
         self._mounted: dict[str, _Mounted] = {}
 
-    def start(self) -> None:
-        """Take off what was left; blocking."""
-        sweep(self._directory)
+    def start(self, keep: Collection[Path] = ()) -> None:
+        """Take off what was left, except those for which ``adopt`` follows; blocking."""
+        sweep(self._directory, spare=keep)
         self._directory.mkdir(0o711, parents=True, exist_ok=True)
         for path in self._directory.iterdir():
             with contextlib.suppress(OSError):
@@ -69,13 +74,19 @@ class BucketMounts:
         mounted.users += 1
         try:
             async with mounted.lock:
-                if mounted.process is None or mounted.process.poll() is not None:
+                if not await _is_served(mounted):
                     await asyncio.to_thread(self._end, mounted)
                     mounted.process = await asyncio.to_thread(_begin, mounted.path, data)
         except BaseException:
             await self.release(mounted.path)
             raise
         return mounted.path
+
+    async def adopt(self, path: Path) -> bool:
+        """As ``mount``, for a directory of an earlier daemon; False: it is served no more."""
+        mounted = self._mounted.setdefault(path.name, _Mounted(path))
+        mounted.users += 1
+        return await _is_served(mounted)
 
     async def release(self, path: Path) -> None:
         """One container less; the last one takes the mount away."""
@@ -93,13 +104,24 @@ class BucketMounts:
         self._mounted.clear()
 
     def _end(self, mounted: _Mounted) -> None:
-        """In a thread. The process unmounts itself; the rest is for one that hangs or died."""
+        """In a thread: take the mount off, which ends its process."""
         process, mounted.process = mounted.process, None
+        sweep(mounted.path)
+        with contextlib.suppress(FileNotFoundError):
+            mounted.path.rmdir()  # Copies in other mount namespaces go with it.
         if process is not None:
             _finish(process, END_TIMEOUT_S)
-        unmount_or_detach(mounted.path)
-        with contextlib.suppress(FileNotFoundError):
-            mounted.path.rmdir()
+
+
+async def _is_served(mounted: _Mounted) -> bool:
+    if mounted.process is not None:
+        return mounted.process.poll() is None
+    try:
+        async with asyncio.timeout(ANSWER_TIMEOUT_S):
+            await asyncio.to_thread(os.statvfs, mounted.path)  # The kernel never caches it.
+            return await asyncio.to_thread(os.path.ismount, mounted.path)
+    except OSError:
+        return False
 
 
 def _begin(path: Path, options: bytes) -> subprocess.Popen[bytes]:
@@ -131,7 +153,7 @@ def _begin(path: Path, options: bytes) -> subprocess.Popen[bytes]:
 
 
 def _finish(process: subprocess.Popen[bytes], timeout_s: float) -> None:
-    """End a process by closing its standard input, and if need be by force."""
+    """Wait for the end of a process that serves nothing; kill it if need be."""
     assert process.stdin is not None
     assert process.stdout is not None
     with contextlib.suppress(OSError):

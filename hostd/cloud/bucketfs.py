@@ -2,8 +2,8 @@
 
 A process of its own (pyfuse3 has one mount per process, and a slow service must not stall the
 daemon). Options come as one line of JSON on standard input, so that credentials show in no list of
-processes; ``ready`` goes to standard output. It unmounts and ends when standard input ends: the
-daemon is gone, or wants it so.
+processes; ``ready`` goes to standard output. It outlives the daemon, and ends when the bucket is
+mounted nowhere any more.
 
 Reading asks for the bytes that are read, more of them the longer a file is read in order. Writing
 goes to a temporary file, which is uploaded whole when the program closes it: ``close`` reports what
@@ -340,7 +340,7 @@ def _name(path: str) -> str:
 
 
 async def serve(mountpoint: str, options: BucketOptions) -> None:
-    """Mount, serve, and unmount when standard input ends."""
+    """Mount, and serve until the last mount is taken off."""
     bucket = Bucket(options)
     # Wrong names and credentials are told now, and not by the first program that looks.
     await trio.to_thread.run_sync(lambda: next(bucket.entries(""), None))
@@ -348,15 +348,10 @@ async def serve(mountpoint: str, options: BucketOptions) -> None:
     mount = {"allow_other", f"fsname={options.bucket}", "subtype=hostd-bucket", *access}
     pyfuse3.init(BucketFS(bucket), mountpoint, {*pyfuse3.default_options, *mount})
     try:
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(pyfuse3.main)
-            print("ready", flush=True)  # noqa: T201 - for the daemon
-            async with trio.lowlevel.FdStream(os.dup(sys.stdin.fileno())) as owner:
-                while await owner.receive_some(1):
-                    pass
-            nursery.cancel_scope.cancel()
+        print("ready", flush=True)  # noqa: T201 - for the daemon
+        await pyfuse3.main()
     finally:
-        pyfuse3.close(unmount=True)
+        pyfuse3.close(unmount=False)  # Another process may serve that path by now.
 
 
 def main() -> int:

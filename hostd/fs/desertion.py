@@ -26,6 +26,8 @@ def clear(run_dir: Path) -> bool:
     roots = [entry for entry in mounting.mount_entries() if _is_on(entry, own)]
     if _is_used_elsewhere(roots) or not all(_unmount(root.path) for root in roots):
         return False
+    for entry in mounting.mounts_below(run_dir / "buckets"):
+        mounting.unmount(entry.path, lazy=True)  # Its process ends when nobody has it any more.
     for name in ("images", "fs"):
         mounting.sweep(run_dir / name)
     for name in ("fs.pid", "fs.sock", "fs.init", "fs.slots"):

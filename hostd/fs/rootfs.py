@@ -168,11 +168,12 @@ class FileSystem:
 
     # --- life ------------------------------------------------------------------------------------
 
-    async def start(self, keep: Collection[str] = ()) -> None:
+    async def start(self, keep: Collection[str] = (), *, spare: Collection[Path] = ()) -> None:
         """Find out how to serve; go on with the hostd-fs of an earlier daemon, or start one.
 
         Args:
             keep: roots of containers that live on, by name; see ``adopt_rootfs``. Others go.
+            spare: other mounts among the roots that stay.
 
         Raises:
             ContainerStartError: this host cannot serve images; the hint says what is missing.
@@ -182,7 +183,7 @@ class FileSystem:
             if (self._run_dir / "xattrs" / "fs.pid").exists():
                 await self._start_xattr_server()
             survivors = await self._in_thread(lambda: self._find_survivors(keep))
-            self._findings = await self._in_thread(lambda: self._prepare(survivors))
+            self._findings = await self._in_thread(lambda: self._prepare(survivors, spare))
         except BaseException:
             await self.close()
             raise
@@ -259,8 +260,8 @@ class FileSystem:
             if not any(mount in path.parents for mount in dead for path in survivor.lower)
         ]
 
-    def _prepare(self, kept: Sequence[Survivor]) -> Findings:
-        self._sweep(("rootfs", "probe"), spare=[survivor.path for survivor in kept])
+    def _prepare(self, kept: Sequence[Survivor], spare: Collection[Path]) -> Findings:
+        self._sweep(("rootfs", "probe"), spare=[*spare, *(survivor.path for survivor in kept)])
         for name, mode in (("images", 0o700), ("rootfs", 0o711)):
             (self._run_dir / name).mkdir(mode, parents=True, exist_ok=True)
         for scratch in self._scratch_candidates:

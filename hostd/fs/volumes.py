@@ -111,6 +111,23 @@ def changes_between(before: Node | None, after: Node) -> Node | None:
     return after.replace(children=children, opaque=False)
 
 
+def flattened(layer: Node) -> list[tuple[int, bytes, Node]]:
+    """A layer as rows that can be stored: row of the parent, name, node without its children."""
+    rows = [(0, b"", layer)]
+    for number, (parent, name, node) in enumerate(rows):  # It grows meanwhile.
+        if node.is_dir:
+            rows.extend((number, *child) for child in node.children.items())
+            rows[number] = parent, name, node.replace(children={}, packed=None)
+    return rows
+
+
+def unflattened(rows: Sequence[tuple[int, bytes, Node]]) -> Node:
+    """Undo ``flattened``; the nodes become the layer's."""
+    for parent, name, node in rows[1:]:
+        rows[parent][2].children[name] = node
+    return rows[0][2]
+
+
 def _facts(node: Node) -> tuple[object, ...]:
     content = (node.target, node.digest, node.inline, node.size if node.digest else 0, node.rdev)
     return node.mtime_ns, node.mode, node.uid, node.gid, node.xattrs, *content

@@ -1,11 +1,14 @@
 """A volume in a container: commits while it runs, reload, the last commit at its end.
 
-    <run>/rootfs/<container>-v<n>     overlay: the newest version below, a writable layer above
+    <run>/rootfs/<container>-v<n>-<serial>     overlay: the newest version below, a writable layer above
     bound to ``path`` in the container
 
 A commit reads the writable layer and puts what is new in it over the newest version. The container
 keeps its view, unless others committed meanwhile: then a new overlay takes the place of the old one
 as soon as no file in it is open (``reload``).
+
+What was committed of a writable layer is noted beside it. So the next daemon commits only what is
+new: it brings back no file that others have replaced since, and knows which ones were deleted.
 """
 
 from __future__ import annotations
@@ -14,10 +17,12 @@ import asyncio
 import errno
 import os
 import time
-from collections.abc import Callable
-from dataclasses import dataclass
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
+
+import msgspec
 
 from hostd.clock import Clock
 from hostd.errors import (
@@ -30,11 +35,12 @@ from hostd.errors import (
 )
 from hostd.fs import Node, Tree, merge_layer
 from hostd.fs.tree import directory
-from hostd.fs.volumes import Known, changes_between, read_layer
+from hostd.fs.volumes import Known, changes_between, flattened, read_layer, unflattened
 from hostd.log import get_logger
 from hostd.model import VolumeMount
 from hostd.runtime import rootfs as roots
 from hostd.runtime.live_mount import LiveMount, change_inside
+from hostd.runtime.notes import read_note, write_note
 from hostd.runtime.spec import BindMount
 from hostd.runtime.volumes import VolumeWriter
 
@@ -61,6 +67,36 @@ class VolumeParts:
     clock: Clock
 
 
+class _Committed(msgspec.Struct, frozen=True):
+    """What the next daemon must know of an overlay."""
+
+    seen: int
+    told: list[tuple[int, bytes, Node]]
+
+
+@dataclass(slots=True)
+class _Overlay:
+    """One version of the volume below a writable layer."""
+
+    root: RootFS
+    seen: int
+    """The version that it shows; -1: its own changes over an older one."""
+    told: Node = field(default_factory=lambda: directory(implicit=True))
+    """The writable layer as the last commit found it."""
+    known: Known = field(default_factory=dict)
+
+    @classmethod
+    def read(cls, root: RootFS) -> _Overlay:
+        """As an earlier daemon left it; blocking."""
+        noted = read_note(root.upper.with_name("committed"), _Committed)
+        return cls(root, -1) if noted is None else cls(root, noted.seen, unflattened(noted.told))
+
+    def note(self) -> None:
+        """Write it down for the next daemon; blocking."""
+        noted = _Committed(self.seen, flattened(self.told))
+        write_note(self.root.upper.with_name("committed"), noted)
+
+
 class AttachedVolume:
     """One volume in one container; on the daemon's loop."""
 
@@ -80,44 +116,56 @@ class AttachedVolume:
         self._is_shifted = is_shifted
         self._lock = asyncio.Lock()
         """Held by commits and reloads: one at a time."""
-        self._root: RootFS | None = None
+        self._overlays: list[_Overlay] = []
+        """One. When a reload broke off there are more, and the container may have any of them."""
         self._roots_made = 0
         self._live: LiveMount | None = None
         self._is_propagated = False
-        self._seen = 0
-        """The version that the container sees; -1: its own changes over an older one."""
-        self._told: Node = directory(implicit=True)
-        """The writable layer as the last commit found it."""
-        self._known: Known = {}
         self.due_at = time.monotonic() + COMMIT_EVERY_S
 
     async def open(self) -> BindMount:
         """Mount the newest version; what the container gets bound."""
-        self._seen, self._root = await self._mounted()
+        self._overlays = [overlay := await self._mounted()]
         return BindMount(
-            source=await asyncio.to_thread(self._source, self._root),
+            source=await asyncio.to_thread(self._source, overlay),
             target=self.mount.path,
             read_only=self.mount.read_only,
         )
 
     async def show_at(self, place: LiveMount, *, is_propagated: bool) -> None:
         """Mount it there too; if that is propagated, the container needs no bind. OSError."""
-        assert self._root is not None
+        (overlay,) = self._overlays
         self._live, self._is_propagated = place, is_propagated
-        source = await asyncio.to_thread(self._source, self._root)
-        await asyncio.to_thread(place.mount, self._root, source, read_only=self.mount.read_only)
+        source = await asyncio.to_thread(self._source, overlay)
+        await asyncio.to_thread(place.mount, overlay.root, source, read_only=self.mount.read_only)
 
-    async def _mounted(self) -> tuple[int, RootFS]:
+    async def adopt(self, roots: Sequence[str]) -> bool:
+        """Go on with what an earlier daemon mounted, among these roots; False: it is lost."""
+        prefix = f"{self._name}-"
+        for serial in sorted(int(n.removeprefix(prefix)) for n in roots if n.startswith(prefix)):
+            self._roots_made = serial
+            if (root := self._parts.fs.adopt_rootfs(f"{prefix}{serial}")) is not None:
+                self._overlays.append(await asyncio.to_thread(_Overlay.read, root))
+        return bool(self._overlays)
+
+    @property
+    def _seen(self) -> int:
+        """The version that the container sees; -1: none exactly."""
+        return self._overlays[0].seen if len(self._overlays) == 1 else -1
+
+    async def _mounted(self) -> _Overlay:
         version, image = await self._parts.writer.newest(self.mount.volume_id)
         self._roots_made += 1
         name = f"{self._name}-{self._roots_made}"
         root = await self._parts.fs.mount_rootfs(
             name, [image], plain_upper=True, is_shifted=self._is_shifted
         )
-        return version, root
+        return _Overlay(root, version)
 
-    def _source(self, root: RootFS) -> Path:
-        """The directory of the volume that the container gets; blocking."""
+    def _source(self, overlay: _Overlay) -> Path:
+        """Prepare the directory of the volume that the container gets; blocking."""
+        overlay.note()
+        root = overlay.root
         if not self.mount.sub_path:
             return root.path
         with roots.opened(root.path) as root_fd:
@@ -142,36 +190,42 @@ class AttachedVolume:
             return await self._commit(is_draft=is_draft)
 
     async def _commit(self, *, is_draft: bool = False) -> int:
-        if self.mount.read_only or self._root is None:
-            return self._seen
-        upper, now_ns = self._root.upper, self._parts.clock.wall_us() * 1000
+        version = self._seen
+        if not self.mount.read_only:
+            for overlay in self._overlays:
+                version = await self._commit_overlay(overlay, is_draft=is_draft)
+        return version
+
+    async def _commit_overlay(self, overlay: _Overlay, *, is_draft: bool) -> int:
+        upper, now_ns = overlay.root.upper, self._parts.clock.wall_us() * 1000
         started = time.monotonic()
         layer = await asyncio.to_thread(
-            read_layer, upper, self._parts.cas, self._known, now_ns=now_ns
+            read_layer, upper, self._parts.cas, overlay.known, now_ns=now_ns
         )
         took_s = time.monotonic() - started
         self.due_at = time.monotonic() + max(COMMIT_EVERY_S, READ_SHARE * took_s)
-        changes = changes_between(self._told, layer)
-        if changes is None or (not changes.children and self._told.implicit):
-            return self._seen
+        changes = changes_between(overlay.told, layer)
+        if changes is None or (not changes.children and overlay.told.implicit):
+            return overlay.seen
         done = await self._parts.writer.change(
             self.mount.volume_id, _over(changes), writer=self._container_id, is_draft=is_draft
         )
-        self._told = layer
-        self._seen = done.version if done.base == self._seen else -1
+        overlay.told = layer
+        overlay.seen = done.version if done.base == overlay.seen else -1
+        await asyncio.to_thread(overlay.note)
         return done.version
 
     async def close(self) -> None:
         """After the container's end: the last commit, then everything goes."""
         async with self._lock:
-            if self._root is None:
-                return
             is_saved = await self._commit_at_last()
-            await self._parts.fs.unmount_rootfs(self._root, keep_upper=not is_saved)
-            self._root = None
+            while self._overlays:
+                root = self._overlays.pop().root
+                await self._parts.fs.unmount_rootfs(root, keep_upper=not is_saved)
 
     async def _commit_at_last(self) -> bool:
-        self._known = {}  # What a mapped file got last does not always show in its times.
+        for overlay in self._overlays:
+            overlay.known = {}  # What a mapped file got last does not always show in its times.
         for attempt in range(LAST_TRIES):
             try:
                 await self._commit()
@@ -184,8 +238,8 @@ class AttachedVolume:
                 await asyncio.sleep(LAST_PAUSE_S * 2**attempt)
             else:
                 return True
-        assert self._root is not None
-        log.error("changes of a volume were not committed", kept=str(self._root.upper))
+        kept = [str(overlay.root.upper) for overlay in self._overlays]
+        log.error("changes of a volume were not committed", kept=kept)
         return False
 
     # --- reload --------------------------------------------------------------------------------
@@ -207,24 +261,19 @@ class AttachedVolume:
             return self._seen
 
     async def _swap(self, pid: int) -> None:
-        old = self._root
-        assert old is not None
-        version, new = await self._mounted()
+        new = await self._mounted()
         try:
             source = await asyncio.to_thread(self._source, new)
-            await asyncio.to_thread(self._replace_mount, pid, new, source)
+            await asyncio.to_thread(self._replace_mount, pid, new.root, source)
         except BaseException:
-            await self._parts.fs.unmount_rootfs(new)
+            await self._parts.fs.unmount_rootfs(new.root)
             raise
-        # Written between the commit and the swap: committed now, seen at the next reload.
-        is_saved = False
-        try:
-            await self._commit()
-            is_saved = True
-        finally:  # Even over a quota: the container writes to the new layer from now on.
-            self._root, self._seen = new, version
-            self._told, self._known = directory(implicit=True), {}
-            await self._parts.fs.unmount_rootfs(old, keep_upper=not is_saved)
+        self._overlays.append(new)
+        while len(self._overlays) > 1:
+            if not self.mount.read_only:
+                # Written between the commit and the swap: committed now, seen at the next reload.
+                await self._commit_overlay(self._overlays[0], is_draft=False)
+            await self._parts.fs.unmount_rootfs(self._overlays.pop(0).root)
 
     def _replace_mount(self, pid: int, new: RootFS, source: Path) -> None:
         read_only = self.mount.read_only

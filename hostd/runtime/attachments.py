@@ -2,22 +2,35 @@
 
 Named by the specification of a function or a sandbox, found here when the container starts on this
 host, taken away when it has ended. Volumes of running containers are committed every few seconds.
+
+What a container has mounted is noted until its last commit is done. The next daemon goes on with
+it, and makes the last commit for containers that have ended.
 """
 
 from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
 
-from hostd.errors import Error, InvalidError, NotFoundError, PermissionDeniedError
+import msgspec
+
+from hostd.errors import (
+    ConflictError,
+    ConnectionError,
+    Error,
+    InvalidError,
+    NotFoundError,
+    PermissionDeniedError,
+)
 from hostd.log import get_logger
 from hostd.model import BucketMount, FunctionDefinition, HostMount, Mount, VolumeMount
 from hostd.runtime.attached_volume import AttachedVolume, VolumeParts
 from hostd.runtime.host_directories import allowed_directories, bind_directory, unbind_directory
+from hostd.runtime.notes import read_notes, write_note
 from hostd.runtime.spec import BindMount
 from hostd.store import Store
 from hostd.store.objects import missing
@@ -29,6 +42,8 @@ if TYPE_CHECKING:
 log = get_logger(__name__)
 
 LOOK_EVERY_S = 1.0
+NOTES = "notes/mounts"
+"""In the run directory."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -49,8 +64,31 @@ class BucketMounter(Protocol):
             ContainerStartError: the service refuses, or does not answer.
         """
 
+    async def adopt(self, path: Path) -> bool:
+        """As ``mount``, for a directory of an earlier daemon; False: it is served no more."""
+
     async def release(self, path: Path) -> None:
         """Once for each ``mount``, after the container has ended."""
+
+
+class KeptMounts(msgspec.Struct, frozen=True, kw_only=True):
+    """What the next daemon must know of a container's mounts."""
+
+    volumes: list[VolumeMount]
+    directories: list[str]
+    buckets: list[str]
+    is_shifted: bool
+    roots: list[str] = []
+    """Names of the volumes' overlays. Reloads change them, so they are found and not noted."""
+
+
+def read_mounts(run_dir: Path) -> dict[str, KeptMounts]:
+    """What an earlier daemon had attached, by container; blocking."""
+    roots = [path.name for path in (run_dir / "rootfs").glob("*")]
+    return {
+        name: msgspec.structs.replace(kept, roots=[r for r in roots if r.startswith(f"{name}-v")])
+        for name, kept in read_notes(run_dir / NOTES, KeptMounts).items()
+    }
 
 
 @dataclass(slots=True)
@@ -60,6 +98,9 @@ class _Held:
     volumes: list[AttachedVolume] = field(default_factory=list)
     directories: list[Path] = field(default_factory=list)
     buckets: list[Path] = field(default_factory=list)
+    is_adopted: bool = False
+    is_whole: bool = True
+    """False: a mount was lost while no daemon was there."""
 
 
 class Attachments:
@@ -73,7 +114,7 @@ class Attachments:
         volumes: VolumeParts | None = None,
         runtime: Runtime | None = None,
         host_directories: str = "",
-        places: Path = Path(),
+        run_dir: Path = Path(),
         buckets: BucketMounter | None = None,
     ) -> None:
         self._store = store
@@ -81,10 +122,42 @@ class Attachments:
         self._parts = volumes
         self._runtime = runtime
         self._buckets = buckets
-        self._places = places
+        self._notes = run_dir / NOTES
+        self._places = run_dir / "rootfs"
         """Where directories of the host are bound; swept with the roots of containers."""
         self._allowed = allowed_directories(host_directories)
         self._held: dict[str, _Held] = {}
+        self._ended: list[str] = []
+        """Containers of an earlier daemon that did not go on."""
+
+    async def adopt(self, found: Mapping[str, KeptMounts], live: Collection[str]) -> None:
+        """Go on with what ``read_mounts`` found; ``detach`` must follow for the live containers."""
+        assert self._buckets is not None
+        for container_id, kept in found.items():
+            held = self._held[container_id] = _Held(
+                directories=list(map(Path, kept.directories)),
+                buckets=list(map(Path, kept.buckets)),
+                is_adopted=True,
+            )
+            for mount in kept.volumes:
+                volume = self._add_volume(container_id, held, mount, kept.is_shifted)
+                held.is_whole &= await volume.adopt(kept.roots)
+            for path in held.buckets:
+                held.is_whole &= await self._buckets.adopt(path)
+        self._ended = [container_id for container_id in found if container_id not in live]
+
+    def is_whole(self, container_id: str) -> bool:
+        """Whether a container that has mounts still has all of them."""
+        return container_id in self._held and self._held[container_id].is_whole
+
+    def _note(self, container_id: str, held: _Held, is_shifted: bool) -> None:
+        kept = KeptMounts(
+            volumes=[volume.mount for volume in held.volumes],
+            directories=list(map(str, held.directories)),
+            buckets=list(map(str, held.buckets)),
+            is_shifted=is_shifted,
+        )
+        write_note(self._notes / container_id, kept)
 
     async def attach(
         self,
@@ -116,6 +189,8 @@ class Attachments:
         held = self._held[container_id] = _Held()
         try:
             binds = [await self._bind(container_id, held, mount, is_shifted) for mount in mounts]
+            if mounts:
+                self._note(container_id, held, is_shifted)
         except BaseException:
             await self.detach(container_id)
             raise
@@ -152,9 +227,16 @@ class Attachments:
         for path in held.buckets:
             assert self._buckets is not None
             await self._buckets.release(path)
+        (self._notes / container_id).unlink(missing_ok=True)
 
     async def run(self) -> None:
         """Commit volumes of running containers every few seconds, for ever."""
+        async with asyncio.TaskGroup() as tasks:
+            for container_id in self._ended:
+                tasks.create_task(self.detach(container_id))
+            await self._commit_when_due()
+
+    async def _commit_when_due(self) -> None:
         while True:
             await asyncio.sleep(LOOK_EVERY_S)
             now = time.monotonic()
@@ -181,7 +263,12 @@ class Attachments:
         """
         volume = self.volume(container_id, volume_id)
         assert self._runtime is not None
-        pid = self._runtime.container(container_id).pid
+        try:
+            pid = self._runtime.container(container_id).pid
+        except ConflictError:
+            if self._held[container_id].is_adopted:  # The SDK asks again.
+                raise ConnectionError(f"container {container_id} is not taken over yet") from None
+            raise
         if pid is None:
             raise NotFoundError(f"container {container_id} has ended")
         return await volume.reload(pid)
@@ -213,7 +300,7 @@ class Attachments:
             return await asyncio.to_thread(bind_directory, mount, self._allowed, place)
         if isinstance(mount, BucketMount):
             return await self._mount_bucket(held, mount)
-        return await self._open_volume(container_id, held, mount, is_shifted)
+        return await self._add_volume(container_id, held, mount, is_shifted).open()
 
     async def _mount_bucket(self, held: _Held, mount: BucketMount) -> BindMount:
         assert self._buckets is not None
@@ -230,14 +317,14 @@ class Attachments:
         held.buckets.append(path)
         return BindMount(source=path, target=mount.path, read_only=mount.read_only)
 
-    async def _open_volume(
+    def _add_volume(
         self, container_id: str, held: _Held, mount: VolumeMount, is_shifted: bool
-    ) -> BindMount:
+    ) -> AttachedVolume:
         assert self._parts is not None
         name = f"{container_id}-v{len(held.volumes)}"
         volume = AttachedVolume(container_id, name, mount, self._parts, is_shifted=is_shifted)
         held.volumes.append(volume)
-        return await volume.open()
+        return volume
 
     async def variables(self, secret: str) -> dict[str, str]:
         """What a secret holds; by its id, or sealed.

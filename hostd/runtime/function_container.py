@@ -270,6 +270,9 @@ class FunctionContainer:
         self._rootfs = self._shop.fs.adopt_rootfs(self.id)
         if self._rootfs is None:
             raise ConnectionError(f"the files of {self.who} were lost while hostd was away")
+        attachments = self._shop.attachments
+        if self._function.spec.mounts and attachments and not attachments.is_whole(self.id):
+            raise ConnectionError(f"a mount of {self.who} was lost while hostd was away")
 
     async def _go_on(self) -> None:
         """Wait for its runner, then for its end."""

@@ -2,6 +2,7 @@
 
     <run>/ct/<id>/container     written when the container is ready: what it is, where it is
     <run>/ct/<id>/inputs        which inputs it has, by ids that their callers know
+    <run>/notes/                of other parts: what containers have mounted, sandboxes
 
 The second file is written when an input comes alone, and for those in quick succession a moment
 later: so whoever asks again for an input that takes long finds it running. A short one may run
@@ -10,7 +11,6 @@ twice. A damaged file means that its container is swept, as is one without.
 
 from __future__ import annotations
 
-import os
 import shutil
 from collections.abc import Iterable, Mapping
 from pathlib import Path
@@ -21,6 +21,7 @@ from hostd.ids import ContainerId
 from hostd.log import get_logger
 from hostd.model import FunctionDefinition, FunctionSpec, HeldInput
 from hostd.runtime.adoption import KeptContainer
+from hostd.runtime.notes import write_note
 
 log = get_logger(__name__)
 
@@ -57,12 +58,7 @@ def may_outlive(spec: FunctionSpec) -> bool:
     """
     is_web = spec.web is not None or any(each.web is not None for each in spec.methods)
     streams = spec.is_generator or any(each.is_generator for each in spec.methods)
-    return (
-        spec.inputs_max == 1
-        and not spec.batch_size_max
-        and not spec.mounts
-        and not (is_web or streams)
-    )
+    return spec.inputs_max == 1 and not spec.batch_size_max and not (is_web or streams)
 
 
 def is_exclusive(spec: FunctionSpec) -> bool:
@@ -80,7 +76,7 @@ class Notes:
 
     def write_container(self, survivor: Survivor) -> None:
         """From now on the container may outlive us."""
-        _write(self._directory / "container", msgspec.msgpack.encode(survivor))
+        write_note(self._directory / "container", survivor)
 
     def note(self, inputs: Mapping[int, HeldInput], now_us: int) -> None:
         """It is about to get one more input, and has these then."""
@@ -92,14 +88,7 @@ class Notes:
         """Write down what was not worth it at once; called several times a second."""
         if (held := list(inputs.values())) != self._written:
             self._written = held
-            _write(self._directory / "inputs", msgspec.msgpack.encode(held))
-
-
-def _write(path: Path, content: bytes) -> None:
-    """Whole or not at all; it is memory, so nothing needs to be synced."""
-    temporary = path.with_name(f".{path.name}")
-    temporary.write_bytes(content)
-    os.replace(temporary, path)
+            write_note(self._directory / "inputs", held)
 
 
 def read_survivors(run_dir: Path, owner: str) -> list[Survivor]:
@@ -112,7 +101,8 @@ def read_survivors(run_dir: Path, owner: str) -> list[Survivor]:
     found: list[Survivor] = []
     mark = run_dir / "owner"
     if not mark.exists() or mark.read_text() != owner:
-        _write(mark, owner.encode())
+        shutil.rmtree(run_dir / "notes", ignore_errors=True)
+        mark.write_text(owner)
         return found
     for path in sorted((run_dir / "ct").glob("*/container")):
         try:

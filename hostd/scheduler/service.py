@@ -21,6 +21,7 @@ from hostd.errors import (
     AlreadyExistsError,
     CancelledError,
     ConflictError,
+    ConnectionError,
     DaemonStoppedError,
     Error,
     InvalidError,
@@ -255,10 +256,15 @@ class Scheduler:
         return self._variants.find(function_id)[0].function
 
     def function_of(self, container_id: ContainerId) -> FunctionDefinition:
-        """What a live container runs; NotFoundError."""
+        """What a live container runs.
+
+        Raises:
+            ConnectionError: it is not known here. If it lives, it began under an earlier scheduler
+                and its app is not back yet: its code asks again.
+        """
         container = self._engine.fleet.containers.get(container_id)
         if container is None:
-            raise NotFoundError(f"container {container_id} has ended")
+            raise ConnectionError(f"container {container_id} has ended, or is not taken over yet")
         return container.pool.function
 
     def places_of(

@@ -25,6 +25,8 @@ if TYPE_CHECKING:
 
 AGAIN_S = 30.0
 """How long a lost host is asked again: restarts and changes of the leader take some seconds."""
+CONTAINER_AGAIN_S = 600.0
+"""The same for a container's own host, which it outlives: the default of ``runtime.outlive_s``."""
 PAUSE_S, PAUSE_S_MAX = 0.05, 1.0
 INLINE_MAX = 256 * 1024
 """Larger values are uploaded as blobs; the same figure as in hostd/model."""
@@ -54,7 +56,7 @@ def repeat(client: Client, act: Callable[[], T]) -> T:
     Raises:
         Error: what the host says; ConnectionError when none was ever there, or for too long.
     """
-    give_up = None  # Counted from the loss: a build or a wait may have taken long before it.
+    lost = None  # Counted from then: a build or a wait may have taken long before it.
     pause_s = PAUSE_S
     while True:
         try:
@@ -62,8 +64,11 @@ def repeat(client: Client, act: Callable[[], T]) -> T:
         except (ConnectionError, DaemonStoppedError) as error:
             if error.__cause__ is None:
                 _reached.add(client)  # A host said so: it lost the one that it had asked.
-            give_up = give_up or time.monotonic() + AGAIN_S
-            if client not in _reached or is_interrupted() or time.monotonic() > give_up:
+            lost = lost or time.monotonic()
+            again_s = AGAIN_S if client in _reached else 0.0
+            if client.is_of_container:
+                again_s = CONTAINER_AGAIN_S
+            if is_interrupted() or time.monotonic() >= lost + again_s:
                 raise
             time.sleep(pause_s)
             pause_s = min(PAUSE_S_MAX, 2 * pause_s)

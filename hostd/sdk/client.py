@@ -121,6 +121,12 @@ class Client:
         return self.where.partition(" ")[0] if self._addresses else ""
 
     @property
+    def is_of_container(self) -> bool:
+        """Whether it speaks with the host of the container that this process runs in."""
+        own = os.environ.get("HOSTD_SOCKET", "")
+        return "HOSTD_CONTAINER_ID" in os.environ and self._socket_path == own
+
+    @property
     def is_single(self) -> bool:
         """Whether there is only one host to ask."""
         return len(self._addresses) < 2
