@@ -109,6 +109,7 @@ async def leave(services: Services, orders: Orders) -> None:
     log.info("restarting; containers of functions go on")
     services.runtime.pause_output()
     await asyncio.sleep(SETTLE_S)
+    services.launcher.note_inputs()
     services.logs.close()
     services.history.close()
     if orders.begins_anew:

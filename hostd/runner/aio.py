@@ -54,6 +54,8 @@ class Loop:
         ended = self._loop.create_future()
 
         def on_readable():
+            if ended.done():
+                return
             more = receive()
             while more and connection.has_bytes():
                 more = receive()
@@ -76,6 +78,10 @@ class Loop:
     async def pause(self):
         """Let other tasks run."""
         await asyncio.sleep(0)
+
+    def sleep(self, seconds):
+        """Let tasks run for so long."""
+        self._loop.run_until_complete(asyncio.sleep(seconds))
 
     def wait_readable(self, descriptor):
         """Run background tasks until there is something to read."""

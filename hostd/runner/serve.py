@@ -9,7 +9,7 @@ flush comes first so that the daemon finds every line in the pipes when the answ
 import faulthandler
 import sys
 from posix import _exit, getpid
-from time import monotonic_ns
+from time import monotonic_ns, sleep
 
 from hostd.runner import context, values, wire
 from hostd.runner.artifacts import OutputDirectory
@@ -83,14 +83,26 @@ class Runner:
             self.event_loop().run(value)
 
     def serve(self):
-        """Answer inputs until the daemon closes the connection."""
+        """Answer inputs until the daemon ends the container, or none is there any more."""
         connection, request = self._connection, self._request
         if request.inputs_max > 1:
             from hostd.runner.parallel import Parallel
 
             self._parallel = Parallel(self, connection, self._cancel, inputs_max=request.inputs_max)
-            self._parallel.serve()
-            return
+        while True:
+            if self._parallel is not None:
+                self._parallel.serve()
+            else:
+                self._serve_in_order()
+            if not (request.wait_s and connection.is_lost):
+                return
+            if self._parallel is None:
+                connection.forget_running()  # The beginning of a batch.
+            connection.connect_again(sleep if self.loop is None else self.loop.sleep)
+
+    def _serve_in_order(self):
+        """Answer inputs until the connection ends."""
+        connection, request = self._connection, self._request
         answer = self._answer
         if request.flags & wire.FLAG_BATCH:
             from hostd.runner.batch import Batches

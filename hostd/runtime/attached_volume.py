@@ -1,6 +1,6 @@
 """A volume in a container: commits while it runs, reload, the last commit at its end.
 
-    <run>/rootfs/<container>-v<n>-<serial>     overlay: the newest version below, a writable layer above
+    <run>/rootfs/<container>-v<n>-<serial>   overlay: a writable layer over the newest version
     bound to ``path`` in the container
 
 A commit reads the writable layer and puts what is new in it over the newest version. The container

@@ -1,8 +1,8 @@
 """Who follows this host's containers of functions, and what happens when nobody does.
 
 The leader's scheduler follows each container, on this host or on another one. It may be lost:
-another host leads, the network is cut, a daemon was killed. Containers whose inputs can be asked
-for again go on for ``RESUME_S`` then, and what they tell is kept. Whoever leads finds them among
+another host leads, the network is cut, a daemon was killed. Containers that are ready
+then go on for ``RESUME_S`` and what they tell is kept. Whoever leads finds them among
 ``survivors``, with those that an earlier daemon of this host left, and gets everything with
 ``resume``. The others end.
 
@@ -22,7 +22,7 @@ from hostd.log import get_logger
 from hostd.model import FunctionDefinition, HeldInput, InputTimings, OutputStatus
 from hostd.runtime.launcher import Indifference, Launcher
 from hostd.runtime.remote_wire import LeftContainer, Output
-from hostd.runtime.survivors import RESUME_S, Survivor, may_outlive
+from hostd.runtime.survivors import RESUME_S, Survivor
 
 if TYPE_CHECKING:
     from hostd.runtime.events import ContainerEvents
@@ -92,7 +92,7 @@ class Custody:
         if ward is None or ward.follower is not follower:
             return
         assert ward.handle is not None, container_id
-        if not (ward.is_ready and may_outlive(ward.function.spec)):
+        if not ward.is_ready:
             ward.follow(Indifference())
             ward.handle.kill()
             return
@@ -178,7 +178,7 @@ class _Ward:
         """Pass it on, or keep it."""
         if self._listener is not None:
             self._listener.input_output(container_id, token, status, fields, timings)
-        else:
+        elif status != "yield":  # A stream ends with its follower.
             self._kept.append(
                 lambda events: events.input_output(container_id, token, status, fields, timings)
             )

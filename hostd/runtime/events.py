@@ -9,6 +9,15 @@ from hostd.errors import Error
 from hostd.ids import ContainerId
 from hostd.model import InputTimings, OutputStatus
 
+LOST = b'{"code":"unreachable","detail":"the input was lost with a connection to its container"}'
+"""The field of a ``failed`` output that is nobody's fault: the container goes on, and the input may
+run again. No runner can say this."""
+
+
+def is_lost(status: OutputStatus, fields: Sequence[bytes]) -> bool:
+    """Whether an output is ``LOST``."""
+    return status == "failed" and fields[0] == LOST
+
 
 class ContainerEvents(Protocol):
     """What the owner of a container is told, on the event loop; must not wait."""

@@ -20,6 +20,7 @@ import signal
 import socket
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import replace
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -43,12 +44,12 @@ from hostd.runner import wire
 from hostd.runtime import disk_use, web_hub
 from hostd.runtime.attachments import Attached
 from hostd.runtime.ending import Stage, Tail, Verdict, exit_error, with_tail
-from hostd.runtime.events import ContainerEvents
+from hostd.runtime.events import LOST, ContainerEvents
 from hostd.runtime.function_spec import allow_source, container_spec, memory_limit_bytes
 from hostd.runtime.phases import PhaseTimer
 from hostd.runtime.runner_link import Hello, Load, Ready, RunnerLink, RunnerSocket
 from hostd.runtime.spec import ContainerExit, ContainerSpec, Usage
-from hostd.runtime.survivors import RESUME_S, Notes, Survivor, is_exclusive, may_outlive
+from hostd.runtime.survivors import RESUME_S, Notes, Survivor, is_exclusive, streaming_methods
 from hostd.runtime.workshop import Workshop
 
 if TYPE_CHECKING:
@@ -87,8 +88,8 @@ class FunctionContainer:
         held = survivor.inputs if survivor is not None else None
         self._link = RunnerLink(self, workshop.clock, held, memory=workshop.memory)
         self._notes = Notes(workshop.run_dir / "ct" / container_id)
-        lasts = may_outlive(function.spec)
-        self._wait_s = workshop.config.runtime.outlive_s if lasts else 0
+        self._streaming = streaming_methods(function.spec)
+        self._wait_s = workshop.config.runtime.outlive_s
         if is_exclusive(function.spec):
             self._wait_s = min(self._wait_s, round(RESUME_S))
         self._socket: RunnerSocket | None = None
@@ -139,8 +140,9 @@ class FunctionContainer:
             ResourceExhaustedError, PayloadTooLargeError: see RunnerLink.
         """
         if not self._is_reported:
-            self._link.send_input(entry)
-            if self._wait_s and self._stage is Stage.READY:
+            streams = entry.method in self._streaming
+            self._link.send_input(entry, streams=streams)
+            if self._wait_s and self._stage is Stage.READY and not streams:
                 inputs = self._link.inputs
                 self._notes.note(inputs, inputs[entry.token].sent_us)
 
@@ -278,9 +280,13 @@ class FunctionContainer:
         """Wait for its runner, then for its end."""
         assert self._container is not None, self.id
         io = self._shop.run_dir / "ct" / self.id / "io"
-        self._shop.memory.show_in(io)
-        self._socket = await asyncio.to_thread(RunnerSocket, io, is_adopted=True)
+        self._shop.memory.show_in(io)  # Its runner looks there as soon as it is connected.
+        self._listen(io)
+        if self._cancelled_early:
+            self._container.signal(signal.SIGUSR1)
         self._task(self._accept)
+        if self._web is not None:
+            self._task(self._accept_web)
         await self._wait_end()
 
     async def _attach(self) -> Attached:
@@ -298,13 +304,8 @@ class FunctionContainer:
         config = shop.images.manifest(image).config
         directory = shop.run_dir / "ct" / self.id / "io"
         allow_source(root, config.user)
-        self._socket = RunnerSocket(directory)
+        self._listen(directory)
         shop.memory.show_in(directory)
-        spec = self._function.spec
-        if spec.web is not None or any(each.web is not None for each in spec.methods):
-            self._web = web_hub.listen(directory)
-        for token in self._cancelled_early:
-            self._socket.mark_cancelled(token)
         made = container_spec(
             self.id,
             self._function,
@@ -317,6 +318,15 @@ class FunctionContainer:
         )
         made = replace(made, outlives=self._wait_s > 0)
         return shop.gpus.equip(made, self._gpus) if self._gpus else made
+
+    def _listen(self, directory: Path) -> None:
+        """Make the sockets that its runner connects to: a few system calls on a tmpfs."""
+        self._socket = RunnerSocket(directory, is_adopted=self._survivor is not None)
+        spec = self._function.spec
+        if spec.web is not None or any(each.web is not None for each in spec.methods):
+            self._web = web_hub.listen(directory)
+        for token in self._cancelled_early:
+            self._socket.mark_cancelled(token)
 
     async def _in_thread(self, step: Callable[[], ContainerSpec]) -> ContainerSpec:
         """Also when it is cancelled it waits for the thread, whose work must not be lost."""
@@ -520,9 +530,9 @@ class FunctionContainer:
         if protocol != str(wire.PROTOCOL_VERSION):
             text = f"{self.who} speaks runner protocol {protocol!r}: hostd was upgraded"
             self._decide(Verdict(error=ConnectionError(text), by_itself=True))
-        elif lost:
-            text = f"{self.who} lost {len(lost)} answers with the daemon that had them"
-            self._decide(Verdict(error=ConnectionError(text), by_itself=True))
+            return
+        for token in lost:
+            self.link_output(token, "failed", [LOST], InputTimings())
 
     def link_load_failed(self, error: Error) -> None:
         """Its function cannot be loaded."""

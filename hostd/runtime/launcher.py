@@ -134,8 +134,7 @@ class Launcher:
                 unclaimed_at = asyncio.get_running_loop().time() + RESUME_S
                 while True:
                     await asyncio.sleep(NOTE_EVERY_S)
-                    for container in self._containers.values():
-                        container.note_inputs()
+                    self.note_inputs()
                     if self.survivors and asyncio.get_running_loop().time() > unclaimed_at:
                         self._end_survivors()
             finally:
@@ -151,6 +150,11 @@ class Launcher:
         with contextlib.suppress(TimeoutError):  # The end of ``run`` kills the rest.
             async with asyncio.timeout(self._shop.config.runtime.stop_grace_s):
                 await self._none_left.wait()
+
+    def note_inputs(self) -> None:
+        """Write down for the next daemon which inputs the containers have now."""
+        for container in self._containers.values():
+            container.note_inputs()
 
     def _end_survivors(self) -> None:
         for container_id in tuple(self.survivors):

@@ -1,15 +1,16 @@
 """Containers on other hosts, as the leader's scheduler holds them.
 
-When the connection to its host is lost, a container that can goes on alone (``custody``), and the
+When the connection to its host is lost, a container goes on alone (``custody``), and the
 leader tries to take it up again before it counts it as lost: for as long as its oldest input had
 run. So nobody waits more than twice as long as that input took until then, and work of hours is not
-begun anew because a daemon was restarted.
+begun anew because a daemon was restarted. Streams and web requests are not waited for and never go
+on: parts of their answers may be missing.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -24,9 +25,9 @@ from hostd.errors import (
     from_problem,
 )
 from hostd.ids import ContainerId, HostId
-from hostd.model import FunctionDefinition, RunnerInput
+from hostd.model import FunctionDefinition, HeldInput, InputTimings, RunnerInput
 from hostd.peer import Channel, Peers
-from hostd.runtime.events import ContainerEvents
+from hostd.runtime.events import LOST, ContainerEvents
 from hostd.runtime.remote_wire import (
     RUN,
     CancelInput,
@@ -43,7 +44,7 @@ from hostd.runtime.remote_wire import (
     Stop,
     Used,
 )
-from hostd.runtime.survivors import LEASE_S, RESUME_S, is_exclusive, may_outlive
+from hostd.runtime.survivors import LEASE_S, RESUME_S, is_exclusive, streaming_methods
 
 _encode = msgspec.msgpack.Encoder().encode
 # Any: a union is no type that mypy accepts as an argument.
@@ -83,6 +84,10 @@ class RemoteContainer:
         self._is_left = False
         self._inputs: dict[int, tuple[float, RunnerInput]] = {}
         """Those without a last answer, and when they were sent."""
+        self._inherited: dict[int, HeldInput] = {}
+        """The same of an earlier leader."""
+        self._broken: set[int] = set()
+        """Streams that ran when a connection was lost."""
         self._listens = True
         """Not from the loss of the connection until its host has said which inputs it has."""
         self._unsent: list[CancelInput | Stop | Kill] = []
@@ -129,6 +134,10 @@ class RemoteContainer:
         """
         self._open(Launch(self.id, self._function, gpus))
 
+    def inherit(self, inputs: Sequence[HeldInput]) -> None:
+        """It has these from an earlier leader; their times are on this host's clock."""
+        self._inherited = {each.token: each for each in inputs}
+
     def resume(self) -> None:
         """Go on with it, where nobody follows it.
 
@@ -142,8 +151,8 @@ class RemoteContainer:
         self._channel = self._peers.open(self.host_id, RUN)
         self._channel.send_nowait(_encode(order))
 
-    async def follow(self, events: ContainerEvents) -> None:
-        """Pass on what its host tells, until it is gone. Its host's loss is its end, in time."""
+    async def follow(self, events: ContainerEvents) -> bool:
+        """Pass on what its host tells, until it is gone; whether it was lost with its host."""
         lost = ConnectionError(
             f"host {self.host_id} was lost with container {self.id}", host_id=self.host_id
         )
@@ -154,7 +163,7 @@ class RemoteContainer:
                     if isinstance(report, Exited):
                         error = from_problem(report.problem) if report.problem is not None else None
                         events.container_exited(self.id, error, report.summary)
-                        return
+                        return False
                     self._pass_on(report, events)
             except NotFoundError:  # The host began anew, or gave it up.
                 break
@@ -165,22 +174,30 @@ class RemoteContainer:
                 pass
             except Error as error:
                 events.container_exited(self.id, error, str(error))
-                return
+                return False
             finally:
                 self._channel.reset()
             if self._is_left:
-                return
+                return False
             self._channel = None
             await self._reach_again()
         events.container_exited(self.id, lost, "its host was lost")
+        return True
 
     async def _reach_again(self) -> None:
         """Open another channel to it, if that is worth the wait."""
         spec = self._function.spec
-        if not self._inputs or not (may_outlive(spec) or is_exclusive(spec)):
+        streaming = streaming_methods(spec)
+        self._broken = {t for t, (_, entry) in self._inputs.items() if entry.method in streaming}
+        begun = [each.sent_us / 1e6 for each in self._inherited.values() if each.input_id]
+        begun += [
+            sent
+            for token, (sent, _) in self._inputs.items()
+            if token not in self._broken or is_exclusive(spec)
+        ]
+        if not begun:
             return
-        begun = min(sent for sent, _ in self._inputs.values())
-        patience_s = min(asyncio.get_running_loop().time() - begun, RESUME_S)
+        patience_s = min(asyncio.get_running_loop().time() - min(begun), RESUME_S)
         if is_exclusive(spec):
             patience_s = LEASE_S
         try:
@@ -190,26 +207,35 @@ class RemoteContainer:
         except (ConnectionError, TimeoutError):
             return
 
-    def _catch_up(self, tokens: list[int]) -> None:
-        """Send what did not arrive."""
+    def _catch_up(self, tokens: list[int], events: ContainerEvents) -> None:
+        """Send what did not arrive, and give up what cannot be sent again."""
         self._listens = True
         for _, entry in self._inputs.values():
-            if entry.token not in tokens:
+            if entry.token not in tokens and entry.token not in self._broken:
                 self._send(entry)
         orders, self._unsent = self._unsent, []
         for order in orders:
             self._send(order)
+        for token in self._broken.intersection(tokens):
+            self.cancel_input(token)
+        for token in self._broken.union(self._inherited).difference(tokens):
+            self._pass_on(Output(token, "failed", [LOST], InputTimings()), events)
 
     def _pass_on(
         self, report: Resumed | State | Ready | Output | Line | Used, events: ContainerEvents
     ) -> None:
         match report:
+            case Output(token, status, _, timings) if token in self._broken:
+                if status != "yield":
+                    self._broken.remove(token)
+                    self._pass_on(Output(token, "failed", [LOST], timings), events)
             case Output(token, status, fields, timings):
                 if status != "yield":
                     self._inputs.pop(token, None)
+                    self._inherited.pop(token, None)
                 events.input_output(self.id, token, status, fields, timings)
             case Resumed(tokens):
-                self._catch_up(tokens)
+                self._catch_up(tokens, events)
             case Line(stream, text, at_us):
                 events.container_line(self.id, stream, text, at_us)
             case State(state):

@@ -169,7 +169,9 @@ class RunnerLink(asyncio.BufferedProtocol):
         """Those without a last answer."""
         self._held = tuple(self.inputs)
         self._lasts = held is not None
-        self._waiting: list[list[bytes]] | None = []
+        self._unnoted: set[int] = set()
+        """The runner has them, but the last daemon did not note it; a leader sends them again."""
+        self._waiting: dict[int, list[bytes]] | None = {}
         """Frames of inputs that were sent before LOAD; None once it has gone out."""
 
     # --- to the runner ---
@@ -181,12 +183,15 @@ class RunnerLink(asyncio.BufferedProtocol):
         self._send_waiting()
 
     def _send_waiting(self) -> None:
-        waiting, self._waiting = self._waiting or [], None
-        for frame in waiting:
-            self._transport_write(frame)
+        waiting, self._waiting = self._waiting or {}, None
+        for token, frame in waiting.items():
+            if token not in self._unnoted:
+                self._transport_write(frame)
 
-    def send_input(self, entry: RunnerInput) -> None:
+    def send_input(self, entry: RunnerInput, *, streams: bool = False) -> None:
         """Hand over an input; several may be in the runner, which begins them in order.
+
+        One that ``streams`` is held without its id, so that no other scheduler goes on with it.
 
         Raises:
             ResourceExhaustedError: it has INPUTS_MAX already.
@@ -199,14 +204,18 @@ class RunnerLink(asyncio.BufferedProtocol):
             raise PayloadTooLargeError(
                 f"an input is {len(payload)} bytes, the limit is {PAYLOAD_BYTES_MAX}"
             )
-        if token in self.inputs or not 0 < token < 1 << 64:
+        is_there = token in self.inputs
+        if (is_there and token not in self._unnoted) or not 0 < token < 1 << 64:
             raise ValueError(f"token {token} is in use or not a token")
-        self.inputs[token] = HeldInput(token, entry.input_id, self._clock.monotonic_us())
+        input_id = "" if streams else entry.input_id
+        self.inputs[token] = HeldInput(token, input_id, self._clock.monotonic_us())
+        if is_there:
+            return
         more = b"1" if entry.goes_on else b""
         ids = entry.call_id.encode(), entry.input_id.encode(), entry.method.encode()
         fields = (payload, *ids, more)
         if self._waiting is not None:
-            self._waiting.append(_frame(wire.INPUT, token, fields))
+            self._waiting[token] = _frame(wire.INPUT, token, fields)
         else:
             self._write(wire.INPUT, token, fields)
 
@@ -306,7 +315,8 @@ class RunnerLink(asyncio.BufferedProtocol):
             raise ProtocolViolation("half a token")
         known = {token for (token,) in wire.TOKEN.iter_unpack(tokens)}
         now_us = self._clock.monotonic_us()
-        for token in known - self.inputs.keys():  # Answered when the last daemon went.
+        self._unnoted = known.difference(self._held)
+        for token in known - self.inputs.keys():
             self.inputs[token] = HeldInput(token, "", now_us)
         lost = [token for token in self._held if token not in known]
         for token in lost:

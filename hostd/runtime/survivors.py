@@ -51,14 +51,13 @@ class Survivor(msgspec.Struct, frozen=True, kw_only=True):
         return ContainerId(self.container.id)
 
 
-def may_outlive(spec: FunctionSpec) -> bool:
-    """Whether a runner can go on alone with the inputs of this function.
+def streaming_methods(spec: FunctionSpec) -> frozenset[str]:
+    """The generators and web endpoints among the methods; ``""`` stands for a function itself.
 
-    Not with streams, web requests and inputs side by side: who waits for those is connected to it.
+    Their inputs do not go on with the container: parts of the answer are lost with a connection.
     """
-    is_web = spec.web is not None or any(each.web is not None for each in spec.methods)
-    streams = spec.is_generator or any(each.is_generator for each in spec.methods)
-    return spec.inputs_max == 1 and not spec.batch_size_max and not (is_web or streams)
+    methods = {each.name for each in spec.methods if each.is_generator or each.web is not None}
+    return frozenset(methods | {""} if spec.is_generator or spec.web is not None else methods)
 
 
 def is_exclusive(spec: FunctionSpec) -> bool:

@@ -93,6 +93,7 @@ def listen(directory: Path) -> socket.socket:
     descriptor = os.open(directory, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         path = f"/proc/self/fd/{descriptor}/{SOCKET_NAME}"
+        Path(path).unlink(missing_ok=True)  # Of an earlier daemon.
         listener.bind(path)
         Path(path).chmod(0o666)
         listener.listen(BACKLOG)

@@ -7,7 +7,8 @@ cancelled does, and nobody waits for it. When its caller asks for it again, unde
 ``Input.id``, it is bound to the execution that runs instead of beginning a second one. An answer
 that comes before the question is kept.
 
-What nobody claims within ``CLAIM_S`` is cancelled. Everything here runs between two awaits.
+What nobody claims within ``CLAIM_S`` is cancelled; streams and web requests, which have no id here,
+at once. Everything here runs between two awaits.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ from hostd.clock import Clock
 from hostd.ids import CallId
 from hostd.log import get_logger
 from hostd.model import FunctionDefinition, HeldInput, OutputStatus
+from hostd.runtime.events import is_lost
 from hostd.scheduler.calls import Call, Input, InputPhase
 from hostd.scheduler.container import Container
 from hostd.scheduler.dispatch import Pool
@@ -147,9 +149,15 @@ class Adoption:
 
     def answered(self, entry: Input, found: Unclaimed) -> None:
         """Keep the answer of an input, if it is one that may still be asked for."""
-        known = self.unclaimed.get(entry.id)
-        if known is not None and known.token == found.token:
+        if self.awaits(entry, found.token):
             self.unclaimed[entry.id] = found
+            if found.status is not None and is_lost(found.status, found.fields):
+                del self.unclaimed[entry.id]
+
+    def awaits(self, entry: Input, token: int) -> bool:
+        """Whether this execution may still be asked for."""
+        known = self.unclaimed.get(entry.id)
+        return known is not None and known.token == token
 
     def gone(self, container: Container) -> None:
         """It has ended, and what ran in it."""

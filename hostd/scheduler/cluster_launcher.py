@@ -188,7 +188,10 @@ class ClusterLauncher:
         loop = asyncio.get_running_loop()
         ahead_us = found.now_us - round(loop.time() * 1e6)
         host = self._hosts.get(host_id)
-        if host is None or not found.containers:
+        if not found.containers:
+            return
+        if host is None:
+            self._claimed.discard(host_id)  # Again, when it has reported what it has.
             return
         host.left = {
             each.id: _here(each, ahead_us)
@@ -344,8 +347,13 @@ class ClusterLauncher:
                 "host was lost before a container began", host=container.host_id, why=str(error)
             )
         self._remote[container.id] = container
-        self._tasks.create_task(container.follow(events))
+        self._tasks.create_task(self._until_gone(container, events))
         return container
+
+    async def _until_gone(self, container: RemoteContainer, events: ContainerEvents) -> None:
+        if await container.follow(events):
+            # It may live on, and its host may be back before anybody sees that it was away.
+            self._claimed.discard(container.host_id)
 
     def leave(self, container_id: ContainerId, follower: ContainerEvents) -> None:
         """Let the next leader have it."""
@@ -385,6 +393,7 @@ class ClusterLauncher:
         del host.left[container_id]
         self._changed(host_id)
         container = self._there(container_id, host_id, survivor.function)
+        container.inherit(survivor.inputs)
         return self._follow(container, container.resume, events)
 
     def _demand(self, host_id: HostId, survivor: Survivor) -> Resources:

@@ -29,6 +29,7 @@ from hostd.errors import (
 from hostd.ids import ContainerId
 from hostd.log import get_logger
 from hostd.model import ContainerInfo, InputTimings, LogLine, OutputStatus, RunnerInput
+from hostd.runtime.events import is_lost
 from hostd.scheduler.adoption import Adoption, Unclaimed
 from hostd.scheduler.allocation import LAUNCHING, Advanced, BecameReady, Phase
 from hostd.scheduler.answers import Answers
@@ -272,10 +273,18 @@ class Engine:
             pool = entry.call.pool
             self.answers.raised(entry, fields)
             self.pump(pool)
-        elif status == "failed":
-            self.answers.failed(entry, fields)
-        else:
+        elif status != "failed":
             self.answers.deliver(entry, status, fields, is_failure=False)
+        elif is_lost(status, fields):
+            pool = entry.call.pool
+            error = ConnectionError(
+                f"input {entry.index} of {pool.name} broke off: its host was restarted or cut off",
+                hint="call it again",
+            )
+            self.answers.did_not_succeed(entry, Cause.LOST, error)
+            self.pump(pool)
+        else:
+            self.answers.failed(entry, fields)
 
     def _pass_on(self, entry: Input, token: int, fields: Sequence[bytes]) -> None:
         """Hand on one value of a generator, if anybody still waits for it."""
@@ -497,7 +506,11 @@ class Engine:
 
     def _look_at_cancelled(self, container: Container) -> None:
         container.cancel_timer = None
-        abandoned = [token for token, entry in container.in_flight.items() if entry.token != token]
+        abandoned = [
+            token
+            for token, entry in container.in_flight.items()
+            if entry.token != token and not self.adoption.awaits(entry, token)
+        ]
         if not abandoned:
             return
         # Its grace counts from when its turn began: before that it waited for its neighbour.

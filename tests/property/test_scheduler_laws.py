@@ -41,7 +41,7 @@ from hostd.ids import AppId, CallId, ContainerId, FunctionId
 from hostd.model import FunctionSpec, HeldInput, OutputStatus, Retries
 from hostd.runtime.adoption import KeptContainer
 from hostd.runtime.rootfs import User
-from hostd.runtime.survivors import Survivor, may_outlive
+from hostd.runtime.survivors import Survivor, streaming_methods
 from hostd.scheduler.calls import Call
 from tests.fakes.cluster_of_one import ClusterOfOne
 from tests.fakes.fake_launcher import FakeContainer, RecordingSink
@@ -87,8 +87,9 @@ def left_behind(container: FakeContainer) -> Survivor:
         id=container.id, pid=1, user=User(), cwd="/", profile="function", netns="",
         address=None, interface=None,
     )  # fmt: skip
+    streams = streaming_methods(container.function.spec)
     inputs = [
-        HeldInput(token, "" if token in container.cancelled else payload.decode(), 0)
+        HeldInput(token, "" if streams or token in container.cancelled else payload.decode(), 0)
         for token, payload in container.inputs.items()
     ]
     return Survivor(container=kept, function=container.function, gpus=[], lib="", inputs=inputs)
@@ -313,7 +314,7 @@ class SchedulerLaws(RuleBasedStateMachine):
         engine._tokens = itertools.count(old.clock.wall_us() + self.restarts)
         self.restarts += 1_000_000
         for container in old.launcher.live:
-            if container.is_ready and may_outlive(container.function.spec):
+            if container.is_ready:
                 survivor = left_behind(container)
                 new.launcher.survivors[survivor.id] = survivor
         for app in old.scheduler._engine.apps.running.values():

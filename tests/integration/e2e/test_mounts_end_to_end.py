@@ -26,7 +26,7 @@ def lab(tmp_path, monkeypatch):
     settings = {"runtime.host_directories": f"/nowhere:ro,{directory}:owner=nobody"}
     with DaemonProcess(shared_data_dir(), **settings) as daemon:
         monkeypatch.setenv("HOSTD_SOCKET", str(daemon.socket))
-        yield directory
+        yield directory, daemon
     server.stop()
 
 
@@ -34,6 +34,7 @@ def test_allowed_directories_and_buckets_are_mounted_and_others_refused(lab, mon
     import boto3
     import mounting
 
+    lab, daemon = lab
     s3 = boto3.client(
         "s3", endpoint_url=os.environ["LAB_BUCKETS"], region_name="us-east-1",
         aws_access_key_id="a", aws_secret_access_key="b",
@@ -48,5 +49,10 @@ def test_allowed_directories_and_buckets_are_mounted_and_others_refused(lab, mon
             mounting.peek.remote()
         with pytest.raises(NotFoundError, match="link"):
             mounting.follow.remote()
+        daemon.kill9()
+        daemon.start()
+        (lab / "more").write_text("later")
+        assert mounting.copy.remote("more") == "later"
+        assert (lab / "done").read_text() == "data more", "the container went on with its mounts"
     assert s3.get_object(Bucket="lab", Key="data")["Body"].read() == b"of the lab"
     s3.close()

@@ -7,6 +7,7 @@ import pickle
 
 import pytest
 
+from hostd.model import RunnerInput
 from tests.unit.runner.conftest import RunnerProcess
 
 COUNTER = """
@@ -72,3 +73,66 @@ async def test_a_daemon_that_ends_it_is_obeyed(runner: RunnerProcess) -> None:
     await runner.load(COUNTER, wait_s=60)
     await runner.end()
     assert await runner.exit_code() == 0
+
+
+SIDE_BY_SIDE = {
+    "threads": """
+        import os, time
+
+        def f(path):
+            os.write(1, b"begun\\n")
+            while not os.path.exists(path):
+                time.sleep(0.01)
+            os.write(1, b"done\\n")
+            return os.path.basename(path)
+        """,
+    "tasks": """
+        import asyncio, os
+
+        async def f(path):
+            print("begun", flush=True)
+            while not os.path.exists(path):
+                await asyncio.sleep(0.01)
+            print("done", flush=True)
+            return os.path.basename(path)
+        """,
+}
+
+
+@pytest.mark.parametrize("kind", SIDE_BY_SIDE)
+async def test_inputs_side_by_side_run_on_without_a_daemon(runner, tmp_path, kind) -> None:
+    await runner.load(SIDE_BY_SIDE[kind], wait_s=60, inputs_max=3)
+    early, late = (runner.send(str(tmp_path / name)) for name in ("early", "late"))
+    for _ in range(2):
+        await runner.printed(b"begun")
+    await runner.lose_daemon()
+    (tmp_path / "early").touch()
+    await runner.printed(b"done")
+    runner.next_daemon(early, late)
+    assert await runner.values(1) == {early: "early"}
+    assert await runner.call(str(tmp_path / "early")) == "early"
+    (tmp_path / "late").touch()
+    assert await runner.values(1) == {late: "late"}
+    await runner.end()
+    assert await runner.exit_code() == 0
+
+
+async def test_half_a_batch_is_forgotten(runner) -> None:
+    await runner.load("def f(xs): return [xs] * len(xs)", wait_s=60, is_batched=True)
+    half = runner.send("old", goes_on=True)
+    await runner.lose_daemon()
+    runner.next_daemon(half)
+    assert await runner.call("new") == ["new"]
+    assert runner.lost.result() == [half]
+
+
+async def test_an_input_that_was_not_noted_and_is_sent_again_runs_once(runner, tmp_path) -> None:
+    await runner.load(COUNTER, wait_s=60)
+    token = runner.send(str(tmp_path / "go"))
+    await runner.printed(b"begun")
+    await runner.lose_daemon()
+    runner.next_daemon()
+    runner.link.send_input(RunnerInput(token, pickle.dumps(((), {}))))
+    (tmp_path / "go").touch()
+    assert await runner.values(1) == {token: 1}
+    assert await runner.call() == 2

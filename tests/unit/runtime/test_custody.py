@@ -14,9 +14,10 @@ import pytest
 from hostd.clock import SystemClock
 from hostd.errors import ConnectionError
 from hostd.ids import AppId, ContainerId, FunctionId, HostId, new_id
-from hostd.model import FunctionDefinition, FunctionSpec, RunnerInput
+from hostd.model import FunctionDefinition, FunctionSpec, HeldInput, MethodSpec, RunnerInput
 from hostd.peer import Peers
 from hostd.runtime.custody import Custody
+from hostd.runtime.events import LOST
 from hostd.runtime.remote_launcher import RemoteContainer
 from hostd.runtime.remote_service import ContainerService
 from hostd.runtime.remote_wire import CLAIM, Claim, Claimed
@@ -148,11 +149,28 @@ async def test_answer_that_was_on_its_way_is_told_again(cluster: Cluster) -> Non
     assert [each.token for each in claimed.containers[0].inputs] == [5]
 
 
-async def test_container_that_streams_ends_with_its_leader(cluster: Cluster) -> None:
+async def test_a_stream_ends_with_its_leader_and_its_container_stays(cluster: Cluster) -> None:
     _, heard = await cluster.launch(function(is_generator=True))
     cluster.lose(0)
     await until(lambda: heard.exits)
-    await until(lambda: cluster.container.kills)
+    claimed = await cluster.leaders[1].request(cluster.worker.host_id, CLAIM, Claim(2), Claimed)
+    assert ([each.id for each in claimed.containers], cluster.container.kills) == ([ID], 0)
+
+
+async def test_a_stream_never_goes_on_after_a_gap(cluster: Cluster) -> None:
+    methods = [MethodSpec(name="tokens", is_generator=True)]
+    handle, heard = await cluster.launch(function(is_class=True, inputs_max=2, methods=methods))
+    an_hour_ago_us = round((asyncio.get_running_loop().time() - 3600) * 1e6)
+    handle.inherit([HeldInput(4, "fc-0:0", an_hour_ago_us)])  # Worth the wait; its host lost it.
+    handle.send_input(RunnerInput(6, b"y", "fc-2", "fc-2:0", "tokens"))
+    await until(lambda: 6 in cluster.container.inputs)
+    cluster.lose(0)
+    await until(lambda: cluster.container.cancelled == [6])
+    cluster.container.answer("yield", b"late", token=6)
+    cluster.container.answer("end", token=6)
+    cluster.container.answer(token=5)
+    await until(lambda: len(heard.outputs) == 3)
+    assert heard.outputs == [(4, [LOST]), (6, [LOST]), (5, [b"x"])]
 
 
 async def test_exclusive_input_is_not_given_up_with_its_connection(cluster: Cluster) -> None:

@@ -10,6 +10,7 @@ import pytest
 from hostd.ids import AppId, ContainerId, FunctionId, new_id
 from hostd.model import GPU, FunctionDefinition, FunctionSpec, HeldInput
 from hostd.runtime.adoption import KeptContainer
+from hostd.runtime.events import LOST
 from hostd.runtime.rootfs import User
 from hostd.runtime.survivors import LEASE_S, Survivor
 from hostd.scheduler.adoption import CLAIM_S
@@ -187,3 +188,25 @@ def test_caller_that_is_faster_than_its_app_gets_the_execution_that_runs(one: Re
     found.answer(token=5)
     assert (found.cancelled, one.sink.results(call)) == ([], [(0, "ok")])
     one.scheduler.check()
+
+
+@pytest.mark.parametrize("is_claimed", [True, False])
+def test_an_input_that_its_container_lost_runs_there_again(one: Restarted, is_claimed) -> None:
+    one.leave(one.definition())
+    one.take_app(one.definition())
+    (container,) = one.launcher.containers
+    call = one.ask_again(7) if is_claimed else None
+    container.answer("failed", LOST, token=5)
+    call = call or one.ask_again(7)
+    container.answer()
+    assert (container.sent, one.sink.results(call)) == ([b"again"], [(0, "ok")])
+
+
+def test_a_stream_is_cancelled_and_the_input_beside_it_goes_on(one: Restarted) -> None:
+    one.leave(one.definition(inputs_max=2))
+    one.launcher.survivors["ct-1"].inputs.append(HeldInput(6, "", 0))
+    one.take_app(one.definition(inputs_max=2))
+    (container,) = one.launcher.containers
+    container.answer("failed", b"{}", token=6)
+    one.advance(CLAIM_S / 2)
+    assert (container.cancelled, container.kills) == ([6], 0)

@@ -6,6 +6,7 @@ import hostd
 
 app = hostd.App("mounting")
 LAB = os.environ.get("LAB_DIRECTORY", "/nowhere")
+copied = []
 lab = hostd.HostDirectory(LAB)
 bucket = hostd.CloudBucketMount(
     "lab",
@@ -14,12 +15,13 @@ bucket = hostd.CloudBucketMount(
 )
 
 
-@app.function(volumes={"/lab": lab, "/bucket": bucket})
+@app.function(volumes={"/lab": lab, "/bucket": bucket}, scaledown_window=600)
 def copy(name: str) -> str:
     with open(f"/lab/{name}") as source, open(f"/bucket/{name}", "w") as target:
         target.write(source.read())
     with open("/lab/done", "w") as file:
-        file.write(name)
+        copied.append(name)
+        file.write(" ".join(copied))
     return open(f"/bucket/{name}").read()
 
 
