@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from hostd.api.metrics import Metrics
+from hostd.api.sandbox_network import open_gate
 from hostd.api.services import Services
 from hostd.build import Builder
 from hostd.clock import Clock
@@ -48,6 +49,7 @@ from hostd.runtime.survivors import read_survivors
 from hostd.runtime.tunnels import Tunnels
 from hostd.runtime.volumes import VolumeWriter
 from hostd.sandbox import Sandboxes
+from hostd.sandbox.survivors import find_sandboxes
 from hostd.scheduler import Scheduler
 from hostd.scheduler.cluster_launcher import ClusterLauncher
 from hostd.scheduler.durable import DurableCalls
@@ -133,7 +135,7 @@ class Assembly:
         restart: Callable[[], None],
         begin_anew: Callable[[], None],
     ) -> None:
-        """``restart`` ends everything first; ``begin_anew`` lets functions' containers go on."""
+        """``restart`` ends everything first; ``begin_anew`` lets containers go on."""
         self.config = config
         self.clock = clock
         self.stack = stack
@@ -192,7 +194,10 @@ class Assembly:
         self.runtime = Runtime(config=config.runtime, run_dir=self.run, clock=self.clock)
         found = await asyncio.to_thread(read_survivors, self.run, self.host_id)
         self.mounts = await asyncio.to_thread(read_mounts, self.run)
-        self.live = live = await self.runtime.start([each.container for each in found])
+        sandboxes = await asyncio.to_thread(find_sandboxes, self.runtime, self.host_id)
+        containers = [each.container for each in found] + [each.container for each in sandboxes]
+        self.live = live = await self.runtime.start(containers)
+        self.sandboxes = [each for each in sandboxes if each.container.id in live]
         self.survivors = [each for each in found if each.id in live]
         self.stack.push_async_callback(self.runtime.close)
         self.bucket = open_bucket(config, self.cas, self.images)
@@ -210,7 +215,10 @@ class Assembly:
             traces=StoredTraces(self.store, self.clock),
         )
         await self.fs.start(
-            keep=live.union(*(each.roots for each in self.mounts.values())),
+            keep=live.union(
+                *(each.roots for each in self.mounts.values()),
+                *(each.places.images.values() for each in self.sandboxes),
+            ),
             spare=[Path(path) for each in self.mounts.values() for path in each.directories],
         )
         self.stack.push_async_callback(self.fs.close)
@@ -345,7 +353,10 @@ class Assembly:
         is_any = listen in ANY_ADDRESS
         tls = PeopleTLS(self.config, self.cluster, self.clock)
         tunnels = Tunnels(
-            listen, tls, shown=self.cluster.address.rpartition(":")[0] if is_any else listen
+            listen,
+            tls,
+            shim=self.runtime.shim,
+            shown=self.cluster.address.rpartition(":")[0] if is_any else listen,
         )
         sandboxes = Sandboxes(
             runtime=self.runtime,
@@ -358,6 +369,8 @@ class Assembly:
             limits=self.config.limits,
             tunnels=tunnels,
             attachments=self.attachments,
+            survivors=self.sandboxes,
+            open_gate=open_gate,
         )
         metrics = Metrics(
             clock=self.clock,

@@ -5,7 +5,7 @@ go. A leader hands over first, and ends its own containers only. A host that joi
 again in the same process. One that loses the lead goes on: it votes, keeps its sandboxes, and
 forgets what is another host's business now.
 
-SIGHUP begins anew and leaves functions' containers running, and so does SIGTERM when systemd says
+SIGHUP begins anew and leaves functions and sandboxes running, and so does SIGTERM when systemd says
 that the service is being restarted. That is a crash with good manners: the next daemon finds
 everything as after kill -9, so there is one way to go on and not two.
 """
@@ -81,7 +81,7 @@ class Orders:
             self.begin_anew()
 
     def begin_anew(self) -> None:
-        """Start again at once; functions' containers go on."""
+        """Start again at once; functions and sandboxes go on."""
         self.begins_anew = True
         self.leave.set()
 
@@ -106,7 +106,7 @@ def is_restarted() -> bool:
 async def leave(services: Services, orders: Orders) -> None:
     """When told so, go and let containers live: the next daemon finds them."""
     await orders.leave.wait()
-    log.info("restarting; containers of functions go on")
+    log.info("restarting; functions and sandboxes go on")
     services.runtime.pause_output()
     await asyncio.sleep(SETTLE_S)
     services.launcher.note_inputs()
@@ -230,6 +230,7 @@ async def run_daemon(config: Config, orders: Orders, ready: Callable[[], None]) 
             running = [tasks.create_task(_run_part(part)) for part in parts]
             server = APIServer(services)
             try:
+                await services.sandboxes.adopted.wait()
                 if services.cluster.is_alone:
                     await leads.wait()
                 await server.start()

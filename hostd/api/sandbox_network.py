@@ -100,7 +100,9 @@ async def _refuse_redirect(*_: object) -> None:
 
 
 @contextlib.asynccontextmanager
-async def _open_gate(tunnels: Tunnels, sandbox: Sandbox, port: int) -> AsyncIterator[Tunnel]:
+async def open_gate(tunnels: Tunnels, sandbox: Sandbox, port: int) -> AsyncIterator[Tunnel]:
+    """Take connect tokens for a port of a sandbox as long as the block lasts."""
+    name = f"{sandbox.id}/gate-{port}"
     trace = aiohttp.TraceConfig()
     trace.on_request_redirect.append(_refuse_redirect)
     async with aiohttp.ClientSession(
@@ -116,7 +118,7 @@ async def _open_gate(tunnels: Tunnels, sandbox: Sandbox, port: int) -> AsyncIter
             gate.answer, handler_cancellation=True, access_log=None, auto_decompress=False
         )
         try:
-            async with tunnels.listen(server, port, kind="tls") as tunnel:
+            async with tunnels.listen(server, port, kind="tls", lasts_as=name) as tunnel:
                 yield tunnel
         finally:
             await server.shutdown(SHUTDOWN_TIMEOUT_S)
@@ -127,7 +129,7 @@ async def create_connect_token(request: web.Request) -> web.Response:
     """POST /api/v1/sandboxes/{id}/tokens."""
     wanted = await body_of(request, ConnectTokenRequest)
     sandbox, port = await running_of(request), wanted.port
-    tunnel = await sandbox.gate(port, _open_gate(services_of(request).tunnels, sandbox, port))
+    tunnel = await sandbox.gate(port, open_gate(services_of(request).tunnels, sandbox, port))
     token = _token(sandbox, port, wanted.user_metadata.encode().hex())
     return reply(ConnectToken(tunnel=tunnel, token=token), status=201)
 

@@ -66,7 +66,9 @@ def kill(pidfd: int) -> None:
     """Kill a process that may not be our child, and wait until it has ended."""
     with contextlib.suppress(ProcessLookupError):
         signal.pidfd_send_signal(pidfd, signal.SIGKILL)
-    select.select([pidfd], [], [], KILL_TIMEOUT_S)
+    poll = select.poll()  # select(2) takes no descriptor above 1,023.
+    poll.register(pidfd, select.POLLIN)
+    poll.poll(KILL_TIMEOUT_S * 1000)
 
 
 def _command(pid: int) -> Sequence[str]:

@@ -103,15 +103,17 @@ class FileSystemStatistics:
     server: SupervisorStatistics
 
 
-def _as_root(survivor: Survivor) -> RootFS:
+def _as_root(survivor: Survivor, scratch: Path) -> RootFS:
+    own = scratch / survivor.name if survivor.is_shifted else survivor.upper.parent
     return RootFS(
         name=survivor.name,
         path=survivor.path,
-        upper=survivor.upper,
-        work=survivor.work,
+        upper=own / survivor.upper.name,
+        work=own / survivor.work.name,
         images=survivor.images,
         mounted_at_s=asyncio.get_running_loop().time(),
         phases_us={},
+        first_id=FIRST_ID if survivor.is_shifted else 0,
     )
 
 
@@ -188,7 +190,7 @@ class FileSystem:
             await self.close()
             raise
         self.mode, self.why = self._findings.mode, self._findings.why
-        self._roots = {survivor.name: _as_root(survivor) for survivor in survivors}
+        self._roots = {each.name: _as_root(each, self._findings.scratch) for each in survivors}
         self._tracer.adopt({s.name: s.recorded for s in survivors if s.recorded is not None})
         self._layers = ImageLayers(
             self._images,

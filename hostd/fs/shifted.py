@@ -94,7 +94,7 @@ class Shift:
         made: list[Path] = []
         try:
             for directory in directories:
-                view = place / str(len(made))
+                view = place / f"{len(made)}+{directory.name}"  # ``survivors`` reads the name.
                 view.mkdir()
                 made.append(view)
                 self.mount(directory, view)

@@ -27,7 +27,12 @@ class Survivor:
     @property
     def images(self) -> Sequence[ImageId]:
         """Top first; a recorded one is served under its id, ``@`` and a number."""
-        return [ImageId(path.name.partition("@")[0]) for path in self.lower]
+        return [ImageId(path.name.rpartition("+")[2].partition("@")[0]) for path in self.lower]
+
+    @property
+    def is_shifted(self) -> bool:
+        """Whether it was made of views (``shifted``); their paths are gone."""
+        return self.upper.parent.name != self.name
 
     @property
     def recorded(self) -> str | None:

@@ -135,9 +135,13 @@ class AttachedVolume:
     async def show_at(self, place: LiveMount, *, is_propagated: bool) -> None:
         """Mount it there too; if that is propagated, the container needs no bind. OSError."""
         (overlay,) = self._overlays
-        self._live, self._is_propagated = place, is_propagated
+        self.shown_at(place, is_propagated=is_propagated)
         source = await asyncio.to_thread(self._source, overlay)
         await asyncio.to_thread(place.mount, overlay.root, source, read_only=self.mount.read_only)
+
+    def shown_at(self, place: LiveMount, *, is_propagated: bool) -> None:
+        """It is mounted there too, and reloads must see to that."""
+        self._live, self._is_propagated = place, is_propagated
 
     async def adopt(self, roots: Sequence[str]) -> bool:
         """Go on with what an earlier daemon mounted, among these roots; False: it is lost."""

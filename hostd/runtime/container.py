@@ -27,11 +27,12 @@ from hostd.model import ContainerProcess
 from hostd.runtime import sweep
 from hostd.runtime.bundle import HostLimits, process_object
 from hostd.runtime.cgroup import Cgroup
-from hostd.runtime.oci import OCIRuntime
+from hostd.runtime.oci import OCIRuntime, Parent
 from hostd.runtime.output import ContainerOutput
 from hostd.runtime.processes import describe
 from hostd.runtime.pty import console_socket
 from hostd.runtime.rootfs import User, check_cwd
+from hostd.runtime.shim import Shim
 from hostd.runtime.spawn import Process, Stdio
 from hostd.runtime.spec import ContainerExit, ContainerSpec, Usage
 from hostd.runtime.streams import Streams, set_size
@@ -56,6 +57,7 @@ class Host:
     places: sweep.Places
     limits: HostLimits
     executor: Executor
+    shim: Shim
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -109,6 +111,46 @@ class ExecProcess:
         with contextlib.suppress(TimeoutError):
             await self._process.wait(KILL_TIMEOUT_S)
         self._streams.close()
+
+
+class LastingProcess(ExecProcess):
+    """One that outlives the daemon: the shim is its parent, and has copies of its streams."""
+
+    def __init__(self, process: Process, streams: Streams, shim: Shim, name: str) -> None:
+        super().__init__(process, streams)
+        self._shim = shim
+        self._name = name
+
+    @classmethod
+    def begun(cls, made: ExecProcess, shim: Shim, name: str) -> LastingProcess:
+        """Of one that the shim has just started."""
+        outputs, stdin = made._streams.descriptors
+        shim.hold(name, outputs, pid=made.pid)
+        if stdin is not None:
+            shim.hold(f"{name}/stdin", [stdin])
+        return cls(made._process, made._streams, shim, name)
+
+    @classmethod
+    def adopt(cls, shim: Shim, name: str) -> LastingProcess | None:
+        """Of an earlier daemon, which may have ended since; None: that daemon closed it."""
+        if (held := shim.found.pop(name, None)) is None:
+            return None
+        process = Process(held.pid)
+        stdin = held.fds[0] if len(held.fds) == 1 else None  # A terminal.
+        if (pipe := shim.found.pop(f"{name}/stdin", None)) is not None:
+            (stdin,) = pipe.fds
+        outputs = dict(zip(("stdout", "stderr"), held.fds, strict=False))
+        return cls(process, Streams(outputs, stdin, process.exited()), shim, name)
+
+    async def write_eof(self) -> None:
+        """End its input."""
+        self._shim.drop(f"{self._name}/stdin")
+        await super().write_eof()
+
+    async def close(self) -> None:
+        """Kill it if it runs and give everything back; may be repeated."""
+        await super().close()
+        self._shim.drop(self._name)
 
 
 class Container:
@@ -219,6 +261,7 @@ class Container:
         env: Mapping[str, str] | None = None,
         cwd: str | None = None,
         tty: tuple[int, int] | None = None,
+        lasts_as: str = "",
     ) -> ExecProcess:
         """Start one more program as the container's user, with its environment and limits.
 
@@ -227,6 +270,7 @@ class Container:
             env: added to the container's environment.
             cwd: None: the container's.
             tty: rows and columns of a terminal; None: pipes.
+            lasts_as: it outlives the daemon; the name for ``LastingProcess.adopt``.
 
         Raises:
             ConflictError: the container does not run.
@@ -237,10 +281,18 @@ class Container:
         check_cwd(cwd or self.spec.cwd)
         path = self._bundle / f"exec-{next(self._exec_serial)}.json"
         self._write_process(path, args, env=env or {}, cwd=cwd, tty=tty)
+        shim = self._host.shim
+        parent = functools.partial(shim.spawn, lasts_as) if lasts_as else None
         try:
             if tty is None:
-                return await self._exec_with_pipes(path)
-            return await self._exec_with_terminal(path, tty)
+                made = await self._exec_with_pipes(path, parent)
+            else:
+                made = await self._exec_with_terminal(path, tty, parent)
+            return LastingProcess.begun(made, shim, lasts_as) if lasts_as else made
+        except BaseException:
+            if lasts_as:
+                shim.drop(lasts_as)
+            raise
         finally:
             for suffix in (".json", ".pid", ".log"):
                 path.with_suffix(suffix).unlink(missing_ok=True)
@@ -346,9 +398,13 @@ class Container:
         path.write_text(json.dumps(process))
         path.chmod(0o600)
 
-    async def _exec_with_terminal(self, path: Path, size: tuple[int, int]) -> ExecProcess:
+    async def _exec_with_terminal(
+        self, path: Path, size: tuple[int, int], parent: Parent | None
+    ) -> ExecProcess:
         with console_socket(self._host.places.consoles) as console:
-            pid = await self._host.oci.execute(self.id, path, stdio=Stdio(), console=console.path)
+            pid = await self._host.oci.execute(
+                self.id, path, stdio=Stdio(), console=console.path, parent=parent
+            )
             process = Process(pid)
             try:
                 master = await console.receive()
@@ -359,13 +415,17 @@ class Container:
         set_size(master, *size)
         return ExecProcess(process, Streams({"stdout": master}, master, process.exited()))
 
-    async def _exec_with_pipes(self, path: Path) -> ExecProcess:
+    async def _exec_with_pipes(self, path: Path, parent: Parent | None) -> ExecProcess:
         pipes = [os.pipe2(os.O_CLOEXEC) for _ in range(3)]
         (in_read, in_write), (out_read, out_write), (err_read, err_write) = pipes
         theirs, ours = (in_read, out_write, err_write), (in_write, out_read, err_read)
         try:
             pid = await self._host.oci.execute(
-                self.id, path, stdio=Stdio(in_read, out_write, err_write), console=None
+                self.id,
+                path,
+                stdio=Stdio(in_read, out_write, err_write),
+                console=None,
+                parent=parent,
             )
         except BaseException:
             for fd in ours:

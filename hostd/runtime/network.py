@@ -206,6 +206,10 @@ class Network:
         except OSError as error:
             raise ContainerStartError(f"network policy cannot be set: {error}") from error
 
+    def keep_limit(self, address: str, limit: Limit) -> None:
+        """Before ``start``: a container that goes on is never without this limit."""
+        self._limited[ipaddress.IPv4Address(address)] = limit
+
     async def take_denied(self) -> list[tuple[str, str, str]]:
         """Source, destination and port of what limits have refused since the last call. OSError."""
         rules, nft = self._rules, self._nft
@@ -292,6 +296,8 @@ class Network:
         self._nft = Nft()
         outside = self._maker.outside
         block = _block_of(kept, outside)
+        for address in self._limited.keys() - {each.address for each in kept}:
+            del self._limited[address]  # Its container has ended.
         spared = [each for each in kept if block is not None or each.address is None]
         remove_leftovers(self._names, self._directory, outside, self._nft, spared)
         if block is not None:

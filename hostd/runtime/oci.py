@@ -17,7 +17,7 @@ import os
 import re
 import shutil
 import subprocess
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
@@ -46,6 +46,12 @@ _ENVIRONMENT = {"PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin
 _GO_ENVIRONMENT = {"GOMAXPROCS": "2"}
 """runc is one sequence of steps with a helper or two: with one thread it takes 2-3 ms longer, and
 the threads of a machine with many cores would find nothing to do."""
+
+_WITHOUT_MOUNT = ("unshare", "-m", "--propagation=slave", "sh", "-c", 'umount -l "$0" && exec "$@"')
+"""``_spawn_without`` as a command: the mount and the program follow."""
+
+Parent = Callable[[Sequence[str], Mapping[str, str], Stdio], Awaitable[Process]]
+"""Starts a program with these arguments, environment and streams; OSError when it cannot."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -207,12 +213,19 @@ class OCIRuntime:
         await self._run(["start", container_id], log_path=bundle / "log.json", stdio=Stdio())
 
     async def execute(
-        self, container_id: str, process: Path, *, stdio: Stdio, console: Path | None
+        self,
+        container_id: str,
+        process: Path,
+        *,
+        stdio: Stdio,
+        console: Path | None,
+        parent: Parent | None = None,
     ) -> int:
         """Run one more program in a container; returns its host pid, a child of this process.
 
         Args:
             process: file with the OCI ``process`` object; ``.pid`` and ``.log`` appear beside it.
+            parent: starts it as the child of another process instead.
 
         Raises:
             ContainerStartError: the container is gone, or the program cannot be executed.
@@ -221,10 +234,12 @@ class OCIRuntime:
         args = ["exec", "--detach", "--process", str(process), "--pid-file", str(pid_file)]
         if console is not None:
             args += ["--console-socket", str(console)]
-        await self._run([*args, container_id], log_path=log_path, stdio=stdio)
+        await self._run([*args, container_id], log_path=log_path, stdio=stdio, parent=parent)
         return int(pid_file.read_text())
 
-    async def _run(self, args: Sequence[str], *, log_path: Path, stdio: Stdio) -> None:
+    async def _run(
+        self, args: Sequence[str], *, log_path: Path, stdio: Stdio, parent: Parent | None = None
+    ) -> None:
         # gVisor keeps several files per container, so each container has a directory: it is swept.
         root = self.root / args[-1] if self.program.name == "runsc" else self.root
         command = [
@@ -238,7 +253,7 @@ class OCIRuntime:
             *self._options,
             *args,
         ]
-        process = await self._spawn(command, stdio)
+        process = await self._spawn(command, stdio, parent)
         name = f"{self.program.name} {args[0]}"
         try:
             status = await process.wait(COMMAND_TIMEOUT_S)
@@ -257,9 +272,12 @@ class OCIRuntime:
         with contextlib.suppress(TimeoutError):
             await asyncio.shield(end_group(process, COMMAND_TIMEOUT_S))
 
-    async def _spawn(self, command: Sequence[str], stdio: Stdio) -> Process:
+    async def _spawn(self, command: Sequence[str], stdio: Stdio, parent: Parent | None) -> Process:
         start = functools.partial(spawn, command, env=self._environment, stdio=stdio)
         try:
+            if parent is not None:
+                hiding = (*_WITHOUT_MOUNT, self._hidden) if self._hidden is not None else ()
+                return await parent([*hiding, *command], self._environment, stdio)
             if self._thread is None or self._hidden is None:
                 return start()
             loop = asyncio.get_running_loop()

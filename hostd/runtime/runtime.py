@@ -51,6 +51,7 @@ from hostd.runtime.oci import (
 from hostd.runtime.orphans import OrphanReaper
 from hostd.runtime.output import ContainerOutput
 from hostd.runtime.pty import console_socket
+from hostd.runtime.shim import Shim
 from hostd.runtime.spawn import Process, Stdio, adopt_orphans
 from hostd.runtime.spec import BindMount, ContainerSpec, Isolation, OutputSink, Silence
 
@@ -102,6 +103,7 @@ class Runtime:
         self._executor = ThreadPoolExecutor(THREADS, thread_name_prefix="hostd-runtime")
         self._network = Network(names=self._names, run_dir=run_dir, subnet=config.subnet)
         self._orphans = OrphanReaper()
+        self.shim = Shim(run_dir, outlive_s=config.outlive_s)
         self._init = shutil.which("catatonit")
         self._host: Host | None = None
         self._gvisor_host: Host | None = None
@@ -110,6 +112,7 @@ class Runtime:
         self._trying_gvisor = asyncio.Lock()
         self._programs: list[RuntimeProgram] = []
         self._lock_fd = -1
+        self._is_paused = False
         self._created = self._failed = self._in_creation = 0
 
     @property
@@ -192,6 +195,7 @@ class Runtime:
                 swap_accounting=tree.has_swap_accounting(), pure_v2=tree.version == "v2"
             ),
             executor=self._executor,
+            shim=self.shim,
         )
         return host, live
 
@@ -270,6 +274,7 @@ class Runtime:
         """End and remove all containers, then everything else; may be repeated."""
         if self._lock_fd < 0:
             return
+        await self.shim.close()  # A container does not end while a command of it is a zombie.
         results = await asyncio.gather(
             *(c.delete() for c in list(self._containers.values())), return_exceptions=True
         )
@@ -330,15 +335,21 @@ class Runtime:
             interface=namespace.interface,
         )
 
-    async def adopt(self, kept: KeptContainer, output: OutputSink) -> Container:
+    async def adopt(
+        self, kept: KeptContainer, output: OutputSink, spec: ContainerSpec | None = None
+    ) -> Container:
         """Go on with a container of an earlier daemon that ``start`` found alive.
+
+        Without its ``spec``, the environment is read from its PID 1.
 
         Raises:
             ConflictError: it has ended since, and nothing is left of it.
         """
         host = self._ready()
+        if spec is not None and spec.isolation == "gvisor" and await self.has_gvisor():
+            host = self._gvisor_host or host
         try:
-            spec, made = made_before(
+            found, made = made_before(
                 kept,
                 host.places,
                 lambda directory: ContainerOutput(
@@ -353,12 +364,18 @@ class Runtime:
             await self._abandon(kept.id, host, self._namespaces.pop(kept.id))
             self._ids.discard(kept.id)
             raise ConflictError(f"container {kept.id} ended while hostd was away") from error
-        container = Container(spec, made, host=host, on_deleted=self._forget, is_started=True)
+        made.cgroup.thaw()  # The daemon may have gone in the middle of a snapshot.
+        container = Container(
+            spec or found, made, host=host, on_deleted=self._forget, is_started=True
+        )
         self._containers[kept.id] = container
+        if self._is_paused:
+            container.pause_output()
         return container
 
     def pause_output(self) -> None:
         """Leave what containers write from now on to the next daemon."""
+        self._is_paused = True
         for container in self._containers.values():
             container.pause_output()
 

@@ -89,6 +89,11 @@ class Streams:
         """Whether there is a terminal, which can be resized."""
         return self._stdin is not None and self._stdin in self._outputs.values()
 
+    @property
+    def descriptors(self) -> tuple[list[int], int | None]:
+        """Those of the outputs, and that of the input if it has its own."""
+        return list(self._outputs.values()), None if self.is_terminal else self._stdin
+
     async def read(self) -> tuple[str, bytes] | None:
         """The next piece and its stream; None when the process has ended and all is read.
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import socket
 import ssl
 from collections.abc import AsyncIterator, Callable
 from typing import Protocol
@@ -15,6 +16,7 @@ from typing import Protocol
 from hostd.errors import ConflictError, ResourceExhaustedError
 from hostd.log import get_logger
 from hostd.model import Tunnel, TunnelKind
+from hostd.runtime.shim import Shim
 
 log = get_logger(__name__)
 
@@ -48,18 +50,28 @@ def reachable(address: str | None, port: int) -> str:
 class Tunnels:
     """All tunnels of this daemon. They listen on ``host``, at ports chosen by the kernel."""
 
-    def __init__(self, host: str, certificates: Certificates, *, shown: str = "") -> None:
+    def __init__(
+        self, host: str, certificates: Certificates, *, shim: Shim, shown: str = ""
+    ) -> None:
         """``shown`` is what clients are told, where ``host`` means any address."""
         self._host = host
         self._shown = shown or host
         self._certificates = certificates
+        self._shim = shim
         self._count = 0
 
     @contextlib.asynccontextmanager
     async def listen(
-        self, serve: Callable[[], asyncio.BaseProtocol], port: int, *, kind: TunnelKind
+        self,
+        serve: Callable[[], asyncio.BaseProtocol],
+        port: int,
+        *,
+        kind: TunnelKind,
+        lasts_as: str = "",
     ) -> AsyncIterator[Tunnel]:
         """Listen on a new port of the host as long as the block lasts; the caller ends connections.
+
+        With ``lasts_as`` the shim keeps the port under this name: clients wait for the next daemon.
 
         Raises:
             ResourceExhaustedError: TUNNELS_MAX are open.
@@ -72,12 +84,20 @@ class Tunnels:
         self._count += 1
         try:
             loop = asyncio.get_running_loop()
-            server = await loop.create_server(serve, self._host, 0, ssl=context)
+            if (held := self._shim.found.pop(lasts_as, None)) is not None:
+                listener = socket.socket(fileno=held.fds[0])
+                server = await loop.create_server(serve, sock=listener, ssl=context)
+            else:
+                server = await loop.create_server(serve, self._host, 0, ssl=context)
             with contextlib.closing(server):
+                if lasts_as:
+                    self._shim.hold(lasts_as, [server.sockets[0].fileno()])
                 chosen = server.sockets[0].getsockname()[1]
                 yield Tunnel(port=port, host=self._shown, host_port=chosen, kind=kind, ca=ca)
         finally:
             self._count -= 1
+            if lasts_as:
+                self._shim.drop(lasts_as)
 
     @contextlib.asynccontextmanager
     async def open(
@@ -87,12 +107,14 @@ class Tunnels:
         *,
         kind: TunnelKind,
         admits: Callable[[str], bool] = lambda _: True,
+        lasts_as: str = "",
     ) -> AsyncIterator[Tunnel]:
         """Pass connections on to a container as long as the block lasts.
 
         Args:
             address: of the container; None: it has no network.
             admits: whether a client with this address may connect.
+            lasts_as: see ``listen``.
 
         Raises:
             ConflictError: the container has no network.
@@ -116,7 +138,7 @@ class Tunnels:
             return asyncio.StreamReaderProtocol(asyncio.StreamReader(CHUNK_BYTES), serve)
 
         try:
-            async with self.listen(protocol, port, kind=kind) as tunnel:
+            async with self.listen(protocol, port, kind=kind, lasts_as=lasts_as) as tunnel:
                 yield tunnel
         finally:
             is_open = False

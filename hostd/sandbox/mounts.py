@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import itertools
 import posixpath
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
@@ -44,6 +43,15 @@ class Part:
     directory: str = "/"
 
 
+@dataclass(frozen=True, slots=True)
+class KeptPlaces:
+    """What the next daemon must know of ``Mounts``."""
+
+    volumes: list[VolumeMount]
+    images: dict[str, str]
+    """Names of their roots, by path."""
+
+
 class Mounts:
     """Of one sandbox; one call at a time, and ``close`` after its container's end."""
 
@@ -57,7 +65,6 @@ class Mounts:
         self._container: Container | None = None
         self._volumes: dict[VolumeMount, LiveMount] = {}
         self._images: dict[str, tuple[Part, LiveMount]] = {}
-        self._serial = itertools.count()
 
     def prepare(self) -> set[str]:
         """Before the container is created; blocking. The paths of volumes that need no bind.
@@ -84,6 +91,26 @@ class Mounts:
         if self._volumes:
             with rootfs.opened(root.path) as root_fd:
                 await asyncio.to_thread(rootfs.make_directory, root_fd, cwd, owner=root.first_id)
+
+    @property
+    def kept(self) -> KeptPlaces:
+        """For ``adopt``."""
+        images = {path: part.root.name for path, (part, _) in self._images.items()}
+        return KeptPlaces(list(self._volumes), images)
+
+    async def adopt(self, kept: KeptPlaces, container: Container, attachments: Attachments) -> None:
+        """Go on with what an earlier daemon mounted, in place of ``prepare`` and ``begin``."""
+        self._container, own = container, self._own.root
+        for path, name in kept.images.items():
+            if (root := self._fs.adopt_rootfs(name)) is not None:
+                with _refused(path):
+                    place = await asyncio.to_thread(LiveMount, own, path)
+                self._images[path] = Part(root.images[0], root), place
+        for mount in kept.volumes:
+            with _refused(mount.path):
+                self._volumes[mount] = await asyncio.to_thread(LiveMount, own, _plain(mount.path))
+            volume = attachments.volume(container.id, mount.volume_id)
+            volume.shown_at(self._volumes[mount], is_propagated=self._is_propagated)
 
     async def reload(self, attachments: Attachments) -> int:
         """Show the newest versions of its volumes; how many it has.
@@ -116,7 +143,7 @@ class Mounts:
             )
         if len(others) >= IMAGES_MAX:
             raise ResourceExhaustedError(f"sandbox {own.name} has {IMAGES_MAX} images mounted")
-        name = f"{own.name}-i{next(self._serial)}"
+        name = f"{own.name}-{new_id('im')}"
         async with contextlib.AsyncExitStack() as undo:
             root = await self._fs.mount_rootfs(
                 name, [image], plain_upper=True, is_shifted=own.first_id > 0

@@ -10,8 +10,10 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import socket
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from ipaddress import IPv4Address, IPv4Network, ip_address
+
+import msgspec
 
 from hostd.errors import ContainerStartError
 from hostd.log import get_logger
@@ -30,6 +32,20 @@ DENIALS_MAX = 200
 """Different ones that are kept and logged: a port scan must not fill the host's log."""
 
 
+class KeptPolicy(msgspec.Struct, frozen=True):
+    """What the next daemon must know of a policy."""
+
+    outbound: OutboundPolicy
+    resolved: list[tuple[str, int]] = []
+
+    @property
+    def limit(self) -> Limit | None:
+        """For the time until it answers DNS queries again."""
+        networks = [allowable(each) for each in self.outbound.cidr_allowlist or ()]
+        networks += [IPv4Network(address) for _, address in self.resolved]
+        return None if self.outbound == OutboundPolicy() else Limit(tuple(networks))
+
+
 class NetworkPolicy:
     """Of a container that has an address; ``close`` must come before that is given back."""
 
@@ -39,6 +55,8 @@ class NetworkPolicy:
         assert network.block is not None, "the container has an address"
         self.address = address
         self.denials: list[Denial] = []
+        self.changed: Callable[[], None] = lambda: None
+        """Called when ``kept`` is different."""
         self._network = network
         self._sandbox_id = sandbox_id
         self._inbound = None if inbound is None else [allowable(each) for each in inbound]
@@ -81,6 +99,16 @@ class NetworkPolicy:
         async with self._changing:
             await self._apply(outbound, self._resolved)
 
+    @property
+    def kept(self) -> KeptPolicy:
+        """For ``restore``."""
+        return KeptPolicy(self._outbound, [(name, int(at)) for name, at in self._resolved])
+
+    async def restore(self, kept: KeptPolicy) -> None:
+        """Begin where another one ended; errors as ``set_outbound``."""
+        self._resolved = [(name, IPv4Address(address)) for name, address in kept.resolved]
+        await self.set_outbound(kept.outbound)
+
     async def _apply(
         self, outbound: OutboundPolicy, resolved: list[tuple[str, IPv4Address]]
     ) -> None:
@@ -94,6 +122,7 @@ class NetworkPolicy:
         limit = Limit(tuple(networks), None if domains is None else self._socket.getsockname()[1])
         await self._network.limit(self.address, None if outbound == OutboundPolicy() else limit)
         self._outbound, self._resolved = outbound, kept
+        self.changed()
 
     async def serve_dns(self) -> None:
         """Answer the sandbox's queries until this is cancelled."""

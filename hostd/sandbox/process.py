@@ -3,28 +3,38 @@
 from __future__ import annotations
 
 import asyncio
+import time
 
-from hostd.ids import new_id
-from hostd.model import ProcessInfo, ProcessRequest
+from hostd.model import ProcessInfo
 from hostd.runtime import ExecProcess
+from hostd.sandbox.journal import Journal
 from hostd.sandbox.spool import Spool
 
 TIMED_OUT = -1
 """Return code of a command whose own time was over, as Modal has it."""
+OVERDUE_S = 0.5
+
+
+def time_left_s(deadline_s: float) -> float:
+    """Until then; what was due while hostd was away gets a moment to show that it has ended."""
+    left_s = deadline_s - time.monotonic()
+    return left_s if left_s > 0 else OVERDUE_S
 
 
 class SandboxProcess:
     """One command from its start on. Its sandbox runs ``live`` as a task."""
 
-    def __init__(self, request: ProcessRequest, process: ExecProcess) -> None:
-        self.id = new_id("pr")
-        self.args = request.args
+    def __init__(self, journal: Journal, process: ExecProcess | None) -> None:
+        """Without a ``process`` it has ended under an earlier daemon."""
+        self.id = journal.command.id
+        self.args = journal.command.args
         self.stdout = Spool()
         self.stderr = Spool()
+        self.stdout.restore(*journal.read(0))
+        self.stderr.restore(*journal.read(1))
         self.returncode: int | None = None
+        self._journal = journal
         self._process = process
-        self._timeout_s = request.timeout_s
-        self._wanted = {"stdout": request.stdout, "stderr": request.stderr}
         self._ended = asyncio.Event()
 
     @property
@@ -34,22 +44,33 @@ class SandboxProcess:
 
     async def live(self) -> None:
         """Gather its output until it ends."""
-        returncode = TIMED_OUT
+        journal = self._journal
+        returncode = TIMED_OUT if journal.returncode is None else journal.returncode
         try:
-            async with asyncio.timeout(self._timeout_s):
-                while (piece := await self._process.read()) is not None:
-                    stream, data = piece
-                    if self._wanted[stream] == "pipe":
-                        await (self.stderr if stream == "stderr" else self.stdout).write(data)
-                returncode = await self._process.wait()
+            if self._process is not None and journal.returncode is None:
+                returncode = await self._gather(self._process)
         except TimeoutError:
             pass
         finally:
-            await asyncio.shield(self._process.close())
+            journal.close(returncode)
+            if self._process is not None:
+                await asyncio.shield(self._process.close())
+            self._process = None
             self.returncode = returncode
             self.stdout.close()
             self.stderr.close()
             self._ended.set()
+
+    async def _gather(self, process: ExecProcess) -> int:
+        deadline_s = self._journal.command.deadline_s
+        async with asyncio.timeout(None if deadline_s is None else time_left_s(deadline_s)):
+            while (piece := await process.read()) is not None:
+                stream, data = int(piece[0] == "stderr"), piece[1]
+                if self._journal.command.is_piped[stream]:
+                    # No await since the read: a restart loses nothing.
+                    self._journal.write(stream, data)
+                    await (self.stdout, self.stderr)[stream].write(data)
+            return await process.wait()
 
     async def wait(self) -> int:
         """Its return code, once it has ended."""
@@ -59,19 +80,19 @@ class SandboxProcess:
 
     async def write(self, data: bytes) -> bool:
         """Give it input; False when it reads no more."""
-        return self.returncode is None and await self._process.write(data)
+        return self._process is not None and await self._process.write(data)
 
     async def write_eof(self) -> None:
         """End its input."""
-        if self.returncode is None:
+        if self._process is not None:
             await self._process.write_eof()
 
     def resize(self, rows: int, columns: int) -> None:
         """Set the size of its terminal."""
-        if self.returncode is None:
+        if self._process is not None:
             self._process.resize(rows, columns)
 
     def signal(self, number: int) -> None:
         """Send it a signal."""
-        if self.returncode is None:
+        if self._process is not None:
             self._process.signal(number)

@@ -3,18 +3,18 @@
     create: record -> root -> container (an init that only waits) -> its command, as a process
     end:    the first of command ended, time over, idle, terminated, hostd stops -> record
 
-A sandbox is one task. What ends it decides its return code; later reasons do not count.
+A sandbox is one task. What ends it decides its return code; later reasons do not count. One
+of an earlier daemon (``survivors``) begins with its container and its commands.
 """
 
 from __future__ import annotations
 
 import asyncio
-import secrets
 from collections import OrderedDict
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
-from dataclasses import dataclass, replace
-from typing import Protocol, TypeVar
+from dataclasses import replace
+from typing import Protocol
 
 from hostd.clock import Clock
 from hostd.config import LimitsConfig
@@ -22,7 +22,6 @@ from hostd.errors import (
     ConfigError,
     ConflictError,
     Error,
-    NotFoundError,
     ResourceExhaustedError,
     TimeoutError,
 )
@@ -31,13 +30,10 @@ from hostd.ids import HostId, ImageId, new_id
 from hostd.log import get_logger
 from hostd.model import (
     Denial,
-    ImageConfig,
     OutboundPolicy,
-    ProcessRequest,
     SandboxRequest,
     SnapshotRequest,
     Tunnel,
-    VolumeMount,
 )
 from hostd.runtime import Container, ContainerSpec, Runtime
 from hostd.runtime.attachments import Attached, Attachments
@@ -46,242 +42,21 @@ from hostd.runtime.spec import Isolation
 from hostd.runtime.tunnels import Tunnels, reachable
 from hostd.sandbox.files import Files
 from hostd.sandbox.mounts import Mounts, Part
-from hostd.sandbox.policy import NetworkPolicy
-from hostd.sandbox.process import SandboxProcess
+from hostd.sandbox.policy import KeptPolicy, NetworkPolicy
+from hostd.sandbox.sandbox import TERMINATED, Ending, Sandbox
+from hostd.sandbox.survivors import KeptSandbox, adopt_processes, keep
 from hostd.store import EndSandbox, EndSandboxes, RecordSandbox, Store
 from hostd.store.images import NEVER_US
 
 log = get_logger(__name__)
-T = TypeVar("T")
 
-TIMED_OUT, TERMINATED = 124, 137
-"""Return codes of a sandbox that did not end by itself."""
 MIB = 2**20
 PIDS_MAX = 4_096
 """Test runners and compilers need more than a function."""
-PROCESSES_MAX = 256
-"""Running at a time in one sandbox."""
-ENDED_PROCESSES_MAX = 32
-"""Whose output is kept; a client reads it soon after the end."""
 LOOK_S = 5.0
 """How often the state is asked whether a running sandbox should have ended."""
-GATES_MAX = 16
-"""Ports of one sandbox with connect tokens: as many as it may have tunnels of a kind."""
 ENDED_MAX = 32
 """Ended sandboxes whose commands can still be asked for output."""
-
-
-@dataclass(frozen=True, slots=True)
-class Ending:
-    """Why a sandbox ended."""
-
-    returncode: int
-    reason: str
-
-
-class Sandbox:
-    """A running sandbox."""
-
-    def __init__(
-        self,
-        sandbox_id: str,
-        request: SandboxRequest,
-        image: ImageId,
-        config: ImageConfig,
-        isolation: Isolation,
-    ) -> None:
-        self.id = sandbox_id
-        self.request = request
-        self.image = image
-        self.config = config
-        self.isolation: Isolation = isolation
-        self.container: Container | None = None
-        self.root: RootFS | None = None
-        self.main: SandboxProcess | None = None
-        """Its own command, when it has one."""
-        self.processes: OrderedDict[str, SandboxProcess] = OrderedDict()
-        self.ready: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self.gone = asyncio.Event()
-        self.tunnels: list[Tunnel] = []
-        self.policy: NetworkPolicy | None = None
-        """None: it has no network."""
-        self.key = secrets.token_bytes(32)
-        """Signs its connect tokens."""
-        self.changing = asyncio.Lock()
-        """Held by who adds to what its end must remove; the end waits for it."""
-        self.stack = AsyncExitStack()
-        self._gates: dict[int, Tunnel] = {}
-        self.files: Files | None = None
-        self.mounts: Mounts | None = None
-        self.spec: ContainerSpec | None = None
-        """With all its volumes, also those that ``mounts`` has."""
-        self._ending: asyncio.Future[Ending] = asyncio.get_running_loop().create_future()
-        self._idle: asyncio.TimerHandle | None = None
-        self._tasks: asyncio.TaskGroup | None = None
-
-    @property
-    def may_shift(self) -> bool:
-        """Whether it gets a user namespace where this host can give one.
-
-        gVisor is stronger. Directories of the host and buckets keep the owners that they have, and
-        its root would be a stranger to them.
-        """
-        foreign = any(not isinstance(each, VolumeMount) for each in self.request.mounts)
-        return self.isolation == "oci" and not foreign
-
-    def end(self, returncode: int, reason: str) -> None:
-        """Let it end; the first reason counts."""
-        if not self._ending.done():
-            self._ending.set_result(Ending(returncode, reason))
-
-    def touch(self) -> None:
-        """Somebody uses it: its idle time begins anew."""
-        if self._idle is not None:
-            self._idle.cancel()
-        limit_s = self.request.idle_timeout_s
-        if limit_s is not None:
-            loop = asyncio.get_running_loop()
-            self._idle = loop.call_later(limit_s, self._on_idle, limit_s)
-
-    def _on_idle(self, limit_s: float) -> None:
-        if any(each.returncode is None for each in self.processes.values()):
-            self.touch()
-        else:
-            self.end(TIMED_OUT, f"idle for {limit_s:g} s")
-
-    def running(self) -> Container:
-        """Its container.
-
-        Raises:
-            ConflictError: it has ended.
-        """
-        if self.container is None or self._ending.done():
-            raise ConflictError(f"sandbox {self.id} has ended")
-        return self.container
-
-    def networked(self) -> NetworkPolicy:
-        """Its network policy.
-
-        Raises:
-            ConflictError: it has ended, or has no network.
-        """
-        self.running()
-        if self.policy is None:
-            raise ConflictError(
-                f"sandbox {self.id} has no network",
-                hint="instead of block_network, begin with outbound_cidr_allowlist=[]",
-            )
-        return self.policy
-
-    async def gate(self, port: int, new: AbstractAsyncContextManager[Tunnel]) -> Tunnel:
-        """Where connect tokens for a port are taken; ``new`` is entered if there is no such place.
-
-        Raises:
-            ConflictError: it has ended.
-            ResourceExhaustedError: it has GATES_MAX.
-        """
-        async with self.changing:
-            self.running()
-            if port not in self._gates:
-                if len(self._gates) >= GATES_MAX:
-                    raise ResourceExhaustedError(
-                        f"sandbox {self.id} has connect tokens for {GATES_MAX} ports already"
-                    )
-                self._gates[port] = await self.stack.enter_async_context(new)
-            return self._gates[port]
-
-    async def with_mounts(self, work: Callable[[Mounts], Awaitable[T]]) -> T:
-        """Do something with its mounts, alone and to its end, also if the client goes.
-
-        Raises:
-            ConflictError: it has ended.
-        """
-
-        async def alone() -> T:
-            async with self.changing:
-                self.running()
-                self.touch()
-                assert self.mounts is not None, self.id
-                return await work(self.mounts)
-
-        return await asyncio.shield(alone())
-
-    async def exec(self, request: ProcessRequest) -> SandboxProcess:
-        """Start a command.
-
-        Raises:
-            ConflictError: the sandbox has ended.
-            ResourceExhaustedError: PROCESSES_MAX run.
-            ContainerStartError: there is no such program.
-        """
-        container = self.running()
-        self.touch()
-        if sum(each.returncode is None for each in self.processes.values()) >= PROCESSES_MAX:
-            raise ResourceExhaustedError(f"sandbox {self.id} runs {PROCESSES_MAX} commands already")
-        size = (request.rows, request.columns) if request.tty else None
-        made = await container.exec(request.args, env=request.env, cwd=request.workdir, tty=size)
-        process = SandboxProcess(request, made)
-        if self._tasks is None or self._ending.done():
-            await made.close()
-            raise ConflictError(f"sandbox {self.id} has ended")
-        self._keep(process)
-        self._tasks.create_task(process.live(), name=f"process {process.id}")
-        return process
-
-    def _keep(self, process: SandboxProcess) -> None:
-        self.processes[process.id] = process
-        ended = [key for key, each in self.processes.items() if each.returncode is not None]
-        for key in ended[:-ENDED_PROCESSES_MAX]:
-            del self.processes[key]
-
-    def process(self, process_id: str) -> SandboxProcess:
-        """One of its commands; ``main`` is its own.
-
-        Raises:
-            NotFoundError: there is none of this id (any more).
-        """
-        if not self._ending.done():
-            self.touch()
-        found = self.main if process_id == "main" else self.processes.get(process_id)
-        if found is None:
-            raise NotFoundError(f"sandbox {self.id} has no command {process_id} (any more)")
-        return found
-
-    async def live(self, container: Container) -> Ending:
-        """Run its command, and the others, until something ends it."""
-        self.container = container
-        timeout_s = self.request.timeout_s
-        loop = asyncio.get_running_loop()
-        reason = f"its time of {timeout_s:g} s is over"
-        timer = loop.call_later(timeout_s, self.end, TIMED_OUT, reason)
-        try:
-            async with asyncio.TaskGroup() as self._tasks:
-                self._tasks.create_task(self._watch(container))
-                dns = self._tasks.create_task(self.policy.serve_dns()) if self.policy else None
-                if self.request.args:
-                    command = ProcessRequest(args=self.request.args, tty=self.request.tty)
-                    self.main = await self.exec(command)
-                    self._tasks.create_task(self._follow(self.main))
-                self.touch()
-                self.ready.set_result(None)
-                ending = await asyncio.shield(self._ending)
-                container.kill()
-                if dns is not None:
-                    dns.cancel()
-        finally:
-            timer.cancel()
-            if self._idle is not None:
-                self._idle.cancel()
-        async with self.changing:
-            return ending
-
-    async def _watch(self, container: Container) -> None:
-        """PID 1 only waits: when it ends, something killed the whole container."""
-        ended = await container.wait()
-        self.end(TERMINATED, "out of memory" if ended.oom else "its container was killed")
-
-    async def _follow(self, main: SandboxProcess) -> None:
-        self.end(await main.wait(), "its command ended")
 
 
 class _Silent:
@@ -323,7 +98,11 @@ class Sandboxes:
         limits: LimitsConfig,
         tunnels: Tunnels,
         attachments: Attachments,
+        survivors: Sequence[KeptSandbox],
+        open_gate: Callable[[Tunnels, Sandbox, int], AbstractAsyncContextManager[Tunnel]],
     ) -> None:
+        self._survivors = survivors
+        self._open_gate = open_gate
         self._runtime = runtime
         self._fs = fs
         self._manifests = manifests
@@ -338,12 +117,15 @@ class Sandboxes:
         self._ended: OrderedDict[str, Sandbox] = OrderedDict()
         self._tasks: asyncio.TaskGroup | None = None
         self._unrecorded: list[EndSandbox] = []
+        self.adopted = asyncio.Event()
+        """Set when those of an earlier daemon can be used; that needs no leader."""
         self.begun = asyncio.Event()
-        """Set when the state knows that those of an earlier daemon have ended."""
+        """Set when the state knows which ones of an earlier daemon have ended."""
 
     async def run(self) -> None:
         """Carry sandboxes until this is cancelled; they end then."""
         async with asyncio.TaskGroup() as tasks:
+            await self._adopt_all(tasks)
             await self._forget_earlier()
             self._tasks = tasks
             self.begun.set()
@@ -355,13 +137,26 @@ class Sandboxes:
             finally:
                 self._tasks = None
 
+    async def _adopt_all(self, tasks: asyncio.TaskGroup) -> None:
+        shim = self._runtime.shim
+        for kept in self._survivors:
+            sandbox = self._running[kept.spec.id] = Sandbox(
+                kept.spec.id, kept.request, kept.image, kept.config, kept.spec.isolation, shim
+            )
+            tasks.create_task(self._live(sandbox, kept), name=f"sandbox {sandbox.id}")
+        await asyncio.gather(*(s.ready for s in self._running.values()), return_exceptions=True)
+        for name in list(shim.found):
+            shim.forget(name)
+        self.adopted.set()
+
     async def _forget_earlier(self) -> None:
-        """Note that what an earlier daemon of this host ran has ended."""
+        """Note that what an earlier daemon of this host ran has ended, unless it went on."""
         lost = EndSandboxes(
             at_us=self._clock.wall_us(),
             host_id=self._host_id,
             returncode=TERMINATED,
             reason="hostd was restarted",
+            spared=tuple(kept.spec.id for kept in self._survivors),
         )
         while True:
             try:
@@ -433,7 +228,7 @@ class Sandboxes:
             )
         config = (await asyncio.to_thread(self._manifests.manifest, image)).config
         isolation = await self._isolation(request)
-        sandbox = Sandbox(new_id("sb"), request, image, config, isolation)
+        sandbox = Sandbox(new_id("sb"), request, image, config, isolation, self._runtime.shim)
         self._running[sandbox.id] = sandbox
         try:
             await self._record(sandbox)
@@ -477,27 +272,13 @@ class Sandboxes:
         )
         await self._store.propose(record)
 
-    async def _live(self, sandbox: Sandbox) -> None:
+    async def _live(self, sandbox: Sandbox, kept: KeptSandbox | None = None) -> None:
         """The whole life of one; a failure is its creator's, or ends it."""
         ending = Ending(TERMINATED, "it could not be started")
         try:
-            async with sandbox.stack as stack:
-                root = await self._fs.mount_rootfs(
-                    sandbox.id,
-                    [sandbox.image],
-                    plain_upper=True,
-                    is_shifted=sandbox.may_shift,
-                )
-                stack.push_async_callback(self._fs.unmount_rootfs, root)
-                sandbox.root = root
-                container = await self._create_container(sandbox, root)
-                sandbox.files = await asyncio.to_thread(
-                    Files.of, root.path, sandbox.config.user, root.first_id
-                )
-                await self._connect(sandbox, container.address)
-                await container.start()
-                assert sandbox.mounts is not None, sandbox.id
-                await sandbox.mounts.begin(container, self._attachments)
+            async with sandbox.stack:
+                container = await (self._adopt(sandbox, kept) if kept else self._start(sandbox))
+                sandbox.keep = self._keep
                 ending = await sandbox.live(container)
         except* Error as group:
             error = _first(group)
@@ -513,21 +294,92 @@ class Sandboxes:
             await asyncio.shield(self._record_end(sandbox, ending))
             sandbox.gone.set()
 
+    async def _start(self, sandbox: Sandbox) -> Container:
+        root = sandbox.root = await self._fs.mount_rootfs(
+            sandbox.id, [sandbox.image], plain_upper=True, is_shifted=sandbox.may_shift
+        )
+        sandbox.stack.push_async_callback(self._fs.unmount_rootfs, root)
+        container = await self._create_container(sandbox, root)
+        sandbox.files = await asyncio.to_thread(
+            Files.of, root.path, sandbox.config.user, root.first_id
+        )
+        await self._connect(sandbox, container.address)
+        await container.start()
+        assert sandbox.mounts is not None, sandbox.id
+        await sandbox.mounts.begin(container, self._attachments)
+        return container
+
+    async def _adopt(self, sandbox: Sandbox, kept: KeptSandbox) -> Container:
+        """Get what ``_start`` made under an earlier daemon."""
+        stack, given = sandbox.stack, sandbox.request.mounts
+        sandbox.spec, sandbox.key, sandbox.deadline_s = kept.spec, kept.key, kept.deadline_s
+        root = sandbox.root = self._fs.adopt_rootfs(sandbox.id)
+        for name in (sandbox.id, *kept.places.images.values()):
+            if (each := self._fs.adopt_rootfs(name)) is not None:
+                stack.push_async_callback(self._fs.unmount_rootfs, each)
+        stack.push_async_callback(self._attachments.detach, sandbox.id)
+        mounts = self._mounts(sandbox, root) if root is not None else None
+        container = await self._runtime.adopt(kept.container, _Silent(), kept.spec)
+        stack.push_async_callback(self._delete, container)
+        if not root or not mounts or (given and not self._attachments.is_whole(sandbox.id)):
+            raise ConflictError("its files were lost while hostd was away")
+        await mounts.adopt(kept.places, container, self._attachments)
+        user, first_id = container.user, root.first_id
+        sandbox.files = Files(root.path, first_id + user.uid, first_id + user.gid, first_id)
+        await self._connect(sandbox, container.address, kept.policy)
+        sandbox.container = container
+        for port in kept.gates:
+            await sandbox.gate(port, self._open_gate(self._tunnels, sandbox, port))
+        sandbox.processes.update((p.id, p) for p in adopt_processes(self._runtime.shim, sandbox.id))
+        sandbox.main = sandbox.processes.get(kept.main)
+        if kept.main and sandbox.main is None:
+            sandbox.end(TERMINATED, "its command was lost while hostd was away")
+        return container
+
+    def _keep(self, sandbox: Sandbox) -> None:
+        assert sandbox.spec is not None, sandbox.id
+        assert sandbox.mounts is not None, sandbox.id
+        kept = KeptSandbox(
+            host_id=self._host_id,
+            container=self._runtime.keepsake(sandbox.running()),
+            spec=sandbox.spec,
+            request=sandbox.request,
+            image=sandbox.image,
+            config=sandbox.config,
+            deadline_s=sandbox.deadline_s,
+            main=sandbox.main.id if sandbox.main else "",
+            places=sandbox.mounts.kept,
+            policy=sandbox.policy.kept if sandbox.policy else None,
+            key=sandbox.key,
+            gates=list(sandbox.gates),
+        )
+        keep(self._runtime.shim, kept)
+
+    async def _delete(self, container: Container) -> None:
+        self._runtime.shim.drop(container.id)  # PID 1 does not end while a command is a zombie.
+        await container.delete()
+
+    def _mounts(self, sandbox: Sandbox, root: RootFS) -> Mounts:
+        follows = sandbox.isolation == "gvisor"
+        sandbox.mounts = Mounts(
+            self._fs, Part(sandbox.image, root), given=sandbox.request.mounts, is_propagated=follows
+        )
+        sandbox.stack.push_async_callback(sandbox.mounts.close)
+        return sandbox.mounts
+
     async def _create_container(self, sandbox: Sandbox, root: RootFS) -> Container:
         stack, follows = sandbox.stack, sandbox.isolation == "gvisor"
         spec = sandbox.spec = self._spec(sandbox, root, await self._attach(sandbox, stack))
-        mounts = sandbox.mounts = Mounts(
-            self._fs, Part(sandbox.image, root), given=sandbox.request.mounts, is_propagated=follows
-        )
-        stack.push_async_callback(mounts.close)
-        live = await asyncio.to_thread(mounts.prepare)
+        live = await asyncio.to_thread(self._mounts(sandbox, root).prepare)
         binds = [each for each in spec.mounts if each.target not in live]
         spec = replace(spec, mounts=binds, follows=follows)
         container = await self._runtime.create(spec, _Silent())
-        stack.push_async_callback(container.delete)
+        stack.push_async_callback(self._delete, container)
         return container
 
-    async def _connect(self, sandbox: Sandbox, address: str | None) -> None:
+    async def _connect(
+        self, sandbox: Sandbox, address: str | None, kept: KeptPolicy | None = None
+    ) -> None:
         """Its network policy and its tunnels, before anything runs in it."""
         request = sandbox.request
         if address is None:
@@ -542,13 +394,16 @@ class Sandboxes:
         )
         sandbox.stack.callback(policy.close)
         sandbox.stack.push_async_callback(self.note_denials)
-        await policy.set_outbound(
-            OutboundPolicy(
-                cidr_allowlist=request.cidr_allowlist, domain_allowlist=request.domain_allowlist
-            )
+        outbound = OutboundPolicy(
+            cidr_allowlist=request.cidr_allowlist, domain_allowlist=request.domain_allowlist
         )
+        await policy.restore(kept or KeptPolicy(outbound))
+        policy.changed = sandbox.changed
         for port, kind in request.tunnels.items():
-            tunnel = self._tunnels.open(address, port, kind=kind, admits=policy.admits)
+            name = f"{sandbox.id}/port-{port}"
+            tunnel = self._tunnels.open(
+                address, port, kind=kind, admits=policy.admits, lasts_as=name
+            )
             sandbox.tunnels.append(await sandbox.stack.enter_async_context(tunnel))
 
     async def _record_end(self, sandbox: Sandbox, ending: Ending) -> None:
@@ -597,6 +452,7 @@ class Sandboxes:
             network="none" if request.block_network else "bridge",
             isolation=sandbox.isolation,
             first_id=root.first_id,
+            outlives=True,
         )
 
     async def snapshot(self, sandbox: Sandbox, wanted: SnapshotRequest) -> ImageId:

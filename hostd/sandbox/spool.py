@@ -37,6 +37,10 @@ class Spool:
         """How many bytes were written."""
         return self._begin + len(self._data)
 
+    def restore(self, begin: int, data: bytes) -> None:
+        """Begin with what another one had kept, from the byte of this number on."""
+        self._begin, self._data = begin, bytearray(data)
+
     async def write(self, data: bytes) -> None:
         """Add bytes; waits for readers that are more than half of the room behind."""
         while self._readers and self.end - min(self._readers.values()) > self._bytes_max // 2:

@@ -77,6 +77,12 @@ def repeat(client: Client, act: Callable[[], T]) -> T:
             return answer
 
 
+def ask_reached(client: Client, path: str) -> Any:
+    """GET something that a host has told of before, so that it is waited for when it is away."""
+    _reached.add(client)
+    return ask(client, "GET", path)
+
+
 def request_id() -> str:
     """A new name for one operation."""
     return new_id("rq")

@@ -8,7 +8,8 @@ import threading
 from contextlib import suppress
 from typing import TYPE_CHECKING, Union
 
-from hostd.errors import Error, InvalidError, TimeoutError
+from hostd.errors import ConnectionError, Error, InvalidError, TimeoutError
+from hostd.sdk.asking import ask_reached
 from hostd.sdk.twin import both
 
 if TYPE_CHECKING:
@@ -19,6 +20,8 @@ if TYPE_CHECKING:
 
 WAIT_S = 50
 """Of one request; the host answers after 55 s at the latest."""
+LOSSES_MAX = 100
+"""Of connections while one stream is read; the host answered in between each time."""
 Text = Union[str, bytes]
 
 
@@ -91,7 +94,8 @@ class StreamReader:
         return rest
 
     def _pieces(self) -> Iterator[bytes]:
-        """The bytes as they come; asks again when the command was silent for long."""
+        """The bytes as they come; asks again after a long silence, or a restart of the host."""
+        losses = 0
         if self._kind != StreamType.PIPE:
             raise InvalidError(
                 f"output that goes to {self._kind.name} cannot be read", hint="use StreamType.PIPE"
@@ -102,6 +106,12 @@ class StreamReader:
                     self._taken += len(piece)
                     yield piece
             except TimeoutError:
+                continue
+            except ConnectionError:
+                losses += 1
+                if losses > LOSSES_MAX:
+                    raise
+                ask_reached(self._client, self._path.rpartition("/")[0])
                 continue
             return
 
@@ -195,6 +205,6 @@ class ContainerProcess:
 
     def _ask(self, wait_s: int) -> int | None:
         if self._returncode is None:
-            info = self._client.request("GET", f"{self._path}?wait_s={wait_s}")
+            info = ask_reached(self._client, f"{self._path}?wait_s={wait_s}")
             self._returncode = info["returncode"]
         return self._returncode

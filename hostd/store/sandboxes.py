@@ -73,6 +73,8 @@ class EndSandboxes(Change, frozen=True, kw_only=True):
     host_id: HostId
     returncode: int
     reason: str
+    spared: tuple[str, ...] = ()
+    """Except these, which outlived it."""
 
 
 # --- what they do ---------------------------------------------------------------------------------
@@ -129,10 +131,11 @@ def _end(db: sqlite3.Connection, _index: int, command: EndSandbox) -> object:
 
 def _end_all(db: sqlite3.Connection, _index: int, command: EndSandboxes) -> int:
     """How many there were."""
+    spared = msgspec.json.encode(command.spared).decode()
     return db.execute(
         "UPDATE sandboxes SET ended_at_us = ?, returncode = ?, reason = ?"
-        " WHERE host_id = ? AND ended_at_us IS NULL",
-        (command.at_us, command.returncode, command.reason, command.host_id),
+        " WHERE host_id = ? AND ended_at_us IS NULL AND id NOT IN (SELECT value FROM json_each(?))",
+        (command.at_us, command.returncode, command.reason, command.host_id, spared),
     ).rowcount
 
 

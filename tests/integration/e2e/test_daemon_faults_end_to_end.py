@@ -9,6 +9,7 @@ import sys
 import time
 from pathlib import Path
 
+import psutil
 import pytest
 
 import hostd
@@ -285,7 +286,7 @@ def test_a_clean_stop_leaves_nothing_behind(program):
         assert fs_server_pids(daemon) == []
 
 
-def test_a_killed_daemons_sandboxes_have_ended_and_leave_nothing(own_daemon):
+def test_sandboxes_that_lost_their_daemon_and_its_shim_have_ended_and_leave_nothing(own_daemon):
     client = own_daemon.client()
     kinds = ["runc", "gvisor"] if shutil.which("runsc") else ["runc"]
     lost = [
@@ -294,7 +295,11 @@ def test_a_killed_daemons_sandboxes_have_ended_and_leave_nothing(own_daemon):
     ]
     for sandbox in lost:
         sandbox.mount_image("/mnt/work", hostd.Image.from_scratch())
+    children = psutil.Process(own_daemon.process.pid).children()
+    living = (each for each in children if each.status() != psutil.STATUS_ZOMBIE)
+    (shim,) = (each for each in living if "shim_program" in str(each.cmdline()))
     own_daemon.kill9()
+    shim.kill()
     own_daemon.start()
     commands = [path.read_bytes() for path in Path("/proc").glob("[0-9]*/cmdline") if path.exists()]
     for sandbox in lost:

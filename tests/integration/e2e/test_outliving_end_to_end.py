@@ -3,23 +3,27 @@
 import ast
 import io
 import re
+import shutil
 import signal
+import ssl
 import subprocess
 import sys
 import time
 import urllib.request
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 import hostd
 from hostd.errors import Error
+from hostd.runtime.naming import Names
 from hostd.runtime.survivors import read_survivors
 from tests.daemon_process import DaemonProcess, free_port, shared_data_dir
 from tests.integration.e2e.conftest import PROGRAMS
 
 PROGRAM = PROGRAMS / "training.py"
-SECONDS = 8.0
-"""Should a busy machine need longer for the restarts, answers wait for the daemon instead."""
+SECONDS = 500.0
+"""At most: the test tells it when to stop."""
 
 
 def until(condition, what):
@@ -64,6 +68,8 @@ def plain_functions(daemon):
     before = until(lambda: len(found := busy(daemon) - others) == 3 and found, "nothing runs")
     yield
     yield
+    for container in before:
+        (daemon.run_dir / "rootfs" / container / "enough").touch()
     out, errors = run.communicate(timeout=90)
     assert run.returncode == 0, errors
     results = [ast.literal_eval(out.partition("result ")[2]), spawned.get(timeout=60)]
@@ -116,11 +122,69 @@ def other_functions(daemon, gate):
     until(lambda: {each.path for each in volume.listdir("/")} == files, "no last commit")
 
 
+def sandbox(daemon, isolation):
+    """Its files, mounts, ports, network policy, and commands with their streams and exit status."""
+    volume = hostd.Volume.from_name(f"surviving-{isolation}", create_if_missing=True)
+    box = hostd.Sandbox.create(
+        "sh", "-c", "read code; echo last > /data/last; exit $code", isolation=isolation,
+        volumes={"/data": volume}, env={"WORD": "kept"}, unencrypted_ports=[8080],
+        outbound_cidr_allowlist=["198.51.100.7/32"],
+    )  # fmt: skip
+    ended = box.exec("sh", "-c", "mkdir /own; echo file | tee /own/file; exit 3")
+    assert ended.wait() == 3
+    box.mount_image("/copy", box.snapshot_directory("/own"))
+    server = box.exec("python3", "-u", "-m", "http.server", "-d", "/own", "8080")
+    script = (
+        "echo before; until [ -e /own/away ]; do sleep .05; done; echo away; rm /own/away; exit 4"
+    )
+    ending = box.exec("sh", "-c", script)
+    cat, terminal = box.exec("cat"), box.exec("sh", "-c", "read code; exit $code", pty=True)
+    assert "Serving" in next(server.stdout)
+    assert next(ending.stdout) == "before\n"
+    address, token = box.tunnels()[8080].tcp_socket, box.create_connect_token()
+    late = box.exec("sleep", "600", timeout=5)
+    yield
+    away = daemon.run_dir / "rootfs" / box.object_id / "own" / "away"
+    away.touch()
+    until(lambda: not away.exists(), "its commands do not go on without a daemon")
+    with ThreadPoolExecutor(1) as pool:
+        waiting = pool.submit(lambda: (list(ending.stdout), ending.wait()))
+        yield
+        assert waiting.result() == (["away\n"], 4)
+    assert (ended.stdout.read(), late.wait()) == ("file\n", -1)
+    assert box.exec("sh", "-c", "echo $WORD; cat /copy/file").stdout.read() == "kept\nfile\n"
+    box.unmount_image("/copy")
+    box.mount_image("/copy", box.snapshot_directory("/own"))
+    with volume.batch_upload() as batch:
+        batch.put_file(io.BytesIO(b"theirs"), "new")
+    box.reload_volumes()
+    with box.open("/own/more", "w") as file:
+        file.write(box.exec("cat", "/data/new", "/copy/file").stdout.read())
+    assert box.exec("test", "-O", "/own/more").wait() == 0
+    urls = ["http://{}:{}/more".format(*address), f"{token.url}/more"]
+    for url in urls:
+        request = urllib.request.Request(url, headers={"Authorization": f"Bearer {token.token}"})
+        context = ssl._create_unverified_context()
+        with urllib.request.urlopen(request, timeout=60, context=context) as answer:
+            assert answer.read() == b"theirsfile\n"
+    listing = ["nft", "list", "table", "inet", Names.of(daemon.run_dir).nft_table]
+    assert b"198.51.100.7" in subprocess.check_output(listing)
+    for process, text in ((cat, "typed"), (terminal, "5\n"), (box, "6\n")):
+        process.stdin.write(text)
+        process.stdin.write_eof()
+        process.stdin.drain()
+        process.wait()
+    assert (cat.stdout.read(), terminal.returncode, box.returncode) == ("typed", 5, 6)
+    assert b"".join(volume.read_file("last")) == b"last\n"
+
+
 def test_work_outlives_a_daemon_that_is_killed_and_one_that_is_restarted(monkeypatch, tmp_path):
     settings = {"runtime.host_directories": tmp_path, "web.listen": f"127.0.0.1:{free_port()}"}
     with DaemonProcess(shared_data_dir(), **settings) as daemon:
         monkeypatch.setenv("HOSTD_SOCKET", str(daemon.socket))
-        kinds = [other_functions(daemon, tmp_path), plain_functions(daemon)]
+        isolations = ["runc", "gvisor"] if shutil.which("runsc") else ["runc"]
+        kinds = [sandbox(daemon, isolation) for isolation in isolations]
+        kinds += [other_functions(daemon, tmp_path), plain_functions(daemon)]
         for kind in kinds:
             next(kind)
         daemon.kill9()

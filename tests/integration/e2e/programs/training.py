@@ -15,7 +15,7 @@ def train(seconds: float) -> dict:
     runs.append(seconds)
     end = time.monotonic() + seconds
     step = 0
-    while time.monotonic() < end:
+    while time.monotonic() < end and not os.path.exists("/enough"):
         print("step", step, flush=True)
         step += 1
         time.sleep(0.02)

@@ -1,0 +1,136 @@
+"""The shim: the parent of commands in sandboxes, which outlives the daemon.
+
+``shim_program.py SECONDS``, with a listening socket as standard input. Only its parent can keep
+the exit status of a process, and pipes and terminals close with their last descriptor. So this
+process starts the commands, leaves them as zombies until the daemon has seen their end, and holds
+copies of descriptors. No output passes through it. Standard library only.
+
+Each message is a JSON array with descriptors. An upgraded daemon talks to the old shim, so they
+never change their meaning.
+
+    ["spawn", name, args, env]   three standard streams and a pipe, which gets the pid or -errno;
+                                 no new zombie is reaped until "hold" or "drop" of that name
+    ["hold", name, pid]          keep these descriptors, and the zombie of this pid (0: none)
+    ["drop", name]               undo it, also for all names that begin with "name/"
+    ["list"]                     answer [name, pid] with the descriptors for all that is held, and
+                                 then ["", own pid]
+
+When no daemon was there for SECONDS, the shim kills the processes whose pidfds it holds, and ends.
+"""
+
+import contextlib
+import ctypes
+import json
+import os
+import resource
+import select
+import signal
+import socket
+import sys
+from pathlib import Path
+
+MESSAGE_BYTES_MAX = 65_536
+DESCRIPTORS_MAX = 8
+PR_SET_CHILD_SUBREAPER = 36
+
+
+def receive(connection: socket.socket) -> tuple[bytes, list[int]]:
+    """The next message, empty at the end, and its descriptors, which no child inherits."""
+    room = socket.CMSG_LEN(4 * DESCRIPTORS_MAX)
+    data, more, _, _ = connection.recvmsg(MESSAGE_BYTES_MAX, room, socket.MSG_CMSG_CLOEXEC)
+    return data, [fd for _, _, rights in more for fd in memoryview(rights).cast("i")]
+
+
+class Holdings:
+    """Descriptors and children."""
+
+    def __init__(self) -> None:
+        self.held: dict[str, tuple[int, list[int]]] = {}
+        self._spawning: set[str] = set()
+        self._zombies: dict[int, set[str]] = {}
+        """By pid, the spawns that it may belong to."""
+
+    def serve(self, daemon: socket.socket, signals: int) -> None:
+        """Obey one daemon until it has gone."""
+        self._spawning.clear()
+        poll = select.poll()
+        poll.register(daemon, select.POLLIN)
+        poll.register(signals, select.POLLIN)
+        while True:
+            self._reap()
+            if signals in dict(poll.poll()):
+                os.read(signals, 4096)
+                continue
+            data, fds = receive(daemon)
+            if not data:
+                return
+            self._obey(daemon, data, fds)
+
+    def _obey(self, daemon: socket.socket, data: bytes, fds: list[int]) -> None:
+        match json.loads(data):
+            case ["spawn", name, args, env]:
+                self._spawning.add(name)
+                with contextlib.suppress(BrokenPipeError):
+                    os.write(fds[3], b"%d" % _spawn(args, env, fds[:3]))
+            case ["hold", name, pid]:
+                self._spawning.discard(name)
+                self.held[name], fds = (pid, fds), self.held.get(name, (0, []))[1]
+            case ["drop", name]:
+                self._spawning.discard(name)
+                for each in [n for n in self.held if n == name or n.startswith(f"{name}/")]:
+                    fds += self.held.pop(each)[1]
+            case ["list"]:
+                for name, (pid, held) in self.held.items():
+                    socket.send_fds(daemon, [json.dumps([name, pid]).encode()], held)
+                daemon.send(json.dumps(["", os.getpid()]).encode())
+            case _:
+                pass  # Of a later version.
+        for fd in fds:
+            os.close(fd)
+
+    def _reap(self) -> None:
+        """Collect the zombies that nobody will ask about."""
+        children = Path(f"/proc/self/task/{os.getpid()}/children").read_text().split()
+        for pid in set(map(int, children)) - {pid for pid, _ in self.held.values()}:
+            if os.waitid(os.P_PID, pid, os.WEXITED | os.WNOHANG | os.WNOWAIT) is None:
+                continue
+            if self._zombies.setdefault(pid, set(self._spawning)).isdisjoint(self._spawning):
+                os.waitpid(pid, 0)
+                del self._zombies[pid]
+
+    def kill_all(self) -> None:
+        """Kill the processes whose pidfds are held."""
+        for _, fds in self.held.values():
+            for fd in fds:
+                with contextlib.suppress(OSError):  # Most are something else.
+                    signal.pidfd_send_signal(fd, signal.SIGKILL)
+
+
+def _spawn(args: list[str], env: dict[str, str], stdio: list[int]) -> int:
+    actions = [(os.POSIX_SPAWN_DUP2, fd, target) for target, fd in enumerate(stdio)]
+    ignored = (signal.SIGPIPE, signal.SIGXFSZ)
+    try:
+        return os.posix_spawnp(
+            args[0], args, env, file_actions=actions, setsid=True, setsigdef=ignored
+        )
+    except OSError as error:
+        return -(error.errno or 1)
+
+
+def main(wait_s: float) -> None:
+    """Serve one daemon after the other."""
+    ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
+    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
+    signals, wake = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+    signal.set_wakeup_fd(wake, warn_on_full_buffer=False)
+    signal.signal(signal.SIGCHLD, lambda *_: None)
+    listener, holdings = socket.socket(fileno=0), Holdings()
+    while select.select([listener], [], [], wait_s if holdings.held else 0)[0]:
+        with listener.accept()[0] as daemon, contextlib.suppress(ConnectionError):
+            holdings.serve(daemon, signals)
+    holdings.kill_all()
+
+
+if __name__ == "__main__":
+    main(float(sys.argv[1]))

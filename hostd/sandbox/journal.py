@@ -1,0 +1,79 @@
+"""What the next daemon must know of a command, in a file in memory that the shim holds.
+
+    header | ring of stdout | ring of stderr | what the command is
+
+The rings have what the spools keep. Pages that were never written cost nothing.
+"""
+
+from __future__ import annotations
+
+import os
+import struct
+
+import msgspec
+
+from hostd.sandbox.spool import BYTES_MAX
+
+_HEADER = struct.Struct("<QQ?i")
+"""Bytes written to stdout and to stderr, whether it has ended, its return code."""
+_COMMAND_AT = _HEADER.size + 2 * BYTES_MAX
+
+
+class Command(msgspec.Struct, frozen=True, kw_only=True):
+    """What a command is."""
+
+    id: str
+    args: list[str]
+    deadline_s: float | None
+    """On the host's monotonic clock."""
+    is_piped: tuple[bool, bool] = (True, True)
+    """Whether stdout and stderr are kept."""
+
+
+def memory_file(data: bytes, at: int = 0) -> int:
+    """The descriptor of a file without a name that has these bytes."""
+    fd = os.memfd_create("hostd-sandbox", os.MFD_CLOEXEC)
+    os.pwrite(fd, data, at)
+    return fd
+
+
+def content(fd: int, at: int = 0) -> bytes:
+    """Undo ``memory_file``."""
+    return os.pread(fd, os.fstat(fd).st_size - at, at)
+
+
+class Journal:
+    """Of one command; streams are 0 for stdout and 1 for stderr. It owns the descriptor."""
+
+    def __init__(self, fd: int) -> None:
+        self.fd = fd
+        self.command = msgspec.msgpack.decode(content(fd, _COMMAND_AT), type=Command)
+        out, err, has_ended, returncode = _HEADER.unpack(os.pread(fd, _HEADER.size, 0))
+        self._ends: list[int] = [out, err]
+        self.returncode: int | None = returncode if has_ended else None
+
+    @classmethod
+    def new(cls, command: Command) -> Journal:
+        """Of a command that has written nothing yet."""
+        return cls(memory_file(msgspec.msgpack.encode(command), _COMMAND_AT))
+
+    def write(self, stream: int, data: bytes) -> None:
+        """Add a piece of output, of at most BYTES_MAX."""
+        ring, at = _HEADER.size + stream * BYTES_MAX, self._ends[stream] % BYTES_MAX
+        os.pwrite(self.fd, data[: BYTES_MAX - at], ring + at)
+        if rest := data[BYTES_MAX - at :]:
+            os.pwrite(self.fd, rest, ring)
+        self._ends[stream] += len(data)
+        os.pwrite(self.fd, _HEADER.pack(*self._ends, False, 0), 0)
+
+    def read(self, stream: int) -> tuple[int, bytes]:
+        """The number of the first byte that is kept, and all from there on."""
+        end = self._ends[stream]
+        data = os.pread(self.fd, min(end, BYTES_MAX), _HEADER.size + stream * BYTES_MAX)
+        at = end % BYTES_MAX
+        return end - len(data), data[at:] + data[:at]
+
+    def close(self, returncode: int) -> None:
+        """The command has ended."""
+        os.pwrite(self.fd, _HEADER.pack(*self._ends, True, returncode), 0)
+        os.close(self.fd)
