@@ -80,7 +80,7 @@ async def decisions_per_s(hosts: int, inputs: int) -> float:
     """From the first input to the last answer; of processor time, whoever else is busy."""
     here, *others = [HostId(new_id("ho")) for _ in range(hosts)]
     rows = {name: SimpleNamespace(state="active") for name in (here, *others)}
-    cluster: Any = SimpleNamespace(host_id=here, peers=Hosts(others), hosts=rows)
+    cluster: Any = SimpleNamespace(host_id=here, peers=Hosts(others), hosts=rows, leads=False)
     capacity = Resources(cpu=CORES, memory_mib=MEMORY_MIB)
     launcher: Any = EchoLauncher()
     everywhere = ClusterLauncher(launcher, cluster, capacity=capacity, containers_max=100)
@@ -89,7 +89,6 @@ async def decisions_per_s(hosts: int, inputs: int) -> float:
         places=everywhere,
         clock=SystemClock(),
         limits=LimitsConfig(containers_max=100),
-        capacity=capacity,
     )
     async with asyncio.TaskGroup() as tasks:
         running = tasks.create_task(everywhere.run())

@@ -15,6 +15,7 @@ import statistics
 import time
 from collections import deque
 from collections.abc import Sequence
+from types import SimpleNamespace
 
 from hostd.clock import SystemClock
 from hostd.config import LimitsConfig
@@ -22,6 +23,8 @@ from hostd.ids import AppId, CallId, ContainerId, FunctionId, ImageId, new_id
 from hostd.model import FunctionDefinition, FunctionSpec, InputTimings, RunnerInput
 from hostd.runtime.events import ContainerEvents
 from hostd.scheduler import Scheduler
+from hostd.scheduler.cluster_launcher import ClusterLauncher
+from hostd.scheduler.service import host_capacity
 
 TIMINGS = InputTimings(input_load_us=2, run_us=3, output_store_us=2)
 OK = (b"\x80\x04K\x01.",)
@@ -59,6 +62,7 @@ class EchoContainer:
 class EchoLauncher:
     def __init__(self) -> None:
         self.containers: list[EchoContainer] = []
+        self.survivors: dict[ContainerId, object] = {}
 
     def launch(
         self,
@@ -88,8 +92,14 @@ class CountingSink:
 
 async def _scheduler(containers: int) -> tuple[Scheduler, EchoLauncher, FunctionId]:
     launcher = EchoLauncher()
+    cluster = SimpleNamespace(host_id="ho-1", peers=None, hosts={})
+    here = ClusterLauncher(launcher, cluster, capacity=host_capacity(), containers_max=containers)
     scheduler = Scheduler(
-        launcher=launcher, clock=SystemClock(), limits=LimitsConfig(), starts_max=containers
+        launcher=here,
+        places=here,
+        clock=SystemClock(),
+        limits=LimitsConfig(),
+        starts_max=containers,
     )
     app_id = AppId(new_id("ap"))
     spec = FunctionSpec(

@@ -348,10 +348,9 @@ class Assembly:
         ):
             self.cluster.offer(register)
 
-    def _services(self) -> Services:
+    def _make_sandboxes(self, tls: PeopleTLS) -> tuple[Sandboxes, Tunnels]:
         listen = self.config.web.listen.rpartition(":")[0] or "127.0.0.1"
         is_any = listen in ANY_ADDRESS
-        tls = PeopleTLS(self.config, self.cluster, self.clock)
         tunnels = Tunnels(
             listen,
             tls,
@@ -372,6 +371,11 @@ class Assembly:
             survivors=self.sandboxes,
             open_gate=open_gate,
         )
+        return sandboxes, tunnels
+
+    def _services(self) -> Services:
+        tls = PeopleTLS(self.config, self.cluster, self.clock)
+        sandboxes, tunnels = self._make_sandboxes(tls)
         metrics = Metrics(
             clock=self.clock,
             scheduler=self.scheduler,

@@ -35,7 +35,6 @@ from hostd.scheduler.allocation import LAUNCHING, Advanced, BecameReady, Phase
 from hostd.scheduler.answers import Answers
 from hostd.scheduler.apps import Apps
 from hostd.scheduler.calls import Call, Cause, Input, InputPhase
-from hostd.scheduler.capacity import Resources
 from hostd.scheduler.container import Container
 from hostd.scheduler.dispatch import Pool
 from hostd.scheduler.explain import span
@@ -65,18 +64,17 @@ _STREAMS: dict[str, Literal["stdout", "stderr", "system"]] = {
 class Engine:
     """Runs inputs in containers."""
 
-    def __init__(  # noqa: PLR0913 - what it works with, handed in by the service
+    def __init__(
         self,
         *,
         launcher: ContainerLauncher,
         clock: Clock,
         timers: Timers,
         limits: LimitsConfig,
-        capacity: Resources,
         starts_max: int,
         history: History | None,
         logs: LogWriter | None,
-        places: Places | None = None,
+        places: Places,
     ) -> None:
         self.clock = self._clock = clock
         self._timers = timers
@@ -99,7 +97,6 @@ class Engine:
             clock=clock,
             timers=timers,
             limits=limits,
-            capacity=capacity,
             starts_max=starts_max,
             announce=self.apps.announce,
             logs=logs,

@@ -43,7 +43,7 @@ from hostd.scheduler.allocation import (
 )
 from hostd.scheduler.autoscaler import START_FAILURES_MAX, backoff_us
 from hostd.scheduler.calls import Input
-from hostd.scheduler.capacity import NOTHING, Resources, check_possible, demand_of
+from hostd.scheduler.capacity import NOTHING, Resources, demand_of
 from hostd.scheduler.constraints import is_constrained
 from hostd.scheduler.container import Container
 from hostd.scheduler.dispatch import Pool
@@ -80,11 +80,10 @@ class Fleet:
         clock: Clock,
         timers: Timers,
         limits: LimitsConfig,
-        capacity: Resources,
         starts_max: int,
         announce: Callable[[Container, str], None],
         logs: LogWriter | None,
-        places: Places | None = None,
+        places: Places,
     ) -> None:
         self._launcher = launcher
         self._events = events
@@ -94,7 +93,7 @@ class Fleet:
         self._logs = logs
         self._places = places
         self._containers_max = limits.containers_max
-        self._capacity = capacity
+        self._capacity = NOTHING
         self.promised = NOTHING
         """To all containers together."""
         self.waiting = 0
@@ -108,24 +107,22 @@ class Fleet:
         self.started = 0
         self._held: dict[FunctionId, Pool] = {}
         self._summed: Sequence[Resources] = ()
-        """Whose sum ``_capacity`` is, when there are places."""
+        """Whose sum ``_capacity`` is."""
         self._empty = asyncio.Event()
 
     @property
     def containers_max(self) -> int:
         """On all hosts together."""
-        return self._containers_max * (self._places.hosts if self._places is not None else 1)
+        return self._containers_max * self._places.hosts
 
     @property
     def starts_max(self) -> int:
         """Containers that start at the same time: more would only slow each other down."""
-        return self._starts_max * (self._places.hosts if self._places is not None else 1)
+        return self._starts_max * self._places.hosts
 
     @property
     def capacity(self) -> Resources:
         """What all hosts have."""
-        if self._places is None:
-            return self._capacity
         hosts = self._places.capacities
         if hosts is not self._summed:  # The same tuple for as long as nothing changed.
             self._summed, self._capacity = hosts, reduce(Resources.plus, hosts, NOTHING)
@@ -133,15 +130,12 @@ class Fleet:
 
     def check_possible(self, spec: FunctionSpec) -> None:
         """Refuse what no host could ever run: NoCapacityError."""
-        if self._places is None:
-            check_possible(spec, (self._capacity,))
-        else:
-            self._places.check_possible(spec)
+        self._places.check_possible(spec)
 
     @property
     def free_gpus(self) -> Sequence[GPU]:
         """That belong to no container."""
-        return self._places.free_gpus if self._places is not None else ()
+        return self._places.free_gpus
 
     # --- how many ------------------------------------------------------------------------------
 
@@ -194,18 +188,18 @@ class Fleet:
     def _obstacle(self, pool: Pool) -> str:
         """Why no container of this function may be started now; empty: one may."""
         places, spec = self._places, pool.function.spec
-        if places is not None and is_constrained(spec) and not places.hosts_for(spec):
+        if is_constrained(spec) and not places.hosts_for(spec):
             return "constraints"
         is_nested = pool.line.nested > 0
         spared = self.waiting if is_nested else 0
         if len(self.containers) - spared >= self.containers_max:
             return "host"
-        if places is not None and not places.has_gpus(pool.function):
+        if not places.has_gpus(pool.function):
             return "gpus"
         room = self.room.plus(self.promised_waiting) if is_nested else self.room
         if not demand_of(spec).fits(room):
             return "capacity"
-        if places is not None and not places.has_room(pool.function, is_nested=is_nested):
+        if not places.has_room(pool.function, is_nested=is_nested):
             return "capacity"
         return "starts" if self.starting >= self.starts_max else ""
 
@@ -245,7 +239,7 @@ class Fleet:
         """Containers that hold what the pool lacks."""
         needs_gpus = pool.is_held_by == "gpus"
         found = [c for c in self.containers.values() if c.pool.function.spec.gpu or not needs_gpus]
-        if self._places is None or not is_constrained(pool.function.spec):
+        if not is_constrained(pool.function.spec):
             return found
         hosts = self._places.hosts_for(pool.function.spec)
         return [each for each in found if each.host_id in hosts]
@@ -266,8 +260,7 @@ class Fleet:
         if container.is_waiting == waits:
             return
         container.pool.set_waiting(container, waits=waits)
-        if self._places is not None:
-            self._places.set_waiting(container.id, waits=waits)
+        self._places.set_waiting(container.id, waits=waits)
         demand = demand_of(container.pool.function.spec)
         if waits:
             self.waiting += 1
@@ -294,8 +287,7 @@ class Fleet:
             self._logs.begin(container_id, pool.function.app_id, pool.function.base_id)
         self._announce(container, container.state)
         container.handle = self._launcher.launch(container_id, pool.function, self._events)
-        if self._places is not None:
-            container.host_id = self._places.host_of(container_id)
+        container.host_id = self._places.host_of(container_id)
 
     def adopt(self, pool: Pool, container_id: ContainerId) -> Container:
         """Take a container that began under an earlier scheduler; it is ready."""
@@ -310,8 +302,7 @@ class Fleet:
         if self._logs is not None:
             self._logs.begin(container_id, pool.function.app_id, pool.function.base_id)
         container.handle = self._launcher.resume(container_id, self._events)
-        if self._places is not None:
-            container.host_id = self._places.host_of(container_id)
+        container.host_id = self._places.host_of(container_id)
         self._announce(container, container.state)
         return container
 
@@ -383,8 +374,7 @@ class Fleet:
             timer.cancel()
         del self.containers[container.id]
         self.promised = self.promised.minus(demand_of(container.pool.function.spec))
-        if self._places is not None:
-            self._places.gone(container.id)
+        self._places.gone(container.id)
         if not self.containers:
             self._empty.set()
         return entries
@@ -395,8 +385,7 @@ class Fleet:
         for container in containers.values():
             if container.handle is not None:
                 self._launcher.leave(container.id, self._events)
-            if self._places is not None:
-                self._places.gone(container.id)
+            self._places.gone(container.id)
         return tuple(containers)
 
     async def wait_empty(self) -> None:

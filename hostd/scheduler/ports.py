@@ -167,7 +167,7 @@ class HostLauncher(Protocol):
 
 
 class Places(Protocol):
-    """Where containers can start when there are several hosts."""
+    """Where containers can start: on one host, or on several."""
 
     @property
     def hosts(self) -> int:

@@ -103,18 +103,17 @@ def default_starts_max() -> int:
 class Scheduler:
     """Runs the calls of all apps of this host."""
 
-    def __init__(  # noqa: PLR0913 - what it works with, handed in by the daemon
+    def __init__(
         self,
         *,
         launcher: ContainerLauncher,
         clock: Clock,
         limits: LimitsConfig,
-        capacity: Resources | None = None,
         history: History | None = None,
         logs: LogWriter | None = None,
         timers: Timers | None = None,
         starts_max: int | None = None,
-        places: Places | None = None,
+        places: Places,
     ) -> None:
         self._clock = clock
         self._history = history
@@ -126,7 +125,6 @@ class Scheduler:
             clock=clock,
             timers=self._timers,
             limits=limits,
-            capacity=capacity or host_capacity(),
             starts_max=starts_max or default_starts_max(),
             history=history,
             logs=logs,

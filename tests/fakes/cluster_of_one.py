@@ -64,7 +64,6 @@ class ClusterOfOne:
             places=everywhere,
             clock=self.clock,
             limits=LimitsConfig(containers_max=containers_max),
-            capacity=capacity,
             history=history,
             logs=self.logs,
             timers=self.timers,
