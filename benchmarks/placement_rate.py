@@ -22,7 +22,7 @@ from benchmarks.scheduler_rate import OK, TIMINGS, CountingSink, EchoLauncher
 from hostd.clock import SystemClock
 from hostd.config import LimitsConfig
 from hostd.ids import AppId, CallId, FunctionId, HostId, ImageId, new_id
-from hostd.model import FunctionDefinition, FunctionSpec
+from hostd.model import FunctionDefinition, FunctionSpec, RunnerInput
 from hostd.peer.reports import HostReport
 from hostd.runtime import remote_wire
 from hostd.scheduler import Scheduler
@@ -40,6 +40,8 @@ _encode = msgspec.msgpack.Encoder().encode
 class Channel:
     """A container of a simulated host: ready at once, answers at once."""
 
+    is_broken = False
+
     def __init__(self) -> None:
         self._reports: asyncio.Queue[bytes] = asyncio.Queue()
 
@@ -47,7 +49,7 @@ class Channel:
         match _orders.decode(order):
             case remote_wire.Launch():
                 answer: msgspec.Struct = remote_wire.Ready({"boot": 1})
-            case remote_wire.Input(token=token):
+            case RunnerInput(token=token):
                 answer = remote_wire.Output(token, "ok", list(OK), TIMINGS)
             case remote_wire.Stop() | remote_wire.Kill():
                 answer = remote_wire.Exited(None, "stopped")

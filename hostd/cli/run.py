@@ -143,10 +143,11 @@ def _call(settings: Settings, target: Target, args: list[Any], kwargs: dict[str,
 
 
 def _serve(settings: Settings, target: Function[Any, Any, Any]) -> None:
-    """Print where the app's web functions are, and let them answer until Ctrl-C."""
+    """Print where the app's web functions are, this one first; they answer until Ctrl-C."""
     import time
 
-    for endpoint in settings.request("GET", "/api/v1/endpoints")["items"]:
+    found = settings.request("GET", "/api/v1/endpoints")["items"]
+    for endpoint in sorted(found, key=lambda each: each["function"] != target.name):
         if endpoint["app_id"] == target.app.app_id:
             if not endpoint["url"]:
                 raise ConflictError("the host serves no web endpoints: web.listen is empty")

@@ -9,7 +9,6 @@ from __future__ import annotations
 import base64
 import hashlib
 import time
-import weakref
 from typing import TYPE_CHECKING
 
 from hostd.errors import ConnectionError, DaemonStoppedError
@@ -32,9 +31,6 @@ INLINE_MAX = 256 * 1024
 """Larger values are uploaded as blobs; the same figure as in hostd/model."""
 GROUP_BYTES, GROUP_VALUES = 2 << 20, 1_000
 """Of values that are stored by one request, all or none."""
-
-_reached: weakref.WeakSet[Client] = weakref.WeakSet()
-"""Clients that had an answer once: only their hosts can have been lost."""
 
 
 def ask(client: Client, method: str, path: str, body: object = None, *, wait_s: float = 0.0) -> Any:
@@ -60,27 +56,16 @@ def repeat(client: Client, act: Callable[[], T]) -> T:
     pause_s = PAUSE_S
     while True:
         try:
-            answer = act()
-        except (ConnectionError, DaemonStoppedError) as error:
-            if error.__cause__ is None:
-                _reached.add(client)  # A host said so: it lost the one that it had asked.
+            return act()
+        except (ConnectionError, DaemonStoppedError):
             lost = lost or time.monotonic()
-            again_s = AGAIN_S if client in _reached else 0.0
+            again_s = AGAIN_S if client.was_answered else 0.0
             if client.is_of_container:
                 again_s = CONTAINER_AGAIN_S
             if is_interrupted() or time.monotonic() >= lost + again_s:
                 raise
             time.sleep(pause_s)
             pause_s = min(PAUSE_S_MAX, 2 * pause_s)
-        else:
-            _reached.add(client)
-            return answer
-
-
-def ask_reached(client: Client, path: str) -> Any:
-    """GET something that a host has told of before, so that it is waited for when it is away."""
-    _reached.add(client)
-    return ask(client, "GET", path)
 
 
 def request_id() -> str:

@@ -67,6 +67,8 @@ class Client:
         self._addresses = [] if url is None else [_address(each) for each in url.split(",")]
         """Hosts of one cluster; the first is the one that answered last."""
         self._token = token
+        self.was_answered = False
+        """Only then can its host have been lost, and is worth waiting for."""
         self._tls: TLS | None = None
         if url is not None and "https:" in url:
             from hostd.sdk.tls import TLS
@@ -293,6 +295,7 @@ class Client:
             interrupting.watch(connection.sock)
             connection.request(method, path, body, self._headers(headers))
             response = connection.getresponse()
+            self.was_answered = True
             if response.status >= 400:
                 raise _problem(response.status, response.read(ERROR_BYTES_MAX))
         except Error:

@@ -19,7 +19,7 @@ from hostd.errors import (
     SandboxTimeoutError,
 )
 from hostd.sdk.arguments import checked_class
-from hostd.sdk.asking import ask_reached
+from hostd.sdk.asking import ask
 from hostd.sdk.attached import attached_fields, resolved
 from hostd.sdk.building import build_whole
 from hostd.sdk.client import Client
@@ -261,7 +261,7 @@ class Sandbox:
 
     def _ask(self, wait_s: int) -> int | None:
         if self._returncode is None:
-            info = ask_reached(self._client, f"{self._path}?wait_s={wait_s}")
+            info = ask(self._client, "GET", f"{self._path}?wait_s={wait_s}")
             self._returncode = info["returncode"]
         return self._returncode
 

@@ -9,7 +9,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Union
 
 from hostd.errors import ConnectionError, Error, InvalidError, TimeoutError
-from hostd.sdk.asking import ask_reached
+from hostd.sdk.asking import ask
 from hostd.sdk.twin import both
 
 if TYPE_CHECKING:
@@ -111,7 +111,7 @@ class StreamReader:
                 losses += 1
                 if losses > LOSSES_MAX:
                     raise
-                ask_reached(self._client, self._path.rpartition("/")[0])
+                ask(self._client, "GET", self._path.rpartition("/")[0])
                 continue
             return
 
@@ -205,6 +205,6 @@ class ContainerProcess:
 
     def _ask(self, wait_s: int) -> int | None:
         if self._returncode is None:
-            info = ask_reached(self._client, f"{self._path}?wait_s={wait_s}")
+            info = ask(self._client, "GET", f"{self._path}?wait_s={wait_s}")
             self._returncode = info["returncode"]
         return self._returncode

@@ -61,8 +61,9 @@ async def test_payload_is_written_once_and_can_be_changed_by_whoever_gets_it(
 
 
 async def test_client_does_not_use_it_before_its_stream_has_reached_this_daemon(
-    memory: SharedMemory,
+    memory: SharedMemory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr(shared, "TIMEOUT_S", 1.0)
     client = await asyncio.to_thread(shared.Mailbox, str(memory.path), KEY)
     assert await asyncio.to_thread(client.put, [PAYLOAD]) is None
     client.close()

@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator, Callable, Iterator
 import pytest
 
 from hostd import exception
-from hostd.sdk import map_call
+from hostd.sdk import map_call, steady
 from tests.fakes.fake_api import FakeAPI
 from tests.fakes.sample_functions import (
     SampleError,
@@ -242,7 +242,8 @@ def test_an_input_that_cannot_be_pickled_fails_the_map(running: FakeAPI) -> None
         list(square.map([1, threading.Lock()]))
 
 
-def test_a_lost_connection_fails_the_map(running: FakeAPI) -> None:
+def test_a_lost_connection_fails_the_map(running: FakeAPI, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(steady, "AGAIN_S", 0.1)
     results = wait_for_release.map(range(10))
     threading.Timer(0.05, running.lose).start()
     with pytest.raises(exception.ConnectionError):
