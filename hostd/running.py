@@ -239,6 +239,7 @@ async def run_daemon(config: Config, orders: Orders, ready: Callable[[], None]) 
                 ready()
                 await stop.wait()
                 log.info("stopping")
+                services.stopping.set()
                 await hand_over(services)
                 async with asyncio.TaskGroup() as ends:
                     ends.create_task(services.scheduler.drain())

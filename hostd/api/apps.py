@@ -33,6 +33,8 @@ async def create_app(request: web.Request) -> web.Response:
         ]
         if await services.store.apps.get(app_id) is not None:
             raise ConflictError(f"app {app_id} is deployed")
+        if services.scheduler.has_app(app_id):  # Its client lost another host, not this one.
+            return reply(services.scheduler.app(app_id))
     # Its client attaches next.
     services.scheduler.add_app(
         wanted.name, functions, app_id, None, is_watched=True, is_resumed=bool(wanted.id)

@@ -16,7 +16,7 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Literal
 
 import aiohttp
-from aiohttp import WSMsgType, web
+from aiohttp import WSCloseCode, WSMsgType, web
 
 from hostd.api.admission import FORWARDED, identity_header
 from hostd.api.services import services_of
@@ -25,7 +25,7 @@ from hostd.ids import ContainerId, HostId
 from hostd.log import get_logger
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Iterator
+    from collections.abc import AsyncIterator, Callable, Iterator
 
     from hostd.api.problems import Handler
     from hostd.api.services import Services
@@ -33,6 +33,8 @@ if TYPE_CHECKING:
 log = get_logger(__name__)
 
 HERE = "Hostd-Here"
+RELAYED = "Hostd-Relayed"
+"""Marks requests to the API that another host passes on."""
 BEGUN = "begun"
 """Marks a request whose client has the beginning of its answer."""
 AGAIN_S = 15.0
@@ -127,7 +129,9 @@ async def forward(
     headers = end_to_end(request) | identity_header(request)
     if path:
         headers[HERE] = "1"
-    if target == "web":
+    if target == "api":
+        headers[RELAYED] = "1"
+    else:
         headers["Host"] = request.headers.get("Host", "")
         headers["X-Forwarded-For"] = seen_from(request)
         headers["X-Forwarded-Proto"] = scheme_of(request)
@@ -138,7 +142,13 @@ async def forward(
         connector=connector, timeout=timeout, auto_decompress=False
     ) as session:
         try:
-            return await proxy(request, session, url=f"http://localhost{path}", headers=headers)
+            return await proxy(
+                request,
+                session,
+                url=f"http://localhost{path}",
+                headers=headers,
+                is_stopping=services.stopping.is_set,
+            )
         except aiohttp.ClientError as error:
             raise ConnectionError(f"host {host_id} did not answer: {error}") from error
 
@@ -168,10 +178,11 @@ async def proxy(
     url: str,
     headers: dict[str, str],
     message_bytes_max: int = 0,
+    is_stopping: Callable[[], bool] = bool,
 ) -> web.StreamResponse:
     """Stream a request or WebSocket to a server, and its answer back; aiohttp.ClientError."""
     if request.headers.get("Upgrade", "").lower() == "websocket":
-        return await _forward_socket(request, session, url, headers, message_bytes_max)
+        return await _forward_socket(request, session, url, headers, message_bytes_max, is_stopping)
     return await _forward_request(request, session, url, headers)
 
 
@@ -221,6 +232,7 @@ async def _forward_socket(
     url: str,
     headers: dict[str, str],
     bytes_max: int,
+    is_stopping: Callable[[], bool],
 ) -> web.StreamResponse:
     kept = {k: v for k, v in headers.items() if not k.lower().startswith("sec-websocket")}
     offered = request.headers.get("Sec-WebSocket-Protocol", "").split(",")
@@ -236,12 +248,16 @@ async def _forward_socket(
         here = web.WebSocketResponse(protocols=chosen, max_msg_size=bytes_max, compress=False)
         request[BEGUN] = True
         await here.prepare(request)
-        async with asyncio.TaskGroup() as tasks:
-            out = tasks.create_task(_copy(here, there))
-            back = tasks.create_task(_copy(there, here))
-            await asyncio.wait((out, back), return_when=asyncio.FIRST_COMPLETED)
-            out.cancel()
-            back.cancel()
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                out = tasks.create_task(_copy(here, there))
+                back = tasks.create_task(_copy(there, here))
+                await asyncio.wait((out, back), return_when=asyncio.FIRST_COMPLETED)
+                out.cancel()
+                back.cancel()
+        finally:
+            if is_stopping():  # It is not the client that goes.
+                await there.close(code=WSCloseCode.SERVICE_RESTART)
         await here.close(code=there.close_code or 1000)
         return here
 

@@ -105,6 +105,7 @@ async def change_host(request: web.Request) -> web.Response:
     now_us = services.clock.wall_us()
     if change.labels:
         await services.store.propose(LabelHost(at_us=now_us, id=host.id, labels=change.labels))
+        await services.cluster.refresh()  # The next request may ask for them.
     if change.state is not None:
         if change.state == "leaving":
             _refuse_if_cut_off(services, host)

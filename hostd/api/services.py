@@ -85,6 +85,10 @@ class Services:
     """Held while an app is published, brought back or stopped."""
     restored: asyncio.Event = field(default_factory=asyncio.Event)
     """Set while this host leads and has all apps."""
+    stopping: asyncio.Event = field(default_factory=asyncio.Event)
+    """Set from the beginning of a clean stop on."""
+    owners: dict[str, object] = field(default_factory=dict)
+    """Of each ephemeral app the client stream that attached to it last, and with which it ends."""
     led: set[asyncio.Transport] = field(default_factory=set)
     """Connections whose requests this host answers as the leader; they end with its lead."""
     pinned: dict[str, int] = field(default_factory=dict)

@@ -7,6 +7,7 @@ Concurrency: everything runs on the daemon's loop, in callbacks: a message is ha
 arrives. The scheduler calls the sinks of ``ClientStream`` from its own callbacks; they only append
 to the outbox, which is sent once per turn of the loop, so that results which finish together travel
 together. When the client goes, its calls are cancelled and the apps it attached to are stopped.
+When it is the host in between that goes, both wait ``CLAIM_S`` for the client to come another way.
 
 Bounds: inputs by ``INPUTS_OUTSTANDING_MAX`` per call (the scheduler refuses more), log lines by
 ``LOG_LINES_MAX`` (older ones are counted as lost), a message by ``MESSAGE_BYTES_MAX``.
@@ -21,10 +22,11 @@ from collections.abc import Callable, Sequence
 from typing import cast
 
 import msgspec
-from aiohttp import web
+from aiohttp import WSCloseCode, web
 
 from hostd.api.admission import caller_of
 from hostd.api.border import check_apps, unguarded
+from hostd.api.forwarding import RELAYED
 from hostd.api.problems import problem_of
 from hostd.api.routes import V1, Route
 from hostd.api.services import Services, services_of
@@ -52,6 +54,7 @@ from hostd.model import (
     StreamError,
 )
 from hostd.runtime.shared_memory import Mailbox
+from hostd.scheduler.adoption import CLAIM_S
 
 MESSAGE_BYTES_MAX = PAYLOAD_BYTES_MAX + 2**20
 LOG_LINES_MAX = 20_000
@@ -174,6 +177,7 @@ class ClientStream:
         caller: ContainerId | None,
         *,
         memory_key: str = "",
+        is_relayed: bool = False,
     ) -> None:
         """``memory_key``: what the client calls its mailbox (``runtime/shared_memory.py``)."""
         self._services = services
@@ -186,8 +190,7 @@ class ClientStream:
         self._will_flush = False
         self._calls: set[CallId] = set()
         self._apps: set[AppId] = set()
-        self._watched: set[AppId] = set()
-        """Apps that go on without this client."""
+        self._is_relayed = is_relayed
         self._tasks: asyncio.TaskGroup
 
     async def serve(self) -> None:
@@ -326,15 +329,31 @@ class ClientStream:
         if self._caller is not None:
             raise PermissionDeniedError("code in containers cannot own an app")
         self._services.scheduler.attach(app_id, self)
-        (self._apps if owns else self._watched).add(app_id)
+        self._apps.add(app_id)
+        if owns:
+            self._services.owners[app_id] = self
 
     def _let_go(self) -> None:
+        scheduler = self._services.scheduler
+        is_cut = self._is_relayed and self._socket.close_code in (None, WSCloseCode.SERVICE_RESTART)
         for call_id in list(self._calls):
-            self._services.scheduler.cancel_call(call_id, "the client is gone")
+            if is_cut:
+                scheduler.release_call(call_id)
+            else:
+                scheduler.cancel_call(call_id, "the client is gone")
         for app_id in self._apps:
-            self._services.scheduler.stop_app(app_id, "the client is gone")
-        for app_id in self._watched:
-            self._services.scheduler.detach(app_id, self)
+            scheduler.detach(app_id, self)
+        if is_cut:
+            asyncio.get_running_loop().call_later(CLAIM_S, self._stop_apps)
+        else:
+            self._stop_apps()
+
+    def _stop_apps(self) -> None:
+        """Those that it owns, unless its client is back on another stream."""
+        for app_id in self._apps:
+            if self._services.owners.get(app_id) is self:
+                del self._services.owners[app_id]
+                self._services.scheduler.stop_app(app_id, "the client is gone")
 
     # --- what the scheduler calls --------------------------------------------------------------
 
@@ -387,7 +406,13 @@ async def open_stream(request: web.Request) -> web.StreamResponse:
         raise ConnectionError(f"container {caller} is not known (yet)")
     socket = ServerSocket(request, message_bytes_max=MESSAGE_BYTES_MAX)
     memory_key = request.query.get("memory", "")
-    stream = ClientStream(services_of(request), socket, caller, memory_key=memory_key)
+    stream = ClientStream(
+        services_of(request),
+        socket,
+        caller,
+        memory_key=memory_key,
+        is_relayed=RELAYED in request.headers,
+    )
     request.app[OPEN_STREAMS].add(stream)
     try:
         await stream.serve()

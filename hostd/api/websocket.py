@@ -62,6 +62,8 @@ class ServerSocket(asyncio.BufferedProtocol):
         self.on_writable: Callable[[], None] = lambda: None
         """There is room to send again."""
         self.is_closed = False
+        self.close_code: int | None = None
+        """With which the client said good-bye."""
         self.may_write = True
         """False while the client reads more slowly than we send."""
         self._ended = asyncio.Event()
@@ -205,6 +207,7 @@ class ServerSocket(asyncio.BufferedProtocol):
         if kind == PING:
             self._transport.write(_frame_head(PONG, len(payload)) + payload)
         elif kind == CLOSE:
+            self.close_code = int.from_bytes(payload[:2], "big")
             self.close()
         elif kind != PONG:
             self._accept_data(kind, payload, is_last=is_last)

@@ -139,12 +139,12 @@ class Cluster:
         try:
             async with asyncio.TaskGroup() as self._tasks:
                 self._runs.set()
-                await self._refresh()
+                await self.refresh()
                 if Trust.exists(self._pki):
                     await self.found()
                 self._tasks.create_task(keep_members(self._store, self._members, self._workers))
                 while True:
-                    await self._refresh()
+                    await self.refresh()
                     if self.is_elected:
                         await self._record_hosts()
                     await asyncio.sleep(REFRESH_S)
@@ -155,7 +155,7 @@ class Cluster:
             if self._port is not None:
                 await self._port.close()
 
-    async def _refresh(self) -> None:
+    async def refresh(self) -> None:
         """Read the list of hosts when the state has changed."""
         applied = self._store.statistics().applied
         if applied == self._applied:
@@ -407,7 +407,7 @@ class Cluster:
             )
         )
         log.info("host admitted", host=host_id, name=request.name, role=role)
-        await self._refresh()
+        await self.refresh()
         names = SHARED_BY_ALL + (SHARED_BY_MEMBERS if role == "member" else ())
         paths = {name: self._config.data_dir / name for name in names}
         return JoinReply(
@@ -429,7 +429,7 @@ class Cluster:
                 reason="removed by request",
             )
         )
-        await self._refresh()
+        await self.refresh()
 
     async def leave(self) -> None:
         """Have the leader remove this host, which follows.

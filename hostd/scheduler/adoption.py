@@ -5,7 +5,8 @@ joins the pool of its function as soon as there is one: when a deployed app is b
 made its app again. An input in it is *unclaimed*: it keeps its container busy, as one that was
 cancelled does, and nobody waits for it. When its caller asks for it again, under the same
 ``Input.id``, it is bound to the execution that runs instead of beginning a second one. An answer
-that comes before the question is kept.
+that comes before the question is kept. The same holds for the inputs of a client that lost the
+host through which it spoke with this one (``release``).
 
 What nobody claims within ``CLAIM_S`` is cancelled; streams and web requests, which have no id here,
 at once. Everything here runs between two awaits.
@@ -28,7 +29,7 @@ from hostd.scheduler.calls import Call, Input, InputPhase
 from hostd.scheduler.container import Container
 from hostd.scheduler.dispatch import Pool
 from hostd.scheduler.fleet import Fleet
-from hostd.scheduler.ports import ContainerLauncher, Timers
+from hostd.scheduler.ports import ContainerLauncher, Timer, Timers
 
 if TYPE_CHECKING:
     from hostd.scheduler.ports import CallSink
@@ -90,6 +91,7 @@ class Adoption:
         self._find = find
         self._claimed = claimed
         self.unclaimed: dict[str, Unclaimed] = {}
+        self._deadlines: dict[str, Timer] = {}
 
     def settle(self, pool: Pool) -> None:
         """Take the containers of this function that are there already."""
@@ -129,16 +131,29 @@ class Adoption:
             # Nobody waits for it (once more: nobody sees to its end otherwise), or it began anew.
             self._cancel(container, held.token)
             return
-        self.unclaimed[held.input_id] = Unclaimed(container, held.token)
-        self._timers.call_later(CLAIM_S, lambda: self._give_up(held))
+        self._keep(held.input_id, container, held.token)
 
-    def _give_up(self, held: HeldInput) -> None:
-        found = self.unclaimed.get(held.input_id)
-        if found is not None and found.token == held.token:
-            del self.unclaimed[held.input_id]
-            if found.status is None:
-                log.info("nobody asks for an input any more", input=held.input_id)
-                self._cancel(found.container, found.token)
+    def release(self, entry: Input) -> None:
+        """Let a running input go on unclaimed: its caller was cut off, and will ask again."""
+        container, token = entry.container, entry.token
+        assert container is not None, entry.id
+        container.pool.abandon(entry)
+        self._keep(entry.id, container, token)
+
+    def _keep(self, input_id: str, container: Container, token: int) -> None:
+        self.unclaimed[input_id] = Unclaimed(container, token)
+        if (earlier := self._deadlines.get(input_id)) is not None:
+            earlier.cancel()
+        self._deadlines[input_id] = self._timers.call_later(
+            CLAIM_S, lambda: self._give_up(input_id)
+        )
+
+    def _give_up(self, input_id: str) -> None:
+        del self._deadlines[input_id]
+        found = self.unclaimed.pop(input_id, None)
+        if found is not None and found.status is None:
+            log.info("nobody asks for an input any more", input=input_id)
+            self._cancel(found.container, found.token)
 
     def claim(self, entry: Input) -> Unclaimed | None:
         """The execution of this input, which is its caller's from now on."""

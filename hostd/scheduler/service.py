@@ -373,6 +373,10 @@ class Scheduler:
         if call_id in engine.answers.calls or call_id in engine.answers.recent:
             raise AlreadyExistsError(f"call {call_id} exists already")
         _check_kind(pool, method, kind)
+        if origin:  # The client may have noticed the loss before this host.
+            for each in tuple(engine.answers.calls.values()):
+                if each.origin == origin and each.pool is pool:
+                    self.release_call(each.id)
         now_us, at_us = self._clock.monotonic_us(), self._clock.wall_us()
         made_by = engine.nesting.parent(caller, parent) if caller is not None else None
         call = Call(
@@ -464,6 +468,18 @@ class Scheduler:
         call = self._engine.answers.calls.get(call_id)
         if call is not None:
             self._engine.end_call(call, CancelledError(f"call {call_id} was cancelled: {reason}"))
+
+    def release_call(self, call_id: CallId) -> None:
+        """End a call whose client was cut off; what runs goes on until it asks again."""
+        call = self._engine.answers.calls.get(call_id)
+        if call is None:
+            return
+        error = CancelledError("its client was cut off, and goes on under another id")
+        if call.kind == "gen":  # Values would be missed.
+            self._engine.end_call(call, error)
+            return
+        for entry in self._engine.answers.end(call, error):
+            self._engine.adoption.release(entry)
 
     # --- containers ----------------------------------------------------------------------------
 

@@ -243,16 +243,18 @@ class Session:
 
         def revive(stream: Stream) -> dict[str, str]:
             """Make the app again where it is not known; the functions' old ids to new ones."""
+            if self._is_detached:
+                stream.attach(self.app_id, owns=False)
+                return {}
             try:
                 known: dict[str, object] = {"id": self.app_id, "function_ids": ids}
                 found = _function_ids(self._request_app(specs, known))
-            except (AlreadyExistsError, ConflictError):  # Its host was not lost.
+            except (AlreadyExistsError, ConflictError):  # It was stopped with the connection.
                 found = _function_ids(self._request_app(specs))
-            stream.attach(self.app_id, owns=not self._is_detached)
+            stream.attach(self.app_id)
             return {ids[name]: found[name] for name in ids}
 
-        if not self._is_detached:
-            self._stream.revive = revive
+        self._stream.revive = revive
         self._app.session = self
         self._observer.running(self.app_id, self._name)
 

@@ -138,6 +138,8 @@ class SteadyStream:
         """What ids are called on the present host, where that differs."""
         self._jobs: deque[Callable[[], None]] = deque()
         self._error: Error | None = None
+        self._broken: Stream | None = None
+        """The last connection whose loss somebody saw to."""
         self._stream = self._open()
 
     @property
@@ -257,8 +259,9 @@ class SteadyStream:
 
     def _lost(self, stream: Stream, error: Error) -> None:
         with self._lock:
-            if self._error is not None or stream is not self._stream:
+            if self._error is not None or stream is not self._stream or stream is self._broken:
                 return
+            self._broken = stream
         if self.revive is None or not isinstance(error, ConnectionError):
             self._fail(error)
             return
@@ -267,8 +270,12 @@ class SteadyStream:
             stream, names = self._reconnect(self.revive, is_over=is_over)
             if not self._go_on(stream, names):
                 stream.close()
+            elif stream.error is not None:  # Perhaps before it was ours, when nobody cared.
+                self._lost(stream, stream.error)
         except Error as again:
             self._fail(again if isinstance(again, DaemonStoppedError) else error)
+        if self.error is not None:
+            self.client.close()  # Its owner may have closed it before we used it.
 
     def _reconnect(
         self, revive: Callable[[Stream], dict[str, str]], *, is_over: bool
@@ -290,7 +297,8 @@ class SteadyStream:
         """Use another connection from now on; False: nobody wants it any more."""
         with self._lock:
             if self._error is None:
-                self._open_calls(stream, names)
+                with suppress(ConnectionError):  # Lost as well: the next one opens them again.
+                    self._open_calls(stream, names)
             return self._error is None
 
     def _open_calls(self, stream: Stream, names: dict[str, str]) -> None:

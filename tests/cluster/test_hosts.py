@@ -18,6 +18,7 @@ import pytest
 from playwright.sync_api import expect
 
 import hostd
+from hostd.scheduler.adoption import CLAIM_S
 from hostd.sdk.client import Client
 from tests.browser import Tab, act, open_browser
 from tests.bundle import bundle_of
@@ -180,13 +181,15 @@ def test_sandboxes_run_on_several_hosts_and_outlive_a_leader(lab, use, tmp_path)
     assert (copy.wait(), copy.stdout.read()) == (0, "from outside")
     with sharing.app.run():
         assert sharing.read_in_sandbox.remote(far.object_id, "/tmp/note") == "from outside"
-    next(iter(far.exec("python3", "-c", GREETS).stdout))
+    lines = iter(far.exec("python3", "-c", GREETS).stdout)
+    assert next(lines) == "listening\n"
     with ExitStack() as stack:
         output = tmp_path / "forward"
         follow(stack, asked, output, "forward", far.object_id, "7", "--local-port", "0")
         address, port = wait_for("a port", output.read_text).split(":")
         with socket.create_connection((address, int(port)), 60) as connection:
             assert connection.recv(1) == b"!"
+    assert list(lines) == []
 
     assert asked.hostctl("cluster", "transfer-leader").returncode == 0
     wait_for("another leader", lambda: lab.leader() is not leader)
@@ -262,6 +265,13 @@ def follow(stack, host, output, *arguments):
     return process
 
 
+def choose(lab, chosen):
+    """Let the functions of ``placed.py`` run there."""
+    for host in lab.hosts:
+        labels = {"place": "chosen" if host is chosen else ""}
+        host.client().request("PATCH", f"/api/v1/hosts/{host_id_of(host)}", {"labels": labels})
+
+
 def numbers_in(text):
     whole = text.split("\n")[:-1]
     return [int(line.split()[1]) for line in whole if line.startswith("number ")]
@@ -273,9 +283,7 @@ def test_work_on_a_chosen_host_and_its_followers_outlive_the_leader(lab, tmp_pat
     leader = lab.leader()
     asked, chosen = (host for host in lab.hosts if host is not leader)
     client = asked.client()
-    for host in lab.hosts:
-        labels = {"place": "chosen" if host is chosen else ""}
-        client.request("PATCH", f"/api/v1/hosts/{host_id_of(host)}", {"labels": labels})
+    choose(lab, chosen)
     deployed = asked.hostctl("deploy", str(PROGRAMS / "placed.py"))
     assert deployed.returncode == 0, deployed.stderr
     call = hostd.Function.from_name("placed", "count_until", client=client).spawn(end.__name__)
@@ -312,6 +320,26 @@ def test_work_on_a_chosen_host_and_its_followers_outlive_the_leader(lab, tmp_pat
     kept = numbers_in("".join(f"{line.text}\n" for line in call.logs.fetch()))
     assert (kept[0], kept[-1]) == (0, numbers[-1]), "the parts of both leaders"
     assert asked.hostctl("app", "stop", "placed").returncode == 0
+
+
+@pytest.mark.parametrize("end", [DaemonProcess.kill9, DaemonProcess.stop])
+def test_a_run_outlives_the_host_that_it_asked_and_ends_with_its_client(lab, tmp_path, end):
+    lab.wait_safe()
+    leader = lab.leader()
+    asked, chosen = (host for host in lab.hosts if host is not leader)
+    choose(lab, chosen)
+    output = tmp_path / "run"
+    with ExitStack() as stack:
+        run = follow(stack, asked, output, "run", f"{PROGRAMS}/placed.py::count_until", "never")
+        wait_for("lines", lambda: len(numbers_in(output.read_text())) > 3)
+        end(asked)
+        asked.start()
+        seen = len(numbers_in(output.read_text()))
+        wait_for("more lines", lambda: len(numbers_in(output.read_text())) > seen + 3)
+        run.kill()
+    numbers = numbers_in(output.read_text())
+    assert numbers == sorted(set(numbers)), "it began anew"
+    wait_for("its end", lambda: not containers(leader), deadline_s=CLAIM_S / 2)
 
 
 def browser_of(host, directory):

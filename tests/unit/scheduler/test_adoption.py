@@ -210,3 +210,19 @@ def test_a_stream_is_cancelled_and_the_input_beside_it_goes_on(one: Restarted) -
     container.answer("failed", b"{}", token=6)
     one.advance(CLAIM_S / 2)
     assert (container.cancelled, container.kills) == ([6], 0)
+
+
+@pytest.mark.parametrize("is_noticed", [True, False])
+def test_a_client_that_was_cut_off_gets_what_still_runs(one: Restarted, is_noticed: bool) -> None:
+    one.take_app(one.definition())
+    first: Any = one.ask_again(7)
+    one.launcher.last.ready()
+    if is_noticed:
+        one.scheduler.release_call(first)
+    one.advance(CLAIM_S - 1)
+    call = one.ask_again(7)
+    one.advance(10)
+    (container,) = one.launcher.containers
+    container.answer()
+    assert (container.sent, container.cancelled) == ([b"again"], [])
+    assert (one.sink.results(first), one.sink.results(call)) == ([], [(0, "ok")])
