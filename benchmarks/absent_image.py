@@ -1,8 +1,8 @@
 """``import sklearn`` in a container whose image is on another host, behind added latency.
 
 Rounds are interleaved: all blobs here, absent without a trace, absent with the trace of an earlier
-start. "Another host" is a directory whose every request waits first; each absent round begins with
-an empty store.
+start. The other host is a process that serves its store over mutual TLS, as daemons do; every request
+to it waits first. Each absent round begins with an empty store.
 """
 
 from __future__ import annotations
@@ -13,18 +13,21 @@ import tempfile
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
+from benchmarks.file_access import neighbour
 from benchmarks.import_sklearn import Book, build_image, import_in
 from benchmarks.measure import ratio, report, summary
-from hostd.fs import CAS, DirectorySource, Fetcher, FileSystem, ImageStore, Sink
+from hostd.fs import CAS, Fetcher, FileSystem, ImageStore, Sink
 from hostd.ids import Digest, ImageId
+from hostd.peer import Peers
+from hostd.peer.exchange import PeerSource
 from tests.daemon_process import shared_data_dir
 
 
-class Distant(DirectorySource):
+class Distant(PeerSource):
     """Another host's blobs, ``delay_s`` away."""
 
-    def __init__(self, directory: Path, delay_s: float) -> None:
-        super().__init__(directory)
+    def __init__(self, peers: Peers, delay_s: float) -> None:
+        super().__init__(peers)
         self.delay_s = delay_s
 
     async def fetch(
@@ -40,9 +43,7 @@ class Distant(DirectorySource):
         await super().fetch_batch(digests, deliver)
 
 
-async def start(
-    image: ImageId, data: Path, source: DirectorySource | None, book: Book | None
-) -> float:
+async def start(image: ImageId, data: Path, source: Distant | None, book: Book | None) -> float:
     """Seconds of the import in a new root of a new daemon."""
     cas = CAS(data / "cas")
     with tempfile.TemporaryDirectory(prefix="hostd-b-", dir="/run") as run_dir:
@@ -70,7 +71,9 @@ async def start(
         return took_s
 
 
-async def compare(image: ImageId, delays_ms: Sequence[float], rounds: int) -> dict[str, object]:
+async def compare(
+    image: ImageId, peers: Peers, delays_ms: Sequence[float], rounds: int
+) -> dict[str, object]:
     data = shared_data_dir()
     book = Book()
     await start(image, data, None, book)
@@ -81,7 +84,7 @@ async def compare(image: ImageId, delays_ms: Sequence[float], rounds: int) -> di
             times["local"].append(local_s)
         for delay_ms in delays_ms:
             for name, used in (("no_trace", None), ("trace", Book(book.reads))):
-                source = Distant(data / "cas" / "objects", delay_ms / 1e3)
+                source = Distant(peers, delay_ms / 1e3)
                 with tempfile.TemporaryDirectory(prefix="hostd-b-", dir="/var/tmp") as empty:
                     took_s = await start(image, Path(empty), source, used)
                 if number:
@@ -99,7 +102,15 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--delays-ms", type=float, nargs="+", default=[1.0, 5.0])
     options = parser.parse_args()
-    figures = asyncio.run(compare(build_image(), options.delays_ms, options.rounds))
+
+    async def measure(image: ImageId, top: Path) -> dict[str, object]:
+        for name in ("cas", "images"):
+            (top / name).symlink_to(shared_data_dir() / name)
+        async with neighbour(top) as peers:
+            return await compare(image, peers, options.delays_ms, options.rounds)
+
+    with tempfile.TemporaryDirectory(prefix="hostd-b-") as top:
+        figures = asyncio.run(measure(build_image(), Path(top)))
     report("absent_image", {**figures, "bars": {"trace_*_vs_local": "<= 2"}})
 
 

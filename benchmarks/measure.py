@@ -15,7 +15,10 @@ from typing import Any
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
+from hostd.log import configure
 from tests.daemon_process import DaemonProcess, shared_data_dir
+
+configure("warning")  # Parts of hostd that run in this process would log among the figures.
 
 
 def summary(seconds: Sequence[float], *, unit: str = "ms") -> dict[str, float]:
