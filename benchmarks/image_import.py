@@ -68,7 +68,9 @@ def registry(folder: Path) -> Iterator[str]:
     (folder / "registry.yml").write_text(
         f"{settings}storage: {{filesystem: {{rootdirectory: {folder}/registry}}}}\n"
     )
-    process = subprocess.Popen(["docker-registry", "serve", str(folder / "registry.yml")])
+    process = subprocess.Popen(
+        ["docker-registry", "serve", str(folder / "registry.yml")], stdout=subprocess.DEVNULL
+    )
     try:
         time.sleep(1)
         yield address

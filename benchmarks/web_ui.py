@@ -15,6 +15,8 @@ import argparse
 import itertools
 import random
 import re
+import socket
+import threading
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -178,6 +180,19 @@ def load_calls(tab: Tab) -> None:
         page.wait_for_timeout(20)
 
 
+def serve_once(body: bytes) -> str:
+    """An address that answers one request; the browser's control channel takes no 100 MB."""
+    server = socket.create_server(("127.0.0.1", 0))
+
+    def serve() -> None:
+        with server, server.accept()[0] as connection:
+            connection.recv(65_536)
+            connection.sendall(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n" % len(body) + body)
+
+    threading.Thread(target=serve, daemon=True).start()
+    return f"http://127.0.0.1:{server.getsockname()[1]}/"
+
+
 def read_log(tab: Tab, lines: int) -> dict[str, float]:
     """Show a log that comes as fast as the page takes it."""
     start_us = int(time.time() * 1e6)
@@ -185,7 +200,8 @@ def read_log(tab: Tab, lines: int) -> dict[str, float]:
         f'{{"at_us":{start_us + n},"container_id":"ct-1","stream":"stdout","text":"epoch {n} loss"}}'
         for n in range(lines)
     )
-    tab.page.route("**/api/v1/logs/**", lambda route: route.fulfill(body=body + "\n"))
+    url = serve_once(body.encode() + b"\n")
+    tab.page.route("**/api/v1/logs/**", lambda route: route.continue_(url=url))
     tab.page.route("**/api/v1/containers/ct-1", lambda route: route.fulfill(json=CONTAINER))
     begun = time.perf_counter()
     page = tab.open("/containers/ct-1")

@@ -1,13 +1,14 @@
 // Log lines of anything, as they come, and as far back as they go. Everything is text: no escape sequence or tag of a user
 // takes effect. Lines are drawn in blocks, which are laid out only where they are seen: a million may pass by.
 import { html, useEffect, useRef, useState } from "../vendor/preact.js";
-import { problemOf } from "./api.js";
+import { APIError, problemOf } from "./api.js";
 import { digits, moment } from "./fmt.js";
 
 const PAGE = 1_000;
 const BLOCK = 200;
 const AGAIN_MS = 1_000;
 const BLOCKS_MAX = 60;
+const DRAWN_AT_ONCE = 6;
 const DRAW_MS = 100;
 const TYPING_MS = 300;
 // CSI sequences, OSC strings, other escapes and control characters (ECMA-48); a tab stays.
@@ -101,6 +102,12 @@ export function LogView({ of }) {
     if (at.scrollTop < 80 && at.scrollHeight > at.clientHeight) earlier();
   };
   const shown = lines.current;
+  // In a flood the newest blocks come first; the others follow when it is over.
+  const later = new Set(shown.blocks.filter((block) => !block.drawn).slice(0, -DRAWN_AT_ONCE));
+  useEffect(() => {
+    const timer = later.size ? setTimeout(() => redraw((n) => n + 1), DRAW_MS) : 0;
+    return () => clearTimeout(timer);
+  });
   const named = of.startsWith("ap-");
   return html`<section class="logs" aria-label="Log">
     <div class="toolbar">
@@ -112,7 +119,7 @@ export function LogView({ of }) {
     <div class="lines" ref=${frame} onScroll=${onScroll} tabindex="0" role="log">
       ${problem ? html`<p class="muted">${problem}</p>` : !shown.count ? html`<p class="muted">No lines ${text ? "with this" : "yet"}</p>` : null}
       ${older === "busy" ? html`<p class="muted">Reading earlier lines</p>` : null}
-      ${shown.blocks.map((block) => (block.drawn ??= html`<div key=${block.id} class="block">${block.lines.map((line) => html`<div class=${line.stream}><time>${moment(line.at_us).slice(11)}</time>${named ? html`<i>${line.container_id.slice(-4)}</i>` : null}<span>${plain(line.text)}</span></div>`)}</div>`))}
+      ${shown.blocks.filter((block) => !later.has(block)).map((block) => (block.drawn ??= html`<div key=${block.id} class="block">${block.lines.map((line) => html`<div class=${line.stream}><time>${moment(line.at_us).slice(11)}</time>${named ? html`<i>${line.container_id.slice(-4)}</i>` : null}<span>${plain(line.text)}</span></div>`)}</div>`))}
     </div>
   </section>`;
 }
@@ -120,7 +127,7 @@ export function LogView({ of }) {
 /** @param {string} address @param {AbortSignal} signal @param {(line: Line) => void} take */
 async function read(address, signal, take) {
   const response = await fetch(address, { signal });
-  if (!response.ok) throw new Error((await problemOf(response)).detail);
+  if (!response.ok) throw new APIError(await problemOf(response));
   const reader = /** @type {ReadableStream<Uint8Array>} */ (response.body).pipeThrough(/** @type {any} */ (new TextDecoderStream())).getReader();
   let rest = "";
   for (;;) {
@@ -129,6 +136,8 @@ async function read(address, signal, take) {
     const parts = (rest + value).split("\n");
     rest = parts.pop() ?? "";
     for (const part of parts) if (part) take(JSON.parse(part));
+    // What has arrived already would all be read in one task, while the page stands still.
+    if (parts.length > PAGE) await new Promise((done) => setTimeout(done));
   }
 }
 

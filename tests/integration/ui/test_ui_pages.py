@@ -131,6 +131,10 @@ def test_a_log_whose_connection_broke_is_asked_for_again(tab, host):
     one = tab()
     one.page.route("**/api/v1/logs/**", lambda route: route.abort(), times=1)
     expect(one.open(pages(host)["call-log"]).locator(".lines")).to_contain_text("alpha=")
+    problem = {"code": "not_found", "status": 404, "detail": "there is no log"}
+    one.page.route("**/api/v1/logs/**", lambda route: route.fulfill(status=404, json=problem))
+    one.page.reload()
+    expect(one.page.locator("main")).to_contain_text("there is no log")
     one.wrong.clear()  # the browser notes the break
 
 
