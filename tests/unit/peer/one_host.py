@@ -51,7 +51,7 @@ async def one_host(data: Path, **settings: object) -> AsyncIterator[Host]:
     running = asyncio.get_running_loop().create_task(cluster.run())
     while not cluster.hosts:
         await asyncio.sleep(0.01)
-        await cluster._refresh()
+        await cluster.refresh()
     cluster.leads = True
     yield Host(cluster, store, config)
     running.cancel()
