@@ -45,7 +45,7 @@ from hostd.sdk.sandbox_network import (
     tunnel_of,
 )
 from hostd.sdk.sandbox_process import ContainerProcess, StreamReader, StreamType, StreamWriter
-from hostd.sdk.twin import both, both_static
+from hostd.sdk.twin import both, both_iterate, both_static
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
@@ -448,6 +448,7 @@ class Sandbox:
         """Its tags."""
         return dict(self._client.request("GET", self._path)["tags"])
 
+    @both
     def open(self, path: str, mode: str = "r") -> IO[Any]:
         """Open one of its files, as ``open`` does."""
         return self.filesystem.open(path, mode)
@@ -467,6 +468,7 @@ class Sandbox:
         """Remove a file or directory."""
         self.filesystem.remove(path, recursive=recursive)
 
+    @both_iterate
     def watch(
         self, path: str, recursive: bool = False, timeout: float | None = None
     ) -> Iterator[FileWatchEvent]:
