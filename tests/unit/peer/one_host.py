@@ -49,11 +49,13 @@ async def one_host(data: Path, **settings: object) -> AsyncIterator[Host]:
     config = Config(data_dir=data, peer=PeerConfig(listen="127.0.0.1:0"), **settings)  # type: ignore[arg-type]
     cluster = Cluster(config=config, store=store, host_id=HostId(new_id("ho")), clock=SystemClock())
     running = asyncio.get_running_loop().create_task(cluster.run())
-    while not cluster.hosts:
-        await asyncio.sleep(0.01)
-        await cluster.refresh()
-    cluster.leads = True
-    yield Host(cluster, store, config)
-    running.cancel()
-    await cluster.close()
-    await store.close()
+    try:
+        while not cluster.hosts:
+            await asyncio.sleep(0.01)
+            await cluster.refresh()
+        cluster.leads = True
+        yield Host(cluster, store, config)
+    finally:  # the threads of an open store keep pytest from ending
+        running.cancel()
+        await cluster.close()
+        await store.close()
