@@ -8,6 +8,7 @@ import urllib.request
 from collections.abc import Iterator
 from contextlib import closing
 
+import aiohttp
 import pytest
 
 from hostd.api.server import ROUTES
@@ -151,3 +152,23 @@ def test_a_proxy_token_is_its_makers_and_useless_for_the_api(
     with pytest.raises(PermissionDeniedError):
         people["operator"].request("DELETE", f"/api/v1/proxy-tokens/{key}")
     people["user"].request("DELETE", f"/api/v1/proxy-tokens/{key}")
+
+
+@pytest.mark.parametrize(
+    "foreign",
+    [{}, {"Origin": "null"}, {"Origin": "http://evil.test"}, {"Origin": "http://127.0.0.1:1"}],
+)
+async def test_pages_of_other_origins_cannot_use_the_session(
+    host: StateHost, foreign: dict[str, str]
+) -> None:
+    own = {"Origin": host.url}
+    jar = aiohttp.CookieJar(unsafe=True, treat_as_secure_origin=host.url)  # as browsers do
+    async with aiohttp.ClientSession(host.url, cookie_jar=jar) as browser:
+        for path, body in ("/api/v1/session", {"code": TOKEN}), ("/api/v1/session/links", {}):
+            async with browser.post(path, json=body, headers=foreign) as reply:
+                assert reply.status == 403
+            async with browser.post(path, json=body, headers=own) as reply:
+                assert reply.ok
+        with pytest.raises(aiohttp.WSServerHandshakeError) as refusal:
+            await browser.ws_connect("/api/v1/session", headers=foreign)
+        assert refusal.value.status == 403

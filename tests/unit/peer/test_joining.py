@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import io
+import ssl
 import zipfile
 from contextlib import suppress
 from pathlib import Path
@@ -157,3 +158,23 @@ async def test_leader_is_deposed_by_a_later_term_although_it_leads_again(host: H
     with pytest.raises(TimeoutError):
         async with asyncio.timeout(0.01):
             await host.cluster.wait_deposed(term)
+
+
+async def test_certificate_that_is_due_is_replaced_on_the_open_port(
+    host: Host, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("hostd.peer.cluster.RENEW_S", 0.01)
+    token = await host.token()
+    name, port = host.address.split(":")
+
+    async def shown() -> str:
+        return await asyncio.to_thread(ssl.get_server_certificate, (name, int(port)), timeout=10)
+
+    first = await shown()
+    assert await shown() == first
+    with monkeypatch.context() as due:
+        due.setattr("hostd.peer.trust.RENEW_DAYS", 100_000)
+        async with asyncio.timeout(10):
+            while await shown() == first:  # noqa: ASYNC110 - only the port tells
+                await asyncio.sleep(0.01)
+    assert await host.join(token), "tokens from before the renewal still admit"
