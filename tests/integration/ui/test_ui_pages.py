@@ -78,7 +78,7 @@ def test_pages_can_be_read_by_all(tab, host):
         assert page.title().endswith("hostd"), name
         assert page.locator("main img").count() == 0, name
         page.evaluate(AXE)
-        for width, scheme in ((1400, "light"), (390, "dark")):
+        for width, scheme in ((1400, "light"), (1400, "dark"), (390, "dark"), (390, "light")):
             page.set_viewport_size({"width": width, "height": 900})
             page.emulate_media(color_scheme=scheme)
             result = page.evaluate("axe.run({resultTypes: ['violations']})")
