@@ -352,6 +352,7 @@ class Client:
         return _Connection(self, self._addresses[0][0] if self._addresses else "localhost")
 
     def _give_back(self, connection: http.client.HTTPConnection) -> None:
+        interrupting.watch(None)
         with self._lock:
             if connection.sock is not None and len(self._idle) < IDLE_CONNECTIONS_MAX:
                 self._idle.append(connection)

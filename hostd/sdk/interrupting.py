@@ -29,11 +29,11 @@ class Interrupt:
         self._socket: socket.socket | None = None
         self._lock = threading.Lock()
 
-    def watch(self, sock: socket.socket) -> None:
-        """This thread waits on that connection now."""
+    def watch(self, sock: socket.socket | None) -> None:
+        """This thread waits on that connection now; None: it is somebody else's again."""
         with self._lock:
             self._socket = sock
-            if self.is_set:
+            if self.is_set and sock is not None:
                 _shut(sock)
 
     def set(self) -> None:
@@ -43,13 +43,18 @@ class Interrupt:
             if self._socket is not None:
                 _shut(self._socket)
 
+    def begin_undo(self) -> None:
+        """The result has come, and nobody takes it."""
+        if self.undo is not None:
+            threading.Thread(target=self.undo, name="hostd-undo").start()
+
 
 def _shut(sock: socket.socket) -> None:
     with contextlib.suppress(OSError):  # It is closed already.
         sock.shutdown(socket.SHUT_RDWR)
 
 
-def watch(sock: socket.socket) -> None:
+def watch(sock: socket.socket | None) -> None:
     """Tell the interrupt of this thread, if it has one, what the thread waits on."""
     interrupt = getattr(_of_thread, "interrupt", None)
     if interrupt is not None:
@@ -93,8 +98,8 @@ async def in_thread(call: Callable[[], Any]) -> Any:
     def settle(result: Any, error: BaseException | None) -> None:
         if not answer.done():
             answer.set_result((result, error))
-        elif interrupt.undo is not None:
-            threading.Thread(target=interrupt.undo, name="hostd-undo").start()
+        else:
+            interrupt.begin_undo()
 
     def run() -> None:
         _of_thread.interrupt = interrupt
@@ -114,6 +119,8 @@ async def in_thread(call: Callable[[], Any]) -> Any:
         result, error = await answer
     except asyncio.CancelledError:
         interrupt.set()
+        if not answer.cancelled():  # It came in the same turn of the loop.
+            interrupt.begin_undo()
         raise
     if error is not None:
         raise error

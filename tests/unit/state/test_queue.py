@@ -87,6 +87,23 @@ def test_impatient_consumers_lose_nothing(items):
     assert items.len() == 0
 
 
+def test_item_that_arrives_as_its_consumer_is_cancelled_goes_back(items):
+    async def main():
+        before = set(threading.enumerate())
+        consumer = asyncio.ensure_future(items.get.aio())
+        await asyncio.sleep(0)
+        for thread in set(threading.enumerate()) - before:
+            if thread.name == "hostd-aio":
+                thread.join(30)  # The item waits for the loop now; the cancellation comes after it.
+        asyncio.get_running_loop().call_soon(consumer.cancel)
+        with pytest.raises(asyncio.CancelledError):
+            await consumer
+
+    items.put("precious")
+    asyncio.run(main())
+    assert items.get(timeout=10) == "precious"
+
+
 def test_full_partition_refuses_or_waits_for_room(items):
     for _ in range(ITEMS_MAX // 1_000):
         items.put_many([0] * 1_000)
