@@ -17,7 +17,8 @@ import sys
 import time
 import traceback
 from collections.abc import Iterable
-from typing import IO, Any, Optional
+from functools import partial
+from typing import IO, TYPE_CHECKING, Any, Optional
 
 import click
 
@@ -27,6 +28,10 @@ from hostd.cli.progress import Progress, progress
 from hostd.cli.settings import Settings, in_environment
 from hostd.cli.user_code import UserCodeError
 from hostd.errors import Error
+
+if TYPE_CHECKING:
+    from hostd.sdk.client import Client
+    from hostd.sdk.stream import Stream
 
 LOOK_EVERY_S = 0.1
 SETTLED_S = 0.05
@@ -53,29 +58,39 @@ def command(settings: Settings, ref: str, as_module: bool, no_reload: bool) -> N
 
 
 def _serve(settings: Settings, shown: Progress, loader: _Loader, *, reloads: bool) -> None:
-    from hostd.sdk.stream import Stream
+    from hostd.sdk.steady import SteadyStream
 
-    stream = Stream.open(settings.client(), on_logs=shown.logs, on_container=shown.container)
-    apps: dict[str, str] = {}
+    stream = SteadyStream(settings.client(), on_logs=shown.logs, on_container=shown.container)
+    running: dict[str, dict[str, Any]] = {}
+    stream.revive = partial(_revive, settings.client(), running)
     try:
         while True:
             begun, begun_ns = time.monotonic(), time.time_ns()
-            loaded = loader.load(apps)
-            for name, app_id in loaded["apps"].items():
-                if name not in apps:
-                    stream.attach(app_id)
-                    apps[name] = app_id
+            loaded = loader.load({name: app["id"] for name, app in running.items()})
+            for name in loaded["apps"].keys() - running.keys():
+                stream.attach(loaded["apps"][name]["id"])
+            running.update(loaded["apps"])
             if loaded["ok"]:
                 names = ", ".join(loaded["apps"])
                 shown.say(f"{names} is live after {time.monotonic() - begun:.2f} s · Ctrl-C ends")
-                for line in addresses(settings, apps.values()):
+                for line in addresses(settings, [app["id"] for app in running.values()]):
                     shown.say(line)
-            elif not apps:
+            elif not running:
                 raise click.exceptions.Exit(1)
             _wait(loaded["files"] if reloads else [], stream, loaded_ns=begun_ns)
     finally:
         stream.close()
         loader.close()
+
+
+def _revive(client: Client, running: dict[str, dict[str, Any]], stream: Stream) -> dict[str, str]:
+    """Tell a new leader, or a restarted daemon, of the last versions that could be loaded."""
+    from hostd.sdk.session import create_again
+
+    for app in tuple(running.values()):
+        app.update(create_again(client, app))
+        stream.attach(app["id"])
+    return {}
 
 
 def _wait(files: Iterable[str], stream: Any, *, loaded_ns: int) -> None:
@@ -193,7 +208,7 @@ def _load(
 ) -> None:
     from hostd.cli.loading import apps_of, load
     from hostd.sdk.context import environment_of
-    from hostd.sdk.session import Session
+    from hostd.sdk.session import Session, ids_of
 
     client, shown = settings.client(), progress(settings)
     for app in apps_of(load(ref, as_module=as_module)[0]):
@@ -211,7 +226,7 @@ def _load(
             "tags": app.tags,
         }
         info = client.request(method, path, wanted)
-        answer["apps"][name] = info["id"]
+        answer["apps"][name] = {**wanted, **ids_of(info)}
 
 
 def _own_modules() -> list[str]:

@@ -235,9 +235,15 @@ class Session:
 
     def _create(self, specs: list[dict[str, object]]) -> None:
         assert self._stream is not None
-        info = self._request_app(specs)
+        request: dict[str, Any] = {
+            "name": self._name,
+            "environment": self._environment,
+            "functions": specs,
+            "tags": self._app.tags,
+        }
+        request.update(ids_of(self._request_app(request)))
+        self.app_id, ids = request["id"], request["function_ids"]
         self._stream.attach(self.app_id, owns=not self._is_detached)
-        ids = _function_ids(info)
         for function in self._functions:
             function.target = Target(self._stream, ids[function.name])
 
@@ -246,11 +252,8 @@ class Session:
             if self._is_detached:
                 stream.attach(self.app_id, owns=False)
                 return {}
-            try:
-                known: dict[str, object] = {"id": self.app_id, "function_ids": ids}
-                found = _function_ids(self._request_app(specs, known))
-            except (AlreadyExistsError, ConflictError):  # It was stopped with the connection.
-                found = _function_ids(self._request_app(specs))
+            request.update(create_again(self.client, request))
+            self.app_id, found = request["id"], request["function_ids"]
             stream.attach(self.app_id)
             return {ids[name]: found[name] for name in ids}
 
@@ -258,32 +261,30 @@ class Session:
         self._app.session = self
         self._observer.running(self.app_id, self._name)
 
-    def _request_app(
-        self, specs: list[dict[str, object]], known: dict[str, object] | None = None
-    ) -> dict[str, Any]:
-        request: dict[str, object] = {
-            "name": self._name,
-            "environment": self._environment,
-            "functions": specs,
-            "tags": self._app.tags,
-            **(known or {}),
-        }
+    def _request_app(self, request: dict[str, Any]) -> Any:
         if self._is_detached:
-            request["kind"] = "detached"
-            info = ask(self.client, "POST", "/api/v1/deployments", request)["app"]
-        else:
-            info = ask(self.client, "POST", "/api/v1/apps", request)
-        self.app_id = info["id"]
-        return dict(info)
+            detached = {**request, "kind": "detached"}
+            return ask(self.client, "POST", "/api/v1/deployments", detached)["app"]
+        return ask(self.client, "POST", "/api/v1/apps", request)
+
+
+def ids_of(info: dict[str, Any]) -> dict[str, Any]:
+    """The fields by which a request says that it means this running app."""
+    return {"id": info["id"], "function_ids": {f["name"]: f["id"] for f in info["functions"]}}
+
+
+def create_again(client: Client, request: dict[str, Any]) -> dict[str, Any]:
+    """Make an app where it is not known, under its ``ids_of`` if that can be; those it has now."""
+    try:
+        return ids_of(ask(client, "POST", "/api/v1/apps", request))
+    except (AlreadyExistsError, ConflictError):  # It was stopped with the connection.
+        fresh = {key: value for key, value in request.items() if key not in ("id", "function_ids")}
+        return ids_of(ask(client, "POST", "/api/v1/apps", fresh))
 
 
 def _reason(error: BaseException | None) -> str:
     """Why an app ends; without the message of an exception, which viewers would read."""
     return "completed" if error is None else f"its client ended with {type(error).__name__:.100}"
-
-
-def _function_ids(info: dict[str, Any]) -> dict[str, str]:
-    return {function["name"]: function["id"] for function in info["functions"]}
 
 
 _default_image = Image.debian_slim()

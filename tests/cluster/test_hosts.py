@@ -342,6 +342,39 @@ def test_a_run_outlives_the_host_that_it_asked_and_ends_with_its_client(lab, tmp
     wait_for("its end", lambda: not containers(leader), deadline_s=CLAIM_S / 2)
 
 
+SERVED = """
+import hostd
+app = hostd.App("served")
+@app.function()
+@hostd.wsgi_app(label="served")
+def site():
+    return lambda environ, begin: begin("200 OK", []) and [b"%s"]
+"""
+
+
+def test_serve_outlives_the_leader_and_brings_changes_to_the_next(lab, tmp_path):
+    lab.wait_safe()
+    leader = lab.leader()
+    asked = next(host for host in lab.hosts if host is not leader)
+    file = tmp_path / "app" / "served.py"
+    file.parent.mkdir()
+    file.write_text(SERVED % "first")
+    with ExitStack() as stack, closing(Client(socket_path=str(asked.run_dir / "web.sock"))) as web:
+
+        def shows(text):
+            assert serving.poll() is None
+            return web.read("/web/served-dev/") == text
+
+        serving = follow(stack, asked, tmp_path / "out", "serve", str(file))
+        wait_for("the first version", lambda: shows(b"first"))
+        leader.kill9()
+        stack.callback(leader.start)
+        wait_for("the same with another leader", lambda: shows(b"first"))
+        file.write_text(SERVED % "second")
+        wait_for("the change", lambda: shows(b"second"))
+    wait_for("the host is back", lambda: lab.is_whole(asked))
+
+
 def browser_of(host, directory):
     """Chromium in the network of a host."""
     program = directory / "chromium"
