@@ -34,7 +34,7 @@ demo: $(READY) ## The main job on this machine: a daemon, an image, a sweep, whe
 test: test-fast test-root test-cluster ## All tests
 
 test-fast: $(TEST_READY) ## Tests that need neither root nor network
-	$(STRICT) $(PYTEST) -m "not root and not cluster"
+	$(STRICT) $(PYTEST) -n auto --maxprocesses 4 -m "not root and not cluster"
 
 fuzz: $(READY) ## Property tests with new random examples
 	HOSTD_TEST_FUZZ=1 $(PYTEST) tests/property
@@ -47,7 +47,7 @@ test-cluster: $(TEST_READY) ## Tests with daemons in network namespaces
 
 soak: $(TEST_READY) ## Real clusters under load and faults: MINUTES=10, HOSTS=3 or 5, SEED=1
 	HOSTD_SOAK_MINUTES=$(or $(MINUTES),10) HOSTD_SOAK_HOSTS=$(or $(HOSTS),3) HOSTD_SOAK_SEED=$(or $(SEED),1) \
-	$(STRICT) $(PYTEST) --timeout=0 tests/cluster/test_nemesis.py
+	$(STRICT) $(PYTEST) --timeout=0 tests/cluster/test_nemesis.py -k nothing_acknowledged
 
 sim: $(READY) ## Clusters under virtual time: SEEDS=5000 stories from seed FIRST=0
 	HOSTD_SIM_SEEDS=$(or $(SEEDS),5000) HOSTD_SIM_FIRST=$(or $(FIRST),0) $(PYTEST) --timeout=0 tests/sim/test_clusters.py -k story

@@ -8,9 +8,8 @@ from tests.cluster.lab import Lab
 
 
 @pytest.fixture(scope="session")
-def lab():
-    with Lab(
-        int(os.environ.get("HOSTD_SOAK_HOSTS", "3")), small_disk_mib=1_500, clocks=True
-    ) as made:
+def lab(request):
+    count = getattr(request, "param", int(os.environ.get("HOSTD_SOAK_HOSTS", "3")))
+    with Lab(count, small_disk_mib=1_500, clocks=True) as made:
         made.join_all()
         yield made

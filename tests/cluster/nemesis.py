@@ -7,7 +7,7 @@ import signal
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 
 from hostd.log import get_logger
 from tests.cluster.lab import Lab, wait_for
@@ -52,9 +52,14 @@ class Nemesis:
             self.done.append(
                 f"{time.monotonic():.1f}: {fault.__name__} host {victim} for {hurt_s:.1f} s"
             )
-            with fault(victim):
+            with fault(victim), self._second_fault(victim):
                 time.sleep(hurt_s)
             time.sleep(quiet_s)
+
+    def _second_fault(self, victim: int) -> AbstractContextManager[None]:
+        """Five hosts bear two at once: the next host is cut off meanwhile."""
+        count = len(self._lab.hosts)
+        return self.cut(victim % count + 1) if count >= 5 else nullcontext()
 
     def _choose(self, aim: float) -> int:
         """The leader in half of all cases, else one of the others."""

@@ -39,17 +39,27 @@ def _leaves_nothing():
 
 
 def test_nothing_acknowledged_is_lost_or_seen_twice(lab: Lab, tmp_path: Path) -> None:
+    assert problems(history_under_faults(lab, SEED, tmp_path)) == []
+
+
+@pytest.mark.parametrize("lab", [5], indirect=True)
+def test_nor_with_five_hosts_of_which_two_fail_at_once(lab: Lab, tmp_path: Path) -> None:
+    assert problems(history_under_faults(lab, SEED + 1, tmp_path)) == []
+
+
+def history_under_faults(lab: Lab, seed: int, tmp_path: Path) -> list[Event]:
+    """What clients saw during the faults, and when they read everything afterwards."""
     history = tmp_path / "history.jsonl"
     lab.wait_safe()
     environ = {k: v for k, v in os.environ.items() if not k.startswith("HOSTD_")}
     load = subprocess.Popen(
-        [*lab.outside, sys.executable, "-m", "tests.cluster.load", str(SEED), str(history)],
+        [*lab.outside, sys.executable, "-m", "tests.cluster.load", str(seed), str(history)],
         cwd=ROOT,
         env={**environ, **lab.access()},
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
     )
-    nemesis = Nemesis(lab, SEED)
+    nemesis = Nemesis(lab, seed)
     try:
         assert load.stdout is not None
         assert load.stdout.readline() == b"ready\n"
@@ -66,11 +76,11 @@ def test_nothing_acknowledged_is_lost_or_seen_twice(lab: Lab, tmp_path: Path) ->
         load.kill()
         load.communicate()
         # For who has to find out what went wrong: beside the history, in pytest's folder.
-        (tmp_path / "faults").write_text("\n".join([f"seed {SEED}", *nemesis.done]))
+        (tmp_path / "faults").write_text("\n".join([f"seed {seed}", *nemesis.done]))
         for host in lab.hosts:
             (tmp_path / f"{host.data_dir.name}.log").write_text(host.log_path.read_text())
     assert load.returncode == 0
-    assert problems(events_of(history)) == []
+    return events_of(history)
 
 
 def events_of(history: Path) -> list[Event]:
