@@ -17,6 +17,7 @@ from typing import Any, cast
 
 import aiohttp
 import msgspec
+from aiohttp import web
 from aiohttp.client_proto import ResponseHandler
 from multidict import CIMultiDict
 from yarl import URL
@@ -30,6 +31,8 @@ from hostd.scheduler import Scheduler
 
 MESSAGE_BYTES_MAX = 16 * 2**20
 """Of a WebSocket; the runner has the same figure."""
+AFFINITY_COOKIE = "hostd_affinity"
+"""For browsers, which send no headers of their own; the app sets it."""
 END_WAIT_S = 2.0
 """Between the end of a connection and the news of why: a container that dies is reaped first."""
 HOP_BY_HOP = frozenset(
@@ -111,18 +114,22 @@ class SmallResponse:
 class Exchange:
     """A request that a function shall answer; the CallSink of its call."""
 
-    def __init__(self, client: WebClient, function_id: FunctionId, small: bytes = b"") -> None:
+    def __init__(
+        self, client: WebClient, function_id: FunctionId, small: bytes = b"", *, session: str
+    ) -> None:
         """Prepare a request.
 
         Args:
             client: sends it.
             function_id: answers it.
             small: the whole request, when it may go with the input.
+            session: see ``session_of``.
         """
         self._client = client
         self._function_id = function_id
         self._key, self._coming = client.hub.expect()
         self._small = small
+        self._session = session
         loop = asyncio.get_running_loop()
         self._ended: asyncio.Future[Error | None] = loop.create_future()
         self._begun: asyncio.Future[None] = loop.create_future()
@@ -140,7 +147,7 @@ class Exchange:
             Error: none will; what the call ended with.
         """
         scheduler = self._client.scheduler
-        scheduler.open_call(self.call_id, self._function_id, "unary", self)
+        scheduler.open_call(self.call_id, self._function_id, "unary", self, session=self._session)
         scheduler.add_inputs(self.call_id, [_arguments(self._key, self._small)], last=True)
         self._coming.add_done_callback(self._begin)
         await self._begun
@@ -223,6 +230,15 @@ class Exchange:
         if not self._ended.done():
             self._ended.set_result(None if problem is None else from_problem(problem))
         self._begin()
+
+
+def session_of(request: web.BaseRequest) -> str:
+    """A short name of the sticky session that a request names; empty: none."""
+    headers = request.headers
+    name = headers.get("Hostd-Session-Id") or headers.get("Modal-Session-Id")
+    if not name and AFFINITY_COOKIE in headers.get("Cookie", ""):
+        name = request.cookies.get(AFFINITY_COOKIE)
+    return str(hash(name)) if name else ""
 
 
 def _arguments(key: str, request: bytes) -> bytes:

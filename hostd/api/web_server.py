@@ -37,6 +37,7 @@ from hostd.api.web_exchange import (
     WebClient,
     forwarded,
     mutable,
+    session_of,
     small_request,
 )
 from hostd.errors import ConfigError, Error, ResourceExhaustedError, to_problem
@@ -207,7 +208,9 @@ class WebServer:
         if _is_small(request):
             body = await request.read() if body is not None else None
             small = small_request(request.method, place.target, headers, body or b"")
-        exchange = Exchange(self._client, place.endpoint.reference, small)
+        exchange = Exchange(
+            self._client, place.endpoint.reference, small, session=session_of(request)
+        )
         assert self._tasks is not None
         response = self._tasks.create_task(
             _quietly(exchange.request(request.method, place.target, headers, body))
@@ -278,7 +281,7 @@ class WebServer:
     # --- WebSockets -------------------------------------------------------------------------------
 
     async def _websocket(self, request: web.BaseRequest, place: Place) -> web.StreamResponse:
-        exchange = Exchange(self._client, place.endpoint.reference)
+        exchange = Exchange(self._client, place.endpoint.reference, session=session_of(request))
         offered = request.headers.get("Sec-WebSocket-Protocol", "")
         protocols = [name.strip() for name in offered.split(",") if name.strip()]
         headers = _request_headers(self._services, request, place, drop=WEBSOCKET_HEADERS)

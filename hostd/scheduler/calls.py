@@ -178,6 +178,7 @@ class Call:
         "parent",
         "phases_us",
         "pool",
+        "session",
         "sink",
         "start",
         "state",
@@ -199,6 +200,8 @@ class Call:
         self.id = call_id
         self.origin: str = call_id
         """The id under which its caller began it."""
+        self.session = ""
+        """Of a web request; see ``affinity``."""
         self.kind = kind
         self.pool = pool
         self.sink = sink

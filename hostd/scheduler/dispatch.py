@@ -26,6 +26,7 @@ from hostd.clock import Clock
 from hostd.errors import Error
 from hostd.ids import ContainerId
 from hostd.model import FunctionDefinition, FunctionSpec, InputTimings
+from hostd.scheduler.affinity import Affinity
 from hostd.scheduler.allocation import Phase
 from hostd.scheduler.autoscaler import Limits, Load, containers_to_start
 from hostd.scheduler.calls import CallState, Input, InputPhase
@@ -98,6 +99,7 @@ class Pool:
         self.is_shared = self.manner.is_shared
         self.may_send_ahead = self.manner.may_send_ahead
         self.line = Line()
+        self.affinity = Affinity()
         self.containers: dict[ContainerId, Container] = {}
         self.idle: dict[ContainerId, Container] = {}
         """Ready ones without an input; the longest idle first."""

@@ -170,7 +170,10 @@ class Engine:
                 self.fleet.scale_soon(pool)
                 return
             if not pool.is_shared or not pool.manner.batch_max:
-                self._send(container, pool.line.take(), now_us)
+                entry = line.take()
+                if entry.call.session:
+                    container = pool.affinity.choose(entry.call.session, container)
+                self._send(container, entry, now_us)
             elif pool.queued >= pool.manner.batch_max or now_us >= pool.batch_due_us():
                 for left in reversed(range(min(pool.queued, pool.manner.batch_max))):
                     self._send(container, pool.line.take(), now_us, goes_on=left > 0)

@@ -352,6 +352,7 @@ class Scheduler:
         caller: ContainerId | None = None,
         parent: str = "",
         origin: str = "",
+        session: str = "",
     ) -> None:
         """Begin a call; its inputs follow.
 
@@ -359,6 +360,7 @@ class Scheduler:
             function_id: a reference; see ``variants``.
             caller: the container whose code makes it; its input ``parent`` waits for the call.
             origin: the id of the call that this one goes on with, after a daemon was lost.
+            session: calls of the same one prefer the same container.
 
         Raises:
             NotFoundError: no running app has this function.
@@ -382,7 +384,7 @@ class Scheduler:
         call = Call(
             call_id, kind, pool, sink, at_us=at_us, now_us=now_us, parent=made_by, method=method
         )
-        call.origin = origin or call_id
+        call.origin, call.session = origin or call_id, session
         engine.answers.open(call)
         engine.nesting.begun(call)
 
@@ -487,13 +489,21 @@ class Scheduler:
         """Whether this is a container that has not ended."""
         return container_id in self._engine.fleet.containers
 
-    def stop_container(self, container_id: ContainerId) -> None:
+    def stop_container(self, container_id: ContainerId, reason: str = "stopped by request") -> None:
         """End a container; its input, if it has one, runs again elsewhere.
 
         Raises:
             NotFoundError: it does not exist or has ended.
         """
-        self._engine.fleet.stop(self._lookup.live_container(container_id), "stopped by request")
+        self._engine.fleet.stop(self._lookup.live_container(container_id), reason)
+
+    def spare_containers(self) -> set[ContainerId]:
+        """Those that end already, and idle ones that no ``min_containers`` asks for."""
+        containers = self._engine.fleet.containers.values()
+        spare = {each.id for each in containers if each.is_closed}
+        for pool in {each.pool for each in containers}:
+            spare.update(list(pool.idle)[: max(0, pool.ready - pool.limits.min_containers)])
+        return spare
 
     def use_free_places(self) -> None:
         """Hosts may have come back, or have other labels: start what was held back."""

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import os
 import time
 import urllib.error
 import urllib.request
@@ -12,6 +13,7 @@ import pytest
 import sites
 
 import hostd
+from tests.cluster.lab import wait_for
 from tests.daemon_process import DaemonProcess, free_port, shared_data_dir
 
 DEADLINE_S = 60
@@ -290,3 +292,37 @@ def test_forward_gives_a_port_an_address_while_it_is_wanted(urls):
     assert list(values) == []
     with pytest.raises(OSError, match="refused"):
         urllib.request.urlopen(url, timeout=10)
+
+
+def test_a_session_stays_with_its_container_while_that_has_room_and_lives(daemon):
+    app = hostd.App("sticky")
+
+    @app.function(serialized=True, min_containers=2, max_containers=2)
+    @hostd.wsgi_app()
+    def where():
+        def answer(environ, start_response):
+            start_response("200 OK", [])
+            yield os.environ["HOSTD_CONTAINER_ID"].encode() + b"\n"
+            if environ["PATH_INFO"] == "/hold":
+                hostd.Queue.from_name("sticky").get()
+
+        return answer
+
+    def ask(headers, *, busy=0):
+        wait_for(
+            "the last one is done", lambda: where.get_current_stats().num_running_inputs == busy
+        )
+        return fetch(where.get_web_url(), headers=headers)[2].decode().strip()
+
+    ann, bob = {"Hostd-Session-Id": "ann"}, {"Cookie": "hostd_affinity=bob"}
+    release = hostd.Queue.from_name("sticky", create_if_missing=True)
+    with app.run():
+        request = urllib.request.Request(where.get_web_url() + "hold", headers=ann)
+        with urllib.request.urlopen(request, timeout=DEADLINE_S) as held:
+            hers, his = held.readline().decode().strip(), ask(bob, busy=1)
+            assert ask(ann, busy=1) == his != hers
+            release.put(None)
+            held.read()
+        assert [ask(each) for each in (bob, ann, bob, ann)] == [his, hers, his, hers]
+        daemon.client().request("POST", f"/api/v1/containers/{hers}/stop")
+        assert ask(ann) == ask(ann) != hers
