@@ -1,4 +1,4 @@
-"""Routes that call deployed functions with JSON, for clients in any language.
+"""Routes that call deployed functions with JSON or CBOR, for clients in any language.
 
 Such a call is a durable one whose payloads are ``JSON_MAGIC`` and JSON in place of a pickle; the
 runner answers in the form in which it was asked. Nothing is unpickled here.
@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import base64
+from contextlib import suppress
 from itertools import accumulate, pairwise
 from typing import Any
 
@@ -15,10 +16,11 @@ import msgspec
 from aiohttp import web
 from msgspec.structs import replace
 
+from hostd.api import cbor
 from hostd.api.calls import number_of, state_of
-from hostd.api.routes import V1, Route, body_of, reply
+from hostd.api.routes import V1, Route, reply
 from hostd.api.services import Services, services_of
-from hostd.api.validation import check_arguments
+from hostd.api.validation import check_arguments, mismatch_of
 from hostd.api.webhook import signing_key
 from hostd.errors import (
     DeserializationError,
@@ -29,8 +31,9 @@ from hostd.errors import (
     to_problem,
 )
 from hostd.ids import CallId, FunctionId
-from hostd.model import FunctionDefinition, FunctionSpec, JSONCall, JSONResult, MethodSpec
+from hostd.model import FunctionDefinition, FunctionSpec, JSONCall, JSONResult, MethodSpec, Schema
 from hostd.runner.envelope import JSON_MAGIC
+from hostd.scheduler.variants import Reference
 from hostd.store.calls import CallRow, ResultRow
 
 WAIT_S_MAX = 55
@@ -42,7 +45,7 @@ async def call_function(request: web.Request) -> web.Response:
     services, path = services_of(request), request.match_info
     function, method = await _find(services, path["environment"], path["app"], path["function"])
     try:
-        call = await body_of(request, JSONCall) if await request.read() else JSONCall()
+        call = await _call_of(request)
         payload = JSON_MAGIC + msgspec.json.encode((call.args, call.kwargs))
     except (RecursionError, UnicodeDecodeError) as error:
         raise InvalidError(f"request: {error}", hint="send UTF-8, nested less deeply") from None
@@ -54,13 +57,20 @@ async def call_function(request: web.Request) -> web.Response:
     call_id = await services.durable.spawn(
         reference, [payload], key=call.key, callback_url=call.callback_url
     )
-    return await _answer(services, call_id, call.wait_s)
+    return await _answer(request, call_id, call.wait_s)
+
+
+async def _call_of(request: web.Request) -> JSONCall:
+    body = await request.read()
+    if body and request.content_type == cbor.MEDIA:
+        body = await asyncio.to_thread(cbor.as_json, body)
+    return msgspec.json.decode(body, type=JSONCall) if body else JSONCall()
 
 
 async def show_result(request: web.Request) -> web.Response:
     """GET /api/v1/calls/{id}/result."""
     wait_s = number_of(request, "wait_s", 0, WAIT_S_MAX)
-    return await _answer(services_of(request), CallId(request.match_info["id"]), wait_s)
+    return await _answer(request, CallId(request.match_info["id"]), wait_s)
 
 
 async def _find(
@@ -100,13 +110,20 @@ def _reference(function: FunctionDefinition, method: str, call: JSONCall) -> Fun
     return FunctionId(f"{function.id}{variant}:{method}")
 
 
-async def _answer(services: Services, call_id: CallId, wait_s: float) -> web.Response:
+async def _answer(request: web.Request, call_id: CallId, wait_s: float) -> web.Response:
+    services = services_of(request)
     async with services.durable.watch([call_id]) as changed:
         row = await services.store.calls.find(call_id)
         if wait_s and not row.ended_at_us:
             await changed(wait_s)
             row = await services.store.calls.find(call_id)
-    response = reply(await result_of(services, row), status=200 if row.ended_at_us else 202)
+    outcome, status = await result_of(services, row), 200 if row.ended_at_us else 202
+    accepted = request.headers.get("Accept", "*/*")
+    if cbor.MEDIA in (request.content_type if accepted == "*/*" else accepted):
+        body = await asyncio.to_thread(cbor.encode, outcome, await _returns(services, row))
+        response = web.Response(body=body, status=status, content_type=cbor.MEDIA)
+    else:
+        response = reply(outcome, status=status)
     response.headers["Location"] = f"{V1}/calls/{call_id}/result"
     return response
 
@@ -143,7 +160,26 @@ async def result_of(services: Services, row: CallRow) -> JSONResult:
         value = msgspec.json.decode(memoryview(data)[len(JSON_MAGIC) :], type=msgspec.Raw)
     except (ValueError, RecursionError) as error:
         raise DeserializationError(f"the result of call {row.id} is not JSON: {error}") from None
+    if (returns := await _returns(services, row)) != Schema():
+        outcome = replace(outcome, mismatch=await asyncio.to_thread(mismatch_of, returns, value))
     return replace(outcome, result=value)
+
+
+async def _returns(services: Services, row: CallRow) -> Schema:
+    """What the function said that it returns when it was called; empty when that is not known."""
+    reference = Reference.parse(row.function_id)
+    name = row.function.removesuffix(f".{reference.method}")
+    with suppress(NotFoundError):
+        versions = await services.store.apps.versions(row.app_id)
+        then = next((each for each in versions if each.at_us <= row.created_at_us), None)
+        if then is None or (then is versions[0] and services.scheduler.has_app(row.app_id)):
+            specs = [services.scheduler.definition(reference.function_id).spec]
+        else:
+            specs = (await services.store.apps.definition(row.app_id, then.version)).specs()
+        for spec in specs:
+            if spec.name == name and reference.method in spec.signatures:
+                return spec.signatures[reference.method].returns
+    return Schema()
 
 
 def _pickled(row: CallRow) -> InvalidError:

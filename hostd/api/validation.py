@@ -1,4 +1,4 @@
-"""JSON arguments, held against the signature that was recorded when a function was deployed."""
+"""JSON arguments and results, held against the signature that a function was deployed with."""
 
 from __future__ import annotations
 
@@ -29,6 +29,14 @@ def check_arguments(name: str, signature: Signature, call: JSONCall) -> None:
     """
     if (fault := next(_of_call(signature, call), None)) is not None:
         raise InvalidError(f"{name}: {fault}", hint=f"it is {name}{signature.text}")
+
+
+def mismatch_of(returns: Schema, result: msgspec.Raw) -> str | None:
+    """The first place where a result contradicts its type hint."""
+    try:
+        return next(_faults(returns, msgspec.json.decode(result), "result"), None)
+    except (ValueError, RecursionError) as error:
+        return f"result cannot be read: {error}"
 
 
 def _of_call(signature: Signature, call: JSONCall) -> Iterator[str]:

@@ -107,4 +107,6 @@ def _print_result(settings: Settings, call_id: str) -> None:
         if error["code"] == RemoteError.code:
             raise UserCodeError(error["traceback"], RemoteError.exit_status)
         raise from_problem(error)
+    if record.get("mismatch"):
+        print(f"warning: against its type hint, {record['mismatch']}", file=sys.stderr)
     print(json.dumps(record["result"]), flush=True)

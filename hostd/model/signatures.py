@@ -76,3 +76,5 @@ class JSONResult(Reply, frozen=True, kw_only=True):
     result: object = None
     error: dict[str, object] | None = None
     """A problem document; of an exception with ``type_name`` and ``traceback``."""
+    mismatch: str | None = None
+    """How the result contradicts the function's type hint, if it does."""

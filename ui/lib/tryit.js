@@ -89,5 +89,6 @@ function Result({ id }) {
   const shown = useResource(`/calls/${id}/result`, "work", "state");
   return html`<${Loaded} of=${shown}>${(/** @type {any} */ call) => html`
     <p><${State} state=${call.state} /> <a class="mono" href=${`/calls/${id}`}>${id}</a></p>
-    ${call.state === "open" ? null : html`<pre class="text">${call.error ? call.error.traceback ?? call.error.detail : JSON.stringify(call.result, null, 2)}</pre>`}`}<//>`;
+    ${call.state === "open" ? null : html`<pre class="text">${call.error ? call.error.traceback ?? call.error.detail : JSON.stringify(call.result, null, 2)}</pre>`}
+    ${call.mismatch ? html`<p class="muted">Against its type hint, ${call.mismatch}.</p>` : null}`}<//>`;
 }

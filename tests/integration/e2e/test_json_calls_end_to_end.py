@@ -3,10 +3,12 @@
 import hmac
 import json
 import os
+import urllib.request
 from contextlib import closing, suppress
 from http.server import BaseHTTPRequestHandler
 from socketserver import TCPServer
 
+import cbor2
 import pytest
 import typed
 
@@ -56,6 +58,47 @@ def test_spawned_json_call_is_read_later_and_made_once_for_a_key(host):
     assert call(host, "years", "1999-01-01", wait_s=0, key="once")["id"] == first
     assert get(host, f"calls/{first}/result?wait_s=55")["result"] == 2031
     assert hostd.FunctionCall.from_id(first).get() == 2031
+
+
+def in_cbor(host, path, body=None):
+    token = (host.data_dir / "api-token").read_text().strip()
+    headers = {
+        "Authorization": f"Bearer {token}",
+        "Content-Type" if body else "Accept": "application/cbor",
+    }
+    url = f"http://{host.settings['api.listen']}/api/v1/{path}"
+    request = urllib.request.Request(url, body and cbor2.dumps(body), headers)
+    with urllib.request.urlopen(request, timeout=60) as answer:
+        assert answer.headers["Content-Type"] == "application/cbor"
+        return cbor2.load(answer)
+
+
+def test_cbor_carries_bytes_as_the_version_said_that_was_called(host):
+    def deploy(function):
+        app = hostd.App("changing")
+        app.function(serialized=True, name="f")(function)
+        app.deploy()
+
+    def backwards(data: bytes) -> bytes:
+        return data[::-1]
+
+    def length(data: bytes) -> int:
+        return len(data)
+
+    deploy(backwards)
+    first = in_cbor(host, "call/main/changing/f", {"args": [b"\0\xff"]})
+    assert (first["result"], first["mismatch"]) == (b"\xff\0", None)
+    deploy(length)
+    assert in_cbor(host, f"calls/{first['id']}/result") == first
+    assert host.hostctl("app", "stop", "changing").returncode == 0
+    assert in_cbor(host, f"calls/{first['id']}/result") == first
+
+
+def test_result_that_contradicts_its_hint_is_kept_and_marked(host):
+    assert call(host, "halves", "AAE=")["mismatch"] is None
+    done = host.hostctl("call", "typed.halves", '[""]')
+    assert (done.returncode, done.stdout) == (0, '["", null]\n')
+    assert "result[1] is null, expected string" in done.stderr
 
 
 def test_failures_of_json_calls_are_typed(host):

@@ -68,3 +68,8 @@ def plan(depth: int) -> list[dict]:
         list(years.map([date.min, date.max]))
         years.spawn(date.min).get()
     return hostd.FunctionCall.from_id(hostd.current_function_call_id()).get_call_graph()
+
+
+@app.function()
+def halves(data: bytes) -> list[bytes]:
+    return [data[: len(data) // 2], data[len(data) // 2 :] or None]
