@@ -222,6 +222,7 @@ class Cluster:
         self.peers.answer(RENEW, Renewal, self._renew_other)
         self.peers.answer(LEAVE, Farewell, self._let_go)
         self._store.connect(LogTransport(self.peers))
+        self._store.common_schema = self.peers.common_schema
         self.relay = Relay(
             self.peers,
             self._config.run_dir / "relay",
@@ -502,7 +503,7 @@ class Cluster:
         if self.trust.ca_key is not None:
             return self.trust.sign(request, self.host_id, self._now())
         for host_id in self.peers.connected:
-            if self.hosts[host_id].role == "member":
+            if host_id in self.hosts and self.hosts[host_id].role == "member":
                 reply = await self.peers.request(host_id, RENEW, Renewal(request), Renewal)
                 return reply.pem
         raise ConnectionError("no member can be reached that could sign it")

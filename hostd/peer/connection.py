@@ -52,6 +52,8 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
     """Where it can be dialled."""
     member: str = ""
     """Its name in the replicated log (``Store.identity``)."""
+    schema: int = 1
+    """The newest version of the state's schema that it knows."""
 
 
 class Opening(msgspec.Struct, frozen=True, array_like=True):

@@ -38,6 +38,7 @@ from hostd.peer.bulk import BulkClient, BulkServer
 from hostd.peer.channel import Channel, Priority
 from hostd.peer.connection import Connection, Hello
 from hostd.peer.trust import Trust, server_name_of
+from hostd.store import SCHEMA_VERSION
 
 log = get_logger(__name__)
 
@@ -92,6 +93,7 @@ class Peers:
         self._random = randomness or random.Random()
         self._hello = Hello(
             protocol=PROTOCOL_VERSION,
+            schema=SCHEMA_VERSION,
             version=__version__,
             cluster_id=trust.cluster_id,
             host_id=self.host_id,
@@ -232,6 +234,10 @@ class Peers:
     def hellos(self) -> list[tuple[HostId, Hello]]:
         """What the connected hosts said of themselves."""
         return [(host_id, each.peer) for host_id, each in self._connections.items() if each.peer]
+
+    def common_schema(self) -> int:
+        """The newest version of the state's schema that this host and all connected ones know."""
+        return min([self._hello.schema, *(hello.schema for _, hello in self.hellos())])
 
     def know(self, addresses: Mapping[HostId, str]) -> None:
         """Keep a connection to exactly these hosts; this one may be among them."""

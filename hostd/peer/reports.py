@@ -42,6 +42,8 @@ class HostReport(msgspec.Struct, frozen=True, array_like=True):
     gpu_use: Mapping[str, GPUUse] = {}
     images: list[str] = []
     """Mounted now: what their containers read at the start is on this host."""
+    sandbox_gpus: Mapping[str, str] = {}
+    """Sandboxes by the GPUs that they hold."""
 
 
 class Reporter:
@@ -53,7 +55,9 @@ class Reporter:
         gpus: Sequence[GPU] = (),
         gpu_use: Callable[[], Mapping[str, GPUUse]] = dict,
         images: Callable[[], Sequence[str]] = tuple,
+        sandbox_gpus: Callable[[], Mapping[str, str]] = dict,
     ) -> None:
+        self._sandbox_gpus = sandbox_gpus
         self._images = images
         self._data_dir = data_dir
         self._gpu_use = gpu_use
@@ -79,6 +83,7 @@ class Reporter:
             gpus=self._gpus,
             gpu_use=self._gpu_use(),
             images=list(self._images()),
+            sandbox_gpus=self._sandbox_gpus(),
         )
 
     def offer(self, peers: Peers) -> None:

@@ -19,6 +19,7 @@ from hostd.store import (
     dicts,
     hosts,
     images,
+    memory_snapshots,
     objects,
     proxy_tokens,
     queues,
@@ -51,9 +52,11 @@ DOMAINS: tuple[Domain, ...] = (
     users.DOMAIN,
     certificates.DOMAIN,
     proxy_tokens.DOMAIN,
+    memory_snapshots.DOMAIN,
 )
 
-TABLES = "\n".join(domain.tables for domain in DOMAINS)
+SINCE = {kind: domain.since for domain in DOMAINS for kind in domain.commands}
+"""The first schema version that knows each command."""
 
 _APPLY: dict[type[Change], Apply] = {
     kind: function for domain in DOMAINS for kind, function in domain.commands.items()
@@ -63,6 +66,11 @@ assert len(_APPLY) == sum(len(domain.commands) for domain in DOMAINS), "a comman
 _encoder = msgspec.json.Encoder()
 # Any: the union is made from the list above, which type checkers cannot follow.
 _decoder: msgspec.json.Decoder[Any] = msgspec.json.Decoder(Union[tuple(_APPLY)])
+
+
+def tables_new_in(version: int) -> str:
+    """SQL that makes the tables of the domains that came with this schema version."""
+    return "\n".join(domain.tables for domain in DOMAINS if domain.since == version)
 
 
 def encode(command: Change) -> bytes:

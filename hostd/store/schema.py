@@ -5,7 +5,8 @@ moves both and a power cut cannot separate them: the log of commands and the sta
 table is STRICT. Times are microseconds since the Unix epoch and come from inside the commands.
 
 ``SCHEMA_VERSION`` history:
-    1  everything (not released yet: tables may still change)
+    1  the first
+    2  memory_snapshots
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from hostd.errors import VersionMismatchError
 from hostd.store import domains
 from hostd.store.raft import Membership
 
-SCHEMA_VERSION = 1
+SCHEMA_VERSION = 2
 
 TABLES = """
 CREATE TABLE log (
@@ -44,7 +45,7 @@ CREATE TABLE meta (
 ) STRICT;
 """
 
-MIGRATIONS: dict[int, str] = {0: TABLES + domains.TABLES}
+MIGRATIONS: dict[int, str] = {0: TABLES + domains.tables_new_in(1), 1: domains.tables_new_in(2)}
 """Version of a file to the statements that bring it to the next version."""
 
 

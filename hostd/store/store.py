@@ -29,6 +29,7 @@ from hostd.errors import (
     ResourceExhaustedError,
     StorageFullError,
     TimeoutError,
+    VersionMismatchError,
 )
 from hostd.log import get_logger
 from hostd.store import domains, snapshot
@@ -42,6 +43,7 @@ from hostd.store.dicts import Dicts
 from hostd.store.disk import BALLAST_BYTES, Disk, Outcome
 from hostd.store.hosts import Hosts
 from hostd.store.images import Images
+from hostd.store.memory_snapshots import MemorySnapshots
 from hostd.store.mentions import Mentions
 from hostd.store.objects import Objects
 from hostd.store.proxy_tokens import ProxyTokens
@@ -51,6 +53,7 @@ from hostd.store.reading import Reader
 from hostd.store.replica import ClusterView, MemberState, Proposal, Replica
 from hostd.store.sandboxes import SandboxRecords
 from hostd.store.schedules import Schedules
+from hostd.store.schema import SCHEMA_VERSION
 from hostd.store.secrets import Secrets
 from hostd.store.traces import Traces
 from hostd.store.transport import Transport
@@ -113,6 +116,9 @@ class Store:
         self.users = Users(reader)
         self.certificates = Certificates(reader)
         self.proxy_tokens = ProxyTokens(reader)
+        self.memory_snapshots = MemorySnapshots(reader)
+        self.common_schema: Callable[[], int] = lambda: SCHEMA_VERSION
+        """The newest schema version that all members know; a command of a later one stops them."""
         self._loop = asyncio.get_running_loop()
         self._transport: Transport | None = None
         self._failure: Error | None = None
@@ -218,6 +224,7 @@ class Store:
             Error: the state machine rejected it (NotFoundError, …); nothing changed.
             StorageFullError: no space; nothing changed, and it may be tried again.
             ResourceExhaustedError: too many proposals wait; nothing changed.
+            VersionMismatchError: a host is too old for this command; nothing changed.
             TimeoutError: the field ``certain`` tells whether it surely did not happen.
             InternalError: the store stopped; see ``failure``.
         """
@@ -243,6 +250,11 @@ class Store:
         if self._outstanding >= QUEUE_MAX:
             raise ResourceExhaustedError(
                 f"{self._outstanding} commands wait for the disk, at most {QUEUE_MAX} may"
+            )
+        if (since := domains.SINCE[type(command)]) > 1 and since > self.common_schema():
+            raise VersionMismatchError(
+                f"some host has a version of hostd that does not know {type(command).__name__}",
+                hint="finish the upgrade: hostctl upgrade status",
             )
         data = domains.encode(command)
         if len(data) > COMMAND_BYTES_MAX:

@@ -41,19 +41,24 @@ class Host:
 
 
 @asynccontextmanager
-async def one_host(data: Path, **settings: object) -> AsyncIterator[Host]:
-    """A host with a state of its own, which leads."""
-    data.mkdir()
+async def one_host(
+    data: Path, *, joined: tuple[HostId, str] | None = None, **settings: object
+) -> AsyncIterator[Host]:
+    """A host with a state of its own, which leads; or one that has joined, with id and address."""
+    host_id, listen = joined or (HostId(new_id("ho")), "127.0.0.1:0")
+    data.mkdir(exist_ok=True)
     (data / "api-token").write_text("hd_token\n")
-    store = await Store.open(data / "state.db", clock=SystemClock(), ballast_bytes=0)
-    config = Config(data_dir=data, peer=PeerConfig(listen="127.0.0.1:0"), **settings)  # type: ignore[arg-type]
-    cluster = Cluster(config=config, store=store, host_id=HostId(new_id("ho")), clock=SystemClock())
+    store = await Store.open(
+        data / "state.db", clock=SystemClock(), ballast_bytes=0, joins=bool(joined)
+    )
+    config = Config(data_dir=data, peer=PeerConfig(listen=listen), **settings)  # type: ignore[arg-type]
+    cluster = Cluster(config=config, store=store, host_id=host_id, clock=SystemClock())
     running = asyncio.get_running_loop().create_task(cluster.run())
     try:
         while not cluster.hosts:
             await asyncio.sleep(0.01)
             await cluster.refresh()
-        cluster.leads = True
+        cluster.leads = not joined
         yield Host(cluster, store, config)
     finally:  # the threads of an open store keep pytest from ending
         running.cancel()

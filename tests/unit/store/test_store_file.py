@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sqlite3
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -47,6 +48,17 @@ def test_newer_schema_is_refused(tmp_path: Path) -> None:
     edit(path, f"PRAGMA user_version = {schema.SCHEMA_VERSION + 1}")
     with pytest.raises(VersionMismatchError, match=f"schema {schema.SCHEMA_VERSION + 1}"):
         opened(path)
+
+
+def test_file_of_the_first_schema_is_migrated_with_its_content(tmp_path: Path) -> None:
+    path = tmp_path / "state.db"
+    filled(path)
+    edit(path, "DROP TABLE memory_snapshots")
+    edit(path, "PRAGMA user_version = 1")
+    opened(path).close()
+    with closing(sqlite3.connect(path)) as db:
+        sql = "SELECT (SELECT count(*) FROM layers), count(*) FROM memory_snapshots"
+        assert db.execute(sql).fetchone() == (10, 0)
 
 
 def test_every_table_is_strict(tmp_path: Path) -> None:

@@ -1,0 +1,71 @@
+"""The cluster as an OpenID Connect issuer: tokens by which clouds know an environment's containers.
+
+They are JWTs signed with ES256. The key is derived from the cluster's secret key, so that every
+host signs and publishes the same without a word between them.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from typing import Any, Final
+
+import jwt
+from cryptography.hazmat.primitives.asymmetric import ec
+
+from hostd.clock import Clock
+from hostd.errors import ConfigError
+from hostd.store.sealing import Sealer
+
+AUDIENCE: Final = "hostd"
+KEYS_PATH: Final = "/.well-known/jwks.json"
+SKEW_S: Final = 60
+"""Tokens are dated back by it: the clock of whoever checks them may be behind."""
+
+
+class Issuer:
+    """Signs identity tokens. Every method raises ConfigError unless ``api.oidc_issuer`` is set."""
+
+    def __init__(self, url: str, *, sealer: Sealer, clock: Clock) -> None:
+        self._url = url.rstrip("/")
+        self._clock = clock
+        # 255 bits are below the order of the curve.
+        scalar = (int(sealer.sign("identity key"), 16) >> 1) + 1
+        self._key = ec.derive_private_key(scalar, ec.SECP256R1())
+        self._public = jwt.algorithms.ECAlgorithm.to_jwk(self._key.public_key(), as_dict=True)
+        self._key_id = hashlib.sha256(self._public["x"].encode()).hexdigest()[:16]
+
+    def token(self, environment: str, *, life_s: float) -> str:
+        """One whose subject is ``environment:NAME``: apps of one environment trust each other."""
+        now_s = self._clock.wall_us() // 1_000_000
+        claims = {
+            "iss": self._issuer(),
+            "sub": f"environment:{environment}",
+            "aud": AUDIENCE,
+            "iat": now_s - SKEW_S,
+            "exp": now_s + int(life_s) + SKEW_S,
+        }
+        return jwt.encode(claims, self._key, "ES256", headers={"kid": self._key_id})
+
+    def configuration(self) -> dict[str, Any]:
+        """The document of OpenID Connect Discovery 1.0, section 3."""
+        return {
+            "issuer": self._issuer(),
+            "jwks_uri": self._issuer() + KEYS_PATH,
+            "response_types_supported": ["id_token"],
+            "subject_types_supported": ["public"],
+            "id_token_signing_alg_values_supported": ["ES256"],
+            "claims_supported": ["iss", "sub", "aud", "iat", "exp"],
+        }
+
+    def keys(self) -> dict[str, Any]:
+        """The public key as a JWK Set (RFC 7517)."""
+        self._issuer()
+        return {"keys": [{**self._public, "kid": self._key_id, "use": "sig", "alg": "ES256"}]}
+
+    def _issuer(self) -> str:
+        if not self._url:
+            raise ConfigError(
+                "this cluster issues no identity tokens: api.oidc_issuer is not set",
+                hint="set it on all hosts; docs/sdk.md, 'Roles instead of keys', says how",
+            )
+        return self._url
