@@ -33,11 +33,13 @@ if TYPE_CHECKING:
     from hostd.sdk.marks import parameter as parameter
     from hostd.sdk.output import enable_output as enable_output
     from hostd.sdk.probes import Probe as Probe
+    from hostd.sdk.proxy import Proxy as Proxy
     from hostd.sdk.queues import Queue as Queue
     from hostd.sdk.retries import Retries as Retries
     from hostd.sdk.sandbox import Sandbox as Sandbox
     from hostd.sdk.sandbox_network import Tunnel as Tunnel
     from hostd.sdk.sandbox_process import StreamType as StreamType
+    from hostd.sdk.sandbox_snapshot import SandboxSnapshot as SandboxSnapshot
     from hostd.sdk.schedules import Cron as Cron
     from hostd.sdk.schedules import Period as Period
     from hostd.sdk.secrets import Secret as Secret
@@ -65,6 +67,7 @@ _HOMES = {
     "Image": "hostd.sdk.image",
     "LocalEntrypoint": "hostd.sdk.entrypoint",
     "Probe": "hostd.sdk.probes",
+    "Proxy": "hostd.sdk.proxy",
     "Queue": "hostd.sdk.queues",
     "Retries": "hostd.sdk.retries",
     "HostDirectory": "hostd.sdk.volumes",
@@ -72,6 +75,7 @@ _HOMES = {
     "Secret": "hostd.sdk.secrets",
     "Server": "hostd.sdk.server",
     "Sandbox": "hostd.sdk.sandbox",
+    "SandboxSnapshot": "hostd.sdk.sandbox_snapshot",
     "StreamType": "hostd.sdk.sandbox_process",
     "Tunnel": "hostd.sdk.sandbox_network",
     "Volume": "hostd.sdk.volumes",

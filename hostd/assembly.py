@@ -46,9 +46,11 @@ from hostd.runtime.nvml import GPUMeter
 from hostd.runtime.remote_service import ContainerService
 from hostd.runtime.remote_web import RemoteWeb
 from hostd.runtime.survivors import read_survivors
+from hostd.runtime.token_files import TokenFiles
 from hostd.runtime.tunnels import Tunnels
 from hostd.runtime.volumes import VolumeWriter
 from hostd.sandbox import Sandboxes
+from hostd.sandbox.snapshots import Snapshots
 from hostd.sandbox.survivors import find_sandboxes
 from hostd.scheduler import Scheduler
 from hostd.scheduler.cluster_launcher import ClusterLauncher
@@ -56,7 +58,9 @@ from hostd.scheduler.durable import DurableCalls
 from hostd.scheduler.holdings import AppRoots, StateRoots, StoredTraces
 from hostd.scheduler.schedules import Schedules
 from hostd.scheduler.service import host_capacity
+from hostd.scheduler.step_equipment import StepEquipment
 from hostd.store import History, Sealer, Store, recovery
+from hostd.store.identity import Issuer
 
 if TYPE_CHECKING:
     from hostd.cloud.blob_bucket import BlobBucket
@@ -157,6 +161,7 @@ class Assembly:
         self._join_hosts()
         await self._prepare_containers()
         self._schedule()
+        self._prepare_images()
         self._offer()
         return self._services()
 
@@ -184,6 +189,7 @@ class Assembly:
         self.logs = LogStore(data / "logs", bytes_max=self.config.runtime.log_bytes_max)
         self.stack.callback(self.logs.close)
         self.sealer = Sealer(kept_secret(data / "secret-key", lambda: secrets.token_hex(32)))
+        self.issuer = Issuer(self.config.api.oidc_issuer, sealer=self.sealer, clock=clock)
 
     async def _start_files(self) -> None:
         """Containers of an earlier daemon go on if they can; the others go first: they hold its
@@ -261,6 +267,7 @@ class Assembly:
             host_directories=self.config.runtime.host_directories,
             run_dir=self.run,
             buckets=buckets,
+            tokens=TokenFiles(self.issuer, self.run),
         )
         await self.attachments.adopt(self.mounts, self.live)
         self.gpus = await asyncio.to_thread(HostGPUs, Path("/"))
@@ -284,7 +291,11 @@ class Assembly:
         meter = GPUMeter(self.gpus.devices)
         self.stack.callback(meter.close)
         self.reporter = Reporter(
-            self.data, self.gpus.devices, lambda: meter.latest, self.fs.mounted_images
+            self.data,
+            self.gpus.devices,
+            lambda: meter.latest,
+            self.fs.mounted_images,
+            self.gpus.of_sandboxes,
         )
         self.custody = Custody(self.launcher)
         self.everywhere = ClusterLauncher(
@@ -310,7 +321,19 @@ class Assembly:
             clock=clock,
             results_days=config.limits.results_days,
         )
+
+    def _prepare_images(self) -> None:
+        """What makes them, and what removes those that nobody needs."""
+        config, clock = self.config, self.clock
+        equipment = StepEquipment(
+            host_id=self.host_id,
+            launcher=self.everywhere,
+            scheduler=self.scheduler,
+            gpus=self.gpus,
+            attachments=self.attachments,
+        )
         self.builder = Builder(
+            equipment=equipment,
             finished=self._secure,
             cas=self.cas,
             images=self.images,
@@ -357,11 +380,24 @@ class Assembly:
             shim=self.runtime.shim,
             shown=self.cluster.address.rpartition(":")[0] if is_any else listen,
         )
+        snapshots = Snapshots(
+            attachments=self.attachments,
+            builder=self.builder,
+            images=self.images,
+            cas=self.cas,
+            fs=self.fs,
+            store=self.store,
+            clock=self.clock,
+            host_id=self.host_id,
+            secure=self._secure,
+        )
         sandboxes = Sandboxes(
             runtime=self.runtime,
             fs=self.fs,
             manifests=self.images,
-            images=self.builder,
+            snapshots=snapshots,
+            gpus=self.gpus,
+            issuer=self.issuer,
             store=self.store,
             host_id=self.host_id,
             clock=self.clock,
@@ -392,6 +428,7 @@ class Assembly:
             credentials=self.credentials,
             store=self.store,
             sealer=self.sealer,
+            issuer=self.issuer,
             volumes=self.volumes,
             attachments=self.attachments,
             history=self.history,

@@ -88,6 +88,7 @@ class APIConfig:
     certificate: str = ""
     key: str = ""
     callback_networks: str = ""
+    oidc_issuer: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -365,8 +366,10 @@ _RUN_DIR_LENGTH_MAX = 60
 """A socket's name has 108 bytes (unix(7)), and ours lie some directories below."""
 
 
-def _check_callback_networks(networks: str) -> None:
-    for network in networks.replace(",", " ").split():
+def _check_api(api: APIConfig) -> None:
+    if not re.fullmatch(r"(https://[^\s?#]+)?", api.oidc_issuer):
+        raise ConfigError(f"api.oidc_issuer is {api.oidc_issuer!r}, expected an https:// URL")
+    for network in api.callback_networks.replace(",", " ").split():
         try:
             ipaddress.IPv4Network(network)
         except ValueError:
@@ -414,7 +417,7 @@ def _check(config: Config) -> None:
                 f"runtime.host_directories has {entry!r}, expected absolute paths, separated by"
                 " commas, each with or without :ro and :owner=NAME"
             )
-    _check_callback_networks(config.api.callback_networks)
+    _check_api(config.api)
     _check_bucket(config.peer.bucket)
     _check_web(config.web)
     for key in ("api.listen", "web.listen", "web.acme_listen", "peer.listen"):

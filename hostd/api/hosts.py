@@ -66,6 +66,10 @@ async def list_hosts(request: web.Request) -> web.Response:
     return reply_list([_info(services, row) for row in await services.store.hosts.all()])
 
 
+HOLDERS = {"sb": "sandbox", "bs": "build step"}
+"""Who has GPUs besides functions, by the prefix of its id."""
+
+
 async def list_gpus(request: web.Request) -> web.Response:
     """GET /api/v1/gpus: all GPUs of the cluster, host by host."""
     services = services_of(request)
@@ -75,7 +79,8 @@ async def list_gpus(request: web.Request) -> web.Response:
     for row in await services.store.hosts.all():
         usage = services.metrics.usage(row.id)
         for gpu in usage.gpus if usage is not None else ():
-            holder = containers.get(holders.get(gpu.id, ""))
+            holder_id = holders.get(gpu.id, "")
+            holder = containers.get(holder_id)
             found.append(
                 GPUInfo(
                     id=gpu.id,
@@ -83,8 +88,10 @@ async def list_gpus(request: web.Request) -> web.Response:
                     minor=gpu.minor,
                     host_id=row.id,
                     host=row.name,
-                    container_id=holder.id if holder is not None else "",
-                    function=f"{holder.app}.{holder.function}" if holder is not None else "",
+                    container_id=holder_id,
+                    function=f"{holder.app}.{holder.function}"
+                    if holder
+                    else HOLDERS.get(holder_id[:2], ""),
                     use=usage.gpu_use.get(gpu.id) if usage is not None else None,
                 )
             )

@@ -44,8 +44,13 @@ def for_code(*routes: Route) -> tuple[Route, ...]:
 
 
 async def new_sandbox(request: web.Request, caller: ContainerId) -> None:
+    """``check_sandbox`` for the one that the request asks for."""
+    await check_sandbox(request, caller, await body_of(request, SandboxRequest))
+
+
+async def check_sandbox(request: web.Request, caller: ContainerId, wanted: SandboxRequest) -> None:
     """The sandbox would be of the container's environment, and have no more than that has."""
-    services, wanted = services_of(request), await body_of(request, SandboxRequest)
+    services = services_of(request)
     function = services.scheduler.function_of(caller)
     check_environment(request, wanted.environment)
     _check_secrets(function, wanted.secrets)
@@ -81,11 +86,12 @@ async def plain_build(request: web.Request, caller: ContainerId) -> None:
     function, steps = services.scheduler.function_of(caller), wanted.recipe.steps
     if wanted != BuildRequest(recipe=wanted.recipe) or any(
         isinstance(step, Dockerfile | Call)
-        or (isinstance(step, Run) and (step.force or step.secrets))
+        or (isinstance(step, Run) and (step.force or step.secrets or step.mounts))
         for step in steps
     ):
         raise PermissionDeniedError(
-            "code in containers builds without Dockerfiles, run_function, secrets, names and force",
+            "code in containers builds without Dockerfiles, run_function, secrets, volumes,"
+            " names and force",
             hint=IMAGE_HINT,
         )
     for step in steps:

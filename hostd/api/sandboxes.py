@@ -5,32 +5,28 @@ from __future__ import annotations
 import asyncio
 import functools
 import signal
-from collections import Counter
 from typing import TYPE_CHECKING
 
 import msgspec
 from aiohttp import web
 
 from hostd.api.border import check_environment, unguarded
-from hostd.api.forwarding import HERE, ask_its_host, forward
+from hostd.api.forwarding import HERE, ask_its_host
 from hostd.api.registration import known_image
 from hostd.api.routes import V1, Route, body_of, reply, reply_list
-from hostd.api.sandbox_border import for_code, new_mount, new_process, new_sandbox
+from hostd.api.sandbox_border import for_code, new_mount, new_process
 from hostd.api.services import Services, services_of
-from hostd.errors import ConflictError, InvalidError, NotFoundError, ResourceExhaustedError
-from hostd.ids import HostId, ImageId
+from hostd.errors import ConflictError, InvalidError, NotFoundError
 from hostd.model import (
     Done,
     ImageMountRequest,
     ProcessInfo,
     ProcessRequest,
     SandboxInfo,
-    SandboxRequest,
     SnapshotReply,
     SnapshotRequest,
     TagsRequest,
 )
-from hostd.peer.people import is_beyond_loopback
 from hostd.sandbox import TERMINATED, Sandbox, SandboxProcess
 from hostd.store import EndSandbox, SandboxRow, TagSandbox
 
@@ -114,40 +110,6 @@ def there(handler: Handler) -> Handler:
         return await ask_its_host(request, request.match_info["id"]) or await handler(request)
 
     return answer
-
-
-async def _host_for(services: Services, wanted: SandboxRequest, image: ImageId) -> HostId:
-    """Where a new sandbox should run.
-
-    Raises:
-        ResourceExhaustedError: every host has as many as it may.
-    """
-    if wanted.tunnels and not is_beyond_loopback(services.config.web.listen):
-        return services.host_id  # On another host nobody could reach them.
-    running = Counter(row.host_id for row in await services.store.sandboxes.all(ended=False))
-    most = services.config.limits.sandboxes_max
-    chosen = services.everywhere.host_for_sandbox(image, running, most=most)
-    if chosen is None:
-        raise ResourceExhaustedError(
-            f"{running.total()} sandboxes run, limits.sandboxes_max on each host"
-        )
-    return chosen
-
-
-async def create_sandbox(request: web.Request) -> web.StreamResponse:
-    """POST /api/v1/sandboxes."""
-    services = services_of(request)
-    wanted = await body_of(request, SandboxRequest)
-    if HERE in request.headers:
-        await services.store.barrier()  # Its image, secrets and volumes may be brand new.
-    image = await known_image(services, wanted.image_id)
-    if HERE not in request.headers:
-        host_id = await _host_for(services, wanted, image)
-        if host_id != services.host_id:
-            return await forward(services, request, host_id, path=request.path_qs)
-    await services.fs.prepare_image(image)
-    sandbox = await services.sandboxes.create(wanted, image)
-    return reply(info_of(services, await row_of(services, sandbox.id)), status=201)
 
 
 async def list_sandboxes(request: web.Request) -> web.Response:
@@ -237,7 +199,7 @@ async def snapshot_sandbox(request: web.Request) -> web.Response:
     """POST /api/v1/sandboxes/{id}/snapshot."""
     sandbox = await running_of(request)
     wanted = await body_of(request, SnapshotRequest) if await request.read() else SnapshotRequest()
-    image = await services_of(request).sandboxes.snapshot(sandbox, wanted)
+    image = await services_of(request).sandboxes.snapshots.of_files(sandbox, wanted)
     return reply(SnapshotReply(image_id=image), status=201)
 
 
@@ -337,15 +299,6 @@ async def signal_process(request: web.Request) -> web.Response:
 
 
 ROUTES = for_code(
-    Route(
-        "POST",
-        BASE,
-        create_sandbox,
-        "Start a sandbox",
-        request=SandboxRequest,
-        containers=new_sandbox,
-        reply=SandboxInfo,
-    ),
     Route(
         "GET",
         BASE,

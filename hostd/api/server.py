@@ -26,6 +26,7 @@ from hostd.api import (
     functions,
     host_details,
     hosts,
+    identity,
     image_files,
     images,
     inside,
@@ -42,6 +43,7 @@ from hostd.api import (
     results,
     sandbox_files,
     sandbox_network,
+    sandbox_start,
     sandboxes,
     schedules,
     secrets,
@@ -109,6 +111,7 @@ ROUTES: tuple[Route, ...] = (
     *endpoints.ROUTES,
     *proxy_auth.ROUTES,
     *tunnels.ROUTES,
+    *sandbox_start.ROUTES,
     *sandboxes.ROUTES,
     *sandbox_files.ROUTES,
     *sandbox_network.ROUTES,
@@ -120,6 +123,7 @@ ROUTES: tuple[Route, ...] = (
     *live.ROUTES,
     *login.ROUTES,
     *users.ROUTES,
+    *identity.ROUTES,
 )
 
 

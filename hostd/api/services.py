@@ -31,6 +31,7 @@ from hostd.scheduler.cluster_launcher import ClusterLauncher
 from hostd.scheduler.durable import DurableCalls
 from hostd.scheduler.schedules import Schedules
 from hostd.store import History, Sealer, Store
+from hostd.store.identity import Issuer
 
 if TYPE_CHECKING:
     from hostd.api.metrics import Metrics
@@ -51,6 +52,7 @@ class Services:
     store: Store
     sealer: Sealer
     """Encrypts secrets."""
+    issuer: Issuer
     volumes: VolumeWriter
     attachments: Attachments
     """Of the containers on this host."""

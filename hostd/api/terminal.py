@@ -117,7 +117,7 @@ async def _container_on(services: Services, record: ShellRequest) -> AsyncIterat
     rootfs = await services.fs.mount_rootfs(name, layers)
     try:
         attached = await services.attachments.attach(
-            name, secrets=record.secrets, mounts=record.mounts
+            name, environment=record.environment, secrets=record.secrets, mounts=record.mounts
         )
         spec = ContainerSpec(
             id=name,

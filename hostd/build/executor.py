@@ -22,7 +22,7 @@ from hostd.build.copying import CopyWork
 from hostd.build.lines import problem
 from hostd.build.placing import place_copies, place_directory
 from hostd.build.site import Site
-from hostd.build.steps import SCRIPT_PATH, DirectoryWork, PlannedStep, RunWork
+from hostd.build.steps import SCRIPT_PATH, DirectoryWork, PlannedStep, RunWork, Wishes
 from hostd.errors import ContainerStartError, Error, ImageBuildError, InvalidError
 from hostd.fs import (
     CAS,
@@ -35,6 +35,7 @@ from hostd.fs import (
 )
 from hostd.ids import Digest, ImageId, new_id
 from hostd.log import get_logger
+from hostd.model import Mount
 from hostd.runtime import BindMount, Container, ContainerExit, ContainerSpec, Runtime
 
 log = get_logger(__name__)
@@ -60,6 +61,15 @@ class StepOutput(Protocol):
     def line(self, stream: str, text: bytes, at_us: int) -> None:
         """One line, as ``OutputSink`` of the runtime has it."""
         ...
+
+
+class Equipment(Protocol):
+    """Has the cluster's volumes and GPUs; called on the event loop, for several steps at once."""
+
+    def lend(
+        self, spec: ContainerSpec, *, mounts: Sequence[Mount], gpu: Sequence[str], environment: str
+    ) -> contextlib.AbstractAsyncContextManager[ContainerSpec]:
+        """The same container with these, which must have ended when the block does."""
 
 
 class _Tail:
@@ -90,7 +100,9 @@ class Executor:
         run_dir: Path,
         scratch: Path,
         caches: Caches,
+        equipment: Equipment | None,
     ) -> None:
+        self._equipment = equipment
         self._cas = cas
         self._images = images
         self._fs = fs
@@ -165,12 +177,23 @@ class Executor:
             timer.note("mount")
             env = {**self._env(work, site, parent), **own_env}
             spec = self._spec(step, work, name, root.path, mounts, env, site.opened)
-            await self._execute(step, spec, parent, _Tail(output), timer)
+            async with self._equipped(spec, work.wishes) as spec:
+                await self._execute(step, spec, parent, _Tail(output), timer)
             await self._fs.unmount_rootfs(root, keep_upper=True)
             timer.note("unmount")
             tree = await asyncio.to_thread(self.collect, parent, root, spec)
             timer.note("apply_upper")
         return tree
+
+    def _equipped(
+        self, spec: ContainerSpec, wishes: Wishes | None
+    ) -> contextlib.AbstractAsyncContextManager[ContainerSpec]:
+        if wishes is None:
+            return contextlib.nullcontext(spec)
+        assert self._equipment is not None, "a builder without a cluster"
+        return self._equipment.lend(
+            spec, mounts=wishes.mounts, gpu=wishes.gpu, environment=wishes.environment
+        )
 
     def _env(self, work: RunWork, site: Site, parent: ImageId) -> dict[str, str]:
         """What a step sees besides the image's own environment."""

@@ -26,7 +26,7 @@ from hostd.build.copying import AnySource, CopyWork, Entry, Source, entry_of
 from hostd.build.dockerfile import Instruction
 from hostd.build.lines import LogicalLine
 from hostd.build.mounts import Mount
-from hostd.build.steps import DirectoryWork, PlannedStep, Planner, RunWork, Work, clean_path
+from hostd.build.steps import DirectoryWork, PlannedStep, Planner, RunWork, Wishes, Work, clean_path
 from hostd.errors import DockerfileError, InvalidError
 from hostd.ids import ImageId
 from hostd.model import (
@@ -276,8 +276,16 @@ def _plan_run(step: Run, planner: Planner) -> None:
         raise InvalidError("run has a NUL character in its command")
     stdin = None if step.heredoc is None else step.heredoc.encode()
     env = tuple(sorted(step.env.items()))
-    work = RunWork(args=args, stdin=stdin, env=env, mounts=_secret_mounts(step))
+    work = RunWork(
+        args=args, stdin=stdin, env=env, mounts=_secret_mounts(step), wishes=_wishes(step)
+    )
     planner.add(text, work=work, force=step.force)
+
+
+def _wishes(step: Run | Call) -> Wishes | None:
+    if not (step.mounts or step.gpu):
+        return None
+    return Wishes(mounts=tuple(step.mounts), gpu=tuple(step.gpu), environment=step.environment)
 
 
 def _secret_mounts(step: Run | Call) -> tuple[Mount, ...]:
@@ -301,6 +309,7 @@ def _plan_call(step: Call, planner: Planner) -> None:
             Mount(kind="bind", target=SOURCE_TARGET, files=files, read_only=True),
             *_secret_mounts(step),
         ),
+        wishes=_wishes(step),
         has_sdk=True,
         identity=step.identity,
     )
@@ -357,6 +366,8 @@ def image_key(layer: str, config: ImageConfig) -> str:
 
 def _canonical(work: Work, config: ImageConfig) -> object:
     match work:
+        case RunWork(wishes=wishes) if wishes:
+            return (_canonical(replace(work, wishes=None), config), wishes)
         case RunWork(identity=identity) if identity:
             return ("call", identity, work.env, sorted(config.env.items()), config.user)
         case RunWork():

@@ -25,7 +25,7 @@ from hostd.build.caches import Caches
 from hostd.build.downloads import Downloads
 from hostd.build.eventlog import EventLog
 from hostd.build.exchange import Exchange
-from hostd.build.executor import Executor
+from hostd.build.executor import Equipment, Executor
 from hostd.build.graph import make_image
 from hostd.build.layers import Layers
 from hostd.build.pulling import Puller
@@ -134,6 +134,7 @@ class Builder:
         clock: Clock,
         data_dir: Path,
         run_dir: Path,
+        equipment: Equipment | None = None,
         finished: Callable[[ImageId], Awaitable[None]] | None = None,
     ) -> None:
         """``finished`` is awaited with each image before its build counts as done."""
@@ -174,6 +175,7 @@ class Builder:
             run_dir=run_dir,
             scratch=self._scratch,
             caches=self._caches,
+            equipment=equipment,
         )
         self._downloads = Downloads(cas)
         self._repositories = Repositories(cas, self._scratch / "repositories")

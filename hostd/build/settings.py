@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping, Sequence
 from hostd.build.dockerfile import Instruction, parse
 from hostd.build.expansion import Word
 from hostd.build.outline import expanded
-from hostd.build.steps import DirectoryWork, Planner
+from hostd.build.steps import DEFAULT_PATH, DirectoryWork, Planner
 from hostd.errors import DockerfileError
 from hostd.model import Healthcheck
 
@@ -56,7 +56,8 @@ class Settings:
 
     @property
     def _variables(self) -> dict[str, str]:
-        return {**self._arguments, **self._planner.config.env}
+        """An image without PATH has the usual one, so that ``ENV PATH=/x:$PATH`` keeps it."""
+        return {"PATH": DEFAULT_PATH, **self._arguments, **self._planner.config.env}
 
     def _text(self, instruction: Instruction) -> str:
         word = Word(instruction.text, instruction.offset)

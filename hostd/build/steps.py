@@ -17,6 +17,7 @@ from hostd.build.copying import AnySource, CopyWork
 from hostd.build.mounts import Mount
 from hostd.errors import InvalidError
 from hostd.model import Healthcheck, ImageConfig
+from hostd.model import Mount as ClusterMount
 
 DEFAULT_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 """Of images that set none, as Docker has it."""
@@ -25,6 +26,15 @@ DEPTH_MAX = 255
 """Directories in each other: what an index is walked with."""
 TEXT_CHARACTERS_MAX = 1_000
 """Of a step in logs and in an image's history."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Wishes:
+    """What a step of the SDK wants of the cluster; fields as in ``model.images.CommandStep``."""
+
+    mounts: tuple[ClusterMount, ...]
+    gpu: tuple[str, ...]
+    environment: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -42,6 +52,7 @@ class RunWork:
     unkeyed: tuple[tuple[str, str], ...] = ()
     """Docker's predefined proxy arguments: environment that is not even part of the key."""
     mounts: tuple[Mount, ...] = ()
+    wishes: Wishes | None = None
     has_network: bool = True
     has_sdk: bool = False
     """The runner and the SDK are at LIB_TARGET (``hostd/runtime``)."""

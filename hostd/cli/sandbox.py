@@ -1,4 +1,4 @@
-"""hostctl sandbox: create, list, show, exec, cp, snapshot, stop."""
+"""hostctl sandbox: create, list, show, exec, cp, snapshot, checkpoint, restore, stop."""
 
 from __future__ import annotations
 
@@ -62,6 +62,8 @@ def command() -> None:
 @click.option("--idle-timeout", type=float, help="End it after so many idle seconds.")
 @click.option("--cpu", type=float, help="Cores it may use.")
 @click.option("--memory", type=int, help="MiB it may use.")
+@click.option("--gpu", metavar="KIND[:COUNT]", help="GPUs of its own: any, H100:2.")
+@click.option("--checkpoints", is_flag=True, help="Allow hostctl sandbox checkpoint.")
 @click.option("--env", "env", multiple=True, metavar="NAME=VALUE", help="Set a variable.")
 @click.option("--workdir", help="Where its commands begin.")
 @click.option(
@@ -85,7 +87,7 @@ def command() -> None:
 def create(settings: Settings, /, **options: Any) -> None:
     """Start a sandbox; without COMMAND it waits for exec until its time is over."""
     from hostd.sdk.context import environment_of
-    from hostd.sdk.options import check_networks
+    from hostd.sdk.options import check_networks, gpu_wishes
 
     words = options["words"]
     request: dict[str, object] = {
@@ -99,6 +101,8 @@ def create(settings: Settings, /, **options: Any) -> None:
         "block_network": options["block_network"],
         "ports": list(options["ports"]),
         "isolation": options["isolation"],
+        "gpu": gpu_wishes("--gpu", options["gpu"] or []),
+        "memory_snapshots": options["checkpoints"],
     }
     optional = {
         "name": options["name"],
@@ -109,7 +113,11 @@ def create(settings: Settings, /, **options: Any) -> None:
         "cidr_allowlist": check_networks("--allow", options["allow"]) or None,
     }
     request |= {name: value for name, value in optional.items() if value is not None}
-    record = settings.client().request("POST", BASE, request, timeout=START_TIMEOUT_S)
+    _start(settings, BASE, request)
+
+
+def _start(settings: Settings, path: str, request: dict[str, object]) -> None:
+    record = settings.client().request("POST", path, request, timeout=START_TIMEOUT_S)
     lines = [(record["id"], record["name"] or "")]
     print_record(settings, record, [*lines, *(("port", _tunnel(t)) for t in record["tunnels"])])
 
@@ -201,6 +209,27 @@ def snapshot(settings: Settings, sandbox: str, name: str | None) -> None:
         with shown.shown():
             image_id = build_image(settings, shown, Image.from_id(image_id), name=name)
     print_record(settings, {"id": image_id, "name": name}, [(image_id, name or "")])
+
+
+@command.command("checkpoint")
+@click.argument("sandbox")
+@click.pass_obj
+def checkpoint(settings: Settings, sandbox: str) -> None:
+    """Save a sandbox's running programs with its files; it goes on."""
+    path = _path(sandbox, "memory-snapshots")
+    record = settings.client().request("POST", path, {}, timeout=START_TIMEOUT_S)
+    print_record(settings, record, [(record["id"], "")])
+
+
+@command.command("restore")
+@click.option("--name", help="A name to find it by.")
+@click.argument("snapshot_id", metavar="SNAPSHOT")
+@click.pass_obj
+def restore(settings: Settings, snapshot_id: str, name: str | None) -> None:
+    """Start a sandbox that goes on from a checkpoint."""
+    from hostd.sdk.sandbox_snapshot import path_of
+
+    _start(settings, f"{path_of(snapshot_id)}/sandboxes", {"name": name})
 
 
 @command.command("stop")

@@ -88,6 +88,7 @@ def _environment(settings: Settings, place: str) -> Place:
 def _of_function(settings: Settings, place: str) -> Place:
     from hostd.cli.loading import find, load
     from hostd.sdk.attached import resolved
+    from hostd.sdk.context import environment_of
     from hostd.sdk.function import Function
     from hostd.sdk.output import PlainOutput
     from hostd.sdk.source import of_function
@@ -102,7 +103,11 @@ def _of_function(settings: Settings, place: str) -> Place:
     source = contents.describe(of_function(target))
     contents.upload(settings.client(), PlainOutput())
     given = {k: v for k, v in target.fields.items() if k in ("secrets", "mounts")}
-    return image_id, source, resolved(given, settings.client())
+    return (
+        image_id,
+        source,
+        {**resolved(given, settings.client()), "environment": environment_of(None)},
+    )
 
 
 def _built(settings: Settings, image: Image) -> str:

@@ -3,8 +3,8 @@
 Objects have no directories: one exists while a key begins with its path. ``mkdir`` writes an empty
 object ``path/`` as a mark, as other tools do.
 
-Credentials are those of the user's secret or none. Never those of this host: its environment,
-files and instance role belong to the administrator.
+Credentials are those of the user's secret or role, or none. Never those of this host: its
+environment, files and instance role belong to the administrator.
 """
 
 from __future__ import annotations
@@ -16,8 +16,10 @@ from dataclasses import dataclass
 from typing import Any, BinaryIO, Final
 
 import boto3
+import botocore.session
 from botocore import UNSIGNED
 from botocore.config import Config
+from botocore.credentials import AssumeRoleWithWebIdentityProvider, CredentialResolver
 from botocore.exceptions import BotoCoreError, ClientError
 
 from hostd.cloud.bucket_options import BucketOptions
@@ -169,21 +171,43 @@ def _client(options: BucketOptions) -> Any:
     env = options.env
     key = env.get("AWS_ACCESS_KEY_ID") or env.get("GOOGLE_ACCESS_KEY_ID")
     secret = env.get("AWS_SECRET_ACCESS_KEY") or env.get("GOOGLE_ACCESS_KEY_SECRET")
-    is_signed = bool(key and secret)
+    has_keys = bool(key and secret) and not options.role_arn
+    region = env.get("AWS_REGION") or env.get("AWS_DEFAULT_REGION") or DEFAULT_REGION
     config = Config(
-        signature_version=None if is_signed else UNSIGNED,
+        signature_version=None if has_keys or options.role_arn else UNSIGNED,
         max_pool_connections=CONNECTIONS,
         connect_timeout=TIMEOUT_S,
         read_timeout=TIMEOUT_S,
         retries={"max_attempts": TRIES, "mode": "standard"},
         s3={"addressing_style": "path" if options.force_path_style else "auto"},
     )
-    return boto3.session.Session().client(
+    session = _assuming_role(options, region, config) if options.role_arn else None
+    return boto3.session.Session(botocore_session=session).client(
         "s3",
         endpoint_url=options.endpoint_url or None,
-        region_name=env.get("AWS_REGION") or env.get("AWS_DEFAULT_REGION") or DEFAULT_REGION,
-        aws_access_key_id=key if is_signed else None,
-        aws_secret_access_key=secret if is_signed else None,
-        aws_session_token=env.get("AWS_SESSION_TOKEN") if is_signed else None,
+        region_name=region,
+        aws_access_key_id=key if has_keys else None,
+        aws_secret_access_key=secret if has_keys else None,
+        aws_session_token=env.get("AWS_SESSION_TOKEN") if has_keys else None,
         config=config,
     )
+
+
+def _assuming_role(options: BucketOptions, region: str, limits: Config) -> Any:
+    """A session whose only credentials come from STS, anew before they expire.
+
+    Services other than AWS (MinIO, Ceph) answer for STS at the address of their buckets.
+    """
+    session, url = botocore.session.Session(), options.endpoint_url or ""
+    endpoint = url if url and ".amazonaws.com" not in url else None
+    role = {"role_arn": options.role_arn, "web_identity_token_file": options.token_file}
+    provider = AssumeRoleWithWebIdentityProvider(
+        load_config=lambda: {"profiles": {"hostd": {**role, "role_session_name": "hostd"}}},
+        client_creator=lambda service, config: session.create_client(
+            service, region, endpoint_url=endpoint, config=limits.merge(config)
+        ),
+        profile_name="hostd",
+        disable_env_vars=True,
+    )
+    session.register_component("credential_provider", CredentialResolver([provider]))
+    return session

@@ -147,7 +147,7 @@ def _begin(path: Path, options: bytes) -> subprocess.Popen[bytes]:
         bucket = msgspec.json.decode(options, type=BucketOptions).bucket
         raise ContainerStartError(
             f"bucket {bucket} cannot be mounted: {answer or 'its process ended'}",
-            hint="check its name, bucket_endpoint_url, and the keys in its secret",
+            hint="check its name, bucket_endpoint_url, and the keys in its secret or its role",
         )
     return process
 

@@ -17,3 +17,6 @@ class BucketOptions(msgspec.Struct, frozen=True, kw_only=True):
     force_path_style: bool = False
     env: dict[str, str] = {}
     """Variables of the user's secret."""
+    role_arn: str | None = None
+    token_file: str = ""
+    """In place of keys: a role, and the identity token for it, which somebody keeps fresh."""

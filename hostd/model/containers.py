@@ -7,7 +7,7 @@ from typing import Annotated, Literal
 import msgspec
 from msgspec import Meta
 
-from hostd.model.base import EnvMap, Record, Reply
+from hostd.model.base import EnvMap, Name, Record, Reply
 from hostd.model.files import SourceFile
 from hostd.model.objects import Mount
 
@@ -83,6 +83,8 @@ class ShellRequest(Record, frozen=True, kw_only=True):
     env: EnvMap = {}
     secrets: Annotated[list[str], Meta(max_length=100)] = []
     mounts: Annotated[list[Mount], Meta(max_length=100)] = []
+    environment: Name = "main"
+    """As which it assumes the roles of buckets."""
     source: list[SourceFile] = []
     tty: bool = True
     rows: int = 24

@@ -7,8 +7,10 @@ from typing import Annotated, Literal
 import msgspec
 from msgspec import Meta
 
+from hostd.model.apps import GPUWish
 from hostd.model.base import EnvMap, Name, Record, Reply
 from hostd.model.files import SourceFile
+from hostd.model.objects import Mount
 
 
 class From(Record, frozen=True, kw_only=True, tag_field="op", tag="from"):
@@ -30,6 +32,11 @@ class CommandStep(Record, frozen=True, kw_only=True):
     """As in FunctionSpec, for this step only; their values are in no key and no layer."""
     secret_env: EnvMap = {}
     """The same from the request's own ``secrets``: name of a variable, and id there."""
+    mounts: Annotated[list[Mount], Meta(max_length=100)] = []
+    gpu: Annotated[list[GPUWish], Meta(max_length=20)] = []
+    """Both as in FunctionSpec, and a part of its key; what the volumes hold is not."""
+    environment: Name = "main"
+    """As which it assumes the roles of buckets."""
 
 
 class Run(CommandStep, frozen=True, kw_only=True, tag_field="op", tag="run"):

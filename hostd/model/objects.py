@@ -240,6 +240,8 @@ class BucketMount(Record, frozen=True, kw_only=True, tag_field="kind", tag="buck
     key_prefix: Annotated[str, Meta(pattern=r"^(.*/)?$")] = ""
     secret: str | None = None
     """With AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; None: a public bucket."""
+    role_arn: Annotated[str, Meta(pattern=r"^arn:", max_length=2_048)] | None = None
+    """In place of keys: a role that trusts the identity tokens of the container's environment."""
     read_only: bool = False
     requester_pays: bool = False
     force_path_style: bool = False

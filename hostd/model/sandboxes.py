@@ -6,6 +6,7 @@ from typing import Annotated, Literal
 
 from msgspec import Meta
 
+from hostd.model.apps import GPUWish
 from hostd.model.base import AbsolutePath, EnvMap, Name, Record, Reply
 from hostd.model.objects import Mount
 
@@ -53,8 +54,18 @@ class SandboxRequest(Record, frozen=True, kw_only=True):
     h2_ports: Annotated[list[Port], Meta(max_length=16)] = []
     """The same with TLS; see TunnelKind."""
     isolation: Isolation = "auto"
+    gpu: Annotated[list[GPUWish], Meta(max_length=20)] = []
+    """As in FunctionSpec; such a sandbox runs without gVisor."""
+    memory_snapshots: bool = False
+    """Its memory can be saved; such a sandbox runs with gVisor."""
+    identity_token: bool = False
+    """It gets an OpenID Connect token of its environment, in HOSTD_IDENTITY_TOKEN."""
 
     def __post_init__(self) -> None:
+        if self.gpu and (self.isolation == "gvisor" or self.memory_snapshots):
+            raise ValueError("a sandbox with GPUs has neither gVisor nor snapshots of its memory")
+        if self.memory_snapshots and (self.isolation == "runc" or self.tty):
+            raise ValueError("snapshots of memory need gVisor, and a command without a terminal")
         if len(self.tunnels) < sum(
             len({*of}) for of in (self.ports, self.tls_ports, self.h2_ports)
         ):
@@ -206,6 +217,26 @@ class SnapshotRequest(Record, frozen=True, kw_only=True):
     """Of this directory alone, which becomes the image's root."""
     ttl_s: Annotated[float, Meta(gt=0, le=3_650 * 86_400)] | None = None
     """None: it is kept until somebody deletes it."""
+
+
+class MemorySnapshotRequest(Record, frozen=True, kw_only=True):
+    """Save a sandbox's running programs with its files."""
+
+    ttl_s: Annotated[float, Meta(gt=0, le=3_650 * 86_400)] = 30 * 86_400
+
+
+class MemorySnapshotInfo(Reply, frozen=True, kw_only=True):
+    """A sandbox as it was at one moment."""
+
+    id: str
+    sandbox_id: str
+    expires_at_us: int
+
+
+class RestoreRequest(Record, frozen=True, kw_only=True):
+    """Start a sandbox from a snapshot of memory; all else is as the saved one had it."""
+
+    name: Name | None = None
 
 
 class ImageMountRequest(Record, frozen=True, kw_only=True):

@@ -32,6 +32,7 @@ from hostd.runtime.attached_volume import AttachedVolume, VolumeParts
 from hostd.runtime.host_directories import allowed_directories, bind_directory, unbind_directory
 from hostd.runtime.notes import read_notes, write_note
 from hostd.runtime.spec import BindMount
+from hostd.runtime.token_files import TokenFiles
 from hostd.store import Store
 from hostd.store.objects import missing
 from hostd.store.sealing import PREFIX, Sealer
@@ -116,12 +117,14 @@ class Attachments:
         host_directories: str = "",
         run_dir: Path = Path(),
         buckets: BucketMounter | None = None,
+        tokens: TokenFiles | None = None,
     ) -> None:
         self._store = store
         self._sealer = sealer
         self._parts = volumes
         self._runtime = runtime
         self._buckets = buckets
+        self._tokens = tokens
         self._notes = run_dir / NOTES
         self._places = run_dir / "rootfs"
         """Where directories of the host are bound; swept with the roots of containers."""
@@ -163,6 +166,7 @@ class Attachments:
         self,
         container_id: str,
         *,
+        environment: str,
         secrets: Sequence[str] = (),
         mounts: Sequence[Mount] = (),
         is_shifted: bool = False,
@@ -171,6 +175,7 @@ class Attachments:
 
         Args:
             container_id: of the container.
+            environment: as which it assumes the roles of buckets.
             secrets: ids, or sealed variables; later ones win.
             mounts: volumes and host directories.
             is_shifted: the container has a user namespace.
@@ -188,7 +193,10 @@ class Attachments:
             env |= await self.variables(secret)
         held = self._held[container_id] = _Held()
         try:
-            binds = [await self._bind(container_id, held, mount, is_shifted) for mount in mounts]
+            binds = [
+                await self._bind(container_id, held, mount, is_shifted, environment)
+                for mount in mounts
+            ]
             if mounts:
                 self._note(container_id, held, is_shifted)
         except BaseException:
@@ -234,6 +242,8 @@ class Attachments:
         async with asyncio.TaskGroup() as tasks:
             for container_id in self._ended:
                 tasks.create_task(self.detach(container_id))
+            if self._tokens is not None:
+                tasks.create_task(self._tokens.run())
             await self._commit_when_due()
 
     async def _commit_when_due(self) -> None:
@@ -254,6 +264,12 @@ class Attachments:
         volume = self.volume(container_id, volume_id)
         version = await volume.commit()
         return version
+
+    async def commit_all(self, container_id: str) -> None:
+        """The same for all that it may write to."""
+        for volume in self._held.get(container_id, _Held()).volumes:
+            if not volume.mount.read_only:
+                await volume.commit()
 
     async def reload(self, container_id: str, volume_id: str) -> int:
         """Show code in a container the newest version.
@@ -292,17 +308,17 @@ class Attachments:
         )
 
     async def _bind(
-        self, container_id: str, held: _Held, mount: Mount, is_shifted: bool
+        self, container_id: str, held: _Held, mount: Mount, is_shifted: bool, environment: str
     ) -> BindMount:
         if isinstance(mount, HostMount):
             place = self._places / f"{container_id}-h{len(held.directories)}"
             held.directories.append(place)
             return await asyncio.to_thread(bind_directory, mount, self._allowed, place)
         if isinstance(mount, BucketMount):
-            return await self._mount_bucket(held, mount)
+            return await self._mount_bucket(held, mount, environment)
         return await self._add_volume(container_id, held, mount, is_shifted).open()
 
-    async def _mount_bucket(self, held: _Held, mount: BucketMount) -> BindMount:
+    async def _mount_bucket(self, held: _Held, mount: BucketMount, environment: str) -> BindMount:
         assert self._buckets is not None
         options: dict[str, object] = {
             "bucket": mount.bucket,
@@ -313,6 +329,12 @@ class Attachments:
             "force_path_style": mount.force_path_style,
             "env": await self.variables(mount.secret) if mount.secret is not None else {},
         }
+        if mount.role_arn is not None:
+            assert self._tokens is not None
+            options |= {
+                "role_arn": mount.role_arn,
+                "token_file": str(self._tokens.path(environment)),
+            }
         path = await self._buckets.mount(options)
         held.buckets.append(path)
         return BindMount(source=path, target=mount.path, read_only=mount.read_only)

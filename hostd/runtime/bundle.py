@@ -143,7 +143,7 @@ def make_config(spec: ContainerSpec, placement: Placement, limits: HostLimits) -
         "ociVersion": "1.0.2",
         "process": make_process(spec, placement.user, limits),
         "root": {"path": str(spec.rootfs), "readonly": False},
-        "hostname": spec.hostname or spec.id[-12:],
+        "hostname": spec.node_name,
         "mounts": [
             *_base_mounts(placement.sysfs),
             _shm(spec),

@@ -35,7 +35,7 @@ from hostd.runtime.rootfs import User, check_cwd
 from hostd.runtime.shim import Shim
 from hostd.runtime.spawn import Process, Stdio
 from hostd.runtime.spec import ContainerExit, ContainerSpec, Usage
-from hostd.runtime.streams import Streams, set_size
+from hostd.runtime.streams import Pipes, Streams, set_size
 
 log = get_logger(__name__)
 
@@ -131,11 +131,11 @@ class LastingProcess(ExecProcess):
         return cls(made._process, made._streams, shim, name)
 
     @classmethod
-    def adopt(cls, shim: Shim, name: str) -> LastingProcess | None:
+    def adopt(cls, shim: Shim, name: str, container: Container) -> LastingProcess | None:
         """Of an earlier daemon, which may have ended since; None: that daemon closed it."""
         if (held := shim.found.pop(name, None)) is None:
             return None
-        process = Process(held.pid)
+        process = container._process if held.pid == container.pid else Process(held.pid)
         stdin = held.fds[0] if len(held.fds) == 1 else None  # A terminal.
         if (pipe := shim.found.pop(f"{name}/stdin", None)) is not None:
             (stdin,) = pipe.fds
@@ -165,7 +165,7 @@ class Container:
         on_deleted: Callable[[Container], None],
         is_started: bool = False,
     ) -> None:
-        self.spec = replace(spec, stdin=None)
+        self.spec = replace(spec, stdin=None, stdio=None)
         self.id = spec.id
         self.pid = made.process.pid
         self.address = made.address
@@ -199,14 +199,16 @@ class Container:
         """Whether PID 1 exists."""
         return self._process.is_running
 
-    async def start(self) -> None:
-        """Let the program run.
+    async def start(self, checkpoint: Path | None = None) -> None:
+        """Let the program run; with a ``checkpoint``, let the programs go on that it has.
 
         Raises:
             ContainerStartError: it cannot be executed (no such file, no such user's right, …).
         """
-        exited = self._process.exited()
-        await self._host.oci.start(self.id, self._bundle, exited=exited)
+        if checkpoint is None:
+            await self._host.oci.start(self.id, self._bundle, exited=self._process.exited())
+        else:
+            await self._host.oci.restore(self.id, self._bundle, directory=checkpoint)
         self._started = True
         # It holds the environment; nobody needs it any more.
         (self._bundle / "config.json").unlink(missing_ok=True)
@@ -312,6 +314,29 @@ class Container:
         finally:
             await asyncio.shield(in_thread(self._cgroup.thaw))
 
+    def first_process(self, pipes: Pipes, lasts_as: str) -> ExecProcess:
+        """PID 1 as if ``exec`` had started it; the container was created with these pipes."""
+        made = ExecProcess(self._process, pipes.streams(self._process.exited()))
+        return LastingProcess.begun(made, self._host.shim, lasts_as)
+
+    @contextlib.asynccontextmanager
+    async def paused(self) -> AsyncIterator[None]:
+        """As ``frozen``, but gVisor itself runs on, for ``checkpoint``. ContainerStartError."""
+        try:
+            await self._host.oci.set_paused(self.id, self._bundle, is_paused=True)
+            yield
+        finally:
+            await asyncio.shield(self.resume())
+
+    async def resume(self) -> None:
+        """Let it go on if it is paused."""
+        with contextlib.suppress(ContainerStartError):  # It is not, or it has ended.
+            await self._host.oci.set_paused(self.id, self._bundle, is_paused=False)
+
+    async def checkpoint(self, directory: Path) -> None:
+        """Save its memory in a new directory (``Runtime.can_checkpoint``); ContainerStartError."""
+        await self._host.oci.checkpoint(self.id, self._bundle, directory=directory)
+
     def usage(self) -> Usage:
         """What it uses now, or used last."""
         if self.is_running:
@@ -331,6 +356,10 @@ class Container:
                     with contextlib.suppress(OSError):  # It was closed.
                         found.add(os.readlink(link))
         return found
+
+    def open_streams(self) -> frozenset[str]:
+        """The pipes and terminals among ``open_paths``."""
+        return frozenset(p for p in self.open_paths() if p.startswith(("pipe:", "/dev/pts/")))
 
     async def delete(self) -> None:
         """End it if it runs, and remove everything of it; may be repeated.
@@ -416,24 +445,9 @@ class Container:
         return ExecProcess(process, Streams({"stdout": master}, master, process.exited()))
 
     async def _exec_with_pipes(self, path: Path, parent: Parent | None) -> ExecProcess:
-        pipes = [os.pipe2(os.O_CLOEXEC) for _ in range(3)]
-        (in_read, in_write), (out_read, out_write), (err_read, err_write) = pipes
-        theirs, ours = (in_read, out_write, err_write), (in_write, out_read, err_read)
-        try:
+        with contextlib.closing(Pipes()) as pipes:
             pid = await self._host.oci.execute(
-                self.id,
-                path,
-                stdio=Stdio(in_read, out_write, err_write),
-                console=None,
-                parent=parent,
+                self.id, path, stdio=pipes.stdio, console=None, parent=parent
             )
-        except BaseException:
-            for fd in ours:
-                os.close(fd)
-            raise
-        finally:
-            for fd in theirs:
-                os.close(fd)
-        process = Process(pid)
-        outputs = {"stdout": out_read, "stderr": err_read}
-        return ExecProcess(process, Streams(outputs, in_write, process.exited()))
+            process = Process(pid)
+            return ExecProcess(process, pipes.streams(process.exited()))

@@ -294,7 +294,12 @@ class FunctionContainer:
         if attachments is None or not (spec.secrets or spec.mounts):
             return Attached()
         await attachments.check_environment(self._function)
-        return await attachments.attach(self.id, secrets=spec.secrets, mounts=spec.mounts)
+        return await attachments.attach(
+            self.id,
+            environment=self._function.environment,
+            secrets=spec.secrets,
+            mounts=spec.mounts,
+        )
 
     def _prepare(self) -> ContainerSpec:
         """In a thread: what reads or writes files."""

@@ -19,7 +19,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from hostd.errors import ContainerStartError
+from hostd.errors import ContainerStartError, ResourceExhaustedError
 from hostd.log import get_logger
 from hostd.model import GPU, DoctorCheck
 from hostd.runtime import rootfs, syscalls
@@ -36,6 +36,8 @@ OWN_DIRECTORY: Final = "/usr/local/nvidia/lib64"
 LOAD_UVM: Final = ("nvidia-modprobe", "-u", "-c=0")
 """Loads nvidia-uvm and makes its nodes, as the first CUDA program of root does after a boot."""
 COMMAND_TIMEOUT_S: Final = 20.0
+RELEASE_S: Final = 60.0
+"""For a container that makes way to end, with its exit hooks."""
 
 
 def find_gpus(root: Path) -> tuple[GPU, ...]:
@@ -132,9 +134,23 @@ class HostGPUs:
             await self._released.wait()
         self._holders.update(dict.fromkeys(ids, holder))
 
+    async def take_soon(self, ids: Sequence[str], holder: str) -> None:
+        """The same for a holder whose start has no time limit; ResourceExhaustedError."""
+        try:
+            async with asyncio.timeout(RELEASE_S):
+                await self.take(ids, holder)
+        except TimeoutError:
+            raise ResourceExhaustedError(
+                f"the GPUs that were chosen for {holder} are still in use", hint="try again"
+            ) from None
+
     def keep(self, ids: Sequence[str], holder: str) -> None:
         """A container of an earlier daemon holds these; before anybody takes one."""
         self._holders.update(dict.fromkeys(ids, holder))
+
+    def of_sandboxes(self) -> dict[str, str]:
+        """GPUs that no function's container has, and the sandbox or build step that holds each."""
+        return {gpu_id: by for gpu_id, by in self._holders.items() if not by.startswith("ct-")}
 
     def release(self, holder: str) -> None:
         """Its processes have ended."""

@@ -37,6 +37,9 @@ COMMAND_TIMEOUT_S = 30.0
 RUNC_FIXED = ((1, 3, 6), (1, 4, 3), (1, 5, 0))
 """The first releases of each line with the fixes of November 2025 and of CVE-2026-41579."""
 
+CHECKPOINT_TIMEOUT_S = 280.0
+"""To write or read all memory of a container; clients wait for 300 s."""
+
 VERSION_TIMEOUT_S = 10.0
 FIFO_TIMEOUT_S = 10.0
 ERROR_TEXT_MAX = 4096
@@ -50,6 +53,13 @@ the threads of a machine with many cores would find nothing to do."""
 _WITHOUT_MOUNT = ("unshare", "-m", "--propagation=slave", "sh", "-c", 'umount -l "$0" && exec "$@"')
 """``_spawn_without`` as a command: the mount and the program follow."""
 
+_HIDE = 'mount -t tmpfs -o ro none "$0" && exec "$@"'
+_WITHOUT_NET_SETTINGS = ("unshare", "-m", "--propagation=slave", "sh", "-c", _HIDE, "/proc/sys/net")
+"""For gVisor while it takes over a container's network. Its releases until 2024 mistake a namespace
+with net.core.rmem_default for the host's own; newer kernels show that setting in every one."""
+_DISCONNECT = "--net-disconnect-ok"
+"""Of gVisor since 2024: a checkpoint resets connections. Before, one in TIME_WAIT failed it."""
+
 Parent = Callable[[Sequence[str], Mapping[str, str], Stdio], Awaitable[Process]]
 """Starts a program with these arguments, environment and streams; OSError when it cannot."""
 
@@ -62,6 +72,14 @@ class RuntimeProgram:
     name: str
     """``runc``, ``crun`` or what the program calls itself."""
     version: str
+
+    @property
+    def joins_user_namespaces(self) -> bool:
+        """Whether ``exec`` works where a container has a user namespace and a prepared network.
+
+        Older runc enters the user namespace first, and is refused the network's (runc #4390).
+        """
+        return self.name != "runc" or version_numbers(self.version) >= (1, 3, 0)
 
 
 PREFERRED = ("crun", "runc")
@@ -139,10 +157,13 @@ def gvisor_options(program: RuntimeProgram) -> tuple[str, ...]:
 
     Newer releases keep what a container writes in a layer of their own unless told otherwise.
     """
-    shared = ("--file-access=shared",)
-    probe = [program.path, "--overlay2=none", "--version"]
-    known = subprocess.run(probe, capture_output=True, timeout=VERSION_TIMEOUT_S, check=False)
-    return (*shared, "--overlay2=none") if known.returncode == 0 else shared
+
+    def is_known(option: str) -> bool:
+        probe = [program.path, option, "--version"]
+        done = subprocess.run(probe, capture_output=True, timeout=VERSION_TIMEOUT_S, check=False)
+        return done.returncode == 0
+
+    return ("--file-access=shared", *filter(is_known, ("--overlay2=none", _DISCONNECT)))
 
 
 class OCIRuntime:
@@ -212,6 +233,32 @@ class OCIRuntime:
     async def _start_by_command(self, container_id: str, bundle: Path) -> None:
         await self._run(["start", container_id], log_path=bundle / "log.json", stdio=Stdio())
 
+    @property
+    def can_checkpoint(self) -> bool:
+        """Whether ``checkpoint`` and ``restore`` work."""
+        return {_DISCONNECT, "--network=sandbox"} <= set(self._options)
+
+    async def set_paused(self, container_id: str, bundle: Path, *, is_paused: bool) -> None:
+        """Stop a container's programs, or let them go on; ContainerStartError."""
+        await self._command(["pause" if is_paused else "resume", container_id], bundle)
+
+    async def checkpoint(self, container_id: str, bundle: Path, *, directory: Path) -> None:
+        """Write a container's memory to a new directory; it stays. ContainerStartError."""
+        args = ["checkpoint", "--leave-running", "--compression=none", f"--image-path={directory}"]
+        await self._command([*args, container_id], bundle, timeout_s=CHECKPOINT_TIMEOUT_S)
+
+    async def restore(self, container_id: str, bundle: Path, *, directory: Path) -> None:
+        """Start a created container from a checkpoint; ContainerStartError."""
+        args = ["restore", "--detach", f"--bundle={bundle}", f"--image-path={directory}"]
+        await self._command([*args, container_id], bundle, timeout_s=CHECKPOINT_TIMEOUT_S)
+
+    async def _command(
+        self, args: Sequence[str], bundle: Path, *, timeout_s: float = COMMAND_TIMEOUT_S
+    ) -> None:
+        log_path = bundle / f"{args[0]}.log"
+        log_path.unlink(missing_ok=True)
+        await self._run(args, log_path=log_path, stdio=Stdio(), timeout_s=timeout_s)
+
     async def execute(
         self,
         container_id: str,
@@ -238,11 +285,19 @@ class OCIRuntime:
         return int(pid_file.read_text())
 
     async def _run(
-        self, args: Sequence[str], *, log_path: Path, stdio: Stdio, parent: Parent | None = None
+        self,
+        args: Sequence[str],
+        *,
+        log_path: Path,
+        stdio: Stdio,
+        parent: Parent | None = None,
+        timeout_s: float = COMMAND_TIMEOUT_S,
     ) -> None:
         # gVisor keeps several files per container, so each container has a directory: it is swept.
         root = self.root / args[-1] if self.program.name == "runsc" else self.root
+        takes_network = self.program.name == "runsc" and args[0] in ("start", "restore")
         command = [
+            *(_WITHOUT_NET_SETTINGS if takes_network else ()),
             self.program.path,
             "--root",
             str(root),
@@ -256,13 +311,13 @@ class OCIRuntime:
         process = await self._spawn(command, stdio, parent)
         name = f"{self.program.name} {args[0]}"
         try:
-            status = await process.wait(COMMAND_TIMEOUT_S)
+            status = await process.wait(timeout_s)
             if status != 0:
                 text = read_log(log_path) or f"status {os.waitstatus_to_exitcode(status)}"
                 raise ContainerStartError(f"{name}: {text}")
         except TimeoutError as error:
             await self._end(process)
-            raise ContainerStartError(f"{name} did not end in {COMMAND_TIMEOUT_S:.0f} s") from error
+            raise ContainerStartError(f"{name} did not end in {timeout_s:.0f} s") from error
         except BaseException:
             await self._end(process)
             raise
@@ -273,7 +328,10 @@ class OCIRuntime:
             await asyncio.shield(end_group(process, COMMAND_TIMEOUT_S))
 
     async def _spawn(self, command: Sequence[str], stdio: Stdio, parent: Parent | None) -> Process:
-        start = functools.partial(spawn, command, env=self._environment, stdio=stdio)
+        path = shutil.which(command[0], path=_ENVIRONMENT["PATH"])
+        start = functools.partial(
+            spawn, command, env=self._environment, stdio=stdio, executable=path
+        )
         try:
             if parent is not None:
                 hiding = (*_WITHOUT_MOUNT, self._hidden) if self._hidden is not None else ()
@@ -290,7 +348,7 @@ def read_log(path: Path) -> str:
     """The error messages of a runtime's JSON log, newest last, bounded."""
     try:
         with path.open("rb") as file:
-            lines = file.read(1 << 16).splitlines()
+            lines = file.read(1 << 20).splitlines()
     except OSError:
         return ""
     messages = []
@@ -300,7 +358,7 @@ def read_log(path: Path) -> str:
         except ValueError:
             continue
         if isinstance(record, dict) and record.get("level") in ("error", "fatal", "err"):
-            messages.append(str(record.get("msg", "")))
+            messages.append(str(record.get("msg", "")).partition(":\ngoroutine ")[0])
     return "; ".join(messages)[-ERROR_TEXT_MAX:]
 
 

@@ -70,8 +70,7 @@ TRIAL_TIMEOUT_S = 20.0
 GVISOR = "runsc"
 """The program's name."""
 GVISOR_NETWORKS = ("sandbox", "host")
-"""gVisor's own network stack, or that of the container's namespace: releases of 2022 refuse the
-first on kernels of today."""
+"""gVisor's own network stack, or where that does not work that of the container's namespace."""
 
 SYSFS = "sys"
 """In a bundle: where the sysfs for a container with a user namespace is mounted."""
@@ -217,6 +216,10 @@ class Runtime:
             if self._gvisor is None:
                 self._gvisor = await self._try_gvisor()
             return self._gvisor
+
+    async def can_checkpoint(self) -> bool:
+        """Whether the memory of containers with gVisor can be saved."""
+        return await self.has_gvisor() and (self._gvisor_host or self._ready()).oci.can_checkpoint
 
     async def _try_gvisor(self) -> bool:
         host = self._ready()
@@ -435,7 +438,7 @@ class Runtime:
             pid = await host.oci.create(
                 spec.id,
                 host.places.bundles / spec.id,
-                stdio=Stdio(stdin, *output.write_fds),
+                stdio=spec.stdio or Stdio(stdin, *output.write_fds),
                 console=None,
             )
             return self._adopt(spec, user, pid, namespace, host, output=output, master=None)
@@ -489,8 +492,7 @@ class Runtime:
         """Make the bundle and everything the OCI runtime would otherwise make in a hostile root."""
         bundle = host.places.bundles / spec.id
         bundle.mkdir(mode=0o700)
-        hostname = spec.hostname or spec.id[-12:]
-        (bundle / "hosts").write_text(_hosts(hostname, namespace))
+        (bundle / "hosts").write_text(_hosts(spec.node_name, namespace))
         (bundle / "hosts").chmod(0o644)
         files = [
             BindMount(source=self._network.resolv_conf, target="/etc/resolv.conf"),

@@ -13,6 +13,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Literal, Protocol
 
+from hostd.runtime.spawn import Stdio
+
 Profile = Literal["function", "build", "shell"]
 Isolation = Literal["oci", "gvisor"]
 NetworkMode = Literal["bridge", "none"]
@@ -70,6 +72,7 @@ class ContainerSpec:
         tty: rows and columns of a terminal; output then comes through ``Container.terminal``.
         init: run catatonit as PID 1, which collects zombies and forwards signals.
         stdin: what the program reads; None: nothing.
+        stdio: descriptors for its streams, in place of ``stdin`` and the output sink.
         follows: what the host mounts below the rootfs later appears in it (``live_mount``).
         outlives: it goes on when the daemon is gone, and the next one finds it (``Runtime.adopt``).
     """
@@ -95,8 +98,14 @@ class ContainerSpec:
     tty: tuple[int, int] | None = None
     init: bool = True
     stdin: bytes | None = None
+    stdio: Stdio | None = None
     outlives: bool = False
     follows: bool = False
+
+    @property
+    def node_name(self) -> str:
+        """What ``hostname`` prints in it."""
+        return self.hostname or self.id[-12:]
 
 
 class OutputSink(Protocol):

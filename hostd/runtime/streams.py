@@ -16,6 +16,8 @@ import struct
 import termios
 from collections.abc import Iterable, Mapping
 
+from hostd.runtime.spawn import Stdio
+
 CHUNK_BYTES = 65_536
 WRITE_TIMEOUT_S = 60.0
 """A process that does not read its input for so long does not get the rest of it."""
@@ -154,6 +156,26 @@ class Streams:
     def _forget(self, stream: str) -> None:
         fd = self._outputs.pop(stream)
         if fd != self._stdin:
+            os.close(fd)
+
+
+class Pipes:
+    """Three pipes for a process that is about to be started; ``close`` must follow."""
+
+    def __init__(self) -> None:
+        stdin, stdout, stderr = (os.pipe2(os.O_CLOEXEC) for _ in range(3))
+        self.stdio = Stdio(stdin[0], stdout[1], stderr[1])
+        """The ends for that process."""
+        self._ours = [stdin[1], stdout[0], stderr[0]]
+
+    def streams(self, exited: asyncio.Future[int]) -> Streams:
+        """Our ends, which are the caller's from now on."""
+        (stdin, stdout, stderr), self._ours = self._ours, []
+        return Streams({"stdout": stdout, "stderr": stderr}, stdin, exited)
+
+    def close(self) -> None:
+        """Close all that ``streams`` has not given away; once."""
+        for fd in (self.stdio.stdin, self.stdio.stdout, self.stdio.stderr, *self._ours):
             os.close(fd)
 
 

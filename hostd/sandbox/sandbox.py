@@ -6,7 +6,7 @@ import asyncio
 import secrets
 import time
 from collections import OrderedDict
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from dataclasses import dataclass
 from typing import TypeVar
@@ -25,9 +25,10 @@ from hostd.model import (
     Tunnel,
     VolumeMount,
 )
-from hostd.runtime import Container, ContainerSpec
+from hostd.runtime import Container, ContainerSpec, ExecProcess
 from hostd.runtime.shim import Shim
 from hostd.runtime.spec import Isolation
+from hostd.runtime.streams import Pipes
 from hostd.sandbox.files import Files
 from hostd.sandbox.journal import Command, Journal
 from hostd.sandbox.mounts import Mounts
@@ -92,6 +93,9 @@ class Sandbox:
         self.mounts: Mounts | None = None
         self.spec: ContainerSpec | None = None
         """With all its volumes, also those that ``mounts`` has."""
+        self.gpus: Sequence[str] = ()
+        self.own_streams: frozenset[str] = frozenset()
+        """What its container had open before any ``exec``; see ``snapshots``."""
         self.deadline_s = 0.0
         """On the monotonic clock, once it lives."""
         self.keep: Callable[[Sandbox], None] = lambda _: None
@@ -109,6 +113,11 @@ class Sandbox:
         """
         foreign = any(not isinstance(each, VolumeMount) for each in self.request.mounts)
         return self.isolation == "oci" and not foreign
+
+    @property
+    def is_command_first(self) -> bool:
+        """Whether its container starts with its command, and not with an init that only waits."""
+        return self.request.memory_snapshots and bool(self.request.args)
 
     def end(self, returncode: int, reason: str) -> None:
         """Let it end; the first reason counts."""
@@ -210,22 +219,32 @@ class Sandbox:
             raise ResourceExhaustedError(f"sandbox {self.id} runs {PROCESSES_MAX} commands already")
         size = (request.rows, request.columns) if request.tty else None
         process_id = new_id("pr")
-        name = f"{self.id}/{process_id}"
+        name = f"{self.id}/{process_id}/process"
         made = await container.exec(
-            request.args, env=request.env, cwd=request.workdir, tty=size, lasts_as=f"{name}/process"
+            request.args, env=request.env, cwd=request.workdir, tty=size, lasts_as=name
         )
         if self._tasks is None or self._ending.done():
             await made.close()
             raise ConflictError(f"sandbox {self.id} has ended")
+        process = self._add(process_id, request, made)
+        self._tasks.create_task(process.live(), name=f"process {process.id}")
+        return process
+
+    def take_first_process(self, container: Container, pipes: Pipes) -> None:
+        """Before ``live``, if ``is_command_first``."""
+        process_id = new_id("pr")
+        made = container.first_process(pipes, f"{self.id}/{process_id}/process")
+        self.main = self._add(process_id, ProcessRequest(args=self.request.args), made)
+
+    def _add(self, process_id: str, request: ProcessRequest, made: ExecProcess) -> SandboxProcess:
         deadline_s = None if request.timeout_s is None else time.monotonic() + request.timeout_s
         is_piped = request.stdout == "pipe", request.stderr == "pipe"
         journal = Journal.new(
             Command(id=process_id, args=request.args, deadline_s=deadline_s, is_piped=is_piped)
         )
-        self._shim.hold(name, [journal.fd])
+        self._shim.hold(f"{self.id}/{process_id}", [journal.fd])
         process = SandboxProcess(journal, made)
         self._keep(process)
-        self._tasks.create_task(process.live(), name=f"process {process.id}")
         return process
 
     def _keep(self, process: SandboxProcess) -> None:
@@ -260,7 +279,7 @@ class Sandbox:
             async with asyncio.TaskGroup() as self._tasks:
                 self._tasks.create_task(self._watch(container))
                 dns = self._tasks.create_task(self.policy.serve_dns()) if self.policy else None
-                for process in self.processes.values():  # Of an earlier daemon.
+                for process in self.processes.values():  # The first, or of an earlier daemon.
                     self._tasks.create_task(process.live(), name=f"process {process.id}")
                 if self.request.args and self.main is None and not self._ending.done():
                     command = ProcessRequest(args=self.request.args, tty=self.request.tty)
@@ -282,9 +301,10 @@ class Sandbox:
             return ending
 
     async def _watch(self, container: Container) -> None:
-        """PID 1 only waits: when it ends, something killed the whole container."""
+        """When an init ends that only waits, something killed the whole container."""
         ended = await container.wait()
-        self.end(TERMINATED, "out of memory" if ended.oom else "its container was killed")
+        if ended.oom or not self.is_command_first:
+            self.end(TERMINATED, "out of memory" if ended.oom else "its container was killed")
 
     async def _follow(self, main: SandboxProcess) -> None:
         self.end(await main.wait(), "its command ended")

@@ -11,10 +11,10 @@ from __future__ import annotations
 
 import asyncio
 from collections import OrderedDict
-from collections.abc import Callable, Sequence
-from contextlib import AbstractAsyncContextManager, AsyncExitStack
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import AbstractAsyncContextManager, closing, nullcontext
 from dataclasses import replace
-from typing import Protocol
+from functools import partial
 
 from hostd.clock import Clock
 from hostd.config import LimitsConfig
@@ -32,21 +32,24 @@ from hostd.model import (
     Denial,
     OutboundPolicy,
     SandboxRequest,
-    SnapshotRequest,
     Tunnel,
 )
 from hostd.runtime import Container, ContainerSpec, Runtime
 from hostd.runtime.attachments import Attached, Attachments
 from hostd.runtime.bundle import INIT_TARGET
-from hostd.runtime.spec import Isolation
+from hostd.runtime.gpus import HostGPUs
+from hostd.runtime.spec import Isolation, Silence
+from hostd.runtime.streams import Pipes
 from hostd.runtime.tunnels import Tunnels, reachable
 from hostd.sandbox.files import Files
 from hostd.sandbox.mounts import Mounts, Part
 from hostd.sandbox.policy import KeptPolicy, NetworkPolicy
 from hostd.sandbox.sandbox import TERMINATED, Ending, Sandbox
+from hostd.sandbox.snapshots import Snapshots
 from hostd.sandbox.survivors import KeptSandbox, adopt_processes, keep
 from hostd.store import EndSandbox, EndSandboxes, RecordSandbox, Store
-from hostd.store.images import NEVER_US
+from hostd.store.identity import Issuer
+from hostd.store.memory_snapshots import MemorySnapshot
 
 log = get_logger(__name__)
 
@@ -59,29 +62,6 @@ ENDED_MAX = 32
 """Ended sandboxes whose commands can still be asked for output."""
 
 
-class _Silent:
-    """Output of an init that only waits: there is none."""
-
-    def line(self, stream: str, text: bytes, at_us: int) -> None:
-        pass
-
-
-class Images(Protocol):
-    """Makes images; ``hostd.build.Builder``."""
-
-    async def snapshot(
-        self,
-        parent: ImageId,
-        root: RootFS,
-        spec: ContainerSpec | None,
-        *,
-        history: str,
-        directory: str | None,
-        expires_at_us: int,
-    ) -> ImageId:
-        """An image of a container's files, while nothing writes to them."""
-
-
 class Sandboxes:
     """All sandboxes of this daemon."""
 
@@ -91,7 +71,9 @@ class Sandboxes:
         runtime: Runtime,
         fs: FileSystem,
         manifests: ImageStore,
-        images: Images,
+        snapshots: Snapshots,
+        gpus: HostGPUs,
+        issuer: Issuer,
         store: Store,
         host_id: HostId,
         clock: Clock,
@@ -106,7 +88,11 @@ class Sandboxes:
         self._runtime = runtime
         self._fs = fs
         self._manifests = manifests
-        self._images = images
+        self.snapshots = snapshots
+        self._issuer = issuer
+        self._gpus = gpus
+        for kept in survivors:
+            gpus.keep(kept.gpus, kept.spec.id)
         self._store = store
         self._host_id = host_id
         self._clock = clock
@@ -143,7 +129,10 @@ class Sandboxes:
             sandbox = self._running[kept.spec.id] = Sandbox(
                 kept.spec.id, kept.request, kept.image, kept.config, kept.spec.isolation, shim
             )
-            tasks.create_task(self._live(sandbox, kept), name=f"sandbox {sandbox.id}")
+            tasks.create_task(
+                self._live(sandbox, partial(self._adopt, sandbox, kept)),
+                name=f"sandbox {sandbox.id}",
+            )
         await asyncio.gather(*(s.ready for s in self._running.values()), return_exceptions=True)
         for name in list(shim.found):
             shim.forget(name)
@@ -211,8 +200,19 @@ class Sandboxes:
         """The same, or one that ended lately: its commands' output can still be read."""
         return self._running.get(sandbox_id) or self._ended.get(sandbox_id)
 
-    async def create(self, request: SandboxRequest, image: ImageId) -> Sandbox:
+    async def create(
+        self,
+        request: SandboxRequest,
+        image: ImageId,
+        *,
+        gpus: Sequence[str],
+        origin: MemorySnapshot | None,
+    ) -> Sandbox:
         """Start a sandbox; it runs when this returns.
+
+        Args:
+            gpus: ids of those that the leader chose for it.
+            origin: its programs go on from there.
 
         Raises:
             AlreadyExistsError: its name is in use.
@@ -229,13 +229,16 @@ class Sandboxes:
         config = (await asyncio.to_thread(self._manifests.manifest, image)).config
         isolation = await self._isolation(request)
         sandbox = Sandbox(new_id("sb"), request, image, config, isolation, self._runtime.shim)
+        sandbox.gpus = gpus
         self._running[sandbox.id] = sandbox
         try:
             await self._record(sandbox)
         except BaseException:
             del self._running[sandbox.id]
             raise
-        self._tasks.create_task(self._live(sandbox), name=f"sandbox {sandbox.id}")
+        self._tasks.create_task(
+            self._live(sandbox, partial(self._start, sandbox, origin)), name=f"sandbox {sandbox.id}"
+        )
         try:
             await asyncio.wait([sandbox.ready])
         except asyncio.CancelledError:
@@ -246,8 +249,13 @@ class Sandboxes:
 
     async def _isolation(self, request: SandboxRequest) -> Isolation:
         """How the sandbox is kept apart; ConfigError when it cannot be as asked."""
-        if request.isolation == "runc":
+        if request.isolation == "runc" or request.gpu:
             return "oci"
+        if request.memory_snapshots and not await self._runtime.can_checkpoint():
+            raise ConfigError(
+                "snapshots of memory need gVisor of July 2024 or later, which this host lacks",
+                hint="install runsc (on Debian 12 from bookworm-backports), then restart hostd",
+            )
         if await self._runtime.has_gvisor():
             return "gvisor"
         if request.isolation == "gvisor":
@@ -272,12 +280,13 @@ class Sandboxes:
         )
         await self._store.propose(record)
 
-    async def _live(self, sandbox: Sandbox, kept: KeptSandbox | None = None) -> None:
+    async def _live(self, sandbox: Sandbox, begin: Callable[[], Awaitable[Container]]) -> None:
         """The whole life of one; a failure is its creator's, or ends it."""
         ending = Ending(TERMINATED, "it could not be started")
         try:
             async with sandbox.stack:
-                container = await (self._adopt(sandbox, kept) if kept else self._start(sandbox))
+                sandbox.stack.callback(self._gpus.release, sandbox.id)
+                container = await begin()
                 sandbox.keep = self._keep
                 ending = await sandbox.live(container)
         except* Error as group:
@@ -294,35 +303,49 @@ class Sandboxes:
             await asyncio.shield(self._record_end(sandbox, ending))
             sandbox.gone.set()
 
-    async def _start(self, sandbox: Sandbox) -> Container:
+    async def _start(self, sandbox: Sandbox, origin: MemorySnapshot | None) -> Container:
+        await self._gpus.take_soon(sandbox.gpus, sandbox.id)
+        is_shifted = sandbox.may_shift and self._runtime.program.joins_user_namespaces
         root = sandbox.root = await self._fs.mount_rootfs(
-            sandbox.id, [sandbox.image], plain_upper=True, is_shifted=sandbox.may_shift
+            sandbox.id, [sandbox.image], plain_upper=True, is_shifted=is_shifted
         )
         sandbox.stack.push_async_callback(self._fs.unmount_rootfs, root)
-        container = await self._create_container(sandbox, root)
-        sandbox.files = await asyncio.to_thread(
-            Files.of, root.path, sandbox.config.user, root.first_id
-        )
-        await self._connect(sandbox, container.address)
-        await container.start()
-        assert sandbox.mounts is not None, sandbox.id
-        await sandbox.mounts.begin(container, self._attachments)
+        spec = sandbox.spec = await self._spec(sandbox, root, origin.hostname if origin else "")
+        mounts = self._mounts(sandbox, root)
+        with closing(Pipes()) if sandbox.is_command_first else nullcontext() as pipes:
+            spec = replace(spec, stdio=pipes.stdio if pipes else None)
+            container = await self._create_container(sandbox, spec, mounts)
+            sandbox.files = await asyncio.to_thread(
+                Files.of, root.path, sandbox.config.user, root.first_id
+            )
+            await self._connect(sandbox, container.address)
+            await mounts.begin(container, self._attachments)
+            await (
+                self.snapshots.restore(origin, container, mounts) if origin else container.start()
+            )
+            if sandbox.request.memory_snapshots:
+                sandbox.own_streams = await asyncio.to_thread(container.open_streams)
+            if pipes is not None:
+                sandbox.take_first_process(container, pipes)
         return container
 
     async def _adopt(self, sandbox: Sandbox, kept: KeptSandbox) -> Container:
         """Get what ``_start`` made under an earlier daemon."""
         stack, given = sandbox.stack, sandbox.request.mounts
         sandbox.spec, sandbox.key, sandbox.deadline_s = kept.spec, kept.key, kept.deadline_s
+        sandbox.gpus, sandbox.own_streams = kept.gpus, kept.own_streams
         root = sandbox.root = self._fs.adopt_rootfs(sandbox.id)
         for name in (sandbox.id, *kept.places.images.values()):
             if (each := self._fs.adopt_rootfs(name)) is not None:
                 stack.push_async_callback(self._fs.unmount_rootfs, each)
         stack.push_async_callback(self._attachments.detach, sandbox.id)
         mounts = self._mounts(sandbox, root) if root is not None else None
-        container = await self._runtime.adopt(kept.container, _Silent(), kept.spec)
+        container = await self._runtime.adopt(kept.container, Silence(), kept.spec)
         stack.push_async_callback(self._delete, container)
         if not root or not mounts or (given and not self._attachments.is_whole(sandbox.id)):
             raise ConflictError("its files were lost while hostd was away")
+        if sandbox.request.memory_snapshots:
+            await container.resume()  # The daemon may have gone in the middle of one.
         await mounts.adopt(kept.places, container, self._attachments)
         user, first_id = container.user, root.first_id
         sandbox.files = Files(root.path, first_id + user.uid, first_id + user.gid, first_id)
@@ -330,7 +353,7 @@ class Sandboxes:
         sandbox.container = container
         for port in kept.gates:
             await sandbox.gate(port, self._open_gate(self._tunnels, sandbox, port))
-        sandbox.processes.update((p.id, p) for p in adopt_processes(self._runtime.shim, sandbox.id))
+        sandbox.processes.update((p.id, p) for p in adopt_processes(self._runtime.shim, container))
         sandbox.main = sandbox.processes.get(kept.main)
         if kept.main and sandbox.main is None:
             sandbox.end(TERMINATED, "its command was lost while hostd was away")
@@ -352,6 +375,8 @@ class Sandboxes:
             policy=sandbox.policy.kept if sandbox.policy else None,
             key=sandbox.key,
             gates=list(sandbox.gates),
+            gpus=list(sandbox.gpus),
+            own_streams=sandbox.own_streams,
         )
         keep(self._runtime.shim, kept)
 
@@ -367,14 +392,14 @@ class Sandboxes:
         sandbox.stack.push_async_callback(sandbox.mounts.close)
         return sandbox.mounts
 
-    async def _create_container(self, sandbox: Sandbox, root: RootFS) -> Container:
-        stack, follows = sandbox.stack, sandbox.isolation == "gvisor"
-        spec = sandbox.spec = self._spec(sandbox, root, await self._attach(sandbox, stack))
-        live = await asyncio.to_thread(self._mounts(sandbox, root).prepare)
+    async def _create_container(
+        self, sandbox: Sandbox, spec: ContainerSpec, mounts: Mounts
+    ) -> Container:
+        live = await asyncio.to_thread(mounts.prepare)
         binds = [each for each in spec.mounts if each.target not in live]
-        spec = replace(spec, mounts=binds, follows=follows)
-        container = await self._runtime.create(spec, _Silent())
-        stack.push_async_callback(self._delete, container)
+        spec = replace(spec, mounts=binds, follows=sandbox.isolation == "gvisor")
+        container = await self._runtime.create(spec, Silence())
+        sandbox.stack.push_async_callback(self._delete, container)
         return container
 
     async def _connect(
@@ -419,27 +444,32 @@ class Sandboxes:
             log.warning("end of a sandbox not recorded yet", sandbox=sandbox.id, why=error.text)
             self._unrecorded.append(end)
 
-    async def _attach(self, sandbox: Sandbox, stack: AsyncExitStack) -> Attached:
+    async def _attach(self, sandbox: Sandbox) -> Attached:
         """Its secrets and volumes; what it wrote to these is committed after its end."""
         request = sandbox.request
         if not request.secrets and not request.mounts:
             return Attached()
         found = await self._attachments.attach(
             sandbox.id,
+            environment=request.environment,
             secrets=request.secrets,
             mounts=request.mounts,
             is_shifted=sandbox.root is not None and sandbox.root.first_id > 0,
         )
-        stack.push_async_callback(self._attachments.detach, sandbox.id)
+        sandbox.stack.push_async_callback(self._attachments.detach, sandbox.id)
         return found
 
-    def _spec(self, sandbox: Sandbox, root: RootFS, attached: Attached) -> ContainerSpec:
-        request, config = sandbox.request, sandbox.config
+    async def _spec(self, sandbox: Sandbox, root: RootFS, hostname: str) -> ContainerSpec:
+        request, config, attached = sandbox.request, sandbox.config, await self._attach(sandbox)
         own = {"HOSTD_SANDBOX_ID": sandbox.id, "HOSTD_IMAGE_ID": sandbox.image}
+        if request.identity_token:
+            token = self._issuer.token(request.environment, life_s=request.timeout_s)
+            own |= {"HOSTD_IDENTITY_TOKEN": token, "MODAL_IDENTITY_TOKEN": token}
         limit_mib = request.memory_limit_mib
-        return ContainerSpec(
+        spec = ContainerSpec(
             id=sandbox.id,
             rootfs=root.path,
+            hostname=hostname,
             args=(INIT_TARGET, "-P"),
             env={**config.env, **attached.env, **request.env, **own},
             mounts=attached.mounts,
@@ -454,29 +484,11 @@ class Sandboxes:
             first_id=root.first_id,
             outlives=True,
         )
-
-    async def snapshot(self, sandbox: Sandbox, wanted: SnapshotRequest) -> ImageId:
-        """Make an image of a sandbox's files as they are now; it stands still meanwhile.
-
-        Raises:
-            ConflictError: it has ended.
-            StorageFullError: no space for what it wrote.
-        """
-        ttl_s = wanted.ttl_s
-
-        async def take(mounts: Mounts) -> ImageId:
-            part = mounts.part_at(wanted.path or "/")
-            async with sandbox.running().frozen():
-                return await self._images.snapshot(
-                    part.image,
-                    part.root,
-                    sandbox.spec if part.root is sandbox.root else None,
-                    history=f"snapshot of {sandbox.id}",
-                    directory=part.directory if wanted.path else None,
-                    expires_at_us=self._clock.wall_us() + int(ttl_s * 1e6) if ttl_s else NEVER_US,
-                )
-
-        return await sandbox.with_mounts(take)
+        if sandbox.is_command_first:
+            spec = replace(spec, args=request.args, init_cwd="")
+        if sandbox.gpus:
+            spec = await asyncio.to_thread(self._gpus.equip, spec, sandbox.gpus)
+        return spec
 
 
 def _first(group: BaseExceptionGroup[Error]) -> Error:

@@ -18,7 +18,7 @@ import msgspec
 from hostd.ids import HostId, ImageId
 from hostd.log import get_logger
 from hostd.model import ImageConfig, SandboxRequest
-from hostd.runtime import ContainerSpec, Runtime
+from hostd.runtime import Container, ContainerSpec, Runtime
 from hostd.runtime.adoption import KeptContainer
 from hostd.runtime.container import LastingProcess
 from hostd.runtime.shim import Shim
@@ -48,6 +48,8 @@ class KeptSandbox(msgspec.Struct, frozen=True, kw_only=True):
     policy: KeptPolicy | None
     key: bytes
     gates: list[int]
+    gpus: list[str] = []
+    own_streams: frozenset[str] = frozenset()
 
 
 def keep(shim: Shim, kept: KeptSandbox) -> None:
@@ -83,14 +85,15 @@ def find_sandboxes(runtime: Runtime, host_id: HostId) -> list[KeptSandbox]:
     return list(found.values())
 
 
-def adopt_processes(shim: Shim, sandbox_id: str) -> list[SandboxProcess]:
+def adopt_processes(shim: Shim, container: Container) -> list[SandboxProcess]:
     """Take a sandbox out of what the shim had; its commands, oldest first."""
-    for fd in shim.found.pop(sandbox_id).fds:
+    for fd in shim.found.pop(container.id).fds:
         os.close(fd)
-    names = [n for n in shim.found if n.startswith(f"{sandbox_id}/pr-") and n.count("/") == 1]
+    names = [n for n in shim.found if n.startswith(f"{container.id}/pr-") and n.count("/") == 1]
     return [
         SandboxProcess(
-            Journal(shim.found.pop(name).fds[0]), LastingProcess.adopt(shim, f"{name}/process")
+            Journal(shim.found.pop(name).fds[0]),
+            LastingProcess.adopt(shim, f"{name}/process", container),
         )
         for name in names
     ]

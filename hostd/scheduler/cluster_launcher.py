@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-from collections.abc import Callable, Collection, Iterable, Mapping
+import math
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from functools import reduce
 from typing import TYPE_CHECKING
@@ -58,6 +60,16 @@ class _Host:
     waiting: set[ContainerId] = field(default_factory=set)
     """Those that only wait for calls of their own, which may have their share (``nesting``)."""
     images: dict[ImageId, None] = field(default_factory=dict)
+    reserved: dict[GPU, float] = field(default_factory=dict)
+    """For sandboxes that start, and from when on (the loop's time) a report knows better."""
+
+    @property
+    def of_sandboxes(self) -> Resources:
+        """The GPUs that they have, or are about to."""
+        held = self.report.sandbox_gpus if self.report is not None else {}
+        return Resources(
+            gpus=tuple(gpu for gpu in self.capacity.gpus if gpu.id in held or gpu in self.reserved)
+        )
 
     def note_images(self, images: Iterable[str]) -> None:
         """Their content is there, or is about to be."""
@@ -120,13 +132,15 @@ class ClusterLauncher:
                 del self._hosts[host_id]
                 self._seen = None
         if self._report_here is not None:
-            self._note(self._hosts[self._here], self._report_here())
+            now_s = asyncio.get_running_loop().time()
+            self._note(self._hosts[self._here], self._report_here(), asked_s=now_s)
         async with asyncio.TaskGroup() as asking:
             for host_id in hosts:
                 asking.create_task(self._ask(host_id))
 
     async def _ask(self, host_id: HostId) -> None:
         assert self._cluster.peers is not None
+        asked_s = asyncio.get_running_loop().time()
         try:
             report = await self._cluster.peers.request(
                 host_id, REPORT, Ask(), HostReport, timeout_s=EVERY_S
@@ -141,9 +155,11 @@ class ClusterLauncher:
         )
         host = self._hosts.setdefault(host_id, _Host(capacity))
         host.capacity = capacity
-        self._note(host, report)
+        self._note(host, report, asked_s=asked_s)
 
-    def _note(self, host: _Host, report: HostReport) -> None:
+    def _note(self, host: _Host, report: HostReport, *, asked_s: float) -> None:
+        for gpu in [gpu for gpu, until_s in host.reserved.items() if until_s < asked_s]:
+            del host.reserved[gpu]
         host.report, host.is_stopping = report, False
         host.note_images(report.images)
         self._seen = None
@@ -223,9 +239,10 @@ class ClusterLauncher:
         return self._known_capacities
 
     @property
-    def gpu_holders(self) -> dict[str, ContainerId]:
-        """GPUs that are in use, and by which container."""
-        return {
+    def gpu_holders(self) -> dict[str, str]:
+        """GPUs that are in use, and by which container or sandbox."""
+        reported = (report.sandbox_gpus.items() for report in self.reports.values())
+        return dict(itertools.chain.from_iterable(reported)) | {
             gpu.id: container_id
             for container_id, (_, demand) in self._places.items()
             for gpu in demand.gpus
@@ -296,17 +313,23 @@ class ClusterLauncher:
         """Where a container runs that has not ended."""
         return self._places[container_id][0]
 
-    def host_for_sandbox(
-        self, image: ImageId, running: Mapping[HostId, int], *, most: int
-    ) -> HostId | None:
-        """Where a sandbox should run; None when all hosts have ``most`` of them."""
-        views = [
-            replace(view, containers=view.containers + running.get(view.id, 0))
-            for view in self._views()
-            if running.get(view.id, 0) < most
-        ]
-        chosen = place(NOTHING, image, views, containers_max=self._containers_max + most)
-        return chosen.id if chosen is not None else None
+    # --- for sandboxes, which are their hosts' business -------------------------------------------
+
+    @property
+    def views(self) -> Collection[HostView]:
+        """All hosts as they are now."""
+        return self._views()
+
+    @contextmanager
+    def reserved(self, host_id: HostId, gpus: Collection[GPU]) -> Iterator[None]:
+        """Give these to nobody else while a sandbox starts, nor until its host has told of it."""
+        reserved = self._hosts[host_id].reserved
+        reserved.update(dict.fromkeys(gpus, math.inf))
+        self._changed(host_id)
+        try:
+            yield
+        finally:
+            reserved.update(dict.fromkeys(gpus, asyncio.get_running_loop().time()))
 
     # --- ports.ContainerLauncher ----------------------------------------------------------------
 
@@ -461,7 +484,9 @@ class ClusterLauncher:
             id=host_id,
             capacity=host.capacity,
             promised=reduce(
-                Resources.plus, (self._demand(host_id, each) for each in waiting), host.promised
+                Resources.plus,
+                (self._demand(host_id, each) for each in waiting),
+                host.promised.plus(host.of_sandboxes),
             ),
             containers=len(host.containers) + len(waiting),
             cpu_used=host.report.cpu_used if host.report is not None else 0.0,

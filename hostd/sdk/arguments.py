@@ -125,7 +125,17 @@ _SIMPLE: dict[str, Test] = {
     "PathLike": is_path,
 }
 _CLASSES = frozenset(
-    ["App", "Client", "FunctionCall", "Image", "Probe", "Secret", "StreamType", "datetime"]
+    [
+        "App",
+        "Client",
+        "FunctionCall",
+        "Image",
+        "Probe",
+        "SandboxSnapshot",
+        "Secret",
+        "StreamType",
+        "datetime",
+    ]
 )
 """Told by the names of a value's classes, which need not be imported here."""
 _LISTS = frozenset(["Sequence", "Iterable", "List", "list"])
@@ -207,6 +217,7 @@ _BY_NAME: dict[str, tuple[Test, str]] = {
     "function_call_id": _ID,
     "object_id": _ID,
     "sandbox_id": _ID,
+    "sandbox_snapshot_id": _ID,
     "path": _PATH,
     "remote_path": _PATH,
     "local_path": _PATH,

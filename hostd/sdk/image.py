@@ -12,7 +12,7 @@ import os
 from hostd.errors import InvalidError
 from hostd.sdk.arguments import checked_class
 from hostd.sdk.context import is_local
-from hostd.sdk.installers import Installers, step_fields, system_python
+from hostd.sdk.installers import Installers, python_steps, step_fields
 from hostd.sdk.options import check_env, flag
 from hostd.sdk.twin import both
 
@@ -110,7 +110,7 @@ class Image(Installers):
         Args:
             tag: ``host/path:tag`` or with ``@sha256:…``; credentials are those of ``docker login``.
             secret: with ``REGISTRY_USERNAME`` and ``REGISTRY_PASSWORD``, instead of those.
-            add_python: install this Python from the packages of the image's distribution.
+            add_python: install this Python: the distribution's if it is that, else conda-forge's.
             setup_dockerfile_commands: run before that.
         """
         image = _from(tag)
@@ -361,7 +361,7 @@ class Image(Installers):
     def _with_python(self, version: str | None) -> Image:
         if version is None:
             return self
-        return self._then(run_step(system_python(_python_version(version)), force=False))
+        return self._then(*python_steps(_python_version(version)))
 
     def _add(self, files: LocalStep, *, copy: bool) -> Image:
         if copy:

@@ -11,13 +11,15 @@ import os
 from hostd.errors import InvalidError
 from hostd.sdk.arguments import checked_class
 from hostd.sdk.attached import attached_fields
-from hostd.sdk.options import check_env, refuse_unsupported
+from hostd.sdk.options import check_env, gpu_wishes
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
     from pathlib import Path
     from typing import Any, TypeVar, Union
+
+    from hostd.sdk.local_files import LocalDockerfile
 
     LocalPath = Union[str, Path]
     Self = TypeVar("Self", bound="Installers")
@@ -38,14 +40,17 @@ fi
 """Installs a tool beside the image when it is not there."""
 
 
-def step_fields(what: str, env: Any, secrets: Any, **unsupported: object) -> dict[str, object]:
-    """``env=`` and ``secrets=`` of one build step; ``recipe.build_request`` resolves the secrets.
+def step_fields(
+    what: str, env: Any, secrets: Any, *, gpu: object, volumes: Any = None
+) -> dict[str, object]:
+    """What one build step gets; ``recipe.build_request`` resolves secrets and volumes.
 
     Raises:
-        InvalidError: they are something else, or a keyword that steps do not have is set.
+        InvalidError: a keyword has a wrong value.
     """
-    refuse_unsupported(what, unsupported)
-    fields = attached_fields(what, secrets, {})
+    fields = attached_fields(what, secrets, volumes or {})
+    if gpu is not None:
+        fields["gpu"] = gpu_wishes(what, gpu)
     return {**fields, "env": check_env("env", env)} if env else fields
 
 
@@ -229,10 +234,9 @@ class Installers:
 
         Channels are names or addresses; without any, conda-forge.
         """
-        from pathlib import Path
 
-        from hostd.sdk.image import absolute, flat, run_step
-        from hostd.sdk.local_files import LocalCopy, LocalDockerfile
+        from hostd.sdk.image import absolute, flat
+        from hostd.sdk.local_files import LocalCopy
 
         own = step_fields("micromamba_install", env, secrets, gpu=gpu)
         names = sorted(flat("micromamba_install", packages))
@@ -244,14 +248,8 @@ class Installers:
             file = "/.hostd/environment.yml"
             copies.append(LocalCopy.of_file(absolute(spec_file), file))
         command = conda_command([CONDA, ",".join(channels), file, *names])
-        step = run_step(command, force=force_build, **own)
-        step["heredoc"] = Path(__file__).with_name("conda_step.py").read_text()
-        activate = f'ENV CONDA_PREFIX={CONDA} PATH="{CONDA}/bin:$PATH"\n'
-        return self._then(
-            *copies,
-            step,
-            LocalDockerfile(text=activate, context_dir="/", build_args={}, ignore=None),
-        )
+        steps = _conda_steps(command, f"CONDA_PREFIX={CONDA} ", force=force_build, **own)
+        return self._then(*copies, *steps)
 
     def run_function(  # noqa: PLR0913 - Modal's keywords
         self: Self,
@@ -283,9 +281,24 @@ class Installers:
         return self._then(call)
 
 
-def system_python(wanted: str) -> str:
-    """A command that installs Python from the packages of the image's distribution."""
-    return _SYSTEM_PYTHON.replace("WANTED", wanted)
+def python_steps(wanted: str) -> tuple[dict[str, object], LocalDockerfile]:
+    """Steps that install the distribution's Python; conda-forge's too if that is not the one."""
+    conda = conda_command([CONDA, "", "", f"python={wanted}", "pip"])
+    return _conda_steps(_SYSTEM_PYTHON.replace("WANTED", wanted) + conda, "", force=False)
+
+
+def _conda_steps(
+    command: str, variables: str, *, force: bool, **own: object
+) -> tuple[dict[str, object], LocalDockerfile]:
+    from pathlib import Path
+
+    from hostd.sdk.image import run_step
+    from hostd.sdk.local_files import LocalDockerfile
+
+    step = run_step(command, force=force, **own)
+    step["heredoc"] = Path(__file__).with_name("conda_step.py").read_text()
+    activate = f'ENV {variables}PATH="{CONDA}/bin:$PATH"\n'
+    return step, LocalDockerfile(text=activate, context_dir="/", build_args={}, ignore=None)
 
 
 _SYSTEM_PYTHON = """set -e
@@ -297,17 +310,19 @@ if command -v apt-get > /dev/null; then
 elif command -v apk > /dev/null; then
     apk add --no-cache python3 py3-pip
 elif command -v dnf > /dev/null; then
-    dnf install -y pythonWANTED pythonWANTED-pip
+    dnf install -y python3 python3-pip
     dnf clean all
 else
     echo "add_python: this image has no apt, apk or dnf" >&2
     exit 1
-fi
+fi < /dev/null
+# The image is the environment: pip may install into it (PEP 668).
+rm -f /usr/lib*/python3*/EXTERNALLY-MANAGED
 found=$(python3 -c 'import sys; print("%d.%d" % sys.version_info[:2])')
-if [ "$found" != WANTED ]; then
-    echo "add_python: this image's distribution has Python $found, not WANTED;" >&2
-    echo "add_python='$found' and then micromamba_install('python=WANTED', 'pip') bring it" >&2
+if [ "$found" = WANTED ]; then
+    exit 0
+elif ! getconf GNU_LIBC_VERSION > /dev/null 2>&1; then
+    echo "add_python: this image has Python $found, and no glibc for another version" >&2
     exit 1
 fi
-# The image is the environment: pip may install into it (PEP 668).
-rm -f /usr/lib*/python3*/EXTERNALLY-MANAGED"""
+"""

@@ -35,9 +35,7 @@ GPU_PATTERN = r"([A-Za-z0-9]+(?:-[A-Za-z0-9]+)*)!?(?::([1-9][0-9]?))?"
 """``H100!`` is Modal's for no better one instead; hostd never takes another."""
 
 
-_UNSUPPORTED = ("proxy",)
-"""Keywords that this version accepts only without a wish."""
-_OF_CLOUDS = ("cloud", "region", "routing_region", "i6pn", "experimental_options")
+_OF_CLOUDS = ("cloud", "region", "routing_region", "proxy", "i6pn", "experimental_options")
 """Wishes that mean nothing on hosts of one's own: scripts that have them run all the same."""
 
 
@@ -52,10 +50,9 @@ def function_fields(
         app: its secrets and volumes come before the function's own.
 
     Raises:
-        InvalidError: a value is of a wrong type, out of range, or not supported yet.
+        InvalidError: a value is of a wrong type, or out of range.
     """
     get = given.get
-    refuse_unsupported(what, {name: get(name) for name in _UNSUPPORTED})
     warn_of_clouds(what, [name for name in _OF_CLOUDS if get(name)])
     check_image(what, get("image"))
     fields = {

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from hostd.sdk.attached import resolved
+from hostd.sdk.context import environment_of
 from hostd.sdk.registries import references_of, registry_auth
 
 if TYPE_CHECKING:
@@ -43,7 +45,7 @@ def build_request(
     client: Client | None = None,
     environment: str | None = None,
 ) -> dict[str, object]:
-    """A BuildRequest record. The client is asked about secrets that steps and registries need."""
+    """A BuildRequest record. The client is asked about the secrets and volumes that it names."""
     recipe = recipe_of(image, contents)
     steps: list[dict[str, object]] = recipe["steps"]  # type: ignore[assignment]  # see recipe_of
     request: dict[str, object] = {"recipe": recipe, "force": image.force_all}
@@ -51,10 +53,9 @@ def build_request(
     if auth:
         request["registry_auth"] = auth
     for number, step in enumerate(steps):
-        secrets: list[Secret] = step.get("secrets", [])  # type: ignore[assignment]  # step_fields
-        if secrets and client is not None:
-            references = [each.reference(client, environment) for each in secrets]
-            steps[number] = {**step, "secrets": references}
+        if client is not None and step.keys() & {"secrets", "mounts"}:
+            own = {"environment": environment_of(environment)}
+            steps[number] = {**resolved(step, client, environment), **own}
     first = steps[0]
     if "secret" in first and client is not None:
         recipe["steps"] = [{k: v for k, v in first.items() if k != "secret"}, *steps[1:]]

@@ -30,6 +30,7 @@ from hostd.sdk.options import (
     check_env,
     check_name,
     flag,
+    gpu_wishes,
     number,
     refuse_unsupported,
     resource_fields,
@@ -45,6 +46,7 @@ from hostd.sdk.sandbox_network import (
     tunnel_of,
 )
 from hostd.sdk.sandbox_process import ContainerProcess, StreamReader, StreamType, StreamWriter
+from hostd.sdk.sandbox_snapshot import SandboxSnapshot, path_of
 from hostd.sdk.twin import both, both_iterate, both_static
 
 if TYPE_CHECKING:
@@ -95,7 +97,7 @@ class Sandbox:
         timeout: float = 300,
         idle_timeout: float | None = None,
         workdir: str | None = None,
-        gpu: object = None,
+        gpu: Union[str, Sequence[str], None] = None,
         cloud: str | None = None,
         region: Union[str, Sequence[str], None] = None,
         cpu: Request = None,
@@ -115,6 +117,7 @@ class Sandbox:
         include_oidc_identity_token: bool = False,
         readiness_probe: Probe | None = None,
         isolation: Literal["auto", "runc", "gvisor"] = "auto",
+        enable_memory_snapshot: bool = False,
         verbose: bool = False,
         environment_name: str | None = None,
         client: Client | None = None,
@@ -124,6 +127,8 @@ class Sandbox:
 
         Args:
             isolation: ``gvisor`` or ``runc``; ``auto`` takes gVisor where the host has it.
+            gpu: as for a function; it waits up to two minutes for them, and runs without gVisor.
+            enable_memory_snapshot: allows ``snapshot_memory``.
             cidr_allowlist: it reaches these networks only, and no name server that is not in them.
             outbound_domain_allowlist: it resolves these names only, and reaches their addresses.
             inbound_cidr_allowlist: only clients in these networks may use its tunnels.
@@ -132,16 +137,9 @@ class Sandbox:
             InvalidError: a keyword is out of range or not supported.
             AlreadyExistsError: a running sandbox of the app has this name.
         """
-        if _experimental_enable_snapshot:
-            raise _no_memory_snapshots()
-        refuse_unsupported(
-            "Sandbox.create",
-            {
-                "gpu": gpu, "proxy": proxy, "custom_domain": custom_domain,
-                "include_oidc_identity_token": include_oidc_identity_token,
-            },
-        )  # fmt: skip
-        ignored = [word for word, value in (("cloud", cloud), ("region", region)) if value]
+        refuse_unsupported("Sandbox.create", {"custom_domain": custom_domain})
+        of_clouds = {"cloud": cloud, "region": region, "proxy": proxy}
+        ignored = [word for word, value in of_clouds.items() if value]
         warn_of_clouds("Sandbox.create", ignored, stacklevel=5)
         environment = _environment(app, environment_name)
         request: dict[str, object] = {
@@ -156,6 +154,9 @@ class Sandbox:
             "block_network": flag("block_network", block_network),
             **port_fields(unencrypted_ports, encrypted_ports, h2_ports),
             "isolation": isolation,
+            "gpu": [] if gpu is None else gpu_wishes("Sandbox.create", gpu),
+            "memory_snapshots": enable_memory_snapshot or _experimental_enable_snapshot,
+            "identity_token": include_oidc_identity_token,
             **_limits(cpu, memory),
         }
         allowed = outbound_cidr_allowlist if cidr_allowlist is None else cidr_allowlist
@@ -375,9 +376,37 @@ class Sandbox:
         return Image.from_id(reply["image_id"])
 
     @both
-    def _experimental_snapshot(self) -> None:
-        """Modal's snapshot of memory."""
-        raise _no_memory_snapshots()
+    def snapshot_memory(self, *, ttl: float = TTL_S) -> SandboxSnapshot:
+        """Save its command, with all that this runs, and its files, for ``ttl`` seconds.
+
+        It goes on, but its TCP connections are reset. What ``exec`` left running in the background
+        is not saved. It must have been made with ``enable_memory_snapshot``.
+
+        Raises:
+            ConflictError: a command of ``exec`` runs, or a deleted file is open.
+        """
+        path = f"{self._path}/memory-snapshots"
+        request = {"ttl_s": number("ttl", ttl, 0.1, TTL_S_MAX)}
+        reply = self._client.request("POST", path, request, timeout=START_TIMEOUT_S)
+        return SandboxSnapshot(reply["id"])
+
+    @both_static
+    def from_snapshot(
+        snapshot: SandboxSnapshot, client: Client | None = None, *, name: str | None = None
+    ) -> Sandbox:
+        """A new sandbox whose programs go on where those of the snapshot were.
+
+        Raises:
+            NotFoundError: the snapshot has expired.
+            ContainerStartError: no fitting host is there, or a file that it had open is gone.
+        """
+        client, path = client or Client.shared(), f"{path_of(snapshot.object_id)}/sandboxes"
+        request = {"name": None if name is None else check_name("sandbox name", name)}
+        return Sandbox(client, client.request("POST", path, request, timeout=START_TIMEOUT_S))
+
+    # Modal's names.
+    _experimental_snapshot = snapshot_memory
+    _experimental_from_snapshot = from_snapshot
 
     @both
     def mount_image(self, path: Union[str, PurePath], image: Image) -> None:
@@ -483,13 +512,6 @@ class Sandbox:
 
     def __repr__(self) -> str:
         return f"<hostd.Sandbox {self.object_id}>"
-
-
-def _no_memory_snapshots() -> InvalidError:
-    return InvalidError(
-        "snapshots of a sandbox's memory are not supported",
-        hint="snapshot_filesystem() keeps its files; start its programs again from that image",
-    )
 
 
 def _listed(client: Client, query: str) -> List[Sandbox]:

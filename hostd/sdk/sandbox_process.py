@@ -36,6 +36,38 @@ class StreamType(enum.IntEnum):
     """It is dropped."""
 
 
+class _Cursor:
+    """A place in a stream. Apart from its reader, so that dropping that closes the connection."""
+
+    def __init__(self, client: Client, path: str, kind: StreamType) -> None:
+        self._client = client
+        self._path = path
+        self._kind = kind
+        self._taken = 0
+
+    def pieces(self) -> Iterator[bytes]:
+        """The bytes as they come; asks again after a long silence, or a restart of the host."""
+        losses = 0
+        if self._kind != StreamType.PIPE:
+            raise InvalidError(
+                f"output that goes to {self._kind.name} cannot be read", hint="use StreamType.PIPE"
+            )
+        while True:
+            try:
+                for piece in self._client.chunks("GET", f"{self._path}?after={self._taken}"):
+                    self._taken += len(piece)
+                    yield piece
+            except TimeoutError:
+                continue
+            except ConnectionError:
+                losses += 1
+                if losses > LOSSES_MAX:
+                    raise
+                ask(self._client, "GET", self._path.rpartition("/")[0])
+                continue
+            return
+
+
 class StreamReader:
     """What a command writes on one stream: text, or bytes for commands with ``text=False``.
 
@@ -45,18 +77,16 @@ class StreamReader:
     def __init__(
         self, client: Client, path: str, *, text: bool, kind: StreamType = StreamType.PIPE
     ) -> None:
-        self._kind = kind
-        self._client = client
-        self._path = path
+        self._cursor = _Cursor(client, path, kind)
         self._text = text
-        self._taken = 0
         self._rest = b""
         self._chunks: Iterator[bytes] | None = None
 
     @both
     def read(self) -> Any:
         """Everything that was not read yet, once the command has ended."""
-        return self._shown(b"".join([self._take_rest(), *self._pieces()]))
+        self._chunks = None
+        return self._shown(b"".join([self._take_rest(), *self._cursor.pieces()]))
 
     def __iter__(self) -> StreamReader:
         return self
@@ -80,7 +110,7 @@ class StreamReader:
     def _line(self) -> bytes:
         """The next line, or what is left at the end."""
         if self._chunks is None:
-            self._chunks = self._pieces()
+            self._chunks = self._cursor.pieces()
         while b"\n" not in self._rest:
             piece = next(self._chunks, b"")
             if not piece:
@@ -92,28 +122,6 @@ class StreamReader:
     def _take_rest(self) -> bytes:
         rest, self._rest = self._rest, b""
         return rest
-
-    def _pieces(self) -> Iterator[bytes]:
-        """The bytes as they come; asks again after a long silence, or a restart of the host."""
-        losses = 0
-        if self._kind != StreamType.PIPE:
-            raise InvalidError(
-                f"output that goes to {self._kind.name} cannot be read", hint="use StreamType.PIPE"
-            )
-        while True:
-            try:
-                for piece in self._client.chunks("GET", f"{self._path}?after={self._taken}"):
-                    self._taken += len(piece)
-                    yield piece
-            except TimeoutError:
-                continue
-            except ConnectionError:
-                losses += 1
-                if losses > LOSSES_MAX:
-                    raise
-                ask(self._client, "GET", self._path.rpartition("/")[0])
-                continue
-            return
 
     def _shown(self, data: bytes) -> Text:
         return data.decode("utf-8", "replace") if self._text else data

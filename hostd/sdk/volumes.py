@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+
 from hostd.errors import AlreadyExistsError, ConflictError, InvalidError, NotFoundError
 from hostd.sdk.arguments import checked_class
 from hostd.sdk.objects import StoredObject, objects_of_class
@@ -128,8 +130,12 @@ class Volume(StoredObject):
 
     @both
     def commit(self) -> None:
-        """In a container: make what it wrote durable, and visible to others from now on."""
-        self._ask("POST", self._path("commit"))
+        """In a container: make what it wrote durable, and visible to others from now on.
+
+        A build step commits when it ends.
+        """
+        if "HOSTD_BUILD_STEP" not in os.environ:
+            self._ask("POST", self._path("commit"))
 
     @both
     def reload(self) -> None:

@@ -62,3 +62,20 @@ def build_nvml(directory: Path) -> Path:
     library, source = directory / "libnvidia-ml.so.1", Path(__file__).with_name("nvml.c")
     subprocess.run(["cc", "-shared", "-fPIC", "-o", library, source], check=True, timeout=60)
     return library
+
+
+def with_driver(root: Path, models: Sequence[str]) -> list[str]:
+    """Runs a program in a mount namespace where this machine has such GPUs; needs root."""
+    add_gpus(root, models)
+    own = {f"nvidia{minor}": 5 for minor in range(len(models))}
+    add_nodes(root, {**own, "nvidiactl": 7, "nvidia-uvm": 8})
+    add_driver_library(root)
+    script = """
+        mkdir "$0/whole" && mount -t proc none "$0/whole"  # User namespaces need one uncovered.
+        mount --bind "$0/proc/driver" /proc/driver
+        ldconfig -X -C "$0/cache" "$0"/usr/lib/* && mount --bind "$0/cache" /etc/ld.so.cache
+        mkdir "$0/all" && mount -t tmpfs none "$0/all" && cp -ax /dev/. "$0/dev/." "$0/all"
+        mount --move "$0/all" /dev
+        exec "$@"
+    """
+    return ["unshare", "--mount", "sh", "-ec", script, str(root)]

@@ -6,6 +6,9 @@ import { Empty, Loaded, Meter, Page, useSight } from "../lib/page.js";
 const EXAMPLE = `@app.function(gpu="any")
 def train(): ...`;
 
+/** A build step has no page of its own. @param {string} id */
+const holderPage = (id) => (id.startsWith("bs-") ? "/images" : `/${id.startsWith("sb-") ? "sandboxes" : "containers"}/${id}`);
+
 export default function GPUs() {
   const gpus = useResource("/gpus", "work", "metrics");
   return html`<${Page} title="GPUs" command="hostctl gpu"><${Loaded} of=${gpus}>${(/** @type {any} */ data) => (data.items.length ? html`<${Grid} gpus=${data.items} />`
@@ -40,7 +43,7 @@ function Machine({ host, gpus }) {
 function tile(gpu) {
   const { use } = gpu;
   return html`<div key=${gpu.id} class=${`tile ${isIdle(gpu) ? "idle" : gpu.container_id ? "used" : ""}`}>
-    <header>${gpu.container_id ? html`<a href=${`/containers/${gpu.container_id}`}>${gpu.function}</a>` : html`<span class="muted">free</span>`}<small>${gpu.minor}</small></header>
+    <header>${gpu.container_id ? html`<a href=${holderPage(gpu.container_id)}>${gpu.function}</a>` : html`<span class="muted">free</span>`}<small>${gpu.minor}</small></header>
     ${use ? html`<${Meter} share=${use.busy_pct / 100} calm />
       <div title=${`busy, and used of ${bytes(use.memory_bytes)}`}>${`${Math.round(use.busy_pct)} %, ${bytes(use.memory_used_bytes)}`}</div>
       <div class="muted">${`${Math.round(use.temperature_c)} °C${use.power_w ? `, ${Math.round(use.power_w)} W` : ""}`}</div>` : null}

@@ -6,6 +6,9 @@ import program_of_images as program
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
+import hostd
+from hostd.errors import ImageBuildError
+
 ASKING_AN_AGENT = """FROM debian:bookworm-slim
 RUN --mount=type=ssh,required python3 <<EOF
 import os, socket, struct
@@ -29,6 +32,36 @@ def test_functions_see_what_build_steps_prepared(daemon):
     assert not has_source
     shown = daemon.hostctl("image", "show", program.image.build().object_id, "--json")
     assert "CALL program_of_images.prepare" in shown.stdout
+
+
+def test_build_steps_fill_volumes_which_are_no_part_of_the_image(daemon):
+    def download():
+        with open("/models/weights", "a") as file:
+            file.write("heavy")
+        hostd.Volume.from_name("weights").commit()
+
+    def image(volume):
+        made = hostd.Image.debian_slim().run_function(download, volumes={"/models": volume})
+        return made.run_commands("cp /in/weights /copy", volumes={"/in": volume})
+
+    for name in ("weights", "weights", "other-weights"):
+        volume = hostd.Volume.from_name(name, create_if_missing=True)
+        image(volume).run_commands("test -s /copy -a ! -e /models -a ! -e /in").build()
+        assert b"".join(volume.read_file("weights")) == b"heavy", "once for each volume"
+
+
+def test_add_python_brings_a_version_that_the_distribution_does_not_have(daemon):
+    image = hostd.Image.from_registry("debian:bookworm-slim", add_python="3.12").pip_install("six")
+    try:
+        image.build()
+    except ImageBuildError as error:
+        if "error sending request" not in f"{error} {error.fields}":
+            raise
+        pytest.skip("not here: conda-forge cannot be reached")
+    check = "import six, sys; print(sys.version)"
+    assert (
+        hostd.Sandbox.create("python3", "-c", check, image=image).stdout.read().startswith("3.12.")
+    )
 
 
 @pytest.fixture

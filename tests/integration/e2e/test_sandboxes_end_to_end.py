@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import re
 import shutil
 import socket
 import subprocess
@@ -348,7 +349,7 @@ def test_networks_are_as_allowed(sandbox, internet):
     with hostd.Sandbox.create(cidr_allowlist=[]) as nothing:
         assert "connected" not in reach(nothing, internet, 80)
     with hostd.Sandbox.create(block_network=True) as closed:
-        assert "unreachable" in reach(closed, internet, 80)
+        assert re.search("unreachable|No route", reach(closed, internet, 80))
     assert socket.inet_aton(internet)
 
 

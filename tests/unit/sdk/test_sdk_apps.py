@@ -101,20 +101,13 @@ def test_equal_images_are_built_once(api: FakeAPI) -> None:
     assert len(api.builds) == 1
 
 
-@pytest.mark.parametrize(
-    ("keyword", "value"),
-    [
-        ("proxy", object()),
-    ],
-)  # fmt: skip
-def test_keywords_of_later_versions_are_refused_by_name(keyword: str, value: object) -> None:
-    with pytest.raises(exception.InvalidError, match=f"{keyword}= is not supported yet"):
-        new_app().function(**{keyword: value})
-
-
 def test_wishes_for_clouds_are_ignored_with_a_warning() -> None:
-    with pytest.warns(UserWarning, match="cloud, region has no meaning on hosts of your own"):
-        new_app().function(cloud="aws", region="eu", nonpreemptible=True)(plain)
+    with pytest.warns(
+        UserWarning, match="cloud, region, proxy has no meaning on hosts of your own"
+    ):
+        new_app().function(
+            cloud="aws", region="eu", proxy=hostd.Proxy.from_name("fixed"), nonpreemptible=True
+        )(plain)
 
 
 def test_unknown_keywords_are_errors() -> None:

@@ -305,7 +305,9 @@ TABLE: dict[str, list[Call]] = {
         *keyword(hostd.Sandbox.create, "outbound_domain_allowlist", ["http://a.b"], ["*a.b"], "a"),
         partial(hostd.Sandbox.create, encrypted_ports=[80], unencrypted_ports=[80]),
         partial(hostd.Sandbox.create, block_network=True, outbound_domain_allowlist=["a.b"]),
-        partial(hostd.Sandbox.create, _experimental_enable_snapshot=True),
+        *keyword(hostd.Sandbox.create, "enable_memory_snapshot", "yes"),
+        *keyword(hostd.Sandbox.create, "gpu", "H100:0", 7),
+        *each(hostd.Sandbox.from_snapshot, ["sn-1", None]),
         *keyword(hostd.Sandbox.create, "isolation", "docker", 7),
         *keyword(hostd.Sandbox.create, "tags", "a=b", {"a": 1}),
         *keyword(hostd.Sandbox.create, "name", *BAD_NAMES),
@@ -313,12 +315,15 @@ TABLE: dict[str, list[Call]] = {
         *keyword(hostd.Sandbox.create, "cpu", 0, -1, nan, "2"),
         *keyword(hostd.Sandbox.create, "memory", 0, -1, nan, "1 GiB"),
     ],
+    "SandboxSnapshot": [*each(hostd.SandboxSnapshot.from_id, BAD_IDS)],
+    "Proxy": [*each(hostd.Proxy.from_name, [*BAD_NAMES, 7])],
     "Secret": [
         *each(hostd.Secret.from_name, [*BAD_NAMES, 7]),
         *each(hostd.Secret.from_dict, ["A=1", {"A": 1}, {"A-B": "x"}]),
     ],
     "CloudBucketMount": [
         *each(hostd.CloudBucketMount, ["", "a/b", 7]),
+        *keyword(partial(hostd.CloudBucketMount, "a"), "oidc_auth_role_arn", "lab", 7),
         lambda: hostd.CloudBucketMount("a", read_only="no"),  # type: ignore[arg-type]  # on purpose
     ],
     "fastapi_endpoint": [

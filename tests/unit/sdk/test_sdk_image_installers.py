@@ -73,7 +73,7 @@ def test_poetry_installs_without_the_project(tmp_path: Path) -> None:
 
 
 def test_images_of_registries_get_python_from_their_distribution() -> None:
-    (run,) = steps_of(hostd.Image.from_registry("r.example.org/a:1", add_python="3.12"))
+    run, _ = steps_of(hostd.Image.from_registry("r.example.org/a:1", add_python="3.12"))
     assert isinstance(run, model.Run)
     assert run.command is not None
     assert "3.12" in run.command

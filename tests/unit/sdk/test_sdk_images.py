@@ -129,7 +129,7 @@ def test_images_are_immutable() -> None:
         lambda: slim().pip_install(""),
         lambda: slim().run_commands(["ok", 3]),
         lambda: hostd.Image.from_name(""),
-        lambda: slim().pip_install("a", gpu="H100"),
+        lambda: slim().pip_install("a", gpu="H100:0"),
         lambda: slim().run_commands("a", secrets=[object()]),
     ],
 )

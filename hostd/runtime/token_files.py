@@ -1,0 +1,43 @@
+"""Identity tokens in files, one for each environment, for the processes that serve buckets."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+
+from hostd.errors import Error
+from hostd.log import get_logger
+from hostd.peer.trust import write_secret
+from hostd.store.identity import Issuer
+
+log = get_logger(__name__)
+
+RENEW_S = 600.0
+LIFE_S = 3_600.0
+"""Several renewals may fail, and mounts go on while no daemon runs."""
+
+
+class TokenFiles:
+    """Keeps them fresh, also those of an earlier daemon. Only root reads them."""
+
+    def __init__(self, issuer: Issuer, run_dir: Path) -> None:
+        self._issuer = issuer
+        self._directory = run_dir.resolve() / "identities"
+
+    def path(self, environment: str) -> Path:
+        """The file with a token of this environment; ConfigError when there is no issuer."""
+        token = self._issuer.token(environment, life_s=LIFE_S)
+        self._directory.mkdir(mode=0o700, exist_ok=True)
+        path = self._directory / f"{environment}.jwt"
+        write_secret(path, token)
+        return path
+
+    async def run(self) -> None:
+        """Renew them, for ever."""
+        while True:
+            for path in self._directory.glob("*.jwt"):
+                try:
+                    self.path(path.stem)
+                except (Error, OSError) as error:
+                    log.warning("identity token not renewed", environment=path.stem, why=str(error))
+            await asyncio.sleep(RENEW_S)

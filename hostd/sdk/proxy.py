@@ -1,0 +1,19 @@
+"""Proxy: how containers in Modal's cloud get a fixed address. Those of a lab have their host's."""
+
+from __future__ import annotations
+
+from hostd.sdk.arguments import checked_class
+from hostd.sdk.options import check_name
+
+
+@checked_class
+class Proxy:
+    """For ``proxy=``, which is ignored with a warning, as ``region=`` is."""
+
+    def __init__(self, name: str) -> None:
+        self.name = check_name("proxy name", name)
+
+    @staticmethod
+    def from_name(name: str, *, environment_name: str | None = None) -> Proxy:
+        """Nothing is looked up."""
+        return Proxy(name)
