@@ -4,7 +4,8 @@ Operations are measured on small files through an overlay, at the first touch an
 microseconds; also as after a restart of the machine, when each blob is hashed at its first use. The
 big file is read warm, and once while it is absent and comes from another host, a process on this
 machine. Beside that stand one TCP connection with as many bytes, and the least that anybody must do
-for a file: the same connection, written to the disk and read again.
+for a file: the same connection, written to the disk and read again. On the loopback the processor is
+the limit, so ``ceiling`` says what no program could exceed there; ``--link-mbit`` makes it a link.
 """
 
 from __future__ import annotations
@@ -13,12 +14,17 @@ import argparse
 import asyncio
 import os
 import socket
+import subprocess
 import tempfile
 import threading
 import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
+
+import uvloop
+from blake3 import blake3
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from benchmarks.measure import ratio, report, summary
 from benchmarks.peer_transfer import other_host
@@ -27,6 +33,7 @@ from hostd.fs.mounting import OverlayLayers, mount_overlay, unmount
 from hostd.model import ImageConfig
 from hostd.peer import Peers
 from hostd.peer.exchange import PeerSource
+from hostd.runtime import syscalls
 from tests.unit.peer.hosts_on_loopback import trusts
 
 PIECE = 1 << 20
@@ -101,6 +108,33 @@ def stream_rate(size: int, path: Path | None = None) -> float:
                 read_rate(path)
         sender.join()
         return size / 1e6 / (time.perf_counter() - begin)
+
+
+def ceiling(size: int, path: Path) -> dict[str, object]:
+    """MB/s if all cores did nothing but the work that every byte from a peer needs."""
+    piece, cipher = bytes(PIECE // 4), AESGCM(bytes(16))  # The fastest cipher of TLS 1.3.
+    sealed, count = cipher.encrypt(bytes(12), piece, None), size // len(piece)
+    works: dict[str, tuple[Callable[[], object], int]] = {
+        "send_store_read": (lambda: stream_rate(size, path), 1),
+        "encrypt": (lambda: cipher.encrypt(bytes(12), piece, None), count),
+        "decrypt": (lambda: cipher.decrypt(bytes(12), sealed, None), count),
+        "hash": (lambda: blake3(piece).digest(), count),
+    }
+    costs = {}
+    for name, (work, times) in works.items():
+        begin = time.process_time()
+        for _ in range(times):
+            work()
+        costs[name] = round((time.process_time() - begin) / size * 1e9, 3)
+    return {"cpu_s_per_gb": costs, "mb_s": round(1e3 * (os.cpu_count() or 1) / sum(costs.values()))}
+
+
+def limit_loopback(mbit: int) -> None:
+    """Go on in a network namespace whose loopback is as slow as a link; before any thread."""
+    syscalls.unshare(syscalls.CLONE_NEWNET)
+    shape = f"tc qdisc add dev lo root tbf rate {mbit}mbit burst 1mb latency 20ms"
+    for command in ("ip link set lo up", shape):
+        subprocess.run(command.split(), check=True, timeout=30)
 
 
 async def served(
@@ -186,6 +220,7 @@ async def compare(top: Path, files: int, big_mib: int) -> dict[str, object]:
     again = CAS(top / "cas")
     assert all(again.is_whole(blob) for blob in again)
     rates = {"plain": plain(top, lambda root: max(read_rate(root / "big") for _ in range(3)))}
+    os.sync()  # Or what was made above is written while the absent file comes.
     async with neighbour(top) as peers:
         for mode in ("erofs", "fuse"):
             rates[mode] = await served(
@@ -194,7 +229,7 @@ async def compare(top: Path, files: int, big_mib: int) -> dict[str, object]:
             rates[f"{mode}_absent"] = await served(
                 top, mode, lambda root: read_rate(root / "big"), source=peers
             )
-    stream = stream_rate(big_mib * PIECE)
+    stream = max(stream_rate(big_mib * PIECE) for _ in range(3))  # Halved when both share a core.
     to_file = stream_rate(big_mib * PIECE, top / "received")
     figures["big_file_mb_s"] = {name: round(float(rate)) for name, rate in rates.items()}  # type: ignore[arg-type]
     figures["tcp_stream_mb_s"] = round(stream)
@@ -202,6 +237,9 @@ async def compare(top: Path, files: int, big_mib: int) -> dict[str, object]:
     figures["tcp_stream_to_file_mb_s"] = round(to_file)
     figures["absent_vs_tcp_stream"] = ratio(rates["erofs_absent"], stream)  # type: ignore[arg-type]
     figures["absent_vs_tcp_stream_to_file"] = ratio(rates["erofs_absent"], to_file)  # type: ignore[arg-type]
+    (top / "received").unlink()
+    most = ceiling(big_mib * PIECE, top / "received")
+    figures["ceiling"] = {**most, "vs_tcp_stream": ratio(most["mb_s"], stream)}  # type: ignore[arg-type]
     return figures
 
 
@@ -209,9 +247,12 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--files", type=int, default=2_000)
     parser.add_argument("--big-mib", type=int, default=2_048)
+    parser.add_argument("--link-mbit", type=int, help="speed between the two hosts")
     options = parser.parse_args()
+    if options.link_mbit:
+        limit_loopback(options.link_mbit)
     with tempfile.TemporaryDirectory(prefix="hostd-b-", dir="/var/tmp") as top:
-        figures = asyncio.run(compare(Path(top), options.files, options.big_mib))
+        figures = uvloop.run(compare(Path(top), options.files, options.big_mib))
     bars = {"erofs_vs_plain_warm": ">= 0.9", "absent_vs_tcp_stream": ">= 0.7"}
     report("file_access", {**figures, "bars": bars})
 

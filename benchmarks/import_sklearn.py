@@ -32,8 +32,8 @@ from hostd.sdk.client import Client
 from tests.daemon_process import shared_data_dir
 
 STATEMENT = "import sklearn.ensemble"
-SMALL_STATEMENT = "import asyncio, json, email, http.client, decimal, xml.dom"
-"""Of many containers at once: what a runner and a small function read."""
+TOGETHER_ROUNDS_MAX = 2
+"""One takes two minutes on two cores."""
 MODES = ("erofs", "tmpfs", "fuse")
 
 
@@ -53,7 +53,11 @@ def build_image() -> ImageId:
 
 def import_in(root: Path) -> float:
     """Seconds of the import in a chroot."""
-    return timed(lambda: begin(root, STATEMENT).wait())
+
+    def run() -> None:
+        assert begin(root, STATEMENT).wait() == 0
+
+    return timed(run)
 
 
 def begin(root: Path, statement: str) -> subprocess.Popen[bytes]:
@@ -192,7 +196,7 @@ async def many_containers(way: Way, times: Times, count: int) -> None:
 
     async def one() -> None:
         async with way.root() as root:
-            process = begin(root, SMALL_STATEMENT)
+            process = begin(root, STATEMENT)
             assert await asyncio.to_thread(process.wait) == 0
 
     with times.noted(way):
@@ -272,10 +276,9 @@ def main() -> None:
     runs += [("cold_disk", True, 0)] if options.cold else []
     runs += [("at_once", False, options.together)] if options.together else []
     for name, cold, together in runs:
+        rounds = min(options.rounds, TOGETHER_ROUNDS_MAX) if together else options.rounds
         with tempfile.TemporaryDirectory(prefix="hostd-b-", dir="/run") as folder:
-            found = asyncio.run(
-                compare(image, options.rounds, Path(folder), cold=cold, together=together)
-            )
+            found = asyncio.run(compare(image, rounds, Path(folder), cold=cold, together=together))
         figures[name] = figures_of(found)
     bars = {
         "erofs_vs_plain_new_wall": "<= 1.03; cold disk <= 1.0",
