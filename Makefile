@@ -9,6 +9,8 @@ TEST_READY := $(VENV)/.ready-for-tests
 PYTEST := $(PYTHON) -m pytest -q
 # A test that should run here and was skipped is a failure (tests/conftest.py).
 STRICT := HOSTD_TEST_STRICT=1
+# Tests start hundreds of daemons and clients; without bytecode each would compile all of hostd.
+unexport PYTHONDONTWRITEBYTECODE
 SHELL_FILES := install.sh $(wildcard scripts/*.sh)
 BENCHMARKS := $(filter-out arrays measure functions docker_engine peer_calls,$(basename $(notdir $(wildcard benchmarks/*.py))))
 FORMATTED := hostd tests benchmarks scripts
