@@ -230,6 +230,7 @@ async def run_daemon(config: Config, orders: Orders, ready: Callable[[], None]) 
             running = [tasks.create_task(_run_part(part)) for part in parts]
             server = APIServer(services)
             try:
+                await services.builder.begun.wait()
                 await services.sandboxes.adopted.wait()
                 if services.cluster.is_alone:
                     await leads.wait()

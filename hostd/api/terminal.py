@@ -125,7 +125,7 @@ async def _container_on(services: Services, record: ShellRequest) -> AsyncIterat
             args=(INIT_TARGET, "-P"),
             env={**config.env, **attached.env, **record.env},
             mounts=[
-                BindMount(source=services.config.run_dir / "lib", target=LIB_TARGET),
+                BindMount(source=await services.launcher.wait_lib(), target=LIB_TARGET),
                 *attached.mounts,
             ],
             cwd=config.workdir or "/",

@@ -183,17 +183,15 @@ class Builder:
         self._group: asyncio.TaskGroup | None = None
         self._running: dict[str, Build] = {}
         self._finished: OrderedDict[BuildId, Build] = OrderedDict()
-
-    @property
-    def is_running(self) -> bool:
-        """Whether builds can begin."""
-        return self._group is not None
+        self.begun = asyncio.Event()
+        """Set when builds can begin."""
 
     async def run(self) -> None:
         """Carry builds for ever; when this is cancelled, they are too."""
         await asyncio.to_thread(self._sweep)
         async with asyncio.TaskGroup() as group:
             self._group = group
+            self.begun.set()
             try:
                 await asyncio.Event().wait()
             finally:

@@ -142,6 +142,11 @@ class Launcher:
                 await self._end_all()
                 self.memory.close()
 
+    async def wait_lib(self) -> Path:
+        """The directory with the runner and the SDK, which ``run`` begins by making."""
+        await self._shop.staged.wait()
+        return self._shop.lib
+
     async def drain(self) -> None:
         """Give all containers their grace period, whoever started them: this host stops."""
         self._is_draining = True

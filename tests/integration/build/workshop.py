@@ -160,7 +160,7 @@ async def open_workshop(data_dir: Path, config: BuildConfig) -> AsyncIterator[Wo
         group = await stack.enter_async_context(_cancelled_at_the_end())
         group.create_task(fs.run())
         builder_task = group.create_task(builder.run())
-        await wait_until(lambda: builder.is_running)
+        await wait_until(builder.begun.is_set)
         yield Workshop(
             data_dir, run_dir, cas, images, store, fs, runtime, builder, base, builder_task
         )

@@ -26,7 +26,7 @@ PRINTS = {
         r"works: 285",
         r"fails: ZeroDivisionError: division by zero",
         r"hangs: took too long",
-        r"phones home: OSError: .*Network is unreachable",
+        r"phones home: OSError: .*(Network is unreachable|No route to host)",
     ],
     "dockerfile/app.py": [r"2 \^ 100 = 1267650600228229401496703205376"],
 }
