@@ -19,8 +19,10 @@ import subprocess
 import tempfile
 import time
 from collections.abc import AsyncIterator, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
 from dataclasses import dataclass
+from itertools import cycle, islice
 from pathlib import Path
 from typing import Protocol
 
@@ -32,8 +34,6 @@ from hostd.sdk.client import Client
 from tests.daemon_process import shared_data_dir
 
 STATEMENT = "import sklearn.ensemble"
-TOGETHER_ROUNDS_MAX = 2
-"""One takes two minutes on two cores."""
 MODES = ("erofs", "tmpfs", "fuse")
 
 
@@ -171,7 +171,7 @@ class Times:
         return {
             "wall": summary(self.wall[1:], unit="s"),
             "cpu": summary(self.cpu[1:], unit="s"),
-            "hostd_fs_cpu": summary(self.server[1:], unit="s"),
+            "hostd_fs_cpu": summary(self.server[1:], unit="s") if self.server else None,
         }
 
 
@@ -197,10 +197,28 @@ async def many_containers(way: Way, times: Times, count: int) -> None:
     async def one() -> None:
         async with way.root() as root:
             process = begin(root, STATEMENT)
-            assert await asyncio.to_thread(process.wait) == 0
+            assert await asyncio.wrap_future(waiting.submit(process.wait)) == 0
 
-    with times.noted(way):
+    # Threads of their own: mounts need the loop's.
+    with ThreadPoolExecutor(count) as waiting, times.noted(way):
         await asyncio.gather(*(one() for _ in range(count)))
+
+
+async def mixed_containers(ways: dict[str, Way], times: dict[str, Times], count: int) -> None:
+    """So many at once again, the ways side by side: a busy neighbour then slows all of them alike."""
+
+    async def one(name: str) -> None:
+        start = time.perf_counter()
+        async with ways[name].root() as root:
+            process = begin(root, STATEMENT)
+            ended = waiting.submit(os.wait4, process.pid, 0)
+            _, process.returncode, used = await asyncio.wrap_future(ended)
+        assert process.returncode == 0
+        times[name].wall.append(time.perf_counter() - start)
+        times[name].cpu.append(used.ru_utime + used.ru_stime)
+
+    with ThreadPoolExecutor(count) as waiting:
+        await asyncio.gather(*(one(name) for name in islice(cycle(ways), count)))
 
 
 async def compare(
@@ -214,7 +232,7 @@ async def compare(
     ways: dict[str, Way] = {}
     services: list[tuple[FileSystem, asyncio.Task[None]]] = []
     async with asyncio.TaskGroup() as tasks:
-        for mode in MODES:
+        for mode in MODES[:1] if together else MODES:  # Half a minute for each, on two cores.
             run_dir = folder / mode
             run_dir.mkdir()
             fs = FileSystem(
@@ -233,16 +251,18 @@ async def compare(
             async with Served(services[0][0], image, traced=False).root() as root:
                 subprocess.run(["cp", "-a", str(root), str(plain)], check=True)
         ways["plain"] = Plain(plain, folder / "plain")
-        kinds = ("together",) if together else ("new", "warm")
+        kinds = ("together", "mixed") if together else ("new", "warm")
         found = {kind: {way: Times([], [], []) for way in ways} for kind in kinds}
         try:
-            for _ in range(rounds + 1):
-                for name, way in ways.items():
+            for turn in range(rounds + 1):
+                for name, way in list(ways.items())[:: -1 if turn % 2 else 1]:
                     if together:
                         await many_containers(way, found["together"][name], together)
                     else:
                         own = {kind: found[kind][name] for kind in kinds}
                         await one_container(way, own, cold=cold)
+            if together:
+                await mixed_containers(ways, found["mixed"], together)
         finally:
             for fs, task in services:
                 task.cancel()
@@ -256,7 +276,7 @@ def figures_of(found: dict[str, dict[str, Times]]) -> dict[str, object]:
     for kind, ways in found.items():
         for way, times in ways.items():
             figures[f"{way}_{kind}"] = times.figures()
-        for way in MODES:
+        for way in filter(ways.__contains__, MODES):
             for what in ("wall", "cpu"):
                 values = [sorted(getattr(ways[each], what)[1:]) for each in (way, "plain")]
                 own, peer = (each[len(each) // 2] for each in values)
@@ -276,9 +296,10 @@ def main() -> None:
     runs += [("cold_disk", True, 0)] if options.cold else []
     runs += [("at_once", False, options.together)] if options.together else []
     for name, cold, together in runs:
-        rounds = min(options.rounds, TOGETHER_ROUNDS_MAX) if together else options.rounds
         with tempfile.TemporaryDirectory(prefix="hostd-b-", dir="/run") as folder:
-            found = asyncio.run(compare(image, rounds, Path(folder), cold=cold, together=together))
+            found = asyncio.run(
+                compare(image, options.rounds, Path(folder), cold=cold, together=together)
+            )
         figures[name] = figures_of(found)
     bars = {
         "erofs_vs_plain_new_wall": "<= 1.03; cold disk <= 1.0",

@@ -88,7 +88,7 @@ class Snapshots:
         if not sandbox.request.memory_snapshots:
             raise InvalidError(
                 f"sandbox {sandbox.id} was not made for snapshots of its memory",
-                hint="Sandbox.create(…, enable_memory_snapshot=True)",
+                hint="Sandbox.create(…, enable_memory_snapshot=True), or create --checkpoints",
             )
         end_us = self._end_us(ttl_s)
         snapshot = await sandbox.with_mounts(lambda mounts: self._save(sandbox, mounts, end_us))
