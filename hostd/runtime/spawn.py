@@ -182,4 +182,4 @@ def _reap_group(group: int) -> bool:
 
 def adopt_orphans() -> None:
     """From now on this process is the parent of whatever its descendants leave behind."""
-    syscalls.become_subreaper()
+    syscalls.set_subreaper(is_on=True)

@@ -47,9 +47,9 @@ def _check(result: int, what: str) -> int:
     return result
 
 
-def become_subreaper() -> None:
-    """Make this process the parent of its orphaned descendants (prctl(2))."""
-    _check(_libc.prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0), "PR_SET_CHILD_SUBREAPER")
+def set_subreaper(*, is_on: bool) -> None:
+    """Make this process the parent of its orphaned descendants, or no more (prctl(2))."""
+    _check(_libc.prctl(_PR_SET_CHILD_SUBREAPER, int(is_on), 0, 0, 0), "PR_SET_CHILD_SUBREAPER")
 
 
 def mount(

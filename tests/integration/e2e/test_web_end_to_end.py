@@ -304,7 +304,7 @@ def test_a_session_stays_with_its_container_while_that_has_room_and_lives(daemon
             start_response("200 OK", [])
             yield os.environ["HOSTD_CONTAINER_ID"].encode() + b"\n"
             if environ["PATH_INFO"] == "/hold":
-                hostd.Queue.from_name("sticky").get()
+                hostd.Queue.from_name("sticky", create_if_missing=True).get()
 
         return answer
 
