@@ -23,7 +23,7 @@ class Loop:
         task = self._loop.create_task(coroutine)
         self._cancel.interrupt = lambda: self._loop.call_soon_threadsafe(task.cancel)
         try:
-            return self._loop.run_until_complete(task)
+            return self._complete(task)
         finally:
             self._cancel.interrupt = None
 
@@ -98,8 +98,17 @@ class Loop:
         for task in tasks:
             task.cancel()
         if tasks:
-            self._loop.run_until_complete(asyncio.wait(tasks, timeout=DRAIN_S))
-        self._loop.run_until_complete(self._loop.shutdown_asyncgens())
+            self._complete(self._loop.create_task(asyncio.wait(tasks, timeout=DRAIN_S)))
+        self._complete(self._loop.create_task(self._loop.shutdown_asyncgens()))
+
+    def _complete(self, task):
+        """Its result. A wait that SIGTERM ended in its last turn has left an order to stop behind."""
+        try:
+            return self._loop.run_until_complete(task)
+        except RuntimeError:
+            if task.done():
+                raise
+        return self._loop.run_until_complete(task)
 
 
 def _set(future):
