@@ -52,6 +52,7 @@ Standard library only and Python 3.9: the SDK imports this module on laptops and
 from __future__ import annotations
 
 import builtins
+import errno
 
 # Importing typing takes ten times as long as everything else here, in every container.
 TYPE_CHECKING = False
@@ -368,6 +369,25 @@ class InternalError(Error):
 
 class InputCancellation(BaseException):
     """Raised inside a running input when its call is cancelled; no Exception, so that it passes."""
+
+
+def is_disk_full(error: BaseException) -> bool:
+    """Whether the kernel said that there is no space."""
+    return isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT)
+
+
+def unforeseen(error: BaseException, text: str, **fields: Any) -> Error:
+    """What to tell of an exception that reached the root of a task.
+
+    It is a bug of ours, unless the disk is full: any write may be the one that finds that out.
+    """
+    if is_disk_full(error):
+        return StorageFullError(
+            "a disk of the host has no space left",
+            hint="free space in data_dir and run_dir",
+            **fields,
+        )
+    return InternalError(text, **fields)
 
 
 def _tree(cls: type[Error]) -> list[type[Error]]:

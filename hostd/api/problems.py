@@ -5,15 +5,16 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 
 import msgspec
-from aiohttp import web
+from aiohttp import ClientConnectionResetError, web
 
 from hostd.errors import (
+    ConnectionError,
     Error,
-    InternalError,
     InvalidError,
     NotFoundError,
     PayloadTooLargeError,
     to_problem,
+    unforeseen,
 )
 from hostd.ids import new_id
 from hostd.log import get_logger
@@ -42,9 +43,11 @@ def problem_of(error: BaseException) -> Error:
         )
     if isinstance(error, web.HTTPRequestEntityTooLarge):
         return PayloadTooLargeError("the request body is larger than this route accepts")
+    if isinstance(error, ClientConnectionResetError):
+        return ConnectionError("the other side has hung up")
     trace_id = new_id("ev")
     log.error("request failed", trace_id=trace_id, exc_info=error)
-    return InternalError(f"unexpected {type(error).__name__}", trace_id=trace_id)
+    return unforeseen(error, f"unexpected {type(error).__name__}", trace_id=trace_id)
 
 
 @web.middleware

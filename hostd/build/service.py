@@ -40,9 +40,9 @@ from hostd.errors import (
     ConflictError,
     DaemonStoppedError,
     Error,
-    InternalError,
     NotFoundError,
     to_problem,
+    unforeseen,
 )
 from hostd.fs import CAS, FileSystem, ImageStore, RootFS, Tree
 from hostd.ids import BuildId, ImageId, new_id
@@ -298,7 +298,7 @@ class Builder:
             problem = error
         except Exception as error:  # a build's root: one bug must not end the others
             log.exception("build failed by a bug", build=build.id)
-            problem = InternalError(f"build failed: {type(error).__name__}: {error}")
+            problem = unforeseen(error, f"build failed: {type(error).__name__}: {error}")
         finally:
             self._close(build, problem)
 

@@ -3,15 +3,12 @@
 from __future__ import annotations
 
 import ctypes
-import errno
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Final
 
-from hostd.errors import ConflictError, StorageFullError
+from hostd.errors import ConflictError, StorageFullError, is_disk_full
 
-_FULL: Final = (errno.ENOSPC, errno.EDQUOT)
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
@@ -21,7 +18,7 @@ def storage_errors() -> Iterator[None]:
     try:
         yield
     except OSError as error:
-        if error.errno in _FULL:
+        if is_disk_full(error):
             raise StorageFullError(
                 "the data directory has no space left; nothing was changed",
                 hint="remove images, or give the data directory more space",

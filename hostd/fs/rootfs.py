@@ -39,6 +39,7 @@ from hostd.errors import (
     Error,
     InvalidError,
     StorageFullError,
+    is_disk_full,
 )
 from hostd.fs import mounting, survivors
 from hostd.fs.cas import CAS
@@ -530,7 +531,7 @@ class FileSystem:
         try:
             await self._mount_in_thread(root, layers, way)
         except OSError as error:
-            if error.errno in (errno.ENOSPC, errno.EDQUOT):
+            if is_disk_full(error):
                 raise StorageFullError("no space for a container's files") from error
             kind = _ServerGoneError if error.errno in _GONE else ContainerStartError
             text = f"root file system {root.name} cannot be mounted: {error.strerror}"

@@ -30,6 +30,7 @@ from hostd.errors import (
     NotFoundError,
     TimeoutError,
     VersionMismatchError,
+    unforeseen,
 )
 from hostd.ids import HostId, new_id
 from hostd.log import get_logger
@@ -433,7 +434,9 @@ class Peers:
         except Exception as error:  # the root of a request: a bug of ours must reach both sides
             channel.on_reset = None
             log.exception("service failed", service=channel.service, host=channel.host_id)
-            channel.reset(InternalError(f"unexpected {type(error).__name__} in {channel.service}"))
+            channel.reset(
+                unforeseen(error, f"unexpected {type(error).__name__} in {channel.service}")
+            )
 
     def closed(self, connection: Connection) -> None:
         """A connection has ended."""

@@ -84,6 +84,8 @@ class _Overlay:
     told: Node = field(default_factory=lambda: directory(implicit=True))
     """The writable layer as the last commit found it."""
     known: Known = field(default_factory=dict)
+    is_noted: bool = True
+    """False: the note is older than the last commit."""
 
     @classmethod
     def read(cls, root: RootFS) -> _Overlay:
@@ -95,6 +97,16 @@ class _Overlay:
         """Write it down for the next daemon; blocking."""
         noted = _Committed(self.seen, flattened(self.told))
         write_note(self.root.upper.with_name("committed"), noted)
+
+    async def renew_note(self) -> None:
+        """After a commit, which stands also when this fails: the next one then tries again."""
+        self.is_noted = False
+        try:
+            await asyncio.to_thread(self.note)
+        except OSError as error:
+            log.warning("commit not noted for the next daemon", error=str(error))
+        else:
+            self.is_noted = True
 
 
 class AttachedVolume:
@@ -210,13 +222,15 @@ class AttachedVolume:
         self.due_at = time.monotonic() + max(COMMIT_EVERY_S, READ_SHARE * took_s)
         changes = changes_between(overlay.told, layer)
         if changes is None or (not changes.children and overlay.told.implicit):
+            if not overlay.is_noted:
+                await overlay.renew_note()
             return overlay.seen
         done = await self._parts.writer.change(
             self.mount.volume_id, _over(changes), writer=self._container_id, is_draft=is_draft
         )
         overlay.told = layer
         overlay.seen = done.version if done.base == overlay.seen else -1
-        await asyncio.to_thread(overlay.note)
+        await overlay.renew_note()
         return done.version
 
     async def close(self) -> None:

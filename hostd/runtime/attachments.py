@@ -261,9 +261,7 @@ class Attachments:
 
     async def commit(self, container_id: str, volume_id: str) -> int:
         """Commit a volume for code in a container; the newest version."""
-        volume = self.volume(container_id, volume_id)
-        version = await volume.commit()
-        return version
+        return await self.volume(container_id, volume_id).commit()
 
     async def commit_all(self, container_id: str) -> None:
         """The same for all that it may write to."""

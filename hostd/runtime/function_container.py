@@ -32,10 +32,11 @@ from hostd.errors import (
     ContainerExitedError,
     ContainerStartError,
     Error,
-    InternalError,
     ResourceExhaustedError,
     StorageFullError,
     TimeoutError,
+    is_disk_full,
+    unforeseen,
 )
 from hostd.ids import ContainerId
 from hostd.log import get_logger
@@ -197,7 +198,9 @@ class FunctionContainer:
             self._report(*self._explain(verdict, exited))
         except Exception as error:  # the root of a container's task: its owner must hear of the end
             log.exception("a container's task failed", container=self.id)
-            self._report(InternalError(f"{self.who} was lost: {error}"), "lost by a bug of hostd")
+            self._report(
+                unforeseen(error, f"{self.who} was lost: {error}"), "lost by a bug of hostd"
+            )
         finally:
             deadline.cancel()
             for timer in self._timers:
@@ -217,7 +220,7 @@ class FunctionContainer:
             self._decide(Verdict(error=self._from_os(error), by_itself=True))
 
     def _from_os(self, error: OSError) -> Error:
-        if error.errno in (errno.ENOSPC, errno.EDQUOT):
+        if is_disk_full(error):
             return StorageFullError(f"no space to start {self.who}")
         return ContainerStartError(f"{self.who} cannot be started: {error}")
 

@@ -19,7 +19,14 @@ from typing import Any, Generic, Protocol, TypeVar
 import msgspec
 
 from hostd.clock import Clock
-from hostd.errors import ConflictError, Error, InternalError, StorageFullError, TimeoutError
+from hostd.errors import (
+    ConflictError,
+    ConnectionError,
+    Error,
+    InternalError,
+    StorageFullError,
+    TimeoutError,
+)
 from hostd.log import get_logger
 from hostd.store import snapshot
 from hostd.store.change import Change
@@ -237,7 +244,7 @@ class Replica:
                 self._jobs.append(job)
                 self._wake.notify()
                 return job.future
-        job.abandon(InternalError("the store is closed"))
+        job.abandon(ConnectionError("the store is closed"))
         return job.future
 
     def close(self) -> None:

@@ -23,6 +23,7 @@ from typing import TypeVar
 from hostd.clock import Clock
 from hostd.errors import (
     ConflictError,
+    ConnectionError,
     Error,
     InternalError,
     PayloadTooLargeError,
@@ -262,7 +263,7 @@ class Store:
             raise PayloadTooLargeError(f"{name} is {len(data)} bytes, limit {COMMAND_BYTES_MAX}")
         proposal = Proposal(command, data, self._loop.create_future())
         if not self._replica.enqueue(proposal):
-            raise InternalError("the store is closed")
+            raise ConnectionError("the store is closed")
         self._outstanding += 1
         return proposal
 

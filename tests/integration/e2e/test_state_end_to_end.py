@@ -77,6 +77,22 @@ def test_sandboxes_get_secrets_and_volumes(daemon):
         assert read(volume, "last") == "last\n"
 
 
+def test_a_commit_stands_when_the_disk_is_full_right_after_it(daemon):
+    with (
+        hostd.Volume.ephemeral() as volume,
+        hostd.Sandbox.create(volumes={"/data": volume}, isolation="runc") as box,
+    ):
+        (note,) = daemon.data_dir.glob(f"rootfs/*{box.object_id[3:]}*/committed")
+        (full := note.with_name(".committed")).symlink_to("/dev/full")
+        assert box.exec("sh", "-c", "echo kept > /data/fresh").wait() == 0
+        box.reload_volumes()
+        assert read(volume, "fresh") == "kept\n"
+        assert b"fresh" not in note.read_bytes()
+        full.unlink()
+        box.reload_volumes()
+        assert b"fresh" in note.read_bytes(), "or the next daemon would commit it once more"
+
+
 def test_a_shell_has_the_volumes_and_secrets_of_its_function(daemon):
     import stateful
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from hostd.clock import SystemClock
-from hostd.errors import ConflictError, InternalError, NotFoundError, PayloadTooLargeError
+from hostd.errors import ConflictError, NotFoundError, PayloadTooLargeError
 from hostd.ids import Digest, ImageId
 from hostd.model import ImageConfig
 from hostd.store import (
@@ -180,7 +180,7 @@ async def test_closed_store_refuses_commands(tmp_path: Path) -> None:
     store = await Store.open(tmp_path / "state.db", clock=SystemClock(), ballast_bytes=0)
     await store.close()
     await store.close()
-    with pytest.raises(InternalError, match="closed"):
+    with pytest.raises(ConnectionError, match="closed"):
         await store.propose(RecordLayer(at_us=1, key="k", image_id=A))
 
 
