@@ -6,6 +6,7 @@ round mounts a new overlay ("new container") and runs the import in a chroot, th
 of the first one. ``--together`` starts so many containers at once, each with an import of its own.
 
 Wall and processor time, the latter with hostd-fs's: only that tells something on a busy machine.
+``control`` is the plain directory once more: its ratio would be 1 on a machine without noise.
 """
 
 from __future__ import annotations
@@ -15,12 +16,18 @@ import asyncio
 import os
 import resource
 import shutil
+import statistics
 import subprocess
 import tempfile
 import time
 from collections.abc import AsyncIterator, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
+from contextlib import (
+    AbstractAsyncContextManager,
+    AsyncExitStack,
+    asynccontextmanager,
+    contextmanager,
+)
 from dataclasses import dataclass
 from itertools import cycle, islice
 from pathlib import Path
@@ -171,7 +178,7 @@ class Times:
         return {
             "wall": summary(self.wall[1:], unit="s"),
             "cpu": summary(self.cpu[1:], unit="s"),
-            "hostd_fs_cpu": summary(self.server[1:], unit="s") if self.server else None,
+            "hostd_fs_cpu": summary(self.server[1:], unit="s"),
         }
 
 
@@ -204,69 +211,65 @@ async def many_containers(way: Way, times: Times, count: int) -> None:
         await asyncio.gather(*(one() for _ in range(count)))
 
 
-async def mixed_containers(ways: dict[str, Way], times: dict[str, Times], count: int) -> None:
-    """So many at once again, the ways side by side: a busy neighbour then slows all of them alike."""
-
-    async def one(name: str) -> None:
-        start = time.perf_counter()
-        async with ways[name].root() as root:
-            process = begin(root, STATEMENT)
-            ended = waiting.submit(os.wait4, process.pid, 0)
-            _, process.returncode, used = await asyncio.wrap_future(ended)
-        assert process.returncode == 0
-        times[name].wall.append(time.perf_counter() - start)
-        times[name].cpu.append(used.ru_utime + used.ru_stime)
-
-    with ThreadPoolExecutor(count) as waiting:
-        await asyncio.gather(*(one(name) for name in islice(cycle(ways), count)))
+@asynccontextmanager
+async def opened(name: str, image: ImageId, *, traced: bool = False) -> AsyncIterator[Way]:
+    """One of MODES, or else the plain directory."""
+    data = shared_data_dir()
+    with tempfile.TemporaryDirectory(prefix="hostd-b-", dir="/run") as own:
+        if name not in MODES:
+            plain = data.parent / f"plain-{image}"
+            if not plain.exists():
+                async with opened(MODES[0], image) as way, way.root() as root:
+                    subprocess.run(["cp", "-a", str(root), str(plain)], check=True)
+            yield Plain(plain, Path(own))
+            return
+        cas, run_dir = CAS(data / "cas"), Path(own, "run")
+        run_dir.mkdir()
+        fs = FileSystem(
+            cas=cas,
+            images=ImageStore(cas, data / "images"),
+            data_dir=Path(own, "data"),
+            run_dir=run_dir,
+            mode=name,
+            fetcher=Fetcher(cas, [], 5),
+            traces=Book(),
+        )
+        await fs.start()
+        async with asyncio.TaskGroup() as tasks:
+            serving = tasks.create_task(fs.run())
+            try:
+                yield Served(fs, image, traced=traced)
+            finally:
+                serving.cancel()
+                await fs.close()
 
 
 async def compare(
-    image: ImageId, rounds: int, folder: Path, *, cold: bool, together: int
+    image: ImageId, rounds: int, *, cold: bool, together: int
 ) -> dict[str, dict[str, Times]]:
     """Times by what was done and by way."""
-    data = shared_data_dir()
-    cas = CAS(data / "cas")
-    images = ImageStore(cas, data / "images")
-    plain = data.parent / f"plain-{image}"
-    ways: dict[str, Way] = {}
-    services: list[tuple[FileSystem, asyncio.Task[None]]] = []
-    async with asyncio.TaskGroup() as tasks:
-        for mode in MODES[:1] if together else MODES:  # Half a minute for each, on two cores.
-            run_dir = folder / mode
-            run_dir.mkdir()
-            fs = FileSystem(
-                cas=cas,
-                images=images,
-                data_dir=folder / f"{mode}-data",
-                run_dir=run_dir,
-                mode=mode,
-                fetcher=Fetcher(cas, [], 5),
-                traces=Book(),
-            )
-            await fs.start()
-            services.append((fs, tasks.create_task(fs.run())))
-            ways[mode] = Served(fs, image, traced=cold)
-        if not plain.exists():
-            async with Served(services[0][0], image, traced=False).root() as root:
-                subprocess.run(["cp", "-a", str(root), str(plain)], check=True)
-        ways["plain"] = Plain(plain, folder / "plain")
-        kinds = ("together", "mixed") if together else ("new", "warm")
-        found = {kind: {way: Times([], [], []) for way in ways} for kind in kinds}
-        try:
-            for turn in range(rounds + 1):
-                for name, way in list(ways.items())[:: -1 if turn % 2 else 1]:
-                    if together:
-                        await many_containers(way, found["together"][name], together)
-                    else:
-                        own = {kind: found[kind][name] for kind in kinds}
-                        await one_container(way, own, cold=cold)
-            if together:
-                await mixed_containers(ways, found["mixed"], together)
-        finally:
-            for fs, task in services:
-                task.cancel()
-                await fs.close()
+    # Many at once take half a minute for each way, on two cores.
+    names = (*(MODES[:1] if together else MODES), "plain", "control")
+    kinds = ("together",) if together else ("new", "warm")
+    found = {kind: {name: Times([], [], []) for name in names} for kind in kinds}
+    async with AsyncExitStack() as stack:
+        ways = {n: await stack.enter_async_context(opened(n, image, traced=cold)) for n in names}
+        for turn in range(rounds + 1):
+            for name in islice(cycle(names), turn, turn + len(names)):
+                own = {kind: found[kind][name] for kind in kinds}
+                if together:
+                    await many_containers(ways[name], own["together"], together)
+                else:
+                    await one_container(ways[name], own, cold=cold)
+    return found
+
+
+def paired(own: Sequence[float], plain: Sequence[float]) -> dict[str, float]:
+    """The ratio round by round, which a drift of the machine disturbs least, and how sure it is."""
+    ratios = [a / b for a, b in zip(own, plain, strict=False)]
+    found = {"geometric_mean": round(statistics.geometric_mean(ratios), 3)}
+    if len(ratios) > 1:
+        found["standard_error"] = round(statistics.stdev(ratios) / len(ratios) ** 0.5, 3)
     return found
 
 
@@ -276,7 +279,10 @@ def figures_of(found: dict[str, dict[str, Times]]) -> dict[str, object]:
     for kind, ways in found.items():
         for way, times in ways.items():
             figures[f"{way}_{kind}"] = times.figures()
-        for way in filter(ways.__contains__, MODES):
+        for way in filter(ways.__contains__, (*MODES, "control")):
+            figures[f"{way}_vs_plain_{kind}_paired"] = paired(
+                ways[way].wall[1:], ways["plain"].wall[1:]
+            )
             for what in ("wall", "cpu"):
                 values = [sorted(getattr(ways[each], what)[1:]) for each in (way, "plain")]
                 own, peer = (each[len(each) // 2] for each in values)
@@ -296,10 +302,7 @@ def main() -> None:
     runs += [("cold_disk", True, 0)] if options.cold else []
     runs += [("at_once", False, options.together)] if options.together else []
     for name, cold, together in runs:
-        with tempfile.TemporaryDirectory(prefix="hostd-b-", dir="/run") as folder:
-            found = asyncio.run(
-                compare(image, options.rounds, Path(folder), cold=cold, together=together)
-            )
+        found = asyncio.run(compare(image, options.rounds, cold=cold, together=together))
         figures[name] = figures_of(found)
     bars = {
         "erofs_vs_plain_new_wall": "<= 1.03; cold disk <= 1.0",
