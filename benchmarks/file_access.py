@@ -2,10 +2,11 @@
 
 Operations are measured on small files through an overlay, at the first touch and later ones, in
 microseconds; also as after a restart of the machine, when each blob is hashed at its first use. The
-big file is read warm, and once while it is absent and comes from another host, a process on this
+big file is read warm, and while it is absent and comes from another host, a process on this
 machine. Beside that stand one TCP connection with as many bytes, and the least that anybody must do
 for a file: the same connection, written to the disk and read again. On the loopback the processor is
 the limit, so ``ceiling`` says what no program could exceed there; ``--link-mbit`` makes it a link.
+Where nginx is installed, curl takes the file from it by TLS, and neither stores nor checks it.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ import argparse
 import asyncio
 import os
 import socket
+import statistics
 import subprocess
 import tempfile
 import threading
@@ -21,13 +23,14 @@ import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
+from typing import TypeVar
 
 import uvloop
 from blake3 import blake3
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from benchmarks.measure import ratio, report, summary
-from benchmarks.peer_transfer import other_host
+from benchmarks.peer_transfer import nginx, other_host
 from hostd.fs import CAS, Fetcher, FileSystem, ImageStore, ingest_directory
 from hostd.fs.mounting import OverlayLayers, mount_overlay, unmount
 from hostd.model import ImageConfig
@@ -37,6 +40,8 @@ from hostd.runtime import syscalls
 from tests.unit.peer.hosts_on_loopback import trusts
 
 PIECE = 1 << 20
+
+T = TypeVar("T")
 
 
 def make_tree(top: Path, files: int, big_mib: int) -> None:
@@ -140,11 +145,11 @@ def limit_loopback(mbit: int) -> None:
 async def served(
     top: Path,
     mode: str,
-    work: Callable[[Path], object],
+    work: Callable[[Path], T],
     *,
     source: Peers | None = None,
     is_restarted: bool = False,
-) -> object:
+) -> T:
     """What the work returns for a new root; with other hosts as source the store here is empty."""
     if is_restarted:
         (top / "cas" / "verified").write_bytes(_without_eras(top / "cas" / "verified"))
@@ -194,7 +199,7 @@ async def neighbour(top: Path) -> AsyncIterator[Peers]:
             running.cancel()
 
 
-def plain(top: Path, work: Callable[[Path], object]) -> object:
+def plain(top: Path, work: Callable[[Path], T]) -> T:
     """The same for a plain directory below a new overlay."""
     with tempfile.TemporaryDirectory(prefix="hostd-b-", dir=top) as own:
         upper, scratch, merged = (Path(own) / name for name in ("upper", "work", "merged"))
@@ -226,18 +231,26 @@ async def compare(top: Path, files: int, big_mib: int) -> dict[str, object]:
             rates[mode] = await served(
                 top, mode, lambda root: max(read_rate(root / "big") for _ in range(3))
             )
-            rates[f"{mode}_absent"] = await served(
-                top, mode, lambda root: read_rate(root / "big"), source=peers
-            )
+            runs = [
+                await served(top, mode, lambda root: read_rate(root / "big"), source=peers)
+                for _ in range(3)
+            ]
+            figures[f"{mode}_absent_runs_mb_s"] = [round(rate) for rate in runs]
+            rates[f"{mode}_absent"] = statistics.median(runs)
     stream = max(stream_rate(big_mib * PIECE) for _ in range(3))  # Halved when both share a core.
     to_file = stream_rate(big_mib * PIECE, top / "received")
-    figures["big_file_mb_s"] = {name: round(float(rate)) for name, rate in rates.items()}  # type: ignore[arg-type]
+    figures["big_file_mb_s"] = {name: round(float(rate)) for name, rate in rates.items()}
     figures["tcp_stream_mb_s"] = round(stream)
-    figures["erofs_vs_plain_warm"] = ratio(rates["erofs"], rates["plain"])  # type: ignore[arg-type]
+    figures["erofs_vs_plain_warm"] = ratio(rates["erofs"], rates["plain"])
     figures["tcp_stream_to_file_mb_s"] = round(to_file)
-    figures["absent_vs_tcp_stream"] = ratio(rates["erofs_absent"], stream)  # type: ignore[arg-type]
-    figures["absent_vs_tcp_stream_to_file"] = ratio(rates["erofs_absent"], to_file)  # type: ignore[arg-type]
+    figures["absent_vs_tcp_stream"] = ratio(rates["erofs_absent"], stream)
+    figures["absent_vs_tcp_stream_to_file"] = ratio(rates["erofs_absent"], to_file)
     (top / "received").unlink()
+    with nginx(top, cas) as fetch:
+        if fetch is not None:
+            big = max(cas, key=cas.size)
+            tls = cas.size(big) / 1e6 / min(fetch(big)[0] for _ in range(3))
+            figures["nginx_curl_tls"] = {"mb_s": round(tls), "vs_tcp_stream": ratio(tls, stream)}
     most = ceiling(big_mib * PIECE, top / "received")
     figures["ceiling"] = {**most, "vs_tcp_stream": ratio(most["mb_s"], stream)}  # type: ignore[arg-type]
     return figures
