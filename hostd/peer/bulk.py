@@ -127,7 +127,7 @@ class BulkServer:
                     for part in parts[:BATCH_BLOBS_MAX]:
                         _give(part, shelf, out)
                     out.flush()
-        except (OSError, msgspec.MsgspecError) as error:
+        except (OSError, EOFError, msgspec.MsgspecError) as error:
             log.debug("bulk connection ended", why=str(error))
         finally:
             self._open.pop(connection, None)
