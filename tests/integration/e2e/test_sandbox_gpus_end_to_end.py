@@ -1,6 +1,7 @@
 """Sandboxes, build steps and functions share the GPUs of a host; the driver is its files only."""
 
 import glob
+import os
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -8,7 +9,7 @@ import pytest
 import hostd
 from hostd.errors import NoCapacityError
 from tests.cluster.lab import wait_for
-from tests.daemon_process import DaemonProcess, shared_data_dir
+from tests.daemon_process import ROOT, DaemonProcess, shared_data_dir
 from tests.fakes.nvidia_host import with_driver
 
 LOOK = "import ctypes, glob; ctypes.CDLL('libcuda.so.1'); print(*glob.glob('/dev/nvidia[0-9]'))"
@@ -51,3 +52,25 @@ def test_a_gpu_has_one_holder_and_idle_containers_make_way(tmp_path, monkeypatch
         image = hostd.Image.debian_slim().run_commands(step, gpu="L4:2", force_build=True)
         after = hostd.Sandbox.create("sh", "-c", "cat /seen; ls /usr/lib/*/libcuda*", image=image)
         assert sorted(after.stdout.read().split()) == BOTH, "the driver stays out of the image"
+
+
+def test_a_sandbox_keeps_its_gpu_when_the_daemon_is_killed(tmp_path, monkeypatch):
+    daemon = DaemonProcess(shared_data_dir())
+    daemon.prefix = with_driver(tmp_path, ["NVIDIA L4"] * 2)
+    monkeypatch.setenv("HOSTD_SOCKET", str(daemon.socket))
+    with (
+        daemon,
+        open(f"/proc/{daemon.process.pid}/ns/mnt") as machine,
+        hostd.Sandbox.create(gpu="L4") as old,
+    ):
+        daemon.kill9()
+        daemon.prefix = [
+            "nsenter",
+            f"--mount=/proc/{os.getpid()}/fd/{machine.fileno()}",
+            "env",
+            "-C",
+            str(ROOT),
+        ]
+        daemon.start()
+        with hostd.Sandbox.create(gpu="L4") as new:
+            assert sorted(gpus_of(old) + gpus_of(new)) == BOTH
