@@ -40,7 +40,7 @@ def work(name: str, image: ImageId, pipe: Connection) -> None:
     async def serve() -> None:
         async with opened(name, image) as way:
             while count := await asyncio.to_thread(pipe.recv):
-                await many_containers(way, Times([], [], []), count)
+                await many_containers(way, Times(), count)
                 pipe.send(count)
 
     os.setpgid(0, 0)

@@ -7,6 +7,8 @@ of the first one. ``--together`` starts so many containers at once, each with an
 
 Wall and processor time, the latter with hostd-fs's: only that tells something on a busy machine.
 ``control`` is the plain directory once more: its ratio would be 1 on a machine without noise.
+``per_user_s`` divides by the imports' time in user mode, which is the same work on every way: it
+takes out the machine's speed, but also what a way might cost in the processor's caches.
 """
 
 from __future__ import annotations
@@ -28,7 +30,7 @@ from contextlib import (
     asynccontextmanager,
     contextmanager,
 )
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import cycle, islice
 from pathlib import Path
 from typing import Protocol
@@ -159,19 +161,23 @@ class Book:
 class Times:
     """What one way took, round by round."""
 
-    wall: list[float]
-    cpu: list[float]
-    server: list[float]
+    wall: list[float] = field(default_factory=list)
+    cpu: list[float] = field(default_factory=list)
+    server: list[float] = field(default_factory=list)
+    wall_per_user: list[float] = field(default_factory=list)
 
     @contextmanager
     def noted(self, way: Way) -> Iterator[None]:
         """Note what the block takes, with its processes and hostd-fs."""
-        before, server = _children_cpu_s(), way.server_cpu_s()
+        before, server = resource.getrusage(resource.RUSAGE_CHILDREN), way.server_cpu_s()
         start = time.perf_counter()
         yield
         self.wall.append(time.perf_counter() - start)
         self.server.append(way.server_cpu_s() - server)
-        self.cpu.append(_children_cpu_s() - before + self.server[-1])
+        after = resource.getrusage(resource.RUSAGE_CHILDREN)
+        user_s, system_s = after.ru_utime - before.ru_utime, after.ru_stime - before.ru_stime
+        self.cpu.append(user_s + system_s + self.server[-1])
+        self.wall_per_user.append(self.wall[-1] / user_s)
 
     def figures(self) -> dict[str, object]:
         """Without the first round, which fills caches and records traces."""
@@ -180,11 +186,6 @@ class Times:
             "cpu": summary(self.cpu[1:], unit="s"),
             "hostd_fs_cpu": summary(self.server[1:], unit="s"),
         }
-
-
-def _children_cpu_s() -> float:
-    used = resource.getrusage(resource.RUSAGE_CHILDREN)
-    return used.ru_utime + used.ru_stime
 
 
 async def one_container(way: Way, rounds: dict[str, Times], *, cold: bool) -> None:
@@ -251,7 +252,7 @@ async def compare(
     # Many at once take half a minute for each way, on two cores.
     names = (*(MODES[:1] if together else MODES), "plain", "control")
     kinds = ("together",) if together else ("new", "warm")
-    found = {kind: {name: Times([], [], []) for name in names} for kind in kinds}
+    found = {kind: {name: Times() for name in names} for kind in kinds}
     async with AsyncExitStack() as stack:
         ways = {n: await stack.enter_async_context(opened(n, image, traced=cold)) for n in names}
         for turn in range(rounds + 1):
@@ -282,6 +283,9 @@ def figures_of(found: dict[str, dict[str, Times]]) -> dict[str, object]:
         for way in filter(ways.__contains__, (*MODES, "control")):
             figures[f"{way}_vs_plain_{kind}_paired"] = paired(
                 ways[way].wall[1:], ways["plain"].wall[1:]
+            )
+            figures[f"{way}_vs_plain_{kind}_per_user_s"] = paired(
+                ways[way].wall_per_user[1:], ways["plain"].wall_per_user[1:]
             )
             for what in ("wall", "cpu"):
                 values = [sorted(getattr(ways[each], what)[1:]) for each in (way, "plain")]
