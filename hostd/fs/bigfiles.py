@@ -14,7 +14,8 @@ from __future__ import annotations
 
 import errno
 import os
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import Final
 
 from blake3 import blake3
@@ -30,6 +31,9 @@ log = get_logger(__name__)
 INODE_BIT: Final = 1 << 62
 """Set in the inode numbers of /data's files; the other bits are the digest's first 60."""
 _DIGITS: Final = 15
+
+ATTEMPTS_MAX: Final = 8
+"""Questions for one chunk. Each file that takes the blob's place meanwhile costs one or two."""
 
 REPLY_BYTES: Final = 1 << 20
 """The kernel asks for no more at a time."""
@@ -127,28 +131,38 @@ class BigFiles:
         wanted = max(0, min(size, file.size - offset))
         if not wanted:
             return b""
-        for number in range(offset // CHUNK_BYTES, (offset + wanted - 1) // CHUNK_BYTES + 1):
-            if number not in file.known:
-                await self._bring(d, file, number)
+        numbers = range(offset // CHUNK_BYTES, (offset + wanted - 1) // CHUNK_BYTES + 1)
+        # Again from the first: when another file takes the blob's place, nothing is known of it.
+        while lacking := [number for number in numbers if number not in file.known]:
+            await self._bring(d, file, lacking[0])
         return await read_file(file.descriptor, wanted, offset, self._read_in_thread)
 
     async def _bring(self, d: Digest, file: _BigFile, number: int) -> None:
+        """Wait until a chunk is in the file behind the descriptor."""
+        for _ in range(ATTEMPTS_MAX):
+            version = file.version
+            await self._ask(d, number)
+            self._follow(d, file)
+            # The answer was about this file only if it was the blob's before the question, too.
+            if file.version != version:
+                continue
+            is_good = not file.is_suspect or await self._is_good(d, file, number)
+            if file.version != version:
+                continue
+            if is_good:
+                # No await here: the descriptor and what is known of it change together.
+                file.known.add(number)
+                return
+            log.error("blob was damaged on the disk and is in quarantine", blob=d)
+            self._cas.quarantine(d)
+        raise OSError(errno.EIO, "the blob is replaced again and again")
+
+    async def _ask(self, d: Digest, number: int) -> None:
         try:
             await self._fetch_chunk(d, number)
         except Error as error:
             log.warning("chunk cannot be had", blob=d, chunk=number, why=error.text)
             raise OSError(errno.EIO, error.text) from error
-        self._follow(d, file)
-        if file.is_suspect:
-            version = file.version
-            if not await self._is_good(d, file, number):
-                log.error("blob was damaged on the disk and is in quarantine", blob=d)
-                self._cas.quarantine(d)
-                return await self._bring(d, file, number)
-            if file.version != version:
-                return await self._bring(d, file, number)
-        # No await here: the descriptor and what is known of it change together.
-        file.known.add(number)
 
     async def _is_good(self, d: Digest, file: _BigFile, number: int) -> bool:
         """Hash a chunk of a blob that is on this host."""
@@ -165,7 +179,7 @@ class BigFiles:
 
     def _follow(self, d: Digest, file: _BigFile) -> None:
         """Have the descriptor of the file that holds the blob now."""
-        fresh = self._open_any(d)
+        fresh, is_complete = self._open_any(d)
         if file.descriptor >= 0:
             if os.path.sameopenfile(fresh, file.descriptor):
                 os.close(fresh)
@@ -175,21 +189,19 @@ class BigFiles:
         file.descriptor = fresh
         file.version += 1
         self._cas.refresh()
-        is_complete = not self._chunks.partial_path(d).exists()
         file.is_suspect = is_complete and bool(self._cas.unhashed([d]))
 
-    def _open_any(self, d: Digest) -> int:
-        for path in self._places(d):
-            try:
-                return os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC)
-            except FileNotFoundError:
-                continue
-        raise OSError(errno.EIO, "the blob is gone")
+    def _open_any(self, d: Digest) -> tuple[int, bool]:
+        """A descriptor, and whether it is of the whole blob.
 
-    def _places(self, d: Digest) -> Iterator[str]:
-        """It moves from the first to the second when it is complete."""
-        yield str(self._chunks.partial_path(d))
-        yield str(self._cas.path(d))
+        That comes first: a build or a pull may have stored it beside a partial file, which then
+        keeps its holes. And last, since a partial file moves there when it is complete.
+        """
+        whole = self._cas.path(d)
+        for path in (whole, self._chunks.partial_path(d), whole):
+            with suppress(FileNotFoundError):
+                return os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC), path is whole
+        raise OSError(errno.EIO, "the blob is gone")
 
     def release(self, d: Digest) -> None:
         """Undo one ``open``."""

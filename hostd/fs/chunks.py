@@ -24,7 +24,7 @@ from typing import Final
 
 from blake3 import blake3
 
-from hostd.errors import BlobCorruptError
+from hostd.errors import BlobCorruptError, BlobMissingError
 from hostd.fs.cas import CAS, hash_fd
 from hostd.fs.durable import storage_errors
 from hostd.fs.sources import Bytes
@@ -172,7 +172,13 @@ class PartialBlob:
         first, last = offset // CHUNK_BYTES, (offset + max(length, 1) - 1) // CHUNK_BYTES
         return all(number in self.present for number in range(first, last + 1))
 
+    def forget_lost(self) -> None:
+        """Take nothing for present when the file is gone: as garbage, or to make room."""
+        if self.present and not self.is_complete and not self.path.exists():
+            self.present.clear()
+
     def _open(self) -> int:
+        self.forget_lost()
         with storage_errors():
             fd = os.open(self.path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, BLOB_MODE)
             if os.fstat(fd).st_size != self.chunks.size:
@@ -256,9 +262,16 @@ class ChunkWriter:
                 view, self._position = view[written:], self._position + written
 
     def commit(self) -> None:
-        """Make the chunk count; BlobCorruptError when it has other bytes."""
+        """Make the chunk count.
+
+        Raises:
+            BlobCorruptError: it has other bytes.
+            BlobMissingError: the file was deleted meanwhile.
+        """
         if self._hasher.digest() != self._partial.chunks.hash(self._number):
             raise self._corrupt()
+        if not os.fstat(self._descriptor).st_nlink:
+            raise BlobMissingError(f"blob {self._partial.name} was deleted while it arrived")
         self._partial.present.add(self._number)
 
     def close(self) -> None:

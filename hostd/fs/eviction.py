@@ -11,9 +11,11 @@ from __future__ import annotations
 import asyncio
 import fcntl
 import os
+import signal
 import time
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Final
 
 from hostd.errors import BlobMissingError, NotFoundError
@@ -108,7 +110,7 @@ class Evictor:
         return total
 
     def _oldest_first(self) -> Iterator[tuple[Digest, int]]:
-        """Blobs with their sizes; first those that no image here has."""
+        """Blobs, complete or not, with their space; first those that no image here has."""
         used_ns: dict[Digest, int] = {}
         indexes: set[Digest] = set()
         for image in self._images.list():
@@ -121,15 +123,18 @@ class Evictor:
                 continue
         settled_ns = time.time_ns() - int(SETTLED_S * 1e9)
         found = []
-        for d in self._cas:
+        for d in {*self._cas, *self._images.chunks.partials()}:
             try:
-                status = self._cas.path(d).stat()
+                status = self._file_of(d).stat()
             except FileNotFoundError:
                 continue
             if d not in indexes and status.st_mtime_ns < settled_ns:
                 found.append((used_ns.get(d, 0), d, status.st_blocks * 512))
         for _, d, size in sorted(found):
             yield d, size
+
+    def _file_of(self, d: Digest) -> Path:
+        return self._cas.path(d) if self._cas.has(d) else self._images.chunks.partial_path(d)
 
     def _delete(
         self, blobs: Sequence[tuple[Digest, int]], safe: Collection[Digest], excess: int
@@ -139,13 +144,14 @@ class Evictor:
         for d, size in blobs:
             if freed >= excess:
                 break
-            if d in safe and d not in self.promises and not is_open(str(self._cas.path(d))):
+            if d in safe and d not in self.promises and not is_open(self._file_of(d)):
+                self._images.chunks.partial_path(d).unlink(missing_ok=True)
                 self._cas.delete(d)
                 count, freed = count + 1, freed + size
         return count, freed
 
 
-def is_open(path: str) -> bool:
+def is_open(path: Path) -> bool:
     """Whether any process has the file open or mapped, also through an overlay.
 
     A write lease is granted only for a file that nobody else has open (fcntl(2), F_SETLEASE).
@@ -155,6 +161,8 @@ def is_open(path: str) -> bool:
     except FileNotFoundError:
         return False
     try:
+        # Whoever opens the file meanwhile sends us a signal. The default, SIGIO, ends a process.
+        fcntl.fcntl(fd, fcntl.F_SETSIG, signal.SIGURG)
         fcntl.fcntl(fd, fcntl.F_SETLEASE, fcntl.F_WRLCK)
         fcntl.fcntl(fd, fcntl.F_SETLEASE, fcntl.F_UNLCK)
     except OSError:

@@ -375,6 +375,7 @@ class Fetcher:
         partial = self._partial(d)
         if not 0 <= number < len(partial.chunks):
             raise BlobMissingError(f"blob {d} has no chunk {number}", blob=d)
+        partial.forget_lost()
         if number not in partial.present:
             await self._once((d, number), lambda: self._get_chunk(partial, number))
         if partial.is_complete:

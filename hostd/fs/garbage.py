@@ -12,12 +12,14 @@ import asyncio
 import os
 import time
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final, Protocol
 
 from hostd.errors import BlobMissingError, NotFoundError
 from hostd.fs.arrival import have_index
 from hostd.fs.cas import CAS
+from hostd.fs.eviction import is_open
 from hostd.fs.fetch import Fetcher
 from hostd.fs.image import ImageStore
 from hostd.ids import Digest, ImageId, digest
@@ -135,11 +137,14 @@ class Collector:
             return ()
 
     def _sweep_sides(self, marked: set[Digest], before_ns: int) -> None:
-        """Incomplete blobs that nobody needs, and old quarantined ones."""
+        """Incomplete blobs that nobody needs or that are here whole, and old quarantined ones."""
         for name in list(self._images.chunks.partials()):
             path = self._images.chunks.partial_path(name)
-            if name not in marked and path.stat().st_mtime_ns < before_ns:
-                self._images.chunks.forget(name)
+            with suppress(FileNotFoundError):  # It has become complete.
+                if name not in marked and path.stat().st_mtime_ns < before_ns:
+                    self._images.chunks.forget(name)
+                elif self._cas.has(name) and not is_open(path):
+                    path.unlink()
         limit_ns = time.time_ns() - int(QUARANTINE_S * 1e9)
         for entry in os.scandir(self._cas.root / "quarantine"):
             if entry.stat().st_ctime_ns < limit_ns:

@@ -211,3 +211,29 @@ async def test_chunks_of_an_earlier_daemon_are_checked_and_used(
         with partial.open("r+b") as file:
             file.seek(3 * CHUNK_BYTES + 77)
             file.write(b"rot!")
+
+
+async def test_big_file_that_is_stored_whole_while_it_arrives_has_no_holes(
+    host: Host, tree: Path, away: tuple[ImageId, Path], mode: str
+) -> None:
+    image, objects = away
+    content = (tree / "model").read_bytes()
+    async with host.running(mode, sources=[Counting(objects)]) as fs:
+        model = (await fs.mount_rootfs("root", [image])).path / "model"
+        assert await asyncio.to_thread(range_of, model, 0, 9) == content[:9]
+        host.cas.put_bytes(content)  # As a pull or a build of another image with this file does.
+        is_same = await run_at(model.read_bytes) == content
+        assert is_same
+
+
+async def test_chunks_that_were_collected_as_garbage_are_fetched_again(
+    host: Host, tree: Path, away: tuple[ImageId, Path], mode: str
+) -> None:
+    image, objects = away
+    async with host.running(mode, sources=[Counting(objects)]) as fs:
+        model = (await fs.mount_rootfs("root", [image])).path / "model"
+        await asyncio.to_thread(range_of, model, CHUNK_BYTES, 9)
+        host.images.chunks.partial_path(host.blob_of(image, b"/model")).unlink()
+        for offset in (0, CHUNK_BYTES + CHUNK_BYTES // 2):
+            found = await asyncio.to_thread(range_of, model, offset, 9)
+            assert found == range_of(tree / "model", offset, 9)

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import os
+import subprocess
+import sys
 import time
 from collections.abc import Collection
 from pathlib import Path
@@ -11,6 +13,7 @@ import pytest
 
 from hostd.errors import TimeoutError
 from hostd.fs import CAS, DirectorySource, Fetcher, ImageStore, StoreKeeper, Tree
+from hostd.fs.chunks import BIG_BLOB_MIN, ChunkStore
 from hostd.fs.garbage import Needed
 from hostd.ids import Digest, ImageId
 from hostd.model import ImageConfig
@@ -135,6 +138,58 @@ async def test_nothing_goes_that_no_other_host_keeps_or_that_was_promised(
     assert set(host.cas) == {promised, only_here, *indexes}
     assert done.blobs == len(blobs) - 4
     assert done.over_bytes > 0
+
+
+async def begin_big_blob(host: Host) -> Digest:
+    """A blob of the other host, of which this one has the first chunk."""
+    big = host.other.put_bytes(b"x" * BIG_BLOB_MIN)
+    host.images.chunks.keep(big, ChunkStore(host.other).of(big))
+    await host.fetcher.fetch_chunk(big, 0)
+    return big
+
+
+async def test_incomplete_blob_makes_room_and_comes_again(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    host = Host(tmp_path, monkeypatch, budget_bytes=1 << 20)
+    big = await begin_big_blob(host)
+    assert (await host.keeper.make_room()).blobs == 1
+    assert (await host.keeper.use()).partial == 0
+    await host.fetcher.fetch(big)
+    assert host.cas.verify(big)
+
+
+async def test_part_of_a_blob_that_is_here_whole_is_garbage(host: Host) -> None:
+    host.roots.blobs = {await begin_big_blob(host)}
+    await host.keeper.collect()
+    assert (await host.keeper.use()).partial == 1
+    host.cas.put_bytes(b"x" * BIG_BLOB_MIN)
+    await host.keeper.collect()
+    assert (await host.keeper.use()).partial == 0
+
+
+LOOKS_WHILE_ANOTHER_OPENS = """
+import fcntl, os, sys
+from hostd.fs.eviction import is_open
+
+def opened_meanwhile(frame, event, function):
+    if event == "c_call" and function is fcntl.fcntl and "fd" in frame.f_locals:
+        if fcntl.fcntl(frame.f_locals["fd"], fcntl.F_GETLEASE) == fcntl.F_WRLCK:
+            try:
+                os.open(sys.argv[1], os.O_RDONLY | os.O_NONBLOCK)
+            except BlockingIOError:
+                print("held")
+
+sys.setprofile(opened_meanwhile)
+is_open(sys.argv[1])
+"""
+
+
+def test_file_that_is_opened_while_it_is_looked_at_does_not_end_the_daemon(tmp_path: Path) -> None:
+    (tmp_path / "blob").touch()
+    command = [sys.executable, "-c", LOOKS_WHILE_ANOTHER_OPENS, tmp_path / "blob"]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    assert (done.returncode, done.stdout) == (0, "held\n")
 
 
 async def test_bit_that_rots_without_a_trace_is_found_and_replaced(host: Host) -> None:
