@@ -202,7 +202,7 @@ wanted_packages() {
 # What only the tests use: other people's tools to compare with, and a systemd to install under.
 test_packages() {
     [ "$packager" = apt ] || return 0
-    echo systemd systemd-container dbus chromium fonts-dejavu-core docker-registry skopeo umoci podman runc runsc openssh-client pebble
+    echo systemd systemd-container dbus chromium fonts-dejavu-core docker-registry skopeo umoci buildah podman runc runsc openssh-client pebble
 }
 
 is_installed() {

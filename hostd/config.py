@@ -42,6 +42,7 @@ dotted name in upper case with ``_``; the flag is ``--`` and the dotted name wit
     ca_bundle = ""                  CA file for build steps; "" finds the host's
     mirror = ""                     apt sources for the base image; "" uses the host's
     registry = ""                   of images named without one: host:port, http://…, host/path
+    registries = {}                 where named ones really are: { "a.example" = "http://b:5000" }
     parallel = 2                    builds that run at the same time
 
     [limits]
@@ -135,6 +136,7 @@ class BuildConfig:
     ca_bundle: str = ""
     mirror: str = ""
     registry: str = ""
+    registries: Mapping[str, str] = field(default_factory=dict)
     parallel: int = 2
 
 
@@ -331,12 +333,12 @@ def _convert(key: str, value: Any, wanted: Any, source: str) -> Any:
             raise problem from None
     if wanted is str and isinstance(value, str):
         return value
-    if key == "build.env":
-        return _convert_env(value, problem)
+    if wanted == Mapping[str, str]:
+        return _convert_table(value, problem)
     raise problem
 
 
-def _convert_env(value: Any, problem: ConfigError) -> dict[str, str]:
+def _convert_table(value: Any, problem: ConfigError) -> dict[str, str]:
     if isinstance(value, str):
         try:
             value = tomllib.loads(f"x = {value}")["x"]
@@ -383,6 +385,15 @@ def _check_bucket(address: str) -> None:
         raise ConfigError(f"peer.bucket is {address!r}, expected s3://name or s3://name/prefix")
 
 
+def _check_registries(build: BuildConfig) -> None:
+    places = {f"build.registries.{name}": place for name, place in build.registries.items()}
+    if build.registry:
+        places["build.registry"] = build.registry
+    for key, place in places.items():
+        if not re.fullmatch(r"(https?://)?[A-Za-z0-9.:\[\]-]+(/[a-z0-9._/-]*)?", place):
+            raise ConfigError(f"{key} is {place!r}, expected host:port, http://host or host/path")
+
+
 def _check_web(web: WebConfig) -> None:
     if not re.fullmatch(r"[a-z0-9., -]*", web.custom_domains):
         raise ConfigError(
@@ -419,6 +430,7 @@ def _check(config: Config) -> None:
             )
     _check_api(config.api)
     _check_bucket(config.peer.bucket)
+    _check_registries(config.build)
     _check_web(config.web)
     for key in ("api.listen", "web.listen", "web.acme_listen", "peer.listen"):
         listen = value(key)(config)

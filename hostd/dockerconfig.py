@@ -36,14 +36,16 @@ def credentials(registry: str, environ: Mapping[str, str], home: str) -> Optiona
         return None
     if not isinstance(config, dict):
         return None
+    auths = config.get("auths") or {}
+    # ``docker login`` without a name notes its own registry in the last of these forms.
+    forms = ("{}", "https://{}", "http://{}", "https://{}/v1/", "https://index.{}/v1/")
+    name = next((form.format(registry) for form in forms if form.format(registry) in auths), None)
     helper = (config.get("credHelpers") or {}).get(registry) or config.get("credsStore")
     if helper:
-        found = _ask(str(helper), registry)
+        found = _ask(str(helper), name or registry)
         if found is not None:
             return found
-    auths = config.get("auths") or {}
-    names = (registry, f"https://{registry}", f"http://{registry}", f"https://{registry}/v1/")
-    entry = next((auths[name] for name in names if name in auths), None)
+    entry = auths.get(name)
     return _decode(entry) if isinstance(entry, dict) else None
 
 

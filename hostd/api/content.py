@@ -9,7 +9,7 @@ from contextlib import aclosing
 
 from aiohttp import web
 
-from hostd.api.registration import known_image
+from hostd.api.registration import readable_image
 from hostd.api.routes import LINES, V1, Route, body_of, line_of, reply, reply_list, start_lines
 from hostd.api.services import Services, services_of
 from hostd.ids import ImageId
@@ -27,7 +27,7 @@ from hostd.store import TraceRow
 async def image_reads(request: web.Request) -> web.Response:
     """GET /api/v1/images/{ref}/reads: files that starts of functions read, in order."""
     services = services_of(request)
-    image = await known_image(services, request.match_info["ref"])
+    image = await readable_image(services, request.match_info["ref"])
     rows = await services.store.traces.of(image)
     return reply_list(await asyncio.to_thread(_reads, services, image, rows) if rows else [])
 

@@ -10,7 +10,7 @@ from typing import Literal
 
 from aiohttp import web
 
-from hostd.api.registration import known_image
+from hostd.api.registration import readable_image
 from hostd.api.routes import V1, Route, reply_list
 from hostd.api.sandbox_files import absolute_path
 from hostd.api.services import Services, services_of
@@ -50,7 +50,7 @@ TOTALS: web.AppKey[ImageTotals] = web.AppKey("image_totals", ImageTotals)
 async def list_image_directory(request: web.Request) -> web.Response:
     """GET /api/v1/images/{ref}/tree: one directory of the image, the largest first."""
     services = services_of(request)
-    image = await known_image(services, request.match_info["ref"])
+    image = await readable_image(services, request.match_info["ref"])
     rows = await services.store.traces.of(image)
     read = frozenset(nid for row in rows for nid in row.reads)
     path = absolute_path(request)

@@ -9,6 +9,7 @@ from contextlib import aclosing
 from aiohttp import web
 
 from hostd.api.builds import follow
+from hostd.api.registration import readable_image
 from hostd.api.routes import LINES, V1, Route, body_of, reply, reply_list
 from hostd.api.services import Services, services_of
 from hostd.build.overlap import IMAGES_MAX, overlap
@@ -37,6 +38,14 @@ async def _row(services: Services, ref: str) -> ImageRow:
     if row is None:
         raise NotFoundError(f"image {ref} is not known here", hint="hostctl image list shows all")
     return row
+
+
+def _is_files(request: web.Request) -> bool:
+    """Whether an archive has the files alone, without layers and configuration."""
+    content = request.query.get("content", "image")
+    if content not in ("image", "files"):
+        raise InvalidError(f"content is {content[:40]!r}, expected image or files")
+    return content == "files"
 
 
 async def list_images(request: web.Request) -> web.Response:
@@ -78,7 +87,7 @@ async def import_image(request: web.Request) -> web.Response:
     if name is not None and NAME.fullmatch(name) is None:
         raise InvalidError(f"name {name[:80]!r} cannot be an image's")
     pieces = request.content.iter_chunked(PIECE_BYTES)
-    images = await services.builder.exchange.read(pieces, name=name)
+    images = await services.builder.exchange.read(pieces, name=name, is_files=_is_files(request))
     return reply_list([_info(await _row(services, image)) for image in images])
 
 
@@ -86,12 +95,9 @@ async def export_image(request: web.Request) -> web.StreamResponse:
     """GET /api/v1/images/{ref}/archive: for docker, podman and skopeo; or its files alone."""
     services = services_of(request)
     row = await _row(services, request.match_info["ref"])
-    content = request.query.get("content", "image")
-    if content not in ("image", "files"):
-        raise InvalidError(f"content is {content[:40]!r}, expected image or files")
     exchange = services.builder.exchange
     response = web.StreamResponse(headers={"Content-Type": "application/x-tar"})
-    source = exchange.files(row) if content == "files" else exchange.archive(row)
+    source = exchange.files(row) if _is_files(request) else exchange.archive(row)
     async with aclosing(source) as pieces:
         # Whatever keeps it from being exported is an answer of its own, not half an archive.
         first = await anext(pieces)
@@ -117,11 +123,10 @@ async def compare_images(request: web.Request) -> web.Response:
     refs = request.query.getall("image", [])
     if not 2 <= len(refs) <= IMAGES_MAX:
         raise InvalidError(f"{len(refs)} images are named, expected 2 to {IMAGES_MAX}")
-    rows = [await _row(services, ref) for ref in refs]
-    images = services.images
-    trees = [await asyncio.to_thread(images.tree, row.id) for row in rows]
+    images = [await readable_image(services, ref) for ref in refs]
+    trees = [await asyncio.to_thread(services.images.tree, image) for image in images]
     parts = await asyncio.to_thread(overlap, trees)
-    return reply(OverlapReply(images=[row.id for row in rows], parts=parts))
+    return reply(OverlapReply(images=[*images], parts=parts))
 
 
 ROUTES = (

@@ -86,6 +86,17 @@ async def known_image(services: Services, ref: str) -> ImageId:
     return ImageId(row.id)
 
 
+async def readable_image(services: Services, ref: str) -> ImageId:
+    """The same, with its index on this host.
+
+    Raises:
+        NotFoundError, BlobMissingError: no host has it.
+    """
+    image = await known_image(services, ref)
+    await services.fs.have_index(image)
+    return image
+
+
 def mount_points(services: Services) -> list[SourceEntry]:
     """What every container has mounted over: made once here, not in each container's own layer."""
     empty = services.cas.put_bytes(b"")

@@ -149,16 +149,16 @@ def _unzstd(source: Pieces) -> Iterator[bytes]:
             hint="pip install zstandard into hostd's environment",
         ) from error
     try:
-        data = source.read(PIECE_BYTES)
+        data = memoryview(source.read(PIECE_BYTES))  # Cutting bytes would copy the rest each time.
         while data:
             frame = zstandard.ZstdDecompressor().decompressobj()
             while not frame.eof:
-                if not data and not (data := source.read(PIECE_BYTES)):
+                if not data and not (data := memoryview(source.read(PIECE_BYTES))):
                     raise _cut_off()
                 # A block of a frame is 128 KiB: small input keeps the output small.
                 piece, data = frame.decompress(data[:1024]), data[1024:]
                 if piece:
                     yield piece
-            data = frame.unused_data + data or source.read(PIECE_BYTES)
+            data = memoryview(frame.unused_data + data or source.read(PIECE_BYTES))
     except zstandard.ZstdError as error:
         raise InvalidError(f"compressed data is damaged: {error}") from error

@@ -1,8 +1,8 @@
 """Images that come in as archives and go out as archives or to registries.
 
 What leaves has the form that both ``docker save`` and OCI know: one archive with ``index.json`` and
-``manifest.json``. It has a layer for every image of this host that it was built on, so that images
-with a common base share it, at the other end too.
+``manifest.json``. It has a layer for its base and for each step that ran a command, so that images
+which begin alike share layers, at the other end too.
 """
 
 from __future__ import annotations
@@ -10,16 +10,15 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import datetime
-import os
 import re
 from collections import OrderedDict
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from dataclasses import dataclass
-from pathlib import Path
+from functools import partial
 
 import msgspec
 
-from hostd.build import base, oci, tar
+from hostd.build import oci, tar
 from hostd.build.http import HTTPClient
 from hostd.build.importing import Imported, read_images
 from hostd.build.layering import changes
@@ -27,12 +26,10 @@ from hostd.build.layers import Layers
 from hostd.build.packing import Sum, compressed, pack
 from hostd.build.pipe import consume, produce
 from hostd.build.pulling import Puller, credentials_for
-from hostd.build.reference import parse_reference
 from hostd.build.registry import Registry
 from hostd.build.resolution import Bases
 from hostd.clock import Clock
-from hostd.config import BuildConfig
-from hostd.dockerconfig import credentials
+from hostd.errors import BlobError, NotFoundError
 from hostd.fs import CAS, FileSystem, Tree
 from hostd.ids import ImageId
 from hostd.model import PushRequest
@@ -65,34 +62,39 @@ class Exchange:
         layers: Layers,
         bases: Bases,
         puller: Puller,
-        config: BuildConfig,
         clock: Clock,
+        secure: Callable[[ImageId], Awaitable[None]],
     ) -> None:
+        """``secure`` returns when enough hosts have an image."""
+        self._secure = secure
         self._cas = cas
         self._fs = fs
         self._store = store
         self._layers = layers
         self._bases = bases
         self._threads = puller.threads
-        self._config = config
         self._clock = clock
         self._sent: OrderedDict[tuple[ImageId | None, ImageId, str], _Sent] = OrderedDict()
         """Layers that were sent, so that they need not be packed to know their digest."""
 
     # --- in ---------------------------------------------------------------------------------------
 
-    async def read(self, pieces: AsyncIterator[bytes], *, name: str | None) -> list[ImageId]:
+    async def read(
+        self, pieces: AsyncIterator[bytes], *, name: str | None, is_files: bool = False
+    ) -> list[ImageId]:
         """Take in an archive of images or of files.
 
         Args:
             name: for the image, beside the names that the archive gives; the first one's, if there
                 are several.
+            is_files: it is the files of one image, whatever they are called.
 
         Raises:
             InvalidError: it is none, or is damaged.
             StorageFullError: no space is left.
         """
-        found = await consume(pieces, lambda data: read_images(data, self._cas), self._threads)
+        work = partial(read_images, cas=self._cas, is_files=is_files)
+        found = await consume(pieces, work, self._threads)
         await asyncio.to_thread(self._cas.sync)
         images = []
         for number, image in enumerate(found):
@@ -103,6 +105,7 @@ class Exchange:
     async def _save(self, found: Imported, names: Sequence[str]) -> ImageId:
         image = await self._layers.save(found.tree, found.config, [])
         await self._layers.record(image, found.history)
+        await self._secure(image)
         for name in names:
             at_us = self._clock.wall_us()
             await self._store.propose(NameImage(name=name, image_id=image, at_us=at_us))
@@ -161,9 +164,8 @@ class Exchange:
         Raises:
             AuthError, RegistryError: the registry does not take it.
         """
-        reference = parse_reference(request.reference, default=self._config.registry)
-        own = await asyncio.to_thread(credentials, reference.registry, os.environ, str(Path.home()))
-        chosen = credentials_for(reference.registry, request.registry_auth, own)
+        reference = self._bases.reference(request.reference)
+        chosen = await credentials_for(reference, request.registry_auth)
         parts = await self._split(row)
         async with HTTPClient(await self._bases.site()) as client:
             registry = Registry(client, reference, chosen)
@@ -183,11 +185,13 @@ class Exchange:
             line(f"{known.layer.digest[7:19]} is there already")
             return known
         plain = Sum()
-        stream = produce(
-            lambda: compressed(plain.over(pack(part.tree, self._cas)), kind), self._threads
-        )
-        async with contextlib.aclosing(stream) as pieces:
-            stored = await registry.put_stream(pieces)
+
+        def packed() -> Iterator[bytes]:
+            nonlocal plain
+            plain = Sum()  # Each attempt begins anew.
+            return compressed(plain.over(pack(part.tree, self._cas)), kind)
+
+        stored = await registry.put_stream(lambda: produce(packed, self._threads))
         layer = msgspec.structs.replace(stored, media_type=f"{oci.OCI_LAYER}+{kind}")
         sent = self._sent[key] = _Sent(plain.digest, layer)
         while len(self._sent) > SENT_MAX:
@@ -198,30 +202,26 @@ class Exchange:
     # --- layers -----------------------------------------------------------------------------------
 
     async def _split(self, row: ImageRow) -> list[_Part]:
-        """The image as what each image that it was built on added to the one below."""
+        """The image as what each image that it was made from added to the one below."""
         await self._fs.complete_image(row.id)
         parts: list[_Part] = []
         below, tree = None, Tree()
-        for image in [*await self._ancestors(row), row.id]:
+        for image in [*await self._ancestors(row.id), row.id]:
             above = await self._layers.tree(image)
             part = await asyncio.to_thread(changes, tree, above) if below else above
-            parts.append(_Part(below, image, part))
+            if part is not None:
+                parts.append(_Part(below, image, part))
             below, tree = image, above
         return parts
 
-    async def _ancestors(self, row: ImageRow) -> list[ImageId]:
-        """Images of this host whose history begins this one's, the lowest first."""
-        found: dict[int, ImageId] = {}
-        if row.history[:1] and row.history[0].removeprefix("FROM ") in base.NAMES:
-            debian = await self._bases.find_debian()
-            if debian is not None and len(row.history) > 1:
-                found[1] = debian
-        for other in await self._store.images.all():
-            length = len(other.history)
-            if 0 < length < len(row.history) and row.history[:length] == other.history:
-                found.setdefault(length, other.id)
-        lengths = sorted(found)[-LAYERS_MAX + 1 :]
-        return [found[length] for length in lengths if found[length] != row.id]
+    async def _ancestors(self, image: ImageId) -> list[ImageId]:
+        """Those that can be had whole, the lowest first; what the others did is in the next one."""
+        found = []
+        for ancestor in (await self._layers.ancestors(image))[-LAYERS_MAX + 1 :]:
+            with contextlib.suppress(BlobError, NotFoundError):
+                await self._fs.complete_image(ancestor)
+                found.append(ancestor)
+        return found
 
 
 @dataclass(frozen=True, slots=True)

@@ -20,7 +20,7 @@ from hostd.build.attachments import Attachments, Granted
 from hostd.build.caches import Caches
 from hostd.build.copying import CopyWork
 from hostd.build.lines import problem
-from hostd.build.placing import place_copies, place_directory
+from hostd.build.placing import account_blobs, place_copies, place_directory
 from hostd.build.site import Site
 from hostd.build.steps import SCRIPT_PATH, DirectoryWork, PlannedStep, RunWork, Wishes
 from hostd.errors import ContainerStartError, Error, ImageBuildError, InvalidError
@@ -121,6 +121,9 @@ class Executor:
             BlobMissingError, BlobCorruptError: of a copied file.
         """
         try:
+            if isinstance(step.work, CopyWork | DirectoryWork) and step.work.owner:
+                for blob in account_blobs(parent):
+                    await self._fs.have_blob(blob)
             return await asyncio.to_thread(self._put, step, parent, digests)
         except InvalidError as error:
             if step.position is None:

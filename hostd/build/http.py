@@ -31,6 +31,9 @@ log = get_logger(__name__)
 CONNECT_TIMEOUT_S = 15.0
 SILENCE_TIMEOUT_S = 30.0
 """A server that says nothing for so long is asked again."""
+ANSWER_TIMEOUT_S = 120.0
+BODY_BYTES_MAX = 8 << 20
+"""Of an answer that is kept in memory; registries allow manifests of 4 MiB."""
 ATTEMPTS_MAX = 5
 """In a row without a new byte."""
 REFUSALS_MAX = 20
@@ -144,33 +147,20 @@ class HTTPClient:
         async with self._session.request(method, url, proxy=self._proxy(url), **options) as answer:
             yield answer
 
-    @contextlib.asynccontextmanager
     async def request(
         self, method: str, url: str, **options: Any
-    ) -> AsyncIterator[aiohttp.ClientResponse]:
-        """An answer that is neither a busy nor an ill server's. The body must be small.
+    ) -> tuple[aiohttp.ClientResponse, bytes]:
+        """An answer that is neither a busy nor an ill server's, and its body, which is small.
 
         Raises:
-            RegistryError: the server did not answer properly ATTEMPTS_MAX times.
+            RegistryError: the server did not answer properly ATTEMPTS_MAX times, or too much.
         """
-        failure = ""
-        for attempt in range(ATTEMPTS_MAX):
-            if attempt:
-                await asyncio.sleep(_pause(attempt, None))
-            async with contextlib.AsyncExitStack() as stack:
-                try:
-                    answer = await stack.enter_async_context(self.once(method, url, **options))
-                    await answer.read()
-                except _BROKEN as error:
-                    failure = _describe(error)
-                    continue
-                if answer.status in _BUSY:
-                    failure = f"it answers {answer.status}"
-                    await asyncio.sleep(_pause(0, answer.headers.get("Retry-After")))
-                    continue
-                yield answer
-                return
-        raise RegistryError(f"{_shown(url)} is not available: {failure}")
+
+        async def attempt() -> tuple[aiohttp.ClientResponse, bytes]:
+            async with asyncio.timeout(ANSWER_TIMEOUT_S), self.once(method, url, **options) as got:
+                return got, await small_body(got)
+
+        return await repeated(attempt, url)
 
     async def stream(
         self,
@@ -221,6 +211,38 @@ class HTTPClient:
     ) -> contextlib.AbstractAsyncContextManager[aiohttp.ClientResponse]:
         span = {"Range": f"bytes={offset}-"} if offset else {}
         return self.once("GET", url, headers={**headers, **span})
+
+
+async def repeated(
+    attempt: Callable[[], Awaitable[tuple[aiohttp.ClientResponse, bytes]]], url: str
+) -> tuple[aiohttp.ClientResponse, bytes]:
+    """The first answer to a request that is neither a busy nor an ill server's.
+
+    Raises:
+        RegistryError: none came in ATTEMPTS_MAX attempts.
+    """
+    failure, retry_after = "", None
+    for number in range(ATTEMPTS_MAX):
+        await asyncio.sleep(_pause(number, retry_after))
+        try:
+            answer, body = await attempt()
+        except _BROKEN as error:
+            failure, retry_after = _describe(error), None
+            continue
+        if answer.status not in _BUSY:
+            return answer, body
+        failure, retry_after = f"it answers {answer.status}", answer.headers.get("Retry-After")
+    raise RegistryError(f"{_shown(url)} is not available: {failure}")
+
+
+async def small_body(answer: aiohttp.ClientResponse) -> bytes:
+    """All of a body; RegistryError when it is over BODY_BYTES_MAX."""
+    body = bytearray()
+    async for piece in answer.content.iter_chunked(PIECE_BYTES):
+        body += piece
+        if len(body) > BODY_BYTES_MAX:
+            raise RegistryError(f"{_shown(str(answer.url))} sends over {BODY_BYTES_MAX} bytes")
+    return bytes(body)
 
 
 def _has_more(answer: aiohttp.ClientResponse, url: str) -> bool:

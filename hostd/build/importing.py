@@ -1,6 +1,6 @@
 """Archives that hold images, read in one pass: ``docker save``, OCI layouts, root file systems.
 
-Which of them it is, the name of the first member tells. Layers come before or after the manifest
+Which of them it is, the first name in it tells. Layers come before or after the manifest
 that names them, so each is unpacked as it passes, and the manifest says afterwards how they lie on
 each other.
 """
@@ -9,8 +9,9 @@ from __future__ import annotations
 
 import posixpath
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
+from itertools import chain, repeat
 from typing import Any
 
 import msgspec
@@ -27,7 +28,7 @@ from hostd.memory import PIECE_BYTES
 from hostd.model import ImageConfig
 
 HEAD_BYTES = 64 * 1024
-"""Enough for the first header, with its extensions."""
+"""Enough for the first two headers, with their extensions."""
 MEMBERS_MAX = 10_000
 """Of an archive of images: layers, manifests and configurations."""
 _OF_IMAGES = re.compile(
@@ -56,8 +57,11 @@ class _Entry(msgspec.Struct, frozen=True, rename="pascal"):
     repo_tags: tuple[str, ...] | None = None
 
 
-def read_images(pieces: Iterator[bytes], cas: CAS) -> list[Imported]:
+def read_images(pieces: Iterator[bytes], cas: CAS, *, is_files: bool = False) -> list[Imported]:
     """The images of an archive. Blobs are on disk after the next ``CAS.sync``.
+
+    Args:
+        is_files: it is the files of one image, whatever they are called.
 
     Raises:
         InvalidError: it is no archive, or is damaged, cut off or contradicts itself.
@@ -65,8 +69,7 @@ def read_images(pieces: Iterator[bytes], cas: CAS) -> list[Imported]:
     """
     source = Pieces(pieces)
     plain = decompressed(source)
-    first = next(iter(tar.Reader(Pieces([plain.look(HEAD_BYTES)]))), None)
-    if first is None or not _OF_IMAGES.fullmatch(first.name):
+    if is_files or not _holds_images(plain.look(HEAD_BYTES)):
         found = unpack_stream(plain, cas)
         _drain(source)
         tree = merge_layer(Tree(), found.tree)
@@ -83,6 +86,12 @@ def read_images(pieces: Iterator[bytes], cas: CAS) -> list[Imported]:
     return archive.images()
 
 
+def _holds_images(head: bytes) -> bool:
+    """``tar -C layout -c .`` begins with the directory itself, which tells nothing."""
+    names = (member.name for member in tar.Reader(Pieces([head])))
+    return _OF_IMAGES.fullmatch(next((n for n in names if n.strip(b"./")), b"")) is not None
+
+
 def _drain(source: Pieces) -> None:
     while source.read(PIECE_BYTES):
         pass
@@ -94,6 +103,8 @@ class _Archive:
 
     texts: dict[str, bytes] = field(default_factory=dict)
     layers: dict[str, Tree] = field(default_factory=dict)
+    diff_ids: dict[str, str] = field(default_factory=dict)
+    """Digests of the layers that were not compressed; the others have checksums of their own."""
     links: dict[str, str] = field(default_factory=dict)
 
     def add(self, member: tar.Member, reader: tar.Reader, cas: CAS) -> None:
@@ -110,13 +121,17 @@ class _Archive:
         data = Pieces(total.over(reader.pieces(PIECE_BYTES)))
         if data.look(1) in (b"{", b"["):
             if member.size > oci.MANIFEST_BYTES_MAX:
-                raise InvalidError(f"archive has {member.size} bytes of JSON in {name[:100]}")
+                return  # A bill of materials, as BuildKit puts it beside an image.
             text = b""
             while piece := data.read(PIECE_BYTES):
                 text += piece
             self.texts[name] = text
         elif name.startswith("blobs/") or name.endswith(".tar"):
-            self.layers[name] = unpack_stream(data, cas, is_layer=True).tree
+            plain = decompressed(data)
+            self.layers[name] = unpack_stream(plain, cas, is_layer=True).tree
+            _drain(data)
+            if plain is data:
+                self.diff_ids[name] = total.digest
         folder, _, stated = name.rpartition("/")
         if folder == "blobs/sha256" and total.digest != f"sha256:{stated}":
             raise InvalidError(f"archive has {name} with the digest {total.digest}")
@@ -125,7 +140,10 @@ class _Archive:
         if "manifest.json" in self.texts:
             return [self._of_docker(each) for each in self._decode("manifest.json", list[_Entry])]
         if "index.json" not in self.texts:
-            raise InvalidError("archive has neither manifest.json nor index.json")
+            raise InvalidError(
+                "archive has neither manifest.json nor index.json",
+                hint="if it is the files of a system, say --files",
+            )
         index = self._decode("index.json", oci.Manifest)
         found = [self._of_oci(each) for each in self._manifests(index.manifests)]
         if not found:
@@ -154,20 +172,22 @@ class _Archive:
     def _of_docker(self, entry: _Entry) -> Imported:
         return self._image(entry.config, entry.layers, entry.repo_tags or ())
 
-    def _image(self, config: str, layers: Any, names: tuple[str, ...]) -> Imported:
+    def _image(self, config: str, layers: Sequence[str], names: tuple[str, ...]) -> Imported:
         found = oci.decode_config(self._text(config))
         tree = Tree()
-        for layer in layers:
-            tree = merge_layer(tree, self._layer(layer))
+        for layer, diff_id in zip(layers, chain(found.rootfs.diff_ids, repeat("")), strict=False):
+            tree = merge_layer(tree, self._layer(layer, diff_id))
         return Imported(
             tree=tree, config=oci.from_oci(found), history=oci.history_of(found), names=names
         )
 
-    def _layer(self, name: str) -> Tree:
+    def _layer(self, name: str, diff_id: str) -> Tree:
         path = posixpath.normpath(name)
         path = self.links.get(path, path)
         if path not in self.layers:
             raise InvalidError(f"archive lacks layer {name[:100]}")
+        if diff_id.startswith("sha256:") and self.diff_ids.get(path, diff_id) != diff_id:
+            raise InvalidError(f"archive is damaged: layer {name[:100]} is not {diff_id[:80]}")
         return self.layers[path]
 
     def _text(self, name: str) -> bytes:

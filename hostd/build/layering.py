@@ -5,16 +5,17 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Mapping
 
-from hostd.fs import Node, Tree, directory, whiteout
+from hostd.fs import Node, Tree, whiteout
 
 _Links = Mapping[int, tuple[bytes, ...]]
 
 
-def changes(below: Tree, above: Tree) -> Tree:
+def changes(below: Tree, above: Tree) -> Tree | None:
     """The layer that makes ``above`` of ``below``: with whiteouts, and all names of a hard link or
-    none.
+    none. None: they are the same.
     """
-    return Tree(_changed(below.root, above.root, _links(below), _links(above)) or directory())
+    root = _changed(below.root, above.root, _links(below), _links(above))
+    return None if root is None else Tree(root)
 
 
 def _links(tree: Tree) -> _Links:

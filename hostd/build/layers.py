@@ -2,7 +2,8 @@
 
 A layer is an image: the files after a step. Its key (``recipe.py``) leads to it through the store;
 images themselves are in the image store. A key whose image is gone or damaged counts as absent, and
-is forgotten.
+is forgotten. The image that a step began with is noted in the same way, under a key made of its
+result: that is an image's lineage.
 """
 
 from __future__ import annotations
@@ -13,6 +14,8 @@ import posixpath
 import re
 from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+
+from blake3 import blake3
 
 from hostd.build.copying import Source
 from hostd.build.steps import PlannedStep
@@ -93,16 +96,33 @@ class Layers:
         """No step leads to this image any more: its content is damaged or gone."""
         await self._store.propose(DropLayers(image_id=image, at_us=self._clock.wall_us()))
 
-    async def save(self, tree: Tree, config: ImageConfig, keys: Iterable[str]) -> ImageId:
+    async def save(
+        self, tree: Tree, config: ImageConfig, keys: Iterable[str], *, parent: ImageId | None = None
+    ) -> ImageId:
         """Store a tree as an image and note the steps that lead to it.
+
+        Args:
+            parent: the image that it was made from.
 
         Raises:
             InvalidError: the tree cannot be an image.
             StorageFullError: no space is left.
         """
         image = await asyncio.to_thread(self._save, tree, config)
-        await self.note(image, keys)
+        noted = [self.note(image, keys)]
+        if parent is not None and parent != image:
+            noted.append(self.note(parent, [_parent_key(image)]))
+        await asyncio.gather(*noted)  # Together they are one write to the disk.
         return image
+
+    async def ancestors(self, image: ImageId) -> list[ImageId]:
+        """The images that this one was made from, as far as they are known; the lowest first."""
+        line = [image]
+        while (parent := await self._store.images.layer(_parent_key(line[-1]))) is not None:
+            if parent in line:  # A later step undid an earlier one.
+                break
+            line.append(parent)
+        return line[:0:-1]
 
     async def note(self, image: ImageId, keys: Iterable[str]) -> None:
         """Steps with these keys lead to this image."""
@@ -123,7 +143,8 @@ class Layers:
         return (await asyncio.to_thread(self._images.manifest, image)).config
 
     async def tree(self, image: ImageId) -> Tree:
-        """The tree of an image."""
+        """The tree of an image, which another host may have made; errors as ``config``."""
+        await self._have(image)
         return await asyncio.to_thread(self._images.tree, image)
 
     async def record(
@@ -156,6 +177,10 @@ class Layers:
                     f"file {path.rstrip('/')} ({digest[:19]}…) was not uploaded", path=path
                 )
         return found
+
+
+def _parent_key(image: ImageId) -> str:
+    return blake3(f"hostd parent of {image}".encode()).hexdigest()
 
 
 def _record(

@@ -28,6 +28,7 @@ from hostd.memory import PIECE_BYTES
 
 ACCOUNTS_BYTES_MAX = 1 << 20
 """Of /etc/passwd: some ten thousand users."""
+_USERS, _GROUPS = b"/etc/passwd", b"/etc/group"
 
 
 def place_directory(parent: Tree, work: DirectoryWork, images: ImageStore) -> Tree:
@@ -195,6 +196,12 @@ def _is_directory(tree: Tree, path: bytes) -> bool:
 # --- owners ---------------------------------------------------------------------------------------
 
 
+def account_blobs(tree: Tree) -> list[Digest]:
+    """What ``owner_ids`` reads, which must be on this host by then."""
+    nodes = (tree.lookup(tree.resolve(path)) for path in (_USERS, _GROUPS))
+    return [node.digest for node in nodes if node is not None and node.digest is not None]
+
+
 def owner_ids(tree: Tree, text: str, images: ImageStore) -> tuple[int, int]:
     """The numbers of ``user[:group]``; empty is root. A number stands for user and group.
 
@@ -209,7 +216,7 @@ def owner_ids(tree: Tree, text: str, images: ImageStore) -> tuple[int, int]:
 
 
 def _user_ids(tree: Tree, name: str, images: ImageStore) -> tuple[int, int]:
-    for record in _accounts(tree, b"/etc/passwd", images):
+    for record in _accounts(tree, _USERS, images):
         if name in (record[0], record[2]) and len(record) > 3 and record[3].isdigit():
             return int(record[2]), int(record[3])
     if _is_id(name):
@@ -220,7 +227,7 @@ def _user_ids(tree: Tree, name: str, images: ImageStore) -> tuple[int, int]:
 
 
 def _group_id(tree: Tree, name: str, images: ImageStore) -> int:
-    for record in _accounts(tree, b"/etc/group", images):
+    for record in _accounts(tree, _GROUPS, images):
         if name == record[0]:
             return int(record[2])
     if _is_id(name):

@@ -8,10 +8,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import time
 from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from pathlib import Path
 
 from blake3 import blake3
 
@@ -24,7 +26,8 @@ from hostd.build.reference import Reference
 from hostd.build.registry import Credentials, Registry
 from hostd.build.site import Site
 from hostd.build.unpacking import Unpacked, unpack
-from hostd.errors import InvalidError, NotFoundError
+from hostd.dockerconfig import credentials as stored_credentials
+from hostd.errors import AuthError, InvalidError, NotFoundError
 from hostd.fs import CAS, Tree, merge_layer
 from hostd.ids import ImageId
 from hostd.model import ImageConfig
@@ -75,11 +78,10 @@ class Puller:
             registry = Registry(client, reference, credentials)
             try:
                 manifest, digest = await registry.image()
-            except NotFoundError:
-                if not reference.is_default or "/" in reference.path:
+            except (NotFoundError, AuthError):  # Some do not say which repositories they lack.
+                if not reference.official_path:
                     raise
-                # Mirrors of Docker's registry have its own images below this name.
-                reference = _official(reference)
+                reference = replace(reference, path=reference.official_path)
                 registry = Registry(client, reference, credentials)
                 manifest, digest = await registry.image()
             assert manifest.config is not None, "Registry.image gives images only"
@@ -160,16 +162,6 @@ class Puller:
         return found
 
 
-def _official(reference: Reference) -> Reference:
-    return Reference(
-        registry=reference.registry,
-        path=f"library/{reference.path}",
-        tag=reference.tag,
-        digest=reference.digest,
-        is_plain=reference.is_plain,
-    )
-
-
 def _chain(layers: tuple[Descriptor, ...]) -> list[str]:
     """For each layer the key of the files up to it."""
     keys: list[str] = []
@@ -180,12 +172,14 @@ def _chain(layers: tuple[Descriptor, ...]) -> list[str]:
     return keys
 
 
-def credentials_for(
-    registry: str, given: Mapping[str, str], own: Credentials | None
-) -> Credentials | None:
+async def credentials_for(reference: Reference, given: Mapping[str, str]) -> Credentials | None:
     """User and password for a registry: those of the request, else the host's own."""
-    text = given.get(registry) or given.get("*")
-    if not text:
-        return own
-    user, _, password = text.partition(":")
-    return user, password
+    names = [name for name in (reference.registry, reference.alias) if name]
+    for name in (*names, "*"):
+        if text := given.get(name):
+            user, _, password = text.partition(":")
+            return user, password
+    for name in names:
+        if own := await asyncio.to_thread(stored_credentials, name, os.environ, str(Path.home())):
+            return own
+    return None

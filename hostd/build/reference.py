@@ -1,14 +1,18 @@
 """Names of images in registries: ``[host[:port]/]path[:tag][@digest]``.
 
 The first part is a host when it holds a dot or a colon, or is ``localhost`` (as Docker decides).
-Which registry a name without a host means is the site's setting ``build.registry``.
+Which registry a name without a host means is the site's setting ``build.registry``, and
+``build.registries`` leads names to mirrors and to registries without TLS.
 """
 
 from __future__ import annotations
 
 import ipaddress
+import posixpath
 import re
+from collections.abc import Mapping
 from dataclasses import dataclass
+from types import MappingProxyType
 
 from hostd.errors import InvalidError
 
@@ -31,8 +35,11 @@ class Reference:
     digest: str = ""
     is_plain: bool = False
     """Spoken to without TLS."""
-    is_default: bool = False
-    """The registry is the site's, since the name had none."""
+    alias: str = ""
+    """The registry that was named, when the site's settings lead to another one."""
+    official_path: str = ""
+    """Where to look next for a name of one word: Docker's registry and its mirrors have their own
+    images below ``library``."""
 
     @property
     def version(self) -> str:
@@ -50,12 +57,15 @@ class Reference:
         return f"{self.registry}/{self.path}:{self.tag}{digest}"
 
 
-def parse_reference(text: str, *, default: str = "") -> Reference:
-    """Read a reference.
+def parse_reference(
+    text: str, *, default: str = "", places: Mapping[str, str] = MappingProxyType({})
+) -> Reference:
+    """Read a reference. A place is a registry's host, with ``http://`` before it if it has no TLS,
+    and perhaps with a path behind it.
 
     Args:
-        default: the registry of names without one; with ``http://`` before it if it has no TLS, and
-            perhaps with a path behind it.
+        default: the place of names without a registry.
+        places: of registries that are not where their name says.
 
     Raises:
         InvalidError: it is none, or names no registry and the site has none.
@@ -63,14 +73,14 @@ def parse_reference(text: str, *, default: str = "") -> Reference:
     name, at, digest = text.partition("@")
     first, slash, rest = name.partition("/")
     is_host = bool(slash) and (first == "localhost" or "." in first or ":" in first)
-    default_scheme, _, default_place = default.rpartition("://")
-    default_host, _, prefix = default_place.strip("/").partition("/")
-    host, path = (first, rest) if is_host else (default_host, name)
-    path, colon, tag = path.partition(":")
-    if not is_host and prefix:
-        path = f"{prefix}/{path}"
+    named, repository = (first, rest) if is_host else ("", name)
+    repository, colon, tag = repository.partition(":")
+    scheme, _, place = (places.get(named, named) or default).rpartition("://")
+    host, _, prefix = place.strip("/").partition("/")
+    path = posixpath.join(prefix, repository)
     if (
-        not _PATH.fullmatch(path)
+        not _PATH.fullmatch(repository)
+        or not _PATH.fullmatch(path)
         or (colon and not _TAG.fullmatch(tag))
         or (at and not DIGEST.fullmatch(digest))
         or (host and not _HOST.fullmatch(host))
@@ -81,13 +91,16 @@ def parse_reference(text: str, *, default: str = "") -> Reference:
             "no registry is named, and this site has no default one",
             hint=f"write registry.example.org/{text}, or set build.registry",
         )
+    is_plain = scheme == "http" or f"{default}/".startswith(f"http://{host}/")
+    may_be_official = host != named and "/" not in repository
     return Reference(
         registry=host,
         path=path,
         tag=tag or "latest",
         digest=digest,
-        is_plain=_is_loopback(host) or (host == default_host and default_scheme == "http"),
-        is_default=not is_host,
+        is_plain=is_plain or (not scheme and _is_loopback(host)),
+        alias=named if host != named else "",
+        official_path=posixpath.join(prefix, "library", repository) if may_be_official else "",
     )
 
 

@@ -10,7 +10,8 @@ from __future__ import annotations
 import base64
 import hashlib
 import re
-from collections.abc import AsyncGenerator, AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator, Callable
+from contextlib import aclosing
 from typing import Any
 from urllib.parse import urljoin, urlsplit
 
@@ -18,8 +19,9 @@ import aiohttp
 import msgspec
 
 from hostd.build import oci
-from hostd.build.http import HTTPClient
+from hostd.build.http import HTTPClient, repeated, small_body
 from hostd.build.oci import Descriptor, Manifest
+from hostd.build.packing import Sum
 from hostd.build.reference import Reference
 from hostd.errors import AuthError, InvalidError, NotFoundError, RegistryError
 
@@ -113,30 +115,30 @@ class Registry:
             await self._end(place, digest, data)
         return Descriptor(digest=digest, size=len(data))
 
-    async def put_stream(self, pieces: AsyncIterator[bytes]) -> Descriptor:
-        """Store a blob whose digest is known only at its end."""
-        sha256 = hashlib.sha256()
-        size = 0
+    async def put_stream(self, make: Callable[[], AsyncGenerator[bytes, None]]) -> Descriptor:
+        """Store a blob whose digest is known only at its end; it is made anew for each attempt."""
+        total, place = Sum(), ""
 
-        async def counted() -> AsyncIterator[bytes]:
-            nonlocal size
+        async def counted(pieces: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
             async for piece in pieces:
-                sha256.update(piece)
-                size += len(piece)
+                total.add(piece)
                 yield piece
 
-        place = await self._begin()
-        headers = {**self._authorization, "Content-Type": "application/octet-stream"}
-        try:
-            async with self._client.once("PATCH", place, data=counted(), headers=headers) as answer:
-                if answer.status not in (200, 202, 204):
-                    raise self._refused(answer, await answer.read())
-                place = urljoin(place, answer.headers.get("Location", place))
-        except (aiohttp.ClientError, TimeoutError, OSError) as error:
-            raise RegistryError(f"{self.reference}: the upload broke off: {error}") from error
-        digest = f"sha256:{sha256.hexdigest()}"
-        await self._end(place, digest, b"")
-        return Descriptor(digest=digest, size=size)
+        async def attempt() -> tuple[aiohttp.ClientResponse, bytes]:
+            nonlocal total, place
+            total, place = Sum(), await self._begin()
+            headers = {**self._authorization, "Content-Type": "application/octet-stream"}
+            async with (
+                aclosing(make()) as pieces,
+                self._client.once("PATCH", place, data=counted(pieces), headers=headers) as answer,
+            ):
+                return answer, await small_body(answer)
+
+        answer, text = await repeated(attempt, self.reference.base_url)
+        if answer.status not in (200, 202, 204):
+            raise self._refused(answer, text)
+        await self._end(urljoin(place, answer.headers.get("Location", place)), total.digest, b"")
+        return Descriptor(digest=total.digest, size=total.size)
 
     async def put_manifest(self, data: bytes, media_type: str) -> str:
         """Store a manifest under the reference's tag; its digest."""
@@ -179,8 +181,7 @@ class Registry:
         self, method: str, url: str, headers: dict[str, str], options: dict[str, Any]
     ) -> tuple[aiohttp.ClientResponse, bytes]:
         own = {**headers, **self._authorization}
-        async with self._client.request(method, url, headers=own, **options) as answer:
-            return answer, await answer.read()
+        return await self._client.request(method, url, headers=own, **options)
 
     async def _authorize(self, refusal: aiohttp.ClientResponse) -> bool:
         """Do what a refusal asks for; False: nothing more can be tried."""
@@ -207,8 +208,7 @@ class Registry:
         if self._credentials is not None:
             headers["Authorization"] = self._basic(self._credentials)
         wanted = {name: asked[name] for name in ("service", "scope") if name in asked}
-        async with self._client.request("GET", realm, params=wanted, headers=headers) as answer:
-            data = await answer.read()
+        answer, data = await self._client.request("GET", realm, params=wanted, headers=headers)
         if answer.status in (401, 403):
             raise self._refused(answer, data)
         try:

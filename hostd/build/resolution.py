@@ -18,11 +18,10 @@ from hostd.build.layers import Layers
 from hostd.build.lines import problem
 from hostd.build.pulling import Puller, RemoteImage, credentials_for
 from hostd.build.recipe import BaseRequest
-from hostd.build.reference import parse_reference
+from hostd.build.reference import Reference, parse_reference
 from hostd.build.site import Site, gather
 from hostd.clock import Clock
 from hostd.config import BuildConfig
-from hostd.dockerconfig import credentials
 from hostd.errors import Error, InvalidError, NotFoundError, RegistryError
 from hostd.fs import CAS
 from hostd.ids import ImageId, new_id
@@ -118,19 +117,22 @@ class Bases:
         if request.image == SCRATCH:
             return FoundBase(config=EMPTY, history=history)
         row = await self._store.images.find(request.image)
-        if row is None or (build.pull and "/" in request.image):
+        if row is None or (build.pull and ("/" in request.image or self._config.registry)):
             return await self._find_remote(request.image, build)
         return FoundBase(config=row.config, history=row.history or history, image=row.id)
 
+    def reference(self, name: str) -> Reference:
+        """Where this site has an image of a registry; InvalidError when the name is none."""
+        return parse_reference(name, default=self._config.registry, places=self._config.registries)
+
     async def _find_remote(self, name: str, build: BuildRequest) -> FoundBase:
         try:
-            reference = parse_reference(name, default=self._config.registry)
+            reference = self.reference(name)
         except InvalidError as error:
             raise NotFoundError(
                 f"image {name} is not here: {error.text}", hint=error.hint
             ) from error
-        own = await asyncio.to_thread(credentials, reference.registry, os.environ, str(Path.home()))
-        chosen = credentials_for(reference.registry, build.registry_auth, own)
+        chosen = await credentials_for(reference, build.registry_auth)
         remote = await self._puller.describe(reference, await self.site(), chosen)
         history = remote.history or (f"FROM {name}",)
         return FoundBase(config=remote.config, history=history, remote=remote, name=name)
@@ -138,7 +140,10 @@ class Bases:
     async def find_made(self, base: FoundBase) -> ImageId | None:
         """The base's image, if it is there already."""
         if base.remote is not None:
-            return await self._puller.find(base.remote)
+            found = await self._puller.find(base.remote)
+            if found is not None:  # Under another tag, or this one has moved back.
+                await self._give_name(found, base)
+            return found
         return await self.find_debian() if base.is_debian else base.image
 
     async def make(self, base: FoundBase, line: Callable[[str], None]) -> ImageId:
@@ -155,10 +160,13 @@ class Bases:
             found = await self._puller.find(base.remote)
             if found is None:
                 found = await self._puller.pull(base.remote, await self.site(), line)
-        await self._layers.record(found, base.history)
-        at_us = self._clock.wall_us()
-        await self._store.propose(NameImage(name=base.name, image_id=found, at_us=at_us))
+        await self._give_name(found, base)
         return found
+
+    async def _give_name(self, image: ImageId, base: FoundBase) -> None:
+        await self._layers.record(image, base.history)
+        at_us = self._clock.wall_us()
+        await self._store.propose(NameImage(name=base.name, image_id=image, at_us=at_us))
 
     async def find_debian(self) -> ImageId | None:
         """The base image of Debian, if it was made from the packages of today's settings."""

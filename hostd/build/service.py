@@ -137,15 +137,13 @@ class Builder:
         equipment: Equipment | None = None,
         finished: Callable[[ImageId], Awaitable[None]] | None = None,
     ) -> None:
-        """``finished`` is awaited with each image before its build counts as done."""
+        """``finished`` is awaited with each image before its build or import counts as done."""
         self._finished_image = finished
         self._store = store
         self._clock = clock
         self._scratch = data_dir / "build"
         self._run_dir = run_dir / "build"
-        self._layers = Layers(
-            cas=cas, images=images, store=store, clock=clock, bring=fs.prepare_image
-        )
+        self._layers = Layers(cas=cas, images=images, store=store, clock=clock, bring=fs.have_index)
         self._puller = Puller(cas=cas, layers=self._layers)
         self._bases = Bases(
             cas=cas,
@@ -163,8 +161,8 @@ class Builder:
             layers=self._layers,
             bases=self._bases,
             puller=self._puller,
-            config=config,
             clock=clock,
+            secure=self._secure,
         )
         self._caches = Caches(data_dir / "build-cache")
         self.executor = Executor(
@@ -273,7 +271,12 @@ class Builder:
             tree, config = Tree(node), ImageConfig()
         image = await self._layers.save(tree, config, ())
         await self._layers.record(image, (history,), expires_at_us=expires_at_us)
+        await self._secure(image)
         return image
+
+    async def _secure(self, image: ImageId) -> None:
+        if self._finished_image is not None:
+            await self._finished_image(image)
 
     def find(self, build_id: BuildId) -> Build:
         """A build that runs or ended not long ago.
@@ -327,8 +330,7 @@ class Builder:
             places=self._places,
         )
         image = await make_image(shop)
-        if self._finished_image is not None:
-            await self._finished_image(image)
+        await self._secure(image)
         # Names that came with requests which joined meanwhile are given as well.
         while build.names:
             name = build.names.pop()

@@ -289,7 +289,7 @@ class Stage:
         for number, step in enumerate(self._steps[start:end], start + 1):
             if isinstance(step.work, RunWork):
                 if tree is not None or image is None:
-                    image = await self._save(tree or Tree(), number - 1)
+                    image = await self._save(tree or Tree(), number - 1, image)
                 image, tree = await self._run(number, step, step.work, image), None
                 continue
             with self._step(number, step.text) as output:
@@ -311,7 +311,7 @@ class Stage:
                     return found
             with self._step(number, step.text) as output:
                 tree = await self._execute(number, step, work, parent, output)
-                return await self._save(tree, number)
+                return await self._save(tree, number, parent)
 
     def _is_forced(self, number: int) -> bool:
         return self._shop.request.force or any(step.force for step in self._steps[:number])
@@ -340,13 +340,13 @@ class Stage:
             durations = {f"{phase}_us": took_us for phase, took_us in phases_us.items()}
             log.info("build step", step=step.text[:80], **durations)
 
-    async def _save(self, tree: Tree, number: int) -> ImageId:
+    async def _save(self, tree: Tree, number: int, parent: ImageId | None) -> ImageId:
         """Store what the first ``number`` steps made, with the configuration that follows it."""
         last = number
         while last < len(self._steps) and self._steps[last].work is None:
             last += 1
         config = self._steps[last - 1].config if last else self._base.config
-        return await self._shop.layers.save(tree, config, [self._keys[number]])
+        return await self._shop.layers.save(tree, config, [self._keys[number]], parent=parent)
 
     async def _finish(self, tree: Tree | None, image: ImageId | None) -> ImageId:
         """The image with the final configuration."""
@@ -360,7 +360,7 @@ class Stage:
                 return image
         files = tree or await self._tree(image)
         keys = [self._final_key] if tree is None else [self._keys[-1], self._final_key]
-        return await layers.save(files, self.config, keys)
+        return await layers.save(files, self.config, keys, parent=image)
 
     async def _tree(self, image: ImageId | None) -> Tree:
         if image is None:

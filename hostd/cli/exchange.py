@@ -78,16 +78,21 @@ def push(settings: Settings, image: str, reference: str | None, compression: str
 @click.command("import", cls=Command)
 @click.argument("source", metavar="FILE|DIRECTORY|-")
 @click.option("--name", help="Give the image this name.")
+@click.option("--files", is_flag=True, help="It is the files of a system, whatever their names.")
 @click.pass_obj
-def import_(settings: Settings, source: str, name: str | None) -> None:
+def import_(settings: Settings, source: str, name: str | None, files: bool) -> None:
     """Take in an archive of docker save, an OCI layout, or the files of a system.
 
     Archives may be compressed with gzip, zstd, bzip2 or xz.
     """
-    query = f"?{urlencode({'name': name})}" if name else ""
     known = os.path.getsize(source) if os.path.isfile(source) else None
-    pieces = _directory(source) if os.path.isdir(source) else _file(source, known)
-    reply = settings.client().upload(f"/api/v1/images/import{query}", pieces, known)
+    if os.path.isdir(source):
+        files = files or not all(os.path.exists(os.path.join(source, part)) for part in LAYOUT)
+        pieces = _directory(source, (".",) if files else LAYOUT)
+    else:
+        pieces = _file(source, known)
+    query = {"content": "files" if files else "image", **({"name": name} if name else {})}
+    reply = settings.client().upload(f"/api/v1/images/import?{urlencode(query)}", pieces, known)
     if settings.output == "table":
         for item in reply["items"]:
             print(item["id"], *item["names"])
@@ -113,11 +118,9 @@ def _pieces(file: IO[bytes]) -> Iterator[bytes]:
         yield piece
 
 
-def _directory(source: str) -> Iterator[bytes]:
+def _directory(source: str, names: tuple[str, ...]) -> Iterator[bytes]:
     """A layout or a root file system as an archive, made by tar."""
-    is_layout = all(os.path.exists(os.path.join(source, name)) for name in LAYOUT)
     options = ["--xattrs", "--xattrs-include=*"] if sys.platform == "linux" else []
-    names = LAYOUT if is_layout else (".",)
     command = ["tar", "--numeric-owner", *options, "-C", source, "-cf", "-", *names]
     with subprocess.Popen(command, stdout=subprocess.PIPE) as process:
         assert process.stdout is not None

@@ -42,6 +42,7 @@ from hostd.errors import (
     is_disk_full,
 )
 from hostd.fs import mounting, survivors
+from hostd.fs.arrival import have_index
 from hostd.fs.cas import CAS
 from hostd.fs.fetch import Fetcher, FetchStatistics
 from hostd.fs.garbage import Needed
@@ -311,12 +312,21 @@ class FileSystem:
             text = f"image {image} cannot be mounted: {error.strerror}"
             raise ContainerStartError(text) from error
 
+    async def have_index(self, image: ImageId) -> None:
+        """Have the names and attributes of an image on this host, for whoever looks into it.
+
+        Raises:
+            NotFoundError, BlobCorruptError, BlobMissingError: they cannot be had.
+        """
+        await have_index(self._images, self._fetcher, image)
+
     async def complete_image(self, image: ImageId) -> None:
         """Have every blob of an image on this host, for whoever reads them without a mount.
 
         Raises:
             NotFoundError, BlobCorruptError, BlobMissingError: it cannot be had whole.
         """
+        await self.have_index(image)
         sizes = await asyncio.to_thread(self._images.blob_sizes, image)
         lacking = [(d, size) for d, size in sizes.items() if not self._cas.has(d)]
         random.shuffle(lacking)  # Hosts that begin together then have something for each other.

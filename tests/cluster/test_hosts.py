@@ -228,6 +228,28 @@ def test_inputs_of_a_lost_host_run_elsewhere_without_a_retry(lab, use, end):
     wait_for("the host is back", lambda: lab.is_whole(leader))
 
 
+def test_imported_image_and_snapshot_outlive_the_leader_that_took_them(lab, use, tmp_path):
+    leader = lab.leader()
+    other = next(host for host in lab.hosts if host is not leader)
+    use(other)
+    (tmp_path / "files").mkdir()
+    (tmp_path / "files/imported").write_bytes(b"imported" * 1_000)
+    imported = other.hostctl("image", "import", str(tmp_path / "files")).stdout.split()[0]
+    sandbox = hostd.Sandbox.create("sleep", "600", isolation="runc")
+    sandbox.exec("sh", "-c", "mkdir /made; yes snapshot | head -1000 > /made/file").wait()
+    snapshot = sandbox.snapshot_directory("/made").object_id
+    sandbox.terminate()
+    leader.kill9()
+    try:
+        wait_for("another leader", lambda: other.hostctl("image", "list").returncode == 0)
+        for image, content in ((imported, "imported" * 1_000), (snapshot, "snapshot\n" * 1_000)):
+            exported = other.hostctl("image", "export", image, "--files")
+            assert content in exported.stdout, exported.stderr
+    finally:
+        leader.start()
+        wait_for("the host is back", lambda: lab.is_whole(other))
+
+
 def test_map_goes_on_when_the_leader_is_killed(lab, use):
     import spread
 

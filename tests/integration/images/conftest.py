@@ -1,15 +1,16 @@
 """A real registry (Debian's docker-registry) with a password, and a daemon beside it."""
 
-import socket
+import json
 import subprocess
 import time
 import urllib.error
 import urllib.request
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
-from tests.daemon_process import DaemonProcess
+from tests.daemon_process import DaemonProcess, free_port
 from tests.small_rootfs import put_program
 
 PASSWORDS = "lab:$2b$04$Yau3fc/qxJngEo1jTIJJeetAIt2TUzCeVeNOROhdH5sDJUCQjHGLK\n"
@@ -44,15 +45,16 @@ def files(tmp_path_factory):
 class RegistryServer:
     """docker-registry on loopback, for a user with a password."""
 
-    def __init__(self, folder, port):
-        self.address = f"127.0.0.1:{port}"
+    def __init__(self, folder, auth=None):
+        self.address = f"127.0.0.1:{free_port()}"
         (folder / "passwords").write_text(PASSWORDS)
+        auth = auth or {"htpasswd": {"realm": "lab", "path": f"{folder}/passwords"}}
         (folder / "config.yml").write_text(
             f"""version: 0.1
 log: {{level: error}}
 storage: {{filesystem: {{rootdirectory: {folder}/storage}}}}
 http: {{addr: "{self.address}"}}
-auth: {{htpasswd: {{realm: lab, path: {folder}/passwords}}}}
+auth: {json.dumps(auth)}
 """
         )
         self.process = subprocess.Popen(
@@ -64,6 +66,10 @@ auth: {{htpasswd: {{realm: lab, path: {folder}/passwords}}}}
             assert time.monotonic() < deadline
             assert self.process.poll() is None
             time.sleep(0.02)
+
+    def close(self):
+        self.process.terminate()
+        self.process.wait(START_TIMEOUT_S)
 
     def is_ready(self):
         try:
@@ -90,13 +96,8 @@ def run(*command, **more):
 
 @pytest.fixture(scope="module")
 def registry(tmp_path_factory):
-    with socket.socket() as free:
-        free.bind(("127.0.0.1", 0))
-        port = free.getsockname()[1]
-    server = RegistryServer(tmp_path_factory.mktemp("registry"), port)
-    yield server
-    server.process.terminate()
-    server.process.wait(START_TIMEOUT_S)
+    with closing(RegistryServer(tmp_path_factory.mktemp("registry"))) as server:
+        yield server
 
 
 @pytest.fixture(scope="module")

@@ -121,6 +121,23 @@ def test_archives_of_all_kinds_are_the_same_image(daemon, layout, files, tmp_pat
     assert contents(tree_of(daemon, images[0])) == contents(tree_of(daemon, images[3]))
 
 
+def test_layout_that_tar_packed_as_a_directory_is_an_image_unless_told(daemon, layout, tmp_path):
+    run("tar", "-C", str(layout), "-czf", f"{tmp_path}/layout.tgz", ".")
+    image = hostctl(daemon, "image", "import", f"{tmp_path}/layout.tgz").split()[0]
+    assert image == hostctl(daemon, "image", "import", str(layout)).split()[0]
+    files = hostctl(daemon, "image", "import", f"{tmp_path}/layout.tgz", "--files").split()[0]
+    assert tree_of(daemon, files).lookup(b"/index.json") is not None
+
+
+def test_docker_archive_with_a_changed_file_is_refused(daemon, layout, tmp_path):
+    archive = tmp_path / "docker.tar"
+    run("skopeo", "copy", f"oci:{layout}:v1", f"docker-archive:{archive}:x:1")
+    archive.write_bytes(archive.read_bytes().replace(b"hello\n", b"jello\n"))
+    refused = daemon.hostctl("image", "import", str(archive))
+    assert refused.returncode == 2
+    assert "archive is damaged: layer" in refused.stderr
+
+
 def test_files_alone_are_a_plain_archive(daemon, files, tmp_path):
     image = hostctl(daemon, "image", "import", str(files)).split()[0]
     hostctl(daemon, "image", "export", image, str(tmp_path / "files.tar"), "--files")
@@ -171,3 +188,44 @@ def test_hostile_archive_is_a_typed_error(daemon, tmp_path):
     refused = daemon.hostctl("image", "import", str(tmp_path / "e.tar"))
     assert refused.returncode == 2
     assert "a path with .. in it" in refused.stderr
+
+
+def build(daemon, folder, text, *options):
+    folder.mkdir(exist_ok=True)
+    (folder / "Dockerfile").write_text(text)
+    return hostctl(daemon, "build", str(folder), *options).split()[0]
+
+
+def test_export_holds_nothing_of_an_image_that_was_made_in_the_same_words(daemon, tmp_path):
+    for project in ("mine", "theirs"):
+        (tmp_path / project).mkdir()
+        (tmp_path / project / "code").write_text(f"code of {project}")
+    build(daemon, tmp_path / "theirs", "FROM scratch\nCOPY code /\n")
+    mine = build(daemon, tmp_path / "mine", "FROM scratch\nCOPY code /\nCOPY code /again\n")
+    hostctl(daemon, "image", "export", mine, str(tmp_path / "mine.tar"))
+    assert b"code of mine" in (tmp_path / "mine.tar").read_bytes()
+    assert b"code of theirs" not in (tmp_path / "mine.tar").read_bytes()
+
+
+def test_push_after_a_change_sends_the_steps_from_there_on(
+    daemon, registry, files, logged_in, tmp_path
+):
+    hostctl(daemon, "image", "import", str(files), "--name", "steps")
+    target, layers = f"{registry.address}/lab/steps:1", []
+    for word in ("old", "new"):
+        text = f"FROM steps\nRUN echo 1 > /a\nRUN true\nRUN echo {word} > /b\nENV A=1\n"
+        hostctl(daemon, "image", "push", build(daemon, tmp_path / "c", text), target, env=logged_in)
+        layers.append(json.loads(registry.skopeo("inspect", f"docker://{target}"))["Layers"])
+    assert [old == new for old, new in zip(*layers, strict=True)] == [True, True, False]
+
+
+def test_name_follows_a_tag_that_moves_there_and_back(
+    daemon, registry, layout, logged_in, tmp_path
+):
+    run("cp", "-a", str(layout), str(tmp_path / "oci"))
+    run("umoci", "config", "--image", f"{tmp_path}/oci:v1", "--tag", "v2", "--config.env", "V=2")
+    name = f"{registry.address}/lab/moving:latest"
+    for tag in ("v1", "v2", "v1"):
+        registry.skopeo("copy", f"oci:{tmp_path}/oci:{tag}", f"docker://{name}")
+        image = hostctl(daemon, "image", "pull", name, env=logged_in).split()[0]
+        assert json.loads(hostctl(daemon, "image", "show", name, "-o", "json"))["id"] == image

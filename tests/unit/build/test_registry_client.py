@@ -74,6 +74,8 @@ class FakeRegistry:
         if self.user and request.headers.get("Authorization") != f"Bearer t{self.tokens}":
             challenge = f'Bearer realm="{self.url}/token",service="s",scope="repository:a:pull"'
             return web.Response(status=401, headers={"WWW-Authenticate": challenge})
+        if "/uploads/" in request.path:
+            return await self._upload(request)
         kind, name = request.path.split("/")[-2:]
         known = self.manifests if kind == "manifests" else self.blobs
         if name not in known:
@@ -81,6 +83,16 @@ class FakeRegistry:
         if kind == "blobs" and self.faults:
             return await self.faults.pop(0)(self, request, known[name])
         return await plain(self, request, known[name])
+
+    async def _upload(self, request):
+        if request.method == "PATCH":
+            if self.faults:
+                return await self.faults.pop(0)(self, request, b"")
+            self.upload = await request.read()
+        if request.method == "PUT":
+            self.blobs[request.query["digest"]] = self.upload
+            return web.Response(status=201)
+        return web.Response(status=202, headers={"Location": "/v2/a/blobs/uploads/1"})
 
 
 async def plain(registry, request, data):
@@ -218,6 +230,32 @@ async def test_endless_blob_is_cut_at_its_size(registry, puller):
         await pull(puller, registry)
 
 
+async def test_endless_manifest_is_cut(registry, puller):
+    registry.manifests["v1"] = bytes(http.BODY_BYTES_MAX + 1)
+    with pytest.raises(RegistryError, match="sends over"):
+        await pull(puller, registry)
+
+
+async def cut_off(registry, request, data):
+    await request.content.readany()
+    request.transport.abort()
+    return web.Response()
+
+
+@pytest.mark.parametrize("fault", [cut_off, stalled, status(500), status(429)])
+async def test_upload_that_fails_begins_again(registry, fault):
+    async def pieces():
+        for number in range(8):
+            yield bytes([number]) * 100_000
+
+    data = b"".join([piece async for piece in pieces()])
+    registry.faults = [fault]
+    async with HTTPClient(Site()) as client:
+        stored = await Registry(client, registry.reference, None).put_stream(pieces)
+    assert (registry.faults, stored.size) == ([], len(data))
+    assert registry.blobs == {sha256(data): data}
+
+
 async def test_tokens_are_asked_for_with_the_password(registry, puller):
     registry.add(layer(a=b"1"))
     registry.user = "me:secret"
@@ -271,11 +309,19 @@ async def test_known_lower_layers_are_not_brought_again(registry, puller, monkey
             f"r.lab:5000/a:1@sha256:{'0' * 64}",
             Reference(registry="r.lab:5000", path="a", tag="1", digest=f"sha256:{'0' * 64}"),
         ),
-        ("python:3", Reference(registry="m.lab", path="hub/python", tag="3", is_default=True)),
+        (
+            "python:3",
+            Reference(
+                registry="m.lab", path="hub/python", tag="3", official_path="hub/library/python"
+            ),
+        ),
+        ("far.example/a/b", Reference(registry="c.lab", path="far/a/b", alias="far.example")),
+        ("gpu1:5000/a", Reference(registry="gpu1:5000", path="a", is_plain=True)),
     ],
 )
 def test_references(text, expected):
-    assert parse_reference(text, default="m.lab/hub") == expected
+    places = {"far.example": "c.lab/far", "gpu1:5000": "http://gpu1:5000"}
+    assert parse_reference(text, default="m.lab/hub", places=places) == expected
 
 
 def test_default_registry_may_have_no_tls():
