@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import bz2
 import lzma
-import zlib
 from collections.abc import Callable, Iterable, Iterator
 from typing import Protocol
+
+from isal import igzip_lib, isal_zlib
 
 from hostd.errors import InvalidError
 from hostd.memory import PIECE_BYTES
@@ -92,7 +93,7 @@ def _limited(source: Pieces, pieces: Iterator[bytes]) -> Iterator[bytes]:
                     f" {produced >> 20} MiB out of {source.taken >> 10} KiB"
                 )
             yield piece
-    except (zlib.error, lzma.LZMAError, OSError, EOFError) as error:
+    except (igzip_lib.IsalError, lzma.LZMAError, OSError, EOFError) as error:
         raise InvalidError(f"compressed data is damaged: {error}") from error
 
 
@@ -104,7 +105,7 @@ def _inflated(source: Pieces) -> Iterator[bytes]:
     """gzip, of one or many members; zeros after the last one are padding."""
     data = source.read(PIECE_BYTES)
     while data.lstrip(b"\0"):
-        member = zlib.decompressobj(31)
+        member = isal_zlib.decompressobj(31)
         while not member.eof:
             piece = member.decompress(data, PIECE_BYTES)
             data = member.unconsumed_tail
