@@ -132,9 +132,7 @@ class Attachments:
                     )
                 )
             elif mount.kind == "tmpfs":
-                source = own / f"empty-{number}"
-                source.mkdir(parents=True)
-                source.chmod(0o1777)
+                continue  # The runtime makes it.
             else:
                 source = await self._bind(f"{name}-{number}", mount, digests, stack)
             mounts.append(BindMount(source=source, target=mount.target, read_only=mount.read_only))

@@ -107,19 +107,13 @@ def _matching(tree: Tree, path: bytes, patterns: list[str]) -> Iterator[bytes]:
 def _source(name: str, node: Node) -> Source:
     if not node.is_dir:
         return Source(name=name, is_directory=False, entries=(_entry("", node),))
-    return source_of_tree(name, Tree(node), implicit=True)
+    return source_of_tree(name, Tree(node))
 
 
-def source_of_tree(name: str, tree: Tree, *, implicit: bool = False) -> Source:
-    """The contents of a directory as something that can be copied.
-
-    Args:
-        implicit: directories that are there already keep their attributes.
-    """
+def source_of_tree(name: str, tree: Tree) -> Source:
+    """The contents of a directory as something that can be copied."""
     entries = tuple(
-        _entry(os.fsdecode(path[1:]), node, implicit=implicit)
-        for path, node in tree.walk()
-        if path != b"/"
+        _entry(os.fsdecode(path[1:]), node) for path, node in tree.walk() if path != b"/"
     )
     return Source(name=name, is_directory=True, entries=entries)
 

@@ -9,9 +9,9 @@ from __future__ import annotations
 import bz2
 import lzma
 from collections.abc import Callable, Iterable, Iterator
-from typing import Protocol
+from typing import Any, Protocol
 
-from isal import igzip_lib, isal_zlib
+from isal import isal_zlib
 
 from hostd.errors import InvalidError
 from hostd.memory import PIECE_BYTES
@@ -20,6 +20,8 @@ BOMB_BYTES_MIN = 1 << 30
 """Whatever the ratio, so much may come out."""
 BOMB_RATIO_MAX = 250
 """gzip reaches 1,032 with nothing but zeros; the text of a log file 20."""
+_DAMAGE: tuple[Any, ...] = (isal_zlib.error, lzma.LZMAError, OSError, EOFError)
+"""What decompressors raise. Any: the stubs of isal take its error for an instance."""
 
 
 class Readable(Protocol):
@@ -93,7 +95,7 @@ def _limited(source: Pieces, pieces: Iterator[bytes]) -> Iterator[bytes]:
                     f" {produced >> 20} MiB out of {source.taken >> 10} KiB"
                 )
             yield piece
-    except (igzip_lib.IsalError, lzma.LZMAError, OSError, EOFError) as error:
+    except _DAMAGE as error:
         raise InvalidError(f"compressed data is damaged: {error}") from error
 
 

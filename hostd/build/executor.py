@@ -36,7 +36,7 @@ from hostd.fs import (
 from hostd.ids import Digest, ImageId, new_id
 from hostd.log import get_logger
 from hostd.model import Mount
-from hostd.runtime import BindMount, Container, ContainerExit, ContainerSpec, Runtime
+from hostd.runtime import BindMount, Container, ContainerExit, ContainerSpec, Runtime, TmpfsMount
 
 log = get_logger(__name__)
 
@@ -224,6 +224,11 @@ class Executor:
             user=step.config.user,
             hostname="build",
             mounts=mounts,
+            tmpfs=[
+                TmpfsMount(target=each.target, size_bytes=each.size_bytes)
+                for each in work.mounts
+                if each.kind == "tmpfs"
+            ],
             pids_max=PIDS_MAX,
             network="bridge" if work.has_network else "none",
             opened=opened if work.has_network else (),

@@ -2,7 +2,7 @@
 
 cache    a directory that later builds find again; in no key
 bind     files of the context, of a stage or of an image; what is written there is discarded
-tmpfs    an empty directory, discarded
+tmpfs    an empty directory in memory, discarded
 secret   a file (or variable) from whoever builds; in no key, log or layer
 ssh      the socket of an SSH agent of whoever builds (``agents.py``)
 """
@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import csv
 import difflib
+import re
 from dataclasses import dataclass
 
 from hostd.build.copying import AnySource
@@ -49,6 +50,8 @@ class Mount:
     mode: int | None = None
     uid: int = 0
     gid: int = 0
+    size_bytes: int = 0
+    """Of a tmpfs; 0: no limit of its own."""
     is_required: bool = False
     variable: str = ""
     """Of a secret: the environment variable that gets it."""
@@ -119,6 +122,7 @@ def mount_of(options: dict[str, str], target: str, files: AnySource | None) -> M
         mode=_number(options, "mode", 8, 0o7777),
         uid=_number(options, "uid", 10, 2**32 - 2) or 0,
         gid=_number(options, "gid", 10, 2**32 - 2) or 0,
+        size_bytes=_size_bytes(options.get("size", "0")),
         is_required=_is_on(options, "required"),
         variable=options.get("env", ""),
     )
@@ -126,6 +130,14 @@ def mount_of(options: dict[str, str], target: str, files: AnySource | None) -> M
 
 def _is_on(options: dict[str, str], name: str) -> bool:
     return name in options and options[name].lower() in _TRUE
+
+
+def _size_bytes(text: str) -> int:
+    """As Docker reads sizes of memory: ``64m``, ``1.5GB`` and ``2GiB`` are all powers of 1,024."""
+    found = re.fullmatch(r"(\d{1,15}(?:\.\d+)?) ?(?:([kmgt])i?)?b?", text.lower())
+    if found is None:
+        raise InvalidError(f"size is {text[:40]!r}, expected one such as 64m")
+    return int(float(found[1]) * 1024 ** " kmgt".index(found[2] or " "))
 
 
 def _number(options: dict[str, str], name: str, base: int, largest: int) -> int | None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import platform
+import re
 from collections.abc import Iterable, Sequence
 from typing import Any, TypeVar
 
@@ -24,6 +25,7 @@ LAYERS_MAX = 1_000
 """Docker stops at 127."""
 
 _T = TypeVar("_T")
+_PORTS = re.compile(r"(\d{1,5})(?:-(\d{1,5}))?(?:/(\w+))?")
 _ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64", "armv7l": "arm", "i686": "386"}
 
 
@@ -205,7 +207,7 @@ def to_oci(
     health = config.healthcheck
     container = _Container(
         user=config.user or None,
-        exposed_ports=_set(port if "/" in port else f"{port}/tcp" for port in config.exposed),
+        exposed_ports=_set(port for text in config.exposed for port in _ports(text)),
         env=tuple(f"{name}={value}" for name, value in config.env.items()) or None,
         entrypoint=config.entrypoint or None,
         cmd=config.cmd or None,
@@ -244,6 +246,16 @@ def to_oci(
     builtins: dict[str, Any] = msgspec.to_builtins(document)
     builtins["rootfs"] = {"type": "layers", "diff_ids": list(diff_ids)}
     return msgspec.json.encode(builtins, order="deterministic")
+
+
+def _ports(text: str) -> list[str]:
+    """``80`` or ``80-82/UDP`` as engines want it: each port by itself, with its protocol."""
+    found = _PORTS.fullmatch(text)
+    if found is None:
+        return [text]
+    first, last, protocol = found.groups()
+    numbers = range(int(first), int(last or first) + 1)
+    return [f"{number}/{(protocol or 'tcp').lower()}" for number in numbers]
 
 
 def _set(names: Iterable[str]) -> dict[str, Any] | None:

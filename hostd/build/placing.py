@@ -1,7 +1,8 @@
 """Puts copied files and working directories into a tree, as COPY, ADD and WORKDIR mean it.
 
 Everything is decided on the tree in memory: links in the image are followed inside it, users are
-looked up in its own /etc/passwd, and no path of the host takes part. Result is a new tree.
+looked up in its own /etc/passwd, and no path of the host takes part. Result is a new tree. As
+in BuildKit, the destination keeps its attributes and directories below it get those of the source.
 
 Modification times come from the content, not from the client: the same files make the same image.
 They differ between contents, because a ``.pyc`` of an older file with the same size and time would
@@ -70,8 +71,8 @@ def place_copies(
             f"several files match, and {work.destination} is not a directory",
             hint=f"write {work.destination}/",
         )
-    owned: dict[int, Node] = {}
     for source in work.sources:
+        owned: dict[int, Node] = {}
         assert isinstance(source, Source), "the sources of a step are bound before it is done"
         if work.unpack and (unpacked := _unpacked(source, images, digests)) is not None:
             source = unpacked
@@ -90,9 +91,11 @@ def place_copies(
 
 
 def _foreign(node: Node, work: CopyWork, owner: tuple[int, int], owned: dict[int, Node]) -> Node:
-    """A file of another image or an archive: it keeps what the step does not change."""
-    if work.owner is None and work.mode is None:
-        return node
+    """A file of another image or an archive: it keeps what the step does not change.
+
+    Always a new node, since one node under two names is a hard link; ``owned`` keeps those that the
+    source has.
+    """
     known = owned.get(id(node))
     if known is None:
         uid, gid = (node.uid, node.gid) if work.owner is None else owner
@@ -116,7 +119,7 @@ def _node(
         return symlink(os.fsencode(entry.target), uid=uid, gid=gid, mtime_ns=SOURCE_MTIME_NS)
     mode = applied(work.mode, entry.mode, is_directory=entry.kind == "dir")
     if entry.kind == "dir":
-        return directory(mode, implicit=True, uid=uid, gid=gid, mtime_ns=SOURCE_MTIME_NS)
+        return directory(mode, uid=uid, gid=gid, mtime_ns=SOURCE_MTIME_NS)
     digest = _content(entry, images, digests)
     mtime_ns = source_mtime_ns(digest)
     return images.file_node(digest, mode, uid=uid, gid=gid, mtime_ns=mtime_ns)
@@ -152,6 +155,8 @@ class _Layer:
             raise InvalidError(f"cannot copy {kinds[0]} over {kinds[1]}: {os.fsdecode(path)}")
         self.make_directories(target.rpartition(b"/")[0])
         place(self._root, target, node)
+        if node.is_dir:
+            self._made.add(target)
 
     def make_directories(self, path: bytes) -> None:
         """Make a path of directories, links resolved already; those that are there stay."""
@@ -216,11 +221,11 @@ def owner_ids(tree: Tree, text: str, images: ImageStore) -> tuple[int, int]:
 
 
 def _user_ids(tree: Tree, name: str, images: ImageStore) -> tuple[int, int]:
-    for record in _accounts(tree, _USERS, images):
-        if name in (record[0], record[2]) and len(record) > 3 and record[3].isdigit():
-            return int(record[2]), int(record[3])
     if _is_id(name):
         return int(name), int(name)
+    for record in _accounts(tree, _USERS, images):
+        if name == record[0] and len(record) > 3 and record[3].isdigit():
+            return int(record[2]), int(record[3])
     raise InvalidError(
         f"user {name!r} is not in /etc/passwd of the image", hint="create it, or use a number"
     )

@@ -49,7 +49,7 @@ from hostd.model import (
 )
 from hostd.runtime.function_spec import LIB_TARGET
 
-KEY_VERSION = b"hostd layer 1\0"
+KEY_VERSION = b"hostd layer 2\0"
 """Changed when the meaning of a step changes: every layer is made again."""
 SOURCE_TARGET = "/run/hostd/source"
 """What a called function's source lies below, with the path that it has in its own containers."""

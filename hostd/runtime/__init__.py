@@ -8,7 +8,14 @@ from hostd.runtime.container import Container, ExecProcess
 from hostd.runtime.events import ContainerEvents
 from hostd.runtime.launcher import FunctionContainer, Launcher, LauncherStatistics
 from hostd.runtime.runtime import Runtime, RuntimeStatistics
-from hostd.runtime.spec import BindMount, ContainerExit, ContainerSpec, OutputSink, Usage
+from hostd.runtime.spec import (
+    BindMount,
+    ContainerExit,
+    ContainerSpec,
+    OutputSink,
+    TmpfsMount,
+    Usage,
+)
 from hostd.runtime.streams import Streams
 
 __all__ = [
@@ -25,5 +32,6 @@ __all__ = [
     "Runtime",
     "RuntimeStatistics",
     "Streams",
+    "TmpfsMount",
     "Usage",
 ]

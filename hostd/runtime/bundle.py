@@ -147,7 +147,7 @@ def make_config(spec: ContainerSpec, placement: Placement, limits: HostLimits) -
         "mounts": [
             *_base_mounts(placement.sysfs),
             _shm(spec),
-            *(_bind(mount) for mount in (*placement.files, *spec.mounts)),
+            *_own_mounts(spec, placement),
         ],
         "linux": {
             "cgroupsPath": placement.cgroup,
@@ -222,7 +222,19 @@ def environment(env: Mapping[str, str], user: User, *, tty: bool) -> list[str]:
 def mount_targets(spec: ContainerSpec) -> tuple[str, ...]:
     """Every path of the rootfs that starting this container may make: no part of a layer."""
     own = ("/etc/resolv.conf", "/etc/hosts", INIT_TARGET, "/run/hostd", "/dev/shm")
-    return (*(m["destination"] for m in BASE_MOUNTS), *own, *(m.target for m in spec.mounts))
+    asked = [*(m.target for m in spec.mounts), *(m.target for m in spec.tmpfs)]
+    return (*(m["destination"] for m in BASE_MOUNTS), *own, *asked)
+
+
+def _own_mounts(spec: ContainerSpec, placement: Placement) -> list[dict[str, Any]]:
+    """The binds in their order, and each tmpfs before the first mount that lies in it."""
+    mounts = [_bind(mount) for mount in (*placement.files, *spec.mounts)]
+    for each in spec.tmpfs:
+        size = [f"size={each.size_bytes}"] if each.size_bytes else []
+        inside = (n for n, m in enumerate(mounts) if m["destination"].startswith(f"{each.target}/"))
+        tmpfs = _mount(each.target, "tmpfs", "nosuid", "nodev", "mode=1777", *size)
+        mounts.insert(next(inside, len(mounts)), tmpfs)
+    return mounts
 
 
 def _shm(spec: ContainerSpec) -> dict[str, Any]:

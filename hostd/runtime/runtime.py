@@ -511,6 +511,8 @@ class Runtime:
                 directory = mount.source.is_dir()
                 rootfs.ensure_mount_point(root_fd, mount.target, directory=directory)
             rootfs.make_directory(root_fd, "/tmp", 0o1777)
+            for tmpfs in spec.tmpfs:
+                rootfs.ensure_mount_point(root_fd, tmpfs.target, directory=True)
             rootfs.make_directory(root_fd, spec.cwd, owner=spec.first_id)
             if spec.isolation == "gvisor" and rootfs.is_directory(root_fd, "tmp"):
                 # It would mount an empty /tmp of its own, where the host sees no files.

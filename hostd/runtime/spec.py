@@ -36,6 +36,15 @@ class BindMount:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class TmpfsMount:
+    """An empty directory in memory, which ends with the container."""
+
+    target: str
+    size_bytes: int = 0
+    """0: the kernel's limit, half of the machine's memory."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class DeviceNode:
     """A character device that a container may use, besides the usual ones."""
 
@@ -86,6 +95,7 @@ class ContainerSpec:
     user: str = ""
     hostname: str = ""
     mounts: Sequence[BindMount] = ()
+    tmpfs: Sequence[TmpfsMount] = ()
     devices: Sequence[DeviceNode] = ()
     cpu_limit: float | None = None
     memory_limit_bytes: int | None = None

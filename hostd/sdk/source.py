@@ -244,7 +244,10 @@ def _entries(
     above: tuple[tuple[int, int], ...],
     names: tuple[str, ...] = EVERYTHING,
 ) -> Iterator[Entry]:
-    """What is below a folder, in the order of names: the same tree always gives the same list."""
+    """What is below a folder, in the order of names: the same tree always gives the same list.
+
+    Without ``follow`` it is a build context, and keeps all permissions as Docker does.
+    """
     prunes = getattr(ignored, "may_prune", True)
     is_empty = True
     for item in sorted(os.scandir(folder), key=lambda item: item.name):
@@ -264,6 +267,8 @@ def _entries(
             inner = (*above, identity)
             yield from _entries(item.path, f"{path}/", prefix, ignored, follow=follow, above=inner)
         elif item.is_file() and not is_ignored:
-            yield Entry(prefix + path, item.path, mode=stat.S_IMODE(item.stat().st_mode) & 0o777)
-    if is_empty and relative and not ignored(Path(relative.rstrip("/"))):
-        yield Entry(prefix + relative.rstrip("/"), folder, "dir", 0o755)
+            mode = stat.S_IMODE(item.stat().st_mode)
+            yield Entry(prefix + path, item.path, mode=mode & 0o777 if follow else mode)
+    mode = 0o755 if follow else stat.S_IMODE(os.stat(folder).st_mode)
+    if (is_empty or mode != 0o755) and relative and not ignored(Path(relative.rstrip("/"))):
+        yield Entry(prefix + relative.rstrip("/"), folder, "dir", mode)
