@@ -12,7 +12,7 @@ STRICT := HOSTD_TEST_STRICT=1
 # Tests start hundreds of daemons and clients; without bytecode each would compile all of hostd.
 unexport PYTHONDONTWRITEBYTECODE
 SHELL_FILES := install.sh $(wildcard scripts/*.sh)
-BENCHMARKS := $(filter-out arrays measure functions docker_engine peer_calls,$(basename $(notdir $(wildcard benchmarks/*.py))))
+BENCHMARKS := $(filter-out arrays distance measure functions docker_engine peer_calls,$(basename $(notdir $(wildcard benchmarks/*.py))))
 FORMATTED := hostd tests benchmarks scripts
 
 .PHONY: help setup demo test test-fast fuzz test-root test-cluster soak sim mutants bench screenshots fmt lint type house check clean

@@ -1,8 +1,10 @@
 """``import sklearn`` in a container whose image is on another host, behind added latency.
 
 Rounds are interleaved: all blobs here, absent without a trace, absent with the trace of an earlier
-start. The other host is a process that serves its store over mutual TLS, as daemons do; every request
-to it waits first. Each absent round begins with an empty store.
+start. The other host is a process that serves its store over mutual TLS, as daemons do, behind a
+relay that delays the connections (``distance.py``). Each absent round begins with an empty store and
+new connections for content. ``index_*`` is what comes before the container: manifest and index are
+fetched, validated and mounted.
 """
 
 from __future__ import annotations
@@ -10,41 +12,31 @@ from __future__ import annotations
 import argparse
 import asyncio
 import tempfile
-from collections.abc import Callable, Sequence
+import time
+from collections import defaultdict
+from collections.abc import Mapping
+from contextlib import AsyncExitStack
 from pathlib import Path
+
+import uvloop
 
 from benchmarks.file_access import neighbour
 from benchmarks.import_sklearn import Book, build_image, import_in
-from benchmarks.measure import ratio, report, summary
-from hostd.fs import CAS, Fetcher, FileSystem, ImageStore, Sink
-from hostd.ids import Digest, ImageId
+from benchmarks.measure import ratio, report, summary, touch_memory
+from hostd.fs import CAS, Fetcher, FileSystem, ImageStore
+from hostd.ids import ImageId
 from hostd.peer import Peers
 from hostd.peer.exchange import PeerSource
 from tests.daemon_process import shared_data_dir
 
-
-class Distant(PeerSource):
-    """Another host's blobs, ``delay_s`` away."""
-
-    def __init__(self, peers: Peers, delay_s: float) -> None:
-        super().__init__(peers)
-        self.delay_s = delay_s
-
-    async def fetch(
-        self, d: Digest, sink: Sink, *, offset: int = 0, length: int | None = None
-    ) -> None:
-        await asyncio.sleep(self.delay_s)
-        await super().fetch(d, sink, offset=offset, length=length)
-
-    async def fetch_batch(
-        self, digests: Sequence[Digest], deliver: Callable[[Digest, bytes], None]
-    ) -> None:
-        await asyncio.sleep(self.delay_s)
-        await super().fetch_batch(digests, deliver)
+MEMORY_BYTES = 1 << 30
+"""More than an import needs, with its files."""
 
 
-async def start(image: ImageId, data: Path, source: Distant | None, book: Book | None) -> float:
-    """Seconds of the import in a new root of a new daemon."""
+async def start(
+    image: ImageId, data: Path, peers: Peers | None, book: Book | None
+) -> tuple[float, float]:
+    """Seconds until a new daemon has the image ready, and of the import in a new root."""
     cas = CAS(data / "cas")
     with tempfile.TemporaryDirectory(prefix="hostd-b-", dir="/run") as run_dir:
         fs = FileSystem(
@@ -53,48 +45,48 @@ async def start(image: ImageId, data: Path, source: Distant | None, book: Book |
             data_dir=data,
             run_dir=Path(run_dir),
             mode="auto",
-            fetcher=Fetcher(cas, [source] if source else [], 20.0),
+            fetcher=Fetcher(cas, [PeerSource(peers)] if peers else [], 20.0),
             traces=book,
         )
         async with asyncio.TaskGroup() as tasks:
             await fs.start()
             serving = tasks.create_task(fs.run())
             try:
-                # Manifest and index are small and there in a moment; they are not what is measured.
+                await asyncio.to_thread(touch_memory, MEMORY_BYTES)
+                begin = time.perf_counter()
                 await fs.prepare_image(image)
+                ready_s = time.perf_counter() - begin
                 root = await fs.mount_rootfs("bench", [image], function="f" if book else None)
                 took_s = await asyncio.to_thread(import_in, root.path)
                 await fs.unmount_rootfs(root)
             finally:
                 serving.cancel()
                 await fs.close()
-        return took_s
+        return ready_s, took_s
 
 
-async def compare(
-    image: ImageId, peers: Peers, delays_ms: Sequence[float], rounds: int
-) -> dict[str, object]:
+async def compare(image: ImageId, others: Mapping[float, Peers], rounds: int) -> dict[str, object]:
     data = shared_data_dir()
     book = Book()
     await start(image, data, None, book)
-    times: dict[str, list[float]] = {"local": []}
-    for number in range(rounds + 1):
-        local_s = await start(image, data, None, None)
-        if number:
-            times["local"].append(local_s)
-        for delay_ms in delays_ms:
+    times: dict[str, list[float]] = defaultdict(list)
+    ready: dict[str, list[float]] = defaultdict(list)
+    for _ in range(rounds):
+        times["local"].append((await start(image, data, None, None))[1])
+        for delay_ms, peers in others.items():
             for name, used in (("no_trace", None), ("trace", Book(book.reads))):
-                source = Distant(peers, delay_ms / 1e3)
+                peers.bulk.close()
                 with tempfile.TemporaryDirectory(prefix="hostd-b-", dir="/var/tmp") as empty:
-                    took_s = await start(image, Path(empty), source, used)
-                if number:
-                    times.setdefault(f"{name}_{delay_ms:g}ms", []).append(took_s)
+                    ready_s, took_s = await start(image, Path(empty), peers, used)
+                times[f"{name}_{delay_ms:g}ms"].append(took_s)
+                ready[f"index_{delay_ms:g}ms"].append(ready_s)
     medians = {name: summary(values) for name, values in times.items()}
     local = medians["local"]["median_ms"]
     ratios = {
         f"{name}_vs_local": ratio(found["median_ms"], local) for name, found in medians.items()
     }
-    return {**medians, **ratios, "files_in_trace": len(book.reads)}
+    indexes = {name: summary(values) for name, values in ready.items()}
+    return {**medians, **indexes, **ratios, "files_in_trace": len(book.reads)}
 
 
 def main() -> None:
@@ -104,13 +96,18 @@ def main() -> None:
     options = parser.parse_args()
 
     async def measure(image: ImageId, top: Path) -> dict[str, object]:
-        for name in ("cas", "images"):
-            (top / name).symlink_to(shared_data_dir() / name)
-        async with neighbour(top) as peers:
-            return await compare(image, peers, options.delays_ms, options.rounds)
+        async with AsyncExitStack() as stack:
+            others = {}
+            for delay_ms in options.delays_ms:
+                own = top / f"{delay_ms:g}"
+                own.mkdir()
+                for name in ("cas", "images"):
+                    (own / name).symlink_to(shared_data_dir() / name)
+                others[delay_ms] = await stack.enter_async_context(neighbour(own, delay_ms / 1e3))
+            return await compare(image, others, options.rounds)
 
     with tempfile.TemporaryDirectory(prefix="hostd-b-") as top:
-        figures = asyncio.run(measure(build_image(), Path(top)))
+        figures = uvloop.run(measure(build_image(), Path(top)))
     report("absent_image", {**figures, "bars": {"trace_*_vs_local": "<= 2"}})
 
 

@@ -21,7 +21,7 @@ import tempfile
 import threading
 import time
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from pathlib import Path
 from typing import TypeVar
 
@@ -29,7 +29,8 @@ import uvloop
 from blake3 import blake3
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from benchmarks.measure import ratio, report, summary
+from benchmarks.distance import distant
+from benchmarks.measure import ratio, report, summary, touch_memory
 from benchmarks.peer_transfer import nginx, other_host
 from hostd.fs import CAS, Fetcher, FileSystem, ImageStore, ingest_directory
 from hostd.fs.mounting import OverlayLayers, mount_overlay, unmount
@@ -88,6 +89,17 @@ def read_rate(path: Path) -> float:
     return total / 1e6 / (time.perf_counter() - begin)
 
 
+def warm_rate(root: Path) -> float:
+    """The best of some readings of the big file; each takes a moment only."""
+    return max(read_rate(root / "big") for _ in range(15))
+
+
+def absent_rate(root: Path) -> float:
+    """The same for the big file while it arrives, into the store's page cache and FUSE's."""
+    touch_memory(4 * (root / "big").stat().st_size)
+    return read_rate(root / "big")
+
+
 def stream_rate(size: int, path: Path | None = None) -> float:
     """MB/s of one TCP connection on this machine; with a path, into that file and out of it."""
     with socket.create_server(("127.0.0.1", 0)) as server:
@@ -126,6 +138,7 @@ def ceiling(size: int, path: Path) -> dict[str, object]:
         "hash": (lambda: blake3(piece).digest(), count),
     }
     costs = {}
+    touch_memory(2 * size)
     for name, (work, times) in works.items():
         begin = time.process_time()
         for _ in range(times):
@@ -186,14 +199,17 @@ def _without_eras(stamps: Path) -> bytes:
 
 
 @asynccontextmanager
-async def neighbour(top: Path) -> AsyncIterator[Peers]:
+async def neighbour(top: Path, round_trip_s: float = 0.0) -> AsyncIterator[Peers]:
     """This host's connection to another one that has all the content."""
     own, other = trusts(top / "pki", 2)
-    with other_host(top, top / "pki" / "1") as (_, ports):
+    with (
+        other_host(top, top / "pki" / "1") as (_, ports),
+        distant(ports[0], round_trip_s) if round_trip_s else nullcontext(ports[0]) as port,
+    ):
         peers = Peers(own, address="")
         async with asyncio.TaskGroup() as tasks:
             running = tasks.create_task(peers.run())
-            peers.know({other.host_id: f"127.0.0.1:{ports[0]}"})
+            peers.know({other.host_id: f"127.0.0.1:{port}"})
             await peers.wait_connected(other.host_id)
             yield peers
             running.cancel()
@@ -224,20 +240,16 @@ async def compare(top: Path, files: int, big_mib: int) -> dict[str, object]:
         )
     again = CAS(top / "cas")
     assert all(again.is_whole(blob) for blob in again)
-    rates = {"plain": plain(top, lambda root: max(read_rate(root / "big") for _ in range(3)))}
-    os.sync()  # Or what was made above is written while the absent file comes.
+    os.sync()  # Or what was made above is written while the big file is read.
+    rates = {"plain": plain(top, warm_rate)}
     async with neighbour(top) as peers:
         for mode in ("erofs", "fuse"):
-            rates[mode] = await served(
-                top, mode, lambda root: max(read_rate(root / "big") for _ in range(3))
-            )
-            runs = [
-                await served(top, mode, lambda root: read_rate(root / "big"), source=peers)
-                for _ in range(3)
-            ]
+            rates[mode] = await served(top, mode, warm_rate)
+            runs = [await served(top, mode, absent_rate, source=peers) for _ in range(3)]
             figures[f"{mode}_absent_runs_mb_s"] = [round(rate) for rate in runs]
             rates[f"{mode}_absent"] = statistics.median(runs)
     stream = max(stream_rate(big_mib * PIECE) for _ in range(3))  # Halved when both share a core.
+    touch_memory(2 * big_mib * PIECE)
     to_file = stream_rate(big_mib * PIECE, top / "received")
     figures["big_file_mb_s"] = {name: round(float(rate)) for name, rate in rates.items()}
     figures["tcp_stream_mb_s"] = round(stream)

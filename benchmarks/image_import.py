@@ -2,7 +2,8 @@
 
 The files are this machine's Python libraries, repeated with small changes up to the wanted size, so
 that they are as many and as large as real ones. Processor time is that of client and daemon, which on
-a busy machine says more than the wall clock.
+a busy machine says more than the wall clock. An import is on the disk when it ends, and ``tar x`` only
+after ``sync``.
 """
 
 from __future__ import annotations
@@ -17,10 +18,11 @@ import subprocess
 import sysconfig
 import tempfile
 import time
+from collections import defaultdict
 from collections.abc import Iterator
 from pathlib import Path
 
-from benchmarks.measure import ratio, report, summary
+from benchmarks.measure import ratio, report, summary, touch_memory
 from tests.daemon_process import DaemonProcess
 
 
@@ -52,8 +54,13 @@ def processor_s(process: int | None = None) -> float:
     return used
 
 
+def settle(size_bytes: int) -> None:
+    """Let no measurement pay for the one before."""
+    os.sync()
+    touch_memory(3 * size_bytes)
+
+
 def timed(*command: str, cwd: Path | None = None) -> float:
-    subprocess.run(["sync"], check=True)
     begin = time.perf_counter()
     subprocess.run(command, check=True, capture_output=True, cwd=cwd)
     return time.perf_counter() - begin
@@ -85,7 +92,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=3)
     options = parser.parse_args()
     folder = Path(tempfile.mkdtemp(prefix="hostd-bench-", dir="/var/tmp"))
-    times: dict[str, list[float]] = {"import": [], "tar_x": [], "pull": [], "skopeo_umoci": []}
+    times: dict[str, list[float]] = defaultdict(list)
     used: dict[str, list[float]] = {"import": [], "tar_x": [], "pull": []}
     try:
         count = fill(folder / "files", options.mib << 20)
@@ -101,12 +108,15 @@ def main() -> None:
             for number in range(options.rounds):
                 shutil.rmtree(folder / "out", ignore_errors=True)
                 (folder / "out").mkdir()
+                settle(options.mib << 20)
                 before = processor_s()
                 times["tar_x"].append(timed("tar", "-C", str(folder / "out"), "-xf", str(archive)))
                 used["tar_x"].append(processor_s() - before)
+                times["tar_x_sync"].append(times["tar_x"][-1] + timed("sync"))
                 for what, command in (("import", str(archive)), ("pull", name)):
                     with DaemonProcess(folder / f"{what}{number}") as daemon:
                         assert daemon.process is not None
+                        settle(options.mib << 20)
                         before, begin = processor_s(daemon.process.pid), time.perf_counter()
                         done = daemon.hostctl("image", what, command, timeout_s=600)
                         times[what].append(time.perf_counter() - begin)
@@ -114,6 +124,7 @@ def main() -> None:
                         assert done.returncode == 0, done.stderr
                     shutil.rmtree(folder / f"{what}{number}")
                 shutil.rmtree(folder / "oci", ignore_errors=True)
+                settle(options.mib << 20)
                 copy = timed(
                     "skopeo",
                     "copy",
@@ -138,6 +149,7 @@ def main() -> None:
             "mb": round(size_mb),
             "import_mb_s": round(size_mb / medians["import"]),
             "import_vs_tar": ratio(medians["import"], medians["tar_x"]),
+            "import_vs_tar_sync": ratio(medians["import"], medians["tar_x_sync"]),
             "processor_s": cpu,
             "import_vs_tar_processor": ratio(cpu["import"], cpu["tar_x"]),
             "pull_vs_skopeo_umoci": ratio(medians["pull"], medians["skopeo_umoci"]),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import mmap
 import os
 import platform
 import statistics
@@ -12,6 +13,8 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
+
+import psutil
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
@@ -39,6 +42,19 @@ def timed(work: Callable[[], Any]) -> float:
     begin = time.perf_counter()
     work()
     return time.perf_counter() - begin
+
+
+def touch_memory(size: int) -> None:
+    """Use so many bytes once, and free them.
+
+    A virtual machine may give free memory back to its host. The next use then costs 1.5 to 2 s a
+    gigabyte, and whoever happens to fill the page cache first would pay for it.
+    """
+    size = min(size, psutil.virtual_memory().free * 3 // 4)
+    with mmap.mmap(-1, size, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS) as memory:
+        memory.madvise(mmap.MADV_HUGEPAGE)
+        for offset in range(0, size, mmap.PAGESIZE):
+            memory[offset] = 1
 
 
 def ratio(value: float, baseline: float) -> float:

@@ -14,6 +14,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import AsyncGenerator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -80,7 +81,8 @@ class Scrubber:
                 healed=found.healed + healed,
                 done=(part + 1) / PARTS,
             )
-            await asyncio.to_thread(self._mark.write_text, f"{(part + 1) % PARTS}\n")
+            with suppress(OSError):  # A full disk costs the next daemon a repetition, no more.
+                await asyncio.to_thread(self._mark.write_text, f"{(part + 1) % PARTS}\n")
             yield found
             await asyncio.sleep(size / rate_bytes_s)
 

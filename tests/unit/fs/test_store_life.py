@@ -207,6 +207,12 @@ async def test_bit_that_rots_without_a_trace_is_found_and_replaced(host: Host) -
     assert (await host.keeper.use()).quarantined == 1
 
 
+async def test_scrub_goes_on_when_the_disk_is_full(host: Host) -> None:
+    (host.cas.root / "scrubbed").symlink_to("/dev/full")
+    found = [each async for each in host.keeper.verify()][-1]
+    assert (found.blobs, found.done) == (10, 1.0)
+
+
 def _stamp(path: Path) -> bytes:
     from hostd.fs.stamps import stamp_of
 
