@@ -43,7 +43,7 @@ from hostd.errors import (
 from hostd.fs.cas import CAS
 from hostd.fs.chunks import BIG_BLOB_MIN, CHUNK_BYTES, ChunkList, ChunkStore, PartialBlob
 from hostd.fs.readahead import ReadAhead
-from hostd.fs.sources import BATCH_BLOBS_MAX, BATCH_BYTES_MAX, BlobSource
+from hostd.fs.sources import BATCH_BLOBS_MAX, BATCH_BYTES_MAX, BlobSource, HasCopies
 from hostd.ids import Digest, ImageId, image_id
 from hostd.log import get_logger
 
@@ -70,6 +70,7 @@ _WHOLE = -1
 
 T = TypeVar("T")
 _Key = Digest | tuple[Digest, int]
+_Ask = Callable[[BlobSource], Awaitable[None]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -266,11 +267,12 @@ class Fetcher:
             raise TimeoutError(text) from None
 
     async def _bring_blob(self, d: Digest) -> None:
-        if await self._in_thread(lambda: self._cas.has(d)):
+        # Not in threads: a reader waits, and each way there and back takes longer than the work.
+        if self._cas.has(d):
             return
 
         async def ask(source: BlobSource) -> None:
-            writer = await self._in_thread(lambda: self._cas.writer(expected=d, sync=False))
+            writer = self._cas.writer(expected=d, sync=False)
             try:
                 await source.fetch(d, writer)
                 await self._in_thread(writer.commit)
@@ -280,7 +282,7 @@ class Fetcher:
             log.debug("blob fetched", source=source.name, blob=d)
 
         async with self._limited(f"blob {d}"):
-            await self._ask_all(ask, _nowhere(d))
+            await self._ask_all(_of_every_copy(ask, d, 0), _nowhere(d))
         self._count["fetched"] += 1
 
     async def _bring_batch(self, digests: Sequence[Digest]) -> None:
@@ -385,14 +387,15 @@ class Fetcher:
         if await self._in_thread(lambda: partial.recover(number)):
             return
 
+        offset, length = number * CHUNK_BYTES, partial.chunks.length(number)
+
         async def ask(source: BlobSource) -> None:
-            offset, length = number * CHUNK_BYTES, partial.chunks.length(number)
             with contextlib.closing(partial.writer(number)) as writer:
                 await source.fetch(partial.name, writer, offset=offset, length=length)
                 writer.commit()
 
         async with self._limited(f"chunk {number} of blob {partial.name}"):
-            await self._ask_all(ask, _nowhere(partial.name))
+            await self._ask_all(_of_every_copy(ask, partial.name, offset), _nowhere(partial.name))
         self._count["chunks"] += 1
 
     async def _finish(self, partial: PartialBlob) -> None:
@@ -439,9 +442,7 @@ class Fetcher:
         log.warning("source failed", source=source.name, why=why)
         self._failed_at_s[source.name] = asyncio.get_event_loop().time()
 
-    async def _ask_all(
-        self, ask: Callable[[BlobSource], Awaitable[None]], missing: BlobError
-    ) -> None:
+    async def _ask_all(self, ask: _Ask, missing: BlobError) -> None:
         """Ask one source after the other; each has its part of the time."""
         failure = missing
         sources = self._ordered()
@@ -464,6 +465,20 @@ class Fetcher:
     def statistics(self) -> FetchStatistics:
         """Counters since the start."""
         return FetchStatistics(**self._count, running=len(self._running))
+
+
+def _of_every_copy(ask: _Ask, d: Digest, offset: int) -> _Ask:
+    """Asks a source again while it gives wrong bytes and has other copies."""
+
+    async def ask_again(source: BlobSource) -> None:
+        while True:
+            try:
+                return await ask(source)
+            except BlobCorruptError:
+                if not isinstance(source, HasCopies) or not await source.reject(d, offset):
+                    raise
+
+    return ask_again
 
 
 def _batches(blobs: Sequence[tuple[Digest, int]]) -> Iterator[list[Digest]]:

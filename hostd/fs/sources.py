@@ -14,7 +14,7 @@ import threading
 from collections.abc import Callable, Collection, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol, TypeVar, runtime_checkable
 
 from hostd.errors import BlobMissingError
 from hostd.ids import Digest, ImageId, hex_of
@@ -93,6 +93,19 @@ class BlobSource(Protocol):
 
         The asker wants to delete its own copies. Two hosts that ask each other at the same time
         both promise, so both keep theirs: a host deletes nothing that it promised to keep.
+        """
+        ...
+
+
+@runtime_checkable
+class HasCopies(Protocol):
+    """A source that stands for several holders, of whom one may have a damaged copy."""
+
+    async def reject(self, d: Digest, offset: int) -> bool:
+        """What the last ``fetch`` from this offset gave was wrong: its sender is asked last now.
+
+        Returns:
+            Whether a holder is left whose copy was not rejected. After False all count as good.
         """
         ...
 

@@ -8,7 +8,8 @@ sends most blobs only once or twice.
 
 Answers are remembered for a few seconds: readers of one image ask for its blobs in a row. Large
 parts and batches travel on connections of their own (``bulk.py``), single small blobs on the
-connection that is there, with the lowest priority. Who fetches, hashes.
+connection that is there, with the lowest priority. Who fetches, hashes, and says when
+a host's copy was damaged: then the next one is asked.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ import threading
 from collections import OrderedDict
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
 
 import msgspec
 
@@ -52,10 +53,18 @@ KNOWN_S = 10.0
 KNOWN_BIG_S = 1.0
 """Of big blobs: others may be fetching it too, and have more of it every second."""
 
+LATEST_S = 1.0
+"""For so long a holder is asked for further blobs at once, which saves each a round trip."""
+SENDERS_MAX = 1_000
+"""Fetches whose senders are remembered; far more than are under way."""
+
 BULK_MIN = 1 * 2**20
 """From this size on a part of a blob is worth a thread; below, a channel has it sooner."""
 
 HAVE, READ, KEEP, MANIFEST = "blob.have", "blob.read", "blob.keep", "image.manifest"
+
+K = TypeVar("K")
+V = TypeVar("V")
 
 
 class Names(msgspec.Struct, frozen=True, array_like=True):
@@ -176,26 +185,60 @@ class PeerSource:
         """Bytes that each host was sending when it was asked last, to whomever."""
         self._asked: dict[HostId, int] = {}
         """Bytes that each host shall send to us, counted from when they are asked for."""
+        self._latest: tuple[HostId | None, float] = None, 0.0
+        """The holder that was chosen last, and until when it is tried without asking the others."""
+        self._senders: OrderedDict[tuple[Digest, int], set[HostId]] = OrderedDict()
+        """Of the latest fetches, by blob and offset."""
+        self._damaged: OrderedDict[Digest, set[HostId]] = OrderedDict()
+        """Hosts that sent wrong bytes of a blob."""
 
     async def fetch(
         self, d: Digest, sink: Sink, *, offset: int = 0, length: int | None = None
     ) -> None:
         """Read it from the best holder; when that one is lost, go on with the next."""
         tally = _Tally(sink)
+        senders = _remember(self._senders, (d, offset), set[HostId](), SENDERS_MAX)
+        if length is None and not offset and await self._read_from_latest(d, tally, senders):
+            return
         await self._learn([d])
         size = self._known[d].size - offset if length is None and d in self._known else length or 0
         for host_id in self._holders(d, chunk=offset // CHUNK_BYTES if length else None):
             rest = None if length is None else length - tally.size
             try:
-                with _counted(self._asked, host_id, size):
+                with _counted(self._asked, host_id, size), tally.noting(host_id, senders):
                     part = Part(d, offset + tally.size, rest)
                     await self._read(host_id, part, tally, is_large=size >= BULK_MIN)
             except (ConnectionError, BlobMissingError) as error:
                 self._known.pop(d, None)
                 log.info("blob not fetched; asking others", host=host_id, blob=d, why=str(error))
             else:
+                self._latest = host_id, asyncio.get_running_loop().time() + LATEST_S
                 return
         raise BlobMissingError(f"no other host has blob {d}")
+
+    async def _read_from_latest(self, d: Digest, tally: _Tally, senders: set[HostId]) -> bool:
+        """Read a blob's beginning from the host that had the last one; whether that was all."""
+        host_id, until_s = self._latest
+        if host_id is None or until_s < asyncio.get_running_loop().time() or d in self._known:
+            return False
+        try:
+            with tally.noting(host_id, senders):
+                await self._read(host_id, Part(d, 0, BULK_MIN), tally, is_large=False)
+        except (ConnectionError, BlobMissingError):
+            return False
+        return tally.size < BULK_MIN
+
+    async def reject(self, d: Digest, offset: int) -> bool:
+        """See ``HasCopies``."""
+        senders = self._senders.pop((d, offset), set())
+        log.warning("blob is damaged on another host", blob=d, hosts=sorted(senders))
+        damaged = _remember(self._damaged, d, self._damaged.get(d, set()) | senders, SENDERS_MAX)
+        self._known.pop(d, None)
+        await self._learn([d])
+        if senders and set(self._holders(d, chunk=offset // CHUNK_BYTES)) - damaged:
+            return True
+        self._damaged.pop(d, None)  # They may repair it.
+        return False
 
     async def _read(self, host_id: HostId, part: Part, sink: Sink, *, is_large: bool) -> None:
         """Large parts come on a connection of their own, unless that host cannot be dialled."""
@@ -285,7 +328,7 @@ class PeerSource:
     # --- who has what ---------------------------------------------------------------------------
 
     def _holders(self, d: Digest, chunk: int | None = None) -> Sequence[HostId]:
-        """Connected hosts that have it, or a chunk of it, the least busy first."""
+        """Connected hosts with it, or a chunk of it: the least busy first, damaged copies last."""
         known = self._known.get(d)
         if known is None:
             return ()
@@ -296,7 +339,8 @@ class PeerSource:
             if host_id in connected
             and (chunks == _ALL or (chunk is not None and chunks >> chunk & 1))
         ]
-        return sorted(there, key=self._load)
+        damaged = self._damaged.get(d, ())
+        return sorted(there, key=lambda host_id: (host_id in damaged, self._load(host_id)))
 
     def _load(self, host_id: HostId) -> int:
         """Bytes that a host has to send first."""
@@ -326,7 +370,8 @@ class PeerSource:
                     timeout_s=ASK_TIMEOUT_S,
                 )
             silent -= 1
-            if not silent or (host_id in answers and len(answers[host_id].digests) == len(names)):
+            has_all = host_id in answers and len(answers[host_id].digests) == len(names)
+            if not silent or (has_all and not any(d in self._damaged for d in names)):
                 enough.set()
 
         async with asyncio.TaskGroup() as tasks:
@@ -379,6 +424,18 @@ class _Tally:
         self._sink.write(data)
         self.size += len(data)
 
+    @contextlib.contextmanager
+    def noting(self, host_id: HostId, senders: set[HostId]) -> Iterator[None]:
+        """Count a host among the senders, unless it fails before its first byte."""
+        before = self.size
+        senders.add(host_id)
+        try:
+            yield
+        except (ConnectionError, BlobMissingError):
+            if self.size == before:
+                senders.discard(host_id)
+            raise
+
 
 class _Pieces:
     """Collects a small blob."""
@@ -388,6 +445,14 @@ class _Pieces:
 
     def write(self, data: Bytes) -> None:
         self.pieces.append(bytes(data))
+
+
+def _remember(table: OrderedDict[K, V], key: K, value: V, limit: int) -> V:
+    table[key] = value
+    table.move_to_end(key)
+    if len(table) > limit:
+        table.popitem(last=False)
+    return value
 
 
 def _bits(blob: PartialBlob) -> bytes:

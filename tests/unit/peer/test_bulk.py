@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from hostd.errors import BlobMissingError
+from hostd.errors import BlobCorruptError, BlobMissingError
 from hostd.fs import CAS, Fetcher, ImageStore
 from hostd.fs.chunks import BIG_BLOB_MIN, CHUNK_BYTES, ChunkStore
 from hostd.fs.sources import Bytes
@@ -108,6 +108,52 @@ async def test_what_one_host_does_not_finish_another_one_does(tmp_path: Path) ->
         sink = Cutting()
         await PeerSource(asker).fetch(name, sink)
         assert sink.data == BIG
+
+
+def rot(cas: CAS, name: Digest) -> None:
+    cas.path(name).chmod(0o644)
+    cas.path(name).write_bytes(b"?" * cas.size(name))
+
+
+@pytest.mark.parametrize("size", [2_000, 2 * BULK_MIN, BIG_BLOB_MIN])
+@pytest.mark.parametrize("good", [0, 1, 2])
+async def test_host_with_a_damaged_copy_is_replaced_by_the_next(
+    tmp_path: Path, size: int, good: int
+) -> None:
+    async with asker_and_holders(tmp_path, 3) as (asker, _, stores):
+        own, fetcher = fetching_store(tmp_path / "own", asker)
+        (name,) = {cas.put_bytes(b"x" * size) for cas in stores}
+        if size >= BIG_BLOB_MIN:
+            ChunkStore(own).keep(name, ChunkStore(stores[good]).of(name))
+        for cas in {*stores} - {stores[good]}:
+            rot(cas, name)
+        await fetcher.fetch(name)
+        assert own.verify(name)
+
+
+async def test_blob_that_is_damaged_everywhere_is_refused_until_one_host_has_it_again(
+    tmp_path: Path,
+) -> None:
+    async with asker_and_holders(tmp_path, 2) as (asker, _, stores):
+        own, fetcher = fetching_store(tmp_path / "own", asker)
+        (name,) = {cas.put_bytes(b"x" * 2_000) for cas in stores}
+        for cas in stores:
+            rot(cas, name)
+        with pytest.raises(BlobCorruptError):
+            await fetcher.fetch(name)
+        stores[1].put_bytes(b"x" * 2_000)
+        await fetcher.fetch(name)
+        assert own.verify(name)
+
+
+async def test_blobs_in_a_row_come_from_whoever_has_them(tmp_path: Path) -> None:
+    async with asker_and_holders(tmp_path, 2) as (asker, _, (first, second)):
+        source = PeerSource(asker)
+        sizes = (9, 10, BULK_MIN - 1, BULK_MIN, BULK_MIN + 1, 11, 12)
+        for size, cas in zip(sizes, (*[first] * 5, second, first), strict=True):
+            sink = Sink()
+            await source.fetch(cas.put_bytes(BIG[:size]), sink)
+            assert sink.data == BIG[:size]
 
 
 async def test_host_that_is_still_fetching_a_big_blob_gives_what_it_has(tmp_path: Path) -> None:
