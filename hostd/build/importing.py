@@ -69,6 +69,8 @@ def read_images(pieces: Iterator[bytes], cas: CAS, *, is_files: bool = False) ->
     """
     source = Pieces(pieces)
     plain = decompressed(source)
+    if not plain.look(1):
+        raise InvalidError("archive is empty", hint="did the program that writes it fail?")
     if is_files or not _holds_images(plain.look(HEAD_BYTES)):
         found = unpack_stream(plain, cas)
         _drain(source)

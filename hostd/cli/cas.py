@@ -14,6 +14,8 @@ from hostd.cli.settings import Settings
 from hostd.cli.units import size
 from hostd.errors import BlobCorruptError, InvalidError
 
+GRACE_MIN_S = 60
+"""As the API has it."""
 _UNITS_S = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
 
 
@@ -84,4 +86,10 @@ def _seconds(text: str) -> float:
     found = re.fullmatch(r"(\d+(?:\.\d+)?)([smhd])", text)
     if found is None:
         raise InvalidError(f"--grace {text} is no age", hint="for example 90s, 30m, 12h or 1d")
-    return float(found[1]) * _UNITS_S[found[2]]
+    seconds = float(found[1]) * _UNITS_S[found[2]]
+    if seconds < GRACE_MIN_S:
+        raise InvalidError(
+            f"--grace {text} is less than {GRACE_MIN_S}s",
+            hint="builds and uploads store content before anything names it",
+        )
+    return seconds

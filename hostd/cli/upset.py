@@ -12,7 +12,7 @@ from hostd.cli.units import size
 
 PARTS_MAX = 40
 """Columns; the smallest are left out and said to be."""
-_STEP, _ROW, _BARS, _TOP = 34, 26, 180, 40
+_STEP, _ROW, _BARS, _TOP = 56, 26, 180, 48
 _CHARACTER = 7.2
 """Width of one, at the size of the names."""
 
@@ -22,7 +22,7 @@ def draw(names: Sequence[str], parts: Sequence[Mapping[str, Any]]) -> str:
     shown = parts[:PARTS_MAX]
     largest = max((part["size_bytes"] for part in shown), default=0) or 1
     left = 30 + max(len(name) for name in names) * _CHARACTER + 80
-    width = left + _STEP * max(len(shown), 4) + 20
+    width = left + _STEP * max(len(shown), 5) + 20
     floor = _TOP + _BARS
     height = floor + 20 + _ROW * len(names) + 24
     lines = [
@@ -58,7 +58,7 @@ def _column(x: float, floor: int, part: Mapping[str, Any], largest: int, rows: i
     lines = [
         f'<rect x="{x - 10:.1f}" y="{floor - tall:.1f}" width="20" height="{tall:.1f}"'
         f' fill="#2f6fde"><title>{title}</title></rect>',
-        f'<text x="{x:.1f}" y="{floor - tall - 4:.1f}" text-anchor="middle" font-size="8">'
+        f'<text x="{x:.1f}" y="{floor - tall - 4:.1f}" text-anchor="middle" font-size="10">'
         f"{size(part['size_bytes'])}</text>",
     ]
     centres = [floor + 20 + _ROW * row + _ROW / 2 for row in range(rows)]

@@ -256,6 +256,7 @@ DOMAIN = Domain(
 
 PREFIX_CHARS_MIN = 4
 """Characters after ``im-`` that a shortened id must have."""
+LATEST = ":latest"
 
 _IMAGES = """
 SELECT id, index_digest, index_bytes, entries, size_bytes, blobs, python, config, history,
@@ -313,10 +314,15 @@ class Images:
     async def find(self, ref: str) -> ImageRow | None:
         """The image with this id, this name, or the only one whose id begins so.
 
+        ``name`` and ``name:latest`` stand for each other, unless both were given.
+
         Raises:
             ConflictError: several ids begin so.
         """
         found = await self._reader.rows(_IMAGES + _BY_ID_OR_NAME, (ref,))
+        if not found:
+            other = ref.removesuffix(LATEST) if ref.endswith(LATEST) else ref + LATEST
+            found = await self._reader.rows(_IMAGES + _BY_ID_OR_NAME, (other,))
         if not found and len(ref) >= 3 + PREFIX_CHARS_MIN and ref.startswith("im-"):
             # The character after "z" bounds the range: ids are lower-case base32.
             found = await self._reader.rows(

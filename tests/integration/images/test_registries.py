@@ -138,6 +138,19 @@ def test_docker_archive_with_a_changed_file_is_refused(daemon, layout, tmp_path)
     assert "archive is damaged: layer" in refused.stderr
 
 
+def test_nothing_on_standard_input_takes_no_name_away(daemon, files):
+    image = hostctl(daemon, "image", "import", str(files), "--name", "kept").split()[0]
+    refused = daemon.hostctl("image", "import", "-", "--name", "kept", input="")
+    assert (refused.returncode, refused.stderr.splitlines()[0]) == (2, "error: archive is empty")
+    assert json.loads(hostctl(daemon, "image", "show", "kept", "-o", "json"))["id"] == image
+
+
+@pytest.mark.parametrize(("given", "asked"), [("one", "one:latest"), ("two:latest", "two")])
+def test_tag_latest_may_be_left_out(daemon, files, tmp_path, given, asked):
+    image = hostctl(daemon, "image", "import", str(files), "--name", given).split()[0]
+    assert build(daemon, tmp_path, f"FROM {asked}\n") == image
+
+
 def test_files_alone_are_a_plain_archive(daemon, files, tmp_path):
     image = hostctl(daemon, "image", "import", str(files)).split()[0]
     hostctl(daemon, "image", "export", image, str(tmp_path / "files.tar"), "--files")
