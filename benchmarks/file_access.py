@@ -22,6 +22,7 @@ import threading
 import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, nullcontext
+from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
@@ -30,6 +31,7 @@ from blake3 import blake3
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from benchmarks.distance import distant
+from benchmarks.import_sklearn import drop_caches
 from benchmarks.measure import ratio, report, summary, touch_memory
 from benchmarks.peer_transfer import nginx, other_host
 from hostd.fs import CAS, Fetcher, FileSystem, ImageStore, ingest_directory
@@ -38,6 +40,7 @@ from hostd.model import ImageConfig
 from hostd.peer import Peers
 from hostd.peer.exchange import PeerSource
 from hostd.runtime import syscalls
+from tests.integration.fs.fs_host import until
 from tests.unit.peer.hosts_on_loopback import trusts
 
 PIECE = 1 << 20
@@ -89,14 +92,20 @@ def read_rate(path: Path) -> float:
     return total / 1e6 / (time.perf_counter() - begin)
 
 
-def warm_rate(root: Path) -> float:
-    """The best of some readings of the big file; each takes a moment only."""
-    return max(read_rate(root / "big") for _ in range(15))
+def warm_rates(top: Path, root: Path) -> tuple[float, float]:
+    """Median MB/s of the big file in a root and in the plain directory, read in turns."""
+    # Both come into the page cache by reading: how a file was written decides the size of its pages.
+    drop_caches()
+    turns = plain(
+        top, lambda it: [(read_rate(root / "big"), read_rate(it / "big")) for _ in range(15)]
+    )
+    own, other = map(statistics.median, zip(*turns, strict=True))
+    return own, other
 
 
 def absent_rate(root: Path) -> float:
     """The same for the big file while it arrives, into the store's page cache and FUSE's."""
-    touch_memory(4 * (root / "big").stat().st_size)
+    touch_memory(3 * (root / "big").stat().st_size)
     return read_rate(root / "big")
 
 
@@ -185,7 +194,10 @@ async def served(
             serving = tasks.create_task(fs.run())
             try:
                 root = await fs.mount_rootfs("bench", [image])
-                return await asyncio.to_thread(work, root.path)
+                found = await asyncio.to_thread(work, root.path)
+                # A file that has arrived is hashed as a whole, in a thread that cannot be cancelled.
+                await until(lambda: not fs.statistics().fetch.running)
+                return found
             finally:
                 serving.cancel()
                 await fs.close()
@@ -233,18 +245,21 @@ async def compare(top: Path, files: int, big_mib: int) -> dict[str, object]:
     cas = CAS(top / "cas")
     ImageStore(cas, top / "images").save(ingest_directory(top / "tree", cas), ImageConfig())
     figures: dict[str, object] = {"plain": plain(top, lambda root: operations(root, files))}
-    for mode in ("erofs", "tmpfs", "fuse"):
+    modes = ("erofs", "tmpfs", "fuse")
+    for mode in modes:
         figures[mode] = await served(top, mode, lambda root: operations(root, files))
+    for mode in modes:  # After the others: they would be left with blobs that are not hashed.
         figures[f"{mode}_restarted"] = await served(
             top, mode, lambda root: operations(root, files), is_restarted=True
         )
     again = CAS(top / "cas")
     assert all(again.is_whole(blob) for blob in again)
     os.sync()  # Or what was made above is written while the big file is read.
-    rates = {"plain": plain(top, warm_rate)}
+    rates = {}
     async with neighbour(top) as peers:
         for mode in ("erofs", "fuse"):
-            rates[mode] = await served(top, mode, warm_rate)
+            rates[mode], rates["plain"] = await served(top, mode, partial(warm_rates, top))
+            figures[f"{mode}_vs_plain_warm"] = ratio(rates[mode], rates["plain"])
             runs = [await served(top, mode, absent_rate, source=peers) for _ in range(3)]
             figures[f"{mode}_absent_runs_mb_s"] = [round(rate) for rate in runs]
             rates[f"{mode}_absent"] = statistics.median(runs)
@@ -253,7 +268,6 @@ async def compare(top: Path, files: int, big_mib: int) -> dict[str, object]:
     to_file = stream_rate(big_mib * PIECE, top / "received")
     figures["big_file_mb_s"] = {name: round(float(rate)) for name, rate in rates.items()}
     figures["tcp_stream_mb_s"] = round(stream)
-    figures["erofs_vs_plain_warm"] = ratio(rates["erofs"], rates["plain"])
     figures["tcp_stream_to_file_mb_s"] = round(to_file)
     figures["absent_vs_tcp_stream"] = ratio(rates["erofs_absent"], stream)
     figures["absent_vs_tcp_stream_to_file"] = ratio(rates["erofs_absent"], to_file)
