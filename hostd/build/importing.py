@@ -74,6 +74,9 @@ def read_images(pieces: Iterator[bytes], cas: CAS, *, is_files: bool = False) ->
     if is_files or not _holds_images(plain.look(HEAD_BYTES)):
         found = unpack_stream(plain, cas)
         _drain(source)
+        if not found.has_end and plain is source:
+            # Layers have digests, and compressed data an end of its own; this has nothing else.
+            raise InvalidError("archive is cut off", hint="did the program that writes it fail?")
         tree = merge_layer(Tree(), found.tree)
         config = ImageConfig(env={"PATH": DEFAULT_PATH}, cmd=("/bin/sh",))
         return [Imported(tree=tree, config=config, history=("IMPORT files",))]

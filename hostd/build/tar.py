@@ -53,6 +53,8 @@ class Reader:
         self._left = 0
         """Data of the current member that was not read, and its padding."""
         self._padding = 0
+        self.has_end = False
+        """The members were followed by the block of zeros that ends an archive."""
 
     def __iter__(self) -> Iterator[Member]:
         """The members.
@@ -68,6 +70,7 @@ class Reader:
                 self._skip(self._left)
             header = self._block(behind=self._padding)
             if not header.strip(b"\0"):
+                self.has_end = bool(header)
                 return
             self._left = self._padding = 0
             member = _header(header, is_first=is_first)

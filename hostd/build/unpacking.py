@@ -48,6 +48,8 @@ class Unpacked:
     """Of its files."""
     devices: int
     """Device nodes that were left out."""
+    has_end: bool
+    """As ``tar.Reader`` has it."""
 
 
 def unpack(pieces: Iterable[bytes], cas: CAS, *, is_layer: bool = False) -> Unpacked:
@@ -75,7 +77,7 @@ def unpack_stream(source: Pieces, cas: CAS, *, is_layer: bool = False) -> Unpack
     for rest in (plain, source):
         while rest.read(SMALL_MAX):
             pass
-    return unpacking.result()
+    return unpacking.result(has_end=reader.has_end)
 
 
 class _Unpacking:
@@ -90,12 +92,13 @@ class _Unpacking:
         """Of directories, by how the archive writes them."""
         self._members = self._size_bytes = self._devices = 0
 
-    def result(self) -> Unpacked:
+    def result(self, *, has_end: bool) -> Unpacked:
         return Unpacked(
             tree=Tree(self._root),
             members=self._members,
             size_bytes=self._size_bytes,
             devices=self._devices,
+            has_end=has_end,
         )
 
     def add(self, member: tar.Member, reader: tar.Reader) -> None:

@@ -16,7 +16,7 @@ from hostd.cli.output import print_list, print_record, print_table
 from hostd.cli.progress import Progress, progress
 from hostd.cli.settings import Settings, is_terminal
 from hostd.cli.units import size
-from hostd.errors import InvalidError
+from hostd.errors import Error, InvalidError
 from hostd.memory import PIECE_BYTES
 
 LAYOUT = ("oci-layout", "index.json", "blobs")
@@ -152,6 +152,8 @@ def export(settings: Settings, image: str, file: str | None, files: bool) -> Non
             for piece in pieces:
                 target.write(piece)
         os.replace(unfinished, file)
+    except Error:  # A lost connection is an OSError too, and not the file's fault.
+        raise
     except OSError as error:
         raise InvalidError(f"{file} cannot be written: {error.strerror}") from None
     finally:

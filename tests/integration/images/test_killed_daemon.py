@@ -10,6 +10,7 @@ import time
 
 import pytest
 
+import hostd.errors
 from tests.daemon_process import DaemonProcess
 from tests.integration.images.conftest import run
 from tests.small_rootfs import put_program
@@ -66,6 +67,20 @@ def test_killed_daemon_leaves_a_store_without_a_fault(archive, registry, tmp_pat
     monkeypatch.setenv("DOCKER_CONFIG", str(tmp_path))
     with DaemonProcess(tmp_path / "data") as daemon:
         kill_in_every_phase(daemon, archive, f"{registry.address}/killed:1", tmp_path)
+
+
+def test_export_says_that_the_daemon_is_gone_and_leaves_no_file(archive, tmp_path):
+    unfinished = tmp_path / "out.tar.part"
+    os.mkfifo(unfinished)  # The client goes on only as far as this test reads.
+    with DaemonProcess(tmp_path / "data") as daemon:
+        image = succeed(daemon, "image", "import", str(archive)).split()[0]
+        client = daemon.begin("image", "export", image, str(tmp_path / "out.tar"))
+        with unfinished.open("rb") as pipe:
+            pipe.read(1)
+            daemon.kill9()
+            pipe.read()
+        assert client.wait(UNDER_WAY_S) == hostd.errors.ConnectionError.exit_status
+    assert list(tmp_path.glob("out.tar*")) == []
 
 
 def kill_in_every_phase(daemon, archive, name, folder):

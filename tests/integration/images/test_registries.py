@@ -138,6 +138,15 @@ def test_docker_archive_with_a_changed_file_is_refused(daemon, layout, tmp_path)
     assert "archive is damaged: layer" in refused.stderr
 
 
+def test_files_that_are_cut_off_between_two_members_are_refused(daemon, files, tmp_path):
+    archive = tmp_path / "cut.tar"
+    run("tar", "-C", str(files), "--format=ustar", "-cf", str(archive), "etc/motd", "bin")
+    archive.write_bytes(archive.read_bytes()[:1024])  # The header and the data of the first.
+    refused = daemon.hostctl("image", "import", str(archive))
+    assert refused.returncode == 2
+    assert "archive is cut off" in refused.stderr
+
+
 def test_nothing_on_standard_input_takes_no_name_away(daemon, files):
     image = hostctl(daemon, "image", "import", str(files), "--name", "kept").split()[0]
     refused = daemon.hostctl("image", "import", "-", "--name", "kept", input="")
