@@ -49,6 +49,20 @@ async def test_stages_are_built_as_far_as_they_are_needed(workshop):
     assert {event.stage for event in again[:-1]} == {"tools", "tested", "stage-3"}
 
 
+async def test_independent_stages_run_at_the_same_time(workshop, tmp_path):
+    """Each waits for a sign of the other, so one after the other they would fail."""
+    meeting = f"--mount=type=cache,id={tmp_path},target=/m"
+    stages = "".join(
+        f"FROM debian_slim AS {own}\nRUN {meeting} touch /m/{own} && echo {own} > /{own}"
+        f" && timeout 60 sh -c 'until test -e /m/{other}; do sleep 0.01; done'\n"
+        for own, other in ("ab", "ba")
+    )
+    image = await workshop.dockerfile(
+        f"{stages}FROM scratch\nCOPY --link --from=a /a /\nCOPY --link --from=b /b /\n"
+    )
+    assert (workshop.read(image, "/a"), workshop.read(image, "/b")) == (b"a\n", b"b\n")
+
+
 async def test_stage_that_makes_the_same_files_changes_nothing(workshop):
     text = "FROM debian_slim AS a\nRUN {} && echo same > /x\nFROM debian_slim\nCOPY --from=a /x /\nRUN cat /x > /y\n"
     await workshop.dockerfile(text.replace("{}", "true"))
