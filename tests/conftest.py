@@ -41,6 +41,15 @@ def anyio_backend() -> str:
     return "asyncio"
 
 
+def pytest_make_parametrize_id(val: object, argname: str) -> str | None:
+    """Keep binary parameters out of the names of tests.
+
+    They may hold the time (gzip, tar) or random bytes, and parallel workers that collect
+    different names refuse to run.
+    """
+    return argname if isinstance(val, bytes) and not val.isascii() else None
+
+
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Skip what this machine cannot run."""
     is_root = os.geteuid() == 0

@@ -219,7 +219,7 @@ def test_add_unpacks_archives_and_copy_does_not(parent, images, pack):
 
 
 @pytest.mark.parametrize(
-    "data", [b"", b"text", gzip.compress(b"text"), b"\x1f\x8b\x08broken", b"BZh9"]
+    "data", [b"", b"text", gzip.compress(b"text", mtime=0), b"\x1f\x8b\x08broken", b"BZh9"]
 )
 def test_other_files_are_no_archives(data):
     assert not is_archive(data)
