@@ -1,8 +1,8 @@
 """The tar format, read and written: names are bytes, nothing touches a file system.
 
-ustar, pax and GNU's long names are understood (POSIX pax, "ustar Interchange Format"; GNU tar
-manual, "Tar Internals"). Written is ustar with pax records where it does not suffice, with fixed
-order and no moment of writing in it: the same tree is the same archive.
+ustar, pax, GNU's long names and sparse files are understood (POSIX pax, "ustar Interchange Format";
+GNU tar manual, "Tar Internals"). Written is ustar with pax records where it does not suffice, with
+fixed order and no moment of writing in it: the same tree is the same archive.
 """
 
 from __future__ import annotations
@@ -13,7 +13,8 @@ from functools import lru_cache
 
 import msgspec
 
-from hostd.build.compression import Readable
+from hostd.build import sparse
+from hostd.build.compression import BOMB_BYTES_MIN, Readable
 from hostd.errors import InvalidError
 from hostd.memory import PIECE_BYTES
 
@@ -25,7 +26,9 @@ _USTAR = struct.Struct("100s8s8s8s12s12s8sB100s6s")
 """Name, mode, uid, gid, size, mtime, checksum, kind, target, magic."""
 
 FILE, HARD_LINK, SYMLINK, CHARACTER, BLOCK_DEVICE, DIRECTORY, FIFO = b"0123456"
-_FILES = frozenset((FILE, 0, ord("7")))
+_OLD_SPARSE = ord("S")
+_SPARSE_MAP = b"GNU.sparse.map"
+_FILES = frozenset((FILE, 0, ord("7"), _OLD_SPARSE))
 _KINDS = frozenset((*_FILES, HARD_LINK, SYMLINK, CHARACTER, BLOCK_DEVICE, DIRECTORY, FIFO))
 
 
@@ -53,6 +56,9 @@ class Reader:
         self._left = 0
         """Data of the current member that was not read, and its padding."""
         self._padding = 0
+        self._runs: list[tuple[int, int]] | None = None
+        """Of a sparse member: see ``sparse.runs``."""
+        self._hole_bytes = 0
         self.has_end = False
         """The members were followed by the block of zeros that ends an archive."""
 
@@ -72,7 +78,7 @@ class Reader:
             if not header.strip(b"\0"):
                 self.has_end = bool(header)
                 return
-            self._left = self._padding = 0
+            self._left, self._padding, self._runs = 0, 0, None
             member = _header(header, is_first=is_first)
             is_first = False
             if member.kind in b"xg":
@@ -82,18 +88,17 @@ class Reader:
                 name = b"path" if member.kind == ord("L") else b"linkpath"
                 extended[name] = self._extension(member).rstrip(b"\0")
             else:
-                if common or extended:
-                    _apply(member, {**common, **extended})
-                    extended = {}
+                records, extended = {**common, **extended}, {}
+                _apply(member, records)
                 if member.size < 0:
                     raise InvalidError(f"archive is damaged: {member.name[:80]!r} is too short")
                 if member.kind in _FILES:
-                    member.kind = FILE
                     self._left, self._padding = member.size, -member.size % BLOCK
+                    if records or member.kind == _OLD_SPARSE:
+                        self._find_holes(member, header, records)
+                    member.kind = FILE
                 elif member.kind not in _KINDS:
                     self._left, self._padding = member.size, -member.size % BLOCK
-                    if member.kind == ord("S"):
-                        raise _sparse(member.name)
                     continue
                 if member.name.endswith(b"/") and member.kind == FILE:
                     member.kind = DIRECTORY  # As archives from before 1988 have it.
@@ -101,18 +106,67 @@ class Reader:
 
     def data(self) -> bytes:
         """All data of the current member that is left."""
+        if self._runs is not None:
+            return b"".join(self.pieces(PIECE_BYTES))
         data = self._exactly(self._left)
         self._left = 0
         return data
 
     def pieces(self, size: int) -> Iterator[bytes]:
-        """The data of the current member, in pieces of at most this size."""
-        while self._left:
-            piece = self._source.read(min(size, self._left))
-            if not piece:
-                raise _cut_off()
-            self._left -= len(piece)
-            yield piece
+        """The data of the current member, in pieces of at most this size; holes are zeros."""
+        runs, self._runs = self._runs or [(0, self._left)], None
+        for hole, stored in runs:
+            yield from sparse.zeros(hole, size)
+            end = self._left - stored
+            while self._left > end:
+                piece = self._source.read(min(size, self._left - end))
+                if not piece:
+                    raise _cut_off()
+                self._left -= len(piece)
+                yield piece
+
+    def _find_holes(self, member: Member, header: bytes, records: dict[bytes, bytes]) -> None:
+        """Give a sparse member the name and size of the file that it stands for."""
+        if member.kind == _OLD_SPARSE:
+            numbers, size = self._old_sparse_numbers(header), _number(header[483:495])
+        elif records.get(b"GNU.sparse.major") == b"1":
+            numbers = sparse.numbers_before_data(self._block_of_data)
+            (size,) = sparse.decimals([records.get(b"GNU.sparse.realsize", b"")])
+        elif _SPARSE_MAP in records:
+            texts = [records.get(b"GNU.sparse.size", b""), *records[_SPARSE_MAP].split(b",")]
+            size, *numbers = sparse.decimals(texts)
+        elif any(key.startswith(b"GNU.sparse.") for key in records):
+            raise sparse.damaged()
+        else:
+            return
+        self._runs = sparse.runs(numbers, size=size, stored=self._left)
+        member.name, member.size = records.get(b"GNU.sparse.name", member.name), size
+        self._hole_bytes += size - self._left
+        if self._hole_bytes > BOMB_BYTES_MIN:
+            raise InvalidError(
+                f"archive has more than {BOMB_BYTES_MIN >> 20} MiB of holes in sparse files",
+                hint=f"leave out {member.name[:80]!r}, of {size >> 20} MiB",
+            )
+
+    def _old_sparse_numbers(self, header: bytes) -> list[int]:
+        """Four parts stand in the header, and 21 in each block that continues it."""
+        numbers: list[int] = []
+        fields, goes_on = header[386:482], header[482]
+        while len(numbers) <= 2 * sparse.PARTS_MAX:
+            numbers += [
+                _number(fields[at : at + 12]) for at in range(0, len(fields), 12) if fields[at]
+            ]
+            if not goes_on:
+                return numbers
+            block = self._exactly(BLOCK)
+            fields, goes_on = block[:504], block[504]
+        raise sparse.damaged()
+
+    def _block_of_data(self) -> bytes:
+        if self._left < BLOCK:
+            raise sparse.damaged()
+        self._left -= BLOCK
+        return self._exactly(BLOCK)
 
     def _extension(self, member: Member) -> bytes:
         if member.size > EXTENSION_BYTES_MAX:
@@ -161,12 +215,6 @@ def _cut_off() -> InvalidError:
     return InvalidError("archive is cut off")
 
 
-def _sparse(name: bytes) -> InvalidError:
-    return InvalidError(
-        f"archive holds a sparse file, {name[:80]!r}", hint="make it without tar's option --sparse"
-    )
-
-
 def _header(header: bytes, *, is_first: bool) -> Member:
     name, mode, uid, gid, size, mtime, stated, kind, target, magic = _USTAR.unpack_from(header)
     # The field of the sum itself counts as spaces.
@@ -212,6 +260,7 @@ def _number(field: bytes) -> int:
 def _records(data: bytes) -> dict[bytes, bytes]:
     """pax records: ``length key=value\\n``."""
     records: dict[bytes, bytes] = {}
+    parts: list[bytes] = []
     at = 0
     while at < len(data):
         space = data.find(b" ", at, at + 20)
@@ -220,8 +269,12 @@ def _records(data: bytes) -> dict[bytes, bytes]:
         key, equals, value = data[space + 1 : end - 1].partition(b"=")
         if length <= space - at or end > len(data) or data[end - 1 : end] != b"\n" or not equals:
             raise InvalidError("archive is damaged: a pax header cannot be read")
+        if key in (b"GNU.sparse.offset", b"GNU.sparse.numbytes"):  # Form 0.0 repeats them.
+            parts.append(value)
         records[key] = value
         at = end
+    if parts:
+        records[_SPARSE_MAP] = b",".join(parts)
     return records
 
 
@@ -239,8 +292,6 @@ def _apply(member: Member, records: dict[bytes, bytes]) -> None:
                 member.mtime_ns = int(whole) * 10**9 + int(part[:9].ljust(9, b"0") or 0)
             elif key.startswith(_XATTR):
                 member.xattrs[key[len(_XATTR) :]] = value
-            elif key.startswith(b"GNU.sparse."):
-                raise _sparse(member.name)
         except ValueError:
             raise InvalidError(f"archive is damaged: {key!r} is {value[:40]!r}") from None
 

@@ -4,7 +4,9 @@ import bz2
 import gzip
 import io
 import lzma
+import os
 import stat
+import subprocess
 import tarfile
 
 import pytest
@@ -53,6 +55,10 @@ def raw(name, kind=b"0"[0], data=b"", **more):
     return header(Member(name=name, kind=kind, size=len(data), **more)) + padded(data)
 
 
+def holed(data, **records):
+    return archive(entry("x", data, pax_headers={f"GNU.sparse.{k}": v for k, v in records.items()}))
+
+
 def pieces(data, size=70_000):
     return (data[at : at + size] for at in range(0, len(data), size))
 
@@ -90,6 +96,36 @@ def test_archives_of_all_kinds_are_read(cas, packer, form):
     assert tree.lookup(b"/usr/link").target == b"../" + b"t" * 150
     assert tree.lookup(b"/" + long_name.encode()).inline == b"deep"
     assert stat.S_ISFIFO(tree.lookup(b"/pipe").mode)
+
+
+@pytest.mark.parametrize(
+    "form", ["--format=gnu", *(f"--format=pax --sparse-version={v}" for v in ("0.0", "0.1", "1.0"))]
+)
+def test_sparse_files_of_gnu_tar_are_whole_again(cas, tmp_path, form):
+    places = {
+        "many parts " * 12: (3_000_001, range(20_000, 2_900_000, 40_000)),
+        "data at both ends": (100_000, (0, 99_000)),
+        "nothing": (70_000, ()),
+        "plain": (1_000, (0,)),
+    }
+    for name, (size, offsets) in places.items():
+        with (tmp_path / name).open("wb") as file:
+            file.truncate(size)
+            for offset in offsets:
+                file.seek(offset)
+                file.write(os.urandom(1_000))
+    command = ["tar", "--sparse", *form.split(), "-c", *places]
+    data = subprocess.run(command, cwd=tmp_path, capture_output=True, check=True).stdout
+    assert len(data) < 1_000_000, "the holes are not in the archive"
+
+    tree = unpack(pieces(data), cas).tree
+    found = {
+        os.fsdecode(name): node.inline or cas.read(node.digest)
+        for name, node in tree.root.children.items()
+    }
+    assert found == {name: (tmp_path / name).read_bytes() for name in places}
+    unread = [(member.name.decode(), member.size) for member in Reader(compression.Pieces([data]))]
+    assert unread == [(name, size) for name, (size, _) in places.items()]
 
 
 def test_written_archives_are_read_by_others():
@@ -178,7 +214,16 @@ def test_attributes_of_overlayfs_are_left_out(cas):
         (raw(b"a/b") + raw(b"a/" + b"n" * 256), "no path of an image"),
         (header(Member(name=b"x", kind=b"x"[0], size=1 << 30)), "a header of"),
         (header(Member(name=b"x", kind=b"x"[0], size=9)) + padded(b"9 path=ab"), "pax header"),
-        (header(Member(name=b"x", kind=b"S"[0])), "sparse file"),
+        (header(Member(name=b"x", kind=b"S"[0], size=1)), "sparse file"),
+        (holed(b"ab", size="9", map="4,1,0,1"), "sparse file"),
+        (holed(b"ab", size="9", map="8,2"), "sparse file"),
+        (holed(b"ab", size="9", map="0,1"), "sparse file"),
+        (holed(b"ab", size="9", map="0,2,5"), "sparse file"),
+        (holed(b"ab", size="9", map="-1,2"), "sparse file"),
+        (holed(b"ab", major="2"), "sparse file"),
+        (holed(padded(b"2\n0\n0\n"), major="1", realsize="9"), "sparse file"),
+        (holed(b"9" * 1024, major="1", realsize="9"), "sparse file"),
+        (holed(b"ab", size=str(1 << 50), map="0,2"), "MiB of holes"),
     ],
 )
 def test_archives_that_cannot_be_meant_are_refused(cas, data, message):
