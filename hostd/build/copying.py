@@ -81,6 +81,8 @@ class CopyWork:
     """Permissions for all files and new directories; None: those of the context."""
     unpack: bool = False
     """ADD: a tar archive is unpacked."""
+    is_linked: bool = False
+    """``--link``: copied as into an empty image, which is then laid over the real one."""
 
 
 def entry_of(file: SourceFile, path: str) -> Entry:

@@ -223,6 +223,7 @@ class _Stage(Settings):
             owner=self._flag(instruction, "chown"),
             mode=self._mode(instruction),
             unpack=instruction.keyword == "ADD" and instruction.flag("unpack") != "false",
+            is_linked=instruction.has_flag("link"),
         )
         warning = "" if sources else "no file matches: nothing is copied"
         self._add(instruction, work=work, warning=warning)

@@ -38,7 +38,6 @@ def place_directory(parent: Tree, work: DirectoryWork, images: ImageStore) -> Tr
     Raises:
         InvalidError: something else is there, or the user is not known.
     """
-    layer = _Layer(parent, (0, 0))
     path = parent.resolve(os.fsencode(work.path))
     existing = parent.lookup(path)
     if existing is not None:
@@ -47,7 +46,7 @@ def place_directory(parent: Tree, work: DirectoryWork, images: ImageStore) -> Tr
         return parent
     layer = _Layer(parent, owner_ids(parent, work.owner, images))
     layer.make_directories(path)
-    return layer.merged()
+    return layer.over(parent)
 
 
 def place_copies(
@@ -63,9 +62,10 @@ def place_copies(
             damaged.
         BlobMissingError, BlobCorruptError: of a file's content.
     """
-    layer = _Layer(parent, owner_ids(parent, work.owner or "", images))
-    destination = parent.resolve(os.fsencode(work.destination))
-    into = work.into_directory or _is_directory(parent, destination)
+    seen = Tree() if work.is_linked else parent
+    layer = _Layer(seen, owner_ids(parent, work.owner or "", images))
+    destination = seen.resolve(os.fsencode(work.destination))
+    into = work.into_directory or _is_directory(seen, destination)
     if len(work.sources) > 1 and not into:
         raise InvalidError(
             f"several files match, and {work.destination} is not a directory",
@@ -87,7 +87,7 @@ def place_copies(
             else:
                 node = _node(entry, work, layer.owner, images, digests)
             layer.put(_join(at, os.fsencode(entry.path)), node)
-    return layer.merged()
+    return layer.over(parent)
 
 
 def _foreign(node: Node, work: CopyWork, owner: tuple[int, int], owned: dict[int, Node]) -> Node:
@@ -176,9 +176,9 @@ class _Layer:
             )
         self._made.add(path)
 
-    def merged(self) -> Tree:
-        """The parent with this layer over it."""
-        return merge_layer(self._parent, Tree(self._root))
+    def over(self, below: Tree) -> Tree:
+        """A tree with this layer over it."""
+        return merge_layer(below, Tree(self._root))
 
     def _resolve(self, path: bytes) -> bytes:
         known = self._resolved.get(path)

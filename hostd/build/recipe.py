@@ -387,7 +387,7 @@ def _canonical(work: Work, config: ImageConfig) -> object:
         case CopyWork():
             sources = [_canonical_source(source) for source in work.sources]
             target = (work.destination, work.into_directory, work.owner, work.mode, work.unpack)
-            return ("copy", sources, target)
+            return ("link" if work.is_linked else "copy", sources, target)
         case DirectoryWork():
             return ("directory", work.path, work.owner)
 

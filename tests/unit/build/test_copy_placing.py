@@ -223,3 +223,20 @@ def test_add_unpacks_archives_and_copy_does_not(parent, images, pack):
 )
 def test_other_files_are_no_archives(data):
     assert not is_archive(data)
+
+
+def test_linked_copy_follows_no_link_of_the_image(images, parent):
+    work = copy(text("tool"), to="/bin", into=True, is_linked=True)
+    tree = place_copies(parent, work, images, {})
+    assert list(tree.lookup(b"/bin").children) == [b"tool"]
+    assert list(tree.lookup(b"/usr/bin").children) == [b"sh"]
+
+
+def test_linked_copy_lies_over_what_is_there(images, parent):
+    tree = parent
+    for place_of_it in ("/usr/bin", "/srv"):
+        work = copy(folder("d", tool=b"1"), to=place_of_it, owner="me", is_linked=True)
+        tree = place_copies(tree, work, images, {})
+    assert sorted(tree.lookup(b"/usr/bin").children) == [b"sh", b"tool"]
+    assert tree.lookup(b"/srv/tool").uid == 1000
+    assert (stat.S_IMODE(tree.lookup(b"/srv").mode), tree.lookup(b"/srv").uid) == (0o700, 5)

@@ -5,7 +5,7 @@ import pytest
 
 from hostd.build.copying import CopyWork
 from hostd.build.mounts import Mount
-from hostd.build.recipe import parse_recipe
+from hostd.build.recipe import layer_keys, parse_recipe
 from hostd.build.steps import DirectoryWork, RunWork
 from hostd.errors import DockerfileError
 from hostd.model import Dockerfile, Healthcheck, ImageConfig, Recipe, Run, SourceFile
@@ -54,6 +54,12 @@ def test_build_args_win_over_defaults_and_unused_ones_warn():
     steps = plan("FROM x\nARG A=1\nRUN y", {"A": "2", "C": "3"})
     assert steps[1].work == RunWork(args=("/bin/sh", "-c", "y"), build_args=(("A", "2"),))
     assert "C" in steps[-1].warning
+
+
+def test_link_is_a_flag_that_changes_the_key():
+    flags = ("", "--link=false", "--link", "--link=true")
+    keys = [layer_keys("base", plan(f"FROM x\nCOPY {flag} a.txt /"))[-1] for flag in flags]
+    assert keys[0] == keys[1] != keys[2] == keys[3]
 
 
 def test_arg_is_not_part_of_the_image():
