@@ -31,9 +31,10 @@ from hostd.peer import Cluster, Peers, Upgrades, apply_leaving, apply_pending
 from hostd.peer.certificates import DomainCertificates
 from hostd.peer.copies import Copies
 from hostd.peer.exchange import BlobServer, PeerSource
+from hostd.peer.joining import PKI
 from hostd.peer.people import ANY_ADDRESS, PeopleTLS
 from hostd.peer.reports import Reporter
-from hostd.peer.trust import write_secret
+from hostd.peer.trust import Trust, write_secret
 from hostd.runtime import Runtime
 from hostd.runtime.attached_volume import VolumeParts
 from hostd.runtime.attachments import Attachments, read_mounts
@@ -211,6 +212,8 @@ class Assembly:
             self.stack.callback(self.bucket.close)
         sources = [*blob_sources(config), *self._buckets()]
         self.fetcher = Fetcher(self.cas, sources, config.fs.fetch_timeout_s)
+        # Containers that outlived the last daemon ask before ``join_blobs`` has run.
+        self.fetcher.expects_sources = Trust.exists(data / PKI)
         self.fs = FileSystem(
             cas=self.cas,
             images=self.images,

@@ -43,7 +43,7 @@ from hostd.errors import (
 from hostd.fs.cas import CAS
 from hostd.fs.chunks import BIG_BLOB_MIN, CHUNK_BYTES, ChunkList, ChunkStore, PartialBlob
 from hostd.fs.readahead import ReadAhead
-from hostd.fs.sources import BATCH_BLOBS_MAX, BATCH_BYTES_MAX, BlobSource, HasCopies
+from hostd.fs.sources import BATCH_BLOBS_MAX, BATCH_BYTES_MAX, BlobSource, HasCopies, may_return
 from hostd.ids import Digest, ImageId, image_id
 from hostd.log import get_logger
 
@@ -64,6 +64,9 @@ waits for the fetch of its blob."""
 
 DEMERIT_S = 30.0
 """A source that failed is asked last for this long."""
+
+ASK_AGAIN_S = 0.25
+"""While a reader waits for a holder that is expected back."""
 
 _WHOLE = -1
 """In place of a chunk's number: the work of making a blob of them."""
@@ -101,6 +104,8 @@ class Fetcher:
         self._cas = cas
         self._chunks = ChunkStore(cas)
         self._sources = tuple(sources)
+        self.expects_sources = False
+        """They are about to be replaced by more: until then, readers wait for what nobody has."""
         self._failed_at_s: dict[str, float] = {}
         self._timeout_s = timeout_s
         self._running: dict[_Key, asyncio.Future[Outcome]] = {}
@@ -124,7 +129,7 @@ class Fetcher:
 
     @sources.setter
     def sources(self, sources: Sequence[BlobSource]) -> None:
-        self._sources = tuple(sources)
+        self._sources, self.expects_sources = tuple(sources), False
 
     async def run(self) -> None:
         """Do what nobody waits for, until cancelled."""
@@ -160,18 +165,25 @@ class Fetcher:
 
     async def fetch_late(self, d: Digest) -> None:
         """The same, for a reader who waits: the blob is in the layer that the kernel tries next."""
-        with self._noting():
-            await self.fetch(d)
+        await self._for_reader(lambda: self.fetch(d))
         await self._in_thread(lambda: self._cas.link_late(d))
 
-    @contextlib.contextmanager
-    def _noting(self) -> Iterator[None]:
-        """Remember a failure that a reader will know as EIO only."""
-        try:
-            yield
-        except Error as error:
-            self._last_failure = (asyncio.get_running_loop().time(), error)
-            raise
+    async def _for_reader(self, fetch: Callable[[], Awaitable[None]]) -> None:
+        """Fetch for a program that will not ask again, and knows a failure as EIO or SIGBUS only.
+
+        So a holder that is expected back is waited for, and the failure is remembered.
+        """
+        loop = asyncio.get_running_loop()
+        last_s = loop.time() + self._timeout_s - ASK_AGAIN_S
+        while True:
+            is_early = self.expects_sources
+            try:
+                return await fetch()
+            except Error as error:
+                if not (is_early or may_return(error)) or loop.time() > last_s:
+                    self._last_failure = (loop.time(), error)
+                    raise
+            await asyncio.sleep(ASK_AGAIN_S)
 
     def last_failure(self, since_s: float) -> Error | None:
         """Why the last reader who got EIO did, if that was after this time of the loop."""
@@ -351,8 +363,7 @@ class Fetcher:
             return
         partial = self._partial(d)
         self._ahead.note(d, number, len(partial.chunks))
-        with self._noting():
-            await self._bring_chunk(d, number)
+        await self._for_reader(lambda: self._bring_chunk(d, number))
 
     def arriving(self, d: Digest) -> PartialBlob | None:
         """What there is of a big blob that this host is fetching: others may have it already."""
@@ -452,8 +463,8 @@ class Fetcher:
                 # The last one ends with the limit of the whole fetch.
                 async with asyncio.timeout(share_s if share_s < self._timeout_s else None):
                     return await ask(source)
-            except BlobMissingError:
-                continue
+            except BlobMissingError as error:
+                failure = error if may_return(error) else failure
             except (BlobError, OSError) as error:  # builtins.TimeoutError is an OSError
                 self._blame(source, str(error) or "it did not answer in time")
                 failure = error if isinstance(error, BlobCorruptError) else failure

@@ -16,7 +16,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Final, Protocol, TypeVar, runtime_checkable
 
-from hostd.errors import BlobMissingError
+from hostd.errors import BlobMissingError, Error
 from hostd.ids import Digest, ImageId, hex_of
 from hostd.memory import PIECE_BYTES
 
@@ -34,6 +34,11 @@ KEEP_S: Final = 600.0
 
 Bytes = bytes | bytearray | memoryview
 T = TypeVar("T")
+
+
+def may_return(error: Error) -> bool:
+    """Whether a source that said "not here" lacks a holder just now, who should be back soon."""
+    return bool(error.fields.get("may_return"))
 
 
 class Sink(Protocol):
@@ -66,7 +71,7 @@ class BlobSource(Protocol):
         A source that has only a part of the blob may serve ranges within that part.
 
         Raises:
-            BlobMissingError: this source does not have it.
+            BlobMissingError: this source does not have it; see also ``may_return``.
         """
         ...
 

@@ -53,6 +53,9 @@ KNOWN_S = 10.0
 KNOWN_BIG_S = 1.0
 """Of big blobs: others may be fetching it too, and have more of it every second."""
 
+RETURN_S = 30.0
+"""A host that has been away for less is expected back: a restart or an upgrade takes seconds."""
+
 LATEST_S = 1.0
 """For so long a holder is asked for further blobs at once, which saves each a round trip."""
 SENDERS_MAX = 1_000
@@ -191,6 +194,8 @@ class PeerSource:
         """Of the latest fetches, by blob and offset."""
         self._damaged: OrderedDict[Digest, set[HostId]] = OrderedDict()
         """Hosts that sent wrong bytes of a blob."""
+        self._silent: set[HostId] = set()
+        """Hosts whose last answer did not come, or broke off."""
 
     async def fetch(
         self, d: Digest, sink: Sink, *, offset: int = 0, length: int | None = None
@@ -210,11 +215,25 @@ class PeerSource:
                     await self._read(host_id, part, tally, is_large=size >= BULK_MIN)
             except (ConnectionError, BlobMissingError) as error:
                 self._known.pop(d, None)
+                if isinstance(error, ConnectionError):
+                    self._silent.add(host_id)
                 log.info("blob not fetched; asking others", host=host_id, blob=d, why=str(error))
             else:
                 self._latest = host_id, asyncio.get_running_loop().time() + LATEST_S
                 return
-        raise BlobMissingError(f"no other host has blob {d}")
+        raise self._missing(d)
+
+    def _missing(self, d: Digest) -> BlobMissingError:
+        self._known.pop(d, None)
+        unasked = {*self._peers.lately_lost(RETURN_S), *self._silent & set(self._peers.connected)}
+        if not unasked:
+            return BlobMissingError(f"no other host has blob {d}")
+        return BlobMissingError(
+            f"blob {d} is on no host that answers; {', '.join(sorted(unasked))} did not",
+            hint="hostctl host list shows which hosts are up",
+            blob=d,
+            may_return=True,
+        )
 
     async def _read_from_latest(self, d: Digest, tally: _Tally, senders: set[HostId]) -> bool:
         """Read a blob's beginning from the host that had the last one; whether that was all."""
@@ -370,6 +389,7 @@ class PeerSource:
                     timeout_s=ASK_TIMEOUT_S,
                 )
             silent -= 1
+            (self._silent.discard if host_id in answers else self._silent.add)(host_id)
             has_all = host_id in answers and len(answers[host_id].digests) == len(names)
             if not silent or (has_all and not any(d in self._damaged for d in names)):
                 enough.set()

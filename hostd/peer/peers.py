@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import builtins
 import random
+import time
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from typing import TypeVar
@@ -111,6 +112,8 @@ class Peers:
         self._ready = ready
         self._watchers: list[Watcher] = []
         self._connections: dict[HostId, Connection] = {}
+        self._away_since_s: dict[HostId, float] = {}
+        """When each host's connection ended last, or this one first heard of it."""
         self._dialling: set[HostId] = set()
         self._addresses: dict[HostId, str] = {}
         self._dialers: dict[HostId, asyncio.Task[None]] = {}
@@ -211,6 +214,12 @@ class Peers:
         for host_id in self.connected:
             watcher(host_id, True)
 
+    def lately_lost(self, within_s: float) -> list[HostId]:
+        """Hosts that are not connected, but were within this time, or have been known no longer."""
+        since_s = time.monotonic() - within_s
+        away = self._addresses.keys() - self._connections.keys()
+        return sorted(host_id for host_id in away if self._away_since_s[host_id] > since_s)
+
     def address_of(self, host_id: HostId) -> str:
         """Where a host can be dialled, as the state or the host itself says; empty: unknown."""
         return self._addresses.get(host_id, "")
@@ -249,6 +258,8 @@ class Peers:
             if (connection := self._connections.get(host_id)) is not None:
                 connection.close(ConnectionError(f"host {host_id} left the cluster"))
         self._addresses = wanted
+        now_s = time.monotonic()
+        self._away_since_s = {host: self._away_since_s.get(host, now_s) for host in wanted}
         self._start_dialers()
 
     def _start_dialers(self) -> None:
@@ -443,6 +454,7 @@ class Peers:
         self._lost += 1
         if self._connections.get(connection.host_id) is connection:
             del self._connections[connection.host_id]
+            self._away_since_s[connection.host_id] = time.monotonic()
             log.info("host disconnected", host=connection.host_id)
             self.bulk.close(connection.host_id)
             self.bulk_server.close(connection.host_id)

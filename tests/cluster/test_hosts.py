@@ -14,7 +14,9 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 
 import aiohttp
+import psutil
 import pytest
+from blake3 import blake3
 from playwright.sync_api import expect
 
 import hostd
@@ -226,6 +228,41 @@ def test_inputs_of_a_lost_host_run_elsewhere_without_a_retry(lab, use, end):
         assert results == [n * n for n in range(200)]
     victim.start()
     wait_for("the host is back", lambda: lab.is_whole(leader))
+
+
+@pytest.mark.parametrize("restarted", ["reader", "holder"])
+def test_reader_of_absent_content_only_waits_while_a_daemon_restarts(lab, use, restarted):
+    lab.wait_safe()
+    use(lab.leader())
+    content = f"for the {restarted}\n".encode() * 1_000
+    maker = hostd.Sandbox.create("sleep", "600", isolation="runc")
+    with maker.open("/absent", "wb") as file:
+        file.write(content)
+    sandbox = hostd.Sandbox.create(
+        "sleep", "654", image=maker.snapshot_filesystem(), isolation="runc"
+    )
+    maker.terminate()
+    places = {each["id"]: each["host_id"] for each in listed(lab.leader(), "sandboxes")}
+    [reader] = [host for host in lab.hosts if host_id_of(host) == places[sandbox.object_id]]
+    name = blake3(content).hexdigest()
+    copies = {host: host.data_dir / "cas/objects" / name[:2] / name[2:] for host in lab.hosts}
+    holder = next(host for host in lab.hosts if host is not reader and copies[host].exists())
+    for host in {*lab.hosts} - {holder}:
+        copies[host].unlink(missing_ok=True)
+    [inside] = [
+        p for p in psutil.process_iter(["cmdline"]) if p.info["cmdline"] == ["sleep", "654"]
+    ]
+
+    victim = {"reader": reader, "holder": holder}[restarted]
+    victim.kill9()
+    try:
+        with ThreadPoolExecutor() as threads:
+            reading = threads.submit(Path(f"/proc/{inside.pid}/root/absent").read_bytes)
+            victim.start()
+            assert reading.result(60) == content
+    finally:
+        wait_for("the host is back", lambda: lab.is_whole(victim))
+        sandbox.terminate()
 
 
 def test_imported_image_and_snapshot_outlive_the_leader_that_took_them(lab, use, tmp_path):

@@ -17,9 +17,11 @@ from hostd.fs import CAS, Fetcher, ImageStore
 from hostd.fs.chunks import BIG_BLOB_MIN, CHUNK_BYTES, ChunkStore
 from hostd.fs.sources import Bytes
 from hostd.ids import Digest, HostId, digest
+from hostd.peer import exchange
 from hostd.peer.bulk import GREETING, Part
 from hostd.peer.exchange import BULK_MIN, BlobServer, PeerSource
 from hostd.peer.peers import Peers
+from tests.integration.fs.fs_host import until
 from tests.unit.peer.hosts_on_loopback import hosts, meet
 
 BIG = os.urandom(3 * BULK_MIN + 5)
@@ -144,6 +146,49 @@ async def test_blob_that_is_damaged_everywhere_is_refused_until_one_host_has_it_
         stores[1].put_bytes(b"x" * 2_000)
         await fetcher.fetch(name)
         assert own.verify(name)
+
+
+async def test_reader_is_told_at_once_when_every_host_said_no(tmp_path: Path) -> None:
+    async with asker_and_holders(tmp_path) as (asker, _, _):
+        fetcher = Fetcher(CAS(tmp_path / "own"), [PeerSource(asker)], 30.0)
+        with pytest.raises(BlobMissingError, match="no source has it"):
+            await fetcher.fetch_late(ABSENT)
+        assert fetcher.statistics().failed == 1
+
+
+@pytest.mark.parametrize("size", [2_000, BIG_BLOB_MIN])
+async def test_only_a_reader_waits_for_a_host_that_is_expected(tmp_path: Path, size: int) -> None:
+    async with hosts(tmp_path, 2) as (asker, holder):
+        cas, (own, fetcher) = (
+            store(tmp_path / "cas", holder),
+            fetching_store(tmp_path / "own", asker),
+        )
+        name = cas.put_bytes(b"x" * size)
+        if size >= BIG_BLOB_MIN:
+            ChunkStore(own).keep(name, ChunkStore(cas).of(name))
+        asker.know({holder.host_id: ""})
+        with pytest.raises(BlobMissingError, match=f"{holder.host_id} did not"):
+            await fetcher.fetch(name)
+
+        failed = fetcher.statistics().failed
+        read = fetcher.fetch_chunk(name, 0) if size >= BIG_BLOB_MIN else fetcher.fetch_late(name)
+        reading = asyncio.ensure_future(read)
+        await until(lambda: fetcher.statistics().failed > failed)
+        meet(asker, holder)
+        await reading
+
+
+@pytest.mark.parametrize(("return_s", "timeout_s"), [(0.3, 600.0), (600.0, 0.6)])
+async def test_reader_does_not_wait_for_ever(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, return_s: float, timeout_s: float
+) -> None:
+    monkeypatch.setattr(exchange, "RETURN_S", return_s)
+    async with hosts(tmp_path, 2) as (asker, holder):
+        asker.know({holder.host_id: ""})
+        fetcher = Fetcher(CAS(tmp_path / "own"), [PeerSource(asker)], timeout_s)
+        with pytest.raises(BlobMissingError):
+            await asyncio.wait_for(fetcher.fetch_late(ABSENT), 30)
+        assert fetcher.last_failure(0) is not None
 
 
 async def test_blobs_in_a_row_come_from_whoever_has_them(tmp_path: Path) -> None:
