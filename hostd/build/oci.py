@@ -136,13 +136,25 @@ def _decode(data: bytes, kind: type[_T], what: str) -> _T:
         raise InvalidError(f"the image's {what} cannot be read: {error}") from error
 
 
+def own_architecture() -> str:
+    """Of this machine, as images name it."""
+    return _ARCHITECTURES.get(platform.machine(), platform.machine())
+
+
+def platform_warning(found: Config) -> str:
+    """What to say of an image for other machines, or nothing. Its files may still be of use."""
+    own = f"linux/{own_architecture()}"
+    theirs = f"{found.os or 'linux'}/{found.architecture or own_architecture()}"
+    return "" if theirs == own else f"it is made for {theirs}; its programs may not run on {own}"
+
+
 def choose(manifests: Sequence[Descriptor]) -> Descriptor:
     """The image of an index that runs on this machine.
 
     Raises:
         InvalidError: there is none.
     """
-    own = _ARCHITECTURES.get(platform.machine(), platform.machine())
+    own = own_architecture()
     images = [each for each in manifests if each.media_type not in (OCI_INDEX, DOCKER_INDEX)]
     for each in images:
         at = each.platform
@@ -236,7 +248,7 @@ def to_oci(
     )
     document = Config(
         created=created,
-        architecture=_ARCHITECTURES.get(platform.machine(), platform.machine()),
+        architecture=own_architecture(),
         os="linux",
         config=container,
         rootfs=_RootFS("layers", tuple(diff_ids)),

@@ -51,6 +51,7 @@ class RemoteImage:
     config: ImageConfig
     history: tuple[str, ...]
     credentials: Credentials | None
+    warning: str
 
     @property
     def key(self) -> str:
@@ -93,6 +94,7 @@ class Puller:
             config=oci.from_oci(config),
             history=oci.history_of(config),
             credentials=credentials,
+            warning=oci.platform_warning(config),
         )
 
     async def find(self, image: RemoteImage) -> ImageId | None:
@@ -107,6 +109,8 @@ class Puller:
             InvalidError: a layer cannot be an image's.
             StorageFullError: no space is left.
         """
+        if image.warning:
+            line(f"warning: {image.warning}")
         keys = _chain(image.layers)
         done, tree = await self._known(keys)
         if done:

@@ -47,12 +47,13 @@ class RegistryServer:
 
     def __init__(self, folder, auth=None):
         self.address = f"127.0.0.1:{free_port()}"
+        self.storage = folder / "storage"
         (folder / "passwords").write_text(PASSWORDS)
         auth = auth or {"htpasswd": {"realm": "lab", "path": f"{folder}/passwords"}}
         (folder / "config.yml").write_text(
             f"""version: 0.1
 log: {{level: error}}
-storage: {{filesystem: {{rootdirectory: {folder}/storage}}}}
+storage: {{filesystem: {{rootdirectory: {self.storage}}}}}
 http: {{addr: "{self.address}"}}
 auth: {json.dumps(auth)}
 """

@@ -66,7 +66,7 @@ def test_killed_daemon_leaves_a_store_without_a_fault(archive, registry, tmp_pat
     (tmp_path / "config.json").write_text(json.dumps(auth))
     monkeypatch.setenv("DOCKER_CONFIG", str(tmp_path))
     with DaemonProcess(tmp_path / "data") as daemon:
-        kill_in_every_phase(daemon, archive, f"{registry.address}/killed:1", tmp_path)
+        kill_in_every_phase(daemon, archive, registry, tmp_path)
 
 
 def test_export_says_that_the_daemon_is_gone_and_leaves_no_file(archive, tmp_path):
@@ -83,11 +83,15 @@ def test_export_says_that_the_daemon_is_gone_and_leaves_no_file(archive, tmp_pat
     assert list(tmp_path.glob("out.tar*")) == []
 
 
-def kill_in_every_phase(daemon, archive, name, folder):
+def kill_in_every_phase(daemon, archive, registry, folder):
+    name = f"{registry.address}/killed:1"
     importing = ("image", "import", str(archive), "--name", "tools")
     kill_during(daemon, importing, lambda: has_blobs(daemon))
     image = succeed(daemon, *importing).split()[0]
-    succeed(daemon, "image", "push", "tools", name)
+    pushing = ("image", "push", "tools", name)
+    uploads = registry.storage / "docker/registry/v2/repositories/killed/_uploads"
+    kill_during(daemon, pushing, uploads.exists)
+    succeed(daemon, *pushing)
 
     uppers = daemon.data_dir / "rootfs"
     text = "FROM tools\nRUN head -c 9M /dev/urandom > /big; while :; do cat /big > /again; done\n"

@@ -144,3 +144,11 @@ def test_tmpfs_is_one_and_has_its_size(daemon, buildah, context, tmp_path):
     said = daemon.hostctl("shell", "tmpfs", "-c", "cat /o; test -e /t || echo gone").stdout
     page = os.sysconf("SC_PAGE_SIZE")
     assert said == f"tmpfs {(1 << 20) // page} {page}\nd/c.txt\ngone\n"
+
+
+def test_setuid_bit_of_the_context_is_kept_as_buildkit_does(daemon, buildah, tmp_path):
+    """Here buildah differs: it takes the bit away."""
+    (tmp_path / "Dockerfile").write_text("FROM base\nCOPY Dockerfile /f\n")
+    (tmp_path / "Dockerfile").chmod(0o4751)
+    hostctl(daemon, "build", tmp_path, "--name", "setuid")
+    assert daemon.hostctl("shell", "setuid", "-c", "stat -c %a /f").stdout == "4751\n"

@@ -3,6 +3,7 @@
 import base64
 import json
 import platform
+import shutil
 from contextlib import closing
 
 import pytest
@@ -58,6 +59,16 @@ def test_index_by_buildah_gives_the_image_of_this_machine(daemon, public, tmp_pa
             assert (
                 variable_of(daemon, succeed(daemon, "image", "pull", name).split()[0], "FOR") == OWN
             )
+
+
+def test_image_of_another_architecture_comes_with_a_warning(daemon, public, layout, tmp_path):
+    copy = f"{shutil.copytree(layout, tmp_path / 'oci')}:v1"
+    for kind in ("s390x", OWN):
+        run("umoci", "config", "--image", copy, "--architecture", kind)
+        public.skopeo("copy", f"oci:{copy}", f"docker://{public.address}/library/one:{kind}")
+        done = daemon.hostctl("image", "pull", f"one:{kind}")
+        assert done.returncode == 0, done.stderr
+        assert ("warning: it is made for linux/s390x" in done.stderr) == (kind != OWN), done.stderr
 
 
 def test_layers_in_zstd_by_skopeo_are_the_same_image(daemon, public, layout, tmp_path):

@@ -1,12 +1,15 @@
 """Images of other people's tools come in, and ours are taken by them."""
 
 import base64
+import hashlib
 import json
+import shutil
 import stat
 import tempfile
 
 import pytest
 
+from hostd.build.oci import MANIFEST_BYTES_MAX
 from hostd.fs import CAS, ImageStore
 from hostd.fs.tree import differences
 from hostd.ids import ImageId
@@ -127,6 +130,22 @@ def test_layout_that_tar_packed_as_a_directory_is_an_image_unless_told(daemon, l
     assert image == hostctl(daemon, "image", "import", str(layout)).split()[0]
     files = hostctl(daemon, "image", "import", f"{tmp_path}/layout.tgz", "--files").split()[0]
     assert tree_of(daemon, files).lookup(b"/index.json") is not None
+
+
+def test_large_bill_of_materials_beside_an_image_is_passed_over(daemon, layout, tmp_path):
+    copy = shutil.copytree(layout, tmp_path / "oci")
+    text = json.dumps({"packages": "x" * MANIFEST_BYTES_MAX}).encode()
+    (copy / "blobs/sha256" / hashlib.sha256(text).hexdigest()).write_bytes(text)
+    with_it, without = (hostctl(daemon, "image", "import", str(each)) for each in (copy, layout))
+    assert with_it.split()[0] == without.split()[0]
+
+
+def test_ranges_of_ports_are_exported_one_by_one(daemon, tmp_path):
+    (tmp_path / "Dockerfile").write_text("FROM scratch\nCOPY Dockerfile /\nEXPOSE 80-81/UDP 9\n")
+    hostctl(daemon, "build", str(tmp_path), "--name", "ports")
+    hostctl(daemon, "image", "export", "ports", str(tmp_path / "out.tar"))
+    found = json.loads(run("skopeo", "inspect", "--config", f"docker-archive:{tmp_path}/out.tar"))
+    assert sorted(found["config"]["ExposedPorts"]) == ["80/udp", "81/udp", "9/tcp"]
 
 
 def test_docker_archive_with_a_changed_file_is_refused(daemon, layout, tmp_path):
