@@ -21,6 +21,8 @@ from hostd.memory import PIECE_BYTES
 BLOCK = 512
 EXTENSION_BYTES_MAX = 1 << 20
 """Of one pax header or long name; extended attributes are the largest that is in there."""
+RECORDS_MAX = 1_000
+"""pax records that hold for one member. Global ones hold for all, and are looked at for each."""
 _XATTR = b"SCHILY.xattr."
 _USTAR = struct.Struct("100s8s8s8s12s12s8sB100s6s")
 """Name, mode, uid, gid, size, mtime, checksum, kind, target, magic."""
@@ -84,6 +86,8 @@ class Reader:
             if member.kind in b"xg":
                 records = _records(self._extension(member))
                 (extended if member.kind == ord("x") else common).update(records)
+                if len(extended) + len(common) > RECORDS_MAX:
+                    raise InvalidError(f"archive has more than {RECORDS_MAX:,} pax records at once")
             elif member.kind in b"LK":
                 name = b"path" if member.kind == ord("L") else b"linkpath"
                 extended[name] = self._extension(member).rstrip(b"\0")
@@ -169,7 +173,7 @@ class Reader:
         return self._exactly(BLOCK)
 
     def _extension(self, member: Member) -> bytes:
-        if member.size > EXTENSION_BYTES_MAX:
+        if not 0 <= member.size <= EXTENSION_BYTES_MAX:
             raise InvalidError(f"archive has a header of {member.size} bytes")
         data = self._exactly(member.size)
         self._skip(-member.size % BLOCK)
@@ -267,7 +271,7 @@ def _records(data: bytes) -> dict[bytes, bytes]:
         length = int(data[at:space]) if space > 0 and data[at:space].isdigit() else 0
         end = at + length
         key, equals, value = data[space + 1 : end - 1].partition(b"=")
-        if length <= space - at or end > len(data) or data[end - 1 : end] != b"\n" or not equals:
+        if not at < space < end <= len(data) or data[end - 1 : end] != b"\n" or not equals:
             raise InvalidError("archive is damaged: a pax header cannot be read")
         if key in (b"GNU.sparse.offset", b"GNU.sparse.numbytes"):  # Form 0.0 repeats them.
             parts.append(value)

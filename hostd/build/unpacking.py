@@ -236,6 +236,6 @@ def _attributes(member: tar.Member) -> dict[str, Any]:
         for name, value in member.xattrs.items()
         if name.startswith(_KEPT_XATTRS) and not name.startswith(_OVERLAY_XATTRS)
     }
-    # The index has no times before 1970.
-    mtime_ns = max(member.mtime_ns, 0)
+    # The index has no times before 1970, and the kernel's end in 2262.
+    mtime_ns = min(max(member.mtime_ns, 0), 2**63 - 1)
     return {"uid": member.uid, "gid": member.gid, "mtime_ns": mtime_ns, "xattrs": xattrs}

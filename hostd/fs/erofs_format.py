@@ -125,7 +125,10 @@ def xattr_area(node: Node) -> bytes:
 
 def _xattr_count(length: int) -> int:
     """``i_xattr_icount`` of an attribute area of so many bytes, header included."""
-    return (length - len(XATTR_HEADER)) // 4 + 1 if length else 0
+    count = (length - len(XATTR_HEADER)) // 4 + 1 if length else 0
+    if count > 0xFFFF:
+        raise InvalidError(f"{length} bytes of attributes of one file do not fit an index")
+    return count
 
 
 def inode_bytes(

@@ -16,7 +16,8 @@ from hostd.build import compression
 from hostd.build.tar import END, Member, Reader, header, padded
 from hostd.build.unpacking import unpack
 from hostd.errors import InvalidError
-from hostd.fs import CAS, Tree, merge_layer
+from hostd.fs import CAS, ImageStore, Tree, merge_layer
+from hostd.model import ImageConfig
 
 PACKERS = {
     "plain": bytes,
@@ -214,6 +215,9 @@ def test_attributes_of_overlayfs_are_left_out(cas):
         (raw(b"a/b") + raw(b"a/" + b"n" * 256), "no path of an image"),
         (header(Member(name=b"x", kind=b"x"[0], size=1 << 30)), "a header of"),
         (header(Member(name=b"x", kind=b"x"[0], size=9)) + padded(b"9 path=ab"), "pax header"),
+        (raw(b"x", b"x"[0], b"9 path=a\n9_path=b\n"), "pax header"),
+        (header(Member(name=b"x", kind=b"L"[0], size=-2_000)), "a header of"),
+        (raw(b"x", b"g"[0], b"".join(b"10 k%04d=\n" % n for n in range(1_001))), "pax records"),
         (header(Member(name=b"x", kind=b"S"[0], size=1)), "sparse file"),
         (holed(b"ab", size="9", map="4,1,0,1"), "sparse file"),
         (holed(b"ab", size="9", map="8,2"), "sparse file"),
@@ -247,6 +251,18 @@ def test_thousandfold_expansion_is_refused(cas, packer, monkeypatch):
     packed = PACKERS[packer](archive(entry("zeros", bytes(8 << 20))))
     with pytest.raises(InvalidError, match="more than 250-fold"):
         unpack(pieces(packed, 1000), cas)
+
+
+def test_what_an_index_cannot_hold_is_cut_to_fit_or_refused(cas, tmp_path):
+    def saved(data):
+        images = ImageStore(cas, tmp_path / "images")
+        return images.tree(
+            images.save(merge_layer(Tree(), unpack([data], cas).tree), ImageConfig())
+        )
+
+    assert saved(raw(b"x", mtime_ns=10**40)).lookup(b"/x").mtime_ns == 2**63 - 1
+    with pytest.raises(InvalidError, match="do not fit an index"):
+        saved(raw(b"x", xattrs={b"user.%d" % n: bytes(60_000) for n in range(5)}))
 
 
 def test_last_padding_may_lack(cas):
