@@ -9,6 +9,8 @@ Wall and processor time, the latter with hostd-fs's: only that tells something o
 ``control`` is the plain directory once more: its ratio would be 1 on a machine without noise.
 ``per_user_s`` divides by the imports' time in user mode, which is the same work on every way: it
 takes out the machine's speed, but also what a way might cost in the processor's caches.
+``stolen_share`` is the part of the time that this machine wanted a core and its hypervisor gave
+none. When it is high, waking another core is slow: compare with a run under ``taskset -c 0``.
 """
 
 from __future__ import annotations
@@ -34,6 +36,8 @@ from dataclasses import dataclass, field
 from itertools import cycle, islice
 from pathlib import Path
 from typing import Protocol
+
+import psutil
 
 from benchmarks.measure import daemon, ratio, report, summary, timed
 from hostd.fs import CAS, Fetcher, FileSystem, ImageStore
@@ -306,8 +310,12 @@ def main() -> None:
     runs += [("cold_disk", True, 0)] if options.cold else []
     runs += [("at_once", False, options.together)] if options.together else []
     for name, cold, together in runs:
+        before = psutil.cpu_times()
         found = asyncio.run(compare(image, options.rounds, cold=cold, together=together))
-        figures[name] = figures_of(found)
+        after = psutil.cpu_times()
+        stolen_s = after.steal - before.steal
+        used_s = after.user + after.system - before.user - before.system
+        figures[name] = {**figures_of(found), "stolen_share": ratio(stolen_s, stolen_s + used_s)}
     bars = {
         "erofs_vs_plain_new_wall": "<= 1.03; cold disk <= 1.0",
         "fuse_vs_plain_new_wall": "<= 1.4",
