@@ -30,6 +30,7 @@ _FLAGS: dict[str, frozenset[str]] = {
     "HEALTHCHECK": frozenset({"interval", "timeout", "start-period", "start-interval", "retries"}),
 }
 _REPEATED_FLAGS = frozenset({"mount", "exclude"})
+_BOOLEAN_FLAGS = frozenset({"link", "parents", "keep-git-dir", "unpack"})
 _LATER_FLAGS: dict[str, frozenset[str]] = {
     "RUN": frozenset({"device"}),
 }
@@ -210,6 +211,11 @@ def _flags(
         if found[1] not in known:
             raise _unknown_flag(keyword, found[1], line, offset)
         value = line.text[found.end() : end] if found[2] else None
+        if value is not None and found[1] in _BOOLEAN_FLAGS:
+            if value.lower() not in ("true", "false"):
+                text = f"expecting boolean value for flag {found[1]}, not: {value[:40]}"
+                raise line.problem(text, offset=offset, hint="write true or false")
+            value = value.lower()
         is_repeated = any(flag.name == found[1] for flag in flags)
         if is_repeated and found[1] not in _REPEATED_FLAGS:
             raise line.problem(f"flag --{found[1]} stands twice", offset=offset)

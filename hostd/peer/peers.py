@@ -215,7 +215,7 @@ class Peers:
             watcher(host_id, True)
 
     def lately_lost(self, within_s: float) -> list[HostId]:
-        """Hosts that are not connected, but were within this time, or have been known no longer."""
+        """Hosts that have been away for less than this; a new one counts from when it is known."""
         since_s = time.monotonic() - within_s
         away = self._addresses.keys() - self._connections.keys()
         return sorted(host_id for host_id in away if self._away_since_s[host_id] > since_s)

@@ -57,9 +57,11 @@ def test_build_args_win_over_defaults_and_unused_ones_warn():
 
 
 def test_link_is_a_flag_that_changes_the_key():
-    flags = ("", "--link=false", "--link", "--link=true")
+    flags = ("", "--link=False", "--link", "--link=true")
     keys = [layer_keys("base", plan(f"FROM x\nCOPY {flag} a.txt /"))[-1] for flag in flags]
     assert keys[0] == keys[1] != keys[2] == keys[3]
+    with pytest.raises(DockerfileError, match="expecting boolean value for flag link, not: maybe"):
+        plan("FROM x\nCOPY --link=maybe a.txt /")
 
 
 def test_arg_is_not_part_of_the_image():
