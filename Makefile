@@ -11,11 +11,13 @@ PYTEST := $(PYTHON) -m pytest -q
 STRICT := HOSTD_TEST_STRICT=1
 # Tests start hundreds of daemons and clients; without bytecode each would compile all of hostd.
 unexport PYTHONDONTWRITEBYTECODE
-SHELL_FILES := install.sh $(wildcard scripts/*.sh)
+SHELL_FILES := install.sh .ci/run $(shell find hostd scripts tests benchmarks examples -name '*.sh')
 BENCHMARKS := $(filter-out arrays distance measure functions docker_engine peer_calls,$(basename $(notdir $(wildcard benchmarks/*.py))))
-FORMATTED := hostd tests benchmarks scripts
+FORMATTED := hostd tests benchmarks scripts examples
+# What `make test` leaves to `make test-slow` and `make test-vm`.
+QUICK := not long and not vm
 
-.PHONY: help setup demo test test-fast fuzz test-root test-cluster soak sim mutants bench screenshots fmt lint type house check clean
+.PHONY: help setup demo bundle test test-fast fuzz test-root test-cluster test-slow test-vm soak sim mutants bench screenshots fmt lint type house check clean
 
 help: ## This list
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/\1\t\2/p' Makefile | expand -t 16
@@ -33,19 +35,28 @@ $(TEST_READY): $(READY)
 demo: $(READY) ## The main job on this machine: a daemon, an image, a sweep, where the time went
 	sh scripts/demo.sh
 
-test: test-fast test-root test-cluster ## All tests
+bundle: $(READY) ## One archive that runs on any host, and its install.sh
+	$(PYTHON) -m scripts.bundle
+
+test: test-fast test-root test-cluster ## All tests but those of test-slow and test-vm
 
 test-fast: $(TEST_READY) ## Tests that need neither root nor network
-	$(STRICT) $(PYTEST) -n auto --maxprocesses 4 -m "not root and not cluster"
+	$(STRICT) $(PYTEST) -n auto --maxprocesses 4 -m "not root and not cluster and $(QUICK)"
 
 fuzz: $(READY) ## Property tests with new random examples
 	HOSTD_TEST_FUZZ=1 $(PYTEST) tests/property
 
 test-root: $(TEST_READY) ## Tests with real runc, mounts and FUSE
-	$(STRICT) $(PYTEST) -m "root and not cluster"
+	$(STRICT) $(PYTEST) -m "root and not cluster and $(QUICK)"
 
 test-cluster: $(TEST_READY) ## Tests with daemons in network namespaces
-	$(STRICT) $(PYTEST) -m cluster
+	$(STRICT) $(PYTEST) -m "cluster and $(QUICK)"
+
+test-slow: $(TEST_READY) ## Long tests: the nemesis, repeated passes of the UI, comparisons with other tools
+	$(STRICT) $(PYTEST) -m "long and not vm"
+
+test-vm: $(TEST_READY) ## From the piped install.sh to a job, in virtual machines
+	$(STRICT) $(PYTEST) -m vm --timeout=0 -s
 
 soak: $(TEST_READY) ## Real clusters under load and faults: MINUTES=10, HOSTS=3 or 5, SEED=1
 	HOSTD_SOAK_MINUTES=$(or $(MINUTES),10) HOSTD_SOAK_HOSTS=$(or $(HOSTS),3) HOSTD_SOAK_SEED=$(or $(SEED),1) \
@@ -72,7 +83,7 @@ lint: $(READY) ## Style, import ladder, shell scripts
 	$(VENV)/bin/ruff check $(FORMATTED)
 	$(VENV)/bin/ruff format --check $(FORMATTED)
 	$(VENV)/bin/lint-imports
-	@if command -v shellcheck >/dev/null; then shellcheck $(SHELL_FILES); else echo "shellcheck is not installed: shell scripts were not checked"; fi
+	$(VENV)/bin/shellcheck $(SHELL_FILES)
 
 type: $(READY) ## mypy --strict
 	$(VENV)/bin/mypy
