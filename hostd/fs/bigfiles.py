@@ -20,6 +20,7 @@ from typing import Final
 
 from blake3 import blake3
 
+from hostd import compat
 from hostd.errors import Error
 from hostd.fs.cas import CAS
 from hostd.fs.chunks import CHUNK_BYTES, ChunkStore
@@ -240,7 +241,7 @@ def _read_cached(descriptor: int, size: int, offset: int) -> memoryview:
     """What the page cache has of this range; short or empty when the disk is needed."""
     buffer = _reply[:size] if size <= REPLY_BYTES else memoryview(bytearray(size))
     try:
-        count = os.preadv(descriptor, [buffer], offset, os.RWF_NOWAIT)
+        count = compat.read_cached(descriptor, buffer, offset)
     except OSError as error:
         # EOPNOTSUPP: this file system cannot say; the thread will read.
         if error.errno not in (errno.EAGAIN, errno.EOPNOTSUPP):

@@ -34,6 +34,7 @@ from typing import Final
 
 from blake3 import blake3
 
+from hostd import compat
 from hostd.errors import BlobCorruptError, BlobMissingError
 from hostd.fs.durable import storage_errors, sync_directory, syncfs
 from hostd.fs.recent import Recent
@@ -235,7 +236,7 @@ class CAS:
         """
         fd = self._open(name)
         try:
-            return os.preadv(fd, [bytearray(1)], 0, os.RWF_NOWAIT) == 1
+            return compat.read_cached(fd, bytearray(1), 0) == 1
         except OSError:
             return False
         finally:

@@ -17,6 +17,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from hostd import compat
 from hostd.log import get_logger
 
 log = get_logger(__name__)
@@ -45,7 +46,7 @@ def find(pid_file: Path, run_dir: Path) -> Leftover | None:
     """The hostd-fs of this run directory, if it runs; one without a connection is killed."""
     try:
         pid = int(pid_file.read_text())
-        pidfd = os.pidfd_open(pid)
+        pidfd = compat.pidfd_open(pid)
     except (OSError, ValueError):
         return None
     command = _command(pid)
@@ -65,7 +66,7 @@ def find(pid_file: Path, run_dir: Path) -> Leftover | None:
 def kill(pidfd: int) -> None:
     """Kill a process that may not be our child, and wait until it has ended."""
     with contextlib.suppress(ProcessLookupError):
-        signal.pidfd_send_signal(pidfd, signal.SIGKILL)
+        compat.pidfd_send_signal(pidfd, signal.SIGKILL)
     poll = select.poll()  # select(2) takes no descriptor above 1,023.
     poll.register(pidfd, select.POLLIN)
     poll.poll(KILL_TIMEOUT_S * 1000)

@@ -40,6 +40,7 @@ import msgspec
 from blake3 import blake3
 
 import hostd
+from hostd import compat
 from hostd.errors import BlobMissingError, ContainerStartError, Error
 from hostd.fs import control, leftover
 from hostd.fs.fusemount import FuseMount
@@ -247,7 +248,7 @@ class Supervisor:
             await self._in_thread(self._mount.open)
         # Inline, a millisecond: a thread could start it just when this task is cancelled.
         child = self._popen()
-        server = self._supervise(child.pid, os.pidfd_open(child.pid), child)
+        server = self._supervise(child.pid, compat.pidfd_open(child.pid), child)
         try:
             async with asyncio.timeout(READY_TIMEOUT_S):
                 await self._prepare(server)
@@ -356,7 +357,7 @@ class Supervisor:
         """
         self._ready.clear()
         if not server.ended.is_set():
-            signal.pidfd_send_signal(server.pidfd, signal.SIGKILL)
+            compat.pidfd_send_signal(server.pidfd, signal.SIGKILL)
             await server.ended.wait()
         if server.writer is not None:
             server.writer.close()

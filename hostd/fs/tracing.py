@@ -20,6 +20,7 @@ from dataclasses import dataclass, field
 from itertools import count
 from typing import Final, Protocol, TypeVar
 
+from hostd import compat
 from hostd.errors import Error
 from hostd.fs.chunks import BIG_BLOB_MIN
 from hostd.fs.fetch import Fetcher
@@ -233,7 +234,7 @@ class Tracer:
         except FileNotFoundError:
             return False
         try:
-            return os.preadv(fd, [bytearray(1)], 0, os.RWF_NOWAIT) == 0
+            return compat.read_cached(fd, bytearray(1), 0) == 0
         except OSError:
             return True
         finally:

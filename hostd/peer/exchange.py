@@ -26,6 +26,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 import msgspec
 
+from hostd import compat
 from hostd.errors import BlobMissingError, ConnectionError, Error, NotFoundError
 from hostd.fs.chunks import BIG_BLOB_MIN, CHUNK_BYTES
 from hostd.fs.sources import BATCH_BLOBS_MAX, Bytes, Sink
@@ -488,7 +489,7 @@ def _read_cached(file: int, length: int, offset: int) -> bytes:
     """What the page cache has of it, without waiting for a disk; empty when that is nothing."""
     buffer = bytearray(length)
     try:
-        size = os.preadv(file, [buffer], offset, os.RWF_NOWAIT)
+        size = compat.read_cached(file, buffer, offset)
     except OSError:  # EAGAIN: not cached. EOPNOTSUPP: not on this file system.
         return b""
     return bytes(memoryview(buffer)[:size])

@@ -3,7 +3,8 @@
 ``shim_program.py SECONDS``, with a listening socket as standard input. Only its parent can keep
 the exit status of a process, and pipes and terminals close with their last descriptor. So this
 process starts the commands, leaves them as zombies until the daemon has seen their end, and holds
-copies of descriptors. No output passes through it. Standard library only.
+copies of descriptors. No output passes through it. Standard library and
+``hostd.compat`` only.
 
 Each message is a JSON array with descriptors. An upgraded daemon talks to the old shim, so they
 never change their meaning.
@@ -28,6 +29,9 @@ import signal
 import socket
 import sys
 from pathlib import Path
+
+sys.path.append(str(Path(__file__).parents[2]))  # The shim starts without site-packages.
+from hostd import compat
 
 MESSAGE_BYTES_MAX = 65_536
 DESCRIPTORS_MAX = 8
@@ -103,16 +107,13 @@ class Holdings:
         for _, fds in self.held.values():
             for fd in fds:
                 with contextlib.suppress(OSError):  # Most are something else.
-                    signal.pidfd_send_signal(fd, signal.SIGKILL)
+                    compat.pidfd_send_signal(fd, signal.SIGKILL)
 
 
 def _spawn(args: list[str], env: dict[str, str], stdio: list[int]) -> int:
-    actions = [(os.POSIX_SPAWN_DUP2, fd, target) for target, fd in enumerate(stdio)]
     ignored = (signal.SIGPIPE, signal.SIGXFSZ)
     try:
-        return os.posix_spawnp(
-            args[0], args, env, file_actions=actions, setsid=True, setsigdef=ignored
-        )
+        return compat.spawn_in_session(args[0], args, env=env, stdio=stdio, default_signals=ignored)
     except OSError as error:
         return -(error.errno or 1)
 

@@ -17,12 +17,13 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from hostd import compat
 from hostd.runtime import syscalls
 
 GROUP_POLL_S = 0.002
 """Between looks at a killed group; its members end within some milliseconds."""
 
-DEVNULL = -1
+DEVNULL = compat.DEVNULL
 """Stands for /dev/null as a standard descriptor."""
 
 PIDFD_INFO = struct.Struct("Q52xi")
@@ -53,20 +54,12 @@ def spawn(
     Raises:
         OSError: it cannot be executed.
     """
-    actions: list[tuple[object, ...]] = []
-    for target, fd in enumerate((stdio.stdin, stdio.stdout, stdio.stderr)):
-        if fd == DEVNULL:
-            actions.append((os.POSIX_SPAWN_OPEN, target, "/dev/null", os.O_RDWR, 0))
-        else:
-            actions.append((os.POSIX_SPAWN_DUP2, fd, target))
-    pid = os.posix_spawn(
+    pid = compat.spawn_in_session(
         executable or args[0],
-        list(args),
-        dict(env),
-        file_actions=actions,
-        setsid=True,
-        setsigmask=[],
-        setsigdef=_DEFAULT_SIGNALS,
+        args,
+        env=env,
+        stdio=(stdio.stdin, stdio.stdout, stdio.stderr),
+        default_signals=_DEFAULT_SIGNALS,
     )
     return Process(pid)
 
@@ -79,7 +72,7 @@ class Process:
 
     def __init__(self, pid: int) -> None:
         self.pid = pid
-        self._pidfd = os.pidfd_open(pid)
+        self._pidfd = compat.pidfd_open(pid)
         self._exited: asyncio.Future[int] | None = None
         self.peak_rss_bytes = 0
 
@@ -128,7 +121,7 @@ class Process:
         """Send a signal; nothing happens when it has ended. Never hits another process."""
         if self._pidfd >= 0:
             with contextlib.suppress(ProcessLookupError):
-                signal.pidfd_send_signal(self._pidfd, number)
+                compat.pidfd_send_signal(self._pidfd, number)
 
 
 def _status_of_stranger(pid: int, pidfd: int) -> int:

@@ -12,6 +12,7 @@ import struct
 
 import msgspec
 
+from hostd import compat
 from hostd.sandbox.spool import BYTES_MAX
 
 _HEADER = struct.Struct("<QQ?i")
@@ -32,7 +33,7 @@ class Command(msgspec.Struct, frozen=True, kw_only=True):
 
 def memory_file(data: bytes, at: int = 0) -> int:
     """The descriptor of a file without a name that has these bytes."""
-    fd = os.memfd_create("hostd-sandbox", os.MFD_CLOEXEC)
+    fd = compat.memfd_create("hostd-sandbox")
     os.pwrite(fd, data, at)
     return fd
 

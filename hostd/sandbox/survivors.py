@@ -15,6 +15,7 @@ from pathlib import Path
 
 import msgspec
 
+from hostd import compat
 from hostd.ids import HostId, ImageId
 from hostd.log import get_logger
 from hostd.model import ImageConfig, SandboxRequest
@@ -56,7 +57,7 @@ def keep(shim: Shim, kept: KeptSandbox) -> None:
     """Let the next daemon find a sandbox whose container runs."""
     fds = [memory_file(msgspec.msgpack.encode(kept, enc_hook=os.fspath))]
     try:
-        fds.append(os.pidfd_open(kept.container.pid))
+        fds.append(compat.pidfd_open(kept.container.pid))
         shim.hold(kept.container.id, fds)
     except ProcessLookupError:
         pass  # It has just ended.

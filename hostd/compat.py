@@ -1,0 +1,131 @@
+"""Linux system calls that a Python built against old headers lacks, made through the C library.
+
+conda-forge's Python, which the bundle has and many labs use, is built for glibc 2.17. The machine
+that runs it has the calls all the same. Every interpreter takes this way, so that there is one way
+to test. Standard library only: the shim imports it.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import os
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import ExitStack
+
+DEVNULL = -1
+"""Stands for /dev/null as a standard descriptor of ``spawn_in_session``."""
+
+# The same numbers on every architecture (asm-generic/unistd.h).
+_PIDFD_SEND_SIGNAL, _PIDFD_OPEN = 424, 434
+_MFD_CLOEXEC = 1
+_RWF_NOWAIT = 8
+_SPAWN_SETSIGDEF, _SPAWN_SETSIGMASK, _SPAWN_SETSID = 0x04, 0x08, 0x80
+_Opaque = ctypes.c_long * 128
+"""Room for a posix_spawnattr_t, a posix_spawn_file_actions_t or a sigset_t: at most 336 bytes."""
+
+_libc = ctypes.CDLL(None, use_errno=True)
+_libc.syscall.restype = ctypes.c_long
+_libc.copy_file_range.restype = ctypes.c_ssize_t
+_libc.preadv2.restype = ctypes.c_ssize_t
+
+
+def _checked(result: int) -> int:
+    if result < 0:
+        number = ctypes.get_errno()
+        raise OSError(number, os.strerror(number))
+    return result
+
+
+def _syscall(*numbers: int) -> int:
+    return _checked(_libc.syscall(*map(ctypes.c_long, numbers)))
+
+
+def pidfd_open(pid: int) -> int:
+    """A descriptor of a process, closed on exec: pidfd_open(2)."""
+    return _syscall(_PIDFD_OPEN, pid, 0)
+
+
+def pidfd_send_signal(pidfd: int, number: int) -> None:
+    """Send a signal to the process of a descriptor: pidfd_send_signal(2)."""
+    _syscall(_PIDFD_SEND_SIGNAL, pidfd, number, 0, 0)
+
+
+def memfd_create(name: str) -> int:
+    """A descriptor of a new file in memory, closed on exec: memfd_create(2)."""
+    return _checked(_libc.memfd_create(name.encode(), _MFD_CLOEXEC))
+
+
+def copy_file_range(source: int, target: int, *, offset: int, count: int) -> int:
+    """Copy up to ``count`` bytes to the same offset of another file; returns how many."""
+    read_at, write_at = (ctypes.byref(ctypes.c_int64(offset)) for _ in range(2))
+    size = ctypes.c_size_t(count)
+    return _checked(_libc.copy_file_range(source, read_at, target, write_at, size, 0))
+
+
+def read_cached(fd: int, buffer: bytearray | memoryview, offset: int) -> int:
+    """Read what the page cache has, without waiting for the disk; returns how many bytes.
+
+    Raises:
+        OSError: EAGAIN, the first byte is not cached; EOPNOTSUPP, the file system cannot say.
+    """
+    if not buffer:
+        return 0
+    iovec = (ctypes.c_size_t * 2)(ctypes.addressof(ctypes.c_char.from_buffer(buffer)), len(buffer))
+    return _checked(_libc.preadv2(fd, iovec, 1, ctypes.c_int64(offset), _RWF_NOWAIT))
+
+
+def spawn_in_session(
+    program: str,
+    args: Sequence[str],
+    *,
+    env: Mapping[str, str],
+    stdio: Sequence[int],
+    default_signals: Collection[int],
+) -> int:
+    """Start a program as the leader of a new session, with no signal blocked; returns its pid.
+
+    Args:
+        program: a path, or a name to look for in this process's PATH.
+        stdio: the descriptors that become 0, 1 and 2.
+        default_signals: those that the program must not inherit as ignored.
+
+    Raises:
+        OSError: it cannot be executed.
+        ValueError: an argument or a variable has a null byte.
+    """
+    argv = _strings(args)
+    envp = _strings([f"{name}={value}" for name, value in env.items()])
+    actions, attributes, signals, pid = _Opaque(), _Opaque(), _Opaque(), ctypes.c_int()
+
+    def check(number: int) -> None:
+        if number:
+            raise OSError(number, os.strerror(number), program)
+
+    with ExitStack() as stack:
+        check(_libc.posix_spawn_file_actions_init(actions))
+        stack.callback(_libc.posix_spawn_file_actions_destroy, actions)
+        for target, fd in enumerate(stdio):
+            if fd == DEVNULL:
+                add_open = _libc.posix_spawn_file_actions_addopen
+                check(add_open(actions, target, b"/dev/null", os.O_RDWR, 0))
+            else:
+                check(_libc.posix_spawn_file_actions_adddup2(actions, fd, target))
+        check(_libc.posix_spawnattr_init(attributes))
+        stack.callback(_libc.posix_spawnattr_destroy, attributes)
+        check(_libc.posix_spawnattr_setsigmask(attributes, signals))
+        for number in default_signals:
+            _checked(_libc.sigaddset(signals, number))
+        check(_libc.posix_spawnattr_setsigdefault(attributes, signals))
+        flags = ctypes.c_short(_SPAWN_SETSID | _SPAWN_SETSIGMASK | _SPAWN_SETSIGDEF)
+        check(_libc.posix_spawnattr_setflags(attributes, flags))
+        path = os.fsencode(program)
+        check(_libc.posix_spawnp(ctypes.byref(pid), path, actions, attributes, argv, envp))
+    return pid.value
+
+
+def _strings(texts: Sequence[str]) -> ctypes.Array[ctypes.c_char_p]:
+    """An array of C strings that ends with a null pointer."""
+    encoded = [os.fsencode(text) for text in texts]
+    if any(b"\0" in each for each in encoded):
+        raise ValueError("embedded null byte")
+    return (ctypes.c_char_p * (len(encoded) + 1))(*encoded)
