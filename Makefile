@@ -35,8 +35,8 @@ $(TEST_READY): $(READY)
 demo: $(READY) ## The main job on this machine: a daemon, an image, a sweep, where the time went
 	sh scripts/demo.sh
 
-bundle: $(READY) ## One archive that runs on any host, and its install.sh
-	$(PYTHON) -m scripts.bundle
+bundle: $(READY) ## One archive that runs on any host, and its install.sh: URL=where both will be served
+	$(PYTHON) -m scripts.bundle $(if $(URL),--url '$(URL)')
 
 test: test-fast test-root test-cluster ## All tests but those of test-slow and test-vm
 
@@ -95,5 +95,5 @@ check: fmt lint type test-fast ## What a commit must pass
 
 clean: ## Remove what setup, demo and tests made here
 	-sh scripts/demo.sh --sweep
-	rm -rf $(VENV) .demo .mypy_cache .ruff_cache .pytest_cache .import_linter_cache .hypothesis
+	rm -rf $(VENV) dist .demo .mypy_cache .ruff_cache .pytest_cache .import_linter_cache .hypothesis
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
