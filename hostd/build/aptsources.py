@@ -12,7 +12,7 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
-from urllib.parse import urlsplit
+from urllib.parse import unquote, urlsplit
 
 DEBIAN_KEYRING = "/usr/share/keyrings/debian-archive-keyring.gpg"
 _CODENAMES = ("buster", "bullseye", "bookworm", "trixie", "forky", "duke", "sid")
@@ -37,6 +37,14 @@ class AptSource:
     """An armoured key that stands in the source file itself."""
     is_trusted: bool = False
     """``trusted=yes``: taken without a signature."""
+    mirrors: str = ""
+    """The content of the file that a ``mirror+file:`` address names (apt-transport-mirror(1))."""
+
+    @property
+    def addresses(self) -> list[str]:
+        """Where the packages are: the source's address, or those in its file of mirrors."""
+        lines = [line.split() for line in self.mirrors.splitlines()]
+        return [words[0] for words in lines if words and words[0][0] != "#"] or [self.uri]
 
     def line(self, keyrings: Sequence[str]) -> str:
         """The source in one-line form, with these keyrings."""
@@ -60,6 +68,14 @@ def read_sources(etc_apt: Path) -> list[AptSource]:
         elif path.suffix == ".list":
             found += parse_lines(text)
     return found
+
+
+def with_mirrors(source: AptSource, root: Path) -> AptSource:
+    """The source with the content of its file of mirrors, if it names one."""
+    scheme, _, path = source.uri.partition(":")
+    if scheme not in ("mirror+file", "mirror+copy"):
+        return source
+    return replace(source, mirrors=_read(root / unquote(path).strip("/")))
 
 
 def _read(path: Path) -> str:
@@ -150,7 +166,8 @@ def is_debian(source: AptSource) -> bool:
     if _release(source) in _ALIASES:
         return False
     is_security = source.suite.endswith(("-security", "/updates"))
-    return is_security or _last_name(source.uri) in ("debian", "debian-security")
+    names = {_last_name(address) for address in source.addresses}
+    return is_security or not names.isdisjoint(("debian", "debian-security"))
 
 
 def _last_name(uri: str) -> str:

@@ -1,27 +1,32 @@
-"""The base image: Debian's minimal system with Python, made from packages without a registry.
+"""The base image: Debian's minimal system with Python and a C compiler, made without a registry.
 
-mmdebstrap installs into a directory of the data disk, from the archives that this host's apt uses.
-The directory is ingested and then cleaned as a tree: whatever the site or the moment left in it is
+It comes from the bundle (``base_archive.py``). On a host without one, mmdebstrap installs it into a
+directory of the data disk, from the archives that this host's apt uses, else from Debian's own. The
+directory is ingested and then cleaned as a tree: whatever the site or the moment left in it is
 taken out (source list, resolver, host name, options for apt, logs, times), so that the same
-packages give the same image everywhere. It takes 20 s, once per set of packages and sources.
+packages give the same image everywhere.
 """
 
 from __future__ import annotations
 
 import asyncio
+import os
 import platform
-import re
+import shlex
 import shutil
-from asyncio.subprocess import DEVNULL, PIPE, STDOUT, Process
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from dataclasses import replace
 from pathlib import Path
 
 from blake3 import blake3
 
+from hostd.build import aptsources, base_apt, base_archive, mmdebstrap
 from hostd.build import site as site_settings
+from hostd.build.aptsources import AptSource
 from hostd.build.site import Site
 from hostd.build.steps import DEFAULT_PATH
-from hostd.errors import ImageBuildError, InvalidError
+from hostd.config import BuildConfig
+from hostd.errors import Error, ImageBuildError, InvalidError
 from hostd.fs import (
     CAS,
     Node,
@@ -41,8 +46,12 @@ PYTHON = "3.11"
 """The release's own interpreter."""
 NAMES = frozenset({"debian_slim", "debian:bookworm-slim", "debian:bookworm", "debian:12-slim"})
 """What a recipe may call this image."""
-PACKAGES = ("ca-certificates", "python3", "python3-pip", "python3-venv", "python-is-python3")
-VERSION = 2
+PACKAGES = (
+    *("ca-certificates", "python3", "python3-pip", "python3-venv", "python-is-python3"),
+    # Source packages compile when they are installed, Triton when a kernel first runs.
+    *("gcc", "g++", "make", "python3-dev"),
+)
+VERSION = 3
 """Of what is done with the packages; a change makes every base image again."""
 CONFIG = ImageConfig(
     env={
@@ -53,21 +62,17 @@ CONFIG = ImageConfig(
     },
     cmd=("/bin/bash",),
 )
-TIMEOUT_S = 1_800.0
-"""Seen: 14 to 30 s. A slow mirror may take minutes."""
 EPOCH_S = 1_686_355_200
 """2023-06-10, the day of the release: time of every file that no package brought."""
-OUTPUT_TAIL = 20
-_READ_BYTES = 64 * 1024
 
-DEFAULT_SOURCES = b"# Empty: builds use the package sources of their site.\n"
-"""/etc/apt/sources.list of the image: while it is this, build steps have the site's instead."""
 _DPKG_OPTIONS = (
     "path-exclude=/usr/share/man/*",
     "path-exclude=/usr/share/info/*",
     "path-exclude=/usr/share/doc/*",
     "path-include=/usr/share/doc/*/copyright",
     "path-exclude=/usr/share/locale/*",
+    # As large as a compiler, and only for those who debug gcc itself.
+    "path-exclude=/usr/bin/*lto-dump*",
 )
 _APT_SLIM = b"""\
 // Packages are installed once and not kept: caches would only make layers larger.
@@ -75,10 +80,12 @@ Dir::Cache::pkgcache "";
 Dir::Cache::srcpkgcache "";
 DPkg::Post-Invoke { "rm -f /var/cache/apt/archives/*.deb || true"; };
 Acquire::Languages "none";
+Acquire::GzipIndexes "true";
 Apt::AutoRemove::SuggestsImportant "false";
 """
 _FILES: dict[bytes, Node] = {
-    b"/etc/apt/sources.list": small_file(DEFAULT_SOURCES),
+    b"/usr/local/bin/apt-get": small_file(base_apt.WRAPPER, 0o755),
+    b"/usr/local/bin/apt": symlink(b"apt-get"),
     b"/etc/apt/apt.conf.d/90slim": small_file(_APT_SLIM),
     b"/etc/dpkg/dpkg.cfg.d/90slim": small_file("".join(f"{o}\n" for o in _DPKG_OPTIONS).encode()),
     # Services must not start when a package is installed (Debian policy 9.3.3.1).
@@ -103,6 +110,9 @@ _REMOVED = (
     b"/var/lib/dpkg/statoverride-old",
     b"/var/lib/dpkg/lock",
     b"/var/lib/dpkg/lock-frontend",
+    b"/var/lib/apt/lists/lock",
+    b"/var/lib/apt/lists/partial",
+    b"/var/lib/apt/lists/auxfiles",
     b"/var/lib/dbus/machine-id",
     b"/var/cache/ldconfig/aux-cache",
 )
@@ -111,7 +121,6 @@ _EMPTIED = (
     b"/etc/apt/sources.list.d",
     b"/var/cache/apt",
     b"/var/cache/debconf",
-    b"/var/lib/apt/lists",
     b"/var/log",
 )
 """Directories that stay, with nothing in them."""
@@ -130,11 +139,52 @@ def check_python(version: str | None) -> None:
         )
 
 
-def recipe_key(site: Site) -> str:
-    """The key of the base image: its packages and where they come from, nothing else."""
-    sources = [[source.uri, source.suite, *source.components] for source in site.sources]
-    what = [str(VERSION), SUITE, platform.machine(), *PACKAGES, *map(str, sources)]
-    return blake3("\0".join(["hostd base", *what]).encode()).hexdigest()
+def read_site(config: BuildConfig) -> Site:
+    """The settings of this host, with its package sources for the base image. Blocking."""
+    return site_settings.gather(config, suite=SUITE, environ=os.environ, home=Path.home())
+
+
+def recipe_key() -> str:
+    """The key of the base image.
+
+    Where it comes from is no part of it: the first one that a cluster has is that of all its hosts,
+    whatever their mirrors and bundles are.
+    """
+    what = ["hostd base", str(VERSION), SUITE, platform.machine(), *PACKAGES]
+    return blake3("\0".join(what).encode()).hexdigest()
+
+
+def obstacle(config: BuildConfig) -> Error | None:
+    """Why this host could not get the base image, as far as that shows offline. Blocking."""
+    archive = base_archive.bundled()
+    if archive is not None:
+        return base_archive.obstacle(archive)
+    return _obstacle_to_making(read_site(config))
+
+
+def _obstacle_to_making(site: Site) -> Error | None:
+    way_out = "or install hostd from its bundle, which has the image"
+    if not mmdebstrap.is_installed():
+        return ImageBuildError(
+            "the base image cannot be made: mmdebstrap is not installed",
+            hint=f"apt-get install mmdebstrap debian-archive-keyring; {way_out}",
+        )
+    has_own_keys = all(each.is_trusted or each.key or each.signed_by for each in site.sources)
+    if not (site.sources and has_own_keys) and not Path(aptsources.DEBIAN_KEYRING).exists():
+        return ImageBuildError(
+            f"the base image cannot be made: {aptsources.DEBIAN_KEYRING} is missing",
+            hint=f"apt-get install debian-archive-keyring; {way_out}",
+        )
+    return None
+
+
+async def get_tree(site: Site, *, scratch: Path, cas: CAS, line: Callable[[str], None]) -> Tree:
+    """The tree of the bundle's base image, or else as ``make_tree``; its blobs are stored."""
+    archive = base_archive.bundled()
+    if archive is None:
+        return await make_tree(site, scratch=scratch, cas=cas, line=line)
+    line(f"unpacking {archive}")
+    return await asyncio.to_thread(base_archive.read, archive, cas)
 
 
 async def make_tree(site: Site, *, scratch: Path, cas: CAS, line: Callable[[str], None]) -> Tree:
@@ -145,128 +195,58 @@ async def make_tree(site: Site, *, scratch: Path, cas: CAS, line: Callable[[str]
         line: takes what mmdebstrap says.
 
     Raises:
-        ImageBuildError: no package source is known; mmdebstrap is missing, ended with an error, or
-            took too long.
+        ImageBuildError: mmdebstrap or Debian's keyring is missing; mmdebstrap ended with an error,
+            or took too long.
         StorageFullError: no space is left.
     """
-    if not site.sources:
-        raise ImageBuildError(
-            "the base image cannot be made: this host's apt names no archive of Debian",
-            hint="set build.mirror to the address of a Debian mirror",
-        )
+    if (error := _obstacle_to_making(site)) is not None:
+        raise error
     try:
-        target = await asyncio.to_thread(_prepare, site, scratch)
-        await _install(site, scratch, target, line)
-        return await asyncio.to_thread(_ingest, target, cas)
+        scratch.mkdir(mode=0o711, parents=True)
+        public = await mmdebstrap.default_sources(SUITE, scratch)
+        if not site.sources:
+            site = replace(site, sources=tuple(public), keyrings=((),) * len(public))
+        arguments = await asyncio.to_thread(_prepare, site, scratch)
+        env = {**mmdebstrap.proxies(site.env), "SOURCE_DATE_EPOCH": str(EPOCH_S)}
+        await mmdebstrap.install(arguments, scratch=scratch, env=env, line=line)
+        return await asyncio.to_thread(_ingest, scratch, public, cas)
     finally:
         await asyncio.to_thread(shutil.rmtree, scratch, ignore_errors=True)
 
 
-def _prepare(site: Site, scratch: Path) -> Path:
-    scratch.mkdir(mode=0o711, parents=True)
-    target = scratch / "root"
+def _prepare(site: Site, scratch: Path) -> list[str]:
+    """Write the files that mmdebstrap reads; its arguments."""
+    target, sources = scratch / "root", scratch / "sources.list"
     target.mkdir(mode=0o755)
     staged = site_settings.stage(site, scratch)
-    (scratch / "sources.list").write_text(site_settings.source_list(site, str(staged)))
-    (scratch / "tmp").mkdir()
-    return target
-
-
-async def _install(site: Site, scratch: Path, target: Path, line: Callable[[str], None]) -> None:
-    tail: list[str] = []
-
-    def keep(text: str) -> None:
-        tail.append(text)
-        del tail[:-OUTPUT_TAIL]
-        line(text)
-
-    process = await _start(site, scratch, target)
-    try:
-        async with asyncio.timeout(TIMEOUT_S):
-            await _read_lines(process, keep)
-            status = await process.wait()
-    except TimeoutError:
-        raise ImageBuildError(
-            f"mmdebstrap did not end within {TIMEOUT_S:.0f} s", output=tail
-        ) from None
-    finally:
-        if process.returncode is None:
-            process.kill()
-            await process.wait()
-    if status != 0:
-        raise ImageBuildError(
-            f"the base image cannot be made: mmdebstrap ended with status {status}",
-            hint="are the package sources of this host reachable? (build.mirror sets others)",
-            exit_code=status,
-            output=tail,
-        )
-
-
-async def _start(site: Site, scratch: Path, target: Path) -> Process:
-    program = shutil.which("mmdebstrap")
-    if program is None:
-        raise ImageBuildError(
-            "mmdebstrap is not installed", hint="apt-get install mmdebstrap makes base images"
-        )
-    # A PID namespace, so that killing this process ends whatever it started; a mount namespace, so
-    # that no mount of a half-made system is left.
-    isolation = ["unshare", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
-    # By a shell, because uvloop starts no process with a umask of its own.
-    isolation += ["sh", "-c", 'umask 022; exec "$@"', "sh"]
-    arguments = _arguments(site, scratch / site.digest())
-    return await asyncio.create_subprocess_exec(
-        *(*isolation, program, *arguments, SUITE, str(target), str(scratch / "sources.list")),
-        stdin=DEVNULL,
-        stdout=PIPE,
-        stderr=STDOUT,
-        env=_environment(site, scratch),
-        start_new_session=True,
-    )
-
-
-def _arguments(site: Site, staged: Path) -> list[str]:
-    arguments = ["--mode=root", "--variant=minbase", "--format=directory"]
-    arguments.append(f"--include={','.join(PACKAGES)}")
-    arguments += [f"--dpkgopt={option}" for option in _DPKG_OPTIONS]
+    has_keyring = Path(aptsources.DEBIAN_KEYRING).exists()
+    sources.write_text(site_settings.source_list(site, str(staged), has_keyring=has_keyring))
     options = [(k, v.replace(site_settings.SITE_DIR, str(staged))) for k, v in site.apt_options]
+    options += [("Acquire::Languages", "none"), ("Acquire::GzipIndexes", "true")]
     # The store's directory is closed to apt's own user.
-    options += [("Acquire::Languages", "none"), ("APT::Sandbox::User", "root")]
+    options.append(("APT::Sandbox::User", "root"))
     if site_settings.PASSWORDS_FILE in site.files:
         options.append(("Dir::Etc::netrc", str(staged / site_settings.PASSWORDS_FILE)))
-    return [*arguments, *(f'--aptopt={name} "{value}";' for name, value in options)]
+    return [
+        f"--include={','.join(PACKAGES)}",
+        *(f"--dpkgopt={option}" for option in _DPKG_OPTIONS),
+        *(f'--aptopt={name} "{value}";' for name, value in options),
+        f'--customize-hook=cp -r "$1/{base_apt.LISTS}" {shlex.quote(str(scratch / "lists"))}',
+        *(SUITE, str(target), str(sources)),
+    ]
 
 
-def _environment(site: Site, scratch: Path) -> dict[str, str]:
-    proxies = {name: value for name, value in site.env.items() if re.match(r"(?i)\w+_proxy$", name)}
-    return {
-        **proxies,
-        "PATH": DEFAULT_PATH,
-        "LC_ALL": "C.UTF-8",
-        "HOME": "/root",
-        "TMPDIR": str(scratch / "tmp"),
-        "DEBIAN_FRONTEND": "noninteractive",
-        "SOURCE_DATE_EPOCH": str(EPOCH_S),
-    }
+def _ingest(scratch: Path, public: Sequence[AptSource], cas: CAS) -> Tree:
+    base_apt.copy_lists(scratch / "lists", scratch / "root" / base_apt.LISTS, public)
+    return cleaned(ingest_directory(scratch / "root", cas, move=True), public)
 
 
-async def _read_lines(process: Process, line: Callable[[str], None]) -> None:
-    assert process.stdout is not None
-    rest = b""
-    while chunk := await process.stdout.read(_READ_BYTES):
-        *lines, rest = (rest + chunk).split(b"\n")
-        for each in lines:
-            line(each.decode("utf-8", "replace").rstrip("\r"))
-        rest = rest[-_READ_BYTES:]
-    if rest:
-        line(rest.decode("utf-8", "replace"))
+def cleaned(tree: Tree, public: Sequence[AptSource]) -> Tree:
+    """The installed system without traces of where and when it was installed.
 
-
-def _ingest(target: Path, cas: CAS) -> Tree:
-    return cleaned(ingest_directory(target, cas, move=True))
-
-
-def cleaned(tree: Tree) -> Tree:
-    """The installed system without traces of where and when it was installed."""
+    Args:
+        public: Debian's own archives, which become its package sources.
+    """
     layer = directory(implicit=True)
     for path in _REMOVED:
         place(layer, path, whiteout())
@@ -276,6 +256,7 @@ def cleaned(tree: Tree) -> Tree:
             place(layer, path, existing.replace(children={}, opaque=True))
     for path, node in _FILES.items():
         place(layer, path, node)
+    place(layer, b"/etc/apt/sources.list", small_file(base_apt.source_list(public)))
     newest_ns = _newest_package_time(tree)
     return Tree(_settled(merge_layer(tree, Tree(layer)).root, newest_ns, {}))
 

@@ -15,7 +15,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Protocol
 
-from hostd.build import base
+from hostd.build import base_apt
 from hostd.build.attachments import Attachments, Granted
 from hostd.build.caches import Caches
 from hostd.build.copying import CopyWork
@@ -336,7 +336,7 @@ def failure(step: PlannedStep, ended: ContainerExit, lines: Sequence[str]) -> Im
 
 def _has_default_sources(index: IndexReader) -> bool:
     nid = index.resolve(b"/etc/apt/sources.list")
-    return nid is not None and index.inline_data(nid) == base.DEFAULT_SOURCES
+    return nid is not None and base_apt.is_unchanged(index.inline_data(nid) or b"")
 
 
 def traces(before: Tree, upper: Path, targets: Iterable[bytes]) -> set[bytes]:

@@ -39,7 +39,7 @@ def hosts(site: Site) -> list[str]:
 def _hosts(site: Site) -> Iterator[str]:
     settings = [f"{name}={value}" for name, value in site.env.items() if _is_named(name)]
     settings += [f"{name}={value}" for name, value in site.apt_options]
-    settings += [source.uri for source in site.sources]
+    settings += [address for source in site.sources for address in source.addresses]
     settings.append(site.files.get(PIP_FILE, b"").decode("utf-8", "replace"))
     for text in settings:
         urls = [*_URL.findall(text), *(f"//{address}" for address in _PROXY.findall(text))]

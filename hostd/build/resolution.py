@@ -8,7 +8,6 @@ they are older than SITE_AGE_S, so that a changed proxy needs no restart.
 from __future__ import annotations
 
 import asyncio
-import os
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -19,7 +18,7 @@ from hostd.build.lines import problem
 from hostd.build.pulling import Puller, RemoteImage, credentials_for
 from hostd.build.recipe import BaseRequest
 from hostd.build.reference import Reference, parse_reference
-from hostd.build.site import Site, gather
+from hostd.build.site import Site
 from hostd.clock import Clock
 from hostd.config import BuildConfig
 from hostd.errors import Error, InvalidError, NotFoundError, RegistryError
@@ -90,7 +89,7 @@ class Bases:
             return self._site
 
     def _read_site(self) -> Site:
-        return gather(self._config, suite=base.SUITE, environ=os.environ, home=Path.home())
+        return base.read_site(self._config)
 
     async def find(self, request: BaseRequest, build: BuildRequest) -> FoundBase:
         """What a recipe starts from, as far as it is known without making anything.
@@ -169,8 +168,8 @@ class Bases:
         await self._store.propose(NameImage(name=base.name, image_id=image, at_us=at_us))
 
     async def find_debian(self) -> ImageId | None:
-        """The base image of Debian, if it was made from the packages of today's settings."""
-        return await self._layers.find(base.recipe_key(await self.site()))
+        """The base image of Debian, if the cluster has it."""
+        return await self._layers.find(base.recipe_key())
 
     async def make_debian(self, line: Callable[[str], None]) -> ImageId:
         """Make the base image, or wait for another build that makes it.
@@ -179,13 +178,13 @@ class Bases:
             ImageBuildError: it could not be made.
         """
         site = await self.site()
-        key = base.recipe_key(site)
+        key = base.recipe_key()
         async with self._layers.making(key):
             found = await self._layers.find(key)
             if found is not None:
                 return found
             scratch = self._scratch / new_id("base")
-            tree = await base.make_tree(site, scratch=scratch, cas=self._cas, line=line)
+            tree = await base.get_tree(site, scratch=scratch, cas=self._cas, line=line)
             return await self._layers.save(tree, base.CONFIG, [key])
 
 

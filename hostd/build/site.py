@@ -114,7 +114,7 @@ class Site:
         """The environment of one step.
 
         Args:
-            has_default_sources: the image's own list of apt sources is the empty one of our base
+            has_default_sources: the image's own list of apt sources is still that of our base
                 image, so the site's stands in for it.
         """
         env = dict(self.env)
@@ -165,7 +165,7 @@ def gather(
     site = Site(
         env=env,
         files=files,
-        directories=tuple(_directories(env, pip_conf)),
+        directories=tuple(_without_nested([*_directories(env, pip_conf), *_archives(sources)])),
         sources=tuple(sources),
         keyrings=tuple(rings),
         apt_options=tuple(options),
@@ -262,6 +262,13 @@ def _directories(env: Mapping[str, str], pip_conf: configparser.RawConfigParser)
     yield from _without_nested(place for each in found for place in _with_siblings(each))
 
 
+def _archives(sources: Iterable[AptSource]) -> Iterator[Path]:
+    """Existing local directories that are Debian archives."""
+    for address in (address for source in sources for address in source.addresses):
+        if place := _local_directory(re.sub("^copy:", "file:", address)):
+            yield place
+
+
 def _local_directory(word: str) -> Path | None:
     location = word.partition("=")[2] if re.match(r"\w+=file:", word) else word
     if location.startswith("file:"):
@@ -316,13 +323,14 @@ def _apt_options(dump: str) -> list[tuple[str, str]]:
 def _sources(
     config: BuildConfig, root: Path, suite: str
 ) -> tuple[list[AptSource], dict[str, bytes], list[tuple[str, ...]]]:
-    """Debian archives, the keyring files they need, and for each archive the names of its own."""
+    """Debian archives, the files they need, and for each archive the names of its keyrings."""
     if config.mirror:
-        sources = aptsources.of_mirror(config.mirror, suite)
+        named = aptsources.of_mirror(config.mirror, suite)
+        sources = [aptsources.with_mirrors(source, Path("/")) for source in named]
     else:
         found = aptsources.read_sources(root / "etc/apt")
-        sources = aptsources.for_suite(found, suite)
-    files: dict[str, bytes] = {}
+        sources = aptsources.for_suite([aptsources.with_mirrors(s, root) for s in found], suite)
+    files = {_mirrors_name(each): each.mirrors.encode() for each in sources if each.mirrors}
     rings: list[tuple[str, ...]] = []
     fallback = _host_keyrings(root)
     for source in sources:
@@ -341,6 +349,10 @@ def _host_keyrings(root: Path) -> list[bytes]:
     paths = [root / aptsources.DEBIAN_KEYRING.lstrip("/"), root / "etc/apt/trusted.gpg"]
     paths += sorted((root / "etc/apt/trusted.gpg.d").glob("*"))
     return list(dict.fromkeys(data for path in paths if (data := _read(path))))
+
+
+def _mirrors_name(source: AptSource) -> str:
+    return f"mirrors/{blake3(source.mirrors.encode()).hexdigest()[:16]}.list"
 
 
 def _keyring_name(data: bytes) -> str:
@@ -371,13 +383,20 @@ def _quoted(name: str, value: str) -> str:
     return f'{name} "{value}";'
 
 
-def source_list(site: Site, directory: str) -> str:
-    """The Debian archives in one-line form, with keyrings below a directory."""
-    lines = [
-        source.line([f"{directory}/{name}" for name in names])
-        for source, names in zip(site.sources, site.keyrings, strict=True)
-    ]
-    return "".join(f"{line}\n" for line in lines)
+def source_list(site: Site, directory: str, *, has_keyring: bool = True) -> str:
+    """The Debian archives in one-line form, with the site's files below a directory.
+
+    Args:
+        has_keyring: Debian's keyring is in its usual place, as in the base image. It counts beside
+            the site's keys: a host of another vendor or an older release lacks the right ones.
+    """
+    lines = []
+    for source, names in zip(site.sources, site.keyrings, strict=True):
+        keyrings = [f"{directory}/{name}" for name in names]
+        keyrings += [aptsources.DEBIAN_KEYRING] if has_keyring else []
+        uri = f"mirror+file:{directory}/{_mirrors_name(source)}" if source.mirrors else source.uri
+        lines.append(f"{replace(source, uri=uri).line(keyrings)}\n")
+    return "".join(lines)
 
 
 # --- into the container ---------------------------------------------------------------------------

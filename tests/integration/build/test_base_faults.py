@@ -1,17 +1,26 @@
 """mmdebstrap that is absent, fails, or hangs."""
 
 import asyncio
+import os
 
 import pytest
+import zstandard
 
-from hostd.build import base
+from hostd.build import aptsources, base, base_archive
+from hostd.build import mmdebstrap as program_module
 from hostd.build.site import gather
 from hostd.config import BuildConfig
 from hostd.errors import ImageBuildError
-from hostd.fs import CAS
+from hostd.fs import CAS, Tree, blob_file, place
+from hostd.fs.tree import differences
 from tests.integration.build.workshop import wait_until
 
 pytestmark = pytest.mark.anyio
+ASKED_FOR_ITS_DEFAULT = """case $4 in --setup-hook=*)
+    mkdir -p "$6/etc/apt"
+    echo "deb http://public.example/debian bookworm main" > "$6/etc/apt/sources.list"
+    exec sh -c "${4#--setup-hook=}" hook "$6"
+esac"""
 
 
 @pytest.fixture
@@ -30,7 +39,7 @@ def mmdebstrap(tmp_path, monkeypatch):
         folder.mkdir()
         if script is not None:
             program = folder / "mmdebstrap"
-            program.write_text(f"#!/bin/sh\n{script}\n")
+            program.write_text(f"#!/bin/sh\n{ASKED_FOR_ITS_DEFAULT}\n{script}\n")
             program.chmod(0o755)
         monkeypatch.setenv("PATH", str(folder))
 
@@ -52,10 +61,54 @@ async def test_absent_program_is_named(tmp_path, cas, mmdebstrap):
     assert not (tmp_path / "scratch").exists()
 
 
-async def test_host_without_package_sources_says_what_to_set(tmp_path, cas):
-    with pytest.raises(ImageBuildError, match="names no archive of Debian") as caught:
-        await make(tmp_path, cas, [], mirror="")
-    assert "build.mirror" in caught.value.hint
+async def test_host_without_debians_sources_takes_mmdebstraps_own(tmp_path, cas, mmdebstrap):
+    mmdebstrap('for last; do :; done; cat "$last"')
+    lines = []
+    await make(tmp_path, cas, lines, mirror="")
+    signed = f"[signed-by={aptsources.DEBIAN_KEYRING}]"
+    assert lines == [f"deb {signed} http://public.example/debian bookworm main"]
+
+
+def test_obstacle_is_the_missing_program_unless_there_is_a_bundle(
+    tmp_path, mmdebstrap, monkeypatch
+):
+    config = BuildConfig(inherit_site=False)
+    mmdebstrap(None)
+    assert "mmdebstrap is not installed" in base.obstacle(config).text
+    monkeypatch.setattr("sys.prefix", str(tmp_path))
+    archive = tmp_path / "share/hostd/base-image.tar.zst"
+    archive.parent.mkdir(parents=True)
+    archive.write_bytes(zstandard.compress(bytes(1024)))
+    assert base.obstacle(config) is None
+    archive.write_text("<html>not found</html>")
+    assert f"{archive} cannot be read" in base.obstacle(config).text
+
+
+def test_obstacle_is_the_missing_keyring_unless_the_mirror_needs_none(mmdebstrap, monkeypatch):
+    mmdebstrap("exit 1")
+    assert base.obstacle(BuildConfig(inherit_site=False)) is None
+    monkeypatch.setattr(aptsources, "DEBIAN_KEYRING", "/nonexistent/keyring.gpg")
+    assert "debian-archive-keyring" in base.obstacle(BuildConfig(inherit_site=False)).hint
+    trusted = "deb [trusted=yes] http://mirror.lab/debian bookworm main"
+    assert base.obstacle(BuildConfig(inherit_site=False, mirror=trusted)) is None
+
+
+@pytest.mark.parametrize("damage", ["cut in half", "last byte missing", "one byte changed"])
+def test_damaged_file_of_the_bundle_is_refused(tmp_path, cas, damage):
+    content = os.urandom(300_000)
+    tree = Tree()
+    place(tree.root, b"/file", blob_file(cas.put_bytes(content), len(content)))
+    path = tmp_path / "image.tar.zst"
+    base_archive.write(tree, cas, path)
+    assert differences(base_archive.read(path, cas), tree) == []
+    data = bytearray(path.read_bytes())
+    if damage == "one byte changed":
+        data[150_000] ^= 1
+    else:
+        del data[150_000 if damage == "cut in half" else -1 :]
+    path.write_bytes(data)
+    with pytest.raises(ImageBuildError, match="cannot be read"):
+        base_archive.read(path, cas)
 
 
 async def test_failure_shows_the_last_lines(tmp_path, cas, mmdebstrap):
@@ -66,7 +119,7 @@ async def test_failure_shows_the_last_lines(tmp_path, cas, mmdebstrap):
     assert lines[-1] == "E: no mirror"
     assert len(lines) == 51
     assert caught.value.fields["output"][-1] == "E: no mirror"
-    assert len(caught.value.fields["output"]) == base.OUTPUT_TAIL
+    assert len(caught.value.fields["output"]) == program_module.OUTPUT_TAIL
     assert not (tmp_path / "scratch").exists()
 
 
@@ -79,7 +132,10 @@ async def test_arguments_environment_and_result(tmp_path, cas, mmdebstrap):
     tree = await make(tmp_path, cas, lines)
     assert tree.lookup(b"/etc/made").inline == b"1\n"
     assert "--variant=minbase" in lines[0]
-    assert "deb http://mirror.lab/debian bookworm main" in lines
+    assert [each.uri for each in aptsources.parse_lines("\n".join(lines))] == [
+        "http://mirror.lab/debian"
+    ]
+    assert b"mirror.lab" not in tree.lookup(b"/etc/apt/sources.list").inline
     assert f"SOURCE_DATE_EPOCH={base.EPOCH_S}" in lines
 
 
@@ -95,7 +151,7 @@ async def test_cancelled_run_leaves_no_process_and_no_files(tmp_path, cas, mmdeb
 
 
 async def test_run_that_takes_too_long_is_ended(tmp_path, cas, mmdebstrap, monkeypatch):
-    monkeypatch.setattr(base, "TIMEOUT_S", 0.3)
+    monkeypatch.setattr(program_module, "TIMEOUT_S", 0.3)
     mmdebstrap("sleep 1000")
     with pytest.raises(ImageBuildError, match="did not end within"):
         await make(tmp_path, cas, [])

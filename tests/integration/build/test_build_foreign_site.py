@@ -2,7 +2,7 @@
 
 import pytest
 
-from hostd.build.base import DEFAULT_SOURCES
+from hostd.build.base_apt import is_unchanged
 from hostd.build.resolution import Bases
 from hostd.build.site import gather
 from hostd.config import BuildConfig
@@ -89,7 +89,7 @@ async def test_settings_reach_the_step_and_not_the_image(foreign):
     assert mirrors(workshop, image) == {"mirror.invalid"}
     config = workshop.images.manifest(image).config
     assert set(config.env) == {"PATH", "LANG", "PIP_BREAK_SYSTEM_PACKAGES", "UV_INDEX_URL"}
-    assert workshop.read(image, "/etc/apt/sources.list") == DEFAULT_SOURCES
+    assert is_unchanged(workshop.read(image, "/etc/apt/sources.list"))
     top = "/" + str(index).split("/")[1]
     assert not workshop.has(image, str(index.parent))
     assert workshop.has(image, top) == workshop.has(workshop.base, top)

@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from hostd.build.base import DEFAULT_SOURCES
+from hostd.build.base_apt import is_unchanged
 from hostd.model import From, Run
 from tests.base_image import site_of_this_machine
 
@@ -29,12 +29,14 @@ def assert_no_site(workshop, image):
     marks = {MARK.encode(), b"/run/hostd", b"BEGIN OWN CA"}
     marks |= {os.fsencode(path) for path in site.directories}
     hosts = {source.uri.split("/")[2].encode() for source in site.sources if "//" in source.uri}
+    public = workshop.read(image, "/etc/apt/sources.list")
+    hosts = {host for host in hosts if host not in public}
     for path, text in texts(workshop, image):
         # Debian's own packages name Debian's hosts.
         is_package = path.startswith((b"/usr/lib/", b"/usr/share/"))
         for mark in marks if is_package else marks | hosts:
             assert mark not in path + text, f"{mark!r} is in {path!r}"
-    assert workshop.read(image, "/etc/apt/sources.list") == DEFAULT_SOURCES
+    assert is_unchanged(workshop.read(image, "/etc/apt/sources.list"))
     assert not workshop.has(image, "/run/hostd")
 
 
@@ -78,3 +80,19 @@ async def test_step_sees_site_settings_but_the_image_wins(workshop, monkeypatch)
     assert "/run/hostd/site" in seen
     assert "SSL_CERT_FILE" in seen
     assert not workshop.has(image, "/run/hostd")
+
+
+async def test_base_image_compiles_an_extension_of_python(workshop):
+    source = "#include <Python.h>\\n#include <string>\\nint n = std::string(PY_VERSION).size();"
+    script = f"""set -e
+    printf '{source}\\n' > a.cc; echo 'int main(void) {{ return 0; }}' > b.c
+    make a.o b CXXFLAGS="$(python3-config --includes)" CC=gcc && ./b
+    """
+    assert workshop.has(await workshop.build(DEBIAN, Run(command=script)), "/a.o")
+
+
+async def test_base_image_knows_debians_packages_without_a_network(workshop):
+    image = await workshop.dockerfile(
+        "FROM debian_slim\nRUN --network=none env -u APT_CONFIG apt-cache show bc > /found\n"
+    )
+    assert b"Package: bc\n" in workshop.read(image, "/found")

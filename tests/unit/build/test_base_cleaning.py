@@ -2,12 +2,14 @@
 
 import pytest
 
-from hostd.build import base
+from hostd.build import base, base_apt
+from hostd.build.aptsources import parse_lines
 from hostd.build.layers import python_of
 from hostd.errors import InvalidError
 from hostd.fs import Tree, directory, place, small_file, symlink
 from hostd.model import ImageConfig
 
+PUBLIC = parse_lines("deb http://public.example/debian bookworm main")
 OLD_NS = 1_600_000_000 * 10**9
 NOW_NS = 1_790_000_000 * 10**9
 
@@ -33,7 +35,7 @@ def installed():
 
 
 def test_traces_are_gone_and_directories_stay():
-    tree = base.cleaned(installed())
+    tree = base.cleaned(installed(), PUBLIC)
     names = {path for path, _ in tree.walk()}
     gone = {
         b"/var/lib/dpkg/status-old",
@@ -44,19 +46,19 @@ def test_traces_are_gone_and_directories_stay():
     }
     assert not gone & names
     assert {b"/var/log", b"/dev", b"/etc/apt/sources.list.d", b"/var/lib/dpkg/status"} <= names
-    assert tree.lookup(b"/etc/apt/sources.list").inline == base.DEFAULT_SOURCES
+    assert parse_lines(tree.lookup(b"/etc/apt/sources.list").inline.decode()) == PUBLIC
     assert tree.lookup(b"/etc/resolv.conf").inline == b""
     assert not any(node.opaque or node.implicit or node.is_whiteout for _, node in tree.walk())
 
 
 def test_times_are_those_of_packages_or_of_the_release():
-    tree = base.cleaned(installed())
+    tree = base.cleaned(installed(), PUBLIC)
     times = {node.mtime_ns for _, node in tree.walk()}
     assert times == {OLD_NS, base.EPOCH_S * 10**9}
 
 
 def test_hard_links_stay_links():
-    tree = base.cleaned(installed())
+    tree = base.cleaned(installed(), PUBLIC)
     assert tree.lookup(b"/usr/one") is tree.lookup(b"/usr/two")
 
 
@@ -81,3 +83,29 @@ def test_python_is_the_first_on_the_path():
     assert python_of(tree, config) == "3.13"
     assert python_of(Tree(), config) is None
     assert python_of(tree, ImageConfig()) is None
+
+
+def test_any_change_of_the_source_list_is_noticed():
+    content = base_apt.source_list(PUBLIC)
+    assert base_apt.is_unchanged(content)
+    assert not base_apt.is_unchanged(content.replace(b" main", b" main contrib"))
+    assert not base_apt.is_unchanged(content + b"deb http://own.example/ x main\n")
+    assert not base_apt.is_unchanged(b"")
+
+
+def test_lists_get_the_names_of_the_public_archive_and_a_sites_own_are_left_out(tmp_path):
+    fetched = tmp_path / "fetched"
+    fetched.mkdir()
+    for name, text in {
+        "secret.lab:8080_debian_dists_bookworm_InRelease": "signed\nOrigin: Debian\n",
+        "secret.lab:8080_debian_dists_bookworm_main_binary-amd64_Packages.lz4": "Debian's",
+        "secret.lab:8080_own_dists_bookworm_InRelease": "signed\nOrigin: Secret Lab\n",
+        "secret.lab:8080_own_dists_bookworm_main_binary-amd64_Packages.lz4": "the lab's",
+    }.items():
+        (fetched / name).write_text(text)
+    base_apt.copy_lists(fetched, tmp_path / "lists", PUBLIC)
+    assert {path.name: path.read_text() for path in (tmp_path / "lists").iterdir()} == {
+        "public.example_debian_dists_bookworm_InRelease": "signed\nOrigin: Debian\n",
+        "public.example_debian_dists_bookworm_main_binary-amd64_Packages.lz4": "Debian's",
+        base_apt.LISTS_MARK: "",
+    }

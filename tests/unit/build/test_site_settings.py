@@ -5,7 +5,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from hostd.build import base, reach
+from hostd.build import reach
+from hostd.build.aptsources import DEBIAN_KEYRING, parse_lines
 from hostd.build.site import SITE_DIR, Site, gather, mounts, stage
 from hostd.config import BuildConfig
 
@@ -175,7 +176,7 @@ def test_own_mirror_stands_behind_apt_config(host):
     assert whole == options + f'Dir::Etc::sourcelist "{SITE_DIR}/sources.list";\n'
     (ring,) = [name for name in site.files if name.startswith("keyrings/")]
     assert site.files["sources.list"].decode() == (
-        f"deb [signed-by={SITE_DIR}/{ring}] http://mirror.lab/debian bookworm main\n"
+        f"deb [signed-by={SITE_DIR}/{ring},{DEBIAN_KEYRING}] http://mirror.lab/debian bookworm main\n"
     )
     assert site.step_env(has_default_sources=True)["APT_CONFIG"] == f"{SITE_DIR}/apt.conf"
     assert site.step_env(has_default_sources=False)["APT_CONFIG"] == f"{SITE_DIR}/apt-options.conf"
@@ -210,9 +211,25 @@ def test_stages_that_begin_together_share_staged_files(host, tmp_path):
             assert [path.name for path in parent.iterdir()] == [site.digest()]
 
 
-def test_base_key_knows_the_archives_and_nothing_else_of_the_site(host):
-    plain = host.site()
-    proxied = host.site(environ={"https_proxy": "x"}, dump='Acquire::http::Proxy "y";\n')
-    assert base.recipe_key(plain) == base.recipe_key(proxied)
-    other = host.site(BuildConfig(mirror="http://other.lab/debian"))
-    assert base.recipe_key(plain) != base.recipe_key(other)
+@pytest.mark.parametrize("uri", ["mirror+file:/etc/apt/m.list", "mirror+file:///etc/apt/m.list"])
+def test_file_of_mirrors_comes_along_and_its_mirrors_can_be_reached(host, tmp_path, uri):
+    local = tmp_path / "archive"
+    local.mkdir()
+    mirrors = f"# nearest first\nhttp://a.lab/debian/\tpriority:1\nfile:{local}\nhttps://b.lab/x\n"
+    host.write("etc/apt/m.list", mirrors)
+    host.write(
+        "etc/apt/sources.list.d/debian.sources",
+        f"Types: deb\nURIs: {uri}\nSuites: bookworm\nComponents: main\n",
+    )
+    site = host.site()
+    (source,) = parse_lines(site.files["sources.list"].decode())
+    assert site.files[source.uri.removeprefix(f"mirror+file:{SITE_DIR}/")].decode() == mirrors
+    assert reach.hosts(site) == ["a.lab", "b.lab"]
+    assert site.directories == (local,)
+
+
+def test_mirror_on_another_vendors_host_is_checked_with_the_images_keyring(host):
+    host.write("etc/apt/trusted.gpg.d/ubuntu-keyring-2018-archive.gpg", "UBUNTU")
+    site = host.site(BuildConfig(mirror="http://mirror.lab/debian"))
+    (source,) = parse_lines(site.files["sources.list"].decode())
+    assert DEBIAN_KEYRING in source.signed_by
