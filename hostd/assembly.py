@@ -10,6 +10,7 @@ import asyncio
 import fcntl
 import os
 import secrets
+import socket
 from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack
 from functools import partial
@@ -27,6 +28,7 @@ from hostd.errors import ConflictError
 from hostd.fs import CAS, BlobSource, DirectorySource, Fetcher, FileSystem, ImageStore, StoreKeeper
 from hostd.ids import HostId, ImageId, new_id
 from hostd.log import get_logger
+from hostd.model import EventInfo
 from hostd.peer import Cluster, Peers, Upgrades, apply_leaving, apply_pending
 from hostd.peer.certificates import DomainCertificates
 from hostd.peer.copies import Copies
@@ -199,6 +201,7 @@ class Assembly:
         self.cas = CAS(data / "cas")
         self.images = ImageStore(self.cas, data / "images")
         self.runtime = Runtime(config=config.runtime, run_dir=self.run, clock=self.clock)
+        self.runtime.network.restored = self._note_restored
         found = await asyncio.to_thread(read_survivors, self.run, self.host_id)
         self.mounts = await asyncio.to_thread(read_mounts, self.run)
         sandboxes = await asyncio.to_thread(find_sandboxes, self.runtime, self.host_id)
@@ -231,6 +234,20 @@ class Assembly:
             spare=[Path(path) for each in self.mounts.values() for path in each.directories],
         )
         self.stack.push_async_callback(self.fs.close)
+
+    def _note_restored(self, what: str) -> None:
+        """Show among the events that a part of the firewall was put back."""
+        self.history.record_event(
+            EventInfo(
+                id=new_id("ev"),
+                at_us=self.clock.wall_us(),
+                actor=f"hostd ({socket.gethostname()})",
+                action=f"Restore the containers' firewall: {what}",
+                target=self.host_id,
+                outcome="done",
+                request="",
+            )
+        )
 
     def _buckets(self) -> list[BlobSource]:
         return [] if self.bucket is None else [self.bucket]

@@ -7,6 +7,7 @@ tests of the same machine do not matter.
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 import time
 from pathlib import Path
@@ -22,7 +23,7 @@ def take(run_dir: Path) -> frozenset[str]:
     """Everything that belongs to a run directory, one line each."""
     names = Names.of(run_dir)
     found = _mounts(run_dir) | _cgroups(names) | _links(names) | _tables(names)
-    return frozenset(found | _processes(run_dir))
+    return frozenset(found | _policies(names) | _processes(run_dir))
 
 
 def diff(before: frozenset[str], run_dir: Path) -> list[str]:
@@ -59,6 +60,14 @@ def _links(names: Names) -> set[str]:
 def _tables(names: Names) -> set[str]:
     done = subprocess.run(["nft", "list", "tables"], capture_output=True, text=True, timeout=10)
     return {f"nft {line}" for line in done.stdout.splitlines() if line.endswith(names.nft_table)}
+
+
+def _policies(names: Names) -> set[str]:
+    done = subprocess.run(
+        ["ip", "-s", "xfrm", "policy"], capture_output=True, text=True, timeout=10
+    )
+    indexes = map(int, re.findall(r"index (\d+)", done.stdout))
+    return {f"policy {index}" for index in indexes if index >> 3 == int(names.tag, 16)}
 
 
 def _processes(run_dir: Path) -> set[str]:

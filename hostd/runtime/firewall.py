@@ -6,14 +6,16 @@ link-local, private ranges (the LAN), loopback, multicast, every address of this
 containers, and IPv6. Connections from the host to a container work, and so do answers.
 
 The rules match the bridge and the pool, never the uplink: its name changes. They are loaded through
-libnftables (0.1 ms a change) or, where it is missing, the ``nft`` program.
+libnftables or, where it is missing, the ``nft`` program, and keep to the syntax of nft 0.9.8.
+
+The table marks what it lets pass, and the gate (``xfrm.py``) drops what has no mark. So a chain
+that is missing or empty closes the way; none opens it.
 """
 
 from __future__ import annotations
 
 import ctypes
 import ipaddress
-import re
 import subprocess
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -25,6 +27,16 @@ NFT_TIMEOUT_S = 10.0
 DENIED_MAX = 4_096
 """Refused destinations that the kernel notes between two looks; more are only refused."""
 _OUTPUT_HANDLES = 1 << 3  # NFT_CTX_OUTPUT_HANDLE of libnftables.h.
+
+MARK_TO_HOST = 0x40
+"""The bit of a packet's mark with which it may reach this host; set by the rule that accepts it."""
+MARK_FORWARD = 0x20
+"""The bit with which it gets as far as the forward hook. The rule that accepts it there takes the
+bit off, and a packet that still has it does not leave. Tailscale, Kubernetes, Calico and Cilium use
+higher bits."""
+_ADMIT = f"meta mark set meta mark | {MARK_TO_HOST:#x} accept"
+_FORWARD = f"meta mark set meta mark & {0xFFFF_FFFF ^ MARK_FORWARD:#x} accept"
+_REFUSE = "reject with icmpx type admin-prohibited"
 
 CLOSED_IPV4 = (
     "0.0.0.0/8",
@@ -97,9 +109,7 @@ class Rules:
     def load(self) -> str:
         """Commands that make the table anew, in one transaction."""
         return (
-            f"add table inet {self.table}\n"
-            f"delete table inet {self.table}\n"
-            f"table inet {self.table} {{\n"
+            f"{unload(self.table)}table inet {self.table} {{\n"
             f"{self._sets()}{self._forwarded()}{self._local()}{self._nat()}}}\n"
         )
 
@@ -126,19 +136,6 @@ class Rules:
             for element in sorted(elements)
         )
 
-    def take_denied(self, nft: Nft) -> list[tuple[str, str, str]]:
-        """Source, destination and port of what limits have refused since the last call."""
-        listing = nft.run(f"list set inet {self.table} denied4\n")
-        found = re.findall(r"([\d.]+) \. ([\d.]+) \. (\d+)", listing)
-        if found:
-            elements = ", ".join(" . ".join(each) for each in found)
-            nft.run(f"delete element inet {self.table} denied4 {{ {elements} }}\n")
-        return found
-
-    def unload(self) -> str:
-        """Commands that remove the table, whether it is there or not."""
-        return f"add table inet {self.table}\ndelete table inet {self.table}\n"
-
     def _dns_elements(self) -> str:
         return ", ".join(str(server) for server in self.resolver.servers)
 
@@ -162,21 +159,31 @@ class Rules:
         return f"""  chain deny {{
     meta l4proto {{ tcp, udp }} add @denied4 {{ ip saddr . ip daddr . th dport }}
     meta l4proto tcp reject with tcp reset
-    reject with icmpx admin-prohibited
+    {_REFUSE}
+  }}
+  chain to_gate {{
+    type filter hook prerouting priority 200; policy accept;
+    iifname "{self.bridge}" meta mark set meta mark | {MARK_FORWARD:#x}
   }}
   chain from_containers {{
     type filter hook forward priority -10; policy accept;
     iifname != "{self.bridge}" oifname != "{self.bridge}" accept
     ip saddr @limited4 ip saddr . ip daddr != @allowed4 goto deny
-    ct state established,related accept
+    oifname "{self.bridge}" ct state established,related accept
     oifname "{self.bridge}" drop
     ip saddr != {self.pool} drop
     meta nfproto ipv6 drop
-    ip daddr @dns4 udp dport 53 accept
-    ip daddr @dns4 tcp dport 53 accept
-    ip saddr . ip daddr @opened4 accept
+    ct state established,related {_FORWARD}
+    ip daddr @dns4 udp dport 53 {_FORWARD}
+    ip daddr @dns4 tcp dport 53 {_FORWARD}
+    ip saddr . ip daddr @opened4 {_FORWARD}
     ip saddr @limited4 ip daddr @closed4 goto deny
-    ip daddr @closed4 reject with icmpx admin-prohibited
+    ip daddr @closed4 {_REFUSE}
+    {_FORWARD}
+  }}
+  chain unchecked {{
+    type filter hook postrouting priority 0; policy accept;
+    iifname "{self.bridge}" meta mark & {MARK_FORWARD:#x} != 0 drop
   }}
 """
 
@@ -184,21 +191,21 @@ class Rules:
         dns = ""
         if self.resolver.loopback is not None and not self.resolver.servers:
             dns = (
-                f"    ip daddr {self.resolver.loopback} udp dport 53 accept\n"
-                f"    ip daddr {self.resolver.loopback} tcp dport 53 accept\n"
+                f"    ip daddr {self.resolver.loopback} udp dport 53 {_ADMIT}\n"
+                f"    ip daddr {self.resolver.loopback} tcp dport 53 {_ADMIT}\n"
             )
         return f"""  chain to_host {{
     type filter hook input priority -10; policy accept;
     iifname != "{self.bridge}" accept
-    ip saddr @limited4 ip daddr {self.gateway} meta l4proto udp ct status dnat accept
+    ip saddr @limited4 ip daddr {self.gateway} meta l4proto udp ct status dnat {_ADMIT}
     ip saddr @limited4 ct direction original goto deny
-    ct state established,related accept
-    ip saddr @limited4 reject with icmpx admin-prohibited
-    ip daddr @dns4 udp dport 53 accept
-    ip daddr @dns4 tcp dport 53 accept
-{dns}    ip saddr . ip daddr @opened4 accept
+    ct state established,related {_ADMIT}
+    ip saddr @limited4 {_REFUSE}
+    ip daddr @dns4 udp dport 53 {_ADMIT}
+    ip daddr @dns4 tcp dport 53 {_ADMIT}
+{dns}    ip saddr . ip daddr @opened4 {_ADMIT}
     meta nfproto ipv6 drop
-    reject with icmpx admin-prohibited
+    {_REFUSE}
   }}
 """
 
@@ -234,23 +241,9 @@ def _elements(source: ipaddress.IPv4Address, limit: Limit | None) -> set[str]:
     return found
 
 
-def docker_rules(bridge: str) -> str:
-    """Commands that let containers through where Docker drops what it does not know.
-
-    Docker sets the policy of FORWARD to drop and leaves its chain DOCKER-USER to others. A packet
-    that our own table refuses is refused all the same: a verdict to drop is final, one to accept is
-    not (nft(8)).
-    """
-    return (
-        f'insert rule ip filter DOCKER-USER iifname "{bridge}" accept\n'
-        f'insert rule ip filter DOCKER-USER oifname "{bridge}" accept\n'
-    )
-
-
-def stale_docker_rules(listing: str, bridge: str) -> str:
-    """Commands that remove those rules again, from the chain's listing with handles."""
-    handles = re.findall(rf'[io]ifname "{re.escape(bridge)}" .*# handle (\d+)', listing)
-    return "".join(f"delete rule ip filter DOCKER-USER handle {h}\n" for h in handles)
+def unload(table: str) -> str:
+    """Commands that remove a table, whether it is there or not."""
+    return f"add table inet {table}\ndelete table inet {table}\n"
 
 
 class Nft:

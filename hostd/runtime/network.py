@@ -23,16 +23,12 @@ from typing import TypeVar
 from hostd.errors import ConfigError, ContainerStartError, ResourceExhaustedError
 from hostd.log import get_logger
 from hostd.runtime import rtnetlink
-from hostd.runtime.firewall import (
-    Limit,
-    Nft,
-    Rules,
-    docker_rules,
-    openable,
-    stale_docker_rules,
-)
+from hostd.runtime.firewall import Limit, Nft, Rules, openable
+from hostd.runtime.firewall_keeper import FirewallKeeper
+from hostd.runtime.firewall_watch import FirewallWatch
 from hostd.runtime.naming import Names
 from hostd.runtime.netns import Attachment, NamespaceMaker, NetworkNamespace
+from hostd.runtime.network_sweep import leave_host_firewalls, remove_leftovers
 from hostd.runtime.resolver import RESOLV_CONF, Resolver, read_resolver
 from hostd.runtime.spec import NetworkMode
 
@@ -54,7 +50,8 @@ STEP_TIMEOUT_S = 30.0
 
 LOCK_TIMEOUT_S = 5.0
 MTU_DEFAULT = 1500
-IP_FORWARD = Path("/proc/sys/net/ipv4/ip_forward")
+REPORTS_PER_MINUTE = 20
+"""Of restored rules: a program that removes them without end must not fill log and events."""
 
 
 def parse_subnet(text: str) -> ipaddress.IPv4Network:
@@ -145,13 +142,19 @@ class Network:
         self._resolver_stamp: tuple[int, int] | None = None
         self._closed = False
         self._started = False
+        self.restored: Callable[[str], None] = lambda _: None
+        """Told on the event loop, in words, what of the firewall had to be put back."""
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._reported_at: deque[float] = deque(maxlen=REPORTS_PER_MINUTE)
+        self._watch = FirewallWatch(
+            names.bridge, admitted=lambda name: self._report(f"the way through {name}")
+        )
+        self._kept_limits: dict[ipaddress.IPv4Address, Limit] = {}
         # What follows belongs to the network thread.
         self._maker: NamespaceMaker | None = None
         self._nft: Nft | None = None
-        self._rules: Rules | None = None
+        self._firewall: FirewallKeeper | None = None
         self._addresses: _Addresses | None = None
-        self._opened: dict[ipaddress.IPv4Address, tuple[ipaddress.IPv4Address, ...]] = {}
-        self._limited: dict[ipaddress.IPv4Address, Limit] = {}
         self._bridge_index = 0
         self._mtu = MTU_DEFAULT
 
@@ -164,8 +167,9 @@ class Network:
         Raises:
             ContainerStartError: the kernel or nft refused; the text says what.
         """
+        self._loop = asyncio.get_running_loop()
         try:
-            await self._call(lambda: self._set_up(kept))
+            firewall = await self._call(lambda: self._set_up(kept))
         except OSError as error:
             raise ContainerStartError(
                 f"container network cannot be set up: {error}",
@@ -174,11 +178,17 @@ class Network:
         self._started = True
         for kind in POOL_READY:
             self._refill("bridge" if kind == "bridge" else "none")
+        await asyncio.to_thread(
+            self._watch.begin,
+            firewall.monitor.fileno(),
+            lambda: self._thread.submit(firewall.repair).result(STEP_TIMEOUT_S),
+        )
 
     async def close(self) -> None:
         """Remove everything; containers must be gone."""
         self._closed = True
         self._started = False
+        await asyncio.to_thread(self._watch.end)
         with contextlib.suppress(OSError, TimeoutError):
             await self._call(self._tear_down)
         await asyncio.to_thread(self._thread.shutdown)
@@ -191,8 +201,7 @@ class Network:
     @property
     def name_servers(self) -> list[str]:
         """Those of containers, as this host reaches them."""
-        assert self._rules is not None, "not started"
-        resolver = self._rules.resolver
+        resolver = self._keeper().rules.resolver
         return [str(each) for each in resolver.servers or (resolver.loopback,) if each is not None]
 
     async def limit(self, address: str, limit: Limit | None) -> None:
@@ -202,20 +211,18 @@ class Network:
             ContainerStartError: nft refused; the old limit holds.
         """
         try:
-            await self._call(lambda: self._limit(ipaddress.IPv4Address(address), limit))
+            await self._call(lambda: self._keeper().limit(ipaddress.IPv4Address(address), limit))
         except OSError as error:
             raise ContainerStartError(f"network policy cannot be set: {error}") from error
 
     def keep_limit(self, address: str, limit: Limit) -> None:
         """Before ``start``: a container that goes on is never without this limit."""
-        self._limited[ipaddress.IPv4Address(address)] = limit
+        self._kept_limits[ipaddress.IPv4Address(address)] = limit
 
     async def take_denied(self) -> list[tuple[str, str, str]]:
         """Source, destination and port of what limits have refused since the last call. OSError."""
-        rules, nft = self._rules, self._nft
-        if rules is None or nft is None:
-            return []
-        return await self._call(lambda: rules.take_denied(nft))
+        firewall = self._firewall
+        return [] if firewall is None else await self._call(firewall.take_denied)
 
     async def take(self, kind: NetworkMode, opened: Sequence[str] = ()) -> NetworkNamespace:
         """A namespace for one container; give it to ``release`` in the end.
@@ -239,7 +246,7 @@ class Network:
         source = namespace.address
         if source is not None and targets:
             try:
-                await self._call(lambda: self._open(source, targets))
+                await self._call(lambda: self._keeper().open(source, targets))
             except BaseException:
                 self.release(namespace)
                 raise
@@ -267,6 +274,23 @@ class Network:
         async with asyncio.timeout(STEP_TIMEOUT_S):
             return await loop.run_in_executor(self._thread, function)
 
+    def _keeper(self) -> FirewallKeeper:
+        assert self._firewall is not None, "not started"
+        return self._firewall
+
+    def _report(self, what: str) -> None:
+        """From any thread: a part of the firewall was put back."""
+        assert self._loop is not None
+        with contextlib.suppress(RuntimeError):  # The loop has ended.
+            self._loop.call_soon_threadsafe(self._tell, what)
+
+    def _tell(self, what: str) -> None:
+        now, earlier = time.monotonic(), self._reported_at
+        if len(earlier) < REPORTS_PER_MINUTE or now - earlier[0] > 60:
+            earlier.append(now)
+            log.warning("firewall restored after another program changed it", restored=what)
+            self.restored(what)
+
     def _refill(self, kind: NetworkMode) -> None:
         """Order as many namespaces as the pool lacks."""
         loop = asyncio.get_running_loop()
@@ -290,14 +314,12 @@ class Network:
 
     # --- in the network thread --------------------------------------------------------------------
 
-    def _set_up(self, kept: Sequence[NetworkNamespace]) -> None:
+    def _set_up(self, kept: Sequence[NetworkNamespace]) -> FirewallKeeper:
         self._directory.mkdir(parents=True, exist_ok=True, mode=0o700)
         self._maker = NamespaceMaker(self._directory)
         self._nft = Nft()
         outside = self._maker.outside
         block = _block_of(kept, outside)
-        for address in self._limited.keys() - {each.address for each in kept}:
-            del self._limited[address]  # Its container has ended.
         spared = [each for each in kept if block is not None or each.address is None]
         remove_leftovers(self._names, self._directory, outside, self._nft, spared)
         if block is not None:
@@ -307,11 +329,14 @@ class Network:
             self._addresses.keep(each.address for each in kept)
         else:
             self._make_block(outside)
-        self._load_rules(read_resolver())
-        if self._nft.docker_chain() is not None:
-            self._nft.run(docker_rules(self._names.bridge))
-        if IP_FORWARD.read_text().strip() != "1":
-            IP_FORWARD.write_text("1")
+        self._firewall = FirewallKeeper(
+            self._names, self._nft, restored=self._report, others_changed=self._watch.others_changed
+        )
+        alive = {each.address for each in kept}
+        limits = {source: each for source, each in self._kept_limits.items() if source in alive}
+        self._firewall.start(self._rules_for(read_resolver()), limits, adopts=block is not None)
+        self._write_resolv_conf()
+        return self._firewall
 
     def _make_block(self, outside: rtnetlink.RouteSocket) -> None:
         with _machine_lock():
@@ -338,30 +363,27 @@ class Network:
         )
 
     def _load_rules(self, resolver: Resolver) -> None:
-        assert self._nft is not None
+        self._keeper().load(self._rules_for(resolver))
+        self._write_resolv_conf()
+
+    def _rules_for(self, resolver: Resolver) -> Rules:
         assert self._addresses is not None
         block = self._addresses.block
-        self._rules = Rules(
+        return Rules(
             table=self._names.nft_table,
             bridge=self._names.bridge,
             pool=block,
             gateway=block.network_address + 1,
             resolver=resolver,
         )
-        # One transaction: no container is without its limit for a moment.
-        limits = (self._rules.limit(source, None, each) for source, each in self._limited.items())
-        self._nft.run(self._rules.load() + "".join(limits))
-        for source, targets in self._opened.items():
-            self._nft.run(self._rules.open_addresses(source, targets))
-        self._write_resolv_conf()
 
     def _write_resolv_conf(self) -> None:
-        assert self._rules is not None
-        if self._rules.resolver.loopback is not None and not self._rules.resolver.servers:
+        rules = self._keeper().rules
+        if rules.resolver.loopback is not None and not rules.resolver.servers:
             # The bridge hands DNS to a loopback address of this host; to_host lets only that pass.
             Path(f"/proc/sys/net/ipv4/conf/{self._names.bridge}/route_localnet").write_text("1")
         # Written in place: containers have this very file bound.
-        self.resolv_conf.write_text(self._rules.resolver.text(self._rules.gateway))
+        self.resolv_conf.write_text(rules.resolver.text(rules.gateway))
         self.resolv_conf.chmod(0o644)
 
     def _refresh_resolver(self) -> None:
@@ -403,35 +425,13 @@ class Network:
             self._addresses.give_back(address)
             raise
 
-    def _open(
-        self, source: ipaddress.IPv4Address, targets: tuple[ipaddress.IPv4Address, ...]
-    ) -> None:
-        assert self._nft is not None
-        assert self._rules is not None
-        self._nft.run(self._rules.open_addresses(source, targets))
-        self._opened[source] = targets
-
-    def _limit(self, source: ipaddress.IPv4Address, limit: Limit | None) -> None:
-        assert self._nft is not None
-        assert self._rules is not None
-        if commands := self._rules.limit(source, self._limited.get(source), limit):
-            self._nft.run(commands)
-        if limit is None:
-            self._limited.pop(source, None)
-        else:
-            self._limited[source] = limit
-
     def _close(self, source: ipaddress.IPv4Address) -> None:
-        targets, limit = self._opened.pop(source, ()), self._limited.pop(source, None)
-        if self._nft is None or self._rules is None:
+        if self._firewall is None:
             return
-        undo = self._rules.close_addresses(source, targets) if targets else ""
-        undo += self._rules.limit(source, limit, None)
-        if undo:
-            try:
-                self._nft.run(undo)
-            except OSError:
-                log.exception("rules of an address not removed", source=str(source))
+        try:
+            self._firewall.forget(source)
+        except OSError:
+            log.exception("rules of an address not removed", source=str(source))
 
     def _delete(self, namespace: NetworkNamespace) -> None:
         NamespaceMaker.delete(namespace.path)
@@ -445,7 +445,11 @@ class Network:
                 self._delete(pool.popleft())
         if self._maker is None or self._nft is None:
             return
+        if self._firewall is not None:
+            self._firewall.close()
+            self._firewall = None
         remove_leftovers(self._names, self._directory, self._maker.outside, self._nft)
+        leave_host_firewalls(self._names)
         self._nft.close()
         self._maker.close()
         self._maker = self._nft = None
@@ -460,47 +464,6 @@ def _block_of(
         if interface.ip not in addresses and any(a in interface.network for a in addresses if a):
             return interface.network
     return None
-
-
-def remove_leftovers(
-    names: Names,
-    directory: Path,
-    outside: rtnetlink.RouteSocket,
-    nft: Nft,
-    spared: Sequence[NetworkNamespace] = (),
-) -> int:
-    """Remove namespaces, interfaces and rules of a run directory; returns how many there were.
-
-    What containers in the ``spared`` namespaces need stays: the rules until new ones replace them.
-    """
-    removed = 0
-    paths = {each.path for each in spared}
-    for path in list(directory.iterdir()) if directory.is_dir() else []:
-        if path not in paths:
-            NamespaceMaker.delete(path)
-            removed += 1
-    links = {each.interface for each in spared if each.interface is not None}
-    keeps_bridge = bool(links)
-    for link in outside.links():
-        if link.name in links or (keeps_bridge and link.name == names.bridge):
-            continue
-        if link.name == names.bridge or link.name.startswith(names.veth_prefix):
-            with contextlib.suppress(OSError):  # The kernel may have freed it meanwhile.
-                outside.run([rtnetlink.delete_link(link.index)])
-                removed += 1
-    unload = Rules(
-        table=names.nft_table,
-        bridge=names.bridge,
-        pool=ipaddress.IPv4Network("0.0.0.0/32"),
-        gateway=ipaddress.IPv4Address(0),
-        resolver=Resolver(),
-    ).unload()
-    if not keeps_bridge:
-        nft.run(unload)
-    stale = stale_docker_rules(nft.docker_chain() or "", names.bridge)
-    if stale:
-        nft.run(stale)
-    return removed
 
 
 def _uplink_mtu(outside: rtnetlink.RouteSocket) -> int:

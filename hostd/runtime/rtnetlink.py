@@ -1,7 +1,7 @@
 """Routing netlink, as far as containers need it: links, veth pairs, bridges, addresses, routes.
 
-A ``ip`` process costs more than the work itself (10.6 ms for one container against 1.6 ms here,
-measured). Messages are built by pure functions (rtnetlink(7), ``linux/if_link.h``) and sent through
+An ``ip`` process costs several times the work itself, and a host may lack the program.
+Messages are built by pure functions (rtnetlink(7), ``linux/if_link.h``) and sent through
 a ``RouteSocket``, which belongs to the network namespace of the thread that made it.
 """
 
@@ -190,9 +190,9 @@ class Route:
 class RouteSocket:
     """A netlink socket of the network namespace in which it was made. For one thread at a time."""
 
-    def __init__(self) -> None:
+    def __init__(self, protocol: int = socket.NETLINK_ROUTE) -> None:
         self._socket = socket.socket(
-            socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, socket.NETLINK_ROUTE
+            socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, protocol
         )
         try:
             self._socket.bind((0, 0))
@@ -218,7 +218,7 @@ class RouteSocket:
         waiting = dict(enumerate(messages, first))
         failure: OSError | None = None
         while waiting:
-            for kind, sequence, body in _split(self._socket.recv(65536)):
+            for kind, sequence, body in split_messages(self._socket.recv(65536)):
                 if kind != _NLMSG_ERROR or sequence not in waiting:
                     continue
                 message = waiting.pop(sequence)
@@ -233,7 +233,7 @@ class RouteSocket:
         found = []
         for body in self._dump(RTM_GETLINK, _IFINFO.pack(0, 0, 0, 0, 0)):
             index = _IFINFO.unpack_from(body)[2]
-            attributes = _attributes(body[_IFINFO.size :])
+            attributes = read_attributes(body[_IFINFO.size :])
             name = attributes.get(_IFLA_IFNAME, b"").rstrip(b"\0").decode()
             mtu = struct.unpack("=I", attributes.get(_IFLA_MTU, b"\0\0\0\0"))[0]
             found.append(Link(index, name, mtu))
@@ -244,7 +244,7 @@ class RouteSocket:
         found = []
         for body in self._dump(RTM_GETADDR, _IFADDR.pack(socket.AF_INET, 0, 0, 0, 0)):
             family, prefix = _IFADDR.unpack_from(body)[:2]
-            attributes = _attributes(body[_IFADDR.size :])
+            attributes = read_attributes(body[_IFADDR.size :])
             packed = attributes.get(_IFA_LOCAL) or attributes.get(_IFA_ADDRESS)
             if family == socket.AF_INET and packed:
                 found.append(ipaddress.IPv4Interface((packed, prefix)))
@@ -258,7 +258,7 @@ class RouteSocket:
             family, length, _, _, table = _RTMSG.unpack_from(body)[:5]
             if family != socket.AF_INET or table != _TABLE_MAIN:
                 continue
-            attributes = _attributes(body[_RTMSG.size :])
+            attributes = read_attributes(body[_RTMSG.size :])
             packed = attributes.get(_RTA_DST, b"\0\0\0\0")
             out = attributes.get(_RTA_OIF)
             network = ipaddress.IPv4Network((packed, length), strict=False)
@@ -269,7 +269,7 @@ class RouteSocket:
         self._socket.send(self._encode(Message(kind, 0, body, "dump"), _REQUEST | _DUMP))
         wanted = self._sequence
         while True:
-            for got, sequence, payload in _split(self._socket.recv(1 << 18)):
+            for got, sequence, payload in split_messages(self._socket.recv(1 << 18)):
                 if sequence != wanted:
                     continue
                 if got == _NLMSG_DONE:
@@ -286,7 +286,7 @@ class RouteSocket:
         return header + message.body + b"\0" * (-length % 4)
 
 
-def _split(packet: bytes) -> Iterator[tuple[int, int, bytes]]:
+def split_messages(packet: bytes) -> Iterator[tuple[int, int, bytes]]:
     """Type, sequence number and body of each message of a packet."""
     offset = 0
     while offset + _HEADER.size <= len(packet):
@@ -297,7 +297,8 @@ def _split(packet: bytes) -> Iterator[tuple[int, int, bytes]]:
         offset += (length + 3) & ~3
 
 
-def _attributes(data: bytes) -> dict[int, bytes]:
+def read_attributes(data: bytes) -> dict[int, bytes]:
+    """The payloads of netlink attributes, by their type."""
     found: dict[int, bytes] = {}
     offset = 0
     while offset + 4 <= len(data):

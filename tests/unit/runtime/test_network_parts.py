@@ -10,9 +10,11 @@ import pytest
 
 from hostd.errors import ConfigError, ContainerStartError, ResourceExhaustedError
 from hostd.runtime import resolver, rtnetlink
-from hostd.runtime.firewall import Rules, docker_rules, stale_docker_rules
+from hostd.runtime.firewall import Rules
+from hostd.runtime.host_firewalls import missing_rules, own_rules
 from hostd.runtime.naming import Names
 from hostd.runtime.network import _Addresses, choose_block, parse_subnet
+from hostd.runtime.nft_listing import Packet, dropping_chains
 
 SUBNET = IPv4Network("10.117.0.0/16")
 
@@ -124,20 +126,51 @@ def test_a_loopback_server_gets_a_rule_of_its_own():
     assert 'iifname "hd-t" ip daddr 10.0.0.1 udp dport 53 dnat ip to 127.0.0.1' in text
 
 
-def test_rules_in_dockers_chain_are_found_again_by_their_handles():
-    listing = """table ip filter {
-    chain DOCKER-USER { # handle 7
-        iifname "hd-t" accept # handle 12
-        iifname "hd-other" accept # handle 13
-        oifname "hd-t" counter packets 5 bytes 3 accept # handle 14
-    }
-}"""
+def test_iptables_gets_rules_only_in_chains_that_drop_and_only_before_the_drop():
+    listing = """-P INPUT ACCEPT
+-P FORWARD ACCEPT
+-A INPUT -s 192.0.2.1/32 -j DROP
+-A FORWARD -i hd-t -j ACCEPT
+-A FORWARD -o hd-other -j ACCEPT
+-A FORWARD -j REJECT --reject-with icmp-host-prohibited
+-A FORWARD -o hd-t -j ACCEPT
+"""
 
-    assert stale_docker_rules(listing, "hd-t").splitlines() == [
-        "delete rule ip filter DOCKER-USER handle 12",
-        "delete rule ip filter DOCKER-USER handle 14",
-    ]
-    assert docker_rules("hd-t").count("accept") == 2
+    assert missing_rules(listing, "hd-t") == ["FORWARD -o hd-t -j ACCEPT"]
+    assert own_rules(listing, "hd-t") == ["FORWARD -i hd-t -j ACCEPT", "FORWARD -o hd-t -j ACCEPT"]
+
+
+@pytest.mark.parametrize(
+    ("policy", "rules", "drops"),
+    [
+        ("accept", "", False),
+        ("drop", "", True),
+        ("drop", 'iifname "hd-*" counter packets 0 bytes 0 accept comment "drop"', False),
+        ("drop", 'iifname { "docker0", "hd-t" } oifname "eth0" accept', False),
+        ("drop", "ip saddr 10.0.0.0/8 accept", False),
+        ("drop", "ip saddr 10.117.4.0/24 accept", True),
+        ("drop", 'iifname "eth1" accept', True),
+        ("drop", "ct state established,related accept", True),
+        ("drop", "ct state vmap { invalid : drop, new : jump allow }", False),
+        ("drop", "jump allow", False),
+        ("accept", 'log prefix "accept " reject with icmpx admin-prohibited', True),
+        ("accept", 'iifname != "eth0" drop', True),
+        ("accept", "ip saddr @banned drop", False),
+        ("accept", "ct state invalid drop", False),
+        ("accept", "goto empty\ndrop", False),
+        ("accept", "jump empty\ndrop", True),
+    ],
+)
+def test_chains_that_drop_a_containers_packet_are_found_in_a_listing(policy, rules, drops):
+    listing = (
+        "table inet lab {\n\tchain allow {\n\t\taccept\n\t}\n\tchain empty {\n\t}\n"
+        f"\tchain out {{\n\t\ttype filter hook forward priority filter; policy {policy};\n"
+        f"\t\t{rules}\n\t}}\n}}\n"
+    )
+    fields = {"iifname": "hd-t", "ip saddr": "10.117.0.0/16", "ct state": "new"}
+
+    assert dropping_chains(listing, Packet("forward", fields)) == ["out"] * drops
+    assert dropping_chains(listing, Packet("input", fields)) == []
 
 
 def test_messages_are_as_the_kernel_reads_them():
