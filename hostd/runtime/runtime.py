@@ -22,6 +22,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 
+from hostd import compat
 from hostd.clock import Clock
 from hostd.config import RuntimeConfig
 from hostd.errors import (
@@ -573,7 +574,7 @@ def _stdin(data: bytes | None) -> int:
     """A descriptor that yields these bytes; memory, so nothing has to be pumped."""
     if data is None:
         return Stdio().stdin
-    fd = os.memfd_create("stdin", os.MFD_CLOEXEC)
+    fd = compat.memfd_create("stdin")
     with contextlib.ExitStack() as stack:
         stack.callback(os.close, fd)
         view = memoryview(data)
