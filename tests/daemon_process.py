@@ -48,6 +48,8 @@ class DaemonProcess:
         )
         # Other daemons of this machine may have the usual ports.
         quiet = {"api.listen": "", "web.listen": "", "peer.listen": "127.0.0.1:0"}
+        # No test asks the real Docker Hub.
+        quiet["build.registries"] = '{ "docker.io" = "127.0.0.1:1" }'
         self.settings = {**quiet, **settings}
         self.prefix: list[str] = []
         """Runs the daemon in another namespace."""

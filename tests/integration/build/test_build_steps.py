@@ -228,8 +228,8 @@ async def test_image_by_name_is_a_base(workshop):
 @pytest.mark.parametrize(
     ("steps", "kind", "message"),
     [
-        ([From(image="ubuntu:22.04")], NotFoundError, "no registry is named"),
-        ([Dockerfile(text="\nFROM ubuntu")], DockerfileError, "Dockerfile:2:1: image ubuntu"),
+        ([From(image="im-absent")], NotFoundError, "is not here"),
+        ([Dockerfile(text="\nFROM Ubuntu")], DockerfileError, "Dockerfile:2:1: image Ubuntu"),
         ([Dockerfile(text="FROM debian_slim\nNONE x")], DockerfileError, "Dockerfile:2:1"),
         ([From(image="debian_slim", python_version="3.12")], InvalidError, "has 3.11"),
         ([DEBIAN, Copy(files=[], owner="who-is-this")], InvalidError, "user 'who-is-this'"),

@@ -138,11 +138,11 @@ def test_an_import_error_in_the_container_reaches_the_caller(daemon, program):
 def test_an_unknown_image_name_is_refused(daemon, program):
     file = program(
         'import hostd\napp = hostd.App("i")\n'
-        '@app.function(image=hostd.Image.from_name("nowhere"))\ndef f() -> int:\n    return 1\n'
+        '@app.function(image=hostd.Image.from_name("Nowhere"))\ndef f() -> int:\n    return 1\n'
     )
     done = daemon.hostctl("run", f"{file}::f")
     assert done.returncode == 3
-    assert "nowhere" in done.stderr
+    assert "Nowhere" in done.stderr
 
 
 def test_a_failing_build_step_shows_its_output_and_exits_9(daemon, program):
@@ -238,7 +238,7 @@ def test_images_are_listed_named_and_deleted(daemon, tmp_path):
         ("RUN true\n", "FROM"),
         ("FROM debian:bookworm-slim\nCOPY ../secret /x\n", "context"),
         ("FROM debian:bookworm-slim\nCOPY absent.txt /x\n", "absent.txt"),
-        ("FROM nowhere/unknown:tag\n", "nowhere/unknown:tag"),
+        ("FROM nowhere/Unknown:tag\n", "nowhere/Unknown:tag"),
     ],
 )
 def test_a_wrong_dockerfile_is_refused_with_its_place(daemon, tmp_path, text, said):
