@@ -10,21 +10,24 @@ import asyncio
 import hashlib
 import posixpath
 from collections import OrderedDict
-from collections.abc import Callable
-from dataclasses import dataclass
-from urllib.parse import unquote, urljoin, urlsplit
+from collections.abc import AsyncIterator, Callable
+from dataclasses import dataclass, replace
+from urllib.parse import unquote, urlsplit
 
 import aiohttp
 
+from hostd.build.content_coding import coding_of, decoded
 from hostd.build.copying import Entry, RemoteSource, Source
-from hostd.build.http import HTTPClient
+from hostd.build.http import REDIRECTS, REDIRECTS_MAX, HTTPClient, joined
 from hostd.build.lines import problem
 from hostd.build.site import Site
 from hostd.errors import RegistryError
 from hostd.fs import CAS
 from hostd.ids import Digest
+from hostd.memory import PIECE_BYTES
 
-REDIRECTS_MAX = 10
+UNNAMED = "__unnamed__"
+"""BuildKit's name for the file of an address without a path."""
 KNOWN_MAX = 1_000
 """Addresses whose last answer is remembered."""
 FILE_MODE = 0o600
@@ -55,12 +58,12 @@ class Downloads:
         """
         url = str(wanted.origin)
         line, column = wanted.position
-        name = unquote(posixpath.basename(urlsplit(url).path))
-        if not name or "/" in name or name in (".", ".."):
-            raise problem(f"{url[:80]} has no file name", line=line, column=column)
+        name = posixpath.basename(unquote(urlsplit(url).path).rstrip("/"))
+        if name in ("", ".", "..") or "\0" in name:
+            name = UNNAMED
         try:
             async with HTTPClient(site, is_guarded=True) as client:
-                found = await self._fetch(client, url)
+                found = await self._fetch(client, url, wanted.checksum)
         except RegistryError as error:
             raise problem(error.text, line=line, column=column, hint=error.hint) from error
         if wanted.checksum not in ("", found.sha256):
@@ -71,32 +74,39 @@ class Downloads:
             name=name, is_directory=False, entries=(entry,), is_download=not wanted.is_unpacked
         )
 
-    async def _fetch(self, client: HTTPClient, url: str) -> _Known:
+    async def _fetch(self, client: HTTPClient, url: str, checksum: str) -> _Known:
         known = self._known.get(url)
-        if known is not None and self._cas.has(known.digest):
+        if known is not None and self._cas.has(known.digest) and checksum in ("", known.sha256):
             headers = {"If-None-Match": known.etag} if known.etag else {}
             headers |= {"If-Modified-Since": known.modified} if known.modified else {}
-        else:
-            headers = {}
-        final, status = await follow(client, url, headers)
-        if status == 304 and known is not None:
-            return known
+            if (await follow(client, url, headers))[1] == 304:
+                return known
         answers: list[aiohttp.ClientResponse] = []
-        sha256 = hashlib.sha256()
-        size = 0
-        with self._cas.writer() as writer:
-            async for piece in client.stream(final, opened=answers.append):
-                await asyncio.to_thread(_both(sha256.update, writer.write), piece)
-                size += len(piece)
-            digest = await asyncio.to_thread(writer.commit)
-        answer = answers[0].headers
-        etag, modified = answer.get("ETag", ""), answer.get("Last-Modified", "")
-        found = _Known(digest, f"sha256:{sha256.hexdigest()}", size, etag, modified)
+        found = await self._stored(client.stream(url, opened=answers.append))
+        answer = answers[-1]
+        # Some servers call the gzip of a .tar.gz an encoding; then a checksum tells what is meant.
+        if coding_of(answer) and checksum != found.sha256:
+            found = await self._stored(decoded(self._pieces(found.digest), lambda: answer))
+        etag, modified = answer.headers.get("ETag", ""), answer.headers.get("Last-Modified", "")
+        found = replace(found, etag=etag, modified=modified)
         if etag or modified:
             self._known[url] = found
             while len(self._known) > KNOWN_MAX:
                 self._known.popitem(last=False)
         return found
+
+    async def _stored(self, pieces: AsyncIterator[bytes]) -> _Known:
+        sha256 = hashlib.sha256()
+        with self._cas.writer() as writer:
+            async for piece in pieces:
+                await asyncio.to_thread(_both(sha256.update, writer.write), piece)
+            digest = await asyncio.to_thread(writer.commit)
+        return _Known(digest, f"sha256:{sha256.hexdigest()}", writer.size, "", "")
+
+    async def _pieces(self, digest: Digest) -> AsyncIterator[bytes]:
+        with await asyncio.to_thread(self._cas.path(digest).open, "rb") as file:
+            while piece := await asyncio.to_thread(file.read, PIECE_BYTES):
+                yield piece
 
 
 async def follow(client: HTTPClient, url: str, headers: dict[str, str]) -> tuple[str, int]:
@@ -106,14 +116,12 @@ async def follow(client: HTTPClient, url: str, headers: dict[str, str]) -> tuple
             async with client.once(
                 "GET", url, headers={**headers, "Range": "bytes=0-0"}, allow_redirects=False
             ) as answer:
-                if answer.status not in (301, 302, 303, 307, 308):
+                if answer.status not in REDIRECTS:
                     return url, answer.status
-                url = urljoin(url, answer.headers.get("Location", ""))
+                url = joined(url, answer.headers.get("Location", ""))
         except (aiohttp.ClientError, TimeoutError, OSError):
             return url, 0  # The download says what is wrong, after it has tried again.
-        if urlsplit(url).scheme not in ("http", "https"):
-            break
-    raise RegistryError(f"{url[:80]} is redirected too often or elsewhere")
+    raise RegistryError(f"{url[:80]} is redirected too often")
 
 
 def _both(

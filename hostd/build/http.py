@@ -2,7 +2,8 @@
 
 Every request uses the site's proxies and certificates, has a limit on silence, and is repeated when
 the server is busy (429), ill (5xx) or gone in the middle. A body goes on where it broke off, if the
-server can do that; otherwise what is known already is skipped.
+server can do that; otherwise what is known already is skipped. Addresses are sent as they are
+written, since signatures are made over their text.
 """
 
 from __future__ import annotations
@@ -10,16 +11,19 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import ipaddress
+import re
 import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from typing import Any
 from urllib import request as urllib_request
-from urllib.parse import urlsplit
+from urllib.parse import quote, urljoin, urlsplit
 
 import aiohttp
 from aiohttp.abc import AbstractResolver, ResolveResult
 from aiohttp.resolver import DefaultResolver
+from yarl import URL
 
+from hostd.build.content_coding import coding_of, decoded
 from hostd.build.site import CA_FILE, Site
 from hostd.errors import RegistryError
 from hostd.log import get_logger
@@ -42,6 +46,11 @@ FIRST_PAUSE_S = 0.2
 """Doubled with each attempt."""
 PAUSE_MAX_S = 30.0
 """Also of what ``Retry-After`` asks for."""
+REDIRECTS_MAX = 10
+HEADER_BYTES_MAX = 64 * 1024
+"""Of one line of an answer's head: a signed address can be longer than aiohttp's 8 KiB."""
+REDIRECTS = frozenset({301, 302, 303, 307, 308})
+_CONTENT_RANGE = re.compile(r"bytes (?:(\d+)-\d+|\*)/(?:(\d+)|\*)")
 _BUSY = frozenset({408, 429, 500, 502, 503, 504})
 _CLOSED = [ipaddress.IPv4Network(text) for text in CLOSED_IPV4]
 _BROKEN = (aiohttp.ClientError, asyncio.TimeoutError, OSError)
@@ -96,7 +105,14 @@ class HTTPClient:
             total=None, sock_connect=CONNECT_TIMEOUT_S, sock_read=SILENCE_TIMEOUT_S
         )
         self._session = aiohttp.ClientSession(
-            connector=connector, timeout=timeout, auto_decompress=False, trust_env=False
+            connector=connector,
+            timeout=timeout,
+            # Digests and offsets count the bytes of a file, not those of a compressed answer.
+            headers={"Accept-Encoding": "identity"},
+            auto_decompress=False,
+            trust_env=False,
+            max_line_size=HEADER_BYTES_MAX,
+            max_field_size=HEADER_BYTES_MAX,
         )
         return self
 
@@ -127,25 +143,56 @@ class HTTPClient:
     def _proxy(self, url: str) -> str | None:
         address = urlsplit(url)
         if urllib_request.proxy_bypass_environment(  # type: ignore[attr-defined]  # absent in typeshed
-            address.hostname or "", self._proxies
-        ):
+            address.netloc.rpartition("@")[2], self._proxies
+        ) or _is_in_networks(address.hostname or "", self._proxies.get("no", "")):
             return None
         proxy = self._proxies.get(address.scheme) or self._proxies.get("all")
         return proxy if proxy is None or "://" in proxy else f"http://{proxy}"
 
     @contextlib.asynccontextmanager
     async def once(
-        self, method: str, url: str, **options: Any
+        self,
+        method: str,
+        url: str,
+        *,
+        headers: Mapping[str, str] | None = None,
+        allow_redirects: bool = True,
+        **options: Any,
     ) -> AsyncIterator[aiohttp.ClientResponse]:
-        """One request, one answer, whatever it is."""
+        """One request, one answer, whatever it is.
+
+        Redirects are followed here and not by aiohttp: each address has its own proxy, and must
+        pass the guard.
+        """
+        own = dict(headers or {})
+        # A body that is a stream cannot be sent again.
+        may_follow = allow_redirects and isinstance(options.get("data", b""), bytes)
+        for _ in range(REDIRECTS_MAX + 1):
+            async with self._send(method, url, headers=own, **options) as answer:
+                location = answer.headers.get("Location")
+                if not (may_follow and location and answer.status in REDIRECTS):
+                    yield answer
+                    return
+            before, url = url, joined(url, location)
+            options.pop("params", None)
+            if _origin(url) != _origin(before):
+                own.pop("Authorization", None)
+        raise RegistryError(f"{_shown(url)} is redirected too often")
+
+    def _send(
+        self, method: str, url: str, **options: Any
+    ) -> contextlib.AbstractAsyncContextManager[aiohttp.ClientResponse]:
         assert self._session is not None, "the client is used inside async with"
-        host = urlsplit(url).hostname or ""
+        try:
+            exact = _exact(url)
+        except ValueError as error:
+            raise RegistryError(f"{url.partition('?')[0][:80]} is no address: {error}") from error
+        host = exact.raw_host or ""
         if self._is_guarded and _is_address(host) and not self._is_allowed(host):
             raise RegistryError(f"{host} is a private address, which builds cannot reach")
-        # A redirect would lead aiohttp past the guard.
-        options.setdefault("allow_redirects", not self._is_guarded)
-        async with self._session.request(method, url, proxy=self._proxy(url), **options) as answer:
-            yield answer
+        return self._session.request(
+            method, exact, proxy=self._proxy(url), allow_redirects=False, **options
+        )
 
     async def request(
         self, method: str, url: str, **options: Any
@@ -174,13 +221,16 @@ class HTTPClient:
 
         Args:
             headers: gives them for each request, since tokens change with time.
-            opened: is handed the first proper answer before its body.
+            opened: is handed the first proper answer before its body, which comes as it is
+                sent: see ``content_coding``.
             authorize: is handed a refusal (401); whether ``headers`` are better ones now.
 
         Raises:
-            RegistryError: the server refuses, or does not go on ATTEMPTS_MAX times.
+            RegistryError: the server refuses, does not go on ATTEMPTS_MAX times, or goes on with
+                another file.
         """
         offset, failures, refusals = 0, 0, 0
+        first: aiohttp.ClientResponse | None = None
         while True:
             before, retry_after = offset, None
             try:
@@ -190,13 +240,18 @@ class HTTPClient:
                         if refusals <= REFUSALS_MAX and await authorize(answer):
                             continue
                     retry_after = answer.headers.get("Retry-After")
-                    if not _has_more(answer, url):
+                    if not offset:
+                        first = answer
+                    assert first is not None, "bytes came with an answer"
+                    if not _has_more(answer, first, offset, url):
                         return
                     if opened is not None and not offset:
                         opened(answer)
                     async for piece in _rest(answer, offset):
                         offset += len(piece)
                         yield piece
+                    if offset < _span(answer)[1]:
+                        raise aiohttp.ClientError("it sends a part only")
                     return
             except _BROKEN as error:
                 failure = _describe(error)
@@ -236,27 +291,71 @@ async def repeated(
 
 
 async def small_body(answer: aiohttp.ClientResponse) -> bytes:
-    """All of a body; RegistryError when it is over BODY_BYTES_MAX."""
+    """All of a body, decoded; RegistryError when it is over BODY_BYTES_MAX."""
     body = bytearray()
-    async for piece in answer.content.iter_chunked(PIECE_BYTES):
+    async for piece in decoded(answer.content.iter_chunked(PIECE_BYTES), lambda: answer):
         body += piece
         if len(body) > BODY_BYTES_MAX:
             raise RegistryError(f"{_shown(str(answer.url))} sends over {BODY_BYTES_MAX} bytes")
     return bytes(body)
 
 
-def _has_more(answer: aiohttp.ClientResponse, url: str) -> bool:
-    """Whether there is a body to read; False: the last one broke off at its very end."""
+def joined(url: str, location: str) -> str:
+    """Where a redirect leads; RegistryError when that is no address of the web."""
+    with contextlib.suppress(ValueError):
+        target = urljoin(url, location)
+        if _origin(target)[0] in ("http", "https"):
+            return target
+    raise RegistryError(f"{_shown(url)} is redirected to {location[:80]!r}, which is not http")
+
+
+def _origin(url: str) -> tuple[str, str | None, int]:
+    parts = urlsplit(url)
+    return parts.scheme, parts.hostname, parts.port or (443 if parts.scheme == "https" else 80)
+
+
+def _has_more(
+    answer: aiohttp.ClientResponse, first: aiohttp.ClientResponse, offset: int, url: str
+) -> bool:
+    """Whether there is a body to read behind an offset; False: the last one broke off at its end.
+
+    Args:
+        first: the answer that the bytes before the offset began with.
+    """
     if answer.status in _BUSY:
         raise aiohttp.ClientError(f"it answers {answer.status}")
-    if answer.status not in (200, 206, 416):
+    start, size = _span(answer)
+    if answer.status == 416 and offset and {size, _span(first)[1]} <= {-1, offset}:
+        return False
+    if answer.status not in (200, 206):
         raise RegistryError(f"{_shown(url)} answers {answer.status}")
-    return answer.status != 416
+    if start > offset:
+        raise RegistryError(f"{_shown(url)} goes on at byte {start} instead of {offset}")
+    if _is_another_file(answer, first):
+        raise RegistryError(f"{_shown(url)} changed while it was downloaded", hint="try again")
+    return True
+
+
+def _span(answer: aiohttp.ClientResponse) -> tuple[int, int]:
+    """Where in its file a body begins, and the size of the file; -1 when that is not told."""
+    if answer.status == 200:
+        return 0, -1 if answer.content_length is None else answer.content_length
+    # A server that does not say where it begins is taken to begin where it was asked to.
+    asked = answer.request_info.headers.get("Range", "bytes=0-")[len("bytes=") : -1]
+    told = _CONTENT_RANGE.fullmatch(answer.headers.get("Content-Range", ""))
+    return int((told and told[1]) or asked), int((told and told[2]) or -1)
+
+
+def _is_another_file(answer: aiohttp.ClientResponse, first: aiohttp.ClientResponse) -> bool:
+    sizes = {_span(each)[1] for each in (answer, first)} - {-1}
+    name = "ETag" if "ETag" in first.headers else "Last-Modified"
+    versions = {each.headers.get(name, "").removeprefix("W/") for each in (answer, first)} - {""}
+    return len(sizes) > 1 or len(versions) > 1 or coding_of(answer) != coding_of(first)
 
 
 async def _rest(answer: aiohttp.ClientResponse, offset: int) -> AsyncIterator[bytes]:
     """The body behind an offset, whether the server can begin there or not."""
-    skipped = offset if answer.status == 200 else 0
+    skipped = offset - _span(answer)[0]
     async for piece in answer.content.iter_chunked(PIECE_BYTES):
         kept = piece[skipped:]
         skipped -= len(piece) - len(kept)
@@ -279,6 +378,24 @@ def _shown(url: str) -> str:
     """The address without user, password and query."""
     address = urlsplit(url)
     return f"{address.scheme}://{address.netloc.rpartition('@')[2]}{address.path}"
+
+
+def _exact(url: str) -> URL:
+    """An address with what cannot be sent quoted, and all else as it is written."""
+    parts = urlsplit(url)
+    target = parts.path + (f"?{parts.query}" if parts.query else "")
+    quoted = quote(target, safe="%!$&'()*+,/:;=?@[]|", errors="surrogateescape")
+    origin = str(URL(f"{parts.scheme}://{parts.netloc}")).rstrip("/")
+    return URL(origin + quoted, encoded=True)
+
+
+def _is_in_networks(host: str, no_proxy: str) -> bool:
+    """Whether a host is an address in one of the networks that ``no_proxy`` lists."""
+    for entry in no_proxy.split(","):
+        with contextlib.suppress(ValueError):
+            if ipaddress.ip_address(host) in ipaddress.ip_network(entry.strip(), strict=False):
+                return True
+    return False
 
 
 def _is_address(host: str) -> bool:

@@ -19,6 +19,7 @@ import aiohttp
 import msgspec
 
 from hostd.build import oci
+from hostd.build.content_coding import decoded
 from hostd.build.http import HTTPClient, repeated, small_body
 from hostd.build.oci import Descriptor, Manifest
 from hostd.build.packing import Sum
@@ -87,8 +88,12 @@ class Registry:
         sha256 = hashlib.sha256()
         size = 0
         url = f"{self.reference.base_url}/blobs/{wanted.digest}"
-        stream = self._client.stream(url, lambda: self._authorization, authorize=self._authorize)
-        async for piece in stream:
+        answers: list[aiohttp.ClientResponse] = []
+        stream = self._client.stream(
+            url, lambda: self._authorization, opened=answers.append, authorize=self._authorize
+        )
+        # Some stores call a layer's own gzip an encoding: then it has the size that is wanted.
+        async for piece in decoded(stream, lambda: answers[-1], plain_size=wanted.size):
             size += len(piece)
             if size > wanted.size:
                 break
