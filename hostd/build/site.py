@@ -72,6 +72,13 @@ _PIP_OPTIONS = frozenset(
 _UV_VARIABLE = re.compile(
     r"UV_(INDEX.*|DEFAULT_INDEX|EXTRA_INDEX_URL|FIND_LINKS|NO_INDEX|INSECURE_HOST|HTTP_TIMEOUT|NATIVE_TLS)"
 )
+_UV_FOR_PIP = {
+    "index-url": ("UV_INDEX_URL", " "),
+    "extra-index-url": ("UV_EXTRA_INDEX_URL", " "),
+    "find-links": ("UV_FIND_LINKS", ","),
+    "trusted-host": ("UV_INSECURE_HOST", " "),
+}
+"""For an option of pip: uv's variable, and what stands between its values."""
 _LOCATIONS = frozenset({"index-url", "extra-index-url", "find-links"})
 _APT_OPTION = re.compile(
     r"Acquire::(Check-Valid-Until|Check-Date|Max-FutureTime|Retries|ForceIPv[46]|By-Hash"
@@ -162,6 +169,7 @@ def gather(
         files[PIP_FILE] = _pip_file(pip_conf, has_bundle=bool(bundle))
         env["PIP_CONFIG_FILE"] = f"{SITE_DIR}/{PIP_FILE}"
     env.update(config.env)
+    env = {**_uv_variables(env, pip_conf), **env}
     site = Site(
         env=env,
         files=files,
@@ -248,6 +256,33 @@ def _pip_file(pip_conf: configparser.RawConfigParser, *, has_bundle: bool) -> by
     text = io.StringIO()
     pip_conf.write(text)
     return text.getvalue().encode()
+
+
+def _uv_variables(env: Mapping[str, str], pip_conf: configparser.RawConfigParser) -> dict[str, str]:
+    """pip's places of packages as uv's variables, unless it has an index."""
+    if env.keys() & {"UV_INDEX_URL", "UV_DEFAULT_INDEX"}:
+        return {}
+    options = {
+        name.replace("_", "-"): value
+        for section in ("global", "install")
+        if pip_conf.has_section(section)
+        for name, value in pip_conf.items(section)
+    }
+    options |= {k[4:].lower().replace("_", "-"): v for k, v in env.items() if k.startswith("PIP_")}
+    found = {}
+    for option, (variable, separator) in _UV_FOR_PIP.items():
+        # pip passes over a local place that is not there; uv fails.
+        words = [word for word in options.get(option, "").split() if not _is_absent(word)]
+        if words:
+            found[variable] = separator.join(words)
+    if "UV_EXTRA_INDEX_URL" in found:
+        # As pip chooses. By itself uv takes a package only from the first index that has it.
+        found["UV_INDEX_STRATEGY"] = "unsafe-best-match"
+    return found
+
+
+def _is_absent(location: str) -> bool:
+    return location.startswith(("/", "file:")) and _local_directory(location) is None
 
 
 def _directories(env: Mapping[str, str], pip_conf: configparser.RawConfigParser) -> Iterator[Path]:

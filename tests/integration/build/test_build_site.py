@@ -5,8 +5,12 @@ import os
 import pytest
 
 from hostd.build.base_apt import is_unchanged
+from hostd.config import BuildConfig
 from hostd.model import From, Run
+from hostd.sdk.installers import uv_command
 from tests.base_image import site_of_this_machine
+from tests.integration.build.test_build_private_mirror import PACKAGE, WHEEL, make_wheel
+from tests.integration.build.workshop import open_workshop
 
 pytestmark = pytest.mark.anyio
 DEBIAN = From(image="debian_slim")
@@ -96,3 +100,15 @@ async def test_base_image_knows_debians_packages_without_a_network(workshop):
         "FROM debian_slim\nRUN --network=none env -u APT_CONFIG apt-cache show bc > /found\n"
     )
     assert b"Package: bc\n" in workshop.read(image, "/found")
+
+
+async def test_uv_installs_from_an_index_that_only_pip_was_told_of(tmp_path):
+    project = tmp_path / "simple" / PACKAGE.replace("_", "-")
+    project.mkdir(parents=True)
+    (project / WHEEL).write_bytes(make_wheel())
+    (project / "index.html").write_text(f'<a href="{WHEEL}">{WHEEL}</a>')
+    config = BuildConfig(env={"PIP_EXTRA_INDEX_URL": project.parent.as_uri()})
+    command = uv_command(["pip", "install", "--offline", "--target", "/packages", PACKAGE], None)
+    async with open_workshop(tmp_path / "data", config) as workshop:
+        image = await workshop.build(DEBIAN, Run(command=command))
+        assert workshop.has(image, f"/packages/{PACKAGE}.py")

@@ -80,6 +80,7 @@ def test_only_variables_about_packages_and_the_network_are_taken(host):
     }
     assert set(host.site(environ=environ).env) == {
         "PIP_INDEX_URL",
+        "UV_INDEX_URL",
         "UV_INDEX_LAB_PASSWORD",
         "HTTPS_PROXY",
         "no_proxy",
@@ -89,7 +90,7 @@ def test_only_variables_about_packages_and_the_network_are_taken(host):
 def test_configuration_adds_and_wins(host):
     config = BuildConfig(env={"PIP_INDEX_URL": "mine", "OTHER": "x"})
     site = host.site(config, environ={"PIP_INDEX_URL": "host"})
-    assert site.env == {"PIP_INDEX_URL": "mine", "OTHER": "x"}
+    assert site.env == {"PIP_INDEX_URL": "mine", "UV_INDEX_URL": "mine", "OTHER": "x"}
 
 
 def test_nothing_of_the_host_without_inherit_site(host):
@@ -233,3 +234,22 @@ def test_mirror_on_another_vendors_host_is_checked_with_the_images_keyring(host)
     site = host.site(BuildConfig(mirror="http://mirror.lab/debian"))
     (source,) = parse_lines(site.files["sources.list"].decode())
     assert DEBIAN_KEYRING in source.signed_by
+
+
+def test_uv_gets_pips_places_unless_it_has_an_index_of_its_own(host, tmp_path):
+    host.write(
+        "etc/pip.conf",
+        "[global]\nindex-url = http://old.lab/simple\ntrusted-host = pip.lab\n"
+        f"find-links =\n  {tmp_path}\n  /absent\n  http://links.lab\n"
+        "[install]\nextra_index_url = http://more.lab/simple\n",
+    )
+    env = host.site(environ={"PIP_INDEX_URL": "http://pip.lab/simple"}).env
+    assert {name: value for name, value in env.items() if name.startswith("UV_")} == {
+        "UV_INDEX_URL": "http://pip.lab/simple",
+        "UV_EXTRA_INDEX_URL": "http://more.lab/simple",
+        "UV_INDEX_STRATEGY": "unsafe-best-match",
+        "UV_FIND_LINKS": f"{tmp_path},http://links.lab",
+        "UV_INSECURE_HOST": "pip.lab",
+    }
+    own = host.site(BuildConfig(env={"UV_DEFAULT_INDEX": "http://uv.lab"})).env
+    assert [name for name in own if name.startswith("UV_")] == ["UV_DEFAULT_INDEX"]
