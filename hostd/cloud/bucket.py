@@ -180,6 +180,9 @@ def _client(options: BucketOptions) -> Any:
         read_timeout=TIMEOUT_S,
         retries={"max_attempts": TRIES, "mode": "standard"},
         s3={"addressing_style": "path" if options.force_path_style else "auto"},
+        # Other services than AWS refuse the checksums that boto3 adds by itself (GCS does).
+        request_checksum_calculation="when_required" if options.endpoint_url else None,
+        response_checksum_validation="when_required" if options.endpoint_url else None,
     )
     session = _assuming_role(options, region, config) if options.role_arn else None
     return boto3.session.Session(botocore_session=session).client(

@@ -1,0 +1,54 @@
+"""Writes to a service that, as GCS does, refuses the checksums that boto3 adds by default."""
+
+import http.server
+import threading
+
+import pytest
+
+from hostd.cloud.blob_bucket import options_of
+from hostd.cloud.bucket import Bucket
+
+KEYS = {"AWS_ACCESS_KEY_ID": "user", "AWS_SECRET_ACCESS_KEY": "secret"}
+
+
+class StrictService(http.server.BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+
+    def do_PUT(self):
+        body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        if self.command == "PUT":
+            self.server.sizes.append(len(body))
+        head = str(self.headers).lower()
+        is_refused = any(word in head for word in ("checksum", "x-amz-trailer", "aws-chunked"))
+        reply = b"<Result><UploadId>1</UploadId></Result>"
+        self.send_response(403 if is_refused else 200)
+        self.send_header("ETag", '"1"')
+        self.send_header("Content-Length", str(len(reply)))
+        self.end_headers()
+        self.wfile.write(reply)
+
+    def do_POST(self):
+        self.do_PUT()
+
+    def log_message(self, *args):
+        pass
+
+
+@pytest.mark.parametrize("size", [5, 9 << 20], ids=["whole", "in parts"])
+def test_writes_to_another_service_than_aws_have_no_extra_checksums(tmp_path, monkeypatch, size):
+    monkeypatch.setenv("no_proxy", "*")
+    (tmp_path / "file").write_bytes(bytes(size))
+    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), StrictService) as server:
+        server.sizes = []
+        thread = threading.Thread(target=server.serve_forever, args=(0.01,))
+        thread.start()
+        bucket = Bucket(options_of("s3://lab", f"http://127.0.0.1:{server.server_port}", KEYS))
+        try:
+            bucket.write("small", b"abc")
+            with (tmp_path / "file").open("rb") as file:
+                bucket.upload("file", file)
+        finally:
+            bucket._client.close()
+            server.shutdown()
+            thread.join()
+    assert sum(server.sizes) == size + 3
