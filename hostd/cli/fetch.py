@@ -2,19 +2,17 @@
 
 This machine downloads, so hosts need neither the internet nor the token. The layout is that of
 huggingface_hub's cache without symbolic links: the content store keeps equal files once anyway.
-Each file is a commit, so a fetch that broke off goes on where it was; the ref is written last.
+Each file is a commit and an unfinished one stays in TMPDIR, so a fetch that broke off goes on where
+it was; the ref is written last.
 """
 
 from __future__ import annotations
 
-import hashlib
 import io
-import json
 import re
-import tempfile
+import sys
 from fnmatch import fnmatchcase
-from typing import NamedTuple
-from urllib.parse import quote
+from typing import TYPE_CHECKING
 
 import click
 
@@ -24,21 +22,14 @@ from hostd.cli.output import print_record
 from hostd.cli.progress import progress
 from hostd.cli.settings import Settings
 from hostd.cli.units import plain
-from hostd.errors import ConnectionError, InvalidError, NotFoundError
+from hostd.errors import InvalidError, NotFoundError
 from hostd.sdk.volumes import Volume
+
+if TYPE_CHECKING:
+    from hostd.cli.hub import File, Repository
 
 WORD = r"\w[\w.-]*"
 SOURCE = re.compile(rf"hf:(datasets/)?({WORD}(?:/{WORD})?)(?:@({WORD}(?:/{WORD})*))?", re.ASCII)
-
-
-class File(NamedTuple):
-    """As the hub lists it."""
-
-    path: str
-    size_bytes: int | None
-    """Not every mirror tells it."""
-    sha256: str | None
-    """Told of large files only."""
 
 
 @click.command(cls=Command)
@@ -57,26 +48,28 @@ def command(
     """Put a model or data set of Hugging Face into the model cache.
 
     Functions find it with volumes={"/root/.cache/huggingface/hub": hostd.Volume.model_cache()}.
-    HF_TOKEN opens private repositories, HF_ENDPOINT names a mirror.
+    hf auth login or HF_TOKEN opens private repositories, HF_ENDPOINT names a mirror.
     """
     found = SOURCE.fullmatch(source)
     if found is None:
         raise InvalidError(f"{source!r:.80} names no repository", hint="hf:ORG/NAME[@REVISION]")
-    prefix, name, revision = found[1] or "", found[2], found[3] or "main"
-    kind = "datasets" if prefix else "models"
-    commit, files = _listing(f"api/{kind}/{name}/revision/{quote(revision, safe='')}?blobs=true")
-    files = [f for f in files if _matches(f, include or ("*",)) and not _matches(f, exclude)]
+    kind, name, revision = "dataset" if found[1] else "model", found[2], found[3] or "main"
+    repository = _open(name, kind, revision)
+    commit = repository.commit
+    files = [f for f in repository.files if _matches(f, include or ("*",))]
+    files = [f for f in files if not _matches(f, exclude)]
     if not files:
         raise NotFoundError(f"{source} has no such files", hint="check --include and --exclude")
     volume = Volume.model_cache(environment_name=environment, client=settings.client())
-    home = f"{kind}--{name.replace('/', '--')}"
+    home = f"{kind}s--{name.replace('/', '--')}"
     snapshot = f"{home}/snapshots/{commit}"
     present, shown = _paths(volume, snapshot), progress(settings)
     with shown.shown():
         for file in files:
             if (target := f"{snapshot}/{file.path}") not in present:
                 shown.say(f"fetching {plain(file.path)}")
-                _copy(file, f"{prefix}{name}/resolve/{commit}/{quote(file.path)}", volume, target)
+                with repository.downloaded(file) as local, volume.batch_upload(force=True) as batch:
+                    batch.put_file(str(local), target, mode=0o644)
     if revision != commit:
         with volume.batch_upload(force=True) as batch:
             batch.put_file(io.BytesIO(commit.encode()), f"{home}/refs/{revision}")
@@ -95,34 +88,12 @@ def _paths(volume: Volume, directory: str) -> set[str]:
         return set()
 
 
-def _listing(path: str) -> tuple[str, list[File]]:
-    """The commit that a revision means, and its files."""
-    from hostd.cli.hub import download
-
-    text = b"".join(download(path))
+def _open(name: str, kind: str, revision: str) -> Repository:
     try:
-        told = json.loads(text)
-        return bytes.fromhex(told["sha"]).hex(), [
-            File(str(each["rfilename"]), each.get("size"), (each.get("lfs") or {}).get("sha256"))
-            for each in told["siblings"]
-        ]
-    except (ValueError, KeyError, TypeError) as error:
-        raise ConnectionError(
-            f"the hub's list of files cannot be read: {error!r:.80}", hint="check HF_ENDPOINT"
+        from hostd.cli.hub import Repository
+    except ImportError as error:
+        raise InvalidError(
+            f"hostctl fetch needs the package huggingface_hub: {error}",
+            hint=f"{sys.executable} -m pip install --upgrade huggingface_hub",
         ) from error
-
-
-def _copy(file: File, path: str, volume: Volume, target: str) -> None:
-    from hostd.cli.hub import download
-
-    digest = hashlib.sha256()
-    with tempfile.NamedTemporaryFile(prefix="hostd-fetch-") as local:
-        for piece in download(path):
-            local.write(piece)
-            digest.update(piece)
-        local.flush()
-        is_whole = file.size_bytes in (None, local.tell())
-        if not is_whole or file.sha256 not in (None, digest.hexdigest()):
-            raise ConnectionError(f"{file.path!r} arrived damaged", hint="run the command again")
-        with volume.batch_upload(force=True) as batch:
-            batch.put_file(local.name, target, mode=0o644)
+    return Repository(name, kind=kind, revision=revision)
