@@ -18,6 +18,20 @@ if TYPE_CHECKING:
 
 HELPER_TIMEOUT_S = 20.0
 """A credential helper may ask a cloud."""
+HUB = "docker.io"
+"""Docker Hub, as references name it."""
+HUB_API = "registry-1.docker.io"
+HUB_NAMES = (HUB, "index.docker.io", HUB_API)
+_HUB_LOGIN = "https://index.docker.io/v1/"
+"""What ``docker login`` and credential helpers call Docker Hub."""
+
+
+def split_registry(reference: str) -> tuple[str, str]:
+    """The registry that a reference names, or "", and the rest; as Docker tells them apart."""
+    first, slash, rest = reference.partition("/")
+    if slash and (first == "localhost" or "." in first or ":" in first or first != first.lower()):
+        return first, rest
+    return "", reference
 
 
 def credentials(registry: str, environ: Mapping[str, str], home: str) -> Optional[tuple[str, str]]:
@@ -37,12 +51,15 @@ def credentials(registry: str, environ: Mapping[str, str], home: str) -> Optiona
     if not isinstance(config, dict):
         return None
     auths = config.get("auths") or {}
-    # ``docker login`` without a name notes its own registry in the last of these forms.
     forms = ("{}", "https://{}", "http://{}", "https://{}/v1/", "https://index.{}/v1/")
-    name = next((form.format(registry) for form in forms if form.format(registry) in auths), None)
-    helper = (config.get("credHelpers") or {}).get(registry) or config.get("credsStore")
+    hosts = HUB_NAMES if registry in HUB_NAMES else (registry,)
+    names = [_HUB_LOGIN] if registry in HUB_NAMES else []
+    names += [form.format(host) for host in hosts for form in forms]
+    name = next((each for each in names if each in auths), names[0])
+    helpers = config.get("credHelpers") or {}
+    helper = next((helpers[each] for each in names if each in helpers), config.get("credsStore"))
     if helper:
-        found = _ask(str(helper), name or registry)
+        found = _ask(str(helper), name)
         if found is not None:
             return found
     entry = auths.get(name)

@@ -15,6 +15,7 @@ from hostd.api.routes import LINES, V1, Route, body_of, line_of, start_lines
 from hostd.api.sandbox_border import plain_build
 from hostd.api.services import Services, services_of
 from hostd.build import Build
+from hostd.dockerconfig import split_registry
 from hostd.errors import InvalidError
 from hostd.ids import BuildId
 from hostd.model import AgentAnswer, BuildEvent, BuildRequest, Call, From, Recipe, Run
@@ -72,7 +73,7 @@ def _with_secret(wanted: BuildRequest, variables: Mapping[str, str]) -> dict[str
             else "a secret for a registry needs an image of one as the first step"
         )
     login = f"{variables['REGISTRY_USERNAME']}:{variables['REGISTRY_PASSWORD']}"
-    return {**wanted.registry_auth, first.image.partition("/")[0]: login}
+    return {**wanted.registry_auth, split_registry(first.image)[0]: login}
 
 
 async def follow(request: web.Request, build: Build) -> web.StreamResponse:

@@ -26,6 +26,7 @@ from hostd.build.reference import Reference
 from hostd.build.registry import Credentials, Registry
 from hostd.build.site import Site
 from hostd.build.unpacking import Unpacked, unpack
+from hostd.dockerconfig import HUB_NAMES
 from hostd.dockerconfig import credentials as stored_credentials
 from hostd.errors import AuthError, InvalidError, NotFoundError
 from hostd.fs import CAS, Tree, merge_layer
@@ -179,7 +180,8 @@ def _chain(layers: tuple[Descriptor, ...]) -> list[str]:
 async def credentials_for(reference: Reference, given: Mapping[str, str]) -> Credentials | None:
     """User and password for a registry: those of the request, else the host's own."""
     names = [name for name in (reference.registry, reference.alias) if name]
-    for name in (*names, "*"):
+    of_hub = HUB_NAMES if any(name in HUB_NAMES for name in names) else ()
+    for name in (*names, *of_hub, "*"):
         if text := given.get(name):
             user, _, password = text.partition(":")
             return user, password

@@ -8,6 +8,7 @@ they are older than SITE_AGE_S, so that a changed proxy needs no restart.
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -17,19 +18,22 @@ from hostd.build.layers import Layers
 from hostd.build.lines import problem
 from hostd.build.pulling import Puller, RemoteImage, credentials_for
 from hostd.build.recipe import BaseRequest
-from hostd.build.reference import Reference, parse_reference
+from hostd.build.reference import Reference, hub_spellings, parse_reference
 from hostd.build.site import Site
 from hostd.clock import Clock
 from hostd.config import BuildConfig
-from hostd.errors import Error, InvalidError, NotFoundError, RegistryError
+from hostd.dockerconfig import split_registry
+from hostd.errors import AuthError, Error, InvalidError, NotFoundError, RegistryError
 from hostd.fs import CAS
 from hostd.ids import ImageId, new_id
 from hostd.model import BuildRequest, ImageConfig
-from hostd.store import NameImage, Store
+from hostd.store import ImageRow, NameImage, Store
 
 SITE_AGE_S = 60.0
 SCRATCH = "scratch"
 EMPTY = ImageConfig()
+_ID = re.compile(r"im-[0-9a-z]+")
+"""An image's id, or its beginning: no registry is asked for it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -115,24 +119,53 @@ class Bases:
             raise InvalidError("python_version is for debian_slim only")
         if request.image == SCRATCH:
             return FoundBase(config=EMPTY, history=history)
-        row = await self._store.images.find(request.image)
-        if row is None or (build.pull and ("/" in request.image or self._config.registry)):
-            return await self._find_remote(request.image, build)
+        row = await self._find_here(request.image)
+        if row is None:
+            return await self._find_remote(request.image, build, is_here=False)
+        if build.pull:
+            try:
+                return await self._find_remote(request.image, build, is_here=True)
+            except (AuthError, NotFoundError):
+                # A name of one word that Docker Hub lacks is a local one.
+                if "/" in request.image or self._config.registry:
+                    raise
         return FoundBase(config=row.config, history=row.history or history, image=row.id)
+
+    async def _find_here(self, name: str) -> ImageRow | None:
+        """The image with this id or name, or with another spelling of its name at Docker Hub."""
+        for spelling in (name, *(() if self._config.registry else hub_spellings(name))):
+            if (row := await self._store.images.find(spelling)) is not None:
+                return row
+        return None
 
     def reference(self, name: str) -> Reference:
         """Where this site has an image of a registry; InvalidError when the name is none."""
         return parse_reference(name, default=self._config.registry, places=self._config.registries)
 
-    async def _find_remote(self, name: str, build: BuildRequest) -> FoundBase:
+    async def _find_remote(self, name: str, build: BuildRequest, *, is_here: bool) -> FoundBase:
+        if _ID.fullmatch(name):
+            raise NotFoundError(f"image {name} is not here")
         try:
             reference = self.reference(name)
         except InvalidError as error:
             raise NotFoundError(
                 f"image {name} is not here: {error.text}", hint=error.hint
             ) from error
-        chosen = await credentials_for(reference, build.registry_auth)
-        remote = await self._puller.describe(reference, await self.site(), chosen)
+        is_bare = not split_registry(name)[0]
+        given = dict(build.registry_auth)
+        if is_bare and "" in given:
+            given[reference.registry] = given[""]
+        chosen = await credentials_for(reference, given)
+        try:
+            remote = await self._puller.describe(reference, await self.site(), chosen)
+        except (AuthError, NotFoundError, RegistryError) as error:
+            if is_here or not is_bare or self._config.registry:
+                raise
+            # It may be a slip in a local name; Docker Hub answers "denied" for what it lacks.
+            raise NotFoundError(
+                f"image {name} is not here, and {error.text}",
+                hint="hostctl image list shows the names here; a private image needs docker login",
+            ) from error
         history = remote.history or (f"FROM {name}",)
         return FoundBase(config=remote.config, history=history, remote=remote, name=name)
 

@@ -108,7 +108,8 @@ class Image(Installers):
         """An image of a registry, brought when it is not here yet.
 
         Args:
-            tag: ``host/path:tag`` or with ``@sha256:…``; credentials are those of ``docker login``.
+            tag: ``[host/]path:tag`` or with ``@sha256:…``; without a host it is Docker Hub's.
+                Credentials are those of ``docker login``.
             secret: with ``REGISTRY_USERNAME`` and ``REGISTRY_PASSWORD``, instead of those.
             add_python: install this Python: the distribution's if it is that, else conda-forge's.
             setup_dockerfile_commands: run before that.
