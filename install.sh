@@ -1,37 +1,51 @@
 #!/bin/sh
 # install.sh: installs hostd on this machine, as a service where systemd runs.
 #
-#   sh install.sh                   install or upgrade; asks before it installs system packages
-#   sh install.sh --dry-run         say what would be done, change nothing
-#   sh install.sh --beside          install beside the version that runs and change nothing for that one
-#   sh install.sh --deps-only       system packages only
-#   sh install.sh --develop DIR     system packages, then an environment in DIR for work on hostd itself
-#   sh install.sh --test-packages   system packages, and those that only the tests need
-#   sh install.sh --uninstall       remove all of it, data included
-#   sh install.sh --sweep DIR       remove what a killed daemon of this run directory left
-#
-# Options:
-#   --prefix DIR      where the program goes                      (/opt/hostd)
-#   --data-dir DIR    where images, blobs and state go            (/var/lib/hostd)
-#   --source PATH     project directory or wheel to install       (the directory of this script)
-#   --join ADDRESS    let this machine join the cluster of a host there; needs --token
-#   --token TOKEN     from hostctl host token, which prints the whole command
-#   --python PATH     interpreter to use, 3.11 or newer           (the first suitable one)
-#   --no-start        install the service, do not start it
-#   --keep-data       with --uninstall: keep the data directory
-#   --yes, -y         do not ask
-#   --quiet, -q       print warnings and errors only
-#   --help, -h        this text
-#
-# pip and the package manager are used as they are configured on the machine. Proxy variables of the
-# environment (http_proxy, https_proxy, no_proxy) are kept for the service in /etc/hostd/hostd.env.
-# Safe to run twice. All of it is in functions and the last line calls main: a script that was cut
-# off on its way does nothing.
-#
-# Exit status: 0 done, 2 usage, 3 this machine is not suitable, 5 a step failed, 6 the service did
-# not become ready.
+# All of it is in functions and the last line calls main: a script that was cut off on its way does
+# nothing. It never reads its own file, since a pipe may have brought it.
 
 set -eu
+
+usage() {
+    cat <<'TEXT'
+install.sh: installs hostd on this machine, as a service where systemd runs.
+
+  sh install.sh                   install or upgrade; asks before it installs system packages
+  sh install.sh --dry-run         say what would be done, change nothing
+  sh install.sh --beside          install beside the version that runs and change nothing for that one
+  sh install.sh --deps-only       system packages only
+  sh install.sh --develop DIR     system packages, then an environment in DIR for work on hostd itself
+  sh install.sh --test-packages   system packages, and those that only the tests need
+  sh install.sh --slow-test-packages   the same, and those of make test-slow and make test-vm
+  sh install.sh --uninstall       remove all of it; asks before it deletes the data
+  sh install.sh --sweep DIR       remove what a killed daemon of this run directory left
+
+Through a pipe, options follow "sh -s --".
+
+Options:
+  --prefix DIR      where the program goes                      (/opt/hostd)
+  --data-dir DIR    where images, blobs and state go            (/var/lib/hostd)
+  --source WHAT     a bundle's archive, a wheel, a project directory or a git URL
+                    (the archive that this script knows, else the directory of this script)
+  --base-url URL    where the archive that this script knows is served
+  --join ADDRESS    let this machine join the cluster of a host there; needs --token
+  --token TOKEN     from hostctl host token, which prints the whole command
+  --python PATH     interpreter to use, 3.11 or newer           (the first suitable one)
+  --no-start        install the service, do not start it
+  --keep-data       with --uninstall: keep the data directory
+  --yes, -y         do not ask
+  --quiet, -q       print warnings and errors only
+  --help, -h        this text
+
+A bundle needs no Python, compiler or package. For other sources, pip and the package manager are
+used as they are configured on the machine. Proxy variables of the environment (http_proxy,
+https_proxy, no_proxy) are kept for the service in /etc/hostd/hostd.env. Safe to run twice: the
+directories of an earlier installation are the defaults.
+
+Exit status: 0 done, 2 usage, 3 this machine is not suitable, 5 a step failed, 6 the service did
+not become ready.
+TEXT
+}
 
 UNIT=/etc/systemd/system/hostd.service
 CONFIG_DIR=/etc/hostd
@@ -39,6 +53,11 @@ RUN_DIR=/run/hostd
 LINK_DIR=/usr/local/bin
 GROUP=hostd # its members may use the daemon's socket
 READY_WAIT_S=60
+NEEDED_MIB=1024 # for a bundle, and as much again for its base image in the data directory
+KEPT=share/hostd # in an environment from a bundle: the archive, which this host serves to others
+# make bundle and a host that serves this script fill these in: NAME:SHA256 of each archive, and where they are.
+BUNDLES=''
+BUNDLE_URL=''
 # A host that serves this script fills these in: where hostd comes from, and the key of that host.
 SERVED_BY=''
 SERVED_PIN=''
@@ -95,17 +114,16 @@ write_file() {
     mv "$path.new" "$path"
 }
 
-usage() { sed -n '2,/^$/{s/^# \{0,1\}//;p;}' "$self"; }
-
 parse() {
     while [ $# -gt 0 ]; do
         case $1 in
-        --prefix | --data-dir | --source | --python | --develop | --sweep | --join | --token)
+        --prefix | --data-dir | --source | --base-url | --python | --develop | --sweep | --join | --token)
             [ $# -ge 2 ] || die 2 "$1 needs a value" "sh install.sh --help"
             case $1 in
             --prefix) prefix=$(absolute "$2") ;;
             --data-dir) data_dir=$(absolute "$2") ;;
-            --source) source=$(absolute "$2") ;;
+            --source) if is_git_url "$2"; then source=$2; else source=$(absolute "$2"); fi ;;
+            --base-url) BUNDLE_URL=${2%/} ;;
             --python) python=$2 ;;
             --join) join=$2 ;;
             --token) token=$2 ;;
@@ -119,6 +137,7 @@ parse() {
         --beside) action=beside ;;
         --deps-only) action=packages ;;
         --test-packages) action=packages for_tests=1 ;;
+        --slow-test-packages) action=packages for_tests=slow ;;
         --uninstall) action=uninstall ;;
         --keep-data) keep_data=1 ;;
         --yes | -y) yes=1 ;;
@@ -128,8 +147,36 @@ parse() {
         esac
         shift
     done
+    [ -z "$join" ] || [ -n "$token" ] || die 2 "--join needs --token" "hostctl host token prints the whole command"
+    [ -z "$token" ] || [ -n "$join" ] || die 2 "--token needs --join" "hostctl host token prints the whole command"
+    [ "$keep_data" = 0 ] || [ "$action" = uninstall ] || die 2 "--keep-data needs --uninstall" "sh install.sh --help"
+    default_directories
     check_directory "$prefix"
     check_directory "$data_dir"
+}
+
+# Those of the installation that is here, if there is one.
+default_directories() {
+    if [ -z "$prefix" ]; then
+        link=$(readlink "$LINK_DIR/hostd" || true)
+        case $link in
+        /*/current/bin/hostd) prefix=${link%/current/bin/hostd} ;;
+        *) prefix=/opt/hostd ;;
+        esac
+    fi
+    installed_data_dir=
+    if [ -L "$prefix/current" ] && [ -r "$CONFIG_DIR/hostd.env" ]; then
+        installed_data_dir=$(sed -n "s/^HOSTD_DATA_DIR=[\"']\{0,1\}\([^\"']*\).*/\1/p" "$CONFIG_DIR/hostd.env" | tail -n 1)
+    fi
+    [ -n "$data_dir" ] || data_dir=$(absolute "${installed_data_dir:-/var/lib/hostd}")
+}
+
+is_git_url() {
+    case $1 in
+    git+*://* | git@*:* | *://*.git | *://*.git@* | git://* | ssh://*) return 0 ;;
+    *://*) die 2 "--source $1 is no git URL" "write git+$1 for a repository; download other files first" ;;
+    *) return 1 ;;
+    esac
 }
 
 # Refuses directories that are not hostd's own: these are removed whole.
@@ -153,7 +200,7 @@ absolute() {
 # --- the machine ---------------------------------------------------------------------------------
 
 check_machine() {
-    [ "$(uname -s)" = Linux ] || die 3 "this is $(uname -s), hostd runs on Linux" "install the client alone: pip install hostd"
+    [ "$(uname -s)" = Linux ] || die 3 "this is $(uname -s), hostd runs on Linux" "a laptop needs only the client: hostctl token create on a host prints the line that installs it"
     case $(uname -m) in
     x86_64 | aarch64) ;;
     *) warn "$(uname -m) is not tested; x86_64 and aarch64 are" ;;
@@ -162,8 +209,8 @@ check_machine() {
     major=${kernel%%.*}
     minor=${kernel#*.}
     minor=${minor%%[!0-9]*}
-    if [ "$major" -lt 5 ] || { [ "$major" = 5 ] && [ "$minor" -lt 11 ]; }; then
-        die 3 "the kernel is $kernel, hostd needs 5.11 or newer" "install a newer kernel of your distribution"
+    if [ "$major" -lt 5 ] || { [ "$major" = 5 ] && [ "$minor" -lt 10 ]; }; then
+        die 3 "the kernel is $kernel, hostd needs 5.10 or newer" "install a newer kernel of your distribution"
     fi
     if have apt-get; then
         packager=apt
@@ -174,6 +221,36 @@ check_machine() {
     fi
     has_systemd=0
     [ ! -d /run/systemd/system ] || has_systemd=1
+}
+
+check_root() {
+    [ "$(id -u)" = 0 ] || [ "$dry_run" = 1 ] || die 3 "$1 needs root" "run this script as root: sudo sh install.sh, or curl ... | sudo sh"
+}
+
+# What no container can do without. hostd doctor has the finer checks.
+check_kernel_features() {
+    for module in overlay fuse; do
+        grep -qw "$module" /proc/filesystems || modprobe -nq "$module" 2>/dev/null ||
+            die 3 "this kernel has no $module" "install the modules of your kernel; a container cannot be a host"
+    done
+}
+
+check_space() {
+    place=$1
+    while [ ! -d "$place" ]; do place=$(dirname "$place"); done
+    free_mib=$(df -Pk "$place" | awk 'NR == 2 {print int($4 / 1024)}')
+    [ "$free_mib" -ge "$NEEDED_MIB" ] || die 3 "$place has $free_mib MiB free, hostd needs $NEEDED_MIB there" "free some, or $2"
+}
+
+check_data_dir() {
+    [ ! -e "$data_dir" ] || [ -d "$data_dir" ] || die 2 "$data_dir is no directory" "name another with --data-dir DIR"
+    if [ -n "$installed_data_dir" ] && [ "$(absolute "$installed_data_dir")" != "$data_dir" ]; then
+        warn "the service keeps its data in $installed_data_dir; to move it, change HOSTD_DATA_DIR in $CONFIG_DIR/hostd.env"
+        data_dir=$(absolute "$installed_data_dir")
+    fi
+    if [ ! -e "$data_dir/lock" ] && [ -n "$(find "$data_dir/" -mindepth 1 -maxdepth 1 ! -name lost+found 2>/dev/null)" ]; then
+        warn "$data_dir has other files, which --uninstall would delete with hostd's; --data-dir $data_dir/hostd keeps them apart"
+    fi
 }
 
 # --- system packages -----------------------------------------------------------------------------
@@ -195,14 +272,15 @@ wanted_packages() {
             mmdebstrap git nftables libseccomp ca-certificates iproute
     else
         echo crun catatonit fuse3 libfuse3-dev pkg-config gcc libc6-dev python3-dev python3-venv \
-            mmdebstrap git nftables libseccomp2 ca-certificates iproute2
+            mmdebstrap debian-archive-keyring git nftables libseccomp2 ca-certificates iproute2
     fi
 }
 
 # What only the tests use: other people's tools to compare with, and a systemd to install under.
 test_packages() {
     [ "$packager" = apt ] || return 0
-    echo systemd systemd-container dbus chromium fonts-dejavu-core docker-registry skopeo umoci buildah podman runc runsc openssh-client pebble
+    echo systemd systemd-container dbus chromium fonts-dejavu-core docker-registry skopeo umoci buildah podman runc runsc openssh-client pebble curl procps iptables
+    [ "$for_tests" != slow ] || echo ufw firewalld qemu-system-x86 qemu-utils e2fsprogs
 }
 
 is_installed() {
@@ -230,7 +308,12 @@ install_packages() {
         return 0
     fi
     say "system packages to install: $missing"
-    consent
+    ask "Install them now? [Y/n]" y "install them" || die 3 "nothing was installed"
+    case " $missing" in *" firewalld "*)
+        # For tests in namespaces of their own: it must not take over this machine's firewall.
+        [ "$has_systemd" = 0 ] || run_as_root systemctl mask --quiet firewalld.service
+        ;;
+    esac
     # shellcheck disable=SC2086  # a list of names on purpose
     case $packager in
     apt)
@@ -243,30 +326,199 @@ install_packages() {
     esac
 }
 
-consent() {
+# ask QUESTION DEFAULT WHAT: whether the answer is yes. Enter gives the default, y or n.
+ask() {
     if [ "$yes" = 1 ] || [ "$dry_run" = 1 ]; then return 0; fi
     if ! (: </dev/tty) 2>/dev/null; then
-        die 2 "there is no terminal to ask on" "add --yes to install them without a question"
+        die 2 "there is no terminal to ask on" "add --yes to $3 without a question"
     fi
-    printf 'Install them now? [Y/n] ' >/dev/tty
+    printf '%s ' "$1" >/dev/tty
     read -r answer </dev/tty || answer=n
-    case $answer in
-    '' | y | Y | yes) ;;
-    *) die 3 "nothing was installed" ;;
+    case ${answer:-$2} in
+    [yY] | [yY][eE][sS]) return 0 ;;
+    *) return 1 ;;
     esac
 }
 
-# --- the program ---------------------------------------------------------------------------------
+# --- the source ----------------------------------------------------------------------------------
+
+# Sets source to a file or directory of this machine, and kind: bundle, wheel or project.
+find_source() {
+    known=
+    for each in $BUNDLES; do
+        case $each in *"-linux-$(uname -m).tar:"*) known=$each ;; esac
+    done
+    [ -z "$python" ] || [ -z "$SERVED_BY" ] || known=
+    if is_git_url "$source"; then
+        clone_source
+    elif [ -z "$source" ] && [ -n "$known" ]; then
+        fetch_bundle "${known%:*}" "${known#*:}"
+    elif [ -z "$source" ] && [ -n "$SERVED_BY" ]; then
+        fetch_wheel
+    elif [ -z "$source" ] && [ -n "$BUNDLES" ]; then
+        die 3 "this script knows no bundle for $(uname -m)" "run make bundle on such a machine, or install from a checkout"
+    elif [ -z "$source" ]; then
+        source=$(cd "$(dirname "$self")" && pwd)
+        [ -f "$self" ] || [ -f "$source/pyproject.toml" ] ||
+            die 2 "this install.sh is a checkout's and knows no bundle" "pipe the one that make bundle URL=... writes, or add --source with a git URL"
+    fi
+    [ -z "$kind" ] || return 0
+    # By content: for an upgrade, hostd 0.1.0 names every bundle as a wheel.
+    if [ -f "$source" ] && tar -xOf "$source" manifest >/dev/null 2>&1; then
+        kind=bundle
+    elif [ "$source" != "${source%.whl}" ]; then
+        kind=wheel
+        [ -f "$source" ] || [ "$dry_run" = 1 ] || die 2 "$source is not there"
+    elif [ -f "$source" ]; then
+        die 2 "$source is neither a whole bundle of hostd nor a wheel" "download it again"
+    elif [ -f "$source/pyproject.toml" ] && [ -d "$source/hostd" ]; then
+        kind=project
+    else
+        die 2 "$source has no pyproject.toml of hostd" "name a bundle, a wheel, the project directory or a git URL with --source"
+    fi
+}
+
+# A directory for downloads, which goes when this script ends.
+make_scratch() {
+    [ -z "$scratch" ] || return 0
+    scratch=$(mktemp -d "${TMPDIR:-/var/tmp}/hostd-install.XXXXXX") || die 5 "no temporary directory could be made" "set TMPDIR"
+}
+
+clean_up() {
+    [ -z "$scratch" ] || rm -rf "$scratch"
+    [ -z "$unfinished" ] || rm -rf "$unfinished"
+}
+
+# download URL CURL_OPTION...: into the scratch directory. A host that served this script must show its key.
+download() {
+    have curl || die 3 "curl is not here" "install curl"
+    make_scratch
+    url=$1
+    shift
+    case $url in "${SERVED_BY:-none}"/*) set -- "$@" -k --pinnedpubkey "$SERVED_PIN" ;; esac
+    (cd "$scratch" && curl -fsSL --retry 3 --connect-timeout 30 --speed-limit 1000 --speed-time 60 "$@" "$url" </dev/null) ||
+        die 5 "$url could not be fetched" "nothing was changed; --base-url URL names another place"
+}
+
+fetch_bundle() {
+    if [ -z "$BUNDLE_URL" ]; then
+        source=$(cd "$(dirname "$self")" && pwd)/$1
+        [ -f "$source" ] || die 2 "$1 is not beside this script, which knows no address for it" "add --base-url URL, or make the script with make bundle URL=..."
+    elif [ "$dry_run" = 1 ]; then
+        say "would fetch $BUNDLE_URL/$1"
+        kind=bundle source=$1 version=$(echo "$1" | cut -d- -f2)
+        return 0
+    else
+        check_space "${TMPDIR:-/var/tmp}" "set TMPDIR to a larger disk"
+        say "fetching $BUNDLE_URL/$1"
+        download "$BUNDLE_URL/$1" -o "$1"
+        source=$scratch/$1
+    fi
+    sha256=$(sha256_of "$source")
+    [ "$sha256" = "$2" ] || die 5 "$1 has the SHA-256 $sha256, this script expects $2" "nothing was changed; take install.sh and the archive from the same make bundle"
+}
+
+sha256_of() {
+    # OpenSSL uses the processor's SHA instructions, which makes it five times as quick.
+    if have openssl; then openssl dgst -sha256 -r <"$1"; else sha256sum <"$1"; fi | cut -c1-64
+}
+
+# The cluster's own version of hostd, from a host that has no bundle for this machine.
+fetch_wheel() {
+    if [ "$dry_run" = 1 ]; then
+        say "would fetch hostd from $SERVED_BY"
+        source=$prefix/hostd-0-py3-none-any.whl
+        return 0
+    fi
+    download "$SERVED_BY/hostd.whl" -OJ
+    source=$(find "$scratch" -name 'hostd-*.whl')
+}
+
+# As pip writes them: [git+]URL[@REVISION].
+clone_source() {
+    have git || die 3 "git is not here" "install git"
+    make_scratch
+    url=${source#git+} revision=HEAD
+    case $url in *://*) location=${url#*://*/} ;; *) location=${url#*:} ;; esac
+    case $location in *@*) revision=${url##*@} url=${url%@*} ;; esac
+    git clone --quiet -- "$url" "$scratch/checkout" </dev/null || die 5 "$url could not be cloned"
+    git -C "$scratch/checkout" checkout --quiet "$revision" -- </dev/null || die 2 "$url has no revision $revision"
+    source=$scratch/checkout
+}
+
+# --- a bundle ------------------------------------------------------------------------------------
+
+# scripts/bundle/archive.py describes the archive.
+bundle_fact() { tar -xOf "$source" manifest | sed -n "s/^$1=//p"; }
+
+check_bundle() {
+    [ -z "$python" ] || die 2 "--python is of no use for a bundle, which has its own Python" "leave it out"
+    for program in tar gzip; do have "$program" || die 3 "$program is not here" "install $program"; done
+    [ -f "$source" ] || return 0 # A dry run has fetched nothing.
+    version=$(bundle_fact version)
+    if [ "$(bundle_fact architecture)" != "$(uname -m)" ]; then
+        [ "$action" = beside ] || die 3 "the bundle is for $(bundle_fact architecture), this machine is $(uname -m)"
+        # An upgrade brings the same bundle to all hosts of a cluster.
+        make_scratch
+        tar -xOf "$source" hostd.whl >"$scratch/hostd-$version-py3-none-any.whl"
+        kind=wheel source=$scratch/hostd-$version-py3-none-any.whl
+        return 0
+    fi
+    needed=$(bundle_fact glibc)
+    glibc=$(getconf GNU_LIBC_VERSION 2>/dev/null | sed 's/^glibc 2\.\([0-9]*\).*/\1/')
+    [ "${glibc:-0}" -ge "${needed#2.}" ] || die 3 "the bundle needs glibc $needed or newer, this machine has ${glibc:+2.}${glibc:-none}" "use a newer release of your distribution"
+}
+
+# unpack_bundle ARCHIVE: makes the environment, whole or not at all.
+unpack_bundle() {
+    if [ "$dry_run" = 1 ]; then
+        say "would unpack: $1"
+        return 0
+    fi
+    unfinished=$prefix/versions/.unfinished
+    rm -rf "$unfinished" "$unfinished.old"
+    mkdir -p "$unfinished/$KEPT"
+    for part in runtime program; do
+        tar -xOf "$1" "$part.tar.gz" | tar -xzf - -C "$unfinished" || die 5 "$1 could not be unpacked into $prefix"
+    done
+    tar -xf "$1" -C "$unfinished/$KEPT" base-image.tar.zst || die 5 "$1 could not be unpacked into $prefix"
+    case $1 in
+    "${scratch:-none}"/*) mv "$1" "$unfinished/$KEPT/bundle.tar" ;;
+    *) cp "$1" "$unfinished/$KEPT/bundle.tar" ;;
+    esac || die 5 "$1 could not be copied into $prefix"
+    "$unfinished/bin/python3" -I "$unfinished/$KEPT/relocate.py" "$environment" </dev/null ||
+        die 5 "the bundle's Python does not run in $prefix" "is it mounted noexec? --prefix DIR names another place"
+    sync -f "$unfinished"
+    [ ! -e "$environment" ] || mv "$environment" "$unfinished.old"
+    mv "$unfinished" "$environment"
+    rm -rf "$unfinished.old"
+    if have restorecon; then restorecon -R "$environment" || warn "SELinux labels of $environment were not set"; fi
+}
+
+install_bundle() {
+    say "hostd $version: $environment"
+    [ -n "$sha256" ] || [ "$dry_run" = 1 ] || sha256=$(sha256_of "$source")
+    [ "$(cat "$environment/$KEPT/bundle.sha256" 2>/dev/null || echo none)" != "$sha256" ] || return 0
+    unpack_bundle "$source"
+    echo "$sha256" | write_file "$environment/$KEPT/bundle.sha256" 644
+}
+
+# --- a wheel or a project ------------------------------------------------------------------------
+
+is_new_enough() {
+    "$1" -c 'import sqlite3, sys
+sys.exit(not (sys.version_info >= (3, 11) and sqlite3.sqlite_version_info >= (3, 37)))' >/dev/null 2>&1
+}
 
 # Whether an interpreter is new enough and can make environments and compile extensions.
 is_suitable() {
-    "$1" -c 'import ensurepip, os, sys, sysconfig, venv
-sys.exit(not (sys.version_info >= (3, 11) and os.path.exists(os.path.join(sysconfig.get_path("include"), "Python.h"))))' >/dev/null 2>&1
+    is_new_enough "$1" && "$1" -c 'import ensurepip, os, sys, sysconfig, venv
+sys.exit(not os.path.exists(os.path.join(sysconfig.get_path("include"), "Python.h")))' >/dev/null 2>&1
 }
 
 find_python() {
     if [ -n "$python" ]; then
-        is_suitable "$python" || die 3 "$python is not Python 3.11 or newer with venv and headers"
+        is_suitable "$python" || die 3 "$python is not Python 3.11 or newer with SQLite 3.37 or newer, venv and headers"
         return 0
     fi
     for candidate in /usr/bin/python3 python3 python3.11 python3.12 python3.13 python3.14; do
@@ -275,42 +527,31 @@ find_python() {
             return 0
         fi
     done
-    if [ "$dry_run" = 1 ]; then
-        python=python3
-        return 0
-    fi
-    die 3 "no Python 3.11 or newer with venv and headers is here" "install one and name it with --python PATH"
+    return 1
 }
 
-find_source() {
-    if [ -z "$source" ] && [ -n "$SERVED_BY" ]; then fetch_source; fi
-    [ -n "$source" ] || source=$(cd "$(dirname "$self")" 2>/dev/null && pwd) || source=
-    case $source in
-    *.whl) [ -f "$source" ] || [ "$dry_run" = 1 ] || die 2 "$source is not there" ;;
-    *)
-        if [ ! -f "$source/pyproject.toml" ] || [ ! -d "$source/hostd" ]; then
-            die 2 "${source:-the directory of this script} has no pyproject.toml of hostd" "name the project directory or a wheel with --source PATH"
-        fi
-        ;;
-    esac
+# Before packages are installed: whether there is a Python that will do, or they will bring one.
+check_python() {
+    if [ -x /usr/bin/python3 ] && is_new_enough /usr/bin/python3 && [ -z "$python" ]; then return 0; fi
+    if find_python; then return 0; fi
+    [ ! -x /usr/bin/python3 ] || no_python
+    offered=$(apt-cache policy python3 2>/dev/null | sed -n 's/^ *Candidate: 3\.\([0-9]*\).*/\1/p')
+    [ "${offered:-11}" -ge 11 ] || no_python
 }
 
-# The cluster's own version of hostd, from the host that served this script.
-fetch_source() {
-    have curl || die 3 "curl is not here" "install curl"
-    if [ "$dry_run" = 1 ]; then
-        say "would fetch hostd from $SERVED_BY"
-        source=$prefix/hostd-0-py3-none-any.whl
-        return 0
-    fi
-    mkdir -p "$prefix/served"
-    (cd "$prefix/served" && curl -fsSk --pinnedpubkey "$SERVED_PIN" -OJ "$SERVED_BY/hostd.whl") ||
-        die 5 "hostd could not be fetched from $SERVED_BY"
-    source=$(find "$prefix/served" -name 'hostd-*.whl' | tail -n 1)
+no_python() {
+    die 3 "no Python 3.11 or newer with SQLite 3.37 or newer, venv and headers is here" \
+        "install from a bundle, which has its own (make bundle writes one); or name a Python with --python PATH"
+}
+
+prepare_python() {
+    check_python
+    install_packages
+    find_python || { [ "$dry_run" = 1 ] && python=python3; } || no_python
 }
 
 make_environment() {
-    if [ -x "$1/bin/python" ] && "$1/bin/python" -c 'import pip' >/dev/null 2>&1; then return 0; fi
+    if [ ! -d "$1/$KEPT" ] && [ -x "$1/bin/python" ] && "$1/bin/python" -c 'import pip' >/dev/null 2>&1; then return 0; fi
     run "$python" -m venv --clear "$1" || die 5 "$python could not make an environment in $1"
 }
 
@@ -330,7 +571,8 @@ project_version() {
 
 develop() {
     find_source
-    find_python
+    [ "$kind" = project ] || die 2 "--develop needs a project directory" "run it in a checkout"
+    prepare_python
     say "environment: $environment ($python)"
     make_environment "$environment"
     requirements=$environment/dev-requirements.txt
@@ -345,14 +587,15 @@ with open(sys.argv[1], "rb") as file:
     pip_install "$environment" -e "${source}[host]" -r "$requirements"
 }
 
-install_program() {
-    find_source
-    find_python
-    version=$(project_version)
-    environment=$prefix/versions/$version
-    say "hostd $version: $environment ($python)"
-    run mkdir -p "$prefix/versions"
-    make_environment "$environment"
+install_with_pip() {
+    if [ -n "$runtime" ]; then
+        say "hostd $version: $environment (with the Python of the installed bundle)"
+        unpack_bundle "$runtime"
+        export PIP_ROOT_USER_ACTION=ignore
+    else
+        say "hostd $version: $environment ($python)"
+        make_environment "$environment"
+    fi
     if [ -f "$source" ]; then
         pip_install "$environment" "hostd[host] @ file://$source"
         pip_install "$environment" --force-reinstall --no-deps "$source"
@@ -361,6 +604,35 @@ install_program() {
         pip_install "$environment" --force-reinstall --no-deps "$source"
     fi
     run "$environment/bin/python" -m compileall -q "$environment/lib" || true
+}
+
+# --- the program ---------------------------------------------------------------------------------
+
+# Every check comes before the first change.
+install_program() {
+    check_kernel_features
+    find_source
+    [ "$kind" != bundle ] || check_bundle
+    check_space "$prefix" "name a larger disk with --prefix DIR"
+    [ -d "$data_dir/cas" ] || check_space "$data_dir" "name a larger disk with --data-dir DIR"
+    runtime=
+    if [ "$kind" != bundle ]; then
+        version=$(project_version)
+        # A host that was installed from a bundle may have no other Python.
+        if [ -z "$python" ] && [ -f "$prefix/current/$KEPT/bundle.tar" ]; then
+            runtime=$prefix/current/$KEPT/bundle.tar
+        else
+            prepare_python
+        fi
+    fi
+    case $version in [!0-9]* | *[!0-9A-Za-z.+!_]* | '') die 2 "$source names no version of hostd" ;; esac
+    environment=$prefix/versions/$version
+    run mkdir -p "$prefix/versions"
+    if [ "$dry_run" = 0 ] && have flock; then
+        exec 9<"$prefix/versions"
+        flock -n 9 || die 5 "another install.sh is at work in $prefix" "wait for it to end"
+    fi
+    if [ "$kind" = bundle ]; then install_bundle; else install_with_pip; fi
     for name in hostd hostctl; do
         run "$environment/bin/$name" --version || die 5 "the installed $name does not start"
     done
@@ -371,12 +643,22 @@ use_program() {
     for name in hostd hostctl; do
         run ln -sfn "$prefix/current/bin/$name" "$LINK_DIR/$name"
     done
-    if [ -f "$self" ]; then write_file "$prefix/install.sh" 755 <"$self"; fi
+    keep_installer
     write_file "$prefix/uninstall.sh" 755 <<SCRIPT
 #!/bin/sh
 # Removes what install.sh put on this machine. Options: --keep-data, --yes, --dry-run.
 exec sh "$prefix/install.sh" --uninstall --prefix "$prefix" --data-dir "$data_dir" "\$@"
 SCRIPT
+}
+
+# The installed version has this script in it; uninstall.sh runs that copy.
+keep_installer() {
+    for script in "$environment"/lib/python3*/site-packages/hostd/install.sh; do
+        if [ -f "$script" ]; then
+            write_file "$prefix/install.sh" 755 <"$script"
+            return 0
+        fi
+    done
 }
 
 # --- the service ---------------------------------------------------------------------------------
@@ -422,7 +704,6 @@ UNIT
 
 join_cluster() {
     [ -n "$join" ] || return 0
-    [ -n "$token" ] || die 2 "--join needs --token" "hostctl host token prints the whole command"
     run "$prefix/current/bin/hostd" join --data-dir "$data_dir" "$join" "$token" ||
         die 5 "this machine could not join the cluster at $join"
 }
@@ -462,16 +743,28 @@ await_ready() {
         waited=$((waited + 1))
     done
     say "hostd runs; try: hostctl status"
+    if [ "${SUDO_USER:-root}" != root ] && ! id -nG "$SUDO_USER" | grep -qw "$GROUP"; then
+        say "to use it without sudo, as an admin: sudo usermod -aG $GROUP $SUDO_USER, then log in again"
+    fi
+    if ! findings=$("$prefix/current/bin/hostctl" doctor 2>&1 </dev/null); then
+        warn "jobs will fail on this machine until this is put right (hostctl doctor):"
+        printf '%s\n' "$findings" | grep -A2 '^fail' >&2 || printf '%s\n' "$findings" >&2
+    fi
 }
 
 # --- removal -------------------------------------------------------------------------------------
 
 uninstall() {
-    [ "$(id -u)" = 0 ] || [ "$dry_run" = 1 ] || die 3 "uninstalling needs root" "run this script as root"
-    if [ "$keep_data" = 0 ] && [ -d "$data_dir" ]; then
-        say "this removes $prefix and all data in $data_dir"
-        consent
+    check_root uninstalling
+    if [ "$keep_data" = 0 ] && [ -n "$(ls -A "$data_dir" 2>/dev/null)" ]; then
+        if [ -e "$data_dir/lock" ] || [ -e "$data_dir/state.db" ]; then
+            ask "Delete all data in $data_dir: images, volumes, secrets, results? [y/N]" n "delete the data" ||
+                die 3 "nothing was removed" "--keep-data removes the program and keeps $data_dir"
+        else
+            keep_data=1 # No daemon has ever run there: what it holds is somebody else's.
+        fi
     fi
+    PATH=$prefix/current/libexec/hostd:$PATH # A bundle has nft.
     if [ "$has_systemd" = 1 ] && [ -f "$UNIT" ]; then
         run systemctl disable --now --quiet hostd.service || warn "the service could not be stopped"
     fi
@@ -482,12 +775,17 @@ uninstall() {
         "$prefix"/*) run rm -f "$LINK_DIR/$name" ;;
         esac
     done
-    run rm -rf --one-file-system "$UNIT" "$CONFIG_DIR/hostd.env" "$prefix"
-    [ ! -d "$CONFIG_DIR" ] || run rmdir "$CONFIG_DIR" 2>/dev/null || say "kept: $CONFIG_DIR (it has files of yours)"
+    run rm -rf --one-file-system "$UNIT" "$CONFIG_DIR/hostd.env" "$prefix/versions" "$prefix/served" \
+        "$prefix/current" "$prefix/install.sh" "$prefix/uninstall.sh"
+    for directory in "$prefix" "$CONFIG_DIR"; do
+        [ ! -d "$directory" ] || run rmdir "$directory" 2>/dev/null || say "kept: $directory (it has files of yours)"
+    done
     if [ "$keep_data" = 1 ]; then
         say "kept: $data_dir"
     else
-        run rm -rf --one-file-system "$data_dir"
+        # Emptied first: it may be a disk of its own.
+        [ ! -d "$data_dir" ] || run find "$data_dir/" -xdev -mindepth 1 -delete
+        [ ! -d "$data_dir" ] || run rmdir "$data_dir" 2>/dev/null || say "kept: $data_dir (empty)"
     fi
     if getent group "$GROUP" >/dev/null; then run groupdel "$GROUP" || warn "the group $GROUP stays"; fi
     [ "$has_systemd" = 0 ] || run systemctl daemon-reload
@@ -505,13 +803,26 @@ sweep() {
         end_group "$top"
     done
     mounts_below "$1"
+    sweep_network "$1"
+    run rm -rf --one-file-system "$1"
+}
+
+# By hostd's own code, which needs no other program. A version without it made a bridge and a table.
+sweep_network() {
+    for place in "$(dirname "$self")/.venv" "$prefix/current"; do
+        # A checkout's environment counts only for that checkout's script.
+        [ -f "$self" ] || [ "$place" = "$prefix/current" ] || continue
+        if "$place/bin/python3" -I -c 'import hostd.runtime.network_sweep' 2>/dev/null; then
+            run "$place/bin/python3" -I -m hostd.runtime.network_sweep "$1" || warn "the network of $1 is not wholly removed"
+            return 0
+        fi
+    done
     if have ip && ip link show "hd-$tag" >/dev/null 2>&1; then
         run ip link delete "hd-$tag" || warn "the bridge hd-$tag could not be removed"
     fi
     if have nft && nft list table inet "hostd_$tag" >/dev/null 2>&1; then
         run nft delete table inet "hostd_$tag" || warn "the nft table hostd_$tag could not be removed"
     fi
-    run rm -rf --one-file-system "$1"
 }
 
 # Kills every process of a control group and those below it, then removes them.
@@ -536,8 +847,13 @@ mounts_below() {
 
 main() {
     self=$0
-    prefix=/opt/hostd data_dir=/var/lib/hostd source='' python='' environment='' run_dir='' join='' token=''
+    prefix='' data_dir='' kind='' version='' sha256='' scratch='' unfinished='' source='' python='' environment='' run_dir='' join='' token=''
     action=install for_tests=0 start=1 keep_data=0 dry_run=0 yes=0 quiet=0
+    PATH=$PATH:/usr/sbin:/sbin
+    umask 022
+    trap clean_up EXIT
+    trap 'exit 130' INT
+    trap 'exit 143' TERM HUP
     parse "$@"
     case $action in
     usage) usage ;;
@@ -547,7 +863,6 @@ main() {
         ;;
     develop)
         check_machine
-        install_packages
         develop
         ;;
     sweep)
@@ -560,13 +875,13 @@ main() {
         ;;
     beside)
         check_machine
-        install_packages
         install_program
+        [ ! -f "$prefix/install.sh" ] || keep_installer
         ;;
     install)
         check_machine
-        [ "$(id -u)" = 0 ] || [ "$dry_run" = 1 ] || die 3 "installing needs root" "run this script as root"
-        install_packages
+        check_root installing
+        check_data_dir
         install_program
         use_program
         join_cluster

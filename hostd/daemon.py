@@ -13,14 +13,24 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
+# This file keeps to the syntax of Python 3.9, on which a client runs, so that this can be said.
+if sys.version_info < (3, 11):  # noqa: UP036
+    sys.exit(
+        f"error: this is Python {sys.version.split()[0]}, a host needs 3.11 or newer\n"
+        "hint: install hostd from a bundle, which has its own Python"
+    )
+
 from hostd import __version__
+from hostd.api.doctor import all_checks
 from hostd.assembly import lock_directory
 from hostd.config import Config, known_keys, load
 from hostd.errors import ConflictError, ConnectionError, Error, from_problem
+from hostd.log import configure
 from hostd.peer import JoinToken, request_join, save_pending
+from hostd.peer.upgrade import use_bundled_programs
 from hostd.running import agent
-from hostd.runtime.checks import check_host
 from hostd.store import recovery
+from hostd.store.sqlite_version import require_sqlite
 
 STATUS_TIMEOUT_S = 30.0
 """For the running daemon's answer; joining asks another host meanwhile."""
@@ -32,7 +42,8 @@ LOOK_EVERY_S = 0.5
 
 def show_doctor(config: Config, *, as_json: bool) -> int:
     """Print every check; the exit status is 1 when one failed."""
-    checks = check_host(config)
+    configure("debug" if config.log_level == "debug" else "error")  # Findings say the rest.
+    checks = all_checks(config)
     if as_json:
         rows = [{name: getattr(c, name) for name in c.__struct_fields__} for c in checks]
         print(json.dumps({"items": rows, "next_cursor": None}))
@@ -228,33 +239,37 @@ def main(argv: Sequence[str] | None = None) -> int:
     """Entry point of ``hostd``."""
     arguments: dict[str, Any] = vars(_parser().parse_args(argv))
     flags = {key: value for key, value in arguments.items() if key in known_keys()}
+    use_bundled_programs()
     try:
-        config = load(flags=flags, environ=os.environ, path=arguments["config"])
-        match arguments["command"]:
-            case "agent":
-                return agent(config)
-            case "doctor":
-                return show_doctor(config, as_json=arguments["json"])
-            case "recover":
-                return recover(config, is_sure=arguments["i_lost_the_others"])
-            case "leave":
-                return leave(config, deadline_s=arguments["deadline_s"])
-            case "join":
-                return join(
-                    config,
-                    arguments["address"],
-                    arguments["token"],
-                    discard_state=arguments["discard_state"],
-                )
-            case _:
-                return show_status(config)
-    except* Error as group:
-        error = _first(group)
-        print(f"error: {error}", file=sys.stderr)
-        if error.hint:
-            print(f"hint: {error.hint}", file=sys.stderr)
-        status = error.exit_status
-    return status
+        return _run(load(flags=flags, environ=os.environ, path=arguments["config"]), arguments)
+    except Error as raised:
+        error = raised
+    except ExceptionGroup as group:
+        ours, others = group.split(Error)
+        if ours is None or others is not None:
+            raise
+        error = _first(ours)
+    print(f"error: {error}", file=sys.stderr)
+    if error.hint:
+        print(f"hint: {error.hint}", file=sys.stderr)
+    return error.exit_status
+
+
+def _run(config: Config, arguments: dict[str, Any]) -> int:
+    command = arguments["command"]
+    if command == "agent":
+        require_sqlite()
+        return agent(config)
+    if command == "doctor":
+        return show_doctor(config, as_json=arguments["json"])
+    if command == "recover":
+        return recover(config, is_sure=arguments["i_lost_the_others"])
+    if command == "leave":
+        return leave(config, deadline_s=arguments["deadline_s"])
+    if command == "join":
+        address, token = arguments["address"], arguments["token"]
+        return join(config, address, token, discard_state=arguments["discard_state"])
+    return show_status(config)
 
 
 def _first(group: BaseExceptionGroup[Error]) -> Error:

@@ -1,12 +1,57 @@
-"""Bundles of hostd that differ from this checkout by their version only."""
+"""Bundles of this checkout: its archive, and wheels that differ from it by their version only."""
 
 from __future__ import annotations
 
 import io
+import os
+import shutil
+import subprocess
+import sys
 import zipfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
 
 from hostd import __version__
 from hostd.peer import installer
+from scripts.bundle import archive, runtime
+from tests.base_image import base_image_file
+from tests.kept import kept
+
+URL = "http://127.0.0.1:8000"
+"""Where ``served`` serves, in the network of a machine of the tests."""
+
+
+def write_bundle(directory: Path, *, wheel: bytes = b"") -> Path:
+    """What make bundle writes, from a runtime and a base image that are made once per machine."""
+    if shutil.which("micromamba") is None:
+        pytest.skip(("" if os.environ.get("CI") else "not here: ") + "micromamba is not installed")
+    sources = [
+        (runtime.HERE / name).read_text() for name in ("runtime.py", "relocate.py", "nft.sh")
+    ]
+    recipe = (sources, runtime.requirements())
+    made = kept("runtime", recipe, lambda into: runtime.make(into / archive.RUNTIME))
+    path = archive.write(
+        directory, runtime=made / archive.RUNTIME, base_image=base_image_file(), wheel=wheel
+    )
+    archive.write_install_script(directory, url=URL, version=path.name.split("-")[1])
+    return path
+
+
+@contextmanager
+def served(directory: Path, machine) -> Iterator[None]:
+    """Serve a directory at ``URL`` in a machine's network."""
+    server = ("-m", "http.server", "--bind", "127.0.0.1", "--directory", directory, "8000")
+    command = machine.in_network(sys.executable, *server)
+    with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as process:
+        try:
+            wait = f"until curl -sfo /dev/null {URL}/install.sh; do sleep 0.05; done"
+            machine.run(f"timeout 60 sh -c '{wait}'")
+            yield
+        finally:
+            process.kill()
 
 
 def bundle_of(version: str, **texts: tuple[str, str]) -> bytes:

@@ -10,11 +10,11 @@ from typing import Any
 from aiohttp import web
 
 from hostd import __version__
+from hostd.api.doctor import all_checks
 from hostd.api.routes import V1, Route, reply, reply_list
 from hostd.api.services import services_of
 from hostd.model import PROTOCOL_VERSION, DoctorCheck, HostStatus
 from hostd.peer.people import url_at
-from hostd.runtime.checks import check_host
 
 
 async def healthz(request: web.Request) -> web.Response:
@@ -55,7 +55,7 @@ async def show_status(request: web.Request) -> web.Response:
 
 async def doctor(request: web.Request) -> web.Response:
     """GET /api/v1/doctor: what this host can and lacks, with fixes."""
-    return reply_list(await asyncio.to_thread(check_host, services_of(request).config))
+    return reply_list(await asyncio.to_thread(all_checks, services_of(request).config))
 
 
 ADDRESSES: web.AppKey[list[str]] = web.AppKey("addresses", list)

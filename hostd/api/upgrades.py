@@ -31,20 +31,23 @@ from hostd.peer.upgrade import (
 if TYPE_CHECKING:
     from hostd.store import HostRow
 
+BUNDLE_TIMEOUT_S = 300.0
+"""For a host to copy its archive, some 300 MB, into its content store."""
+
 
 def _order(version: str) -> tuple[int, ...]:
     return tuple(int(number) for number in re.findall(r"\d+", version))
 
 
 async def plan_upgrade(request: web.Request) -> web.Response:
-    """POST /api/v1/upgrade/plan: the body is a bundle; without one, the newest version here."""
+    """POST /api/v1/upgrade/plan: the body is a wheel; without one, the newest version here."""
     services = services_of(request)
     if data := await request.read():
         version = await asyncio.to_thread(check_bundle, data)
         bundle = Bundle(version, await services.copies.put(data))
     else:
         bundle = await _newest(services)
-        check_bundle(await services.copies.get(bundle.digest))
+        await asyncio.to_thread(check_bundle, await services.upgrades.have(bundle))
     versions = services.cluster.versions()
     hosts = await services.store.hosts.all()
     old = [row.id for row in hosts if versions.get(row.id, bundle.version) != bundle.version]
@@ -64,7 +67,8 @@ async def _newest(services: Services) -> Bundle:
     if versions[newest] == versions[services.host_id]:
         return await services.upgrades.bundle()
     assert services.cluster.peers is not None
-    return await services.cluster.peers.request(newest, BUNDLE, Nothing(), Bundle)
+    peers = services.cluster.peers
+    return await peers.request(newest, BUNDLE, Nothing(), Bundle, timeout_s=BUNDLE_TIMEOUT_S)
 
 
 async def list_host_versions(request: web.Request) -> web.Response:
@@ -99,7 +103,7 @@ async def install_version(request: web.Request) -> web.Response:
     """POST /api/v1/upgrade/install: begin on all that can be reached and run another version."""
     services = services_of(request)
     wanted = await body_of(request, BundleRef)
-    bundle = Bundle(wanted.version, Digest(wanted.digest))
+    bundle = await services.upgrades.with_chunks(Bundle(wanted.version, Digest(wanted.digest)))
     for host_id, version in services.cluster.versions().items():
         if version != bundle.version:
             await _tell(services, host_id, INSTALL, bundle)
@@ -157,7 +161,7 @@ ROUTES = (
         "POST",
         V1 + "/upgrade/plan",
         plan_upgrade,
-        "What an upgrade to the bundle in the body would do, or to the newest version here",
+        "What an upgrade to the wheel in the body would do, or to the newest version here",
         reply=UpgradePlan,
         role="admin",
     ),

@@ -57,7 +57,8 @@ def _host(settings: Settings) -> list[Item]:
         lost = _check(
             "daemon", "fail", error.text, "every command needs it", error.hint or "hostd agent"
         )
-        return [lost, *_local_checks()]
+        # A daemon that keeps this user out runs; and a host's checks need root.
+        return [lost] if isinstance(error.__cause__, PermissionError) else [lost, *_local_checks()]
     return [_daemon(status), *items]
 
 

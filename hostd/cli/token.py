@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import sys
+
 import click
 
 from hostd.cli.group import CommandGroup
 from hostd.cli.output import Columns, print_list, print_record
 from hostd.cli.settings import Settings
 from hostd.cli.units import age, moment
+from hostd.errors import Error
 
 COLUMNS: Columns = (
     ("TOKEN", lambda item: item["id"]),
@@ -42,11 +45,24 @@ def list_tokens(settings: Settings) -> None:
 )
 @click.pass_obj
 def create(settings: Settings, user: str, name: str, days: float) -> None:
-    """Make a token for HOSTD_TOKEN or to sign in. It is shown once."""
+    """Make a token for HOSTD_TOKEN or to sign in. It is shown once.
+
+    With it comes the line that installs hostctl and the SDK on a laptop and logs in.
+    """
     wanted = {"user": user, "name": name, "valid_s": days * 86_400 or None}
     record = settings.client().request("POST", "/api/v1/tokens", wanted)
     lines = [("token", record["token"]), ("user", record["user"]), ("id", record["id"])]
-    print_record(settings, record, [*lines, ("ends", _end(record["expires_at_us"]))])
+    lines.append(("ends", _end(record["expires_at_us"])))
+    try:
+        client = settings.request("GET", "/api/v1/client")
+    except Error as error:  # The token is shown whatever happens: it cannot be asked for again.
+        hint = f"no line for a laptop: {error.text}" + (f"; {error.hint}" if error.hint else "")
+    else:
+        record["command"], hint = f"{client['command']} {record['token']}", client["hint"]
+        lines.append(("laptop", record["command"]))
+    print_record(settings, record, lines)
+    if hint and settings.output == "table" and not settings.quiet:
+        print(f"hint: {hint}", file=sys.stderr)
 
 
 @command.command("revoke")

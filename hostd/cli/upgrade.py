@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import hashlib
+import shutil
 import sys
+import tarfile
+import tempfile
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -13,7 +17,7 @@ import click
 from hostd.cli.group import CommandGroup
 from hostd.cli.output import Columns, Item, print_list, print_record
 from hostd.cli.settings import Settings
-from hostd.errors import ConflictError, ConnectionError, NotFoundError, TimeoutError
+from hostd.errors import ConflictError, ConnectionError, InvalidError, NotFoundError, TimeoutError
 
 T = TypeVar("T")
 
@@ -41,8 +45,9 @@ def _is_next(host: Item) -> bool:
 def command() -> None:
     """Change the version of hostd, host by host, while work goes on.
 
-    BUNDLE is a wheel of hostd: a file or an address. Without one, the newest version that a host of
-    the cluster runs counts: upgrade one with install.sh, and the others follow.
+    BUNDLE is an archive from make bundle or a wheel of hostd: a file or an address. Without one,
+    the newest version that a host of the cluster runs counts: upgrade one with install.sh, and the
+    others follow.
     """
 
 
@@ -58,7 +63,7 @@ def show_status(settings: Settings) -> None:
 @click.pass_obj
 def show_plan(settings: Settings, bundle: str) -> None:
     """Say which hosts would change, and in which order. Changes nothing."""
-    plan = _plan(settings, bundle)
+    plan = _plan(settings, bundle, sends_archive=False)
     lines = [("version", plan["version"])]
     lines += [(f"step {number}", host) for number, host in enumerate(plan["hosts"], 1)]
     lines += [("unreachable", host) for host in plan["away"]]
@@ -74,7 +79,7 @@ def apply(settings: Settings, bundle: str) -> None:
     The leader is the last. The first host that fails ends it, and the same command goes on from
     there. Containers of functions run through it.
     """
-    plan = _plan(settings, bundle)
+    plan = _plan(settings, bundle, sends_archive=True)
     version = plan["version"]
     for host in plan["away"]:
         _say(settings, f"{host} cannot be reached; upgrade it when it is back")
@@ -93,23 +98,57 @@ def _say(settings: Settings, text: str) -> None:
         print(text, file=sys.stderr, flush=True)
 
 
-def _plan(settings: Settings, bundle: str) -> Any:
-    content = _read(bundle) if bundle else b""
-    return settings.client().upload(f"{UPGRADE}/plan", iter([content]))
+def _plan(settings: Settings, bundle: str, *, sends_archive: bool) -> Any:
+    """The plan is made for the wheel; an archive around it is too large for that, and is a blob."""
+    client = settings.client()
+    if not bundle:
+        return client.upload(f"{UPGRADE}/plan", iter([b""]))
+    with tempfile.TemporaryDirectory(prefix="hostctl-upgrade-") as scratch:
+        is_address = bundle.startswith(("https://", "http://"))
+        path = _download(bundle, Path(scratch, "bundle")) if is_address else Path(bundle)
+        wheel, is_archive = _wheel_in(path, bundle)
+        if not wheel:
+            raise InvalidError(f"{bundle} is empty", hint="download it again, or make bundle")
+        plan = client.upload(f"{UPGRADE}/plan", iter([wheel]))
+        if is_archive and sends_archive and plan["hosts"]:
+            _say(settings, f"sending {bundle}")
+            plan["digest"] = client.put_blob(_sha256_of(path), str(path))["digest"]
+        return plan
 
 
-def _read(bundle: str) -> bytes:
-    if not bundle.startswith(("https://", "http://")):
-        try:
-            return Path(bundle).read_bytes()
-        except OSError as error:
-            raise NotFoundError(f"{bundle} cannot be read: {error.strerror}") from error
+def _wheel_in(path: Path, bundle: str) -> tuple[bytes, bool]:
+    """The wheel of a bundle, and whether the bundle is an archive around it."""
+    try:
+        if not tarfile.is_tarfile(path):
+            return path.read_bytes(), False
+        with tarfile.open(path) as archive:
+            if (wheel := archive.extractfile("hostd.whl")) is None:
+                raise KeyError("hostd.whl")
+            return wheel.read(), True
+    except OSError as error:
+        raise NotFoundError(f"{bundle} cannot be read: {error.strerror}") from error
+    except (tarfile.TarError, KeyError, EOFError) as error:
+        raise InvalidError(
+            f"{bundle} is no whole bundle of hostd", hint="download it again, or make bundle"
+        ) from error
+
+
+def _sha256_of(path: Path) -> str:
+    hashed = hashlib.sha256()
+    with path.open("rb") as file:
+        while piece := file.read(1 << 20):
+            hashed.update(piece)
+    return f"sha256:{hashed.hexdigest()}"
+
+
+def _download(bundle: str, path: Path) -> Path:
     import urllib.request
 
     try:
-        with urllib.request.urlopen(bundle, timeout=DOWNLOAD_TIMEOUT_S) as answer:
-            content: bytes = answer.read()
-            return content
+        answer = urllib.request.urlopen(bundle, timeout=DOWNLOAD_TIMEOUT_S)
+        with answer, path.open("wb") as file:
+            shutil.copyfileobj(answer, file)
+        return path
     except OSError as error:
         raise ConnectionError(
             f"{bundle} cannot be fetched: {error}",

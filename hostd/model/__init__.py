@@ -84,6 +84,7 @@ from hostd.model.files import BlobReply, MissingReply, MissingRequest, SourceFil
 from hostd.model.hosts import (
     GPU,
     ClientAccess,
+    ClientCommand,
     DoctorCheck,
     GPUInfo,
     GPUUse,
@@ -270,6 +271,7 @@ __all__ = [
     "CallOpen",
     "Cancel",
     "ClientAccess",
+    "ClientCommand",
     "ClientMessage",
     "Cmd",
     "CollectReply",

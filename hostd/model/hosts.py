@@ -46,6 +46,14 @@ class ClientAccess(Reply, frozen=True, kw_only=True):
     token: str
 
 
+class ClientCommand(Reply, frozen=True, kw_only=True):
+    """The line that installs hostctl and the SDK on a laptop and logs in; a token goes after it."""
+
+    command: str
+    hint: str = ""
+    """What keeps other machines from this host, if anything does."""
+
+
 class DoctorCheck(Reply, frozen=True, kw_only=True):
     """One finding of ``doctor``."""
 

@@ -103,7 +103,6 @@ class Cluster:
         self._runs = asyncio.Event()
         self._ready = asyncio.Event()
         self._running: asyncio.Task[None] | None = None
-        self._wheel: bytes | None = None
 
     def offer(self, register: Callable[[Peers], None]) -> None:
         """Let ``register`` add services for other hosts, as soon as there can be any."""
@@ -462,10 +461,13 @@ class Cluster:
                 script = installer.install_script(self.address, trust.curl_pin)
                 return web.Response(text=script, content_type="text/x-shellscript")
             case "GET", "/hostd.whl":
-                if self._wheel is None:
-                    self._wheel = await asyncio.to_thread(installer.wheel)
+                wheel = await asyncio.to_thread(installer.wheel)
                 name = f'attachment; filename="{installer.wheel_name()}"'
-                return web.Response(body=self._wheel, headers={"Content-Disposition": name})
+                return web.Response(body=wheel, headers={"Content-Disposition": name})
+            case "GET", path if path[1:] == installer.archive_name() and (
+                kept := installer.kept_archive()
+            ):
+                return web.FileResponse(kept.path)
             case "POST", "/join":
                 wish = msgspec.json.decode(await request.read(), type=JoinRequest)
                 reply = await self.admit(wish)

@@ -1,7 +1,7 @@
-"""What a machine needs to become a host, served by any host: the installer and this very version.
+"""What a machine needs to become a host or a client: an installer and this very version.
 
-The wheel is packed from the files that run here, so a cluster without the internet's version of
-hostd, or with a changed one, installs what it has.
+A host that was installed from a bundle serves that archive. The wheel, for laptops and for machines
+that the archive does not fit, is packed from the files that run here.
 """
 
 from __future__ import annotations
@@ -10,9 +10,14 @@ import base64
 import hashlib
 import importlib.metadata
 import io
+import platform
+import re
 import shlex
+import sys
 import zipfile
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from functools import cache
 from pathlib import Path
 
 import hostd
@@ -20,8 +25,43 @@ from hostd.errors import NotFoundError
 
 PACKAGE = Path(hostd.__file__).parent
 SCRIPT = "install.sh"
+CLIENT_SCRIPT = "client.sh"
+VERSION = hostd.__version__
 _TIMESTAMP = (2020, 1, 1, 0, 0, 0)
 """Of every file: the same version gives the same bytes on every host."""
+
+
+@dataclass(frozen=True, slots=True)
+class Archive:
+    """The archive of a bundle, as install.sh keeps it in the environment that it made of it."""
+
+    path: Path
+    sha256: str
+
+
+def kept_archive() -> Archive | None:
+    """The archive that this version was installed from; None when it came by other means."""
+    kept = Path(sys.prefix, "share/hostd")
+    if not ((kept / "bundle.tar").exists() and (kept / "bundle.sha256").exists()):
+        return None
+    return Archive(kept / "bundle.tar", (kept / "bundle.sha256").read_text().strip())
+
+
+def archive_name(version: str = VERSION, *, architecture: str = platform.machine()) -> str:
+    """File name of the archive of a bundle."""
+    return f"hostd-{version}-linux-{architecture}.tar"
+
+
+def version_of(wheel: zipfile.ZipFile) -> str:
+    """The version of hostd in a wheel.
+
+    Raises:
+        KeyError: it is no wheel of hostd.
+    """
+    for name in wheel.namelist():
+        if found := re.match(r"hostd-([^/-]+)\.dist-info/", name):
+            return found[1]
+    raise KeyError("dist-info")
 
 
 def wheel_name() -> str:
@@ -29,6 +69,7 @@ def wheel_name() -> str:
     return f"hostd-{hostd.__version__}-py3-none-any.whl"
 
 
+@cache
 def wheel() -> bytes:
     """This version of hostd as a wheel (PyPA's binary distribution format). Blocks: about 0.1 s."""
     packed = io.BytesIO()
@@ -83,14 +124,40 @@ def _script_path() -> Path:
     raise NotFoundError(f"{SCRIPT} is not part of this installation")
 
 
+def filled_in(script: str, values: Mapping[str, str]) -> str:
+    """A shell script with values in its lines ``NAME=''``."""
+    for name, value in values.items():
+        line = f"\n{name}=''\n"
+        assert script.count(line) == 1, f"the script has no line {line!r}"
+        script = script.replace(line, f"\n{name}={shlex.quote(value)}\n")
+    return script
+
+
+def script_with(*, url: str, archives: Mapping[str, str]) -> str:
+    """The installer, told where archives are served, and their SHA-256 by name."""
+    bundles = " ".join(f"{name}:{sha256}" for name, sha256 in archives.items())
+    values = {"BUNDLES": bundles, "BUNDLE_URL": url.rstrip("/")}
+    return filled_in(_script_path().read_text(), values)
+
+
 def install_script(address: str, curl_pin: str) -> str:
     """The installer, told to fetch hostd from this host and to accept only this host's key."""
-    script = _script_path().read_text()
-    for name, value in (("SERVED_BY", f"https://{address}"), ("SERVED_PIN", curl_pin)):
-        line = f"{name}=''\n"
-        assert script.count(line) == 1, f"{SCRIPT} has no line {line!r}"
-        script = script.replace(line, f"{name}={shlex.quote(value)}\n")
-    return script
+    url, kept = f"https://{address}", kept_archive()
+    script = script_with(url=url, archives={archive_name(): kept.sha256} if kept else {})
+    return filled_in(script, {"SERVED_BY": url, "SERVED_PIN": curl_pin})
+
+
+def client_script(*, url: str, curl_pin: str, urls: Sequence[str], ca: str) -> str:
+    """What installs this version's client from ``url`` and logs in at ``urls``."""
+    values = {"SERVED_BY": url, "SERVED_PIN": curl_pin, "WHEEL": wheel_name()}
+    values |= {"URLS": ",".join(urls), "CA": ca}
+    return filled_in((PACKAGE / CLIENT_SCRIPT).read_text(), values)
+
+
+def client_command(url: str, curl_pin: str) -> str:
+    """What to type on a laptop, before a token. Without a pin, curl checks as it always does."""
+    options = f"-fsSk --pinnedpubkey {shlex.quote(curl_pin)}" if curl_pin else "-fsS"
+    return f"curl {options} {shlex.quote(f'{url}/{CLIENT_SCRIPT}')} | sh -s --"
 
 
 def install_command(address: str, curl_pin: str, token: str) -> str:

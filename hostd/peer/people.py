@@ -17,12 +17,15 @@ import tempfile
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from cryptography import x509
+
 from hostd.errors import ConfigError
 from hostd.log import get_logger
 from hostd.peer.joining import PKI
 from hostd.peer.trust import (
     HOST_CERTIFICATE,
     HOST_KEY,
+    curl_pin_of,
     key_text,
     make_ca,
     new_key,
@@ -94,6 +97,13 @@ class PeopleTLS:
         """As ``HOSTD_CA`` takes it; empty when there is nothing to say."""
         trust = self._cluster.trust
         return trust.ca_fingerprint if trust is not None and not self.is_of_site else ""
+
+    @property
+    def curl_pin(self) -> str:
+        """The key that clients see, for curl; empty when they know the certificate without help."""
+        if not self.ca_certificate:
+            return ""
+        return curl_pin_of(x509.load_pem_x509_certificate(self._files()[0].read_bytes()))
 
     async def context(self, listen: str) -> ssl.SSLContext | None:
         """For a server there; None when only this machine can reach it: TLS would protect nothing.
@@ -178,7 +188,8 @@ class PeopleTLS:
         now = datetime.datetime.fromtimestamp(self._clock.wall_us() / 1e6, datetime.UTC)
         if not self._seen or trust.is_due(now, certificate.read_bytes()):
             names = own_names(self._cluster.address, self._config.web.domain)
-            text, secret = trust.certificate_for_people(names, now)
+            kept_key = key.read_bytes() if key.exists() else b""
+            text, secret = trust.certificate_for_people(names, now, kept_key)
             write_secret(key, secret)
             write_secret(certificate, text)
         return certificate, key

@@ -1,12 +1,13 @@
 """The hosts' port: TLS for everybody; mutual TLS for hosts, and plain HTTPS for machines that join.
 
     GET  /install.sh      the installer, made to fetch the rest from this host
-    GET  /hostd.whl       this host's own version of hostd
+    GET  /hostd-….tar     the bundle that this host was installed from, if it was
+    GET  /hostd.whl       this host's own version of hostd as a wheel
     GET  /ca.crt          the cluster's CA; a joining host checks it by its token
     POST /join            a token and a signing request for a certificate (``joining.py``)
 
 Whoever shows a certificate of the cluster and speaks ``hostd/1`` (ALPN) is a host; all others get
-these four routes and nothing else. A certificate of another CA ends the handshake. Connections for
+these routes and nothing else. A certificate of another CA ends the handshake. Connections for
 large content begin with a greeting before TLS (``bulk.py``): they are served by threads.
 """
 

@@ -88,6 +88,11 @@ def key_hash(certificate: x509.Certificate) -> bytes:
     return hashlib.sha256(public).digest()
 
 
+def curl_pin_of(certificate: x509.Certificate) -> str:
+    """A certificate's key as ``curl --pinnedpubkey`` takes it."""
+    return "sha256//" + base64.b64encode(key_hash(certificate)).decode()
+
+
 def thumbprint(key: ec.EllipticCurvePrivateKey) -> str:
     """Of the public key as a JWK (RFC 7638): how ACME challenges name an account."""
 
@@ -283,7 +288,7 @@ class Trust:
     @property
     def curl_pin(self) -> str:
         """This host's key as ``curl --pinnedpubkey`` takes it."""
-        return "sha256//" + base64.b64encode(key_hash(self._certificate)).decode()
+        return curl_pin_of(self._certificate)
 
     def is_due(self, now: datetime.datetime, certificate: bytes = b"") -> bool:
         """Whether a certificate (PEM; this host's own) should be replaced by a new one."""
@@ -314,11 +319,15 @@ class Trust:
         return "sha256:" + hashlib.sha256(certificate).hexdigest()
 
     def certificate_for_people(
-        self, names: Sequence[str], now: datetime.datetime
+        self, names: Sequence[str], now: datetime.datetime, kept_key: bytes = b""
     ) -> tuple[str, str]:
-        """A certificate of a server with these names and addresses, and its key. Members only."""
+        """A certificate of a server with these names and addresses, and its key. Members only.
+
+        It is for ``kept_key`` (PEM) if there is one: lines that people were sent pin that key.
+        """
         assert self.ca_key is not None, "workers cannot sign"
-        key = new_key()
+        key = serialization.load_pem_private_key(kept_key, None) if kept_key else new_key()
+        assert isinstance(key, ec.EllipticCurvePrivateKey)
         certificate = sign_server(self.ca_certificate, self.ca_key, key.public_key(), names, now)
         return certificate, key_text(key)
 

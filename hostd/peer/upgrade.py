@@ -3,8 +3,9 @@
     <prefix>/versions/<version>     an environment of its own for each, made by install.sh
     <prefix>/current                the one that starts
 
-A bundle is a wheel of hostd. It reaches the hosts as any other content does, by its digest, and has
-the installer in it that knows what its version needs.
+A bundle is a wheel of hostd, or an archive that ends with that wheel and so reads as one
+(``scripts/bundle/archive.py``). It reaches the hosts as any other content does, by its digest, and
+has the installer in it that knows what its version needs.
 """
 
 from __future__ import annotations
@@ -29,6 +30,7 @@ import msgspec
 
 from hostd import __version__
 from hostd.errors import ConflictError, Error, InvalidError, TimeoutError, VersionMismatchError
+from hostd.fs.chunks import ChunkList, ChunkStore
 from hostd.ids import Digest
 from hostd.log import get_logger
 from hostd.model import PROTOCOL_VERSION
@@ -52,6 +54,9 @@ INSTALL_TIMEOUT_S = 1_800.0
 LOCK_LOOK_S = 0.5
 RESTART_AFTER_S = 0.3
 """For the answer to leave this host."""
+COPY_BYTES = 1 << 20
+PROGRAMS = "libexec/hostd"
+"""In an environment that was made of a bundle's archive."""
 MARK = ".bundle"
 """In a finished environment: the digest of what it was installed from."""
 
@@ -61,6 +66,9 @@ class Bundle(msgspec.Struct, frozen=True):
 
     version: str
     digest: Digest
+    size_bytes: int = 0
+    chunk_hashes: bytes = b""
+    """With these a host fetches it piece by piece, however slow its network is."""
 
 
 class Progress(msgspec.Struct, frozen=True):
@@ -92,26 +100,32 @@ def program() -> list[str]:
     return [sys.executable, "-m", "hostd.daemon"]
 
 
-def check_bundle(data: bytes) -> str:
-    """The version in a bundle. Nothing of it is run.
+def use_bundled_programs() -> None:
+    """Let this process find the OCI runtimes, the init and nft of its bundle before any other."""
+    own = Path(sys.prefix, PROGRAMS)
+    # The version that ran before in this process has left its own in the PATH.
+    others = [each for each in os.get_exec_path() if not each.endswith(PROGRAMS)]
+    os.environ["PATH"] = os.pathsep.join([str(own), *others] if own.is_dir() else others)
+
+
+def check_bundle(bundle: bytes | Path) -> str:
+    """The version in a bundle, given as its content or its file. Nothing of it is run.
 
     Raises:
         InvalidError: it is no wheel of hostd.
         VersionMismatchError: hosts of that version and of this one cannot work together.
     """
     try:
-        with zipfile.ZipFile(BytesIO(data)) as archive:
-            names = archive.namelist()
-            found = next(filter(None, map(re.compile(r"hostd-([^/-]+)\.dist-info/").match, names)))
+        with zipfile.ZipFile(bundle if isinstance(bundle, Path) else BytesIO(bundle)) as archive:
+            version = installer.version_of(archive)
             protocol = _number_in(archive, "hostd/model/base.py", "PROTOCOL_VERSION")
             schema = _number_in(archive, "hostd/store/schema.py", "SCHEMA_VERSION")
             archive.getinfo(f"hostd/{installer.SCRIPT}")
-    except (zipfile.BadZipFile, KeyError, StopIteration) as error:
+    except (zipfile.BadZipFile, KeyError) as error:
         raise InvalidError(
             "the file is no bundle of hostd",
-            hint="it is a wheel, such as a host serves at https://HOST:7901/hostd.whl",
+            hint="it is an archive from make bundle, or a wheel",
         ) from error
-    version = found[1]
     if protocol != PROTOCOL_VERSION:
         raise VersionMismatchError(
             f"hostd {version} speaks protocol {protocol}, the hosts of this cluster speak"
@@ -172,8 +186,30 @@ class Upgrades:
 
     async def bundle(self) -> Bundle:
         """This very version, as others can fetch it."""
-        data = await asyncio.to_thread(installer.wheel)
-        return Bundle(__version__, await asyncio.to_thread(self._cas.put_bytes, data))
+        return await self.with_chunks(Bundle(__version__, await asyncio.to_thread(self._put_own)))
+
+    def _put_own(self) -> Digest:
+        if (kept := installer.kept_archive()) is None:
+            return self._cas.put_bytes(installer.wheel())
+        with kept.path.open("rb") as file, self._cas.writer() as writer:
+            while piece := file.read(COPY_BYTES):
+                writer.write(piece)
+            return writer.commit()
+
+    async def have(self, bundle: Bundle) -> Path:
+        """The file of a bundle on this host, fetched from the others if need be."""
+        if bundle.chunk_hashes and not self._cas.has(bundle.digest):
+            chunks = ChunkList(bundle.size_bytes, bundle.chunk_hashes)
+            await asyncio.to_thread(ChunkStore(self._cas).keep, bundle.digest, chunks)
+        await self._fs.have_blob(bundle.digest)
+        os.close(await asyncio.to_thread(self._cas.open, bundle.digest))  # Opening verifies it.
+        return self._cas.path(bundle.digest)
+
+    async def with_chunks(self, bundle: Bundle) -> Bundle:
+        """The same bundle with the hashes of its chunks."""
+        await self.have(bundle)
+        chunks = await asyncio.to_thread(ChunkStore(self._cas).of, bundle.digest)
+        return Bundle(bundle.version, bundle.digest, chunks.size, chunks.hashes)
 
     async def install(self, bundle: Bundle) -> Progress:
         """Begin to install a version beside the running one; ``tell`` says how it goes.
@@ -190,7 +226,7 @@ class Upgrades:
 
     async def _install(self, bundle: Bundle) -> None:
         environment = _prefix() / "versions" / bundle.version
-        await self._fs.have_blob(bundle.digest)
+        await self.have(bundle)
         async with _alone(_prefix() / "versions/lock"):
             if _installed_from(environment) != bundle.digest:
                 await self._run_installer(bundle)

@@ -16,7 +16,6 @@ import asyncio
 import ctypes
 import os
 import platform
-import re
 import resource
 import shutil
 import tempfile
@@ -32,16 +31,17 @@ from hostd.log import get_logger
 from hostd.model import DoctorCheck
 from hostd.runtime import syscalls
 from hostd.runtime.cgroup import CgroupTree
-from hostd.runtime.firewall import FirewallError, Nft
+from hostd.runtime.firewall_checks import check_firewall, check_host_firewalls
 from hostd.runtime.gpus import check_gpus
 from hostd.runtime.oci import find_programs, is_fixed_runc, version_numbers
 from hostd.runtime.resolver import read_resolver
 from hostd.runtime.selftest import run_container, try_links
+from hostd.store.sqlite_version import require_sqlite
 
 log = get_logger(__name__)
 
 PYTHON_MIN = (3, 11)
-KERNEL_MIN = (5, 11)
+KERNEL_MIN = (5, 10)
 """Overlays with ``volatile`` and descriptors of processes; openat2 came with 5.6."""
 KERNEL_GOOD = (6, 12)
 """EROFS from plain files."""
@@ -65,7 +65,9 @@ def _guarded(name: str, check: Callable[[Config], DoctorCheck], config: Config) 
         return check(config)
     except (Error, OSError, ValueError) as error:
         log.debug("check ended with an error", check=name, exc_info=True)
-        return _say(name, "fail", str(error), why="the check itself could not be made")
+        hint = error.hint if isinstance(error, Error) else None
+        why = "no job can run like this" if hint else "the check itself could not be made"
+        return _say(name, "fail", str(error), why=why, fix=hint or "")
 
 
 def _say(name: str, status: Status, found: str, *, why: str = "", fix: str = "") -> DoctorCheck:
@@ -91,8 +93,13 @@ def check_python(_: Config) -> DoctorCheck:
         "fail",
         found,
         why="the daemon needs Python 3.11 or newer",
-        fix="install python3.11 and run install.sh again",
+        fix="install hostd from a bundle, which has its own Python",
     )
+
+
+def check_sqlite(_: Config) -> DoctorCheck:
+    """The SQLite of the daemon's interpreter."""
+    return _say("sqlite", "ok", require_sqlite())
 
 
 def check_kernel(_: Config) -> DoctorCheck:
@@ -284,30 +291,6 @@ def check_seccomp(_: Config) -> DoctorCheck:
     return _say("libseccomp", "ok", "present")
 
 
-def check_nft(_: Config) -> DoctorCheck:
-    """Load a table into the kernel and remove it."""
-    nft = Nft()
-    table = f"hostd_doctor_{os.getpid()}"
-    try:
-        nft.run(
-            f"add table inet {table}\n"
-            f"add chain inet {table} c {{ type nat hook postrouting priority 100; }}\n"
-            f"add rule inet {table} c ip saddr 192.0.2.0/32 masquerade\n"
-        )
-        nft.run(f"delete table inet {table}\n")
-    except FirewallError as error:
-        return _say(
-            "nftables",
-            "fail",
-            str(error),
-            why="containers' network rules are nft rules",
-            fix="install nftables; modprobe nf_tables nft_masq",
-        )
-    finally:
-        nft.close()
-    return _say("nftables", "ok", "a table was loaded and removed")
-
-
 def check_links(_: Config) -> DoctorCheck:
     """Make a bridge and a veth pair in a namespace of their own."""
     with ThreadPoolExecutor(1) as thread:
@@ -321,42 +304,6 @@ def check_links(_: Config) -> DoctorCheck:
             fix="modprobe bridge veth",
         )
     return _say("links", "ok", "namespace, bridge and veth pair were made")
-
-
-def check_forwarding(_: Config) -> DoctorCheck:
-    """Whether packets of containers leave this host."""
-    forwards = Path("/proc/sys/net/ipv4/ip_forward").read_text().strip() == "1"
-    nft = Nft()
-    try:
-        has_docker = nft.docker_chain() is not None
-        policy = _forward_policy(nft)
-    finally:
-        nft.close()
-    if policy == "drop" and not has_docker:
-        return _say(
-            "forwarding",
-            "warn",
-            "a firewall of this host drops forwarded packets",
-            why="containers will have no internet",
-            fix="allow forwarding from and to the bridge hd-…",
-        )
-    if forwards:
-        return _say("forwarding", "ok", "net.ipv4.ip_forward = 1")
-    return _say(
-        "forwarding",
-        "info",
-        "net.ipv4.ip_forward = 0",
-        why="the daemon sets it to 1 when it starts",
-    )
-
-
-def _forward_policy(nft: Nft) -> str:
-    try:
-        listing = nft.run("list chain ip filter FORWARD")
-    except FirewallError:
-        return ""
-    found = re.search(r"policy (\w+)", listing)
-    return found.group(1) if found else ""
 
 
 def check_dns(_: Config) -> DoctorCheck:
@@ -438,6 +385,7 @@ def _dotted(version: Sequence[int]) -> str:
 CHECKS: tuple[tuple[str, Callable[[Config], DoctorCheck]], ...] = (
     ("root", check_root),
     ("python", check_python),
+    ("sqlite", check_sqlite),
     ("kernel", check_kernel),
     ("cgroups", check_cgroups),
     ("fuse", check_fuse),
@@ -446,9 +394,9 @@ CHECKS: tuple[tuple[str, Callable[[Config], DoctorCheck]], ...] = (
     ("oci_runtime", check_oci),
     ("catatonit", check_init),
     ("libseccomp", check_seccomp),
-    ("nftables", check_nft),
+    ("nftables", check_firewall),
     ("links", check_links),
-    ("forwarding", check_forwarding),
+    ("forwarding", check_host_firewalls),
     ("dns", check_dns),
     ("disk", check_disk),
     ("memory", check_memory),

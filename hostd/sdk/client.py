@@ -364,7 +364,27 @@ class Client:
         hint = "is the daemon running? HOSTD_URL and HOSTD_SOCKET say where to look"
         if "certificate verify failed" in reason:
             hint = "HOSTD_CA says whom to trust: hostctl host access on a host prints it"
+        if isinstance(error, PermissionError) and not self._addresses:
+            reason, hint = _outside_group(reason)
         return ConnectionError(f"hostd at {self.where} cannot be reached: {reason}", hint=hint)
+
+
+def _outside_group(reason: str) -> tuple[str, str]:
+    """Why a host's own socket is closed to this user, and the way in."""
+    import getpass
+    import grp
+
+    try:
+        user, members = getpass.getuser(), grp.getgrnam("hostd").gr_mem
+    except (KeyError, OSError):
+        return reason, "the socket is for root and the group hostd; others use hostctl login"
+    if user in members:
+        return f"{user} joined the group hostd after this login began", "log in again: newgrp hostd"
+    hint = (
+        f"sudo usermod -aG hostd {user} makes an admin, from the next login on;"
+        " others get a token from an admin: hostctl token create --user NAME"
+    )
+    return f"{user} is not in the group hostd", hint
 
 
 _shared: dict[tuple[Union[str, None], ...], Client] = {}

@@ -1,6 +1,7 @@
 """install.sh, as far as it can be shown without installing: usage, dry run, cut off downloads."""
 
 import os
+import re
 import subprocess
 from pathlib import Path
 
@@ -23,8 +24,10 @@ def install(*arguments, script=SCRIPT, **kwargs):
     )
 
 
-def test_help_is_the_head_comment():
+def test_help_names_the_options_also_through_a_pipe():
     done = install("--help")
+    piped = subprocess.run(["sh", "-s", "--", "-h"], input=TEXT, capture_output=True, text=True)
+    assert piped.stdout == done.stdout
     assert done.returncode == 0
     for option in (
         "--prefix",
@@ -67,6 +70,11 @@ def test_dry_run_of_removal_changes_nothing(tmp_path):
         (["--data-dir", "/var/lib/", "--dry-run"], "/var/lib cannot be a directory of hostd's own"),
         (["--data-dir", "/", "--uninstall", "--dry-run"], "/ cannot be"),
         (["--source", "/nonexistent", "--dry-run"], "/nonexistent has no pyproject.toml"),
+        (["--source", "/etc/passwd", "--dry-run"], "neither a whole bundle of hostd nor a wheel"),
+        (["--source", "https://example.org/a.tar"], "is no git URL"),
+        (["--join", "lab1:7901"], "--join needs --token"),
+        (["--token", "hj1.a"], "--token needs --join"),
+        (["--keep-data", "--dry-run"], "--keep-data needs --uninstall"),
     ],
 )
 def test_wrong_usage_exits_2_and_says_why(arguments, said):
@@ -114,11 +122,15 @@ def test_a_script_that_was_cut_off_does_nothing(tmp_path):
 
 
 def test_no_registry_is_named():
-    assert "://" not in TEXT.replace("file://$source", "")
+    assert re.findall(r"://\w\S*", TEXT) == []
     assert "index-url" not in TEXT
 
 
-@pytest.mark.parametrize("script", [SCRIPT, *ROOT.glob("scripts/*.sh")], ids=lambda p: p.name)
+@pytest.mark.parametrize(
+    "script",
+    [SCRIPT, ROOT / "hostd/client.sh", *sorted(ROOT.glob("scripts/**/*.sh"))],
+    ids=lambda p: p.name,
+)
 def test_shell_scripts_parse_and_are_strict(script):
     text = script.read_text()
     assert text.startswith("#!/bin/sh\n")

@@ -1,0 +1,220 @@
+"""The bundle's runtime: Python, SQLite, libfuse, hostd's libraries, crun, runc, catatonit and nft.
+
+Python, its C libraries and runc are conda-forge's, which are built for an old glibc. Python
+libraries are wheels for that glibc; pyfuse3 has none and is compiled with conda-forge's compiler.
+catatonit, crun and nft are this machine's, with a copy of their libraries and of the loader:
+conda-forge has only crun, built without the mount API that containers in user namespaces need.
+What names its own location names ``PLACEHOLDER``, until ``relocate.py`` runs.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import platform
+import re
+import shutil
+import subprocess
+import sys
+import tempfile
+import tomllib
+from collections.abc import Iterator
+from pathlib import Path
+
+from hostd.errors import ConfigError
+from hostd.peer.upgrade import PROGRAMS
+from scripts.bundle.relocate import LIST, PLACEHOLDER
+
+HERE = Path(__file__).parent
+PYTHON = "3.11"
+"""That of the base image: the daemon's bytecode and hostctl's pickles then fit its containers."""
+GLIBC = "2.28"
+"""The oldest that a host may have: Debian 10, Ubuntu 20.04, Rocky 8."""
+SITE_PACKAGES = f"lib/python{PYTHON}/site-packages"
+OWN_LIBRARIES = "lib/debian"
+PACKAGES = (f"python={PYTHON}", "pip", "libfuse3")
+_CONDA_PLATFORMS = {"x86_64": "linux-64", "aarch64": "linux-aarch64"}
+_UNNEEDED = (
+    *("include", "sbin", "etc", "man", "conda-meta", "compiler_compat", "*-conda-linux-gnu"),
+    *("share/[!l]*", "share/locale", "lib/pkgconfig", "lib/cmake", "lib/udev", "lib/terminfo"),
+    *("lib/*.a", "lib/libtk*", "lib/libtcl*", "lib/t[ck]*", "lib/itcl*", "lib/tdbc*"),
+    *("lib/thread*", "lib/sqlite3*", "lib/libgomp*", "lib/libpython*"),
+    *(f"lib/python{PYTHON}/{name}" for name in ("test", "idlelib", "tkinter", "turtledemo")),
+    *(f"lib/python{PYTHON}/{name}" for name in ("lib2to3", "config-*", "lib-dynload/_tkinter*")),
+    *(f"{SITE_PACKAGES}/{name}" for name in ("bin", "setuptools*", "_distutils_hack", "*.pth")),
+)
+_STEP_TIMEOUT_S = 1_800
+
+
+def requirements() -> list[str]:
+    """The Python libraries of a host, from pyproject.toml."""
+    project = tomllib.loads((HERE.parents[1] / "pyproject.toml").read_text())["project"]
+    return [*project["dependencies"], *project["optional-dependencies"]["host"]]
+
+
+def make(archive: Path) -> None:
+    """Write the runtime as a gzipped tar file.
+
+    Raises:
+        ConfigError: a program is missing on this machine, or the result would not run on others.
+        subprocess.CalledProcessError: a step failed.
+    """
+    for program in ("micromamba", "catatonit", "crun", "nft", "dpkg-query"):
+        _find(program)
+    if platform.machine() not in _CONDA_PLATFORMS or sys.version_info[:2] != (3, 11):
+        raise ConfigError(
+            f"this is Python {platform.python_version()} on {platform.machine()}",
+            hint=f"bundles are made with Python {PYTHON} on {' or '.join(_CONDA_PLATFORMS)}",
+        )
+    with tempfile.TemporaryDirectory(prefix="hostd-runtime-") as name:
+        tree, tools, wheels = (Path(name, each) for each in ("tree", "tools", "wheels"))
+        conda = _CONDA_PLATFORMS[platform.machine()]
+        compiler = (f"gcc_{conda}", f"sysroot_{conda}=2.17", "pkg-config", "patchelf")
+        _create_environment(
+            tree, "--always-copy", "--relocate-prefix", PLACEHOLDER, *PACKAGES, "runc"
+        )
+        _create_environment(tools, *PACKAGES, *compiler)
+        _install_libraries(tree, tools, wheels)
+        _keep_licences(tree)
+        _keep_programs(tree, patchelf=tools / "bin/patchelf")
+        _trim(tree)
+        _ignore_user_packages(tree)
+        _check_glibc(tree)
+        _copy_own_programs(tree, patchelf=tools / "bin/patchelf")
+        _run(tree / "bin/python3", "-I", "-m", "compileall", "-qq", "-f", "-s", tree, tree / "lib")
+        named = [path for path, data in _files(tree) if PLACEHOLDER.encode() in data]
+        (tree / LIST).write_text("".join(f"{path.relative_to(tree)}\n" for path in named))
+        pack(tree, archive)
+
+
+def pack(tree: Path, archive: Path) -> None:
+    """Write a directory as a gzipped tar file that root owns and everybody may read."""
+    owner = ("--owner=0", "--group=0", "--numeric-owner", "--mode=go+rX,go-w")
+    _run("tar", "--sort=name", *owner, "-czf", archive, "-C", tree, ".")
+
+
+def _run(*command: str | Path, env: dict[str, str] | None = None) -> None:
+    subprocess.run(command, check=True, env=env, stdin=subprocess.DEVNULL, timeout=_STEP_TIMEOUT_S)
+
+
+def _find(program: str) -> Path:
+    found = shutil.which(program, path=f"{os.environ.get('PATH', '')}:/usr/sbin:/sbin")
+    if found is None:
+        raise ConfigError(
+            f"{program} is not installed",
+            hint="a bundle is made with micromamba, and with the packages of make setup",
+        )
+    return Path(found)
+
+
+def _create_environment(prefix: Path, *arguments: str) -> None:
+    options = ("--quiet", "--yes", "--no-pyc", "--override-channels", "--channel", "conda-forge")
+    _run("micromamba", "create", *options, "--prefix", prefix, *arguments)
+
+
+def _install_libraries(tree: Path, tools: Path, wheels: Path) -> None:
+    wanted = requirements()
+    pyfuse3 = next(each for each in wanted if each.startswith("pyfuse3"))
+    pip = (tools / "bin/python3", "-m", "pip", "--quiet", "--disable-pip-version-check")
+    # Not from pip's cache: a wheel in it may be linked with this machine's glibc and libfuse.
+    build = ("wheel", "--no-deps", "--no-cache-dir", "--wheel-dir", wheels, pyfuse3)
+    _run("micromamba", "run", "--prefix", tools, *pip, *build)
+    machine = platform.machine()
+    minors = range(17, int(GLIBC.partition(".")[2]) + 1)
+    tags = ["linux", "manylinux2014", *(f"manylinux_2_{minor}" for minor in reversed(minors))]
+    options = [f"--platform={tag}_{machine}" for tag in tags]
+    options += ["--only-binary=:all:", "--no-compile", "--upgrade", "--root-user-action=ignore"]
+    compiled = next(wheels.glob("pyfuse3-*.whl"))
+    _run(*pip, "install", *options, "--target", tree / SITE_PACKAGES, compiled, *wanted)
+    for origin in (tree / SITE_PACKAGES).glob("*.dist-info/direct_url.json"):
+        origin.unlink()
+
+
+def _keep_licences(tree: Path) -> None:
+    """Collect the licence of each conda package; wheels bring their own."""
+    licences, lines = tree / "share/licenses", []
+    for path in sorted((tree / "conda-meta").glob("*.json")):
+        package = json.loads(path.read_text())
+        lines.append(f"{package['name']} {package['version']} {package.get('license', '')}\n")
+        texts = Path(package["extracted_package_dir"], "info/licenses")
+        if texts.is_dir():
+            shutil.copytree(texts, licences / package["name"], dirs_exist_ok=True)
+    (licences / "conda-forge.txt").write_text("".join(lines))
+
+
+def _keep_programs(tree: Path, *, patchelf: Path) -> None:
+    """Leave Python alone in ``bin``, and put what the daemon starts into ``PROGRAMS``."""
+    programs = tree / PROGRAMS
+    programs.mkdir(parents=True)
+    (tree / "bin/runc").rename(programs / "runc")
+    # OCI runtimes run a copy of themselves from memory (CVE-2019-5736), where $ORIGIN is no help.
+    _run(patchelf, "--force-rpath", "--set-rpath", f"{PLACEHOLDER}/lib", programs / "runc")
+    for path in (tree / SITE_PACKAGES / "pyfuse3").glob("*.so"):
+        _run(patchelf, "--force-rpath", "--set-rpath", "$ORIGIN/../../..", path)
+    for path in (tree / "bin").iterdir():
+        if path.name not in ("python", "python3", f"python{PYTHON}"):
+            path.unlink()
+
+
+def _trim(tree: Path) -> None:
+    for pattern in _UNNEEDED:
+        for path in tree.glob(pattern):
+            if path.is_dir() and not path.is_symlink():
+                shutil.rmtree(path)
+            else:
+                path.unlink()
+    (tree / LIST).parent.mkdir(parents=True)
+
+
+def _ignore_user_packages(tree: Path) -> None:
+    """Keep ~/.local out of this Python, as a virtual environment does."""
+    site = tree / f"lib/python{PYTHON}/site.py"
+    text, default = site.read_text(), "\nENABLE_USER_SITE = None\n"
+    assert default in text, "site.py has this switch for distributors"
+    site.write_text(text.replace(default, default.replace("None", "False")))
+
+
+def _files(tree: Path) -> Iterator[tuple[Path, bytes]]:
+    """Regular files with their content; no bytecode, which Python makes again when it is stale."""
+    for path in sorted(tree.rglob("*")):
+        if path.is_file() and not path.is_symlink() and path.suffix != ".pyc":
+            yield path, path.read_bytes()
+
+
+def _check_glibc(tree: Path) -> None:
+    oldest = int(GLIBC.partition(".")[2])
+    for path, data in _files(tree):
+        if data.startswith(b"\x7fELF"):
+            needed = max(map(int, re.findall(rb"\0GLIBC_2\.(\d+)", data)), default=0)
+            if needed > oldest:
+                raise ConfigError(
+                    f"{path.relative_to(tree)} needs glibc 2.{needed}, hosts may have {GLIBC}",
+                    hint="hold its package at an older version",
+                )
+
+
+def _copy_own_programs(tree: Path, *, patchelf: Path) -> None:
+    """Take programs of this machine so that they need no library of the host, not even glibc."""
+    libraries, programs = tree / OWN_LIBRARIES, tree / PROGRAMS
+    libraries.mkdir()
+    sources = [_find("catatonit")]  # It is static.
+    shutil.copy(sources[0], programs)
+    for source, target in ((_find("crun"), programs), (_find("nft"), libraries)):
+        needed = [Path(each) for each in re.findall(r"(/\S+) \(0x", _output("ldd", source))]
+        for library in needed:
+            shutil.copy(library, libraries)
+        loader = next(each.name for each in needed if each.name.startswith("ld-"))
+        place = f"{PLACEHOLDER}/{OWN_LIBRARIES}"
+        changes = ("--set-interpreter", f"{place}/{loader}", "--force-rpath", "--set-rpath", place)
+        _run(patchelf, *changes, shutil.copy(source, target))
+        sources += [source, *needed]
+    shutil.copy(HERE / "nft.sh", programs / "nft")
+    (programs / "nft").chmod(0o755)
+    owners = _output("dpkg-query", "--search", *(f"*/{each.name}" for each in sources))
+    for package in set(re.findall(r"^[\w.+-]+", owners, re.MULTILINE)):
+        if (text := Path("/usr/share/doc", package, "copyright")).exists():
+            shutil.copy(text, tree / f"share/licenses/debian-{package}.txt")
+
+
+def _output(*command: str | Path) -> str:
+    return subprocess.run(command, check=True, capture_output=True, text=True, timeout=60).stdout

@@ -1,0 +1,94 @@
+"""Hosts that release 0.1.0 installed, with its own install.sh, change to the bundle."""
+
+import json
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from hostd import __version__
+from tests.bundle import URL, bundle_of, served
+from tests.daemon_process import ROOT
+from tests.machine import GONE, Machine, connect
+
+pytestmark = [pytest.mark.root, pytest.mark.slow, pytest.mark.long]
+
+RELEASE = "4e35cd1"
+WAITS = "trap 'exit 5' USR1; echo waiting; while sleep 0.1; do :; done; : marker"
+
+
+@pytest.fixture(scope="module")
+def released(tmp_path_factory):
+    """Layers of a machine on which the release is installed and has never run; its base image."""
+    source = tmp_path_factory.mktemp("release")
+    files = subprocess.run(["git", "archive", RELEASE], cwd=ROOT, capture_output=True, check=True)
+    with Machine(Path("/"), has_network=True) as machine:
+        unpack = machine.command("mkdir /srv/release; tar -xC /srv/release")
+        subprocess.run(unpack, input=files.stdout, check=True)
+        machine.run("sh /srv/release/install.sh --yes --no-start")
+        # Only this machine has a network, which the release needs to make its base image.
+        machine.run(
+            "export HOSTD_SOCKET=/run/first/hostd.sock\n"
+            "hostd agent --data-dir /srv/first --run-dir /run/first --api-listen '' --web-listen ''"
+            " --runtime-subnet 10.251.0.0/24 >/dev/null 2>&1 & trap 'kill $!; wait' EXIT\n"
+            "timeout 120 sh -c 'until hostctl -q status; do sleep 0.2; done'\n"
+            "hostctl run /srv/release/examples/hello.py\n"
+            "hostctl volume create kept; hostctl volume put kept /srv/release/README.md"
+        )
+        subprocess.run(["mount", "--bind", machine.changes, source], check=True)
+    yield source, Path("/")
+    subprocess.run(["umount", source], check=True)
+
+
+def versions(machine):
+    hosts = json.loads(machine.run("hostctl host list -o json").stdout)["items"]
+    return sorted(each["version"] for each in hosts)
+
+
+def start_job(machine, *, host):
+    job = machine.run(f'hostctl submit -o id --no-files --host {host} -- sh -c "{WAITS}"')
+    logs = f"until hostctl logs {job.stdout.strip()} | grep -q waiting; do sleep 0.2; done"
+    machine.run(f"timeout 120 sh -c '{logs}'")
+    return job.stdout.strip()
+
+
+def pid_of_job(machine):
+    return machine.run("pgrep -of '^sh -c .*: marke[r]'").stdout.strip()
+
+
+@pytest.mark.parametrize("way", ["from the newest host", "from a file"])
+def test_cluster_of_the_release_changes_to_the_bundle_and_keeps_its_data(released, bundle, way):
+    with Machine(*released) as first, Machine(*released) as second:
+        connect([first, second])
+        first.run("cp -a /srv/first/. /var/lib/hostd; systemctl enable --now hostd")
+        join = first.run("hostctl host token").stdout.partition("--join ")[2].split()
+        second.run(f"hostd join {join[0]} {join[2]}; systemctl enable --now hostd")
+        second.run("timeout 120 sh -c 'until hostctl volume ls kept; do sleep 0.2; done'")
+        assert versions(first) == ["0.1.0", "0.1.0"]
+        leader = json.loads(first.run("hostctl status -o json").stdout)["host_id"]
+        job = start_job(first, host=leader)
+        pid = pid_of_job(first)
+
+        with served(bundle.parent, second):
+            if way == "from a file":  # As from a laptop that has the new client.
+                client = f"cd {ROOT}; {ROOT}/.venv/bin/python -m hostd.cli"
+                second.run(f"{client} upgrade apply {URL}/{bundle.name}")
+            else:
+                second.run(f"curl -fsS {URL}/install.sh | sh -s -- --yes")
+                second.run("hostctl upgrade apply")
+
+        assert versions(first) == [__version__, __version__]
+        assert pid_of_job(first) == pid
+        first.run(f"kill -USR1 {pid}")
+        assert first.run(f"hostctl attach {job}", check=False).returncode == 5
+        for machine in (first, second):
+            machine.run("test -f /opt/hostd/current/share/hostd/bundle.sha256")
+            machine.run("hostctl volume get kept README.md - | cmp - /srv/release/README.md")
+        assert "one: 49" in second.run("hostctl run /srv/release/examples/hello.py").stdout
+        assert "[y/N]" in first.run("cat /opt/hostd/install.sh").stdout
+
+        # A wheel runs on the bundle's Python, with no package index.
+        (first.top / "root/srv/next.whl").write_bytes(bundle_of("9.9.9"))
+        first.run("hostctl upgrade apply /srv/next.whl")
+        assert versions(first) == ["9.9.9", "9.9.9"]
+        first.run("/opt/hostd/uninstall.sh --yes" + GONE)

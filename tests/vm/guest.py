@@ -1,0 +1,103 @@
+"""A stock Debian in qemu, with its own kernel and systemd, that runs one script.
+
+The guest has an address and a default route, and reaches nothing. A directory of this machine is
+its ``/share``. A script that ends with ``REBOOT`` is run again after a reboot; ``$BOOT`` counts
+from 1. qemu emulates the processor, unless ``HOSTD_TEST_VM_ACCEL=kvm`` says that KVM works here.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import time
+from pathlib import Path
+
+from tests import debian
+from tests.kept import kept
+
+REBOOT = 75
+TIMEOUT_S = 3_600
+PACKAGES = ("linux-image-amd64", "systemd-sysv", "dbus", "udev", "python3", "sudo", "curl")
+FILES = {
+    "etc/hostname": "guest\n",
+    "etc/hosts": "127.0.0.1 localhost guest\n",
+    "etc/resolv.conf": "nameserver 10.0.2.3\n",
+    "etc/network/interfaces.d/eth0": (
+        "auto eth0\niface eth0 inet static\n address 10.0.2.15/24\n gateway 10.0.2.2\n"
+    ),
+    "etc/fstab": (
+        "/dev/vda / ext4 defaults 0 0\n"
+        "share /share 9p trans=virtio,version=9p2000.L,msize=512000 0 0\n"
+    ),
+    "usr/local/sbin/scenario": f"""\
+echo >>/var/lib/boots
+BOOT=$(wc -l </var/lib/boots) sh /share/scenario.sh 2>&1 </dev/null | cat >>/share/output
+status=${{PIPESTATUS[0]}}
+[ "$status" != {REBOOT} ] || exec systemctl reboot
+echo "$status" >/share/status
+exec systemctl poweroff
+""",
+    "etc/systemd/system/scenario.service": """\
+[Unit]
+After=multi-user.target
+RequiresMountsFor=/share
+[Service]
+User=root
+ExecStart=/bin/bash /usr/local/sbin/scenario
+""",
+}
+
+
+def guest(release: int) -> Path:
+    """A directory with the disk, the kernel and the initial RAM disk of a release."""
+
+    def make(directory: Path) -> None:
+        root = directory / "root"
+        debian.bootstrap(root, release, variant="important", packages=PACKAGES)
+        for name, text in FILES.items():
+            (root / name).write_text(text)
+        (root / "share").mkdir()
+        wanted = root / "etc/systemd/system/multi-user.target.wants/scenario.service"
+        wanted.symlink_to("../scenario.service")
+        for name in ("vmlinuz", "initrd.img"):
+            shutil.copy(root / name, directory)
+        disk = directory / "disk.img"
+        subprocess.run(["mke2fs", "-q", "-t", "ext4", "-d", root, disk, "12G"], check=True)
+        shutil.rmtree(root)
+
+    return kept(f"guest-{release}", (PACKAGES, FILES), make)
+
+
+def run(release: int, directory: Path) -> tuple[int, str]:
+    """Run ``directory/share/scenario.sh`` as root, printing as it goes; its status and output."""
+    stock, share, disk = guest(release), directory / "share", directory / "disk.qcow2"
+    create = ["qemu-img", "create", "-q", "-f", "qcow2", "-F", "raw", "-b", stock / "disk.img"]
+    subprocess.run([*create, disk], check=True)
+    is_kvm = os.environ.get("HOSTD_TEST_VM_ACCEL") == "kvm"
+    command = [
+        "qemu-system-x86_64", "-accel", "kvm" if is_kvm else "tcg", "-smp", "2", "-m", "3G",
+        "-cpu", "host" if is_kvm else "Nehalem", "-nodefaults", "-display", "none",
+        "-serial", f"file:{directory}/console.log", "-device", "virtio-rng-pci",
+        "-kernel", stock / "vmlinuz", "-initrd", stock / "initrd.img",
+        "-append", "root=/dev/vda rw console=ttyS0 net.ifnames=0 quiet",
+        "-drive", f"file={disk},if=virtio,cache=unsafe",
+        "-nic", "user,model=virtio-net-pci,restrict=on",
+        "-virtfs", f"local,path={share},mount_tag=share,security_model=none",
+    ]  # fmt: skip
+    (share / "output").touch()
+    deadline = time.monotonic() + TIMEOUT_S
+    with (
+        subprocess.Popen(command, stdin=subprocess.DEVNULL) as qemu,
+        (share / "output").open(errors="replace") as output,
+    ):
+        try:
+            while qemu.poll() is None and time.monotonic() < deadline:
+                time.sleep(1)
+                print(output.read(), end="", flush=True)
+        finally:
+            qemu.kill()
+    disk.unlink()
+    console = (directory / "console.log").read_text(errors="replace")
+    assert (share / "status").exists(), f"the script did not end:\n{console[-4000:]}"
+    return int((share / "status").read_text()), (share / "output").read_text(errors="replace")

@@ -1,0 +1,109 @@
+#!/bin/sh
+# In a stock guest: from the piped install.sh to jobs, through restarts and a reboot, to removal.
+# Each step that holds prints a line "ok: …"; the first that does not ends the script.
+set -eu
+
+ok() { echo "ok: $* ($(cut -d. -f1 /proc/uptime) s after the boot)"; }
+fail() {
+    echo "FAILED: $*"
+    exit 1
+}
+finish() {
+    status=$?
+    case $status in
+    0 | 75) ;;
+    *) journalctl -u hostd -n 60 --no-pager -o cat ;;
+    esac
+    [ -z "${server:-}" ] || kill "$server"
+    exit "$status"
+}
+
+# within SECONDS COMMAND...: repeats a command until it succeeds.
+within() {
+    end=$(($(date +%s) + $1))
+    shift
+    until "$@" >/dev/null 2>&1; do
+        [ "$(date +%s)" -lt "$end" ] || fail "not in time: $*"
+        sleep 1
+    done
+}
+
+has_rules() { nft list ruleset | grep -q 'table inet hostd_'; }
+pid_of_job() { pgrep -f '^python3 /*.*knock\.py'; }
+says() { hostctl logs "$job" | grep -q "$1"; }
+
+run_hello() {
+    hostctl run examples/hello.py >/tmp/hello
+    grep -qF 'many: [0, 1, 4, 9, 16]' /tmp/hello || fail "hello.py said: $(cat /tmp/hello)"
+}
+
+install_and_run() {
+    echo "Linux $(uname -r), $(python3 -V), $(nft -v)"
+    if command -v cc || command -v runc; then fail "this guest is not bare"; fi
+    python3 -m http.server --directory /share/dist 8000 >/dev/null 2>&1 &
+    server=$!
+    within 120 curl -fsS http://127.0.0.1:8000/install.sh
+    systemctl start nftables
+    curl -fsS http://127.0.0.1:8000/install.sh | sh -s -- --yes
+    ok installed
+    hostctl doctor
+    ok doctor
+    run_hello
+    ok function
+    [ "$(hostctl submit --no-files --wait -- python -c 'print(6 * 7)')" = 42 ] || fail "the job did not say 42"
+    ok job
+}
+
+# The job knocks at the web server's port on the host all the time, and ends when it gets SIGUSR1.
+restart_under_a_job() {
+    job=$(cd job && hostctl submit -o id -- python3 knock.py)
+    within 300 says knocking
+    pid=$(pid_of_job)
+    systemctl restart hostd
+    [ "$(pid_of_job)" = "$pid" ] || fail "the job did not outlive the daemon"
+    ok service restarted
+    systemctl restart nftables
+    within 30 has_rules
+    hostctl events | grep -i firewall || fail "no event tells of the lost rules"
+    ok firewall restarted
+    daemon=$(systemctl show -P MainPID hostd)
+    kill -STOP "$daemon"
+    systemctl restart nftables
+    sleep 10
+    if has_rules; then fail "the rules were not flushed"; fi
+    kill -CONT "$daemon"
+    within 30 has_rules
+    kill -USR1 "$pid"
+    hostctl attach "$job" || fail "the job reached the host, or was lost"
+    ok host stayed closed
+}
+
+remove() {
+    echo | script -qec /opt/hostd/uninstall.sh /dev/null && fail "Enter removed hostd"
+    hostctl volume get kept hello.py - | cmp - examples/hello.py
+    ok enter keeps the data
+    rules=$(ip rule | wc -l)
+    /opt/hostd/uninstall.sh --yes
+    for path in /opt/hostd /var/lib/hostd /run/hostd /etc/hostd /usr/local/bin/hostctl; do
+        [ ! -e "$path" ] || fail "$path is left"
+    done
+    left=$(grep hostd /proc/mounts; pgrep -af '/opt/host[d]'; ip -o link | grep ' hd-'; find /sys/fs/cgroup -name 'hostd-*')
+    [ -z "$left" ] || fail "left: $left"
+    if has_rules; then fail "the rules are left"; fi
+    [ "$(ip rule | wc -l)" = 3 ] || fail "of $rules routing rules, some are left"
+    ok removed
+}
+
+trap finish EXIT
+cd /share
+if [ "$BOOT" = 1 ]; then
+    install_and_run
+    restart_under_a_job
+    hostctl volume create kept
+    hostctl volume put kept examples/hello.py
+    exit 75
+fi
+within 300 hostctl status
+run_hello
+ok function after the reboot
+remove
