@@ -65,7 +65,8 @@ _MAY_BE_EMPTY = frozenset({"CMD", "ENTRYPOINT"})
 _KEYWORD = re.compile(r"([^ \t]+)[ \t]*")
 _FLAG = re.compile(r"--([a-z][a-z-]*)(=?)")
 _LEADING_TABS = re.compile(r"(?m)^\t+")
-_HEREDOC = re.compile(r"\d*<<(-?)([^<]+)")
+_HEREDOC = re.compile(r"\d*<<(-?)[ \t]*([^<]+)")
+_HEREDOC_MARK = re.compile(r"\d*<<-?")
 
 
 @dataclass(frozen=True, slots=True)
@@ -129,6 +130,7 @@ class Instruction:
             found = split_words(self.text, escape=escape)
         except ExpansionError as error:
             raise self.problem(error.text, offset=self.offset + error.offset) from error
+        found = _with_heredoc_names(self.text, found) if self.heredocs else found
         return [Word(word.text, self.offset + word.offset) for word in found]
 
     def problem(
@@ -181,7 +183,8 @@ def _instruction(line: LogicalLine, lines: Lines) -> Instruction:
     if args == () and keyword not in _MAY_BE_EMPTY:
         raise line.problem(f"{keyword} needs an argument", offset=offset)
     heredocs: tuple[Heredoc, ...] = ()
-    if keyword in _WITH_HEREDOCS and args is None:
+    trigger = text.split(None, 1)[0].upper() if keyword == "ONBUILD" and text.strip() else ""
+    if (trigger or keyword) in _WITH_HEREDOCS and args is None:
         heredocs = tuple(_heredocs(line, offset, lines))
     return Instruction(keyword, flags, text, args, heredocs, line, offset)
 
@@ -205,6 +208,9 @@ def _flags(
             end = end_of_word(line.text, offset, escape=escape)
         except ExpansionError as error:
             raise line.problem(error.text, offset=error.offset) from error
+        following = end + len(line.text[end:]) - len(line.text[end:].lstrip(" \t"))
+        if line.text[offset:end] == "--" and not line.text.startswith("--", following):
+            return tuple(flags), following
         found = _FLAG.match(line.text, offset, end)
         if found is None or (not found[2] and found.end() != end):
             raise line.problem(f"{line.text[offset:end][:40]!r} is not a flag", offset=offset)
@@ -212,6 +218,7 @@ def _flags(
             raise _unknown_flag(keyword, found[1], line, offset)
         value = line.text[found.end() : end] if found[2] else None
         if value is not None and found[1] in _BOOLEAN_FLAGS:
+            value = value.strip("\"'")
             if value.lower() not in ("true", "false"):
                 text = f"expecting boolean value for flag {found[1]}, not: {value[:40]}"
                 raise line.problem(text, offset=offset, hint="write true or false")
@@ -220,7 +227,7 @@ def _flags(
         if is_repeated and found[1] not in _REPEATED_FLAGS:
             raise line.problem(f"flag --{found[1]} stands twice", offset=offset)
         flags.append(Flag(found[1], value, offset))
-        offset = end + len(line.text[end:]) - len(line.text[end:].lstrip(" \t"))
+        offset = following
     return tuple(flags), offset
 
 
@@ -261,7 +268,8 @@ def _heredocs(line: LogicalLine, offset: int, lines: Lines) -> Iterator[Heredoc]
         if found is None:
             continue
         try:
-            name = expand(found[2], {}, escape=lines.escape)
+            # Only quotes are taken away: a variable in the name means nothing.
+            name = expand(found[2].replace("$", "\0"), {}, escape=lines.escape).replace("\0", "$")
         except ExpansionError:
             continue
         if not name or "\n" in name:
@@ -271,9 +279,24 @@ def _heredocs(line: LogicalLine, offset: int, lines: Lines) -> Iterator[Heredoc]
         yield Heredoc(name, name == found[2], strip_tabs, body, offset + word.offset)
 
 
+def _with_heredoc_names(text: str, words: list[Word]) -> list[Word]:
+    """The words with ``<< NAME`` as one; not inside ``$(( … ))``, where it is a shift."""
+    joined: list[Word] = []
+    depth = 0
+    for word in words:
+        if joined and depth <= 0 and _HEREDOC_MARK.fullmatch(joined[-1].text):
+            start = joined[-1].offset
+            joined[-1] = Word(text[start : word.offset + len(word.text)], start)
+        else:
+            joined.append(word)
+        if depth > 0 or "((" in word.text:
+            depth += word.text.count("(") - word.text.count(")")
+    return joined
+
+
 def _loose_words(text: str, escape: str) -> list[Word]:
     try:
-        return split_words(text, escape=escape)
+        return _with_heredoc_names(text, split_words(text, escape=escape))
     except ExpansionError:
         # A shell command may hold quotes in ways that are not ours to judge; the shell will.
         return []

@@ -1,8 +1,9 @@
 """Walks the instructions of a stage, keeps the scopes of ARG and ENV, and plans the steps.
 
 Scopes (Dockerfile reference, "ARG"): arguments before FROM are for FROM lines; a stage sees those
-that it declares again. ENV hides an ARG of the same name. ARG values are environment of RUN. In one
-instruction all words see the variables as they were before it.
+that it declares again. Of an ENV and an ARG with one name the later counts, as in BuildKit. ARG
+values are environment of RUN. All words of an instruction see the variables as they were before it;
+only in ARG a default sees the names to its left.
 """
 
 from __future__ import annotations
@@ -107,12 +108,17 @@ class _Stage(Settings):
         raise instruction.problem("FROM stands in the middle of an image's steps")
 
     def _arg(self, instruction: Instruction) -> None:
-        for name, default in declared_arguments(instruction, self._variables, self._escape):
-            self.declared.add(name)
-            value = default if default is not None else self._outer.get(name)
-            value = self._build_args.get(name, value)
-            if value is not None:
-                self._arguments[name] = value
+        found = declared_arguments(
+            instruction,
+            self._variables,
+            self._escape,
+            build_args=self._build_args,
+            outer=self._outer,
+        )
+        self.declared.update(found)
+        values = {name: value for name, value in found.items() if value is not None}
+        self._arguments |= values
+        self._overriding |= {k: v for k, v in values.items() if k in self._planner.config.env}
         self._add(instruction)
 
     # --- RUN --------------------------------------------------------------------------------------
@@ -126,7 +132,7 @@ class _Stage(Settings):
             if name in PREDEFINED_ARGS and name not in self._arguments
         }
         network = self._flag(instruction, "network") or "default"
-        if network not in ("default", "none") or instruction.flag("security") == "insecure":
+        if network not in ("default", "none") or self._flag(instruction, "security") == "insecure":
             raise instruction.problem(
                 "a step has a network of its own or none, and never more rights than others",
                 hint="--network=none or no flag at all",
@@ -137,6 +143,7 @@ class _Stage(Settings):
             mounts=self._mounts(instruction),
             has_network=network == "default",
             build_args=tuple(sorted(declared.items())),
+            env=tuple(sorted(self._overriding.items())),
             unkeyed=tuple(sorted(unkeyed.items())),
         )
         self._add(instruction, work=work)
@@ -211,11 +218,11 @@ class _Stage(Settings):
                 sources.append(heredocs[word.offset])
             else:
                 sources += self._matched(instruction, text, word.offset, selection)
-        if len(named) > 1 and not into:
-            raise instruction.problem(
-                f"several sources need a directory as destination, not {destination!r}",
-                hint=f"write {destination}/",
-            )
+        is_of_address = [isinstance(each, RemoteSource) and each.is_download for each in sources]
+        if instruction.has_flag("checksum") and is_of_address != [True]:
+            raise instruction.problem("--checksum is for one source that is an address")
+        # BuildKit would write one file over the other where no directory is yet.
+        into = into or len(sources) > 1
         work = CopyWork(
             sources=tuple(sources),
             destination=self._planner.absolute(destination),
@@ -272,7 +279,7 @@ class _Stage(Settings):
     ) -> Sequence[AnySource]:
         if instruction.has_flag("from"):
             flag = next(flag for flag in instruction.flags if flag.name == "from")
-            origin = self._origin(instruction, flag.value or "", flag.offset)
+            origin = self._origin(instruction, self._flag(instruction, "from") or "", flag.offset)
             position = instruction.line.position(offset)
             return [
                 RemoteSource(origin=origin, pattern=text, position=position, selection=selection)
@@ -330,10 +337,10 @@ class _Stage(Settings):
     def _flag(self, instruction: Instruction, name: str) -> str | None:
         if instruction.flag(name) is None:
             return None
-        text = flag_value(instruction, name, self._variables, self._escape)
-        if not text:
+        if not instruction.flag(name):
             raise instruction.problem(f"--{name} is empty")
-        return text
+        # A variable without a value leaves the flag out.
+        return flag_value(instruction, name, self._variables, self._escape) or None
 
     def _mode(self, instruction: Instruction) -> Permissions | None:
         text = self._flag(instruction, "chmod")

@@ -9,13 +9,14 @@ where the reference is silent:
   also without the colon: then only whether the name is set counts. ``word`` is expanded itself.
 - ``${name#pattern}`` and ``${name%pattern}`` take away the shortest match at the start or the end,
   ``##`` and ``%%`` the longest; ``${name/pattern/text}`` replaces the first, ``//`` every match.
-- A name that is not set becomes nothing; a ``$`` before anything else stays.
+- A name that is not set becomes nothing, and so do ``$1`` and ``$$``; another ``$`` stays.
 
 Nothing here knows instructions or lines; errors carry an offset into the text.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 
@@ -29,11 +30,9 @@ NESTING_MAX = 50
 """Depth of ``${a:-${b:-…}}``; nobody writes more than three."""
 
 _SPACE = " \t"
-_NAME_START = frozenset("abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ_")
-_NAME = _NAME_START | frozenset("0123456789")
+_NAME = re.compile(r"\d+|[@*#?$!-]|\w+")
+"""A number and a shell's special parameters are names too: ``$1x`` is ``${1}x``."""
 _OPERATORS = (":-", ":+", ":?", "-", "+", "?", "##", "#", "%%", "%", "//", "/")
-_SPECIAL = frozenset("@*#?-!0123456789")
-"""Positional and special parameters of a shell: always unset here."""
 
 
 class ExpansionError(Exception):
@@ -214,9 +213,6 @@ class _Expansion:
         following = self._text[self._at : self._at + 1]
         if following == "{":
             return self._counted(self._braces(start), start)
-        if following in _SPECIAL:
-            self._at += 1
-            return ""
         name = self._name()
         if not name:
             return "$"
@@ -231,16 +227,15 @@ class _Expansion:
         return value
 
     def _name(self) -> str:
-        start = self._at
-        if self._text[start : start + 1] not in _NAME_START:
+        found = _NAME.match(self._text, self._at)
+        if found is None:
             return ""
-        while self._at < len(self._text) and self._text[self._at] in _NAME:
-            self._at += 1
-        return self._text[start : self._at]
+        self._at = found.end()
+        return found[0]
 
     def _braces(self, start: int) -> str:
         self._at += 1
-        name = self._name() or self._special_name()
+        name = self._name()
         if not name:
             raise ExpansionError("${ needs the name of a variable", offset=start)
         if self._at >= len(self._text):
@@ -271,13 +266,6 @@ class _Expansion:
                 )
             return replaced(value, operator, pattern, self.until("}"), self._escape)
         return removed(value, operator, pattern, self._escape)
-
-    def _special_name(self) -> str:
-        following = self._text[self._at : self._at + 1]
-        if following in _SPECIAL:
-            self._at += 1
-            return following
-        return ""
 
     def _operator(self, start: int) -> str:
         """Eat what stands behind the name; "" for a closing brace."""

@@ -23,12 +23,13 @@ _OPTIONS = {
     "cache": {"id", "sharing", "mode", "uid", "gid"}
     | {"from", "source", "target", "readwrite", "readonly"},
     "tmpfs": {"target", "size"},
-    "secret": {"id", "target", "required", "mode", "uid", "gid", "env"},
+    "secret": {"id", "source", "target", "required", "mode", "uid", "gid", "env"},
     "ssh": {"id", "target", "required", "mode", "uid", "gid"},
 }
 _ALIASES = {"src": "source", "dst": "target", "destination": "target", "ro": "readonly"}
 _ALIASES |= {"rw": "readwrite"}
-_TRUE = ("", "true", "1")
+_TRUE = ("", "true", "t", "1")
+_FALSE = ("false", "f", "0")
 MOUNTS_MAX = 32
 """Of one RUN."""
 
@@ -72,12 +73,13 @@ def parse_options(text: str) -> dict[str, str]:
         name, _, value = field.partition("=")
         name = name.strip().lower()
         options[_ALIASES.get(name, name)] = value.strip()
-    kind = options.setdefault("type", "bind")
+    kind = options["type"] = options.get("type", "bind").lower()
     if kind not in KINDS:
         raise InvalidError(
             f'unsupported mount type "{kind[:40]}"', hint=f"known: {', '.join(KINDS)}"
         )
-    known = _OPTIONS[kind]
+    # BuildKit takes these for every kind; secrets and agents are read-only, a tmpfs is not.
+    known = _OPTIONS[kind] | {"readonly", "readwrite"}
     for name in options:
         if name != "type" and name not in known:
             close = difflib.get_close_matches(name, sorted(known), n=1, cutoff=0.5)
@@ -101,6 +103,8 @@ def mount_of(options: dict[str, str], target: str, files: AnySource | None) -> M
     kind = options["type"]
     name = options.get("id") or options.get("target", "")
     if kind == "secret":
+        options = {"id": options.get("source", ""), **options}
+        name = options["id"] or name
         if not name:
             raise InvalidError("--mount=type=secret needs an id")
         name = options.get("id") or name.rpartition("/")[2]
@@ -108,16 +112,19 @@ def mount_of(options: dict[str, str], target: str, files: AnySource | None) -> M
             target = f"/run/secrets/{name}"
     if kind == "ssh":
         name = options.get("id") or "default"
-    sharing = options.get("sharing", "shared")
+    sharing = options.get("sharing", "shared").lower()
     if sharing not in ("shared", "locked", "private"):
         raise InvalidError(f"sharing is {sharing[:40]!r}, expected shared, locked or private")
-    is_writable = options.get("readwrite", "false") in _TRUE
+    is_read_only = kind == "bind"
+    for option in options:
+        if option in ("readonly", "readwrite"):
+            is_read_only = _is_on(options, option) == (option == "readonly")
     return Mount(
         kind=kind,
         target=target,
         id=name,
         files=files,
-        read_only=_is_on(options, "readonly") or (kind == "bind" and not is_writable),
+        read_only=is_read_only,
         sharing=sharing,
         mode=_number(options, "mode", 8, 0o7777),
         uid=_number(options, "uid", 10, 2**32 - 2) or 0,
@@ -129,7 +136,10 @@ def mount_of(options: dict[str, str], target: str, files: AnySource | None) -> M
 
 
 def _is_on(options: dict[str, str], name: str) -> bool:
-    return name in options and options[name].lower() in _TRUE
+    value = options.get(name, "false").lower()
+    if value not in (*_TRUE, *_FALSE):
+        raise InvalidError(f"{name} is {value[:40]!r}, expected true or false")
+    return value in _TRUE
 
 
 def _size_bytes(text: str) -> int:

@@ -2,7 +2,8 @@
 
 Arguments before the first FROM are for FROM lines alone. A stage is named by ``AS name`` or by its
 number from 0, and may be used by those after it: as their base, in ``COPY --from`` and in
-``RUN --mount=from=``. Any other word there is the name of an image.
+``RUN --mount=from=``. Any other word there is the name of an image. Of stages with one name the
+last counts.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from hostd.build.expansion import ExpansionError, Word, expand
 from hostd.errors import DockerfileError
 
 _BEGIN = "begin with FROM debian:bookworm-slim"
-_ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
+_ARCHITECTURES = {"x86_64": "amd64", "x86-64": "amd64", "aarch64": "arm64"}
 _NAME = re.compile(r"[a-z][a-z0-9_.-]*")
 
 Origin = int | str
@@ -66,7 +67,7 @@ class Stages:
         return number
 
 
-def stages_of(script: Script, build_args: Mapping[str, str]) -> list[StageText]:
+def stages_of(script: Script, build_args: Mapping[str, str], target: str = "") -> list[StageText]:
     """The stages of a Dockerfile, in order; there is at least one.
 
     Raises:
@@ -74,15 +75,15 @@ def stages_of(script: Script, build_args: Mapping[str, str]) -> list[StageText]:
     """
     instructions = script.instructions
     starts = [at for at, each in enumerate(instructions) if each.keyword == "FROM"]
-    arguments = _outer_arguments(instructions, starts, build_args, script.escape)
+    automatic = {**platform_arguments(), "TARGETSTAGE": target or _last_name(instructions, starts)}
+    automatic |= {name: build_args[name] for name in automatic if name in build_args}
+    arguments = _outer_arguments(instructions, starts, build_args, script.escape, automatic)
     stages: list[StageText] = []
     names: dict[str, int] = {}
     for number, start in enumerate(starts):
         end = starts[number + 1] if number + 1 < len(starts) else len(instructions)
         instruction = instructions[start]
         image, name = _base(instruction, arguments, script.escape)
-        if name in names:
-            raise instruction.problem(f"duplicate name {name}: another stage has it")
         body = tuple(instructions[start + 1 : end])
         # As a base a number is an image's name: only names of stages count.
         base = names.get(image.lower(), image)
@@ -92,20 +93,25 @@ def stages_of(script: Script, build_args: Mapping[str, str]) -> list[StageText]:
     return stages
 
 
+def _last_name(instructions: Sequence[Instruction], starts: Sequence[int]) -> str:
+    """What TARGETSTAGE calls the last stage."""
+    words = instructions[starts[-1]].text.split() if starts else []
+    return words[2].lower() if len(words) == 3 else "default"
+
+
 def _outer_arguments(
     instructions: Sequence[Instruction],
     starts: Sequence[int],
     build_args: Mapping[str, str],
     escape: str,
+    automatic: Mapping[str, str],
 ) -> Mapping[str, str]:
-    arguments = platform_arguments()
+    arguments = dict(automatic)
     for instruction in instructions[: starts[0] if starts else None]:
         if instruction.keyword != "ARG":
             raise instruction.problem(f"{instruction.keyword} stands before FROM", hint=_BEGIN)
-        for name, value in declared_arguments(instruction, arguments, escape):
-            chosen = build_args.get(name, value)
-            if chosen is not None:
-                arguments[name] = chosen
+        found = declared_arguments(instruction, arguments, escape, build_args=build_args, outer={})
+        arguments |= {name: value for name, value in found.items() if value is not None}
     if not starts:
         raise DockerfileError("Dockerfile:1:1: there is no FROM", hint=_BEGIN, line=1, column=1)
     return arguments
@@ -119,7 +125,7 @@ def target_of(stages: Sequence[StageText], target: str) -> int:
     """
     if not target:
         return len(stages) - 1
-    for stage in stages:
+    for stage in reversed(stages):
         if target.lower() == stage.name or target == str(stage.number):
             return stage.number
     names = [stage.name for stage in stages if stage.name]
@@ -135,9 +141,10 @@ def platform_arguments() -> dict[str, str]:
     machine = platform.machine()
     architecture = _ARCHITECTURES.get(machine, machine)
     values = {"PLATFORM": f"linux/{architecture}", "OS": "linux", "ARCH": architecture}
+    values |= {"VARIANT": "", "OSVERSION": ""}
     return {
         f"{side}{name}": value for side in ("TARGET", "BUILD") for name, value in values.items()
-    } | {"TARGETVARIANT": "", "BUILDVARIANT": ""}
+    }
 
 
 def _base(instruction: Instruction, arguments: Mapping[str, str], escape: str) -> tuple[str, str]:
@@ -157,16 +164,24 @@ def _base(instruction: Instruction, arguments: Mapping[str, str], escape: str) -
             f"invalid name for build stage: {words[2][:80]!r}",
             hint="a name begins with a letter; letters, digits, dots, hyphens and _ follow",
         )
-    wanted = instruction.flag("platform")
-    if wanted is not None:
-        _check_platform(instruction, flag_value(instruction, "platform", arguments, escape))
     return words[0], name
 
 
-def _check_platform(instruction: Instruction, wanted: str) -> None:
-    own = platform_arguments()["TARGETPLATFORM"]
-    if wanted not in (own, "linux"):
-        raise instruction.problem(f"platform is {wanted}, this host builds for {own} only")
+def check_platform(stage: StageText, escape: str) -> None:
+    """Refuse a stage whose FROM asks for another platform; only one that is built needs this.
+
+    Names are read as containerd reads them: ``linux/x86_64``, ``amd64`` and ``linux/amd64/v2`` are
+    all this machine's, or none is.
+    """
+    if stage.instruction.flag("platform") is None:
+        return
+    wanted = flag_value(stage.instruction, "platform", stage.arguments, escape)
+    own = platform_arguments()
+    parts = [_ARCHITECTURES.get(part, part) for part in wanted.lower().split("/")]
+    if parts[:2] != ["linux", own["TARGETARCH"]] and parts not in (["linux"], [own["TARGETARCH"]]):
+        raise stage.instruction.problem(
+            f"platform is {wanted}, this host builds for {own['TARGETPLATFORM']} only"
+        )
 
 
 def expanded(
@@ -192,14 +207,30 @@ def flag_value(
 
 
 def declared_arguments(
-    instruction: Instruction, variables: Mapping[str, str], escape: str
-) -> list[tuple[str, str | None]]:
-    """The names that an ARG declares, with their default values."""
-    found: list[tuple[str, str | None]] = []
+    instruction: Instruction,
+    variables: Mapping[str, str],
+    escape: str,
+    *,
+    build_args: Mapping[str, str],
+    outer: Mapping[str, str],
+) -> dict[str, str | None]:
+    """The names that an ARG declares, with their values; a default sees the names before it.
+
+    Args:
+        outer: values for names without a default.
+    """
+    found: dict[str, str | None] = {}
+    known = dict(variables)
     for word in instruction.words(escape=escape):
-        text = expanded(instruction, word, variables, escape)
-        name, equals, value = text.partition("=")
+        written = word.text.partition("=")[0]
+        if written in build_args:  # Its default is not even read: ``${A:?}`` may stand there.
+            name, value = written, build_args.get(written)
+        else:
+            name, equals, default = expanded(instruction, word, known, escape).partition("=")
+            value = build_args.get(name, default if equals else outer.get(name))
         if not name:
             raise instruction.problem("ARG needs a name before =", offset=word.offset)
-        found.append((name, value if equals else None))
+        if value is not None:
+            found[name] = known[name] = value
+        found.setdefault(name, None)
     return found

@@ -66,6 +66,10 @@ def place_copies(
     layer = _Layer(seen, owner_ids(parent, work.owner or "", images))
     destination = seen.resolve(os.fsencode(work.destination))
     into = work.into_directory or _is_directory(seen, destination)
+    if len(work.sources) > 1 and any(
+        isinstance(s, Source) and s.is_directory for s in work.sources
+    ):
+        into = True
     if len(work.sources) > 1 and not into:
         raise InvalidError(
             f"several files match, and {work.destination} is not a directory",

@@ -86,7 +86,7 @@ class Plan:
         if isinstance(first, Dockerfile):
             script = dockerfile.parse(first.text)
             self._escape = script.escape
-            self._stages = outline.stages_of(script, first.build_args)
+            self._stages = outline.stages_of(script, first.build_args, first.target)
             self.target = outline.target_of(self._stages, first.target)
         elif not isinstance(first, From):
             raise InvalidError("a recipe begins with from or dockerfile")
@@ -97,6 +97,7 @@ class Plan:
         if isinstance(first, From):
             return BaseRequest(image=first.image, python_version=first.python_version)
         text = self._stages[self.target if stage is None else stage]
+        outline.check_platform(text, self._escape)
         if isinstance(text.base, int):
             return text.base
         return BaseRequest(image=text.base, position=text.instruction.line.position(0))
@@ -129,7 +130,10 @@ class Plan:
         return planner.steps
 
     def _plan_stage(self, step: Dockerfile, text: outline.StageText, planner: Planner) -> None:
-        earlier = {each.name: each.number for each in self._stages if each.name}
+        outline.check_platform(text, self._escape)
+        # Of stages with one name, the nearest before this one.
+        ordered = [*self._stages[text.number :], *self._stages[: text.number]]
+        earlier = {each.name: each.number for each in ordered if each.name}
         evaluate = partial(
             evaluation.plan_instructions,
             planner=planner,

@@ -12,8 +12,9 @@ from hostd.build.steps import DEFAULT_PATH, DirectoryWork, Planner
 from hostd.errors import DockerfileError
 from hostd.model import Healthcheck
 
-_PORT = re.compile(r"\d{1,5}(-\d{1,5})?(/(tcp|udp|sctp))?", re.IGNORECASE)
-_SIGNAL = re.compile(r"(SIG)?[A-Z][A-Z0-9+-]{1,12}|\d{1,2}")
+_PORT = re.compile(r"(?:[\[\]\da-f.:-]*:)?(\d{1,5}(-\d{1,5})?(/(tcp|udp|sctp))?)", re.IGNORECASE)
+"""A host's address and port may stand before it, and mean nothing."""
+_SIGNAL = re.compile(r"(SIG)?[A-Z][A-Z0-9+-]{1,12}|\d{1,2}", re.IGNORECASE)
 _DURATION = re.compile(r"(\d+(?:\.\d*)?|\.\d+)(ns|us|µs|ms|s|m|h)")
 _UNITS_NS = {"ns": 1, "us": 10**3, "µs": 10**3, "ms": 10**6, "s": 10**9, "m": 60 * 10**9}
 _UNITS_NS["h"] = 3_600 * 10**9
@@ -30,6 +31,8 @@ class Settings:
         self._escape = escape
         self._arguments: dict[str, str] = {}
         """ARG values in force."""
+        self._overriding: dict[str, str] = {}
+        """Those that were declared after an ENV of the same name, and hide it until the next."""
 
     @property
     def _setting_handlers(self) -> Mapping[str, Handler]:
@@ -57,7 +60,12 @@ class Settings:
     @property
     def _variables(self) -> dict[str, str]:
         """An image without PATH has the usual one, so that ``ENV PATH=/x:$PATH`` keeps it."""
-        return {"PATH": DEFAULT_PATH, **self._arguments, **self._planner.config.env}
+        return {
+            "PATH": DEFAULT_PATH,
+            **self._arguments,
+            **self._planner.config.env,
+            **self._overriding,
+        }
 
     def _text(self, instruction: Instruction) -> str:
         word = Word(instruction.text, instruction.offset)
@@ -103,7 +111,9 @@ class Settings:
         return {key: expanded(instruction, behind, self._variables, self._escape)}
 
     def _env(self, instruction: Instruction) -> None:
-        self._planner.set_env(self._pairs(instruction))
+        pairs = self._pairs(instruction)
+        self._planner.set_env(pairs)
+        self._overriding = {k: v for k, v in self._overriding.items() if k not in pairs}
         self._add(instruction)
 
     def _label(self, instruction: Instruction) -> None:
@@ -134,10 +144,12 @@ class Settings:
         self._add(instruction)
 
     def _expose(self, instruction: Instruction) -> None:
-        ports = [port for text in self._words(instruction) for port in text.split()]
-        for port in ports:
-            if not _PORT.fullmatch(port):
+        ports = []
+        for port in " ".join(self._words(instruction)).split():
+            found = _PORT.fullmatch(port)
+            if found is None:
                 raise instruction.problem(f"port is {port!r}, expected number[-number][/protocol]")
+            ports.append(found[1])
         self._planner.set_exposed(ports)
         self._add(instruction)
 
@@ -171,7 +183,7 @@ class Settings:
         elif first == "CMD" and rest:
             args = parse(f"CMD {rest}").instructions[0].args
             test = ("CMD-SHELL", rest) if args is None else ("CMD", *args)
-            retries = instruction.flag("retries") or "0"
+            retries = _plain_flag(instruction, "retries") or "0"
             if not retries.isascii() or not retries.isdigit() or len(retries) > 6:
                 raise instruction.problem(f"--retries is {retries[:40]!r}, expected a number")
             self._planner.set_healthcheck(
@@ -192,13 +204,13 @@ class Settings:
 
     def _onbuild(self, instruction: Instruction) -> None:
         try:
-            triggers = parse(instruction.text).instructions
+            triggers = parse(str(instruction).removeprefix("ONBUILD ")).instructions
         except DockerfileError as error:
             text = error.text.split(": ", 1)[-1]
             raise instruction.problem(text, offset=instruction.offset, hint=error.hint) from error
         if not triggers:  # a comment
             raise instruction.problem("ONBUILD requires at least one argument")
-        (trigger,) = triggers
+        trigger = triggers[0]
         if trigger.keyword in _NEVER_TRIGGERS:
             raise instruction.problem(f"{trigger.keyword} isn't allowed as an ONBUILD trigger")
         self._planner.add_trigger(str(trigger))
@@ -208,10 +220,15 @@ class Settings:
         self._add(instruction, warning="MAINTAINER has no effect: use LABEL")
 
 
+def _plain_flag(instruction: Instruction, name: str) -> str:
+    """The value of a flag that has no variables, without quotes; "" when it is not given."""
+    return (instruction.flag(name) or "").strip("\"'")
+
+
 def _duration_ns(instruction: Instruction, name: str) -> int:
     """A duration as Go writes it: ``1m30s``; 0 when the flag is not given."""
-    text = instruction.flag(name)
-    if text is None:
+    text = _plain_flag(instruction, name)
+    if text in ("", "0"):
         return 0
     found = _DURATION.findall(text)
     if not found or "".join(number + unit for number, unit in found) != text or len(text) > 40:

@@ -240,3 +240,9 @@ def test_linked_copy_lies_over_what_is_there(images, parent):
     assert sorted(tree.lookup(b"/usr/bin").children) == [b"sh", b"tool"]
     assert tree.lookup(b"/srv/tool").uid == 1000
     assert (stat.S_IMODE(tree.lookup(b"/srv").mode), tree.lookup(b"/srv").uid) == (0o700, 5)
+
+
+def test_several_directories_are_merged_at_a_new_destination(parent, images):
+    work = copy(folder("one", a=b"1"), folder("two", b=b"2"), text("c"), to="/new")
+    tree = place_copies(parent, work, images, {})
+    assert set(tree.lookup(b"/new").children) == {b"a", b"b", b"c"}
