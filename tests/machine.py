@@ -47,17 +47,16 @@ def bare_debian_11() -> Path:
 class Machine:
     """A booted systemd, as a context manager; ``run`` executes shell scripts in it."""
 
-    def __init__(self, *layers: Path, has_network: bool = False, on_disk: bool = False) -> None:
-        """``layers`` are its files, the uppermost first. Its network is this machine's, or none.
+    def __init__(self, files: Path, *, has_network: bool = False, on_disk: bool = False) -> None:
+        """``files`` is its root, and stays as it is. Its network is this machine's, or none.
 
         Its data directory is on disk. Its other changes are in memory, which is quicker and the only
         way over ``/``: an overlay's upper directory cannot lie in a lower one.
         """
         self.top = Path(tempfile.mkdtemp(prefix="hostd-systemd-", dir="/tmp"))
-        self.changes = self.top / "files/upper"
         self.process: subprocess.Popen[bytes] | None = None
         self.init = 0
-        self._layers = layers
+        self._files = files
         self._on_disk = on_disk
         self._has_network = has_network
         self._groups = [each.mount_point / self.top.name for each in CgroupTree.read().hierarchies]
@@ -78,8 +77,9 @@ class Machine:
             _run("mount", "-t", "tmpfs", "tmpfs", self.top / "files")
         for name in ("upper", "work"):
             (self.top / "files" / name).mkdir()
-        lower = ":".join(map(str, self._layers))
-        layers = f"lowerdir={lower},upperdir={self.changes},workdir={self.top}/files/work"
+        layers = (
+            f"lowerdir={self._files},upperdir={self.top}/files/upper,workdir={self.top}/files/work"
+        )
         _run("mount", "-t", "overlay", "overlay", "-o", layers, self.top / "root")
 
     def _boot(self) -> None:
@@ -172,12 +172,12 @@ class Machine:
 def connect(machines: Sequence[Machine]) -> list[str]:
     """Put a cable between two machines; their addresses."""
     first, second = machines
-    peer = ("peer", "name", "eth0", "netns", str(second.init))
-    _run(*first.in_network("ip", "link", "add", "eth0", "type", "veth", *peer))
+    peer = ("peer", "name", "cable", "netns", str(second.init))
+    _run(*first.in_network("ip", "link", "add", "cable", "type", "veth", *peer))
     addresses = ["192.0.2.1", "192.0.2.2"]
     for machine, address, other in zip(machines, addresses, reversed(addresses), strict=True):
-        _run(*machine.in_network("ip", "address", "add", f"{address}/24", "dev", "eth0"))
-        _run(*machine.in_network("ip", "link", "set", "eth0", "up"))
+        _run(*machine.in_network("ip", "address", "add", f"{address}/24", "dev", "cable"))
+        _run(*machine.in_network("ip", "link", "set", "cable", "up"))
         _run(*machine.in_network("ip", "route", "add", "default", "via", other))
     return addresses
 

@@ -28,7 +28,7 @@ def test_old_sqlite_fails_the_check_and_stops_the_daemon_before_it_writes(tmp_pa
     done = hostd(f"{old}; {only}", "doctor")
     assert (done.returncode, done.stdout.split()[:2]) == (1, ["fail", "sqlite"])
     assert "fix: install hostd from a bundle" in done.stdout
-    done = hostd(old, "agent", "--data-dir", tmp_path / "data", "--run-dir", tmp_path / "run")
+    done = hostd(old, "agent", "--data-dir", tmp_path / "data", "--run-dir", "/proc/none")
     assert "has SQLite 3.34.1, hostd needs 3.37 or newer" in done.stderr
     assert list(tmp_path.iterdir()) == []
 

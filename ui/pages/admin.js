@@ -78,7 +78,7 @@ function AddToken() {
   const [days, setDays] = useState("90");
   const [made, setMade] = useState("");
   const client = useResource("/client", "state").data?.command;
-  const laptop = client ? `# On a laptop: install hostctl and log in\n${client} ${made}\n\n# Or, for a program\n` : "";
+  const laptop = client ? `# On a laptop: install the client and log in\n${client} ${made}\n\n# Or, for a program\n` : "";
   return html`<${Action} text="New token" what="New token" needs="viewer" path="/tokens" body=${() => ({ user, name, valid_s: Number(days) * 86_400 || null })} after=${(/** @type {any} */ reply) => setMade(reply.token)}
       command=${`hostctl token create${user && ` --user ${user}`} --for "${name}" --days ${days}`} consequence="Whoever has it is this user, on every host of the cluster.">
       <label>User <select value=${user} onChange=${(/** @type {any} */ e) => setUser(e.target.value)}><option value="">you</option>${users.map((/** @type {any} */ each) => html`<option>${each.name}</option>`)}</select></label>

@@ -2,6 +2,7 @@
 
 import json
 import subprocess
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -9,18 +10,18 @@ import pytest
 from hostd import __version__
 from tests.bundle import URL, bundle_of, served
 from tests.daemon_process import ROOT
+from tests.kept import kept
 from tests.machine import GONE, Machine, connect
 
 pytestmark = [pytest.mark.root, pytest.mark.slow, pytest.mark.long]
 
 RELEASE = "4e35cd1"
 WAITS = "trap 'exit 5' USR1; echo waiting; while sleep 0.1; do :; done; : marker"
+INSTALLED = "/opt/hostd /etc/hostd /etc/systemd/system/hostd.service /usr/local/bin/host* /srv"
 
 
-@pytest.fixture(scope="module")
-def released(tmp_path_factory):
-    """Layers of a machine on which the release is installed and has never run; its base image."""
-    source = tmp_path_factory.mktemp("release")
+def install_release(directory):
+    """Keep what the release's installer writes, and a data directory that the release has filled."""
     files = subprocess.run(["git", "archive", RELEASE], cwd=ROOT, capture_output=True, check=True)
     with Machine(Path("/"), has_network=True) as machine:
         unpack = machine.command("mkdir /srv/release; tar -xC /srv/release")
@@ -35,9 +36,18 @@ def released(tmp_path_factory):
             "hostctl run /srv/release/examples/hello.py\n"
             "hostctl volume create kept; hostctl volume put kept /srv/release/README.md"
         )
-        subprocess.run(["mount", "--bind", machine.changes, source], check=True)
-    yield source, Path("/")
-    subprocess.run(["umount", source], check=True)
+        with (directory / "files.tar").open("wb") as file:
+            subprocess.run(machine.command(f"tar -cP {INSTALLED}"), stdout=file, check=True)
+
+
+@contextmanager
+def released():
+    """A machine without a network on which the release is installed, and has not started."""
+    files = kept("release", (RELEASE, INSTALLED), install_release) / "files.tar"
+    with Machine(Path("/")) as machine, files.open("rb") as file:
+        unpack = machine.command("tar -xP; groupadd --system hostd; systemctl daemon-reload")
+        subprocess.run(unpack, stdin=file, check=True)
+        yield machine
 
 
 def versions(machine):
@@ -57,8 +67,8 @@ def pid_of_job(machine):
 
 
 @pytest.mark.parametrize("way", ["from the newest host", "from a file"])
-def test_cluster_of_the_release_changes_to_the_bundle_and_keeps_its_data(released, bundle, way):
-    with Machine(*released) as first, Machine(*released) as second:
+def test_cluster_of_the_release_changes_to_the_bundle_and_keeps_its_data(bundle, way):
+    with released() as first, released() as second:
         connect([first, second])
         first.run("cp -a /srv/first/. /var/lib/hostd; systemctl enable --now hostd")
         join = first.run("hostctl host token").stdout.partition("--join ")[2].split()
