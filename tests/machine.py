@@ -23,6 +23,7 @@ from tests.kept import kept
 BOOT_TIMEOUT_S = 120
 COMMAND_TIMEOUT_S = 600
 BARE_PACKAGES = ("systemd", "systemd-sysv", "dbus", "curl")
+FIREWALLS = ("firewalld", "ufw", "nftables", "netfilter-persistent")
 GONE = """
 for gone in /opt/hostd /run/hostd /etc/systemd/system/hostd.service /etc/hostd \\
     /usr/local/bin/hostctl /usr/local/bin/hostd; do
@@ -99,6 +100,8 @@ class Machine:
                     f"--machine={self.top.name.replace('_', '0')}", f"--directory={self.top}/root",
                     f"--bind={self.top}/data:/var/lib/hostd", f"--bind-ro={ROOT}:/mnt",
                     *([] if self._has_network else ["--private-network"]),
+                    # None of this machine's services: above all no firewall, in a shared network.
+                    "systemd.unit=basic.target", *(f"systemd.mask={name}.service" for name in FIREWALLS),
                 ],
                 stdin=subprocess.DEVNULL, stdout=console, stderr=console,
                 env={
