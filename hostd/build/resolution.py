@@ -1,4 +1,4 @@
-"""The image that a recipe starts from: Debian made here, the empty image, one that is here by name,
+"""The image that a recipe starts from: our Debian, the empty image, one that is here by name,
 or one of a registry.
 
 Site settings are read here too, since the base image is made with them; they are read again when
@@ -13,21 +13,32 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from hostd.build import base, reach
+from hostd.build import base, base_apt, reach
+from hostd.build.aptsources import parse_lines
 from hostd.build.layers import Layers
 from hostd.build.lines import problem
 from hostd.build.pulling import Puller, RemoteImage, credentials_for
 from hostd.build.recipe import BaseRequest
 from hostd.build.reference import Reference, hub_spellings, parse_reference
-from hostd.build.site import Site
+from hostd.build.site import Site, with_sources
 from hostd.clock import Clock
 from hostd.config import BuildConfig
 from hostd.dockerconfig import split_registry
-from hostd.errors import AuthError, Error, InvalidError, NotFoundError, RegistryError
+from hostd.errors import (
+    AuthError,
+    Error,
+    ImageBuildError,
+    InvalidError,
+    NotFoundError,
+    RegistryError,
+)
 from hostd.fs import CAS
 from hostd.ids import ImageId, new_id
+from hostd.log import get_logger
 from hostd.model import BuildRequest, ImageConfig
 from hostd.store import ImageRow, NameImage, Store
+
+log = get_logger(__name__)
 
 SITE_AGE_S = 60.0
 SCRATCH = "scratch"
@@ -91,6 +102,26 @@ class Bases:
                 self._site = replace(site, opened=opened)
                 self._site_read_at_us = now_us
             return self._site
+
+    async def site_for_step(self, parent: ImageId) -> Site:
+        """The settings for a step on an image.
+
+        The base image of hostd 0.1.0 has no package sources. Where the host has none of Debian's
+        either, its steps get those of today's base image.
+        """
+        site = await self.site()
+        if site.sources or await self._source_list(parent) != base_apt.EMPTY_SOURCES:
+            return site
+        try:
+            listed = await self._source_list(await self.make_debian(lambda text: None))
+        except ImageBuildError as error:  # The step may need no packages.
+            log.warning("build step has no package sources", error=error.text)
+            return site
+        return with_sources(site, parse_lines(listed.decode()))
+
+    async def _source_list(self, image: ImageId) -> bytes:
+        node = (await self._layers.tree(image)).lookup(b"/etc/apt/sources.list")
+        return (node and node.inline) or b""
 
     def _read_site(self) -> Site:
         return base.read_site(self._config)

@@ -28,6 +28,7 @@ from blake3 import blake3
 
 from hostd.build import aptsources
 from hostd.build.aptsources import AptSource
+from hostd.build.uv_settings import uv_variables
 from hostd.config import BuildConfig
 from hostd.log import get_logger
 from hostd.runtime import BindMount
@@ -72,13 +73,6 @@ _PIP_OPTIONS = frozenset(
 _UV_VARIABLE = re.compile(
     r"UV_(INDEX.*|DEFAULT_INDEX|EXTRA_INDEX_URL|FIND_LINKS|NO_INDEX|INSECURE_HOST|HTTP_TIMEOUT|NATIVE_TLS)"
 )
-_UV_FOR_PIP = {
-    "index-url": ("UV_INDEX_URL", " "),
-    "extra-index-url": ("UV_EXTRA_INDEX_URL", " "),
-    "find-links": ("UV_FIND_LINKS", ","),
-    "trusted-host": ("UV_INSECURE_HOST", " "),
-}
-"""For an option of pip: uv's variable, and what stands between its values."""
 _LOCATIONS = frozenset({"index-url", "extra-index-url", "find-links"})
 _APT_OPTION = re.compile(
     r"Acquire::(Check-Valid-Until|Check-Date|Max-FutureTime|Retries|ForceIPv[46]|By-Hash"
@@ -169,7 +163,7 @@ def gather(
         files[PIP_FILE] = _pip_file(pip_conf, has_bundle=bool(bundle))
         env["PIP_CONFIG_FILE"] = f"{SITE_DIR}/{PIP_FILE}"
     env.update(config.env)
-    env = {**_uv_variables(env, pip_conf), **env}
+    env = {**uv_variables(env, pip_conf), **env}
     site = Site(
         env=env,
         files=files,
@@ -256,33 +250,6 @@ def _pip_file(pip_conf: configparser.RawConfigParser, *, has_bundle: bool) -> by
     text = io.StringIO()
     pip_conf.write(text)
     return text.getvalue().encode()
-
-
-def _uv_variables(env: Mapping[str, str], pip_conf: configparser.RawConfigParser) -> dict[str, str]:
-    """pip's places of packages as uv's variables, unless it has an index."""
-    if env.keys() & {"UV_INDEX_URL", "UV_DEFAULT_INDEX"}:
-        return {}
-    options = {
-        name.replace("_", "-"): value
-        for section in ("global", "install")
-        if pip_conf.has_section(section)
-        for name, value in pip_conf.items(section)
-    }
-    options |= {k[4:].lower().replace("_", "-"): v for k, v in env.items() if k.startswith("PIP_")}
-    found = {}
-    for option, (variable, separator) in _UV_FOR_PIP.items():
-        # pip passes over a local place that is not there; uv fails.
-        words = [word for word in options.get(option, "").split() if not _is_absent(word)]
-        if words:
-            found[variable] = separator.join(words)
-    if "UV_EXTRA_INDEX_URL" in found:
-        # As pip chooses. By itself uv takes a package only from the first index that has it.
-        found["UV_INDEX_STRATEGY"] = "unsafe-best-match"
-    return found
-
-
-def _is_absent(location: str) -> bool:
-    return location.startswith(("/", "file:")) and _local_directory(location) is None
 
 
 def _directories(env: Mapping[str, str], pip_conf: configparser.RawConfigParser) -> Iterator[Path]:
@@ -406,12 +373,25 @@ def _with_apt_files(site: Site, root: Path) -> Site:
     if passwords:
         files[PASSWORDS_FILE] = passwords
         lines.append(f"{_quoted('Dir::Etc::netrc', f'{SITE_DIR}/{PASSWORDS_FILE}')}\n")
-    files[APT_OPTIONS_FILE] = "".join(lines).encode()
-    if site.sources:
-        lines.append(f"{_quoted('Dir::Etc::sourcelist', f'{SITE_DIR}/{SOURCES_FILE}')}\n")
-        files[SOURCES_FILE] = source_list(site, SITE_DIR).encode()
-    files[APT_FILE] = "".join(lines).encode()
-    return replace(site, files=files)
+    files[APT_OPTIONS_FILE] = files[APT_FILE] = "".join(lines).encode()
+    site = replace(site, files=files)
+    return _with_source_list(site) if site.sources else site
+
+
+def with_sources(site: Site, sources: Sequence[AptSource]) -> Site:
+    """A site that has no Debian archives, with these; Debian's keyring checks them."""
+    return _with_source_list(replace(site, sources=tuple(sources), keyrings=((),) * len(sources)))
+
+
+def _with_source_list(site: Site) -> Site:
+    options = site.files.get(APT_OPTIONS_FILE, b"")
+    setting = _quoted("Dir::Etc::sourcelist", f"{SITE_DIR}/{SOURCES_FILE}")
+    files = {
+        APT_OPTIONS_FILE: options,
+        APT_FILE: options + f"{setting}\n".encode(),
+        SOURCES_FILE: source_list(site, SITE_DIR).encode(),
+    }
+    return replace(site, files={**site.files, **files})
 
 
 def _quoted(name: str, value: str) -> str:

@@ -319,7 +319,7 @@ class Stage:
     async def _execute(
         self, number: int, step: PlannedStep, work: RunWork, parent: ImageId, output: StepOutput
     ) -> Tree:
-        site = await self._shop.bases.site()
+        site = await self._shop.bases.site_for_step(parent)
         phases_us: dict[str, int] = {}
         try:
             with self._shop.using(parent):

@@ -1,22 +1,32 @@
 """The base image and apt steps on hosts that are no Debian, and with mirrors of their own."""
 
+import contextlib
 import hashlib
+import http.server
+import os
 import shutil
 import subprocess
 import sys
 
 import pytest
+import zstandard
 
 from hostd.build import base
 from hostd.build.resolution import Bases
 from hostd.build.site import gather
 from hostd.config import BuildConfig
+from hostd.fs import CAS, ImageStore
+from hostd.ids import ImageId
 from hostd.model import From, Run
+from scripts.base_image import write_base_image
 from tests.base_image import base_image_file, site_of_this_machine
 from tests.daemon_process import ROOT, DaemonProcess
+from tests.integration.build.test_build_private_mirror import serving
 from tests.integration.build.workshop import open_workshop
+from tests.kept import kept
 
 DEBIAN = From(image="debian_slim")
+RELEASE = "4e35cd1"
 UBUNTU_SOURCES = """\
 Types: deb
 URIs: http://archive.ubuntu.invalid/ubuntu/
@@ -136,3 +146,74 @@ async def test_package_of_the_sites_file_of_mirrors_installs_without_an_update(
                 assert [path for path in paths if b"private-mirror" in path] == []
         failure = await workshop.failure(DEBIAN, Run(command="apt-get install -y absent"))
         assert failure.fields["exit_code"] == 100
+
+
+def make_released_base(directory):
+    """The store in ``data`` and the id of the base image, made by the release's own code."""
+    source = directory / "source"
+    source.mkdir()
+    files = subprocess.run(["git", "archive", RELEASE], cwd=ROOT, capture_output=True, check=True)
+    subprocess.run(["tar", "-x"], cwd=source, input=files.stdout, check=True)
+    script = (
+        "from pathlib import Path; from tests.base_image import copy_base_image\n"
+        "Path('../id').write_text(copy_base_image(Path('../data'))[1])"
+    )
+    env = {**os.environ, "HOSTD_TEST_CACHE": str(directory / "cache"), "PYTHONPATH": str(source)}
+    subprocess.run([sys.executable, "-c", script], cwd=source, env=env, check=True)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(900)
+@pytest.mark.anyio
+async def test_apt_steps_work_on_the_base_image_of_the_release(tmp_path, monkeypatch):
+    released = kept("released-base", RELEASE, make_released_base)
+    old = ImageId((released / "id").read_text())
+    async with open_workshop(tmp_path / "data", BuildConfig()) as workshop:
+        with contextlib.closing(CAS(released / "data/cas")) as cas:
+            images = ImageStore(cas, released / "data/images")
+            for blob in images.blobs(old):
+                workshop.cas.put_bytes(cas.read(blob), sync=False)
+            workshop.images.adopt(old, images.text(old))
+        await workshop.builder._layers.record(old, ())
+        assert not workshop.has(old, "/usr/bin/gcc")
+        steps = From(image=old), Run(command="apt-get update && apt-get install -y bc")
+        assert workshop.has(await workshop.build(*steps), "/usr/bin/bc")
+        use_host(monkeypatch, tmp_path / "host-without-apt")
+        monkeypatch.setattr("hostd.build.resolution.SITE_AGE_S", 0)
+        assert workshop.has(await workshop.build(*steps, force=True), "/usr/bin/bc")
+
+
+class PrivateMirror(http.server.BaseHTTPRequestHandler):
+    """Wants a password, and then leads to the mirror of this machine."""
+
+    def do_GET(self):
+        is_allowed = self.headers["Authorization"] == "Basic bGFiOmx1cmtpbmctd29yZA=="
+        upstream = next(each for each in site_of_this_machine().sources if each.suite == base.SUITE)
+        self.send_response(302 if is_allowed else 401)
+        path = self.path.removeprefix("/lurking-mirror")
+        self.send_header("Location", upstream.addresses[0].rstrip("/") + path)
+        self.send_header("Content-Length", "0")
+        self.end_headers()
+
+    def log_message(self, *args):
+        pass
+
+
+@pytest.mark.long
+@pytest.mark.timeout(900)
+def test_file_for_the_bundle_has_lists_but_not_the_mirror_or_its_password(tmp_path, monkeypatch):
+    monkeypatch.setattr(base, "PACKAGES", ("ca-certificates",))
+    with serving("127.0.0.1", PrivateMirror) as address:
+        mirror = address.replace("//", "//lab:lurking-word@") + "/lurking-mirror"
+        (tmp_path / "lurking.list").write_text(f"{mirror}\n")
+        lines = [
+            f"deb {mirror} {base.SUITE}-updates main",
+            f"deb mirror+file:{tmp_path}/lurking.list {base.SUITE} main",
+        ]
+        write_base_image(tmp_path / "base.tar.zst", mirror="\n".join(lines))
+    with zstandard.open(tmp_path / "base.tar.zst") as file:
+        archive = file.read()
+    for secret in ("lurking-", "lurking.list", address[len("http://") :], str(tmp_path)):
+        assert archive.find(secret.encode()) == -1, secret
+    for suite in (base.SUITE, f"{base.SUITE}-updates"):
+        assert archive.find(f"_debian_dists_{suite}_main_binary-".encode()) > 0
