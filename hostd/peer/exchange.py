@@ -206,6 +206,7 @@ class PeerSource:
         senders = _remember(self._senders, (d, offset), set[HostId](), SENDERS_MAX)
         if length is None and not offset and await self._read_from_latest(d, tally, senders):
             return
+        asked = self._peers.connected
         await self._learn([d])
         size = self._known[d].size - offset if length is None and d in self._known else length or 0
         for host_id in self._holders(d, chunk=offset // CHUNK_BYTES if length else None):
@@ -222,11 +223,15 @@ class PeerSource:
             else:
                 self._latest = host_id, asyncio.get_running_loop().time() + LATEST_S
                 return
-        raise self._missing(d)
+        raise self._missing(d, asked)
 
-    def _missing(self, d: Digest) -> BlobMissingError:
+    def _missing(self, d: Digest, asked: Collection[HostId]) -> BlobMissingError:
         self._known.pop(d, None)
-        unasked = {*self._peers.lately_lost(RETURN_S), *self._silent & set(self._peers.connected)}
+        # A host that came back while the others were asked may have it, too.
+        unasked = {
+            each for each in self._peers.connected if each in self._silent or each not in asked
+        }
+        unasked.update(self._peers.lately_lost(RETURN_S))
         if not unasked:
             return BlobMissingError(f"no other host has blob {d}")
         return BlobMissingError(

@@ -178,6 +178,23 @@ async def test_only_a_reader_waits_for_a_host_that_is_expected(tmp_path: Path, s
         await reading
 
 
+async def test_reader_gets_a_holder_that_returns_while_the_others_are_asked(tmp_path: Path) -> None:
+    async with hosts(tmp_path, 3) as (asker, other, holder):
+        name = store(tmp_path / "cas", holder).put_bytes(b"x" * 2_000)
+        own, fetcher = fetching_store(tmp_path / "own", asker)
+
+        async def has_nothing(_host_id, _names):
+            meet(asker, other, holder)
+            await until(lambda: holder.host_id in asker.connected)
+            return exchange.Holdings([], 0)
+
+        other.answer(exchange.HAVE, exchange.Names, has_nothing)
+        meet(asker, other)
+        await until(lambda: other.host_id in asker.connected)
+        await fetcher.fetch_late(name)
+        assert own.verify(name)
+
+
 @pytest.mark.parametrize(("return_s", "timeout_s"), [(0.3, 600.0), (600.0, 0.6)])
 async def test_reader_does_not_wait_for_ever(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, return_s: float, timeout_s: float
