@@ -6,7 +6,10 @@ PYTHON := $(VENV)/bin/python
 READY := $(VENV)/.ready
 # Browsers, registries and other people's tools: for the tests alone.
 TEST_READY := $(VENV)/.ready-for-tests
-PYTEST := $(PYTHON) -m pytest -q
+PYTEST := $(PYTHON) -m pytest -q --durations=25
+# Each module whole in one worker, in the order of tests/conftest.py. More workers than cores, since tests wait much.
+WORKERS ?= 4
+SIDE_BY_SIDE := -n $(WORKERS) --dist loadfile --no-loadscope-reorder
 # A test that should run here and was skipped is a failure (tests/conftest.py).
 STRICT := HOSTD_TEST_STRICT=1
 # Tests start hundreds of daemons and clients; without bytecode each would compile all of hostd.
@@ -38,16 +41,17 @@ demo: $(READY) ## The main job on this machine: a daemon, an image, a sweep, whe
 bundle: $(READY) ## One archive that runs on any host, and its install.sh: URL=where both will be served
 	$(PYTHON) -m scripts.bundle $(if $(URL),--url '$(URL)')
 
-test: test-fast test-root test-cluster ## All tests but those of test-slow and test-vm
+test: $(TEST_READY) ## All tests but those of test-slow and test-vm: WORKERS=4
+	$(STRICT) $(PYTEST) $(SIDE_BY_SIDE) -m "$(QUICK)"
 
 test-fast: $(TEST_READY) ## Tests that need neither root nor network
-	$(STRICT) $(PYTEST) -n auto --maxprocesses 4 -m "not root and not cluster and $(QUICK)"
+	$(STRICT) $(PYTEST) $(SIDE_BY_SIDE) -m "not root and not cluster and $(QUICK)"
 
 fuzz: $(READY) ## Property tests with new random examples
 	HOSTD_TEST_FUZZ=1 $(PYTEST) tests/property
 
 test-root: $(TEST_READY) ## Tests with real runc, mounts and FUSE
-	$(STRICT) $(PYTEST) -m "root and not cluster and $(QUICK)"
+	$(STRICT) $(PYTEST) $(SIDE_BY_SIDE) -m "root and not cluster and $(QUICK)"
 
 test-cluster: $(TEST_READY) ## Tests with daemons in network namespaces
 	$(STRICT) $(PYTEST) -m "cluster and $(QUICK)"

@@ -2,8 +2,27 @@
 
 from __future__ import annotations
 
+import os
 import time
 from typing import Protocol
+
+TIME_SCALE_VARIABLE = "HOSTD_TEST_TIME_SCALE"
+
+
+def scaled(seconds: float) -> float:
+    """A pause or grace period that tests sit out, times the factor in ``HOSTD_TEST_TIME_SCALE``.
+
+    Not for a limit after which something counts as failed, such as a timeout or a silent host:
+    a busy test machine is no faster for the factor.
+    """
+    text = os.environ.get(TIME_SCALE_VARIABLE, "1")
+    try:
+        factor = float(text)
+    except ValueError:
+        factor = 0.0
+    if not 0 < factor <= 1:
+        raise ValueError(f"{TIME_SCALE_VARIABLE} is {text!r}, expected a number above 0, at most 1")
+    return seconds * factor
 
 
 class Clock(Protocol):

@@ -14,13 +14,16 @@ from playwright.sync_api import Browser, ConsoleMessage, Page, Request, expect, 
 
 from tests.daemon_process import DaemonProcess
 
+TIMEOUT_MS = 90_000
+"""Slow machines are no failures."""
+
 
 @contextmanager
 def open_browser(wrapper: Path | None = None) -> Iterator[Browser]:
     """Chromium; ``wrapper`` is a program that starts it elsewhere, such as in a network namespace."""
     path = shutil.which("chromium")
     assert path, "chromium is not installed: sh install.sh --develop"
-    expect.set_options(timeout=30_000)  # Slow machines are no failures.
+    expect.set_options(timeout=TIMEOUT_MS)
     with sync_playwright() as playwright:
         flags = ["--no-sandbox"] if os.geteuid() == 0 else []
         made = playwright.chromium.launch(executable_path=wrapper or path, args=flags)
@@ -40,6 +43,7 @@ class Tab:
         scheme, port = status["url"].partition(":")[0], status["listen"].rpartition(":")[2]
         self.base = f"{scheme}://127.0.0.1:{port}"
         self.context = browser.new_context(ignore_https_errors=True, **options)
+        self.context.set_default_timeout(TIMEOUT_MS)
         self.page = self.context.new_page()
         self.wrong: list[str] = []
         self.page.on("pageerror", lambda error: self.wrong.append(str(error)))

@@ -5,6 +5,8 @@
 - With ``HOSTD_TEST_STRICT=1`` (``make test``, CI) a skip is a failure, unless its reason begins
   with ``not here:``: the test says that this machine cannot run it, and why.
 - A test may leave no mount below its own folder and no process behind.
+- Modules run side by side, each whole in one worker, in any order. So a test takes nothing that the
+  machine has once: ports come from ``free_port``, and names of links and namespaces hold the pid.
 """
 
 from __future__ import annotations
@@ -18,6 +20,9 @@ from pathlib import Path
 import pytest
 from hypothesis import settings
 
+from hostd.runtime import syscalls
+from tests.daemon_process import DaemonProcess, shared_data_dir
+
 # A shell that starts the suite in the background makes it ignore Ctrl-C, and programs inherit that.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
@@ -29,10 +34,24 @@ settings.register_profile("same", derandomize=True, deadline=None, print_blob=Tr
 settings.register_profile("new", derandomize=False, deadline=None, print_blob=True)
 settings.load_profile("new" if os.environ.get("HOSTD_TEST_FUZZ") == "1" else "same")
 
+# Not less: what must end within a grace period has to, on two cores that all workers share.
+DaemonProcess.time_scale = 0.4
+
 STRICT = os.environ.get("HOSTD_TEST_STRICT") == "1"
 ALLOWED_SKIP = "not here:"
 LEAK_WAIT_S = 20.0
 """Ending processes may need a moment; one that still lives after this was forgotten."""
+LONGEST = (
+    "tests/cluster/test_hosts.py",
+    "tests/integration/test_",
+    "tests/integration/ui/",
+    "tests/integration/e2e/",
+    "tests/integration/",
+    "tests/cluster/",
+    "tests/sim/",
+    "tests/property/",
+)
+"""Beginnings of paths, in the order in which workers take them: short modules fill the gaps at the end."""
 
 
 @pytest.fixture(scope="session")
@@ -51,7 +70,8 @@ def pytest_make_parametrize_id(val: object, argname: str) -> str | None:
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Skip what this machine cannot run."""
+    """Skip what this machine cannot run, and put the longest modules first."""
+    items.sort(key=_rank)
     is_root = os.geteuid() == 0
     has_gpu = Path("/dev/nvidiactl").exists()
     for item in items:
@@ -59,6 +79,11 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
             item.add_marker(pytest.mark.skip(reason=_no_root()))
         if item.get_closest_marker("gpu") and not has_gpu:
             item.add_marker(pytest.mark.skip(reason=f"{ALLOWED_SKIP} there is no NVIDIA device"))
+
+
+def _rank(item: pytest.Item) -> int:
+    ranks = (rank for rank, start in enumerate(LONGEST) if item.nodeid.startswith(start))
+    return next(ranks, len(LONGEST))
 
 
 def _no_root() -> str:
@@ -88,6 +113,18 @@ def _strict(report: object) -> object:
             report.outcome = "failed"
             report.longrepr = f"skipped although HOSTD_TEST_STRICT is set: {reason}"
     return report
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _stands_alone() -> Iterator[None]:
+    """Let no module depend on which one its worker ran before."""
+    environ = dict(os.environ)
+    yield
+    os.environ.clear()
+    os.environ.update(environ)
+    shared_data_dir.cache_clear()
+    # A runtime makes this process a subreaper; what later tests' killed daemons leave is not ours.
+    syscalls.set_subreaper(is_on=False)
 
 
 @pytest.fixture(autouse=True)

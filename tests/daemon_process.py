@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import fcntl
 import os
+import random
 import shutil
 import signal
 import socket
@@ -16,14 +17,15 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, suppress
+from contextlib import closing, contextmanager, suppress
 from functools import cache
 from pathlib import Path
 from typing import Any
 
-from hostd.clock import SystemClock
+from hostd.clock import TIME_SCALE_VARIABLE, SystemClock
+from hostd.config import RuntimeConfig
 from hostd.errors import Error
 from hostd.fs import CAS, ImageStore
 from hostd.ids import ImageId
@@ -32,7 +34,9 @@ from hostd.store import RecordLayer, Store
 
 ROOT = Path(__file__).resolve().parent.parent
 CACHE = Path(os.environ.get("HOSTD_TEST_CACHE", f"/var/tmp/hostd-test-{os.getuid()}-v1"))
-"""Where the data directory with the base image is kept between runs."""
+"""Where the base image and the workers' data directories are kept between runs."""
+PORTS = range(10_000, 32_768)
+"""Below those that the kernel gives to connections and to ``bind`` with port 0."""
 READY_TIMEOUT_S = 180.0
 """A start takes two seconds; a machine may be twenty times as slow when it has much else to do."""
 STOP_TIMEOUT_S = 30.0
@@ -40,6 +44,9 @@ STOP_TIMEOUT_S = 30.0
 
 class DaemonProcess:
     """One ``hostd agent``; a context manager that stops it and removes its run directory."""
+
+    time_scale = 1.0
+    """Shortens the daemon's pauses and grace periods; tests set it, benchmarks do not."""
 
     def __init__(self, data_dir: Path, **settings: Any) -> None:
         self.data_dir = data_dir
@@ -50,6 +57,7 @@ class DaemonProcess:
         quiet = {"api.listen": "", "web.listen": "", "peer.listen": "127.0.0.1:0"}
         # No test asks the real Docker Hub.
         quiet["build.registries"] = '{ "docker.io" = "127.0.0.1:1" }'
+        quiet["runtime.stop_grace_s"] = str(RuntimeConfig().stop_grace_s * self.time_scale)
         self.settings = {**quiet, **settings}
         self.prefix: list[str] = []
         """Runs the daemon in another namespace."""
@@ -82,6 +90,7 @@ class DaemonProcess:
         for key, value in self.settings.items():
             flags += ["--" + key.replace(".", "-").replace("_", "-"), str(value)]
         environ = {k: v for k, v in os.environ.items() if not k.startswith("HOSTD_")}
+        environ[TIME_SCALE_VARIABLE] = str(self.time_scale)
         with self.log_path.open("ab") as log:
             self.process = subprocess.Popen(
                 [*self.prefix, *self.program, "agent", "--data-dir", str(self.data_dir),
@@ -157,18 +166,24 @@ class DaemonProcess:
 
 
 def free_port() -> int:
-    """A port of this machine that nothing listens on."""
-    with socket.create_server(("127.0.0.1", 0)) as server:
-        return int(server.getsockname()[1])
+    """A port of this machine that nothing listens on, and that no other test gets."""
+    for port in random.SystemRandom().sample(PORTS, 100):
+        with socket.socket(socket.AF_UNIX) as claim, suppress(OSError):
+            claim.bind(f"\0hostd-test-port-{port}")
+            socket.create_server(("", port)).close()
+            claim.detach()  # Held until this process ends.
+            return port
+    raise AssertionError(f"no free port in {PORTS}")
 
 
 @cache
 def shared_data_dir() -> Path:
-    """The data directory that keeps built images between test runs, and nothing else of them.
+    """This worker's data directory: the base image, and the images that earlier tests have built.
 
-    One daemon at a time may use it.
+    The daemons of one module of tests share its state; ``tests/conftest.py`` has it emptied for the
+    next. One daemon at a time may use it.
     """
-    path = CACHE / "data"
+    path = CACHE / f"data-{os.environ.get('PYTEST_XDIST_WORKER', 'main')}"
     path.mkdir(parents=True, exist_ok=True)
     with (path / "lock").open("w") as lock, suppress(BlockingIOError):
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -177,18 +192,38 @@ def shared_data_dir() -> Path:
 
 
 def _keep_images(data_dir: Path) -> None:
-    state = data_dir / "state.db"
-    if not state.exists():
-        return
-    with closing(sqlite3.connect(state)) as kept:
-        layers = kept.execute("SELECT key, image_id FROM layers").fetchall()
+    layers = {}
+    if (state := data_dir / "state.db").exists():
+        with closing(sqlite3.connect(state)) as kept:
+            layers = dict(kept.execute("SELECT key, image_id FROM layers").fetchall())
+    key, base = _base_image()
+    has_base = layers.get(key) == base and (data_dir / "images" / f"{base}.json").exists()
     for path in data_dir.iterdir():
-        if path.is_dir() and path.name not in ("cas", "images", "build-cache"):
+        if path.is_dir() and not (has_base and path.name in ("cas", "images", "build-cache")):
             shutil.rmtree(path)
         elif path.is_file() and path.name != "lock":
             path.unlink()
+    if not has_base:
+        layers = {key: base}
+        # No hard links: each new link to a blob would make every daemon hash it again.
+        with _linked_base_image() as (linked, _, _):
+            subprocess.run(["cp", "-a", linked / "cas", linked / "images", data_dir], check=True)
     with ThreadPoolExecutor(1) as pool:  # This thread may have an event loop.
-        pool.submit(asyncio.run, record_layers(data_dir, dict(layers))).result()
+        pool.submit(asyncio.run, record_layers(data_dir, layers)).result()
+
+
+@cache
+def _base_image() -> tuple[str, ImageId]:
+    with _linked_base_image() as (_, key, image):
+        return key, image
+
+
+@contextmanager
+def _linked_base_image() -> Iterator[tuple[Path, str, ImageId]]:
+    from tests.base_image import copy_base_image  # It imports this module.
+
+    with tempfile.TemporaryDirectory(dir=CACHE) as linked, ThreadPoolExecutor(1) as pool:
+        yield Path(linked), *pool.submit(copy_base_image, Path(linked)).result()
 
 
 async def record_layers(data_dir: Path, layers: Mapping[str, ImageId]) -> None:
@@ -201,12 +236,15 @@ async def record_layers(data_dir: Path, layers: Mapping[str, ImageId]) -> None:
 
 
 def copy_image(image: ImageId, destination: Path) -> None:
-    """A data directory of its own that has one image of the shared one, and may be damaged."""
+    """A data directory of its own that has one image of the shared one, as hard links.
+
+    Who damages a blob must replace the file, not write into it.
+    """
     shared = shared_data_dir()
     source, copy = CAS(shared / "cas"), CAS(destination / "cas")
     images = ImageStore(source, shared / "images")
-    for blob in images.blobs(image):
-        shutil.copyfile(source.path(blob), copy.path(blob))
+    for blob in set(images.blobs(image)):
+        os.link(source.path(blob), copy.path(blob))
     (destination / "images").mkdir()
     shutil.copy(shared / "images" / f"{image}.json", destination / "images")
     for path in shared.glob("state.db*"):

@@ -14,13 +14,14 @@ from hostd.api.json_calls import outcome_of, result_of
 from hostd.api.problems import problem_of
 from hostd.api.services import Services
 from hostd.api.webhook import post, signing_key
+from hostd.clock import scaled
 from hostd.errors import Error
 from hostd.log import get_logger
 from hostd.store.callbacks import CallbackRow, RecordCallbackAttempt
 
 log = get_logger(__name__)
 
-LOOK_S = 1.0
+LOOK_S = scaled(1.0)
 AT_ONCE_MAX = 64
 """Attempts, each with a socket."""
 RETRY_DELAYS_S = (1, 5, 30, 120, 600, 1_800, 3_600)

@@ -21,6 +21,7 @@ from hostd.api.registration import define_functions, digests_of
 from hostd.api.routes import V1, Route, body_of, reply, reply_list
 from hostd.api.services import Services, services_of
 from hostd.api.webhook import check_keys
+from hostd.clock import scaled
 from hostd.errors import ConflictError, Error, NotFoundError
 from hostd.ids import AppId, FunctionId, new_id
 from hostd.log import get_logger
@@ -50,12 +51,12 @@ from hostd.store.apps import (
 
 log = get_logger(__name__)
 
-RETRY_S = 10.0
+RETRY_S = scaled(10.0)
 """For apps that could not be brought back: an image that is fetched later, a full disk."""
-TEND_S = 1.0
+TEND_S = scaled(1.0)
 PINNED_IDLE_US = 600 * 1_000_000
 """How long an earlier version stays that nobody asks for any more (see ``pinned``)."""
-DETACHED_IDLE_S = 3.0
+DETACHED_IDLE_S = scaled(3.0)
 """A detached app without open calls and without anybody who watches it ends after this time."""
 
 

@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from hostd.clock import Clock
+from hostd.clock import Clock, scaled
 from hostd.errors import (
     ConflictError,
     ContainerStartError,
@@ -49,7 +49,7 @@ if TYPE_CHECKING:
 
 log = get_logger(__name__)
 
-COMMIT_EVERY_S: Final = 5.0
+COMMIT_EVERY_S: Final = scaled(5.0)
 READ_SHARE: Final = 20
 """Reading the writable layer takes at most one part in so many of the time."""
 LAST_TRIES: Final = 6

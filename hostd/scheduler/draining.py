@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
+from hostd.clock import scaled
 from hostd.store import EMPTIED
 
 if TYPE_CHECKING:
@@ -16,7 +17,7 @@ if TYPE_CHECKING:
     from hostd.peer import Cluster
     from hostd.scheduler.service import Scheduler
 
-LOOK_EVERY_S = 1.0
+LOOK_EVERY_S = scaled(1.0)
 
 
 async def drain_hosts(scheduler: Scheduler, cluster: Cluster, clock: Clock) -> None:

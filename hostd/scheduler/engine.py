@@ -17,7 +17,7 @@ from functools import partial
 from itertools import zip_longest
 from typing import Literal
 
-from hostd.clock import Clock
+from hostd.clock import Clock, scaled
 from hostd.config import LimitsConfig
 from hostd.errors import (
     ConnectionError,
@@ -47,7 +47,7 @@ from hostd.store import History
 
 log = get_logger(__name__)
 
-CANCEL_GRACE_S = 5.0
+CANCEL_GRACE_S = scaled(5.0)
 """What cancelled code may take to end before its container is killed."""
 STUCK_CHECK_S = 0.05
 """How often inputs that were sent ahead are looked at."""

@@ -15,6 +15,7 @@ from collections.abc import AsyncIterator, Container, Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
+from hostd.clock import scaled
 from hostd.errors import Error, NoCapacityError, ResourceExhaustedError, TimeoutError
 from hostd.ids import ContainerId, HostId, ImageId
 from hostd.scheduler.capacity import NOTHING, Resources
@@ -30,7 +31,7 @@ if TYPE_CHECKING:
     from hostd.scheduler.service import Scheduler
     from hostd.store import Store
 
-LOOK_EVERY_S = 2.0
+LOOK_EVERY_S = scaled(2.0)
 LOST_S = 300.0
 """A host may be away for so long before its sandboxes count as ended."""
 TERMINATED = 137

@@ -1,4 +1,4 @@
-"""One lab for all tests of whole hosts: it takes longer to make than most of them."""
+"""One lab for a module of tests: it takes longer to make than most of them."""
 
 import os
 
@@ -7,7 +7,7 @@ import pytest
 from tests.cluster.lab import Lab
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def lab(request):
     count = getattr(request, "param", int(os.environ.get("HOSTD_SOAK_HOSTS", "3")))
     with Lab(count, small_disk_mib=1_500, clocks=True) as made:

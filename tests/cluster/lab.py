@@ -78,7 +78,8 @@ class Lab:
                     "api.listen": "0.0.0.0:7900",
                 },
             )
-            host.prefix = _in_netns(self._names[number])
+            # Before other tests: a leader that waits for a core loses its place.
+            host.prefix = ["nice", "-n", "-10", *_in_netns(self._names[number])]
             host.program = program
             if clocks:
                 library, clock = self._directory / "clock.so", self._directory / f"clock-{number}"

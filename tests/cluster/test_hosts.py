@@ -523,7 +523,7 @@ def test_the_page_of_a_follower_outlives_the_leader(lab, tmp_path):
         known = ids_of_calls(asked)
         assert known
         leader.kill9()
-        expect(page.locator("html[data-was-connecting]")).to_be_attached(timeout=30_000)
+        expect(page.locator("html[data-was-connecting]")).to_be_attached()
         expect(rows).to_have_count(3)
         expect(leads).not_to_contain_text(address)
         expect(rows.filter(has_text="unreachable")).to_contain_text(address)

@@ -5,7 +5,6 @@ from pathlib import Path
 import pytest
 
 from hostd.config import BuildConfig
-from hostd.runtime import syscalls
 from tests.integration.build.workshop import open_workshop
 
 HERE = Path(__file__).parent
@@ -16,13 +15,6 @@ def pytest_collection_modifyitems(items):
         if HERE in Path(item.fspath).parents:
             item.add_marker(pytest.mark.root)
             item.add_marker(pytest.mark.slow)
-
-
-@pytest.fixture(scope="module", autouse=True)
-def _adopts_no_orphans_afterwards():
-    """A runtime makes this process a subreaper; what later tests' killed daemons leave is not ours."""
-    yield
-    syscalls.set_subreaper(is_on=False)
 
 
 @pytest.fixture(scope="module")

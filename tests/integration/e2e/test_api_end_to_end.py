@@ -3,19 +3,16 @@
 import hashlib
 import http.client
 import json
-import socket
 import stat
 
 import pytest
 
-from tests.daemon_process import DaemonProcess, shared_data_dir
+from tests.daemon_process import DaemonProcess, free_port, shared_data_dir
 
 
 @pytest.fixture(scope="module")
 def listening():
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        port = probe.getsockname()[1]
+    port = free_port()
     with DaemonProcess(shared_data_dir(), **{"api.listen": f"127.0.0.1:{port}"}) as daemon:
         yield daemon, port
 

@@ -224,7 +224,7 @@ def test_a_flipped_bit_in_a_blob_is_never_served(mode, program):
         done = daemon.hostctl("run", f"{program(SLEEPER)}::nap", "3")  # The image is there now.
         assert done.returncode == 0, done.stderr
         call = json.loads(daemon.hostctl("ps", "--all", "--json").stdout)["items"][0]
-    data_dir = shared_data_dir().parent / f"damaged-{mode}"
+    data_dir = shared_data_dir().parent / f"damaged-{os.getpid()}"
     shutil.rmtree(data_dir, ignore_errors=True)
     copy_image(ImageId(call["image_id"]), data_dir)
     healthy = shared_data_dir() / "cas" / "objects"
@@ -301,13 +301,13 @@ def test_sandboxes_that_lost_their_daemon_and_its_shim_have_ended_and_leave_noth
     own_daemon.kill9()
     shim.kill()
     own_daemon.start()
-    commands = [path.read_bytes() for path in Path("/proc").glob("[0-9]*/cmdline") if path.exists()]
+    commands = [str(each.info["cmdline"]) for each in psutil.process_iter(["cmdline"])]
     for sandbox in lost:
         found = hostd.Sandbox.from_id(sandbox.object_id, client=client)
         assert found.poll() == 137
         with pytest.raises(hostd.exception.SandboxTerminatedError, match="hostd was restarted"):
             found.wait()
-        assert not [text for text in commands if sandbox.object_id.encode() in text]
+        assert not [text for text in commands if sandbox.object_id in text]
         assert sandbox.object_id not in Path("/proc/mounts").read_text()
     # Its name is free again.
     assert hostd.Sandbox.create("true", name="runc", isolation="runc", client=client).wait() == 0

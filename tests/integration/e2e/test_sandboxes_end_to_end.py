@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import os
 import re
 import shutil
 import socket
@@ -318,14 +319,14 @@ def reach(sandbox, address, port):
 @pytest.fixture
 def internet():
     """An address outside the closed ranges, on an interface of its own, with a server."""
-    name, address = "hostd-t-net", "198.18.77.1"
+    name, address = f"hn{os.getpid()}", "198.19.77.1"
     subprocess.run(["ip", "netns", "add", name], check=True)
     try:
         for words in (
             f"link add {name} type veth peer name eth0 netns {name}",
             f"addr add {address}/24 dev {name}",
             f"link set {name} up",
-            f"-n {name} addr add 198.18.77.2/24 dev eth0",
+            f"-n {name} addr add 198.19.77.2/24 dev eth0",
             f"-n {name} link set eth0 up",
         ):
             subprocess.run(["ip", *words.split()], check=True)
@@ -333,7 +334,7 @@ def internet():
         command = ["ip", "netns", "exec", name, "python3", "-c", code]
         with subprocess.Popen(command, stdout=subprocess.PIPE) as server:
             server.stdout.readline()
-            yield "198.18.77.2"
+            yield "198.19.77.2"
             server.kill()
     finally:
         subprocess.run(["ip", "link", "del", name], check=False, capture_output=True)
@@ -342,7 +343,7 @@ def internet():
 
 def test_networks_are_as_allowed(sandbox, internet):
     assert reach(sandbox, internet, 80) == "connected"
-    with hostd.Sandbox.create(cidr_allowlist=["198.18.77.0/30", "203.0.113.0/24"]) as allowed:
+    with hostd.Sandbox.create(cidr_allowlist=["198.19.77.0/30", "203.0.113.0/24"]) as allowed:
         assert reach(allowed, internet, 80) == "connected"
     with hostd.Sandbox.create(cidr_allowlist=["203.0.113.0/24"]) as other:
         assert "connected" not in reach(other, internet, 80)

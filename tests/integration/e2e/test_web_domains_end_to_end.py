@@ -14,7 +14,7 @@ import pytest
 
 from hostd.errors import AlreadyExistsError, InvalidError, PermissionDeniedError
 from hostd.peer.trust import Trust
-from tests.daemon_process import DaemonProcess, shared_data_dir
+from tests.daemon_process import DaemonProcess, free_port, shared_data_dir
 
 DEADLINE_S = 90
 SHOP = """
@@ -54,9 +54,7 @@ def get(port, name, path="/", *, ca=None):
 def ports():
     """Free, and all different."""
     names = ("web", "challenges", "acme", "acme_admin", "dns", "dns_admin")
-    with ExitStack() as stack:
-        held = {name: stack.enter_context(socket.create_server(("127.0.0.1", 0))) for name in names}
-        return SimpleNamespace(**{name: each.getsockname()[1] for name, each in held.items()})
+    return SimpleNamespace(**{name: free_port() for name in names})
 
 
 @pytest.fixture(scope="module")
@@ -115,8 +113,6 @@ def daemon(ports, pebble, tmp_path_factory):
         done = process.hostctl("deploy", str(home / "shop.py"))
         assert f"https://public.lab.test:{ports.web}/" in done.stdout, done.stderr
         yield process
-    # TLS has made a cluster of this host: the next daemon begins with the images alone.
-    shared_data_dir.cache_clear()
 
 
 def test_a_domain_has_the_acme_certificate_or_else_one_of_the_cluster(daemon, ports, pebble):

@@ -113,6 +113,7 @@ def facts(path):
     return {name: fact for name, fact in found.items() if name not in MOUNT_POINTS}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", DOCKERFILES)
 def test_image_is_the_same(daemon, buildah, context, tmp_path, name):
     dockerfile, ours, theirs = (tmp_path / each for each in ("Dockerfile", "ours", "theirs"))

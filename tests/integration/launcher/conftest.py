@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import pickle
 import shutil
 import tempfile
@@ -168,7 +167,7 @@ class LauncherHost:
         self.config = Config(
             data_dir=data_dir,
             run_dir=run_dir,
-            runtime=RuntimeConfig(subnet=f"10.{100 + os.getpid() % 100}.0.0/16"),
+            runtime=RuntimeConfig(),
             fs=FSConfig(),
         )
         fetcher = Fetcher(self.cas, [], 5.0)

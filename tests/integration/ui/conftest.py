@@ -1,13 +1,10 @@
 """A real daemon with something to show, and a real browser that fails tests for what goes wrong in it."""
 
-import asyncio
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
 from tests.browser import Tab, open_browser
-from tests.cluster.lab import give_base_image
 from tests.daemon_process import DaemonProcess, shared_data_dir
 
 PROGRAM = """
@@ -47,12 +44,9 @@ def greet(name: str, times: int = 1, *, loud: bool = False) -> list[str]:
 """
 
 
-@pytest.fixture(scope="package")
+@pytest.fixture(scope="module")
 def host(tmp_path_factory):
     """A host with one of each thing; a call succeeded on it and one failed."""
-    if not (shared_data_dir() / "state.db").exists():
-        with ThreadPoolExecutor(1) as pool:  # The browser has the loop of this thread.
-            pool.submit(lambda: asyncio.run(give_base_image(shared_data_dir()))).result()
     report = tmp_path_factory.mktemp("report") / "report.py"
     report.write_text(REPORT)
     program = tmp_path_factory.mktemp("program") / "sweep.py"
@@ -72,7 +66,7 @@ def host(tmp_path_factory):
         yield process
 
 
-@pytest.fixture(scope="package")
+@pytest.fixture(scope="module")
 def browser():
     with open_browser() as made:
         yield made

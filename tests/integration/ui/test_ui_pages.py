@@ -5,6 +5,7 @@ import re
 import threading
 from importlib.resources import files
 
+import pytest
 from playwright.sync_api import expect
 
 from tests.browser import Tab
@@ -65,7 +66,16 @@ def pages(host):
     }
 
 
-def test_pages_can_be_read_by_all(tab, host):
+@pytest.mark.parametrize(
+    "looks",
+    [
+        pytest.param([(390, "light")], id="one"),
+        pytest.param(
+            [(1400, "light"), (1400, "dark"), (390, "dark")], id="others", marks=pytest.mark.long
+        ),
+    ],
+)
+def test_pages_can_be_read_by_all(tab, host, looks):
     """Wide and narrow, light and dark; each page is loaded once."""
     one = tab(bypass_csp=True)
     found = {}
@@ -78,7 +88,7 @@ def test_pages_can_be_read_by_all(tab, host):
         assert page.title().endswith("hostd"), name
         assert page.locator("main img").count() == 0, name
         page.evaluate(AXE)
-        for width, scheme in ((1400, "light"), (1400, "dark"), (390, "dark"), (390, "light")):
+        for width, scheme in looks:
             page.set_viewport_size({"width": width, "height": 900})
             page.emulate_media(color_scheme=scheme)
             result = page.evaluate("axe.run({resultTypes: ['violations']})")
