@@ -290,7 +290,12 @@ class Assembly:
             tokens=TokenFiles(self.issuer, self.run),
         )
         await self.attachments.adopt(self.mounts, self.live)
-        self.gpus = await asyncio.to_thread(HostGPUs, Path("/"))
+        held = [gpu for each in self.survivors for gpu in each.gpus]
+        held += [gpu for each in self.sandboxes for gpu in each.gpus]
+        self.gpus = await asyncio.to_thread(
+            HostGPUs, Path("/"), ids_file=self.data / "gpu-ids.json", held=held
+        )
+        self.stack.callback(self.gpus.watch())
         self.launcher = Launcher(
             fs=self.fs,
             images=self.images,

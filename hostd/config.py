@@ -31,6 +31,7 @@ dotted name in upper case with ``_``; the flag is ``--`` and the dotted name wit
     oci = "auto"                    auto | crun | runc | a path: the OCI runtime
     subnet = "10.117.0.0/16"        addresses of containers, one /16 or smaller
     memory_default_mib = 0          limit of functions that name none; 0: no limit
+    pids_max = 0                    processes and threads of a container; 0: by the host's cores
     log_bytes_max = 104857600       of one container's log; what follows is counted and dropped
     stop_grace_s = 10.0             between SIGTERM and SIGKILL
     outlive_s = 600                 containers go on so long without a daemon; 0: they end with it
@@ -41,7 +42,7 @@ dotted name in upper case with ``_``; the flag is ``--`` and the dotted name wit
     env = {}                        more environment for build steps; never part of the image
     ca_bundle = ""                  CA file for build steps; "" finds the host's
     mirror = ""                     apt sources for the base image; "" uses the host's
-    registry = ""                   of images named without one: host:port, http://…, host/path
+    registry = ""                   in place of Docker Hub: host:port, http://…, host/path
     registries = {}                 where named ones really are: { "a.example" = "http://b:5000" }
     parallel = 2                    builds that run at the same time
 
@@ -121,6 +122,7 @@ class RuntimeConfig:
     oci: str = "auto"
     subnet: str = "10.117.0.0/16"
     memory_default_mib: int = 0
+    pids_max: int = 0
     log_bytes_max: int = 100 * 2**20
     stop_grace_s: float = 10.0
     outlive_s: int = 600
@@ -356,6 +358,7 @@ _CHOICES: Mapping[str, tuple[str, ...]] = {
 _RANGES: Mapping[str, tuple[float, float]] = {
     "fs.fetch_timeout_s": (0.001, 60),
     "runtime.stop_grace_s": (0, 86_400),
+    "runtime.pids_max": (0, 1 << 22),
     "runtime.outlive_s": (0, 7 * 86_400),
     "build.parallel": (1, 64),
     "limits.containers_max": (1, 10_000),

@@ -59,6 +59,8 @@ class MethodSpec(Record, frozen=True, kw_only=True):
 
 GPUWish = Annotated[str, Meta(pattern=r"^[A-Z0-9]+(-[A-Z0-9]+)*:[1-9][0-9]?$")]
 """``KIND:COUNT``; see hostd/scheduler/gpus.py."""
+PIDS_OF_HOST = 1024
+"""The ``pids_max`` of a function that names none, as clients send it and states have it."""
 
 
 class FunctionSpec(Record, frozen=True, kw_only=True):
@@ -92,7 +94,7 @@ class FunctionSpec(Record, frozen=True, kw_only=True):
     batch_wait_ms: Annotated[int, Meta(ge=0, le=600_000)] = 0
     """How long the first input of a batch waits for others."""
     cpu: Annotated[float, Meta(gt=0, le=1024)] | None = None
-    """Cores asked for; scheduling only."""
+    """Cores asked for: for placement, as weight when cores are short, and for thread pools."""
     cpu_limit: Annotated[float, Meta(gt=0, le=1024)] | None = None
     memory_mib: Annotated[int, Meta(ge=16, le=1 << 24)] | None = None
     memory_limit_mib: Annotated[int, Meta(ge=16, le=1 << 24)] | None = None
@@ -105,7 +107,8 @@ class FunctionSpec(Record, frozen=True, kw_only=True):
     """Its host must have all of them."""
     disk_mib: Annotated[int, Meta(ge=1, le=1 << 30)] | None = None
     """Free on its host when it starts, and the most that it may write outside of volumes."""
-    pids_max: Annotated[int, Meta(ge=8, le=1 << 20)] = 1024
+    pids_max: Annotated[int, Meta(ge=8, le=1 << 20)] = PIDS_OF_HOST
+    """Processes and threads of one container; the default means the host's ``runtime.pids_max``."""
     timeout_s: Annotated[float, Meta(ge=0.01, le=86_400)] = 300.0
     """Of one input, from its hand-over to the runner until its result."""
     startup_timeout_s: Annotated[float, Meta(ge=0.01, le=86_400)] | None = None

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Annotated, Literal
 
-from msgspec import Meta
+from msgspec import UNSET, Meta, UnsetType
 
 from hostd.model.apps import GPUWish
 from hostd.model.base import AbsolutePath, EnvMap, Name, Record, Reply
@@ -40,6 +40,9 @@ class SandboxRequest(Record, frozen=True, kw_only=True):
     timeout_s: Annotated[float, Meta(ge=0.1, le=7 * 86_400)] = 300.0
     idle_timeout_s: Annotated[float, Meta(ge=0.1, le=7 * 86_400)] | None = None
     """Ends it after this time without a running command and without a request."""
+    cpu: Annotated[float, Meta(gt=0, le=1024)] | UnsetType = UNSET
+    """Its weight and the size of its thread pools, in cores. Absent: as ``cpu_limit``; then it is
+    not written either, so hosts that wait for their upgrade can read the request."""
     cpu_limit: Annotated[float, Meta(gt=0, le=1024)] | None = None
     memory_limit_mib: Annotated[int, Meta(ge=16, le=1 << 24)] | None = None
     block_network: bool = False

@@ -19,6 +19,7 @@ from hostd.fs.shifted import IDS
 from hostd.runtime.rootfs import User
 from hostd.runtime.seccomp import oci_profile
 from hostd.runtime.spec import BindMount, ContainerSpec, DeviceNode, Profile
+from hostd.runtime.threads import PIDS_MIN, default_pids_max
 
 DEFAULT_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 INIT_TARGET = "/run/hostd/init"
@@ -73,6 +74,11 @@ OOM_SCORE = 100
 """The kernel prefers containers to the host's own programs (and does not take over ours)."""
 
 CPU_PERIOD_US = 100_000
+SHARES_PER_CORE, SHARES_MIN, SHARES_MAX = 1_024, 2, 262_144
+WEIGHT_PER_CORE, WEIGHT_MIN, WEIGHT_MAX = 100, 1, 10_000
+"""Of control groups, version 1 and 2. The first numbers are the kernel's defaults, so a container
+that names no ``cpu`` weighs one core."""
+UNLIMITED = 2**64 - 1
 SHM_BYTES_MIN = 1 << 20
 CGROUP_DEVICES_DENIED = {"allow": False, "access": "rwm"}
 
@@ -102,10 +108,14 @@ class HostLimits:
     thermal_paths: tuple[str, ...] = ()
     pure_v2: bool = False
     """Whether control groups are version 2 only."""
+    pids_max: int = PIDS_MIN
+    """Of a container that names none."""
+    memlock_max: int = UNLIMITED
+    """Bytes of locked memory that this process can allow."""
 
     @classmethod
-    def read(cls, *, swap_accounting: bool, pure_v2: bool) -> HostLimits:
-        """Look at the limits of this process."""
+    def read(cls, *, swap_accounting: bool, pure_v2: bool, pids_max: int = 0) -> HostLimits:
+        """Look at the limits of this process; ``pids_max`` 0 goes by the machine's size."""
         hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
         if hard == resource.RLIM_INFINITY:
             hard = NOFILE_HARD
@@ -114,12 +124,28 @@ class HostLimits:
             for n in range(os.cpu_count() or 1)
             if os.path.isdir(path := f"/sys/devices/system/cpu/cpu{n}/thermal_throttle")
         ]
+        kernel_max = min(
+            int(Path("/proc/sys/kernel", name).read_text()) for name in ("pid_max", "threads-max")
+        )
         return cls(
             nofile_hard=hard,
             swap_accounting=swap_accounting,
             thermal_paths=tuple(thermal),
             pure_v2=pure_v2,
+            pids_max=pids_max or default_pids_max(os.cpu_count() or 1, kernel_max),
+            memlock_max=_memlock_max(),
         )
+
+
+def _memlock_max() -> int:
+    """Found by trying: a daemon in a container may lack the right to raise its limits."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_MEMLOCK)
+    try:
+        resource.setrlimit(resource.RLIMIT_MEMLOCK, (soft, resource.RLIM_INFINITY))
+    except ValueError:
+        return hard
+    resource.setrlimit(resource.RLIMIT_MEMLOCK, (soft, hard))
+    return UNLIMITED
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -176,6 +202,7 @@ def make_process(spec: ContainerSpec, user: User, limits: HostLimits) -> dict[st
         profile=spec.profile,
         tty=spec.tty,
         limits=limits,
+        has_devices=bool(spec.devices),
     )
 
 
@@ -188,6 +215,7 @@ def process_object(
     profile: Profile,
     tty: tuple[int, int] | None,
     limits: HostLimits,
+    has_devices: bool = False,
 ) -> dict[str, Any]:
     """A ``process`` object: of a container's first program, or of one that is executed later."""
     capabilities = list(BUILD_CAPABILITIES if profile == "build" else FUNCTION_CAPABILITIES)
@@ -202,7 +230,7 @@ def process_object(
             "effective": capabilities if user.uid == 0 else [],
             "permitted": capabilities if user.uid == 0 else [],
         },
-        "rlimits": _rlimits(limits),
+        "rlimits": _rlimits(limits, has_devices=has_devices),
         "noNewPrivileges": profile != "build",
         "oomScoreAdj": OOM_SCORE,
     }
@@ -290,7 +318,7 @@ def _resources(spec: ContainerSpec, limits: HostLimits) -> dict[str, Any]:
                 for n in spec.devices
             ),
         ],
-        "pids": {"limit": spec.pids_max},
+        "pids": {"limit": spec.pids_max or limits.pids_max},
     }
     if spec.memory_limit_bytes:
         resources["memory"] = {"limit": spec.memory_limit_bytes}
@@ -301,12 +329,21 @@ def _resources(spec: ContainerSpec, limits: HostLimits) -> dict[str, Any]:
     if spec.cpu_limit:
         quota = max(1_000, round(spec.cpu_limit * CPU_PERIOD_US))
         resources["cpu"] = {"period": CPU_PERIOD_US, "quota": quota}
+    if spec.cpu:
+        shares = min(max(SHARES_MIN, round(spec.cpu * SHARES_PER_CORE)), SHARES_MAX)
+        resources.setdefault("cpu", {})["shares"] = shares
+        if limits.pure_v2:  # Each version of runc and crun converts shares in its own way.
+            weight = min(max(WEIGHT_MIN, round(spec.cpu * WEIGHT_PER_CORE)), WEIGHT_MAX)
+            resources.setdefault("unified", {})["cpu.weight"] = str(weight)
     return resources
 
 
-def _rlimits(limits: HostLimits) -> list[dict[str, Any]]:
+def _rlimits(limits: HostLimits, *, has_devices: bool) -> list[dict[str, Any]]:
     hard = min(limits.nofile_hard, NOFILE_HARD)
+    # NCCL and RDMA pin their buffers.
+    memlock = {"type": "RLIMIT_MEMLOCK", "soft": limits.memlock_max, "hard": limits.memlock_max}
     return [
         {"type": "RLIMIT_NOFILE", "soft": min(hard, NOFILE_SOFT), "hard": hard},
         {"type": "RLIMIT_CORE", "soft": 0, "hard": 0},
+        *([memlock] if has_devices else []),
     ]

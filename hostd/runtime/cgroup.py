@@ -210,6 +210,12 @@ class Cgroup:
         unified = self._paths.get(UNIFIED)
         return _read_field(unified / "memory.events", "oom_kill") if unified else 0
 
+    def pids_limit_met(self) -> int:
+        """The limit of processes and threads, if the kernel has refused one; else 0."""
+        path = self._paths.get("pids") or self._paths.get(UNIFIED)
+        is_met = path is not None and _read_field(path / "pids.events", "max") > 0
+        return _read_int(path / "pids.max") if path and is_met else 0
+
     def _cpu_s(self) -> float:
         accounting = self._paths.get("cpuacct")
         if accounting is not None:

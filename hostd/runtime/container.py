@@ -398,10 +398,16 @@ class Container:
         if self._output is None:
             self._ended.set_result(ended)
             return
+        output, pids_max = self._output, self._cgroup.pids_limit_met()
         timer = self._loop.call_later(OUTPUT_GRACE_S, self._output.close)
 
         def finish(_: object) -> None:
             timer.cancel()
+            if pids_max:
+                output.note(
+                    f"the container met its limit of {pids_max} processes and threads;"
+                    " runtime.pids_max of the host raises it"
+                )
             self._ended.set_result(ended)
 
         self._output.ended.add_done_callback(finish)
@@ -423,6 +429,7 @@ class Container:
             profile=self.spec.profile,
             tty=tty,
             limits=self._host.limits,
+            has_devices=bool(self.spec.devices),
         )
         path.write_text(json.dumps(process))
         path.chmod(0o600)

@@ -9,9 +9,11 @@ from pathlib import Path
 from hostd.errors import ContainerStartError
 from hostd.ids import ContainerId
 from hostd.model import FunctionDefinition, ImageConfig
+from hostd.model.apps import PIDS_OF_HOST
 from hostd.runtime import rootfs, syscalls
 from hostd.runtime.attachments import Attached
 from hostd.runtime.spec import BindMount, ContainerSpec
+from hostd.runtime.threads import with_thread_counts
 
 LIB_TARGET = "/run/hostd/lib"
 IO_TARGET = "/run/hostd/io"
@@ -86,17 +88,19 @@ def container_spec(
         mounts.append(BindMount(source=shares.api, target=API_TARGET))
         own["HOSTD_SOCKET"] = f"{API_TARGET}/hostd.sock"
         own["HOSTD_TOKEN"] = shares.credential
+    env = {"GLIBC_TUNABLES": HUGE_PAGES, **image.env, **attached.env, **spec.env, **own}
     return ContainerSpec(
         id=container_id,
         rootfs=root,
         args=[python, f"{LIB_TARGET}/hostd/runner/boot.py", IO_TARGET],
-        env={"GLIBC_TUNABLES": HUGE_PAGES, **image.env, **attached.env, **spec.env, **own},
+        env=with_thread_counts(env, spec.cpu),
         cwd=HOME if image.workdir in ("", "/") else image.workdir,
         user=image.user,
         mounts=[*mounts, *attached.mounts],
+        cpu=spec.cpu,
         cpu_limit=spec.cpu_limit,
         memory_limit_bytes=memory_limit_bytes,
-        pids_max=spec.pids_max,
+        pids_max=None if spec.pids_max == PIDS_OF_HOST else spec.pids_max,
         network="none" if spec.block_network else "bridge",
     )
 

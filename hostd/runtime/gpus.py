@@ -1,108 +1,80 @@
-"""NVIDIA GPUs of this host, and what a container needs to use some of them.
+"""NVIDIA GPUs of this host: which there are, what they are called, and who holds each.
 
-As NVIDIA's container toolkit does it for CDI, without hooks: the device nodes of the driver and of
-the container's own GPUs, and the driver's libraries, which must be of the version of the loaded
-module and are therefore never part of an image. They are bound beside the image's C library: there
-its linker looks without a cache or a variable that programs may clear.
+A container gets what NVIDIA's container toolkit gives for CDI: device nodes (``nvidia_nodes``) and
+the driver's files (``nvidia_driver``, ``gpu_files``).
 """
 
 from __future__ import annotations
 
 import asyncio
-import os
-import platform
-import re
-import stat
+import contextlib
 import subprocess
-from collections.abc import Sequence
+import threading
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
+import msgspec
+
 from hostd.errors import ContainerStartError, ResourceExhaustedError
 from hostd.log import get_logger
 from hostd.model import GPU, DoctorCheck
-from hostd.runtime import rootfs, syscalls
-from hostd.runtime.spec import BindMount, ContainerSpec, DeviceNode
+from hostd.runtime import nvidia_nodes
+from hostd.runtime.gpu_files import with_driver
+from hostd.runtime.nvidia_driver import find_driver
+from hostd.runtime.spec import ContainerSpec
 
 log = get_logger(__name__)
 
-COMMON_NODES: Final = ("nvidiactl", "nvidia-uvm")
-"""Of the driver; CUDA needs both."""
-OPTIONAL_NODES: Final = ("nvidia-uvm-tools", "nvidia-modeset")
-PROGRAM: Final = "/usr/bin/nvidia-smi"
-OWN_DIRECTORY: Final = "/usr/local/nvidia/lib64"
-"""For libraries in images whose C library lies elsewhere (Nix)."""
-LOAD_UVM: Final = ("nvidia-modprobe", "-u", "-c=0")
-"""Loads nvidia-uvm and makes its nodes, as the first CUDA program of root does after a boot."""
-COMMAND_TIMEOUT_S: Final = 20.0
+GPUS_DIRECTORY: Final = "proc/driver/nvidia/gpus"
+LOOK_EVERY_S: Final = 2.0
+"""For a driver that is loaded after the daemon, and for GPUs that come or go."""
 RELEASE_S: Final = 60.0
 """For a container that makes way to end, with its exit hooks."""
 
 
-def find_gpus(root: Path) -> tuple[GPU, ...]:
-    """The GPUs that the loaded driver knows, by the number of their node."""
-    found = []
-    for file in (root / "proc/driver/nvidia/gpus").glob("*/information"):
-        lines = (line.partition(":") for line in file.read_text().splitlines())
-        facts = {name.strip(): value.strip() for name, _, value in lines}
-        if facts.get("GPU Excluded") == "Yes" or not facts.get("Device Minor", "").isdecimal():
-            continue
-        uuid = facts.get("GPU UUID", "?")
-        found.append(
-            GPU(
-                id=file.parent.name if "?" in uuid else uuid,
-                model=facts.get("Model", "NVIDIA GPU"),
-                minor=int(facts["Device Minor"]),
-            )
+def find_gpus(root: Path) -> dict[str, GPU]:
+    """The loaded driver's GPUs by PCI address, which is the id of one that shows no UUID."""
+    files = (root / GPUS_DIRECTORY).glob("*/information")
+    found = {file.parent.name: _parse(file.parent.name, file.read_text()) for file in files}
+    usable = [(address, gpu) for address, gpu in found.items() if gpu is not None]
+    return dict(sorted(usable, key=lambda each: each[1].minor))
+
+
+def _parse(address: str, information: str) -> GPU | None:
+    lines = (line.partition(":") for line in information.splitlines())
+    facts = {name.strip(): value.strip() for name, _, value in lines}
+    if facts.get("GPU Excluded") == "Yes" or not facts.get("Device Minor", "").isdecimal():
+        return None
+    uuid = facts.get("GPU UUID", "?")
+    return GPU(
+        id=address if "?" in uuid else uuid,
+        model=facts.get("Model", "NVIDIA GPU"),
+        minor=int(facts["Device Minor"]),
+    )
+
+
+def _look_while_open(root: Path, address: str, gpu: GPU) -> GPU:
+    """A GPU as the driver tells it while its node is open, which starts the GPU."""
+    paths = (root / GPUS_DIRECTORY / address / "information", root / f"dev/nvidia{gpu.minor}")
+    try:  # In a process, since a GPU in trouble blocks whoever opens it.
+        done = subprocess.run(
+            ["sh", "-c", 'exec cat "$0" < "$1"', *paths],
+            capture_output=True,
+            text=True,
+            timeout=nvidia_nodes.COMMAND_TIMEOUT_S,
+            check=True,
         )
-    return tuple(sorted(found, key=lambda gpu: gpu.minor))
-
-
-def find_libraries(root: Path) -> dict[str, Path]:
-    """The driver's libraries by the names under which the linker's cache of the host has them.
-
-    They are those that carry the version of libcuda, as all parts of one driver do.
-    """
-    command = ["ldconfig", "-r", str(root), "-p"]
-    try:
-        listing = subprocess.run(
-            command, capture_output=True, text=True, timeout=COMMAND_TIMEOUT_S, check=True
-        ).stdout
     except (OSError, subprocess.SubprocessError) as error:
-        log.warning("the linker's cache cannot be read", why=str(error))
-        return {}
-    kind = {"x86_64": "x86-64", "aarch64": "AArch64"}.get(platform.machine(), platform.machine())
-    lines = re.findall(rf"^\s*(\S+) \(libc6,{kind}\b.*\) => /(\S+)$", listing, re.MULTILINE)
-    files = {name: (root / path).resolve() for name, path in reversed(lines)}
-    version = files["libcuda.so.1"].name.partition(".so.")[2] if "libcuda.so.1" in files else ""
-    return {
-        name: file for name, file in files.items() if version and file.name.endswith(f".{version}")
-    }
+        log.info("GPU cannot be opened", address=address, why=str(error))
+        return gpu
+    return _parse(address, done.stdout) or gpu
 
 
-def find_nodes(root: Path, minors: Sequence[int]) -> list[DeviceNode]:
-    """The nodes with which a container uses the GPUs with these numbers.
-
-    Raises:
-        ContainerStartError: one that CUDA needs is missing.
-    """
-    needed = (*(f"nvidia{minor}" for minor in minors), *COMMON_NODES)
-    nodes = []
-    for name in (*needed, *OPTIONAL_NODES):
-        try:
-            status = os.stat(root / "dev" / name)
-        except OSError:
-            status = None
-        if status is not None and stat.S_ISCHR(status.st_mode):
-            major, minor = os.major(status.st_rdev), os.minor(status.st_rdev)
-            nodes.append(DeviceNode(path=f"/dev/{name}", major=major, minor=minor))
-        elif name in needed:
-            raise ContainerStartError(
-                f"/dev/{name} of the NVIDIA driver is missing on this host",
-                hint=f"run {' '.join(LOAD_UVM)} as root; hostd doctor checks it",
-            )
-    return nodes
+def _stable_id(address: str, shown: str, known: str | None) -> str:
+    """A GPU keeps its first id. Only another UUID at the address of a UUID is another GPU."""
+    return known if known is not None and address in (shown, known) else shown
 
 
 class HostGPUs:
@@ -112,14 +84,67 @@ class HostGPUs:
     cluster gets another leader while containers of the last one still end.
     """
 
-    def __init__(self, root: Path | None = None) -> None:
-        """Look for them below ``root``; blocking. None: this host has none."""
+    def __init__(
+        self, root: Path | None = None, *, ids_file: Path | None = None, held: Collection[str] = ()
+    ) -> None:
+        """Look for them; blocking.
+
+        Args:
+            root: of the host's files; None: this host has none.
+            ids_file: keeps their ids for the next daemon.
+            held: ids under which containers of an earlier daemon have GPUs.
+        """
+        self.devices: list[GPU] = []
+        """Changed in place when GPUs come or go."""
         self._root = root or Path("/")
-        self.devices = find_gpus(root) if root is not None else ()
+        self._ids_file = ids_file
+        self._ids = _read_ids(ids_file) | {each: each for each in held if ":" in each}
+        """By PCI address."""
+        self._found: Mapping[str, GPU] = {}
+        self._listed: set[tuple[Path, int, int]] = set()
         self._holders: dict[str, str] = {}
         self._released = asyncio.Event()
-        if self.devices and root == Path("/"):
-            _make_nodes(self.devices)
+        if root == Path("/") and _has_hardware(root):
+            nvidia_nodes.load_modules(nvidia_nodes.MODULES)
+        if root is not None:
+            self._try_to_look()
+
+    def watch(self) -> Callable[[], None]:
+        """Go on looking, in a thread, until what this returns is called."""
+        end = threading.Event()
+
+        def run() -> None:
+            while not end.wait(LOOK_EVERY_S):
+                self._try_to_look()
+
+        threading.Thread(target=run, name="gpu-watch", daemon=True).start()
+        return end.set
+
+    def _try_to_look(self) -> None:
+        try:
+            self.look()
+        except OSError as error:  # The driver is being unloaded, or a GPU is in trouble.
+            log.debug("GPUs cannot be listed", why=str(error))
+
+    def look(self) -> None:
+        """Find the GPUs anew if the driver lists others than before; blocking. OSError."""
+        root = self._root
+        # Reading these files would ask the GPUs themselves.
+        files = {each: each.stat() for each in (root / GPUS_DIRECTORY).glob("*/information")}
+        listed = {(each, status.st_ino, status.st_size) for each, status in files.items()}
+        if listed == self._listed:
+            return
+        found = find_gpus(root)
+        nvidia_nodes.make_nodes(root, [gpu.minor for gpu in found.values()])
+        for address, gpu in found.items():
+            shown = _look_while_open(root, address, gpu) if gpu.id == address else gpu
+            self._ids[address] = _stable_id(address, shown.id, self._ids.get(address))
+            found[address] = msgspec.structs.replace(shown, id=self._ids[address])
+        if found != self._found:
+            log.info("GPUs found", gpus=[gpu.id for gpu in found.values()])
+        self._found, self._listed = found, listed
+        self.devices[:] = found.values()
+        _write_ids(self._ids_file, self._ids)
 
     async def take(self, ids: Sequence[str], holder: str) -> None:
         """Wait until nobody holds these GPUs, then hold them.
@@ -164,62 +189,40 @@ class HostGPUs:
         Raises:
             ContainerStartError: the driver is not complete.
         """
-        libraries = _need_libraries(self._root)
-        directory = _library_directory(spec.rootfs)
-        files = {f"{directory}/{name}": file for name, file in libraries.items()}
-        program = self._root / PROGRAM[1:]
-        if program.exists():
-            files[PROGRAM] = program.resolve()
+        root = self._root
+        own = {address: gpu for address, gpu in self._found.items() if gpu.id in ids}
+        if gone := set(ids) - {gpu.id for gpu in own.values()}:
+            raise ContainerStartError(f"this host has no GPU {', '.join(sorted(gone))}")
+        minors = [gpu.minor for gpu in own.values()]
+        nvidia_nodes.make_nodes(root, minors)
+        nodes = nvidia_nodes.find_nodes(root, minors)
+        nodes += [node for address in own for node in nvidia_nodes.render_nodes(root, address)]
         env = {**spec.env, "NVIDIA_VISIBLE_DEVICES": ",".join(ids)}
-        if directory == OWN_DIRECTORY:
-            paths = (directory, spec.env.get("LD_LIBRARY_PATH", ""))
-            env["LD_LIBRARY_PATH"] = ":".join(filter(None, paths))
-        mounts = [BindMount(source=file, target=target) for target, file in files.items()]
-        minors = [gpu.minor for gpu in self.devices if gpu.id in ids]
-        return replace(
-            spec,
-            env=env,
-            mounts=[*spec.mounts, *mounts],
-            devices=find_nodes(self._root, minors),
+        return with_driver(
+            replace(spec, env=env, devices=nodes), find_driver(root), [*own.values()]
         )
 
 
-def _need_libraries(root: Path) -> dict[str, Path]:
-    libraries = find_libraries(root)
-    if not libraries:
-        raise ContainerStartError(
-            "libcuda.so.1 of the NVIDIA driver is not in the linker's cache of this host",
-            hint="install the driver's libraries, then run ldconfig",
-        )
-    return libraries
+def _read_ids(file: Path | None) -> dict[str, str]:
+    if file is not None:
+        with contextlib.suppress(OSError, msgspec.DecodeError):  # Then they are found anew.
+            return msgspec.json.decode(file.read_bytes(), type=dict[str, str])
+    return {}
 
 
-def _library_directory(root: Path) -> str:
-    """Where an image has its C library, and with it a directory that its linker always searches."""
-    own = f"{platform.machine()}-linux-gnu"
-    with rootfs.opened(root) as root_fd:
-        for name in (f"usr/lib/{own}", f"lib/{own}", "usr/lib64", "lib64", "usr/lib", "lib"):
-            try:
-                os.close(syscalls.open_in_root(root_fd, f"/{name}/libc.so.6", os.O_PATH))
-            except OSError:
-                continue
-            return f"/{name}"
-    return OWN_DIRECTORY
-
-
-def _make_nodes(gpus: Sequence[GPU]) -> None:
-    """Make nodes that are missing after a boot; what fails is told when a container needs them."""
-    own = [LOAD_UVM[0], *(f"-c={gpu.minor}" for gpu in gpus)]
-    for command in (own, LOAD_UVM):
-        try:
-            subprocess.run(command, capture_output=True, timeout=COMMAND_TIMEOUT_S, check=True)
-        except (OSError, subprocess.SubprocessError) as error:
-            log.info("device nodes of GPUs were not made", why=str(error))
+def _write_ids(file: Path | None, ids: Mapping[str, str]) -> None:
+    if file is None or ids == _read_ids(file):
+        return
+    try:
+        file.with_suffix(".new").write_bytes(msgspec.json.encode(ids))
+        file.with_suffix(".new").replace(file)
+    except OSError as error:
+        log.warning("ids of GPUs not kept", path=str(file), why=error.strerror)
 
 
 def check_gpus(root: Path = Path("/")) -> DoctorCheck:
     """Whether containers can use the GPUs of this host."""
-    gpus = find_gpus(root)
+    gpus = find_gpus(root).values()
     found = ", ".join(gpu.model for gpu in gpus)
     if not gpus:
         if not _has_hardware(root):
@@ -228,8 +231,8 @@ def check_gpus(root: Path = Path("/")) -> DoctorCheck:
         why, fix = "functions with gpu= cannot run here", "install the driver, or modprobe nvidia"
         return DoctorCheck(id="gpus", status="warn", found=found, why=why, fix=fix)
     try:
-        find_nodes(root, [gpu.minor for gpu in gpus])
-        _need_libraries(root)
+        nvidia_nodes.find_nodes(root, [gpu.minor for gpu in gpus])
+        find_driver(root)
     except ContainerStartError as error:
         why, fix = error.text, error.hint or ""
         return DoctorCheck(id="gpus", status="warn", found=found, why=why, fix=fix)

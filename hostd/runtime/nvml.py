@@ -19,6 +19,7 @@ log = get_logger(__name__)
 
 LIBRARY: Final = "libnvidia-ml.so.1"
 EVERY_S: Final = 2.0
+RETRY_S: Final = 60.0
 CORE_TEMPERATURE: Final = 0
 """NVML_TEMPERATURE_GPU."""
 Utilization = ctypes.c_uint * 2
@@ -28,20 +29,14 @@ Memory = ctypes.c_ulonglong * 3
 
 
 class GPUMeter:
-    """Asks the driver every two seconds; a host without GPUs or library costs nothing."""
+    """Asks the driver every two seconds, from when the sequence of GPUs has any."""
 
     def __init__(self, gpus: Sequence[GPU], library: str = LIBRARY) -> None:
         self.latest: Mapping[str, GPUUse] = {}
         """GPU to its use; those that do not answer are missing."""
         self._gpus = gpus
         self._end = threading.Event()
-        if not gpus:
-            return
-        try:
-            self._nvml = ctypes.CDLL(library)
-        except OSError as error:
-            log.info("the use of GPUs is not known", why=str(error))
-            return
+        self._library = library
         threading.Thread(target=self._run, name="gpu-meter", daemon=True).start()
 
     def close(self) -> None:
@@ -49,18 +44,36 @@ class GPUMeter:
         self._end.set()
 
     def _run(self) -> None:
-        if status := self._nvml.nvmlInit_v2():
-            log.info("the use of GPUs is not known", why=f"nvmlInit_v2 returned {status}")
+        if not self._begin():
             return
         while not self._end.is_set():
-            uses = {gpu.id: self._use(gpu.id) for gpu in self._gpus}
+            uses = {gpu.id: self._use(gpu.id) for gpu in list(self._gpus)}
             self.latest = {gpu_id: use for gpu_id, use in uses.items() if use is not None}
             self._end.wait(EVERY_S)
+
+    def _begin(self) -> bool:
+        """Wait for GPUs and a library that answers; False when the end came first."""
+        told = ""
+        while not self._end.is_set():
+            if self._gpus:
+                try:
+                    self._nvml = ctypes.CDLL(self._library)
+                    if not (status := self._nvml.nvmlInit_v2()):
+                        return True
+                    why = f"nvmlInit_v2 returned {status}"
+                except OSError as error:
+                    why = str(error)
+                if why != told:
+                    log.info("the use of GPUs is not known", why=why)
+                told = why
+            self._end.wait(RETRY_S if told else EVERY_S)
+        return False
 
     def _use(self, gpu_id: str) -> GPUUse | None:
         """What a GPU does now; figures that its model does not have are 0."""
         device = ctypes.c_void_p()
-        if self._nvml.nvmlDeviceGetHandleByUUID(gpu_id.encode(), ctypes.byref(device)):
+        by = "UUID" if gpu_id.startswith("GPU-") else "PciBusId_v2"
+        if getattr(self._nvml, f"nvmlDeviceGetHandleBy{by}")(gpu_id.encode(), ctypes.byref(device)):
             return None
         busy, memory = Utilization(), Memory()
         celsius, milliwatts = ctypes.c_uint(), ctypes.c_uint()

@@ -254,11 +254,14 @@ class ContainerOutput:
         for pipe in self._pipes:
             pipe.discard()
 
+    def note(self, text: str) -> None:
+        """Hand on a line of hostd itself."""
+        self._sink.line(SYSTEM, text.encode(), self._clock.wall_us())
+
     def _one_ended(self) -> None:
         if self.ended.done() or any(pipe.is_open for pipe in self._pipes):
             return
         self.ended.set_result(None)
         if self._budget.dropped:
             dropped, kept = self._budget.dropped, self._budget.bytes_max
-            note = f"{dropped} bytes of output were dropped after {kept}"
-            self._sink.line(SYSTEM, note.encode(), self._clock.wall_us())
+            self.note(f"{dropped} bytes of output were dropped after {kept}")

@@ -8,10 +8,11 @@ system and so may wait: run them in a thread.
 
 from __future__ import annotations
 
+import errno
 import os
 import stat
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
 
@@ -23,6 +24,9 @@ ACCOUNT_FILE_BYTES_MAX = 1 << 20
 
 LINKS_MAX = 16
 """Links that are followed to a mount point; the kernel's own limit is 40."""
+
+PLACED_AT_NS = 1
+"""The modification time of what ``place`` makes."""
 
 PSEUDO_DIRECTORIES = ("/proc", "/sys", "/dev")
 FORBIDDEN_CWD = ("/proc", "/sys", "/dev")
@@ -63,6 +67,74 @@ def read_text(root_fd: int, path: str) -> str:
         return os.read(fd, ACCOUNT_FILE_BYTES_MAX).decode("utf-8", "replace")
     except OSError:
         return ""
+    finally:
+        os.close(fd)
+
+
+@contextmanager
+def opened_file(root_fd: int, path: str) -> Iterator[int]:
+    """A regular file of the root, for reading; a device or pipe is never opened. OSError."""
+    found = syscalls.open_in_root(root_fd, path, os.O_PATH)
+    try:
+        if not stat.S_ISREG(os.fstat(found).st_mode):
+            raise OSError(errno.EINVAL, "not a regular file", path)
+        fd = os.open(f"/proc/self/fd/{found}", os.O_RDONLY | os.O_CLOEXEC)
+    finally:
+        os.close(found)
+    try:
+        yield fd
+    finally:
+        os.close(fd)
+
+
+def list_directory(root_fd: int, path: str) -> list[str]:
+    """The names in a directory of the root, sorted; none when it is no directory."""
+    try:
+        fd = syscalls.open_in_root(root_fd, path, os.O_RDONLY | os.O_DIRECTORY)
+    except OSError:
+        return []
+    try:
+        return sorted(os.listdir(fd))
+    finally:
+        os.close(fd)
+
+
+def place(root_fd: int, path: str, content: bytes | str, *, owner: int = 0) -> None:
+    """Put a file with these bytes, or a link to this text, in the place of what is at ``path``.
+
+    Raises:
+        ContainerStartError: a directory is there, or none can be made above it.
+    """
+    directory, name = os.path.split(path)
+    parent = _open_directory(root_fd, directory, owner=owner)
+    try:
+        with suppress(FileNotFoundError):
+            os.unlink(name, dir_fd=parent)
+        if isinstance(content, str):
+            os.symlink(content, name, dir_fd=parent)
+        else:
+            flags = os.O_CREAT | os.O_EXCL | os.O_WRONLY | os.O_CLOEXEC
+            with open(os.open(name, flags, dir_fd=parent), "wb") as file:
+                os.fchmod(file.fileno(), 0o644)
+                file.write(content)
+        os.chown(name, owner, owner, dir_fd=parent, follow_symlinks=False)
+        os.utime(name, ns=(PLACED_AT_NS, PLACED_AT_NS), dir_fd=parent, follow_symlinks=False)
+    except OSError as error:
+        raise ContainerStartError(
+            f"{path} cannot be made in the image: {error.strerror}"
+        ) from error
+    finally:
+        os.close(parent)
+
+
+def is_as_placed(root_fd: int, path: str) -> bool:
+    """Whether what ``place`` made is there, and nothing has written to it."""
+    try:
+        fd = syscalls.open_in_root(root_fd, path, os.O_PATH | os.O_NOFOLLOW)
+    except OSError:
+        return False
+    try:
+        return os.fstat(fd).st_mtime_ns == PLACED_AT_NS
     finally:
         os.close(fd)
 

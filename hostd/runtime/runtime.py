@@ -34,7 +34,7 @@ from hostd.errors import (
     InvalidError,
 )
 from hostd.log import get_logger
-from hostd.runtime import rootfs, sweep, syscalls
+from hostd.runtime import linker_cache, rootfs, sweep, syscalls
 from hostd.runtime.adoption import KeptContainer, is_alive, made_before, namespace_of
 from hostd.runtime.bundle import INIT_TARGET, HostLimits, Placement, make_config, mount_targets
 from hostd.runtime.cgroup import CgroupTree, leave_visible_root
@@ -192,7 +192,9 @@ class Runtime:
             oci=OCIRuntime(self._programs[0], root=places.states, tree=tree),
             places=places,
             limits=HostLimits.read(
-                swap_accounting=tree.has_swap_accounting(), pure_v2=tree.version == "v2"
+                swap_accounting=tree.has_swap_accounting(),
+                pure_v2=tree.version == "v2",
+                pids_max=self._config.pids_max,
             ),
             executor=self._executor,
             shim=self.shim,
@@ -383,9 +385,17 @@ class Runtime:
         for container in self._containers.values():
             container.pause_output()
 
-    def mount_targets(self, spec: ContainerSpec) -> tuple[str, ...]:
-        """Paths of the rootfs that starting this container makes; they are no part of a layer."""
-        return mount_targets(spec)
+    def mount_targets(self, spec: ContainerSpec, upper: Path | None = None) -> tuple[str, ...]:
+        """Paths of the rootfs that starting this container makes; they are no part of a layer.
+
+        A linker's cache that the container has renewed in its writable layer ``upper`` is its own.
+        """
+        placed = [path for path in spec.placed if path != linker_cache.PATH]
+        if upper is not None and linker_cache.PATH in spec.placed:
+            with rootfs.opened(upper) as upper_fd:
+                if rootfs.is_as_placed(upper_fd, linker_cache.PATH):
+                    placed.append(linker_cache.PATH)
+        return (*mount_targets(spec), *placed)
 
     async def _create_warm(self, spec: ContainerSpec, output: OutputSink, host: Host) -> Container:
         if not self._in_creation:

@@ -19,10 +19,6 @@ Profile = Literal["function", "build", "shell"]
 Isolation = Literal["oci", "gvisor"]
 NetworkMode = Literal["bridge", "none"]
 
-PIDS_MAX = 1024
-"""Processes and threads of one container unless it asks otherwise: Docker's usual advice; a fork
-bomb of this size dies in some ten milliseconds."""
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BindMount:
@@ -66,9 +62,13 @@ class ContainerSpec:
         init_cwd: of the first process, if ``cwd`` is for ``Container.exec`` only.
         user: ``name`` or ``uid``, optionally ``:group``; names are looked up in the rootfs.
         mounts: in the order given; targets are absolute and made when absent.
-        devices: of the host's, such as GPUs; open to every user of the container.
+        placed: paths of the rootfs that the host wrote for this container: no part of a layer.
+        devices: of the host's, such as GPUs; open to every user of the container, which may then
+            lock any amount of memory.
+        cpu: cores that were asked for: its weight when cores are short. None: that of one core.
         cpu_limit: in cores; None: no limit.
         memory_limit_bytes: the kernel kills at this limit; swap is not added to it.
+        pids_max: processes and threads; None: the host's ``runtime.pids_max``.
         network: ``bridge``: own address, internet through NAT; ``none``: a loopback device only.
         opened: IPv4 addresses in closed ranges that this container may reach all the same: the
             site's proxy and package mirrors for a build step. Never link-local ones.
@@ -96,10 +96,12 @@ class ContainerSpec:
     hostname: str = ""
     mounts: Sequence[BindMount] = ()
     tmpfs: Sequence[TmpfsMount] = ()
+    placed: Sequence[str] = ()
     devices: Sequence[DeviceNode] = ()
+    cpu: float | None = None
     cpu_limit: float | None = None
     memory_limit_bytes: int | None = None
-    pids_max: int = PIDS_MAX
+    pids_max: int | None = None
     network: NetworkMode = "bridge"
     opened: Sequence[str] = ()
     isolation: Isolation = "oci"

@@ -40,6 +40,7 @@ from hostd.runtime.bundle import INIT_TARGET
 from hostd.runtime.gpus import HostGPUs
 from hostd.runtime.spec import Isolation, Silence
 from hostd.runtime.streams import Pipes
+from hostd.runtime.threads import with_thread_counts
 from hostd.runtime.tunnels import Tunnels, reachable
 from hostd.sandbox.files import Files
 from hostd.sandbox.mounts import Mounts, Part
@@ -54,8 +55,6 @@ from hostd.store.memory_snapshots import MemorySnapshot
 log = get_logger(__name__)
 
 MIB = 2**20
-PIDS_MAX = 4_096
-"""Test runners and compilers need more than a function."""
 LOOK_S = 5.0
 """How often the state is asked whether a running sandbox should have ended."""
 ENDED_MAX = 32
@@ -465,20 +464,20 @@ class Sandboxes:
         if request.identity_token:
             token = self._issuer.token(request.environment, life_s=request.timeout_s)
             own |= {"HOSTD_IDENTITY_TOKEN": token, "MODAL_IDENTITY_TOKEN": token}
-        limit_mib = request.memory_limit_mib
+        limit_mib, cpu = request.memory_limit_mib, request.cpu or request.cpu_limit
         spec = ContainerSpec(
             id=sandbox.id,
             rootfs=root.path,
             hostname=hostname,
             args=(INIT_TARGET, "-P"),
-            env={**config.env, **attached.env, **request.env, **own},
+            env=with_thread_counts({**config.env, **attached.env, **request.env, **own}, cpu),
             mounts=attached.mounts,
             cwd=request.workdir or config.workdir or "/",
             init_cwd="/",  # It must keep no volume busy.
             user=config.user,
+            cpu=cpu,
             cpu_limit=request.cpu_limit,
             memory_limit_bytes=limit_mib * MIB if limit_mib else None,
-            pids_max=PIDS_MAX,
             network="none" if request.block_network else "bridge",
             isolation=sandbox.isolation,
             first_id=root.first_id,

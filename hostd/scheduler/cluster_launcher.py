@@ -133,7 +133,9 @@ class ClusterLauncher:
                 self._seen = None
         if self._report_here is not None:
             now_s = asyncio.get_running_loop().time()
-            self._note(self._hosts[self._here], self._report_here(), asked_s=now_s)
+            here, report = self._hosts[self._here], self._report_here()
+            here.capacity = replace(here.capacity, gpus=tuple(report.gpus))
+            self._note(here, report, asked_s=now_s)
         async with asyncio.TaskGroup() as asking:
             for host_id in hosts:
                 asking.create_task(self._ask(host_id))

@@ -559,6 +559,7 @@ def _limits(cpu: Request, memory: Request) -> dict[str, object]:
     """A sandbox has no queue to wait in, so what is asked for is the limit, too."""
     fields = resource_fields(cpu, memory)
     limits = {
+        "cpu": fields["cpu"] if "cpu_limit" in fields else None,
         "cpu_limit": fields.get("cpu_limit", fields.get("cpu")),
         "memory_limit_mib": fields.get("memory_limit_mib", fields.get("memory_mib")),
     }

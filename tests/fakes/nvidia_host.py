@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import json
 import os
 import platform
 import stat
+import struct
 import subprocess
 from collections.abc import Sequence
 from pathlib import Path
@@ -18,6 +20,10 @@ Bus Location: \t {address}
 Device Minor: \t {minor}
 GPU Excluded:\t No
 """
+VERSION = (
+    "NVRM version: NVIDIA UNIX Open Kernel Module for x86_64  {}  Release Build\nGCC 12.2.0 \n"
+)
+LIBRARIES = f"usr/lib/{platform.machine()}-linux-gnu"
 
 
 def gpu_uuid(minor: int) -> str:
@@ -42,19 +48,71 @@ def add_nodes(root: Path, numbers: dict[str, int]) -> None:
         os.mknod(root / "dev" / name, 0o666 | stat.S_IFCHR, os.makedev(1, minor))
 
 
+def add_devices(root: Path, uvm_major: int = 511) -> None:
+    """The numbers of the driver's modules, as /proc/devices tells them."""
+    (root / "dev").mkdir(exist_ok=True)
+    listed = f"195 nvidia\n195 nvidia-modeset\n195 nvidiactl\n{uvm_major} nvidia-uvm\n"
+    (root / "proc/devices").write_text(f"Character devices:\n{listed}\nBlock devices:\n  7 loop\n")
+
+
+def build_library(path: Path, soname: str, code: str = "") -> None:
+    """A real shared library."""
+    path.parent.mkdir(parents=True, exist_ok=True)
+    command = ["cc", "-shared", "-nostdlib", f"-Wl,-soname,{soname}", "-o", path, "-xc", "-"]
+    subprocess.run(command, input=code, text=True, check=True, timeout=60)
+
+
+def build_libcuda(directory: Path, version: str, branches: Sequence[int] | None = None) -> None:
+    """A libcuda that tells its major version; ``branches`` are those of its compatibility note."""
+    code = f"int major(void) {{ return {version.partition('.')[0]}; }}\n"
+    if branches is not None:
+        text = json.dumps({"Format": 1, "Driver": branches}).encode() + b"\0"
+        note = struct.pack("<III20s", 19, len(text), 1, b"NVIDIA Corporation") + text
+        data = ",".join(map(str, note + bytes(-len(note) % 4)))
+        section = '.pushsection .note.cuda.fwd_compatibility,\\"a\\",%note'
+        code += f'__asm__("{section}; .balign 4; .byte {data}; .popsection");\n'
+    build_library(directory / f"libcuda.so.{version}", "libcuda.so.1", code)
+    (directory / "libcuda.so.1").symlink_to(f"libcuda.so.{version}")
+
+
 def add_driver_library(root: Path, version: str = "570.10") -> None:
     """A real library called libcuda, and the linker's cache that has it."""
-    libraries = f"usr/lib/{platform.machine()}-linux-gnu"
-    directory = root / libraries
-    directory.mkdir(parents=True)
-    # A library of glibc without content of its own, whose name is as long.
-    content = Path("/", libraries, "libutil.so.1").read_bytes()
-    (directory / f"libcuda.so.{version}").write_bytes(
-        content.replace(b"libutil.so.1", b"libcuda.so.1")
-    )
-    (root / "etc").mkdir()
-    (root / "etc/ld.so.conf").write_text(f"/{libraries}\n")
+    build_libcuda(root / LIBRARIES, version)
+    (root / "etc").mkdir(exist_ok=True)
+    (root / "etc/ld.so.conf").write_text(f"/{LIBRARIES}\n")
     subprocess.run(["ldconfig", "-r", str(root)], check=True, timeout=20)
+
+
+def add_whole_driver(root: Path, version: str = "570.10") -> None:
+    """libcuda and one of each other kind of file that the driver's packages have."""
+    for name, soname in {
+        f"libGLX_nvidia.so.{version}": "libGLX_nvidia.so.0",
+        f"libEGL_nvidia.so.{version}": "libEGL_nvidia.so.0",
+        f"libnvidia-opencl.so.{version}": "libnvidia-opencl.so.1",
+        f"libnvidia-allocator.so.{version}": "libnvidia-allocator.so.1",
+        f"libnvidia-gpucomp.so.{version}": f"libnvidia-gpucomp.so.{version}",
+        f"vdpau/libvdpau_nvidia.so.{version}": "libvdpau_nvidia.so.1",
+        "libnvidia-nvvm70.so.4": "libnvidia-nvvm70.so.4",
+        "libnvidia-egl-gbm.so.1.1.2": "libnvidia-egl-gbm.so.1",
+        "libnvidia-container.so.1.17.0": "libnvidia-container.so.1",
+        "libnvidia-ml.so.1.2": "libnvidia-old.so.1",
+    }.items():
+        build_library(root / LIBRARIES / name, soname)
+    for name, text in {
+        "usr/share/glvnd/egl_vendor.d/10_nvidia.json": _icd("libEGL_nvidia.so.0"),
+        "usr/share/glvnd/egl_vendor.d/50_mesa.json": _icd("libEGL_mesa.so.0"),
+        "usr/share/vulkan/icd.d/nvidia_icd.json": _icd("/usr/lib64/libGLX_nvidia.so.0"),
+        "etc/OpenCL/vendors/nvidia.icd": "/usr/lib64/libnvidia-opencl.so.1\n",
+        "usr/share/nvidia/nvoptix.bin": "weights",
+        "proc/driver/nvidia/version": VERSION.format(version),
+    }.items():
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        (root / name).write_text(text)
+    add_driver_library(root, version)
+
+
+def _icd(library: str) -> str:
+    return json.dumps({"file_format_version": "1.0.0", "ICD": {"library_path": library}}, indent=4)
 
 
 def build_nvml(directory: Path) -> Path:
@@ -65,9 +123,13 @@ def build_nvml(directory: Path) -> Path:
 
 
 def with_driver(root: Path, models: Sequence[str]) -> list[str]:
-    """Runs a program in a mount namespace where this machine has such GPUs; needs root."""
+    """Runs a program in a mount namespace where this machine has such GPUs; needs root.
+
+    Without models its driver is not loaded yet: ``add_gpus`` does that.
+    """
+    (root / "proc/driver").mkdir(parents=True)
     add_gpus(root, models)
-    own = {f"nvidia{minor}": 5 for minor in range(len(models))}
+    own = {f"nvidia{minor}": 5 for minor in range(len(models) or 1)}
     add_nodes(root, {**own, "nvidiactl": 7, "nvidia-uvm": 8})
     add_driver_library(root)
     script = """

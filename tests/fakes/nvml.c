@@ -7,7 +7,11 @@ struct memory { unsigned long long total, free, used; };
 int nvmlInit_v2(void) { return 0; }
 int nvmlDeviceGetHandleByUUID(const char *uuid, void **device) {
     *device = (void *)1;
-    return strcmp(uuid, "GPU-gone") ? 0 : 6; /* NVML_ERROR_NOT_FOUND */
+    return strcmp(uuid, "GPU-gone") && !strncmp(uuid, "GPU-", 4) ? 0 : 6; /* NVML_ERROR_NOT_FOUND */
+}
+int nvmlDeviceGetHandleByPciBusId_v2(const char *address, void **device) {
+    *device = (void *)1;
+    return strchr(address, ':') ? 0 : 2; /* NVML_ERROR_INVALID_ARGUMENT */
 }
 int nvmlDeviceGetUtilizationRates(void *device, struct utilization *to) { *to = (struct utilization){50, 10}; return 0; }
 int nvmlDeviceGetMemoryInfo(void *device, struct memory *to) { *to = (struct memory){1024, 24, 1000}; return 0; }

@@ -7,6 +7,11 @@ from pathlib import Path
 
 import pytest
 
+from hostd.clock import SystemClock
+from hostd.config import RuntimeConfig
+from hostd.runtime import Runtime
+from tests.integration.runtime.conftest import Ward
+
 pytestmark = pytest.mark.root
 MIB = 2**20
 
@@ -51,6 +56,60 @@ async def test_fork_bomb_stays_at_its_limit_and_dies_at_once(ward):
     assert (peak, ended.status) == (200, 137)
     assert took_s < 2
     assert sink.text()[0] == "go"
+    assert "its limit of 200 processes and threads" in sink.text("system")[0]
+
+
+THREADS = """
+import threading
+threading.stack_size(1 << 16)
+end = threading.Event()
+try:
+    for n in range(1_500):
+        threading.Thread(target=end.wait).start()
+finally:
+    print(threading.active_count())
+    end.set()
+"""
+
+
+async def test_a_container_may_have_more_than_1024_threads(ward):
+    ended, sink = await ward.python(THREADS)
+
+    assert (ended.status, sink.text(), sink.text("system")) == (0, ["1501"], [])
+
+
+async def test_the_hosts_setting_is_the_limit_of_threads(run_dir, mount_root):
+    runtime = Runtime(config=RuntimeConfig(pids_max=50), run_dir=run_dir, clock=SystemClock())
+    await runtime.start()
+    try:
+        ended, sink = await Ward(runtime, mount_root).python(THREADS)
+    finally:
+        await runtime.close()
+
+    assert (ended.status, sink.text()) == (1, ["49"])
+    assert "runtime.pids_max" in sink.text("system")[0]
+
+
+SPIN = "import os; os.sched_setaffinity(0, [0]); print('up', flush=True)\nwhile True: pass"
+
+
+@pytest.mark.parametrize("oci", ["runc", "crun"])
+async def test_cores_are_shared_as_cpu_says_when_they_are_short(run_dir, mount_root, oci):
+    runtime = Runtime(config=RuntimeConfig(oci=oci), run_dir=run_dir, clock=SystemClock())
+    await runtime.start()
+    try:
+        ward = Ward(runtime, mount_root)
+        begun = [await ward.begin("python3", "-ISc", SPIN, cpu=cpu) for cpu in (None, 1, 8)]
+        await ward.until(lambda: all(sink.lines for _, sink in begun))
+        before = [container.usage().cpu_s for container, _ in begun]
+        await ward.until(lambda: begun[2][0].usage().cpu_s > before[2] + 0.8)
+        plain, one, eight = (c.usage().cpu_s - s for (c, _), s in zip(begun, before, strict=True))
+    finally:
+        await runtime.close()
+
+    # Processor time, so the machine's load does not matter. Without weights all three are equal.
+    assert 4 < eight / one < 16
+    assert 4 < eight / plain < 16
 
 
 async def test_cpu_limit_slows_a_busy_loop(ward):

@@ -21,8 +21,18 @@ def test_the_use_of_gpus_is_known_but_of_those_that_are_gone(tmp_path: Path) -> 
     meter.close()
 
 
-def test_without_gpus_or_library_nothing_is_asked() -> None:
-    threads = threading.active_count()
+def test_a_gpu_that_comes_later_is_asked_also_by_its_address(tmp_path: Path) -> None:
+    gpus = []
+    meter = GPUMeter(gpus, str(build_nvml(tmp_path)))
+    gpus.append(GPU(id="0000:01:00.0", model="NVIDIA H100", minor=0))
+    assert wait_for("an answer", lambda: meter.latest) == {"0000:01:00.0": HALF}
+    meter.close()
+
+
+def test_without_gpus_or_library_nothing_is_known_and_no_thread_stays() -> None:
+    threads = set(threading.enumerate())
     gpu = GPU(id="GPU-1", model="NVIDIA H100", minor=0)
-    assert GPUMeter([]).latest == GPUMeter([gpu], "libmissing.so").latest == {}
-    assert threading.active_count() == threads
+    for meter in (GPUMeter([]), GPUMeter([gpu], "libmissing.so")):
+        meter.close()
+        assert meter.latest == {}
+    wait_for("their end", lambda: set(threading.enumerate()) <= threads)
