@@ -33,8 +33,8 @@ PORT = 8080
 WAIT_S = 60.0
 
 PRIVATE = f"""
-mount -t tmpfs tmpfs /run; mount -t tmpfs tmpfs /var/log; mkdir /run/upper /run/work /run/lock
-mount -t overlay overlay -o lowerdir=/etc,upperdir=/run/upper,workdir=/run/work /etc
+mount -t tmpfs tmpfs /var/log; mkdir /var/log/upper /var/log/work
+mount -t overlay overlay -o lowerdir=/etc,upperdir=/var/log/upper,workdir=/var/log/work /etc
 rm -f /etc/resolv.conf; echo nameserver {NAME_SERVER} > /etc/resolv.conf
 """
 
@@ -59,9 +59,10 @@ def socket_in(namespace, kind=socket.SOCK_STREAM):
 class Site(contextlib.ExitStack):
     """The namespaces, a TCP server in each, and a name server on the host's loopback."""
 
-    def __init__(self, *, private=PRIVATE):
+    def __init__(self, *, shares_run=False):
         super().__init__()
-        self.pid = self._hold(["-n", "-m"], private)
+        run = "" if shares_run else "mount -t tmpfs tmpfs /run; mkdir /run/lock"
+        self.pid = self._hold(["-n", "-m"], PRIVATE + run)
         world = self._hold(["-n"], "")
         self.host, self.world = f"/proc/{self.pid}/ns/net", f"/proc/{world}/ns/net"
         self.prefix = ["nsenter", f"--target={self.pid}", "--net", "--mount", f"--wd={ROOT}"]
@@ -78,9 +79,9 @@ class Site(contextlib.ExitStack):
             listener.listen(1_000)
         server = self.enter_context(socket_in(self.host, socket.SOCK_DGRAM))
         server.bind((NAME_SERVER, 53))
-        echo = threading.Thread(target=_echo, args=(server,))
-        echo.start()
-        self.callback(echo.join)
+        thread = threading.Thread(target=_serve_names, args=(server,))
+        thread.start()
+        self.callback(thread.join)
         self.callback(_wake, server)
 
     def _hold(self, flags, script):
@@ -114,10 +115,19 @@ class Site(contextlib.ExitStack):
         return json.loads(self.sh(f'{sys.executable} -c "{code}"'))
 
 
-def _echo(server):
+def _serve_names(server):
     while (got := server.recvfrom(512))[1] is not None:
         with contextlib.suppress(OSError):
-            server.sendto(*got)
+            server.sendto(_answer(got[0]), got[1])
+
+
+def _answer(data):
+    """To a DNS query: every name is ``ELSEWHERE``. Anything shorter comes back as it is."""
+    if len(data) < 12:
+        return data
+    head = data[:2] + bytes.fromhex("8180 0001 0001 0000 0000")
+    record = bytes.fromhex("c00c 0001 0001 00000001 0004") + socket.inet_aton(ELSEWHERE)
+    return head + data[12 : data.index(0, 12) + 5] + record
 
 
 def _wake(server):

@@ -8,6 +8,8 @@ back.
 from __future__ import annotations
 
 import asyncio
+import itertools
+from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 import aiohttp
@@ -29,19 +31,22 @@ LOOK_S = 2.0
 LATEST = 1_000
 """Of each kind and host: a screen of the web UI shows fewer."""
 TIMEOUT_S = 30.0
-KINDS = (("calls", CallInfo), ("events", EventInfo))
+EVENTS_EVERY_LOOKS, EVENTS_LATEST = 5, 100
+"""Hosts that follow have events of their own as well, such as a restored firewall."""
+KINDS: Sequence[tuple[str, type]] = (("calls", CallInfo), ("events", EventInfo))
 
 
 async def gather(services: Services) -> None:
-    """Copy the latest records of each host, once it has connected; a part of the leader's work."""
+    """Copy the latest records of each host, when it connects, and its events ever after."""
     asked: set[HostId] = set()
-    while True:
+    for look in itertools.count(1):
         peers = services.cluster.peers
         connected = set(peers.connected) if peers is not None else set()
         asked &= connected
-        for host_id in connected - asked:
+        for host_id in connected - asked if look % EVENTS_EVERY_LOOKS else connected:
+            kinds, limit = (KINDS[1:], EVENTS_LATEST) if host_id in asked else (KINDS, LATEST)
             try:
-                await _copy(services, host_id)
+                await _copy(services, host_id, kinds, limit)
             except (Error, aiohttp.ClientError, OSError, msgspec.MsgspecError) as error:
                 log.info("the past of a host is not known yet", host=host_id, error=str(error))
             else:
@@ -49,9 +54,11 @@ async def gather(services: Services) -> None:
         await asyncio.sleep(LOOK_S)
 
 
-async def _copy(services: Services, host_id: HostId) -> None:
+async def _copy(
+    services: Services, host_id: HostId, kinds: Sequence[tuple[str, type]], limit: int
+) -> None:
     async with session_with(services, host_id, timeout_s=TIMEOUT_S) as session:
-        for name, kind in KINDS:
-            async with session.get(f"http://localhost{V1}/{name}?limit={LATEST}") as reply:
+        for name, kind in kinds:
+            async with session.get(f"http://localhost{V1}/{name}?limit={limit}") as reply:
                 items = msgspec.json.decode(await reply.read())["items"]
             await services.history.adopt(msgspec.convert(items, list[kind]))  # type: ignore[valid-type]

@@ -6,12 +6,13 @@ from hostd.model.base import Reply
 
 
 class EventInfo(Reply, frozen=True, kw_only=True):
-    """A change that somebody asked for, whether it was done or refused."""
+    """A change that somebody asked for, done or refused, or a repair by hostd itself."""
 
     id: str
     at_us: int
     actor: str
-    """Who: ``socket`` (root or the group hostd on the host), ``token``, or a browser's role."""
+    """Who: ``socket`` (root or the group hostd on the host), ``token``, a browser's role, or
+    ``hostd`` with its host's name."""
     action: str
     """What, in words: the summary of the API route."""
     target: str
@@ -19,4 +20,4 @@ class EventInfo(Reply, frozen=True, kw_only=True):
     outcome: str
     """``done``, or the code of the error."""
     request: str
-    """Method and path."""
+    """Method and path; empty for a repair."""

@@ -26,7 +26,6 @@ from hostd.runtime.resolver import Resolver
 NFT_TIMEOUT_S = 10.0
 DENIED_MAX = 4_096
 """Refused destinations that the kernel notes between two looks; more are only refused."""
-_OUTPUT_HANDLES = 1 << 3  # NFT_CTX_OUTPUT_HANDLE of libnftables.h.
 
 MARK_TO_HOST = 0x40
 """The bit of a packet's mark with which it may reach this host; set by the rule that accepts it."""
@@ -263,17 +262,6 @@ class Nft:
             self._library.nft_ctx_free(self._context)
         self._context = None
 
-    def docker_chain(self) -> str | None:
-        """The chain DOCKER-USER with the handles of its rules; None without Docker."""
-        command = "list chain ip filter DOCKER-USER"
-        try:
-            if self._library is None or not self._context:
-                return self._run_binary(command, "-a")
-            self._library.nft_ctx_output_set_flags(self._context, _OUTPUT_HANDLES)
-            return self._run_library(self._library, command)
-        except FirewallError:
-            return None
-
     def run(self, commands: str) -> str:
         """Run commands as one transaction; returns what they print.
 
@@ -289,10 +277,10 @@ class Nft:
             raise FirewallError(_decode(library.nft_ctx_get_error_buffer(self._context)))
         return _decode(library.nft_ctx_get_output_buffer(self._context))
 
-    def _run_binary(self, commands: str, *options: str) -> str:
+    def _run_binary(self, commands: str) -> str:
         try:
             done = subprocess.run(
-                [self._binary, *options, "-f", "-"],
+                [self._binary, "-f", "-"],
                 input=commands,
                 text=True,
                 capture_output=True,
@@ -319,7 +307,6 @@ def _load_library() -> ctypes.CDLL | None:
     library.nft_ctx_new.argtypes = [ctypes.c_uint32]
     for name in ("nft_ctx_free", "nft_ctx_buffer_output", "nft_ctx_buffer_error"):
         getattr(library, name).argtypes = [ctypes.c_void_p]
-    library.nft_ctx_output_set_flags.argtypes = [ctypes.c_void_p, ctypes.c_uint]
     library.nft_run_cmd_from_buffer.argtypes = [ctypes.c_void_p, ctypes.c_char_p]
     for name in ("nft_ctx_get_output_buffer", "nft_ctx_get_error_buffer"):
         getattr(library, name).argtypes = [ctypes.c_void_p]
