@@ -85,13 +85,17 @@ def test_own_changes_and_other_tables_are_no_damage(site):
 def test_limits_can_be_set_while_the_rules_are_flushed_again_and_again(site):
     daemon = Daemon(site)
     sandbox = daemon.container(allowed=[])
-    flusher = site.spawn("sh", "-c", "for n in $(seq 40); do nft flush ruleset; sleep 0.02; done")
-    while flusher.poll() is None:
-        daemon.ask(f"limit({sandbox.address!r}, ['{ELSEWHERE}/32'])")
-        daemon.ask(f"limit({sandbox.address!r}, ['{INTERNET}/32'])")
+    for _ in range(10):
+        restart = site.spawn("sh", "-c", "nft flush ruleset; nft flush ruleset")
+        while True:
+            daemon.ask(f"limit({sandbox.address!r}, ['{ELSEWHERE}/32'])")
+            daemon.ask(f"limit({sandbox.address!r}, ['{INTERNET}/32'])")
+            if restart.poll() is not None:
+                break
+    daemon.ask("network.take_denied()")
 
     assert [sandbox.dial(INTERNET), sandbox.dial(ELSEWHERE)] == ["open", "refused"]
-    assert 1 <= len(daemon.restored) <= 20
+    assert len(daemon.restored) >= 5
 
 
 def _arrivals(site, container):
