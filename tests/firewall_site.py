@@ -167,12 +167,13 @@ class Container:
 
 
 class Daemon:
-    """This module as a program on the host."""
+    """This module as a program on the host, with the package hostd of the directory ``source``."""
 
-    def __init__(self, site, *kept):
+    def __init__(self, site, *kept, source=ROOT):
         self.site = site
         self.process = site.spawn(
-            sys.executable, "-m", __name__, json.dumps([each.kept for each in kept]),
+            "env", f"PYTHONPATH={source}", sys.executable, "-P", __file__,
+            json.dumps([each.kept for each in kept]),
             stdin=subprocess.PIPE, stdout=subprocess.PIPE,
         )  # fmt: skip
         self.ask("None")
