@@ -42,8 +42,6 @@ log = get_logger(__name__)
 
 STEP_TIMEOUT_S = 3_600.0
 """Of one RUN: Modal's default for build functions. Compiling a large package takes minutes."""
-PIDS_MAX = 8_192
-"""A parallel compiler run needs more than a function."""
 STOP_TIMEOUT_S = 30.0
 """For removing a container that does not want to go; the daemon's next start sweeps the rest."""
 _STEP_ENV = {
@@ -229,7 +227,6 @@ class Executor:
                 for each in work.mounts
                 if each.kind == "tmpfs"
             ],
-            pids_max=PIDS_MAX,
             network="bridge" if work.has_network else "none",
             opened=opened if work.has_network else (),
             profile="build",
@@ -287,7 +284,8 @@ class Executor:
             move: the root's own files may be taken; it is of no use afterwards.
         """
         before = self._images.tree(parent)
-        targets = [os.fsencode(path) for path in self._runtime.mount_targets(spec)] if spec else []
+        paths = self._runtime.mount_targets(spec, root.upper) if spec else []
+        targets = [os.fsencode(path) for path in paths]
         drop = traces(before, root.upper, targets)
         return apply_upper(before, root.upper, self._cas, drop=drop, move=move)
 
