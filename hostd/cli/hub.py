@@ -164,7 +164,11 @@ def _bound_waits() -> None:
     def bound(request: Any) -> None:
         request.extensions["timeout"] = dict.fromkeys(("connect", "read", "write", "pool"), limit_s)
 
-    usual = huggingface_hub.get_session()
+    usual: Any = huggingface_hub.get_session()
+    if not hasattr(usual, "event_hooks"):  # Before 1.0 the library uses requests, not httpx.
+        send = usual.send
+        usual.send = lambda request, **options: send(request, **{**options, "timeout": limit_s})
+        return
     hooks = {**usual.event_hooks, "request": [*usual.event_hooks["request"], bound]}
     huggingface_hub.set_client_factory(
         lambda: type(usual)(event_hooks=hooks, follow_redirects=True)
