@@ -26,11 +26,12 @@ FILES = {
     "etc/network/interfaces.d/eth0": (
         "auto eth0\niface eth0 inet static\n address 10.0.2.15/24\n gateway 10.0.2.2\n"
     ),
-    "etc/fstab": (
-        "/dev/vda / ext4 defaults 0 0\n"
-        "share /share 9p trans=virtio,version=9p2000.L,msize=512000 0 0\n"
-    ),
+    "etc/fstab": "/dev/vda / ext4 defaults 0 0\n",
     "usr/local/sbin/scenario": f"""\
+udevadm settle
+modprobe 9pnet_virtio
+mount -t 9p -o trans=virtio,version=9p2000.L,msize=512000 share /share >/dev/console 2>&1 ||
+    exec systemctl poweroff
 echo >>/var/lib/boots
 BOOT=$(wc -l </var/lib/boots) sh /share/scenario.sh 2>&1 </dev/null | cat >>/share/output
 status=${{PIPESTATUS[0]}}
@@ -41,7 +42,6 @@ exec systemctl poweroff
     "etc/systemd/system/scenario.service": """\
 [Unit]
 After=multi-user.target
-RequiresMountsFor=/share
 [Service]
 User=root
 ExecStart=/bin/bash /usr/local/sbin/scenario

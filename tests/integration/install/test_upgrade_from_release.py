@@ -80,8 +80,8 @@ def test_cluster_of_the_release_changes_to_the_bundle_and_keeps_its_data(bundle,
         pid = pid_of_job(first)
 
         with served(bundle.parent, second):
-            if way == "from a file":  # As from a laptop that has the new client.
-                client = f"cd {ROOT}; {ROOT}/.venv/bin/python -m hostd.cli"
+            if way == "from a file":  # With this checkout's client, as from a laptop.
+                client = "/opt/hostd/current/bin/python -m hostd.cli"
                 second.run(f"{client} upgrade apply {URL}/{bundle.name}")
             else:
                 second.run(f"curl -fsS {URL}/install.sh | sh -s -- --yes")
