@@ -38,6 +38,9 @@ from hostd.config import Config
 from hostd.errors import Error
 from hostd.log import configure, get_logger
 from hostd.peer import program
+from hostd.peer.upgrade import next_version
+from hostd.runtime import xfrm
+from hostd.runtime.naming import Names
 from hostd.scheduler.draining import drain_hosts
 from hostd.scheduler.holdings import StateRoots
 from hostd.scheduler.sandbox_places import keep_sandboxes
@@ -49,6 +52,8 @@ THREADS = 64
 SETTLE_S = 0.1
 """For results and lines that were read to reach their clients before a restart."""
 SYSTEMCTL_TIMEOUT_S = 5.0
+VERSION_WITHOUT_GATE = "0.1.0"
+"""Its rules mark no packets: behind the gate its containers would have no network."""
 
 
 class Orders:
@@ -112,6 +117,8 @@ async def leave(services: Services, orders: Orders) -> None:
     services.launcher.note_inputs()
     services.logs.close()
     services.history.close()
+    if next_version() == VERSION_WITHOUT_GATE:
+        xfrm.remove_gate(Names.of(services.config.run_dir))
     if orders.begins_anew:
         begin_anew()
     os._exit(0)

@@ -61,7 +61,7 @@ class Reporter:
         self._images = images
         self._data_dir = data_dir
         self._gpu_use = gpu_use
-        self._gpus = list(gpus)
+        self._gpus = gpus  # Not a copy: GPUs come and go.
         psutil.cpu_percent()
         self._cpu_share, self._measured_s = 0.0, time.monotonic()
 
@@ -80,7 +80,7 @@ class Reporter:
             memory_free_bytes=memory.available,
             disk_bytes=disk.total,
             disk_free_bytes=disk.free,
-            gpus=self._gpus,
+            gpus=list(self._gpus),
             gpu_use=self._gpu_use(),
             images=list(self._images()),
             sandbox_gpus=self._sandbox_gpus(),

@@ -100,6 +100,12 @@ def program() -> list[str]:
     return [sys.executable, "-m", "hostd.daemon"]
 
 
+def next_version() -> str:
+    """The version that starts on this host after the one that runs."""
+    prefix = installed_in()
+    return __version__ if prefix is None else (prefix / "current").resolve().name
+
+
 def use_bundled_programs() -> None:
     """Let this process find the OCI runtimes, the init and nft of its bundle before any other."""
     own = Path(sys.prefix, PROGRAMS)

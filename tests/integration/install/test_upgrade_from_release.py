@@ -101,4 +101,9 @@ def test_cluster_of_the_release_changes_to_the_bundle_and_keeps_its_data(bundle,
         (first.top / "root/srv/next.whl").write_bytes(bundle_of("9.9.9"))
         first.run("hostctl upgrade apply /srv/next.whl")
         assert versions(first) == ["9.9.9", "9.9.9"]
+
+        # The way back: the release's containers get no network through the gate.
+        assert "action block" in second.run("ip xfrm policy").stdout
+        second.run("ln -sfn versions/0.1.0 /opt/hostd/current; systemctl restart hostd")
+        assert second.run("ip xfrm policy").stdout == ""
         first.run("/opt/hostd/uninstall.sh --yes" + GONE)
