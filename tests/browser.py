@@ -18,11 +18,17 @@ TIMEOUT_MS = 90_000
 """Slow machines are no failures."""
 
 
+def chromium() -> str:
+    """The browser's program; the headless shell takes half the processor time of the whole one."""
+    path = shutil.which("chromium-headless-shell") or shutil.which("chromium")
+    assert path, "chromium is not installed: sh install.sh --test-packages"
+    return path
+
+
 @contextmanager
 def open_browser(wrapper: Path | None = None) -> Iterator[Browser]:
     """Chromium; ``wrapper`` is a program that starts it elsewhere, such as in a network namespace."""
-    path = shutil.which("chromium")
-    assert path, "chromium is not installed: sh install.sh --develop"
+    path = chromium()
     expect.set_options(timeout=TIMEOUT_MS)
     with sync_playwright() as playwright:
         flags = ["--no-sandbox"] if os.geteuid() == 0 else []

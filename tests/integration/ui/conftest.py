@@ -1,9 +1,11 @@
 """A real daemon with something to show, and a real browser that fails tests for what goes wrong in it."""
 
+import subprocess
 from pathlib import Path
 
 import pytest
 
+from hostd.runtime import syscalls
 from tests.browser import Tab, open_browser
 from tests.daemon_process import DaemonProcess, shared_data_dir
 
@@ -45,7 +47,24 @@ def greet(name: str, times: int = 1, *, loud: bool = False) -> list[str]:
 
 
 @pytest.fixture(scope="module")
-def host(tmp_path_factory):
+def _own_network():
+    """A network namespace for this thread and what it starts.
+
+    Chromium fails the requests in flight (ERR_NETWORK_CHANGED) whenever an address of its network
+    comes or goes, as with each daemon that another worker starts.
+    """
+    shared_data_dir()  # Making the base image needs the machine's network.
+    with open("/proc/thread-self/ns/net") as outside:
+        syscalls.unshare(syscalls.CLONE_NEWNET)
+        try:
+            subprocess.run(["ip", "link", "set", "lo", "up"], check=True, timeout=60)
+            yield
+        finally:
+            syscalls.setns(outside.fileno(), syscalls.CLONE_NEWNET)
+
+
+@pytest.fixture(scope="module")
+def host(tmp_path_factory, _own_network):
     """A host with one of each thing; a call succeeded on it and one failed."""
     report = tmp_path_factory.mktemp("report") / "report.py"
     report.write_text(REPORT)
@@ -67,7 +86,7 @@ def host(tmp_path_factory):
 
 
 @pytest.fixture(scope="module")
-def browser():
+def browser(_own_network):
     with open_browser() as made:
         yield made
 
