@@ -43,13 +43,17 @@ LEAK_WAIT_S = 20.0
 """Ending processes may need a moment; one that still lives after this was forgotten."""
 LONGEST = (
     "tests/cluster/test_hosts.py",
-    "tests/integration/test_",
+    "tests/integration/build/test_base_hosts.py",
+    "tests/integration/install/test_bundle.py",
+    # These need no base image, so they fill the time in which it is made.
+    "tests/sim/",
+    "tests/property/",
+    "tests/integration/fs/",
+    "tests/integration/install/",
     "tests/integration/ui/",
     "tests/integration/e2e/",
     "tests/integration/",
     "tests/cluster/",
-    "tests/sim/",
-    "tests/property/",
 )
 """Beginnings of paths, in the order in which workers take them: short modules fill the gaps at the end."""
 

@@ -27,7 +27,6 @@ from typing import Any
 from hostd.clock import TIME_SCALE_VARIABLE, SystemClock
 from hostd.config import RuntimeConfig
 from hostd.errors import Error
-from hostd.fs import CAS, ImageStore
 from hostd.ids import ImageId
 from hostd.sdk.client import Client
 from hostd.store import RecordLayer, Store
@@ -233,19 +232,3 @@ async def record_layers(data_dir: Path, layers: Mapping[str, ImageId]) -> None:
     for key, image in layers.items():
         await store.propose(RecordLayer(key=key, image_id=image, at_us=clock.wall_us()))
     await store.close()
-
-
-def copy_image(image: ImageId, destination: Path) -> None:
-    """A data directory of its own that has one image of the shared one, as hard links.
-
-    Who damages a blob must replace the file, not write into it.
-    """
-    shared = shared_data_dir()
-    source, copy = CAS(shared / "cas"), CAS(destination / "cas")
-    images = ImageStore(source, shared / "images")
-    for blob in set(images.blobs(image)):
-        os.link(source.path(blob), copy.path(blob))
-    (destination / "images").mkdir()
-    shutil.copy(shared / "images" / f"{image}.json", destination / "images")
-    for path in shared.glob("state.db*"):
-        shutil.copy(path, destination)

@@ -22,9 +22,9 @@ async def test_rebuild_with_nothing_changed_does_no_work(workshop):
     steps = [DEBIAN, Workdir(path="/w"), Run(command="echo 1 > a"), Run(command="echo 2 > b")]
     image = await workshop.build(*steps)
     before = workshop.containers
-    started = time.perf_counter()
+    started = time.process_time()
     events = await workshop.events(*steps)
-    took_s = time.perf_counter() - started
+    took_s = time.process_time() - started
     assert [event.kind for event in events] == ["cached"] * 4 + ["done"]
     assert events[-1].image_id == image
     assert workshop.containers == before

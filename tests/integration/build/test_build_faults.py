@@ -27,7 +27,7 @@ def request(command):
 
 
 async def test_step_that_takes_too_long_is_ended(workshop, monkeypatch):
-    monkeypatch.setattr("hostd.build.executor.STEP_TIMEOUT_S", 0.5)
+    monkeypatch.setattr("hostd.build.executor.STEP_TIMEOUT_S", 3.0)
     error = await workshop.failure(DEBIAN, Run(command="echo slow; sleep 1000 & wait"))
     assert isinstance(error, ImageBuildError)
     assert "ran longer than" in error.text

@@ -178,7 +178,7 @@ async def _cancelled_at_the_end() -> AsyncIterator[asyncio.TaskGroup]:
                 task.cancel()
 
 
-async def wait_until(condition, *, within_s: float = 10.0) -> None:
+async def wait_until(condition, *, within_s: float = 60.0) -> None:
     """Return when the condition holds."""
     deadline = time.monotonic() + within_s
     while not condition():

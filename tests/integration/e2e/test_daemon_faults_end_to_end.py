@@ -1,5 +1,6 @@
 """Faults of the host: processes killed, clients gone, damaged and absent content, full disks."""
 
+import asyncio
 import json
 import os
 import shutil
@@ -13,8 +14,9 @@ import psutil
 import pytest
 
 import hostd
-from hostd.ids import ImageId, hex_of
-from tests.daemon_process import DaemonProcess, copy_image, shared_data_dir
+from hostd.ids import hex_of
+from tests.cluster.lab import give_base_image
+from tests.daemon_process import DaemonProcess, shared_data_dir
 
 SLEEPER = """
 import hostd, time
@@ -220,13 +222,9 @@ def flip_bit(path):
 
 @pytest.mark.parametrize("mode", ["erofs", "fuse"])
 def test_a_flipped_bit_in_a_blob_is_never_served(mode, program):
-    with DaemonProcess(shared_data_dir()) as daemon:
-        done = daemon.hostctl("run", f"{program(SLEEPER)}::nap", "3")  # The image is there now.
-        assert done.returncode == 0, done.stderr
-        call = json.loads(daemon.hostctl("ps", "--all", "--json").stdout)["items"][0]
     data_dir = shared_data_dir().parent / f"damaged-{os.getpid()}"
     shutil.rmtree(data_dir, ignore_errors=True)
-    copy_image(ImageId(call["image_id"]), data_dir)
+    asyncio.run(give_base_image(data_dir))
     healthy = shared_data_dir() / "cas" / "objects"
     try:
         damage(data_dir)

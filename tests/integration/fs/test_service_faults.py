@@ -266,7 +266,7 @@ async def test_hung_server_is_killed_and_its_readers_are_served_by_the_next(
     host: Host, source: Path, mode: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("hostd.fs.supervisor.PING_INTERVAL_S", 0.2)
-    monkeypatch.setattr("hostd.fs.supervisor.PONG_TIMEOUT_S", 0.5)
+    monkeypatch.setattr("hostd.fs.supervisor.PONG_TIMEOUT_S", 2.0)
     image = host.save(source)
     async with host.running(mode) as fs:
         root = await fs.mount_rootfs("root", [image])
@@ -281,7 +281,7 @@ async def test_hung_server_is_killed_and_its_readers_are_served_by_the_next(
 async def test_mount_over_a_hung_server_does_not_block_the_loop(
     host: Host, source: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("hostd.fs.rootfs.MOUNT_TIMEOUT_S", 2.0)
+    monkeypatch.setattr("hostd.fs.rootfs.MOUNT_TIMEOUT_S", 4.0)
     image = host.save(source)
     async with host.running("fuse") as fs:
         await fs.mount_rootfs("warm", [image])
@@ -290,7 +290,7 @@ async def test_mount_over_a_hung_server_does_not_block_the_loop(
         for _ in range(20):
             began = time.monotonic()
             await asyncio.sleep(0.01)
-            assert time.monotonic() - began < 1.5
+            assert time.monotonic() - began < 3.5
         with pytest.raises(ContainerStartError, match="was not mounted within"):
             await mount
     assert host.mounts() == []

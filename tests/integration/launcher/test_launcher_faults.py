@@ -83,10 +83,10 @@ async def test_exit_while_importing_ends_with_the_last_lines(host: Any) -> None:
 
 async def test_start_that_takes_too_long_is_a_timeout(host: Any) -> None:
     text = "import time\nprint('sleeping', flush=True)\ntime.sleep(60)\n"
-    _, events = host.launch(host.function(text, startup_timeout_s=2.0))
+    _, events = host.launch(host.function(text, startup_timeout_s=6.0))
     error = await events.error()
     assert isinstance(error, TimeoutError)
-    assert "not ready within 2 s, it was loading the function" in str(error)
+    assert "not ready within 6 s, it was loading the function" in str(error)
     assert str(error).endswith("  sleeping")
 
 

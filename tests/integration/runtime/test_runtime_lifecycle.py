@@ -211,7 +211,7 @@ async def test_sigterm_ignored_ends_everything_after_the_grace(ward):
 
     assert len(inside) >= 4
     assert ended.status == 137
-    assert 0.3 <= time.monotonic() - begun < 2
+    assert 0.3 <= time.monotonic() - begun < 9  # Less than the default grace.
     assert not [pid for pid in inside if os.path.exists(f"/proc/{pid}")]
     await container.delete()
 

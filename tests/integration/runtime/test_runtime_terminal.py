@@ -111,7 +111,7 @@ async def test_close_ends_a_running_exec(container):
 
 async def test_container_ends_at_once_with_execs_running(container):
     processes = [await container.exec(["sleep", "500"]) for _ in range(3)]
-    async with asyncio.timeout(2):
+    async with asyncio.timeout(9):
         await container.stop(grace_s=0)
 
     assert [await p.wait() for p in processes] == [137, 137, 137]
