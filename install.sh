@@ -279,7 +279,7 @@ wanted_packages() {
 # What only the tests use: other people's tools to compare with, and a systemd to install under.
 test_packages() {
     [ "$packager" = apt ] || return 0
-    echo systemd systemd-container dbus chromium fonts-dejavu-core docker-registry skopeo umoci buildah podman runc runsc openssh-client pebble curl procps iptables
+    echo systemd systemd-container dbus chromium-headless-shell fonts-dejavu-core docker-registry skopeo umoci buildah podman runc runsc openssh-client pebble curl procps iptables
     [ "$for_tests" != slow ] || echo ufw firewalld qemu-system-x86 qemu-utils e2fsprogs
 }
 
@@ -683,7 +683,7 @@ Wants=network-online.target
 [Service]
 # The daemon says when it answers (sd_notify).
 Type=notify
-TimeoutStartSec=120
+TimeoutStartSec=300
 ExecStart=$prefix/current/bin/hostd agent
 ExecReload=/bin/kill -HUP \$MAINPID
 EnvironmentFile=-$CONFIG_DIR/hostd.env
@@ -813,7 +813,7 @@ sweep_network() {
         # A checkout's environment counts only for that checkout's script.
         [ -f "$self" ] || [ "$place" = "$prefix/current" ] || continue
         if "$place/bin/python3" -I -c 'import hostd.runtime.network_sweep' 2>/dev/null; then
-            run "$place/bin/python3" -I -m hostd.runtime.network_sweep "$1" || warn "the network of $1 is not wholly removed"
+            run "$place/bin/python3" -I -W ignore::RuntimeWarning:runpy -m hostd.runtime.network_sweep "$1" || warn "the network of $1 is not wholly removed"
             return 0
         fi
     done

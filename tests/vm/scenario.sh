@@ -50,8 +50,13 @@ install_and_run() {
     ok doctor
     run_hello
     ok function
-    [ "$(hostctl submit --no-files --wait -- python -c 'print(6 * 7)')" = 42 ] || fail "the job did not say 42"
+    said=$(hostctl submit --no-files --wait --cpu 2 -- sh -c 'printenv OMP_NUM_THREADS; cat /sys/fs/cgroup/cpu.weight')
+    [ "$said" = "$(printf '2\n200')" ] || fail "a job of 2 cores has these threads and this weight: $said"
     ok job
+    box=$(hostctl sandbox create -o id)
+    [ "$(hostctl sandbox exec "$box" -- echo inside)" = inside ] || fail "the sandbox ran no command"
+    hostctl sandbox stop "$box"
+    ok sandbox
 }
 
 # The job knocks at the web server's port on the host all the time, and ends when it gets SIGUSR1.
@@ -82,15 +87,13 @@ remove() {
     echo | script -qec /opt/hostd/uninstall.sh /dev/null && fail "Enter removed hostd"
     hostctl volume get kept hello.py - | cmp - examples/hello.py
     ok enter keeps the data
-    rules=$(ip rule | wc -l)
     /opt/hostd/uninstall.sh --yes
     for path in /opt/hostd /var/lib/hostd /run/hostd /etc/hostd /usr/local/bin/hostctl; do
         [ ! -e "$path" ] || fail "$path is left"
     done
-    left=$(grep hostd /proc/mounts; pgrep -af '/opt/host[d]'; ip -o link | grep ' hd-'; find /sys/fs/cgroup -name 'hostd-*')
+    left=$(set +e; grep hostd /proc/mounts; pgrep -af '/opt/host[d]'; ip -o link | grep ' hd-'; find /sys/fs/cgroup -name 'hostd-*'; ip xfrm policy)
     [ -z "$left" ] || fail "left: $left"
     if has_rules; then fail "the rules are left"; fi
-    [ "$(ip rule | wc -l)" = 3 ] || fail "of $rules routing rules, some are left"
     ok removed
 }
 

@@ -18,6 +18,7 @@ STEPS = [
     "doctor",
     "function",
     "job",
+    "sandbox",
     "service restarted",
     "firewall restarted",
     "host stayed closed",
