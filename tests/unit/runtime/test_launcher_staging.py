@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -38,9 +39,16 @@ def test_sdk_works_with_nothing_but_the_staged_files(lib: Path) -> None:
     assert done.stdout.split() == [f"{lib}/hostd/__init__.py", f"{lib}/cloudpickle/__init__.py"]
 
 
+def test_every_module_of_hostd_that_the_staged_files_import_is_staged(lib: Path) -> None:
+    texts = "".join(path.read_text() for path in (lib / "hostd").rglob("*.py"))
+    imported = set(re.findall(r"^ *from hostd\.(\w+)", texts, re.MULTILINE))
+    assert "dockerconfig" in imported
+    assert imported <= {path.stem for path in (lib / "hostd").iterdir()}
+
+
 def test_nothing_of_the_daemon_is_there(lib: Path) -> None:
     names = {path.name for path in (lib / "hostd").iterdir()} - {"__pycache__"}
-    own = {"__init__.py", "errors.py", "exception.py", "ids.py", "memory.py"}
+    own = {"__init__.py", "dockerconfig.py", "errors.py", "exception.py", "ids.py", "memory.py"}
     assert names == {*own, "runner", "sdk"}
 
 
