@@ -32,6 +32,8 @@ pytestmark = [pytest.mark.cluster, pytest.mark.root]
 PROGRAMS = Path(__file__).parent / "programs"
 sys.path.insert(0, str(PROGRAMS))
 
+ENDS = [DaemonProcess.kill9, pytest.param(DaemonProcess.stop, marks=pytest.mark.long)]
+
 
 @pytest.fixture(autouse=True)
 def _leaves_nothing():
@@ -336,7 +338,7 @@ def numbers_in(text):
     return [int(line.split()[1]) for line in whole if line.startswith("number ")]
 
 
-@pytest.mark.parametrize("end", [DaemonProcess.kill9, DaemonProcess.stop])
+@pytest.mark.parametrize("end", ENDS)
 def test_work_on_a_chosen_host_and_its_followers_outlive_the_leader(lab, tmp_path, end):
     lab.wait_safe()
     leader = lab.leader()
@@ -381,7 +383,7 @@ def test_work_on_a_chosen_host_and_its_followers_outlive_the_leader(lab, tmp_pat
     assert asked.hostctl("app", "stop", "placed").returncode == 0
 
 
-@pytest.mark.parametrize("end", [DaemonProcess.kill9, DaemonProcess.stop])
+@pytest.mark.parametrize("end", ENDS)
 def test_a_run_outlives_the_host_that_it_asked_and_ends_with_its_client(lab, tmp_path, end):
     lab.wait_safe()
     leader = lab.leader()

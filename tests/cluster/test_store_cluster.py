@@ -94,6 +94,7 @@ async def same_count_everywhere(members: list[Process], least: int) -> None:
     await until(is_so)
 
 
+@pytest.mark.long
 async def test_history_is_linearizable_while_any_two_of_five_die(folder: Path) -> None:
     async with cluster(folder, 5) as made:
         clients = [Client(made.members, number) for number in range(CLIENTS)]

@@ -78,6 +78,7 @@ async def built(workshop, image):
     return await workshop.build(*request.recipe.steps)
 
 
+@pytest.mark.long
 async def test_every_installer_works_with_the_sites_registries(private_addresses, tmp_path):
     make_channel(tmp_path / "mirror" / "lab")
     project = tmp_path / "project"
