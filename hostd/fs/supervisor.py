@@ -51,7 +51,7 @@ from hostd.log import get_logger
 
 log = get_logger(__name__)
 
-READY_TIMEOUT_S = 15.0
+READY_TIMEOUT_S = 60.0
 """From spawn to Ready: 0.2 s, nearly all of it imports; much longer on a loaded host."""
 
 PING_INTERVAL_S = 2.0

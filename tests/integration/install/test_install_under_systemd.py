@@ -9,7 +9,7 @@ import pytest
 
 from tests.machine import GONE, Machine
 
-pytestmark = [pytest.mark.root, pytest.mark.slow]
+pytestmark = [pytest.mark.root, pytest.mark.slow, pytest.mark.long]
 
 
 @pytest.fixture
