@@ -171,7 +171,7 @@ def test_a_slow_response_is_fetched_from_another_address(urls):
 
 def test_a_client_that_leaves_cancels_its_request(urls, daemon):
     with pytest.raises(OSError, match="timed out"):
-        urllib.request.urlopen(urls["asgi"] + "wait", timeout=4)
+        urllib.request.urlopen(urls["asgi"] + "wait", timeout=2)  # Before the redirect.
     deadline = time.monotonic() + DEADLINE_S
     while "client left" not in daemon.hostctl("logs", sites.app.app_id).stdout:
         assert time.monotonic() < deadline
