@@ -15,7 +15,9 @@ that is missing or empty closes the way; none opens it.
 from __future__ import annotations
 
 import ctypes
+import functools
 import ipaddress
+import re
 import subprocess
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -23,6 +25,8 @@ from dataclasses import dataclass
 from hostd.errors import InvalidError
 from hostd.runtime.resolver import Resolver
 
+LIBRARY_MIN = (1, 0, 6)
+"""Older ones run as a program: 0.9.8 crashes the process when a used context lists a set."""
 NFT_TIMEOUT_S = 10.0
 DENIED_MAX = 4_096
 """Refused destinations that the kernel notes between two looks; more are only refused."""
@@ -298,10 +302,26 @@ def _decode(text: bytes | None) -> str:
     return (text or b"").decode("utf-8", "replace").strip()
 
 
+@functools.cache
+def _program_version() -> tuple[int, ...]:
+    """The version of the program nft, which comes with the library; empty when it does not tell."""
+    try:
+        said = subprocess.run(
+            ["nft", "--version"], capture_output=True, timeout=NFT_TIMEOUT_S, check=False
+        ).stdout
+    except (OSError, subprocess.TimeoutExpired):
+        return ()
+    found = re.search(rb"v(\d+)\.(\d+)\.(\d+)", said)
+    return tuple(map(int, found.groups())) if found else ()
+
+
 def _load_library() -> ctypes.CDLL | None:
     try:
         library = ctypes.CDLL("libnftables.so.1")
     except OSError:
+        return None
+    # The function is of 1.0.2: it tells an old library beside a bundle's newer program.
+    if () < _program_version() < LIBRARY_MIN or not hasattr(library, "nft_ctx_set_optimize"):
         return None
     library.nft_ctx_new.restype = ctypes.c_void_p
     library.nft_ctx_new.argtypes = [ctypes.c_uint32]
