@@ -634,7 +634,7 @@ install_program() {
     fi
     if [ "$kind" = bundle ]; then install_bundle; else install_with_pip; fi
     for name in hostd hostctl; do
-        run "$environment/bin/$name" --version || die 5 "the installed $name does not start"
+        run "$environment/bin/$name" --version >/dev/null || die 5 "the installed $name does not start"
     done
 }
 
