@@ -19,7 +19,7 @@ from hostd.cli.settings import Settings
 from hostd.cli.units import plain
 from hostd.errors import Error
 
-LOCAL_CHECKS_TIMEOUT_S = 60
+CHECKS_TIMEOUT_S = 120
 """`hostd doctor` mounts and runs a container to see that it can."""
 
 
@@ -52,7 +52,8 @@ def _python() -> dict[str, str]:
 def _host(settings: Settings) -> list[Item]:
     try:
         status = settings.request("GET", "/api/v1/status")
-        items = settings.request("GET", "/api/v1/doctor")["items"]
+        timeout_s = max(settings.timeout_s, CHECKS_TIMEOUT_S)
+        items = settings.client().request("GET", "/api/v1/doctor", timeout=timeout_s)["items"]
     except Error as error:
         lost = _check(
             "daemon", "fail", error.text, "every command needs it", error.hint or "hostd agent"
@@ -81,7 +82,7 @@ def _local_checks() -> list[Item]:
             [program, "doctor", "--json"],
             capture_output=True,
             check=False,
-            timeout=LOCAL_CHECKS_TIMEOUT_S,
+            timeout=CHECKS_TIMEOUT_S,
         )
         items: list[Item] = json.loads(done.stdout)["items"]
     except (OSError, subprocess.TimeoutExpired, ValueError, KeyError) as error:
