@@ -19,7 +19,7 @@ from hostd.cli.settings import Settings
 from hostd.cli.units import plain
 from hostd.errors import Error
 
-CHECKS_TIMEOUT_S = 120
+LOCAL_CHECKS_TIMEOUT_S = 120
 """`hostd doctor` mounts and runs a container to see that it can."""
 
 
@@ -52,7 +52,7 @@ def _python() -> dict[str, str]:
 def _host(settings: Settings) -> list[Item]:
     try:
         status = settings.request("GET", "/api/v1/status")
-        timeout_s = max(settings.timeout_s, CHECKS_TIMEOUT_S)
+        timeout_s = 4 * settings.timeout_s  # The checks run a container.
         items = settings.client().request("GET", "/api/v1/doctor", timeout=timeout_s)["items"]
     except Error as error:
         lost = _check(
@@ -82,7 +82,7 @@ def _local_checks() -> list[Item]:
             [program, "doctor", "--json"],
             capture_output=True,
             check=False,
-            timeout=CHECKS_TIMEOUT_S,
+            timeout=LOCAL_CHECKS_TIMEOUT_S,
         )
         items: list[Item] = json.loads(done.stdout)["items"]
     except (OSError, subprocess.TimeoutExpired, ValueError, KeyError) as error:
