@@ -9,12 +9,14 @@ another one.
 from __future__ import annotations
 
 import importlib.util
+import marshal
 import os
 import shutil
 import subprocess
 import sys
 import tempfile
 from collections.abc import Collection
+from importlib.machinery import SourceFileLoader
 from pathlib import Path
 
 import hostd
@@ -30,6 +32,8 @@ LIBRARIES = ("cloudpickle",)
 
 COMPILE_TIMEOUT_S = 30.0
 """Some thirty files; a fraction of a second when the machine is idle."""
+_UNCHECKED_HASH = b"\x01\0\0\0"
+"""Flags of bytecode that is used without a look at its source (PEP 552)."""
 
 
 def stage(directory: Path, *, in_use: Collection[str] = ()) -> None:
@@ -55,8 +59,11 @@ def stage(directory: Path, *, in_use: Collection[str] = ()) -> None:
         _copy_package(source / name, package / name)
     for name in LIBRARIES:
         _copy_package(_library(name), temporary / name)
+    origins = {"hostd": source, **{name: _library(name) for name in LIBRARIES}}
+    for name, origin in origins.items():
+        _copy_bytecode(origin, temporary / name)
     _make_readable(temporary)
-    for python in _interpreters():
+    if python := _other_interpreter():
         _compile(python, temporary)
     directory.unlink(missing_ok=True)
     directory.symlink_to(temporary)
@@ -83,11 +90,22 @@ def _make_readable(directory: Path) -> None:
             os.chmod(os.path.join(parent, name), 0o644)
 
 
-def _interpreters() -> list[str]:
-    """Ours and the system's own, which images made from the host's packages have too."""
+def _copy_bytecode(origin: Path, staged: Path) -> None:
+    """Give staged modules the bytecode that this interpreter has of their originals."""
+    for path in list(staged.rglob("*.py")):
+        loader = SourceFileLoader(path.stem, str(origin / path.relative_to(staged)))
+        header = importlib.util.MAGIC_NUMBER + _UNCHECKED_HASH
+        header += importlib.util.source_hash(path.read_bytes())
+        cached = path.parent / "__pycache__" / f"{path.stem}.{sys.implementation.cache_tag}.pyc"
+        cached.parent.mkdir(exist_ok=True)
+        cached.write_bytes(header + marshal.dumps(loader.get_code(path.stem)))
+
+
+def _other_interpreter() -> str | None:
+    """The system's own Python, which some images have too, unless its bytecode is ours."""
     system = shutil.which("python3", path="/usr/bin:/bin")
-    ours = sys.executable
-    return [ours] if system is None or os.path.samefile(system, ours) else [ours, system]
+    ours = f"python{sys.version_info.major}.{sys.version_info.minor}"
+    return None if system is None or Path(system).resolve().name == ours else system
 
 
 def _compile(python: str, directory: Path) -> None:

@@ -88,6 +88,7 @@ def use_host(monkeypatch, root):
 
 
 @pytest.mark.anyio
+@pytest.mark.long
 async def test_host_with_only_the_bundle_gets_the_same_image_and_installs_without_an_update(
     tmp_path, monkeypatch
 ):

@@ -22,9 +22,12 @@ sys.path.insert(0, str(PROGRAMS))
 
 
 @pytest.fixture(scope="module")
-def daemon():
-    """One daemon for a module of tests, on the data directory that keeps built images."""
-    with DaemonProcess(shared_data_dir()) as process:
+def daemon(request):
+    """One daemon for a module of tests, on the data directory that keeps built images.
+
+    It has the module's ``SETTINGS``.
+    """
+    with DaemonProcess(shared_data_dir(), **getattr(request.module, "SETTINGS", {})) as process:
         before = os.environ.get("HOSTD_SOCKET")
         os.environ["HOSTD_SOCKET"] = str(process.socket)
         yield process

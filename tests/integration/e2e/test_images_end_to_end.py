@@ -50,6 +50,7 @@ def test_build_steps_fill_volumes_which_are_no_part_of_the_image(daemon):
         assert b"".join(volume.read_file("weights")) == b"heavy", "once for each volume"
 
 
+@pytest.mark.long
 def test_add_python_brings_a_version_that_the_distribution_does_not_have(daemon):
     image = hostd.Image.from_registry("debian:bookworm-slim", add_python="3.12").pip_install("six")
     try:

@@ -55,22 +55,31 @@ def noted_inputs(daemon):
 # Each kind of work is a generator: before the kill, while no daemon is there, after the restarts.
 
 
-def plain_functions(daemon):
+def plain_functions(daemon, printed):
     """Whoever called a running function (a client, a spawned call, code in another container) gets
     the result of what ran all the time, and each line once."""
     others = busy(daemon)
     assert daemon.hostctl("deploy", str(PROGRAM)).returncode == 0
     spawned = hostd.Function.from_name("training", "train").spawn(SECONDS)
-    run = subprocess.Popen(
-        [sys.executable, "-m", "hostd.cli", "run", str(PROGRAM), "--seconds", str(SECONDS)],
-        env=daemon.environ, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True,
-    )  # fmt: skip
+    with printed.open("w") as file:
+        run = subprocess.Popen(
+            [sys.executable, "-u", "-m", "hostd.cli", "run", str(PROGRAM), "--seconds", str(SECONDS)],
+            env=daemon.environ, stdout=file, stderr=subprocess.PIPE, text=True,
+        )  # fmt: skip
     before = until(lambda: len(found := busy(daemon) - others) == 3 and found, "nothing runs")
+    roots = [daemon.run_dir / "rootfs" / container for container in before]
+    # A line that the daemon holds at the moment of kill -9 dies with it, so none is on its way then.
+    for root in roots:
+        (root / "pause").touch()
+    until(lambda: "paused" in printed.read_text(), "it does not pause")
     yield
+    for root in roots:
+        (root / "pause").unlink()
     yield
-    for container in before:
-        (daemon.run_dir / "rootfs" / container / "enough").touch()
-    out, errors = run.communicate(timeout=90)
+    for root in roots:
+        (root / "enough").touch()
+    _, errors = run.communicate(timeout=90)
+    out = printed.read_text()
     assert run.returncode == 0, errors
     results = [ast.literal_eval(out.partition("result ")[2]), spawned.get(timeout=60)]
     assert {each["container"] for each in results} < before
@@ -184,7 +193,7 @@ def test_work_outlives_a_daemon_that_is_killed_and_one_that_is_restarted(monkeyp
         monkeypatch.setenv("HOSTD_SOCKET", str(daemon.socket))
         isolations = ["runc", "gvisor"] if shutil.which("runsc") else ["runc"]
         kinds = [sandbox(daemon, isolation) for isolation in isolations]
-        kinds += [other_functions(daemon, tmp_path), plain_functions(daemon)]
+        kinds += [other_functions(daemon, tmp_path), plain_functions(daemon, tmp_path / "printed")]
         for kind in kinds:
             next(kind)
         daemon.kill9()

@@ -16,6 +16,8 @@ from hostd.errors import (
     SerializationError,
 )
 
+SETTINGS = {"runtime.pids_max": 512}
+
 
 @pytest.fixture(scope="module", autouse=True)
 def app(daemon):
@@ -82,7 +84,7 @@ def test_out_of_memory_is_told_as_such_with_limit_and_peak():
 
 def test_endless_forking_stops_at_the_pids_limit():
     started = basics.fork_endlessly.remote()
-    assert 100 < started < 1_024
+    assert 100 < started < 512
 
 
 def test_100_megabytes_of_output_pass_and_the_result_arrives(daemon):

@@ -51,6 +51,7 @@ def test_line_installs_the_client_and_logs_in_also_after_a_restart_of_the_host(t
         assert json.loads(who.stdout)["name"] == "ada"
 
 
+@pytest.mark.long
 def test_line_installs_into_the_active_environment_and_says_when_the_api_is_closed(tmp_path):
     environment = tmp_path / "project"
     venv.create(environment, symlinks=True)

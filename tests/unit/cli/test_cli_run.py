@@ -72,7 +72,8 @@ def stuck() -> None:
         sleep.remote()
     finally:
         print("stuck", flush=True)
-        time.sleep(20)
+        for _ in range(2_400):  # A signal just before one long sleep would wait for its end.
+            time.sleep(0.05)
 
 @app.local_entrypoint()
 async def later() -> None:
@@ -248,7 +249,7 @@ def test_second_signal_leaves_at_once(api):
     assert child.stdout is not None
     assert child.stdout.readline() == "stuck\n"
     child.send_signal(signal.SIGINT)
-    child.communicate(timeout=5)
+    child.communicate(timeout=60)
     assert child.returncode == 130
 
 

@@ -46,6 +46,18 @@ def test_every_module_of_hostd_that_the_staged_files_import_is_staged(lib: Path)
     assert imported <= {path.stem for path in (lib / "hostd").iterdir()}
 
 
+def test_staged_bytecode_is_used_and_names_the_staged_source(lib: Path) -> None:
+    code = (
+        f"import sys; sys.path.insert(0, {str(lib)!r})\n"
+        "import hostd.ids; print(hostd.ids.new_id.__code__.co_filename)\n"
+    )
+    done = subprocess.run(
+        [sys.executable, "-ISBv", "-c", code], capture_output=True, text=True, check=True
+    )
+    assert done.stdout == f"{lib}/hostd/ids.py\n"
+    assert f"code object from '{lib}/hostd/__pycache__/ids." in done.stderr
+
+
 def test_nothing_of_the_daemon_is_there(lib: Path) -> None:
     names = {path.name for path in (lib / "hostd").iterdir()} - {"__pycache__"}
     own = {"__init__.py", "dockerconfig.py", "errors.py", "exception.py", "ids.py", "memory.py"}

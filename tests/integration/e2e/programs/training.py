@@ -19,6 +19,10 @@ def train(seconds: float) -> dict:
         print("step", step, flush=True)
         step += 1
         time.sleep(0.02)
+        if os.path.exists("/pause"):
+            print("paused", flush=True)
+            while os.path.exists("/pause") and time.monotonic() < end:
+                time.sleep(0.02)
     return {"steps": step, "runs": len(runs), "container": os.environ["HOSTD_CONTAINER_ID"]}
 
 
