@@ -6,6 +6,7 @@ PYTHON := $(VENV)/bin/python
 READY := $(VENV)/.ready
 # Browsers, registries and other people's tools: for the tests alone.
 TEST_READY := $(VENV)/.ready-for-tests
+SLOW_READY := $(VENV)/.ready-for-slow-tests
 PYTEST := $(PYTHON) -m pytest -q --durations=25
 # Each module whole in one worker, in the order of tests/conftest.py. More workers than cores, since tests wait much.
 WORKERS ?= 4
@@ -35,6 +36,10 @@ $(TEST_READY): $(READY)
 	sh install.sh --test-packages --yes
 	@touch $@
 
+$(SLOW_READY): $(TEST_READY)
+	sh install.sh --slow-test-packages --yes
+	@touch $@
+
 demo: $(READY) ## The main job on this machine: a daemon, an image, a sweep, where the time went
 	sh scripts/demo.sh
 
@@ -56,10 +61,10 @@ test-root: $(TEST_READY) ## Tests with real runc, mounts and FUSE
 test-cluster: $(TEST_READY) ## Tests with daemons in network namespaces
 	$(STRICT) $(PYTEST) -m "cluster and $(QUICK)"
 
-test-slow: $(TEST_READY) ## Long tests: the nemesis, repeated passes of the UI, comparisons with other tools
+test-slow: $(SLOW_READY) ## Long tests: the nemesis, repeated passes of the UI, comparisons with other tools
 	$(STRICT) $(PYTEST) -m "long and not vm"
 
-test-vm: $(TEST_READY) ## From the piped install.sh to a job, in virtual machines
+test-vm: $(SLOW_READY) ## From the piped install.sh to a job, in virtual machines
 	$(STRICT) $(PYTEST) -m vm --timeout=0 -s
 
 soak: $(TEST_READY) ## Real clusters under load and faults: MINUTES=10, HOSTS=3 or 5, SEED=1

@@ -95,6 +95,7 @@ def make_odd_tree(top: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.long
 async def test_tree_is_the_images_in_every_attribute(host: Host, tmp_path: Path) -> None:
     top = tmp_path / "odd"
     top.mkdir()
@@ -116,6 +117,7 @@ async def test_tree_is_the_images_in_every_attribute(host: Host, tmp_path: Path)
 
 
 @pytest.mark.slow
+@pytest.mark.long
 async def test_image_of_half_a_million_files_is_served(host: Host) -> None:
     root = directory()
     for number in range(MANY):

@@ -61,6 +61,7 @@ def kill_during(daemon, args, is_under_way):
     assert [path for path in (daemon.data_dir / "cas/tmp").rglob("*") if path.is_file()] == []
 
 
+@pytest.mark.long
 def test_killed_daemon_leaves_a_store_without_a_fault(archive, registry, tmp_path, monkeypatch):
     auth = {"auths": {registry.address: {"auth": "bGFiOnNlY3JldA=="}}}
     (tmp_path / "config.json").write_text(json.dumps(auth))

@@ -66,6 +66,7 @@ def test_user_outside_the_group_is_told_so_and_a_member_gets_in(host):
     host.run("usermod -aG hostd visitor; su visitor -c 'hostctl status'")
 
 
+@pytest.mark.long
 def test_second_machine_joins_with_the_bundle_that_the_first_one_serves(host):
     with Machine(bare_debian_11()) as second:
         connect([host, second])
