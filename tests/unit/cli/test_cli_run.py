@@ -213,6 +213,8 @@ def test_failed_build_shows_the_output_of_its_step_and_exits_9(api):
 
 
 def begin(api, name):
+    """Start an entrypoint; return when the host has its own call, whatever others left behind."""
+    earlier = len(api.call_headers)
     child = subprocess.Popen(
         [sys.executable, "-m", "hostd.cli", "run", f"program_of_cli.py::{name}"],
         cwd=api.folder,
@@ -224,9 +226,8 @@ def begin(api, name):
     assert child.stdout is not None
     assert child.stdout.readline() == "begun\n"
     deadline = time.monotonic() + TIMEOUT_S
-    calls = len(api.call_headers)
-    while not any(stream.calls for stream in api.streams):
-        assert time.monotonic() < deadline, calls
+    while len(api.call_headers) == earlier:
+        assert time.monotonic() < deadline, "no call arrived"
         time.sleep(0.01)
     return child
 
