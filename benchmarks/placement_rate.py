@@ -21,13 +21,13 @@ from benchmarks.measure import ratio, report
 from benchmarks.scheduler_rate import OK, TIMINGS, CountingSink, EchoLauncher
 from hostd.clock import SystemClock
 from hostd.config import LimitsConfig
+from hostd.functions import Scheduler
+from hostd.functions.cluster_launcher import ClusterLauncher
 from hostd.ids import AppId, CallId, FunctionId, HostId, ImageId, new_id
 from hostd.model import FunctionDefinition, FunctionSpec, RunnerInput
 from hostd.peer.reports import HostReport
 from hostd.runtime import remote_wire
-from hostd.scheduler import Scheduler
 from hostd.scheduler.capacity import Resources
-from hostd.scheduler.cluster_launcher import ClusterLauncher
 from hostd.scheduler.placement import HostView, place
 
 CORES, MEMORY_MIB = 16, 64 * 1024

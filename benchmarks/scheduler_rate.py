@@ -19,12 +19,12 @@ from types import SimpleNamespace
 
 from hostd.clock import SystemClock
 from hostd.config import LimitsConfig
+from hostd.functions import Scheduler
+from hostd.functions.cluster_launcher import ClusterLauncher
+from hostd.functions.service import host_capacity
 from hostd.ids import AppId, CallId, ContainerId, FunctionId, ImageId, new_id
 from hostd.model import FunctionDefinition, FunctionSpec, InputTimings, RunnerInput
 from hostd.runtime.events import ContainerEvents
-from hostd.scheduler import Scheduler
-from hostd.scheduler.cluster_launcher import ClusterLauncher
-from hostd.scheduler.service import host_capacity
 
 TIMINGS = InputTimings(input_load_us=2, run_us=3, output_store_us=2)
 OK = (b"\x80\x04K\x01.",)

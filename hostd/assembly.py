@@ -24,8 +24,15 @@ from hostd.build import Builder
 from hostd.clock import Clock
 from hostd.cloud.bucket_mounts import BucketMounts
 from hostd.config import Config
+from hostd.control.holdings import AppRoots, StateRoots, StoredTraces
+from hostd.control.step_equipment import StepEquipment
 from hostd.errors import ConflictError
 from hostd.fs import CAS, BlobSource, DirectorySource, Fetcher, FileSystem, ImageStore, StoreKeeper
+from hostd.functions import Scheduler
+from hostd.functions.cluster_launcher import ClusterLauncher
+from hostd.functions.durable import DurableCalls
+from hostd.functions.schedules import Schedules
+from hostd.functions.service import host_capacity
 from hostd.ids import HostId, ImageId, new_id
 from hostd.log import get_logger
 from hostd.model import EventInfo
@@ -55,13 +62,6 @@ from hostd.runtime.volumes import VolumeWriter
 from hostd.sandbox import Sandboxes
 from hostd.sandbox.snapshots import Snapshots
 from hostd.sandbox.survivors import find_sandboxes
-from hostd.scheduler import Scheduler
-from hostd.scheduler.cluster_launcher import ClusterLauncher
-from hostd.scheduler.durable import DurableCalls
-from hostd.scheduler.holdings import AppRoots, StateRoots, StoredTraces
-from hostd.scheduler.schedules import Schedules
-from hostd.scheduler.service import host_capacity
-from hostd.scheduler.step_equipment import StepEquipment
 from hostd.store import History, Sealer, Store, recovery
 from hostd.store.identity import Issuer
 

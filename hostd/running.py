@@ -35,15 +35,15 @@ from hostd.api.web_server import WebServer
 from hostd.assembly import Assembly
 from hostd.clock import SystemClock
 from hostd.config import Config
+from hostd.control.draining import drain_hosts
+from hostd.control.holdings import StateRoots
+from hostd.control.sandbox_places import keep_sandboxes
 from hostd.errors import Error
 from hostd.log import configure, get_logger
 from hostd.peer import program
 from hostd.peer.upgrade import next_version
 from hostd.runtime import xfrm
 from hostd.runtime.naming import Names
-from hostd.scheduler.draining import drain_hosts
-from hostd.scheduler.holdings import StateRoots
-from hostd.scheduler.sandbox_places import keep_sandboxes
 from hostd.store import Housekeeper
 
 log = get_logger(__name__)

@@ -12,6 +12,8 @@ from hostd.api.border import own_call
 from hostd.api.routes import V1, Route, reply, reply_list
 from hostd.api.services import Services, services_of
 from hostd.errors import CancelledError, InvalidError, NotFoundError
+from hostd.functions import CallFilter
+from hostd.functions.variants import Reference
 from hostd.ids import CallId
 from hostd.model import (
     CallbackInfo,
@@ -21,8 +23,6 @@ from hostd.model import (
     Explanation,
     InputState,
 )
-from hostd.scheduler import CallFilter
-from hostd.scheduler.variants import Reference
 from hostd.store.calls import CallRow
 
 LIMIT_DEFAULT = 50

@@ -9,9 +9,9 @@ from hostd.api.routes import V1, Route, reply, reply_list
 from hostd.api.services import Services, services_of
 from hostd.config import WebConfig
 from hostd.errors import NotFoundError
+from hostd.functions.endpoints import Endpoint
 from hostd.model import EndpointInfo
 from hostd.peer.people import scheme_at, url_at
-from hostd.scheduler.endpoints import Endpoint
 
 
 def url_of(config: WebConfig, label: str) -> str:

@@ -17,6 +17,7 @@ from hostd.api.routes import (
     start_lines,
 )
 from hostd.api.services import Services, services_of
+from hostd.control.holdings import StateRoots
 from hostd.errors import ConflictError, Error, to_problem
 from hostd.model import (
     GPUInfo,
@@ -30,7 +31,6 @@ from hostd.model import (
     JoinTokenRequest,
 )
 from hostd.peer import JoinToken, mark_leaving, request_join, save_pending
-from hostd.scheduler.holdings import StateRoots
 from hostd.store import EMPTIED, DropToken, HostRow, LabelHost, SetHostState
 
 

@@ -30,10 +30,10 @@ from hostd.errors import (
     RemoteError,
     to_problem,
 )
+from hostd.functions.variants import Reference
 from hostd.ids import CallId, FunctionId
 from hostd.model import FunctionDefinition, FunctionSpec, JSONCall, JSONResult, MethodSpec, Schema
 from hostd.runner.envelope import JSON_MAGIC
-from hostd.scheduler.variants import Reference
 from hostd.store.calls import CallRow, ResultRow
 
 WAIT_S_MAX = 55
@@ -98,7 +98,7 @@ async def _find(
 
 
 def _reference(function: FunctionDefinition, method: str, call: JSONCall) -> FunctionId:
-    """As the SDK writes it (``scheduler/variants.py``), so that both share containers."""
+    """As the SDK writes it (``functions/variants.py``), so that both share containers."""
     if not method:
         if call.parameters:
             raise InvalidError(

@@ -15,9 +15,9 @@ from hostd.api.forwarding import HERE, session_with
 from hostd.api.routes import LINES, V1, Route, line_of, start_lines
 from hostd.api.services import Services, services_of
 from hostd.errors import NotFoundError
+from hostd.functions.variants import Reference
 from hostd.ids import BuildId, HostId
 from hostd.model import LogLine
-from hostd.scheduler.variants import Reference
 
 TAIL_DEFAULT = 100
 TAIL_MAX = 1_000_000

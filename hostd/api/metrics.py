@@ -21,9 +21,9 @@ from hostd.model import HostUsage, MetricsHistory
 from hostd.peer.reports import EVERY_S, HostReport, Reporter
 
 if TYPE_CHECKING:
+    from hostd.functions import Scheduler
+    from hostd.functions.cluster_launcher import ClusterLauncher
     from hostd.ids import HostId
-    from hostd.scheduler import Scheduler
-    from hostd.scheduler.cluster_launcher import ClusterLauncher
 
 RECENT = 15 * 60 // 2
 """15 minutes of samples as they are taken."""

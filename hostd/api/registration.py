@@ -10,6 +10,8 @@ from msgspec.structs import replace
 from hostd.api.services import Services
 from hostd.errors import InvalidError, NotFoundError
 from hostd.fs.image import SourceEntry
+from hostd.functions import calendar
+from hostd.functions.endpoints import label_of
 from hostd.ids import AppId, Digest, FunctionId, ImageId, new_id
 from hostd.model import (
     AppRequest,
@@ -22,8 +24,6 @@ from hostd.model import (
 )
 from hostd.runtime.bundle import INIT_TARGET
 from hostd.runtime.function_spec import API_TARGET, IO_TARGET, LIB_TARGET, OUTPUT_TARGET
-from hostd.scheduler import calendar
-from hostd.scheduler.endpoints import label_of
 
 
 async def digests_of(services: Services, names: Iterable[str]) -> dict[str, Digest]:

@@ -17,6 +17,7 @@ from hostd.api.routes import V1, Route, body_of, reply
 from hostd.api.sandbox_border import check_sandbox, for_code, new_sandbox
 from hostd.api.sandboxes import BASE, ONE, info_of, row_of, running_of, there
 from hostd.api.services import Services, services_of
+from hostd.control.sandbox_places import place_sandbox
 from hostd.errors import ResourceExhaustedError
 from hostd.ids import ContainerId, HostId, ImageId
 from hostd.model import (
@@ -27,7 +28,6 @@ from hostd.model import (
     SandboxRequest,
 )
 from hostd.peer.people import is_beyond_loopback
-from hostd.scheduler.sandbox_places import place_sandbox
 from hostd.store.memory_snapshots import MemorySnapshot
 
 SNAPSHOT = V1 + "/memory-snapshots/{snapshot}"

@@ -13,6 +13,10 @@ from hostd.build import Builder
 from hostd.clock import Clock
 from hostd.config import Config
 from hostd.fs import CAS, FileSystem, ImageStore, StoreKeeper
+from hostd.functions import Scheduler
+from hostd.functions.cluster_launcher import ClusterLauncher
+from hostd.functions.durable import DurableCalls
+from hostd.functions.schedules import Schedules
 from hostd.ids import HostId
 from hostd.peer import Cluster, Upgrades
 from hostd.peer.certificates import DomainCertificates
@@ -26,10 +30,6 @@ from hostd.runtime.logstore import LogStore
 from hostd.runtime.tunnels import Tunnels
 from hostd.runtime.volumes import VolumeWriter
 from hostd.sandbox import Sandboxes
-from hostd.scheduler import Scheduler
-from hostd.scheduler.cluster_launcher import ClusterLauncher
-from hostd.scheduler.durable import DurableCalls
-from hostd.scheduler.schedules import Schedules
 from hostd.store import History, Sealer, Store
 from hostd.store.identity import Issuer
 

@@ -32,6 +32,7 @@ from hostd.api.routes import V1, Route
 from hostd.api.services import Services, services_of
 from hostd.api.websocket import Buffer, ServerSocket
 from hostd.errors import ConnectionError, Error, InvalidError, PermissionDeniedError, to_problem
+from hostd.functions.adoption import CLAIM_S
 from hostd.ids import AppId, CallId, ContainerId, FunctionId
 from hostd.model import (
     PAYLOAD_BYTES_MAX,
@@ -54,7 +55,6 @@ from hostd.model import (
     StreamError,
 )
 from hostd.runtime.shared_memory import Mailbox
-from hostd.scheduler.adoption import CLAIM_S
 
 MESSAGE_BYTES_MAX = PAYLOAD_BYTES_MAX + 2**20
 LOG_LINES_MAX = 20_000

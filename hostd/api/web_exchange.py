@@ -24,10 +24,10 @@ from yarl import URL
 
 from hostd.api.sessions import COOKIE
 from hostd.errors import Error, from_problem
+from hostd.functions import Scheduler
 from hostd.ids import CallId, FunctionId, new_id
 from hostd.model import OutputStatus
 from hostd.runtime.web_hub import WebHub
-from hostd.scheduler import Scheduler
 
 MESSAGE_BYTES_MAX = 16 * 2**20
 """Of a WebSocket; the runner has the same figure."""

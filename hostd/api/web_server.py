@@ -41,8 +41,8 @@ from hostd.api.web_exchange import (
     small_request,
 )
 from hostd.errors import ConfigError, Error, ResourceExhaustedError, to_problem
+from hostd.functions.endpoints import Endpoint
 from hostd.log import get_logger
-from hostd.scheduler.endpoints import Endpoint
 
 log = get_logger(__name__)
 

@@ -321,7 +321,7 @@ class FunctionDefinition:
     serialized: Digest | None = None
     variant_of: FunctionId | None = None
     difference: str = ""
-    """Of a variant: what it was made with; see ``hostd/scheduler/variants.py``."""
+    """Of a variant: what it was made with; see ``hostd/functions/variants.py``."""
 
     @property
     def base_id(self) -> FunctionId:

@@ -1,9 +1,1 @@
-"""Which container runs which input, and when containers start and end.
-
-``Scheduler`` is the door; the protocols it needs and offers are in ``ports``. See DESIGN.md.
-"""
-
-from hostd.scheduler.lookup import CallFilter
-from hostd.scheduler.service import Scheduler
-
-__all__ = ["CallFilter", "Scheduler"]
+"""Who gets which part of which host, and when. See DESIGN.md."""

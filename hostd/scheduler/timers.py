@@ -8,8 +8,21 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from typing import Protocol
 
-from hostd.scheduler.ports import Timer, Timers
+
+class Timer(Protocol):
+    """Something that will be called once."""
+
+    def cancel(self) -> None:
+        """Do not call it; nothing when it was called or cancelled."""
+
+
+class Timers(Protocol):
+    """Calls things later, on the event loop."""
+
+    def call_later(self, delay_s: float, callback: Callable[[], None]) -> Timer:
+        """Call it once, after the delay."""
 
 
 class LoopTimers:

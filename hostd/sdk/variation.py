@@ -1,7 +1,7 @@
 """Functions made of functions: other options, or the parameters of a class.
 
 A variant is not registered anywhere. The reference by which its calls name it says what is
-different (``hostd/scheduler/variants.py``), so it exists on the host from its first call on.
+different (``hostd/functions/variants.py``), so it exists on the host from its first call on.
 """
 
 from __future__ import annotations

@@ -20,7 +20,7 @@ from blake3 import blake3
 from playwright.sync_api import expect
 
 import hostd
-from hostd.scheduler.adoption import CLAIM_S
+from hostd.functions.adoption import CLAIM_S
 from hostd.sdk.client import Client
 from tests.browser import Tab, act, chromium, open_browser
 from tests.bundle import bundle_of

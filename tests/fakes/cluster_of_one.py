@@ -7,11 +7,11 @@ from types import SimpleNamespace
 from typing import Any
 
 from hostd.config import LimitsConfig
+from hostd.functions import Scheduler
+from hostd.functions.cluster_launcher import ClusterLauncher
 from hostd.ids import AppId, CallId, ContainerId, FunctionId, HostId, ImageId, new_id
 from hostd.model import FunctionDefinition, FunctionSpec, LogLine, Retries
-from hostd.scheduler import Scheduler
 from hostd.scheduler.capacity import Resources
-from hostd.scheduler.cluster_launcher import ClusterLauncher
 from tests.fakes.fake_launcher import FakeContainer, FakeLauncher, RecordingSink
 from tests.fakes.virtual_clock import VirtualClock, VirtualTimers
 

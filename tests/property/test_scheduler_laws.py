@@ -37,12 +37,12 @@ from hostd.errors import (
     OutOfMemoryError,
     ResourceExhaustedError,
 )
+from hostd.functions.calls import Call
 from hostd.ids import AppId, CallId, ContainerId, FunctionId
 from hostd.model import FunctionSpec, HeldInput, OutputStatus, Retries
 from hostd.runtime.adoption import KeptContainer
 from hostd.runtime.rootfs import User
 from hostd.runtime.survivors import Survivor, streaming_methods
-from hostd.scheduler.calls import Call
 from tests.fakes.cluster_of_one import ClusterOfOne
 from tests.fakes.fake_launcher import FakeContainer, RecordingSink
 

@@ -1,0 +1,67 @@
+"""What the cluster's state tells the file system service: content that is needed, and traces."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from hostd.clock import Clock
+from hostd.fs.garbage import Needed
+from hostd.functions.service import Scheduler
+from hostd.ids import ImageId
+from hostd.store import RecordTrace, Store
+
+UPLOADS_KEPT_US: Final = 7 * 24 * 3600 * 1_000_000
+"""A client that comes back within a week need not send its files again."""
+
+
+class StoredTraces:
+    """Traces in the replicated state (``fs.tracing.TraceBook``)."""
+
+    def __init__(self, store: Store, clock: Clock) -> None:
+        self._store = store
+        self._clock = clock
+
+    async def find(self, image: ImageId, function: str) -> tuple[Sequence[int], bool]:
+        """The function's own trace, else the newest one of the image."""
+        rows = await self._store.traces.of(image)
+        own = next((row for row in rows if row.function == function), None)
+        best = own or next(iter(rows), None)
+        return (() if best is None else best.reads), own is not None
+
+    async def record(self, image: ImageId, function: str, reads: Sequence[int]) -> None:
+        """Keep a trace."""
+        command = RecordTrace(
+            image_id=image, function=function, reads=tuple(reads), at_us=self._clock.wall_us()
+        )
+        # Only speed depends on it: a host that stops with all others must not wait for them.
+        await self._store.propose(command, timeout_s=2)
+
+
+class StateRoots:
+    """Whatever the replicated state names is needed (``fs.garbage.GarbageRoots``)."""
+
+    def __init__(self, store: Store, clock: Clock) -> None:
+        self._store = store
+        self._clock = clock
+
+    async def needed(self) -> Needed:
+        """Images and blobs in any table."""
+        since_us = self._clock.wall_us() - UPLOADS_KEPT_US
+        found = await self._store.mentions.all(uploads_since_us=since_us)
+        return Needed(found.images, found.blobs, found.cached_images)
+
+
+class AppRoots:
+    """Apps that run now: those of a client are in no table."""
+
+    def __init__(self, scheduler: Scheduler) -> None:
+        self._scheduler = scheduler
+
+    async def needed(self) -> Needed:
+        """Layers and code of their functions."""
+        functions = self._scheduler.definitions()
+        return Needed(
+            images=frozenset(image for each in functions for image in each.layers),
+            blobs=frozenset(each.serialized for each in functions if each.serialized is not None),
+        )

@@ -1,0 +1,201 @@
+"""Containers that began under an earlier scheduler, and what they run.
+
+A daemon that was restarted, or a host that took the lead, finds functions' containers running. Each
+joins the pool of its function as soon as there is one: when a deployed app is back, or a client has
+made its app again. An input in it is *unclaimed*: it keeps its container busy, as one that was
+cancelled does, and nobody waits for it. When its caller asks for it again, under the same
+``Input.id``, it is bound to the execution that runs instead of beginning a second one. An answer
+that comes before the question is kept. The same holds for the inputs of a client that lost the
+host through which it spoke with this one (``release``).
+
+What nobody claims within ``CLAIM_S`` is cancelled; streams and web requests, which have no id here,
+at once. Everything here runs between two awaits.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from hostd.clock import Clock
+from hostd.functions.calls import Call, Input, InputPhase
+from hostd.functions.container import Container
+from hostd.functions.dispatch import Pool
+from hostd.functions.fleet import Fleet
+from hostd.functions.ports import ContainerLauncher
+from hostd.ids import CallId
+from hostd.log import get_logger
+from hostd.model import FunctionDefinition, HeldInput, OutputStatus
+from hostd.runtime.events import is_lost
+from hostd.scheduler.timers import Timer, Timers
+
+if TYPE_CHECKING:
+    from hostd.functions.ports import CallSink
+
+log = get_logger(__name__)
+
+CLAIM_S = 120.0
+"""For callers to ask again: clients try to reach a host for a minute (``sdk/steady.py``)."""
+
+
+@dataclass(frozen=True, slots=True)
+class Unclaimed:
+    """An execution that nobody has asked for yet."""
+
+    container: Container
+    token: int
+    status: OutputStatus | None = None
+    """How it was answered meanwhile."""
+    fields: Sequence[bytes] = ()
+
+
+class _Nobody:
+    """The sink of calls whose callers have not come back; it is never called."""
+
+    def outputs(self, *_: object) -> None:
+        raise AssertionError("an unclaimed input was answered")
+
+    done = outputs
+
+
+class Adoption:
+    """Unclaimed executions, by the id of their input."""
+
+    def __init__(
+        self,
+        *,
+        launcher: ContainerLauncher,
+        fleet: Fleet,
+        clock: Clock,
+        timers: Timers,
+        cancel: Callable[[Container, int], None],
+        find: Callable[[str], Input | None],
+        claimed: Callable[[Container], None],
+    ) -> None:
+        """Args:
+        launcher: has the containers.
+        fleet: takes them.
+        clock: for what they run.
+        timers: for what nobody claims.
+        cancel: interrupts an execution.
+        find: an unanswered input of an open call, by its id.
+        claimed: called when a container runs an input that somebody waits for again.
+        """
+        self._launcher = launcher
+        self._fleet = fleet
+        self._clock = clock
+        self._timers = timers
+        self._cancel = cancel
+        self._find = find
+        self._claimed = claimed
+        self.unclaimed: dict[str, Unclaimed] = {}
+        self._deadlines: dict[str, Timer] = {}
+
+    def settle(self, pool: Pool) -> None:
+        """Take the containers of this function that are there already."""
+        for survivor in self._launcher.survivors_of(pool.function.id):
+            if not is_same(survivor.function, pool.function):
+                continue  # Of another version: it ends when nobody has claimed it.
+            container = self._fleet.adopt(pool, survivor.id)
+            for held in survivor.inputs:
+                self._occupy(container, held)
+            if pool.limits.single_use and not survivor.inputs:
+                self._fleet.stop(container, "single use: it may have run its input")
+            log.info("container goes on", container=container.id, inputs=len(survivor.inputs))
+
+    def end(self, pool: Pool) -> None:
+        """End those of a function that has stopped: they would keep their places from others."""
+        for survivor in tuple(self._launcher.survivors_of(pool.function.id)):
+            self._fleet.kill(self._fleet.adopt(pool, survivor.id), "its app has stopped")
+
+    def _occupy(self, container: Container, held: HeldInput) -> None:
+        pool = container.pool
+        call_id, _, number = held.input_id.rpartition(":")
+        sink: CallSink = _Nobody()
+        call = Call(
+            CallId(call_id), "unary", pool, sink, at_us=self._clock.wall_us(), now_us=held.sent_us
+        )
+        entry = Input(call, int(number or 0), b"", held.sent_us)
+        pool.send(container, entry, held.token, held.sent_us)
+        pool.abandon(entry)
+        asked = self._find(held.input_id) if held.input_id else None
+        if asked is not None and asked.phase is InputPhase.QUEUED:
+            # Its caller was faster than whoever brought the app back.
+            asked.call.pool.line.remove(asked)
+            pool.claim(container, asked, held.token)
+            self._claimed(container)
+            return
+        if not held.input_id or asked is not None:
+            # Nobody waits for it (once more: nobody sees to its end otherwise), or it began anew.
+            self._cancel(container, held.token)
+            return
+        self._keep(held.input_id, container, held.token)
+
+    def release(self, entry: Input) -> None:
+        """Let a running input go on unclaimed: its caller was cut off, and will ask again."""
+        container, token = entry.container, entry.token
+        assert container is not None, entry.id
+        container.pool.abandon(entry)
+        self._keep(entry.id, container, token)
+
+    def _keep(self, input_id: str, container: Container, token: int) -> None:
+        self.unclaimed[input_id] = Unclaimed(container, token)
+        if (earlier := self._deadlines.get(input_id)) is not None:
+            earlier.cancel()
+        self._deadlines[input_id] = self._timers.call_later(
+            CLAIM_S, lambda: self._give_up(input_id)
+        )
+
+    def _give_up(self, input_id: str) -> None:
+        del self._deadlines[input_id]
+        found = self.unclaimed.pop(input_id, None)
+        if found is not None and found.status is None:
+            log.info("nobody asks for an input any more", input=input_id)
+            self._cancel(found.container, found.token)
+
+    def claim(self, entry: Input) -> Unclaimed | None:
+        """The execution of this input, which is its caller's from now on."""
+        found = self.unclaimed.pop(entry.id, None)
+        if found is not None and found.status is None:
+            found.container.pool.claim(found.container, entry, found.token)
+        return found
+
+    def answered(self, entry: Input, found: Unclaimed) -> None:
+        """Keep the answer of an input, if it is one that may still be asked for."""
+        if self.awaits(entry, found.token):
+            self.unclaimed[entry.id] = found
+            if found.status is not None and is_lost(found.status, found.fields):
+                del self.unclaimed[entry.id]
+
+    def awaits(self, entry: Input, token: int) -> bool:
+        """Whether this execution may still be asked for."""
+        known = self.unclaimed.get(entry.id)
+        return known is not None and known.token == token
+
+    def gone(self, container: Container) -> None:
+        """It has ended, and what ran in it."""
+        for input_id, found in list(self.unclaimed.items()):
+            if found.container is container and found.status is None:
+                del self.unclaimed[input_id]
+
+    def check(self) -> None:
+        """Assert what must hold at any time."""
+        for input_id, found in self.unclaimed.items():
+            if found.status is None:
+                entry = found.container.in_flight[found.token]
+                assert entry.id == input_id, (entry.id, input_id)
+                assert entry.token == 0, f"{input_id} is claimed and unclaimed"
+
+
+def is_same(one: FunctionDefinition, other: FunctionDefinition) -> bool:
+    """Whether a container of one is as good as one of the other.
+
+    Files are in the layers; the names under which clients uploaded them do not count.
+    """
+    specs = [replace(each.spec, source=[], serialized=None) for each in (one, other)]
+    return (
+        specs[0] == specs[1] and one.layers == other.layers and one.serialized == other.serialized
+    )

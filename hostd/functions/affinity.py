@@ -1,0 +1,35 @@
+"""Sticky sessions: requests that name the same session go to the same container. Pure.
+
+As far as that costs nobody a wait: when the session's container is full, the request goes to
+another one and the session stays where it was. It moves when its container ends.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from hostd.functions.container import Container
+    from hostd.ids import ContainerId
+
+SESSIONS_MAX = 10_000
+"""Of one function; the one that was silent longest is forgotten."""
+
+
+class Affinity:
+    """The sessions of one pool."""
+
+    def __init__(self) -> None:
+        self._homes: OrderedDict[str, ContainerId] = OrderedDict()
+
+    def choose(self, session: str, free: Container) -> Container:
+        """Who takes a request of the session; ``free`` would without one."""
+        pool = free.pool
+        home = pool.containers.get(self._homes.pop(session, free.id))
+        if home is None or not home.is_ready:
+            home = free
+        self._homes[session] = home.id
+        if len(self._homes) > SESSIONS_MAX:
+            self._homes.popitem(last=False)
+        return home if len(home.in_flight) < pool.manner.inputs_max else free

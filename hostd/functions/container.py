@@ -1,0 +1,120 @@
+"""What the scheduler knows of one container."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING
+
+from hostd.errors import Error
+from hostd.functions.allocation import Allocation, Phase
+from hostd.functions.calls import Input
+from hostd.ids import ContainerId
+
+if TYPE_CHECKING:
+    from hostd.functions.dispatch import Pool
+    from hostd.functions.ports import ContainerHandle
+    from hostd.scheduler.timers import Timer
+
+
+class Container:
+    """One container. Changed only between two awaits."""
+
+    __slots__ = (
+        "allocation",
+        "begun_us",
+        "begun_wall_us",
+        "cancel_timer",
+        "cancelled_us",
+        "children",
+        "deadline_timer",
+        "handle",
+        "head_us",
+        "host_id",
+        "id",
+        "idle_us",
+        "in_flight",
+        "inputs_done",
+        "inputs_sent",
+        "is_closed",
+        "is_waiting",
+        "launch_phases_us",
+        "pool",
+        "ready_us",
+        "start_failure",
+        "start_timer",
+    )
+
+    def __init__(self, container_id: ContainerId, pool: Pool, *, now_us: int, wall_us: int) -> None:
+        self.id = container_id
+        self.pool = pool
+        self.allocation = Allocation(id=container_id, begun_us=now_us)
+        self.begun_wall_us = wall_us
+        self.handle: ContainerHandle | None = None
+        self.host_id = ""
+        """Where it runs, when there are several hosts."""
+        self.in_flight: dict[int, Input] = {}
+        """By token, in the order they were sent. The first runs, even if nobody waits for it; the
+        others run beside it or wait behind it, as the function has it."""
+        self.head_us = 0
+        """When the first one's turn began."""
+        self.begun_us: dict[int, int] = {}
+        """When each was begun, of a function whose inputs run side by side."""
+        self.idle_us = 0
+        self.ready_us = 0
+        self.launch_phases_us: dict[str, int] = {}
+        self.inputs_sent = 0
+        self.inputs_done = 0
+        self.is_closed = False
+        """Takes no more inputs: it ends, or shall."""
+        self.children: dict[int, int] = {}
+        """Open calls that its inputs made, by the token of the input."""
+        self.is_waiting = False
+        """It only waits for such calls; see ``nesting``."""
+        self.start_failure: Error | None = None
+        """Why the scheduler itself ended the start."""
+        self.start_timer: Timer | None = None
+        self.deadline_timer: Timer | None = None
+        self.cancel_timer: Timer | None = None
+        self.cancelled_us = 0
+        """When an input in it was cancelled last."""
+
+    @property
+    def head(self) -> Input | None:
+        """The input that runs now, or the one that has run longest."""
+        for entry in self.in_flight.values():
+            return entry
+        return None
+
+    @property
+    def speaker(self) -> Input | None:
+        """Whose output its lines are; None when several run, or nothing does."""
+        return self.head if len(self.in_flight) == 1 or not self.pool.is_shared else None
+
+    @property
+    def is_all_waiting(self) -> bool:
+        """Whether each of its inputs waits for a call that it made."""
+        return bool(self.in_flight) and self.children.keys() >= self.in_flight.keys()
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether inputs may be sent to it."""
+        return self.allocation.phase is Phase.READY and not self.is_closed
+
+    @property
+    def state(self) -> str:
+        """As ``ContainerInfo.state`` names it."""
+        if self.allocation.phase is Phase.READY:
+            return "busy" if self.in_flight else "idle"
+        if self.allocation.phase is Phase.DRAINING:
+            return Phase.STOPPING.value
+        return self.allocation.phase.value
+
+    def wanted(self) -> Iterator[tuple[int, Input]]:
+        """Inputs in it that somebody still waits for."""
+        return ((token, entry) for token, entry in self.in_flight.items() if entry.token == token)
+
+    def timers(self) -> Iterator[Timer]:
+        """Those that are set."""
+        for timer in (self.start_timer, self.deadline_timer, self.cancel_timer):
+            if timer is not None:
+                yield timer

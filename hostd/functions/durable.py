@@ -1,0 +1,453 @@
+"""Durable calls: spawned by clients, schedules or webhooks, and run to their end whatever happens.
+
+``DurableCalls.spawn`` returns when the store has the call. From then on the scheduler runs it like
+any other, with this module as its caller, which writes the results to the store. A daemon that
+starts takes up what is open there: inputs without a result run (again), those with one do not.
+
+Not every open call is in memory: of one function ``ACTIVE_MAX`` are given to the scheduler, of one
+call ``OUTSTANDING_MAX`` inputs. The others wait in the store, and one task, the feeder, brings them
+as room appears. Everything runs on the event loop.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any, Literal
+
+from hostd.clock import Clock
+from hostd.errors import (
+    BlobError,
+    CancelledError,
+    DaemonStoppedError,
+    Error,
+    InvalidError,
+    NotFoundError,
+    ResourceExhaustedError,
+    to_problem,
+)
+from hostd.functions.adoption import CLAIM_S
+from hostd.functions.journal import Blobs, Journal
+from hostd.ids import CallId, FunctionId, new_id
+from hostd.log import get_logger
+from hostd.store import Store
+from hostd.store.callbacks import Callback
+from hostd.store.calls import CallRow, Ending, ExpireCalls, NewCall, NewInputs, Payload, Result
+
+if TYPE_CHECKING:
+    from hostd.functions.service import Scheduler
+    from hostd.model import OutputStatus
+
+log = get_logger(__name__)
+
+ACTIVE_MAX = 1_000
+"""Calls of one function that are in memory; the others wait in the store."""
+OUTSTANDING_MAX = 1_000
+"""Inputs of one call that the scheduler has (its own bound)."""
+DAY_US = 86_400 * 1_000_000
+CALLS_KEPT_DAYS = 30
+"""After it, even that the call existed is forgotten; not before its results."""
+EXPIRE_EVERY_S = 3_600.0
+RETRY_DELAY_S = 1.0
+"""For what could not begin: no memory for its arguments, or its function is not there yet."""
+
+
+@dataclass(slots=True)
+class _Lane:
+    """The calls of one function."""
+
+    active: int = 0
+    after: int = 0
+    """Open calls up to this number are in memory or were."""
+    has_more: bool = False
+    """The store may have open calls beyond it."""
+
+
+@dataclass(slots=True, eq=False)
+class _Running:
+    """A call that the scheduler has, or soon will; its ``ports.CallSink``."""
+
+    owner: DurableCalls
+    id: CallId
+    function_id: FunctionId
+    kind: Literal["unary", "map"]
+    is_open: bool = False
+    """The scheduler knows it."""
+    positions: list[int] = field(default_factory=list)
+    """Of the inputs, by the number that the scheduler gave them."""
+    answered: int = 0
+    next: int = 0
+    """Inputs from this position on were not read from the store."""
+    has_more: bool = False
+
+    def outputs(
+        self, _call_id: CallId, index: int, status: OutputStatus, fields: Sequence[bytes]
+    ) -> None:
+        """Keep the result of an input."""
+        self.answered += 1
+        data = fields[0] if len(fields) == 1 else b"".join(fields)
+        result = Result(
+            self.id, self.positions[index], status, tuple(map(len, fields)), Payload(data)
+        )
+        self.owner.keep(self, result)
+
+    def done(
+        self,
+        _call_id: CallId,
+        problem: dict[str, object] | None,
+        _phases_us: dict[str, int],
+        _start: str | None,
+    ) -> None:
+        """Note the end, unless the daemon stops: then the next one goes on."""
+        self.owner.ended(self, problem)
+
+
+class DurableCalls:
+    """Spawned calls of the cluster; runs on the host that has the scheduler."""
+
+    def __init__(
+        self,
+        *,
+        scheduler: Scheduler,
+        store: Store,
+        blobs: Blobs,
+        clock: Clock,
+        results_days: int = 7,
+    ) -> None:
+        self._results_days = results_days
+        self._scheduler = scheduler
+        self._store = store
+        self._clock = clock
+        self._journal = Journal(store, blobs, clock)
+        self._lanes: dict[FunctionId, _Lane] = {}
+        self._running: dict[CallId, _Running] = {}
+        self._hungry: set[_Running] = set()
+        self._wake = asyncio.Event()
+        self._waiters: dict[CallId, set[asyncio.Event]] = {}
+        self._clients_back_us = 0
+        """On the monotonic clock: until then apps of clients may be absent and come back."""
+
+    async def run(self) -> None:
+        """Take up what is open in the store, then go on until cancelled."""
+        self._clients_back_us = self._clock.monotonic_us() + round(CLAIM_S * 1e6)
+        for function_id, _ in await self._store.calls.functions_waiting():
+            self._lane(function_id).has_more = True
+        self._wake.set()
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                tasks.create_task(self._journal.run())
+                tasks.create_task(self._feed())
+                tasks.create_task(self._expire())
+        finally:
+            # Whoever leads next finds them in the store.
+            self._lanes.clear()
+            self._running.clear()
+            self._hungry.clear()
+
+    # --- what others call ----------------------------------------------------------------------
+
+    async def spawn(
+        self,
+        function_id: FunctionId,
+        payloads: Sequence[bytes],
+        *,
+        call_id: CallId | None = None,
+        key: str | None = None,
+        parent: str | None = None,
+        is_map: bool = False,
+        last: bool = True,
+        callback_url: str | None = None,
+    ) -> CallId:
+        """Begin a call that runs to its end; returns when the store has it.
+
+        Args:
+            function_id: of a running app.
+            payloads: pickled ``(args, kwargs)``, one per input.
+            call_id: chosen by the client, so that it may repeat a request that got no answer.
+            key: a second call of the function with the same one is the first one.
+            parent: the call whose code does this.
+            is_map: it may have any number of inputs, which ``add_inputs`` brings.
+            last: there will be no others.
+            callback_url: is told of its end, in place of the function's own.
+
+        Returns:
+            The id of the call; another one's when the key was used before.
+
+        Raises:
+            NotFoundError: no running app has this function.
+            InvalidError: it streams values.
+        """
+        function = self._scheduler.definition(function_id)
+        if function.spec.is_generator:
+            raise InvalidError(
+                f"function {function.spec.name} streams values: it cannot be spawned",
+                hint="iterate over remote_gen(...), or let it return a list",
+            )
+        call_id = call_id or CallId(new_id("fc"))
+        if call_id in self._running:
+            return call_id  # The client repeats a request whose answer it did not get.
+        lane = self._lane(function_id)
+        is_direct = (
+            last and not lane.has_more and lane.active < ACTIVE_MAX
+            and len(payloads) <= OUTSTANDING_MAX
+        )  # fmt: skip
+        kind: Literal["unary", "map"] = "map" if is_map else "unary"
+        running = _Running(self, call_id, function_id, kind)
+        if is_direct:
+            self._running[call_id] = running
+            lane.active += 1
+        batch = self._journal.batch(sum(map(len, payloads)))
+        url = callback_url or function.spec.callback_url
+        batch.calls.append(
+            NewCall(
+                call_id, function.app_id, function_id, function.spec.name,
+                kind, key, parent, Callback(url, tuple(function.spec.secrets)) if url else None,
+            )
+        )  # fmt: skip
+        batch.inputs.append(NewInputs(call_id, 0, tuple(map(Payload, payloads)), last))
+
+        def begin() -> None:
+            if call_id in batch.written.result():
+                if is_direct:
+                    self._forget(running)
+            elif is_direct:
+                self._begin(running, list(enumerate(payloads)), last=True)
+            else:
+                lane.has_more = True
+                self._wake.set()
+
+        # Not after the wait below: whoever spawns may go while the call is written.
+        batch.afterwards.append(begin)
+        return (await asyncio.shield(batch.written)).get(call_id, call_id)
+
+    async def add_inputs(
+        self, call_id: CallId, first: int, payloads: Sequence[bytes], *, last: bool
+    ) -> None:
+        """Give a call more inputs, from a position on; returns when the store has them."""
+        batch = self._journal.batch(sum(map(len, payloads)))
+        batch.inputs.append(NewInputs(call_id, first, tuple(map(Payload, payloads)), last))
+
+        def go_on() -> None:
+            running = self._running.get(call_id)
+            if running is not None:
+                self._want_more(running)
+
+        batch.afterwards.append(go_on)
+        await asyncio.shield(batch.written)
+
+    async def cancel(self, call_id: CallId, reason: str) -> None:
+        """End a call; nothing when it has ended.
+
+        Raises:
+            NotFoundError: it is no durable call.
+        """
+        row = await self._store.calls.find(call_id)
+        if row.ended_at_us:
+            return
+        running = self._running.get(call_id)
+        if running is not None and running.is_open:
+            self._scheduler.cancel_call(call_id, reason)
+        else:
+            error = CancelledError(f"call {call_id} was cancelled: {reason}")
+            self._journal.batch().endings.append(Ending(call_id, to_problem(error)))
+        # The ending is in this batch, or was in one before it.
+        batch = self._journal.batch()
+        batch.afterwards.append(lambda: self._tell([call_id]))
+        await asyncio.shield(batch.written)
+
+    async def hurry(self, call_ids: Iterable[CallId]) -> None:
+        """Hand calls that still wait in the store to the scheduler now: a container needs them."""
+        for row in await self._store.calls.find_all(list(call_ids)):
+            if row.ended_at_us or row.id in self._running:
+                continue
+            running = _Running(self, row.id, row.function_id, row.kind)
+            self._running[row.id] = running
+            self._lane(row.function_id).active += 1
+            await self._feed_call(running)
+
+    @asynccontextmanager
+    async def watch(
+        self, call_ids: Iterable[CallId]
+    ) -> AsyncIterator[Callable[[float], Awaitable[None]]]:
+        """Notice results and ends of these calls from now on.
+
+        Yields:
+            Waits for the first of them, at most so many seconds.
+        """
+        event = asyncio.Event()
+        ids = list(call_ids)
+        for call_id in ids:
+            self._waiters.setdefault(call_id, set()).add(event)
+
+        async def changed(timeout_s: float) -> None:
+            with suppress(TimeoutError):  # The caller looks for itself.
+                async with asyncio.timeout(timeout_s):
+                    await event.wait()
+
+        try:
+            yield changed
+        finally:
+            for call_id in ids:
+                waiters = self._waiters.get(call_id)
+                if waiters is not None:
+                    waiters.discard(event)
+                    if not waiters:
+                        del self._waiters[call_id]
+
+    async def payload(self, payload: Payload) -> bytes:
+        """The bytes of an argument or a result."""
+        return await self._journal.loaded(payload)
+
+    # --- what the scheduler tells --------------------------------------------------------------
+
+    def keep(self, running: _Running, result: Result) -> None:
+        """Write down a result; whoever waits for it learns of it afterwards."""
+        batch = self._journal.batch(len(result.fields.data))
+        batch.results.append(result)
+        batch.afterwards.append(lambda: self._tell([result.call]))
+        if running.has_more and len(running.positions) - running.answered < OUTSTANDING_MAX // 2:
+            self._want_more(running)
+
+    def ended(self, running: _Running, problem: dict[str, Any] | None) -> None:
+        """The scheduler has finished with a call."""
+        running.is_open = False
+        if problem is not None and problem.get("code") == DaemonStoppedError.code:
+            return  # It stays open in the store, and goes on when the daemon is back.
+        batch = self._journal.batch()
+        if problem is not None:
+            batch.endings.append(Ending(running.id, problem))
+        # Not before: until the store knows the end, the feeder would begin it again.
+        batch.afterwards.append(lambda: self._forget(running))
+
+    def _forget(self, running: _Running) -> None:
+        if self._running.pop(running.id, None) is None:
+            return
+        self._hungry.discard(running)
+        lane = self._lane(running.function_id)
+        lane.active -= 1
+        if lane.has_more and lane.active <= ACTIVE_MAX // 2:
+            self._wake.set()
+        elif lane.active == 0 and not lane.has_more:
+            del self._lanes[running.function_id]
+        self._tell([running.id])
+
+    def _tell(self, call_ids: Iterable[CallId]) -> None:
+        for call_id in call_ids:
+            for event in self._waiters.get(call_id, ()):
+                event.set()
+
+    # --- giving calls to the scheduler ---------------------------------------------------------
+
+    def _lane(self, function_id: FunctionId) -> _Lane:
+        return self._lanes.setdefault(function_id, _Lane())
+
+    def _want_more(self, running: _Running) -> None:
+        if self._running.get(running.id) is not running:
+            return  # It ended meanwhile.
+        running.has_more = True
+        self._hungry.add(running)
+        self._wake.set()
+
+    def _begin(self, running: _Running, inputs: Sequence[tuple[int, bytes]], *, last: bool) -> None:
+        """Hand inputs to the scheduler, the first time with their call."""
+        try:
+            if not running.is_open:
+                self._scheduler.open_call(running.id, running.function_id, running.kind, running)
+                running.is_open = True
+            running.positions += [position for position, _ in inputs]
+            running.next = inputs[-1][0] + 1 if inputs else running.next
+            self._scheduler.add_inputs(
+                running.id,
+                [data for _, data in inputs],
+                last=last,
+                numbers=[position for position, _ in inputs],
+            )
+        except DaemonStoppedError:
+            pass  # The next daemon goes on.
+        except (ResourceExhaustedError, NotFoundError) as error:
+            # No memory for its arguments now, or its app is just being replaced.
+            del running.positions[len(running.positions) - len(inputs) :]
+            running.next = min([running.next, *(position for position, _ in inputs)])
+            log.info("a durable call waits", call=running.id, error=str(error))
+            asyncio.get_running_loop().call_later(RETRY_DELAY_S, self._want_more, running)
+        except Error as error:
+            self.ended(running, to_problem(error))
+
+    async def _feed(self) -> None:
+        """Bring what waits in the store, whenever there is room for it."""
+        while True:
+            await self._wake.wait()
+            self._wake.clear()
+            for function_id, lane in list(self._lanes.items()):
+                if lane.has_more and lane.active <= ACTIVE_MAX // 2:
+                    await self._feed_lane(function_id, lane)
+            while self._hungry:
+                await self._feed_call(self._hungry.pop())
+
+    async def _feed_lane(self, function_id: FunctionId, lane: _Lane) -> None:
+        room = ACTIVE_MAX - lane.active
+        lane.has_more = False  # Before the read: whoever adds one meanwhile sets it again.
+        rows = await self._store.calls.open(function_id, after=lane.after, limit=room)
+        lane.has_more = lane.has_more or len(rows) == room
+        for row in rows:
+            lane.after = row.number
+            if row.id in self._running:
+                continue
+            running = _Running(self, row.id, function_id, row.kind)
+            self._running[row.id] = running
+            lane.active += 1
+            await self._feed_call(running)
+
+    async def _feed_call(self, running: _Running) -> None:
+        """Read the next inputs of a call and hand them over."""
+        running.has_more = False  # As above.
+        row = await self._store.calls.find(running.id)
+        if row.ended_at_us:
+            self._forget(running)
+            return
+        if not await self._has_function(row):
+            return
+        room = OUTSTANDING_MAX - (len(running.positions) - running.answered)
+        found = await self._store.calls.unanswered(running.id, first=running.next, limit=room)
+        try:
+            inputs = [(position, await self.payload(payload)) for position, payload in found]
+        except BlobError as error:
+            self.ended(running, to_problem(error))
+            return
+        is_all = len(found) < room
+        running.has_more = running.has_more or not is_all
+        if inputs or (is_all and row.is_last):
+            self._begin(running, inputs, last=is_all and row.is_last)
+
+    async def _has_function(self, row: CallRow) -> bool:
+        """Whether a call can run now; one whose app has gone for good ends."""
+        running = self._running[row.id]
+        try:
+            self._scheduler.definition(row.function_id)
+        except NotFoundError:
+            # Apps of clients are in no table: these make them again when they are back.
+            app = await self._store.apps.get(row.app_id)
+            is_early = self._clock.monotonic_us() < self._clients_back_us
+            if is_early if app is None else app.state != "stopped":
+                asyncio.get_running_loop().call_later(RETRY_DELAY_S, self._want_more, running)
+            else:
+                error = CancelledError(f"the app of function {row.function} has stopped")
+                self.ended(running, to_problem(error))
+            return False
+        return True
+
+    async def _expire(self) -> None:
+        while True:
+            now_us = self._clock.wall_us()
+            command = ExpireCalls(
+                at_us=now_us,
+                results_before_us=now_us - self._results_days * DAY_US,
+                calls_before_us=now_us - max(CALLS_KEPT_DAYS, self._results_days) * DAY_US,
+            )
+            try:
+                await self._store.propose(command)
+            except Error as error:
+                log.warning("old results were not deleted", error=str(error))
+            await asyncio.sleep(EXPIRE_EVERY_S)

@@ -1,0 +1,593 @@
+"""Inputs meet containers: what happens when one arrives, is answered, takes too long, or is lost.
+
+The engine is what the launcher reports to (``ContainerEvents``). Everything runs on the
+daemon's event loop, between two awaits, and nothing here awaits: an input's way from the socket of
+a client into its container and back is one synchronous chain in each direction.
+
+Order in every handler: change the state, give the container its next input, then call sinks. A sink
+may call back into the scheduler and finds a consistent state.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections import OrderedDict
+from collections.abc import Mapping, Sequence
+from functools import partial
+from itertools import zip_longest
+from typing import Literal
+
+from hostd.clock import Clock, scaled
+from hostd.config import LimitsConfig
+from hostd.errors import (
+    ConnectionError,
+    ContainerExitedError,
+    Error,
+    FunctionTimeoutError,
+    ResourceExhaustedError,
+)
+from hostd.functions.adoption import Adoption, Unclaimed
+from hostd.functions.allocation import LAUNCHING, Advanced, BecameReady, Phase
+from hostd.functions.answers import Answers
+from hostd.functions.apps import Apps
+from hostd.functions.calls import Call, Cause, Input, InputPhase
+from hostd.functions.container import Container
+from hostd.functions.dispatch import Pool
+from hostd.functions.explain import span
+from hostd.functions.fleet import Fleet
+from hostd.functions.nesting import Nesting
+from hostd.functions.ports import ContainerHandle, ContainerLauncher, LogWriter, Places
+from hostd.functions.views import container_info
+from hostd.functions.waterfall import Start, waterfall
+from hostd.ids import ContainerId
+from hostd.log import get_logger
+from hostd.model import ContainerInfo, InputTimings, LogLine, OutputStatus, RunnerInput
+from hostd.runtime.events import is_lost
+from hostd.scheduler.timers import Timers
+from hostd.store import History
+
+log = get_logger(__name__)
+
+CANCEL_GRACE_S = scaled(5.0)
+"""What cancelled code may take to end before its container is killed."""
+STUCK_CHECK_S = 0.05
+"""How often inputs that were sent ahead are looked at."""
+CONTAINERS_ENDED_MAX = 1_000
+"""Kept in memory for those who ask at once; the history has more."""
+
+_ADVANCES = {phase.value: phase for phase in LAUNCHING}
+_STREAMS: dict[str, Literal["stdout", "stderr", "system"]] = {
+    "stdout": "stdout",
+    "stderr": "stderr",
+}
+
+
+class Engine:
+    """Runs inputs in containers."""
+
+    def __init__(
+        self,
+        *,
+        launcher: ContainerLauncher,
+        clock: Clock,
+        timers: Timers,
+        limits: LimitsConfig,
+        starts_max: int,
+        history: History | None,
+        logs: LogWriter | None,
+        places: Places,
+    ) -> None:
+        self.clock = self._clock = clock
+        self._timers = timers
+        self._history = history
+        self._logs = logs
+        # Containers of an earlier scheduler have inputs under its tokens.
+        self._tokens = itertools.count(clock.wall_us())
+        self.apps = Apps(logs)
+        self.answers = Answers(
+            clock=clock,
+            timers=timers,
+            history=history,
+            logs=logs,
+            pump=self.pump,
+            ended=lambda call: self.nesting.ended(call),
+        )
+        self.fleet = Fleet(
+            launcher=launcher,
+            events=self,
+            clock=clock,
+            timers=timers,
+            limits=limits,
+            starts_max=starts_max,
+            announce=self.apps.announce,
+            logs=logs,
+            places=places,
+        )
+        self.nesting = Nesting(self.fleet, take_back_waiting=self.take_back_waiting, pump=self.pump)
+        self.adoption = Adoption(
+            launcher=launcher,
+            fleet=self.fleet,
+            clock=clock,
+            timers=timers,
+            cancel=self._cancel,
+            find=self.answers.find_input,
+            claimed=self._watch_claimed,
+        )
+        self.ended: OrderedDict[ContainerId, ContainerInfo] = OrderedDict()
+
+    # --- inputs go to containers ---------------------------------------------------------------
+
+    def add(self, call: Call, payloads: Sequence[bytes], numbers: Sequence[int] = ()) -> None:
+        """Take inputs of an open call and run what can be run."""
+        now_us = self._clock.monotonic_us()
+        pool = call.pool
+        entries = [
+            call.add(payload, now_us, number) for payload, number in zip_longest(payloads, numbers)
+        ]
+        self.answers.bytes_held += sum(map(len, payloads))
+        if self.adoption.unclaimed:
+            entries = [entry for entry in entries if not self._claim(entry)]
+        for entry in entries:
+            pool.line.append(entry)
+        refusal = self.fleet.refusal(pool)
+        if refusal is not None:
+            self.refuse_waiting(pool, refusal)
+        else:
+            self.pump(pool)
+
+    def _claim(self, entry: Input) -> bool:
+        """Bind an input to the container that runs it since before this scheduler, if one does."""
+        found = self.adoption.claim(entry)
+        if found is None:
+            return False
+        status, fields = found.status, found.fields
+        if status is not None:
+
+            def answer() -> None:
+                entry.timer = None
+                self._answer(entry, status, fields)
+
+            # As after a retry's delay: whoever adds inputs is not called back before that is done.
+            entry.phase = InputPhase.DELAYED
+            entry.retry_at_us = self._clock.monotonic_us()
+            entry.timer = self._timers.call_later(0, answer)
+        else:
+            self._watch_claimed(found.container)
+        return True
+
+    def _watch_claimed(self, container: Container) -> None:
+        if container.deadline_timer is None:
+            self._watch_deadline(container, 0)
+
+    def pump(self, pool: Pool) -> None:
+        """Give waiting inputs to containers that can take them; see to more containers."""
+        while pool.successor is not None:
+            pool = pool.successor
+        now_us = self._clock.monotonic_us()
+        line = pool.line
+        while line.count:
+            container = pool.free_container()
+            if container is None:
+                self.fleet.scale_soon(pool)
+                return
+            if not pool.is_shared or not pool.manner.batch_max:
+                entry = line.take()
+                if entry.call.session:
+                    container = pool.affinity.choose(entry.call.session, container)
+                self._send(container, entry, now_us)
+            elif pool.queued >= pool.manner.batch_max or now_us >= pool.batch_due_us():
+                for left in reversed(range(min(pool.queued, pool.manner.batch_max))):
+                    self._send(container, pool.line.take(), now_us, goes_on=left > 0)
+            else:
+                self._linger(pool, pool.batch_due_us() - now_us)
+                return
+
+    def _linger(self, pool: Pool, wait_us: int) -> None:
+        """Wait for more inputs of a batch."""
+
+        def pump() -> None:
+            pool.batch_timer = None
+            self.pump(pool)
+
+        if pool.batch_timer is None:
+            pool.batch_timer = self._timers.call_later(wait_us / 1e6, pump)
+
+    def _send(
+        self, container: Container, entry: Input, now_us: int, *, goes_on: bool = False
+    ) -> None:
+        pool = container.pool
+        token = next(self._tokens)
+        pool.send(container, entry, token, now_us)
+        if container.is_waiting:
+            self.fleet.set_waiting(container, waits=False)
+        if container.deadline_timer is None:
+            self._watch_deadline(container, pool.timeout_us)
+        if len(container.in_flight) > 1 and pool.stuck_timer is None and pool.may_send_ahead:
+            pool.stuck_timer = self._timers.call_later(STUCK_CHECK_S, partial(self._unstick, pool))
+        call = entry.call
+        call.container_id = call.container_id or container.id
+        handle = _handle(container)
+        try:
+            handle.send_input(
+                RunnerInput(token, entry.payload, call.id, entry.id, call.method, goes_on)
+            )
+        except Error as error:
+            found = pool.take_back(container, token, now_us)
+            if found is not None and type(error) is ResourceExhaustedError:
+                self._replace_hanging(container, found)
+            elif found is not None:
+                self.answers.did_not_succeed(found, Cause.FAILED, error)
+
+    def _replace_hanging(self, container: Container, entry: Input) -> None:
+        """Its runner is full of inputs that were taken back while it hung: another shall run it."""
+        entry.call.pool.line.append_first(entry)
+        end = self.fleet.drain if container.in_flight else self.fleet.stop
+        end(container, "it hung with too many inputs")
+        self.fleet.scale_soon(container.pool)
+
+    def refuse_waiting(self, pool: Pool, error: Error) -> None:
+        """Answer every waiting input of a function with an error."""
+        while pool.queued:
+            self.answers.refuse(pool.line.take(), error)
+
+    # --- containers answer (ContainerEvents) ---------------------------------------------------
+
+    def input_output(
+        self,
+        container_id: ContainerId,
+        token: int,
+        status: OutputStatus,
+        fields: Sequence[bytes],
+        timings: InputTimings,
+    ) -> None:
+        """An input was answered, wholly or (``yield``) in part."""
+        container = self.fleet.containers.get(container_id)
+        if container is None or token not in container.in_flight:
+            return  # Taken back before: one outcome counts.
+        if status == "yield":
+            self._pass_on(container.in_flight[token], token, fields)
+            return
+        if self.adoption.unclaimed:
+            unclaimed = Unclaimed(container, token, status, fields)
+            self.adoption.answered(container.in_flight[token], unclaimed)
+        now_us = self._clock.monotonic_us()
+        pool = container.pool
+        begun_us = container.begun_us.get(token, container.head_us)
+        if container.children:
+            self.nesting.answered(container, token)
+        entry = pool.take_back(container, token, now_us)
+        if container.children:
+            self.nesting.look_at(container)
+        pool.note_run(timings)
+        if pool.failures:
+            pool.failures = pool.retry_start_us = 0
+            pool.last_failure = None
+        container.inputs_done += 1
+        if entry is not None and entry.index == 0:
+            self._note_phases(entry, container, begun_us, now_us, timings)
+        self._next(container, now_us)
+        if entry is not None:
+            self._answer(entry, status, fields)
+
+    def _answer(self, entry: Input, status: OutputStatus, fields: Sequence[bytes]) -> None:
+        if status == "raised":
+            pool = entry.call.pool
+            self.answers.raised(entry, fields)
+            self.pump(pool)
+        elif status != "failed":
+            self.answers.deliver(entry, status, fields, is_failure=False)
+        elif is_lost(status, fields):
+            pool = entry.call.pool
+            error = ConnectionError(
+                f"input {entry.index} of {pool.name} broke off: its host was restarted or cut off",
+                hint="call it again",
+            )
+            self.answers.did_not_succeed(entry, Cause.LOST, error)
+            self.pump(pool)
+        else:
+            self.answers.failed(entry, fields)
+
+    def _pass_on(self, entry: Input, token: int, fields: Sequence[bytes]) -> None:
+        """Hand on one value of a generator, if anybody still waits for it."""
+        if entry.token == token:
+            entry.yielded = True
+            entry.call.sink.outputs(entry.call.id, entry.index, "yield", fields)
+
+    def _next(self, container: Container, now_us: int) -> None:
+        """A container has answered: the next input, or rest, or the end."""
+        pool = container.pool
+        if container.is_closed:
+            if not container.in_flight and container.allocation.phase is Phase.DRAINING:
+                self.fleet.stop(container, "drained")
+        elif pool.limits.single_use:
+            self.fleet.stop(container, "single use: it has run its input")
+            if pool.queued:
+                self.fleet.scale_soon(pool)
+        elif pool.is_shared:
+            self.pump(pool)
+        elif pool.line.count:
+            depth, line = pool.depth, pool.line
+            while line.count and len(container.in_flight) < depth and not container.is_closed:
+                if pool.excess and not container.in_flight and not pool.may_begin:
+                    break
+                self._send(container, line.take(), now_us)
+        if not container.in_flight and not container.is_closed:
+            self.fleet.watch_idle(pool)
+
+    def _note_phases(
+        self,
+        entry: Input,
+        container: Container,
+        begun_us: int,
+        now_us: int,
+        timings: InputTimings,
+    ) -> None:
+        """Keep where the time of a call's first input went."""
+        call = entry.call
+        is_cold = container.ready_us > entry.queued_us and container.inputs_done == 1
+        start = None
+        if is_cold:
+            start = Start(
+                decided_us=container.allocation.begun_us,
+                ready_us=container.ready_us,
+                phases_us=container.launch_phases_us,
+            )
+        call.start = "cold" if is_cold else "warm"
+        call.container_id = container.id
+        call.phases_us = waterfall(
+            queued_us=entry.queued_us,
+            begun_us=begun_us,
+            answered_us=now_us,
+            timings=timings,
+            start=start,
+        )
+
+    def container_state(self, container_id: ContainerId, state: str) -> None:
+        """It reached a ``ContainerInfo.state``; those after its start are known here anyway."""
+        container = self.fleet.containers.get(container_id)
+        phase = _ADVANCES.get(state)
+        if container is None or phase is None:
+            return
+        if container.allocation.phase in (Phase.READY, Phase.DRAINING):
+            return  # A late report; what matters came before it.
+        self.fleet.step(container, Advanced(at_us=self._clock.monotonic_us(), to=phase))
+
+    def container_ready(self, container_id: ContainerId, phases_us: Mapping[str, int]) -> None:
+        """It takes inputs."""
+        container = self.fleet.containers.get(container_id)
+        if container is None:
+            return
+        now_us = self._clock.monotonic_us()
+        container.launch_phases_us = dict(phases_us)
+        was_launching = container.allocation.is_launching
+        self.fleet.step(container, BecameReady(at_us=now_us))
+        if not was_launching:
+            return  # It was told to end meanwhile.
+        pool = container.pool
+        pool.became_ready(container, now_us)
+        self.fleet.watch_idle(pool)
+        self.fleet.serve_held()
+        self.pump(pool)
+        self.fleet.scale(pool)
+
+    def container_line(
+        self, container_id: ContainerId, stream: str, text: bytes, at_us: int
+    ) -> None:
+        """It wrote a line: to those who watch, and to the log store."""
+        container = self.fleet.containers.get(container_id)
+        if container is None:
+            return
+        head = container.speaker
+        line = LogLine(
+            at_us=at_us,
+            container_id=container_id,
+            stream=_STREAMS.get(stream, "system"),
+            text=text.decode(errors="replace"),
+            call_id=head.call.id if head is not None else None,
+            input=head.index if head is not None else None,
+        )
+        self.apps.log(container, line)
+
+    def container_exited(
+        self, container_id: ContainerId, error: Error | None, summary: str
+    ) -> None:
+        """It is gone with all it held."""
+        container = self.fleet.containers.get(container_id)
+        if container is None:
+            return
+        pool = container.pool
+        before = container.allocation.phase
+        was_useless = before in LAUNCHING or (
+            before is Phase.READY and not container.inputs_done and not container.in_flight
+        )
+        self.adoption.gone(container)
+        entries = self.fleet.exited(container, summary)
+        self._remember(container)
+        self.apps.container_gone(container)
+        died = error or ContainerExitedError(f"container {container_id} ended: {summary}")
+        # Backwards: those that go back to the front of the line keep their order.
+        for entry, was_running in reversed(entries):
+            # A lost host is nobody's fault: the input runs elsewhere, and that is no retry.
+            # Without an error, and without our asking, its host has stopped it on the way out.
+            is_host_lost = error is None or isinstance(error, ConnectionError)
+            by_itself = was_running and before is Phase.READY and not is_host_lost
+            self.answers.did_not_succeed(entry, Cause.DIED if by_itself else Cause.LOST, died)
+        failure = container.start_failure or (died if was_useless else None)
+        if failure is died and (error is None or "host_id" in error.fields):
+            self.fleet.start_lost(pool)
+        elif failure is not None and self.fleet.start_failed(pool, failure):
+            self.refuse_waiting(pool, failure)
+        # Others may have waited longer for the place than this function has.
+        self.fleet.serve_held()
+        self.pump(pool)
+        self.fleet.scale(pool)
+
+    def _remember(self, container: Container) -> None:
+        info = container_info(container)
+        self.ended[container.id] = info
+        if len(self.ended) > CONTAINERS_ENDED_MAX:
+            self.ended.popitem(last=False)
+        if self._history is not None:
+            self._history.record_container(info)
+
+    # --- inputs that take too long -------------------------------------------------------------
+
+    def _watch_deadline(self, container: Container, delay_us: int) -> None:
+        # One timer per container, not per input: it looks when it fires and is set again.
+        container.deadline_timer = self._timers.call_later(
+            delay_us / 1e6, partial(self._look_at_deadline, container)
+        )
+
+    def _look_at_deadline(self, container: Container) -> None:
+        container.deadline_timer = None
+        pool, now_us = container.pool, self._clock.monotonic_us()
+        first = next(container.wanted(), None)
+        if container.is_closed or not container.in_flight:
+            return
+        if first is None or not (pool.is_shared or first[0] == next(iter(container.in_flight))):
+            # It is cancelled and ends soon; the one behind it has its own time.
+            self._watch_deadline(container, min(pool.timeout_us, 1_000_000))
+            return
+        token, entry = first
+        begun_us = container.begun_us.get(token, container.head_us)
+        left_us = begun_us + pool.timeout_us - now_us
+        if left_us > 0:
+            self._watch_deadline(container, left_us)
+        else:
+            self._time_out(container, entry)
+
+    def _time_out(self, container: Container, entry: Input) -> None:
+        pool = container.pool
+        limit = span(pool.timeout_us)
+        error = FunctionTimeoutError(
+            f"input {entry.index} of {pool.name} ran longer than timeout={limit}",
+            hint="raise timeout= of the function, or make its inputs smaller",
+            timeout_s=pool.timeout_us / 1e6,
+        )
+        late = [entry]
+        if pool.manner.batch_max:
+            late = [each for _, each in container.wanted()]
+        if pool.manner.inputs_max > 1:
+            # The others go on; a container that does not let go of this one is ended later.
+            self._watch_deadline(container, 0)
+        else:
+            self.fleet.drain(container, f"an input ran longer than {limit}")
+        for each in late:
+            self._interrupt(container, each)
+        self.take_back_waiting(container)
+        for each in late:
+            self.answers.did_not_succeed(each, Cause.TIMED_OUT, error)
+        self.pump(pool)
+
+    # --- inputs nobody waits for any more ------------------------------------------------------
+
+    def end_call(self, call: Call, error: Error) -> None:
+        """End an open call before its inputs are answered."""
+        for entry in self.answers.end(call, error):
+            container = entry.container
+            assert container is not None, call.id
+            self._interrupt(container, entry)
+
+    def _interrupt(self, container: Container, entry: Input) -> None:
+        """Cancel a running input; its container is killed if that does not end it."""
+        token = entry.token
+        container.pool.abandon(entry)
+        self._cancel(container, token)
+
+    def _cancel(self, container: Container, token: int) -> None:
+        container.cancelled_us = self._clock.monotonic_us()
+        _handle(container).cancel_input(token)
+        if container.cancel_timer is None:
+            self._watch_cancelled(container, CANCEL_GRACE_S)
+
+    def _watch_cancelled(self, container: Container, delay_s: float) -> None:
+        container.cancel_timer = self._timers.call_later(
+            delay_s, partial(self._look_at_cancelled, container)
+        )
+
+    def _look_at_cancelled(self, container: Container) -> None:
+        container.cancel_timer = None
+        abandoned = [
+            token
+            for token, entry in container.in_flight.items()
+            if entry.token != token and not self.adoption.awaits(entry, token)
+        ]
+        if not abandoned:
+            return
+        # Its grace counts from when its turn began: before that it waited for its neighbour.
+        begun_us = max(container.head_us, container.cancelled_us)
+        left_us = begun_us + round(CANCEL_GRACE_S * 1e6) - self._clock.monotonic_us()
+        if container.pool.is_shared:
+            if left_us <= 0 and len(abandoned) < len(container.in_flight):
+                # Its neighbours may finish; then it is alone and can be killed.
+                if container.pool.manner.inputs_max > 1:
+                    self.fleet.drain(container, "a cancelled input does not end")
+                left_us = round(CANCEL_GRACE_S * 1e6)
+        elif next(iter(container.in_flight)) != abandoned[0]:
+            left_us = round(CANCEL_GRACE_S * 1e6)
+        if left_us > 0:
+            self._watch_cancelled(container, left_us / 1e6)
+            return
+        self.take_back_waiting(container)
+        self.fleet.kill(container, f"a cancelled input went on for {CANCEL_GRACE_S:g} s")
+        self.pump(container.pool)
+
+    # --- inputs that were sent ahead and wait --------------------------------------------------
+
+    def _unstick(self, pool: Pool) -> None:
+        pool.stuck_timer = None
+        stuck = pool.stuck(self._clock.monotonic_us())
+        if stuck:
+            pool.note_slow()
+        # Backwards: they go to the front of the line and keep their order.
+        for container, token in reversed(stuck):
+            self._take_back(container, token)
+        self.pump(pool)
+        if pool.stuck_timer is None and pool.has_waiting_ahead():
+            pool.stuck_timer = self._timers.call_later(STUCK_CHECK_S, partial(self._unstick, pool))
+
+    def take_back_waiting(self, container: Container) -> None:
+        """Put the inputs that wait behind the first one back into the line."""
+        if container.pool.is_shared:
+            return  # They run.
+        for token in reversed(list(container.in_flight)[1:]):
+            self._take_back(container, token)
+
+    def _take_back(self, container: Container, token: int) -> None:
+        entry = container.pool.take_back(container, token, self._clock.monotonic_us())
+        # The runner must not begin it; should it have, its answer finds nobody.
+        _handle(container).cancel_input(token)
+        if entry is not None:
+            entry.call.pool.line.append_first(entry)
+
+    def abandon(self) -> None:
+        """Leave all containers to the next scheduler, and hear nothing of them any more."""
+        for ident in (*self.fleet.abandon(), *self.answers.calls, *self.apps.running):
+            if self._logs is not None:
+                self._logs.end(ident)
+
+    def check(self) -> None:
+        """Assert what must and must not hold at any time. O(everything): for tests."""
+        self.fleet.check()
+        self.adoption.check()
+        for pool in self.apps.pools.values():
+            pool.check()
+        for call in self.answers.calls.values():
+            call.check()
+            assert call.app_id in self.apps.running, call.id
+        running = sum(
+            entry.phase is InputPhase.RUNNING
+            for call in self.answers.calls.values()
+            for entry in call.inputs.values()
+        )
+        waited_for = sum(
+            entry.token == token
+            for container in self.fleet.containers.values()
+            for token, entry in container.in_flight.items()
+        )
+        assert running == waited_for, (running, waited_for)
+
+
+def _handle(container: Container) -> ContainerHandle:
+    assert container.handle is not None, f"{container.id} was not launched"
+    return container.handle

@@ -1,0 +1,622 @@
+"""The scheduler as the API sees it: apps, calls, questions. The launcher reports to its engine.
+
+Everything runs on the daemon's event loop and changes state between two awaits. The decisions are
+in pure modules (``allocation``, ``autoscaler``, ``calls``, ``dispatch``, ``waterfall``,
+``explain``); ``engine`` brings inputs and containers together, ``fleet`` starts and ends
+containers, ``answers`` brings outcomes to callers, ``lookup`` answers questions.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from functools import partial
+from typing import TYPE_CHECKING, Literal, cast
+
+from hostd.clock import Clock
+from hostd.config import LimitsConfig
+from hostd.errors import (
+    AlreadyExistsError,
+    CancelledError,
+    ConflictError,
+    ConnectionError,
+    DaemonStoppedError,
+    Error,
+    InvalidError,
+    NotFoundError,
+    PayloadTooLargeError,
+    ResourceExhaustedError,
+)
+from hostd.functions import tuning
+from hostd.functions.apps import App
+from hostd.functions.calls import Call
+from hostd.functions.dispatch import Pool
+from hostd.functions.endpoints import Endpoints
+from hostd.functions.engine import Engine
+from hostd.functions.lookup import ALL_CALLS, CallFilter, Lookup
+from hostd.functions.ports import AppSink, CallSink, ContainerLauncher, LogWriter, Places
+from hostd.functions.replacing import replace_pools
+from hostd.functions.variants import Variants, renewed
+from hostd.functions.views import SchedulerStatistics
+from hostd.ids import AppId, CallId, ContainerId, FunctionId, HostId
+from hostd.log import get_logger
+from hostd.model import (
+    GPU,
+    INPUTS_OUTSTANDING_MAX,
+    PAYLOAD_BYTES_MAX,
+    AppInfo,
+    AutoscalerUpdate,
+    CallInfo,
+    CallInputs,
+    ContainerInfo,
+    Explanation,
+    FunctionDefinition,
+    FunctionDetails,
+    FunctionStats,
+)
+from hostd.scheduler.capacity import Resources
+from hostd.scheduler.timers import GuardedTimers, LoopTimers, Timers
+from hostd.store import History
+
+if TYPE_CHECKING:
+    from hostd.runtime.function_container import FunctionContainer
+
+log = get_logger(__name__)
+
+DRAIN_TIMEOUT_S = 20.0
+"""For containers to end when the daemon stops: the stop grace (10 s) and the clean-up after it."""
+PAYLOAD_BYTES_HELD_MAX = 2 * 2**30
+"""Arguments of all unanswered inputs together; they are in the daemon's memory."""
+APPS_MAX = 1_000
+"""Running at a time: each holds its functions' pools."""
+
+CallKind = Literal["unary", "map", "gen"]
+
+
+def host_capacity(gpus: Sequence[GPU] = ()) -> Resources:
+    """What this host has: cores, GPUs, and memory without a tenth for the host itself."""
+    memory_bytes = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
+    return Resources(
+        cpu=float(os.cpu_count() or 1),
+        memory_mib=int(memory_bytes * 0.9 / 2**20),
+        gpus=tuple(gpus),
+    )
+
+
+def default_starts_max() -> int:
+    """Containers between decision and ready: enough to keep every core busy, no more.
+
+    The launcher bounds the part of it that is heavy (2 to 4 per core); imports come on top.
+    """
+    return max(8, 8 * (os.cpu_count() or 1))
+
+
+class Scheduler:
+    """Runs the calls of all apps of this host."""
+
+    def __init__(
+        self,
+        *,
+        launcher: ContainerLauncher,
+        clock: Clock,
+        limits: LimitsConfig,
+        history: History | None = None,
+        logs: LogWriter | None = None,
+        timers: Timers | None = None,
+        starts_max: int | None = None,
+        places: Places,
+    ) -> None:
+        self._clock = clock
+        self._history = history
+        self._timers = GuardedTimers(timers or LoopTimers())
+        self._is_draining = False
+        self._make_engine = partial(
+            Engine,
+            launcher=launcher,
+            clock=clock,
+            timers=self._timers,
+            limits=limits,
+            starts_max=starts_max or default_starts_max(),
+            history=history,
+            logs=logs,
+            places=places,
+        )
+        self._begin()
+
+    def _begin(self) -> None:
+        """With no apps, calls or containers."""
+        self._engine = self._make_engine()
+        self.endpoints = Endpoints(self._engine.apps)
+        self._variants = Variants(self._engine)
+        self._lookup = Lookup(self._engine, clock=self._clock, history=self._history)
+
+    async def run(self) -> None:
+        """Run until cancelled; raises what a timer's callback raised: a bug of ours."""
+        await self._timers.wait_failed()
+
+    # --- apps ----------------------------------------------------------------------------------
+
+    def add_app(
+        self,
+        name: str,
+        functions: Sequence[FunctionDefinition],
+        app_id: AppId,
+        sink: AppSink | None,
+        *,
+        is_watched: bool = False,
+        is_resumed: bool = False,
+    ) -> None:
+        """Take an app and start the containers that its functions ask for from the beginning.
+
+        Args:
+            name: for people.
+            functions: all it has.
+            app_id: chosen by the caller.
+            sink: for its logs and progress.
+            is_watched: somebody attaches next; containers that are there already go on then, so
+                that nothing of their output is missed.
+            is_resumed: an earlier scheduler accepted it; if its hosts are away now, its calls wait.
+
+        Raises:
+            AlreadyExistsError: the app, or one of its functions.
+            ResourceExhaustedError: APPS_MAX are running.
+            NoCapacityError: a function asks for more than this host has.
+            DaemonStoppedError: the daemon is stopping.
+        """
+        self._refuse_when_draining()
+        apps = self._engine.apps
+        if len(apps.running) >= APPS_MAX:
+            raise ResourceExhaustedError(f"{APPS_MAX} apps are running, the most there may be")
+        if not is_resumed:
+            self.check_possible(functions)
+        pools = {each.id: Pool(each, name, self._clock) for each in functions}
+        app = App(id=app_id, name=name, created_at_us=self._clock.wall_us(), pools=pools)
+        if sink is not None:
+            app.sinks.append(sink)
+        apps.add(app)
+        if not is_watched:
+            self._settle(app)
+        for pool in pools.values():
+            self._engine.fleet.scale(pool)
+
+    def _settle(self, app: App) -> None:
+        """Take the app's containers that an earlier daemon left running."""
+        for pool in tuple(app.pools.values()):
+            self._engine.adoption.settle(pool)
+            if pool.idle:
+                self._engine.fleet.watch_idle(pool)
+                self._engine.pump(pool)
+
+    def settle(self) -> None:
+        """More containers go on without a scheduler than when the apps began."""
+        for app in tuple(self._engine.apps.running.values()):
+            self._settle(app)
+        for app in tuple(self._engine.apps.stopped.values()):
+            for pool in app.pools.values():
+                self._engine.adoption.end(pool)
+
+    def replace_app(
+        self, app_id: AppId, functions: Sequence[FunctionDefinition], *, recreate: bool, reason: str
+    ) -> None:
+        """Let a running app go on with these functions.
+
+        Args:
+            app_id: of a running app.
+            functions: of its new version; those it had before keep their ids.
+            recreate: end containers of the old version at once; what they run begins again.
+            reason: why the old containers end.
+
+        Raises:
+            NotFoundError: the app does not run.
+            NoCapacityError: a function asks for more than this host has; nothing changed.
+        """
+        self._refuse_when_draining()
+        app = self._engine.apps.find(app_id)
+        if not app.is_running:
+            raise NotFoundError(f"app {app_id} has stopped: {app.reason}")
+        self.check_possible(functions)
+        definitions = list(functions)
+        renewed(app.pools, definitions)
+        pools = {each.id: Pool(each, app.name, self._clock) for each in definitions}
+        replace_pools(self._engine, app, pools, recreate=recreate, reason=reason)
+
+    def check_possible(self, functions: Sequence[FunctionDefinition]) -> None:
+        """Refuse functions that ask for more than this host has: NoCapacityError."""
+        for each in functions:
+            self._engine.fleet.check_possible(each.spec)
+
+    def tag_app(self, app_id: AppId, tags: dict[str, str]) -> None:
+        """Replace the tags of an app; NotFoundError."""
+        self._engine.apps.find(app_id).tags = tags
+
+    def has_app(self, app_id: AppId) -> bool:
+        """Whether this app runs."""
+        return app_id in self._engine.apps.running
+
+    def is_in_use(self, app_id: AppId) -> bool:
+        """Whether some client follows this app, or waits for an input of it."""
+        app = self._engine.apps.running.get(app_id)
+        return app is not None and (
+            bool(app.sinks) or any(pool.queued or pool.running for pool in app.pools.values())
+        )
+
+    def definition(self, function_id: FunctionId) -> FunctionDefinition:
+        """A function of a running app, by a reference (see ``variants``); NotFoundError."""
+        return self._variants.find(function_id)[0].function
+
+    def function_of(self, container_id: ContainerId) -> FunctionDefinition:
+        """What a live container runs.
+
+        Raises:
+            ConnectionError: it is not known here. If it lives, it began under an earlier scheduler
+                and its app is not back yet: its code asks again.
+        """
+        container = self._engine.fleet.containers.get(container_id)
+        if container is None:
+            raise ConnectionError(f"container {container_id} has ended, or is not taken over yet")
+        return container.pool.function
+
+    def places_of(
+        self, container_id: ContainerId, input_ids: Sequence[str]
+    ) -> list[tuple[CallId, int | None]]:
+        """Of those of the inputs that a live container has: the call, and the number in a map."""
+        wanted = set(input_ids)
+        return [
+            (each.call.id, each.number if each.call.kind == "map" or each.number else None)
+            for each in self._lookup.live_container(container_id).in_flight.values()
+            if each.id in wanted
+        ]
+
+    def environment_of(self, app_id: AppId) -> str | None:
+        """Of an app that runs or stopped lately and has functions; None: ask the store."""
+        apps = self._engine.apps
+        app = apps.running.get(app_id) or apps.stopped.get(app_id)
+        pool = next(iter(app.pools.values()), None) if app is not None else None
+        return None if pool is None else pool.function.environment
+
+    def check_asked_in_container(self, reference: str, caller: ContainerId) -> None:
+        """Refuse a reference that would give code in a container more rights; see ``variants``."""
+        self._variants.check_asked_in_container(reference, self.function_of(caller))
+
+    def update_autoscaler(self, reference: str, update: AutoscalerUpdate) -> None:
+        """Change how many containers a function has; NotFoundError, InvalidError."""
+        tuning.update_limits(self._engine, self._variants.find(reference)[0], update)
+
+    def function_stats(self, reference: str) -> FunctionStats:
+        """How a function does now; NotFoundError."""
+        return tuning.stats(self._variants.find(reference)[0])
+
+    def function_details(self, reference: str) -> FunctionDetails:
+        """What a function needs and may have; NotFoundError."""
+        return tuning.details(self._variants.find(reference)[0])
+
+    def definitions(self) -> list[FunctionDefinition]:
+        """Every function of the apps that run now."""
+        return [pool.function for pool in self._engine.apps.pools.values()]
+
+    def detach(self, app_id: AppId, sink: AppSink) -> None:
+        """Send nothing of an app to this sink any more."""
+        app = self._engine.apps.running.get(app_id) or self._engine.apps.stopped.get(app_id)
+        if app is not None:
+            app.sinks = [each for each in app.sinks if each is not sink]
+
+    def attach(self, app_id: AppId, sink: AppSink) -> None:
+        """Send an app's logs and progress to this sink too.
+
+        Raises:
+            NotFoundError: there is no such app.
+            ConflictError: it has stopped.
+        """
+        app = self._engine.apps.find(app_id)
+        if not app.is_running:
+            raise ConflictError(f"app {app_id} has stopped: {app.reason}")
+        if not any(each is sink for each in app.sinks):
+            app.sinks.append(sink)
+        self._settle(app)
+
+    def stop_app(self, app_id: AppId, reason: str) -> None:
+        """Cancel an app's calls and end its containers; nothing when it does not run (any more)."""
+        app = self._engine.apps.running.get(app_id)
+        if app is None:
+            return
+        self._end_calls(app, CancelledError(f"app {app.name} was stopped: {reason}"))
+        for pool in (*app.pools.values(), *app.retired):
+            self._engine.fleet.close_pool(pool, f"app stopped: {reason}")
+            self._engine.adoption.end(pool)
+        self._engine.apps.stop(app, reason)
+
+    def _end_calls(self, app: App, error: Error) -> None:
+        calls = self._engine.answers.calls
+        for call in [each for each in calls.values() if each.app_id == app.id]:
+            if call.is_open:  # A sink may have ended it meanwhile.
+                self._engine.end_call(call, error)
+
+    # --- calls ---------------------------------------------------------------------------------
+
+    def open_call(
+        self,
+        call_id: CallId,
+        function_id: FunctionId,
+        kind: CallKind,
+        sink: CallSink,
+        *,
+        caller: ContainerId | None = None,
+        parent: str = "",
+        origin: str = "",
+        session: str = "",
+    ) -> None:
+        """Begin a call; its inputs follow.
+
+        Args:
+            function_id: a reference; see ``variants``.
+            caller: the container whose code makes it; its input ``parent`` waits for the call.
+            origin: the id of the call that this one goes on with, after a daemon was lost.
+            session: calls of the same one prefer the same container.
+
+        Raises:
+            NotFoundError: no running app has this function.
+            AlreadyExistsError: the id was used before.
+            InvalidError: the kind does not fit the function.
+            ResourceExhaustedError: the call is nested too deep.
+            DaemonStoppedError: the daemon is stopping.
+        """
+        self._refuse_when_draining()
+        engine = self._engine
+        pool, method = self._variants.find(function_id)
+        if call_id in engine.answers.calls or call_id in engine.answers.recent:
+            raise AlreadyExistsError(f"call {call_id} exists already")
+        _check_kind(pool, method, kind)
+        if origin:  # The client may have noticed the loss before this host.
+            for each in tuple(engine.answers.calls.values()):
+                if each.origin == origin and each.pool is pool:
+                    self.release_call(each.id)
+        now_us, at_us = self._clock.monotonic_us(), self._clock.wall_us()
+        made_by = engine.nesting.parent(caller, parent) if caller is not None else None
+        call = Call(
+            call_id, kind, pool, sink, at_us=at_us, now_us=now_us, parent=made_by, method=method
+        )
+        call.origin, call.session = origin or call_id, session
+        engine.answers.open(call)
+        engine.nesting.begun(call)
+
+    @contextmanager
+    def waiting(
+        self, caller: ContainerId, input_id: str, call_ids: Iterable[CallId]
+    ) -> Iterator[None]:
+        """While this lasts, code in a container waits for results of spawned calls.
+
+        Raises:
+            NotFoundError: the container has ended.
+            ResourceExhaustedError: the calls are nested too deep.
+        """
+        engine = self._engine
+        parent = engine.nesting.parent(caller, input_id)
+        if parent is None:
+            yield  # Code outside of any input: it holds no place.
+            return
+        known = engine.answers.calls
+        with engine.nesting.waiting(parent, [known[each] for each in call_ids if each in known]):
+            yield
+
+    def add_inputs(
+        self,
+        call_id: CallId,
+        payloads: Sequence[bytes],
+        *,
+        last: bool,
+        numbers: Sequence[int] = (),
+    ) -> None:
+        """Give a call more inputs.
+
+        Args:
+            call_id: an open call.
+            payloads: pickled ``(args, kwargs)``.
+            last: there will be no others.
+            numbers: theirs in the call as it began, perhaps with an earlier daemon: an input that
+                still runs from then is not begun again.
+
+        Raises:
+            NotFoundError: the call is not open.
+            ConflictError: ``last`` was given before.
+            InvalidError: a call that is no map has one input.
+            ResourceExhaustedError: too many inputs, or bytes, wait for their answers.
+            PayloadTooLargeError: see PAYLOAD_BYTES_MAX.
+        """
+        call = self._engine.answers.calls.get(call_id)
+        if call is None:
+            raise NotFoundError(f"call {call_id} is not open")
+        self._check_inputs(call, payloads)
+        call.is_last = last
+        if payloads:
+            self._engine.add(call, payloads, numbers)
+        elif call.is_complete:
+            self._engine.answers.end(call, None)
+
+    def _check_inputs(self, call: Call, payloads: Sequence[bytes]) -> None:
+        if call.is_last:
+            raise ConflictError(f"call {call.id} has got its last input already")
+        if call.kind != "map" and call.total + len(payloads) > 1:
+            raise InvalidError(f"call {call.id} is {call.kind}: it has one input")
+        outstanding = len(call.inputs) + len(payloads)
+        if outstanding > INPUTS_OUTSTANDING_MAX:
+            raise ResourceExhaustedError(
+                f"{outstanding} inputs of call {call.id} would be unanswered,"
+                f" at most {INPUTS_OUTSTANDING_MAX} may be"
+            )
+        size = sum(map(len, payloads))
+        if size > PAYLOAD_BYTES_MAX and (largest := max(map(len, payloads))) > PAYLOAD_BYTES_MAX:
+            raise PayloadTooLargeError(
+                f"an input is {largest} bytes, at most {PAYLOAD_BYTES_MAX} fit"
+            )
+        held = self._engine.answers.bytes_held + size
+        if held > PAYLOAD_BYTES_HELD_MAX:
+            raise ResourceExhaustedError(
+                f"arguments of unanswered inputs would take {held} bytes of the daemon's memory,"
+                f" at most {PAYLOAD_BYTES_HELD_MAX} may",
+                hint="pass paths or blobs instead of large arguments",
+            )
+
+    def cancel_call(self, call_id: CallId, reason: str) -> None:
+        """End a call: waiting inputs are dropped, running ones interrupted. Nothing if it ended."""
+        call = self._engine.answers.calls.get(call_id)
+        if call is not None:
+            self._engine.end_call(call, CancelledError(f"call {call_id} was cancelled: {reason}"))
+
+    def release_call(self, call_id: CallId) -> None:
+        """End a call whose client was cut off; what runs goes on until it asks again."""
+        call = self._engine.answers.calls.get(call_id)
+        if call is None:
+            return
+        error = CancelledError("its client was cut off, and goes on under another id")
+        if call.kind == "gen":  # Values would be missed.
+            self._engine.end_call(call, error)
+            return
+        for entry in self._engine.answers.end(call, error):
+            self._engine.adoption.release(entry)
+
+    # --- containers ----------------------------------------------------------------------------
+
+    def has_container(self, container_id: ContainerId) -> bool:
+        """Whether this is a container that has not ended."""
+        return container_id in self._engine.fleet.containers
+
+    def stop_container(self, container_id: ContainerId, reason: str = "stopped by request") -> None:
+        """End a container; its input, if it has one, runs again elsewhere.
+
+        Raises:
+            NotFoundError: it does not exist or has ended.
+        """
+        self._engine.fleet.stop(self._lookup.live_container(container_id), reason)
+
+    def spare_containers(self) -> set[ContainerId]:
+        """Those that end already, and idle ones that no ``min_containers`` asks for."""
+        containers = self._engine.fleet.containers.values()
+        spare = {each.id for each in containers if each.is_closed}
+        for pool in {each.pool for each in containers}:
+            spare.update(list(pool.idle)[: max(0, pool.ready - pool.limits.min_containers)])
+        return spare
+
+    def use_free_places(self) -> None:
+        """Hosts may have come back, or have other labels: start what was held back."""
+        self._engine.fleet.serve_held()
+
+    def empty_host(self, host_id: HostId, *, at_once: bool) -> None:
+        """End the containers of a host: each after the inputs that it has, or all at once."""
+        fleet = self._engine.fleet
+        reason = f"host {host_id} is being drained"
+        for container in tuple(fleet.containers.values()):
+            if container.host_id == host_id:
+                end = fleet.drain if container.in_flight and not at_once else fleet.stop
+                end(container, reason)
+
+    def handle(self, container_id: ContainerId) -> FunctionContainer:
+        """The launcher's object for a live container: what ``exec`` needs.
+
+        Raises:
+            NotFoundError: it does not exist or has ended.
+        """
+        container = self._lookup.live_container(container_id)
+        assert container.handle is not None, container_id
+        return cast("FunctionContainer", container.handle)
+
+    # --- the end -------------------------------------------------------------------------------
+
+    def forget(self) -> None:
+        """Begin anew: another host has the apps now, and runs their inputs. Sinks hear nothing."""
+        self._timers.forget()
+        self._engine.abandon()
+        self._begin()
+
+    def _refuse_when_draining(self) -> None:
+        if self._is_draining:
+            raise DaemonStoppedError("hostd is stopping and takes no more work")
+
+    async def drain(self) -> None:
+        """End everything: open calls get DaemonStoppedError, containers are stopped and awaited."""
+        self._is_draining = True
+        error = DaemonStoppedError("hostd was stopped while the call ran")
+        engine = self._engine
+        for app in list(engine.apps.running.values()):
+            self._end_calls(app, error)
+            for pool in (*app.pools.values(), *app.retired):
+                engine.fleet.close_pool(pool, "hostd stops")
+            engine.apps.stop(app, "hostd stops")
+        if not await self._wait_empty():
+            log.warning("containers did not end in time", count=len(engine.fleet.containers))
+            for container in list(engine.fleet.containers.values()):
+                engine.fleet.kill(container, "hostd stops")
+            await self._wait_empty()
+
+    async def _wait_empty(self) -> bool:
+        """Wait until no container is left, or for DRAIN_TIMEOUT_S."""
+        try:
+            async with asyncio.timeout(DRAIN_TIMEOUT_S):
+                await self._engine.fleet.wait_empty()
+        except TimeoutError:
+            return False
+        return True
+
+    # --- questions -----------------------------------------------------------------------------
+
+    def statistics(self) -> SchedulerStatistics:
+        """Counters since the daemon started, and what there is now."""
+        return self._lookup.statistics()
+
+    def apps(self) -> list[AppInfo]:
+        """Running apps, then those that stopped lately; newest first."""
+        return self._lookup.apps()
+
+    def app(self, app_id: AppId) -> AppInfo:
+        """An app by id or unique prefix; NotFoundError, ConflictError."""
+        return self._lookup.app(app_id)
+
+    def containers(self, everything: bool = False) -> list[ContainerInfo]:
+        """Live containers, newest first; with ``everything`` also those that ended lately."""
+        return self._lookup.containers(everything)
+
+    def container(self, container_id: ContainerId) -> ContainerInfo:
+        """A container by id or unique prefix; NotFoundError, ConflictError."""
+        return self._lookup.container(container_id)
+
+    async def calls(self, wanted: CallFilter = ALL_CALLS, *, limit: int = 50) -> list[CallInfo]:
+        """Open calls, then ended ones; newest first."""
+        return await self._lookup.calls(wanted, limit=limit)
+
+    async def nested_calls(self, parents: set[str], *, limit: int) -> list[CallInfo]:
+        """Calls that the code of these made and waits, or waited, for."""
+        return await self._lookup.nested_calls(parents, limit=limit)
+
+    def call_inputs(self, call_id: CallId) -> CallInputs | None:
+        """How each input of a call is; None: it ended long ago."""
+        return self._lookup.call_inputs(call_id)
+
+    async def call(self, call_id: CallId) -> CallInfo:
+        """A call by id or unique prefix; NotFoundError, ConflictError."""
+        return await self._lookup.call(call_id)
+
+    async def explain(self, ref: str) -> Explanation:
+        """Why this call, container, function or app is where it is; NotFoundError."""
+        return await self._lookup.explain(ref)
+
+    def check(self) -> None:
+        """Assert the invariants of the whole state; for tests."""
+        self._timers.check()
+        self._engine.check()
+
+
+def _check_kind(pool: Pool, method: str, kind: CallKind) -> None:
+    """Refuse a call of what is not there, or in the wrong way."""
+    spec = pool.function.spec
+    name, streams = pool.name, spec.is_generator
+    if spec.is_class or method:
+        name = f"{pool.name}.{method}"
+        found = next((each for each in spec.methods if each.name == method), None)
+        if found is None:
+            known = ", ".join(each.name for each in spec.methods) or "no methods"
+            raise NotFoundError(f"{name} does not exist", hint=f"{pool.name} has {known}")
+        streams = found.is_generator
+    if (kind == "gen") != streams:
+        what = "streams values" if streams else "returns one value"
+        raise InvalidError(f"{name} {what}, it cannot be called as {kind}")

@@ -1,0 +1,84 @@
+"""When schedules are due, above all around daylight-saving changes."""
+
+import pickle
+from datetime import datetime
+from zoneinfo import ZoneInfo
+
+import pytest
+
+from hostd.errors import InvalidError
+from hostd.functions.calendar import check, next_due_us
+from hostd.functions.schedules import NO_ARGUMENTS
+from hostd.model import Schedule
+
+BERLIN = ZoneInfo("Europe/Berlin")
+
+
+def us(text, zone=BERLIN, **fields):
+    return (
+        round(datetime.fromisoformat(text).replace(tzinfo=zone, **fields).timestamp()) * 1_000_000
+    )
+
+
+def due(schedule, anchor, count, zone=BERLIN):
+    """The first times after the anchor, in local words."""
+    found, at_us = [], us(anchor, zone)
+    for _ in range(count):
+        at_us = next_due_us(schedule, anchor_us=us(anchor, zone), after_us=at_us)
+        found.append(datetime.fromtimestamp(at_us / 1e6, zone).strftime("%m-%d %H:%M"))
+    return found
+
+
+def cron(text, zone="Europe/Berlin"):
+    return Schedule(cron=text, timezone=zone)
+
+
+def test_job_at_a_time_that_comes_twice_runs_once():
+    assert due(cron("30 2 * * *"), "2026-10-24 12:00", 2) == ["10-25 02:30", "10-26 02:30"]
+
+
+def test_job_at_a_time_that_is_left_out_runs_after_the_gap():
+    assert due(cron("30 2 * * *"), "2026-03-28 12:00", 2) == ["03-29 03:00", "03-30 02:30"]
+
+
+def test_hourly_job_runs_every_hour_through_both_changes():
+    for day in ("2026-03-29 00:30", "2026-10-25 00:30"):
+        at_us = first_us = us(day)
+        for _ in range(6):
+            at_us = next_due_us(cron("0 * * * *"), anchor_us=0, after_us=at_us)
+        assert at_us - first_us == round(5.5 * 3_600e6)
+
+
+def test_periods_are_counted_from_the_deployment():
+    every = Schedule(seconds=90)
+    assert due(every, "2026-01-01 00:00", 3) == ["01-01 00:01", "01-01 00:03", "01-01 00:04"]
+    anchor_us = us("2026-01-01 00:00")
+    late_us = next_due_us(every, anchor_us=anchor_us, after_us=anchor_us + 10**12)
+    assert late_us == anchor_us + 11_112 * 90_000_000
+
+
+def test_months_end_on_their_last_day():
+    utc = ZoneInfo("UTC")
+    found = due(Schedule(months=1), "2026-01-31 06:00", 4, utc)
+    assert found == ["02-28 06:00", "03-31 06:00", "04-30 06:00", "05-31 06:00"]
+
+
+@pytest.mark.parametrize(
+    "schedule",
+    [
+        cron("* * * *"),
+        cron("61 * * * *"),
+        cron("0 0 31 2 *"),
+        cron("0 0 * * *", "Mars/Olympus"),
+        cron("0 0 * * *", "../../etc/passwd"),
+        Schedule(),
+        Schedule(seconds=0.1),
+    ],
+)
+def test_what_can_never_be_due_is_refused(schedule):
+    with pytest.raises(InvalidError):
+        check(schedule)
+
+
+def test_calls_of_schedules_have_no_arguments():
+    assert pickle.loads(NO_ARGUMENTS) == ((), {})
