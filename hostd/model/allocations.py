@@ -1,0 +1,27 @@
+"""What a piece of work holds of a host, as the leader and that host tell each other."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+from hostd.model.base import Reply
+
+AllocationKind = Literal["function", "job", "sandbox", "build", "shell"]
+
+
+class HeldAllocation(Reply, frozen=True, kw_only=True):
+    """One container's share of its host. A new leader rebuilds the ledger from these."""
+
+    id: str
+    """Of the container, sandbox or build step."""
+    kind: AllocationKind
+    owner: str = ""
+    """A user's name; empty: everybody's."""
+    name: str = ""
+    """Of the work, as its owner knows it."""
+    cpu: float = 0.0
+    memory_mib: int = 0
+    gpus: tuple[str, ...] = ()
+    """Ids of those that it has for itself."""
+    ends_by_us: int | None = None
+    """Wall clock at which its time limit ends it; None: it has none."""
