@@ -128,6 +128,16 @@ def identity_of(request: web.Request) -> Identity:
     return request[_IDENTITY]
 
 
+def owner_of(request: web.Request) -> str:
+    """The owner of the work that a request starts: who asks, or the owner of the asking container.
+
+    Empty for a container without an owner: its work is everybody's.
+    """
+    if caller_of(request) is not None:
+        return ""
+    return identity_of(request).name
+
+
 def check_may(request: web.Request, needed: Role) -> None:
     """Refuse a part of what a route does to those whom the route itself admits.
 

@@ -43,11 +43,12 @@ async def plan_upgrade(request: web.Request) -> web.Response:
     """POST /api/v1/upgrade/plan: the body is a wheel; without one, the newest version here."""
     services = services_of(request)
     if data := await request.read():
-        version = await asyncio.to_thread(check_bundle, data)
+        version = await asyncio.to_thread(check_bundle, data, services.store.schema)
         bundle = Bundle(version, await services.copies.put(data))
     else:
         bundle = await _newest(services)
-        await asyncio.to_thread(check_bundle, await services.upgrades.have(bundle))
+        path = await services.upgrades.have(bundle)
+        await asyncio.to_thread(check_bundle, path, services.store.schema)
     versions = services.cluster.versions()
     hosts = await services.store.hosts.all()
     old = [row.id for row in hosts if versions.get(row.id, bundle.version) != bundle.version]

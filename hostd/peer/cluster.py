@@ -47,6 +47,7 @@ from hostd.store import (
     SetHostState,
 )
 from hostd.store.keeping import keep_members
+from hostd.store.versions import RaiseSchema
 
 if TYPE_CHECKING:
     from hostd.clock import Clock
@@ -146,6 +147,7 @@ class Cluster:
                     await self.refresh()
                     if self.is_elected:
                         await self._record_hosts()
+                        await self._raise_schema()
                     await asyncio.sleep(REFRESH_S)
         finally:
             self._tasks = None
@@ -190,6 +192,22 @@ class Cluster:
                     RecordHost(at_us=now_us, id=host_id, name=name, address=where, member=member)
                 )
 
+    def _common_schema(self) -> int:
+        """The newest schema version that all hosts know. One that is away knows the state's."""
+        assert self.peers is not None
+        connected = self.peers.common_schema()
+        if connected > self._store.schema and self.hosts.keys() - self.versions().keys():
+            return self._store.schema
+        return connected
+
+    async def _raise_schema(self) -> None:
+        """Record in the state that all hosts know a newer schema version. Leader only."""
+        if (version := self._store.common_schema()) > self._store.schema:
+            try:
+                await self._store.propose(RaiseSchema(at_us=self._clock.wall_us(), version=version))
+            except Error as error:  # Full disk, lost majority: the next round tries again.
+                log.debug("the state keeps its schema for now", error=str(error))
+
     async def _members(self) -> list[str]:
         """Names in the replicated log of all hosts, oldest first."""
         return [row.member for row in await self._store.hosts.all() if row.member]
@@ -221,7 +239,7 @@ class Cluster:
         self.peers.answer(RENEW, Renewal, self._renew_other)
         self.peers.answer(LEAVE, Farewell, self._let_go)
         self._store.connect(LogTransport(self.peers))
-        self._store.common_schema = self.peers.common_schema
+        self._store.common_schema = self._common_schema
         self.relay = Relay(
             self.peers,
             self._config.run_dir / "relay",

@@ -114,7 +114,7 @@ def use_bundled_programs() -> None:
     os.environ["PATH"] = os.pathsep.join([str(own), *others] if own.is_dir() else others)
 
 
-def check_bundle(bundle: bytes | Path) -> str:
+def check_bundle(bundle: bytes | Path, state_schema: int = SCHEMA_VERSION) -> str:
     """The version in a bundle, given as its content or its file. Nothing of it is run.
 
     Raises:
@@ -138,10 +138,10 @@ def check_bundle(bundle: bytes | Path) -> str:
             f" {PROTOCOL_VERSION}: they could not work together while one after the other changes",
             hint="stop hostd on all hosts, run install.sh of that version on each, start them",
         )
-    if schema < SCHEMA_VERSION:
+    if schema < state_schema:
         raise VersionMismatchError(
             f"hostd {version} reads states up to schema {schema}, this cluster's has"
-            f" {SCHEMA_VERSION}",
+            f" {state_schema}",
             hint="there is no way back but a backup from before: hostctl backup restore",
         )
     return version

@@ -35,6 +35,7 @@ from hostd.log import get_logger
 from hostd.store import domains, schema, snapshot
 from hostd.store.change import Change, Reject
 from hostd.store.raft import Entry, Kind, Membership, Ready
+from hostd.store.versions import version_of
 
 log = get_logger(__name__)
 
@@ -93,6 +94,8 @@ class Disk:
         self.term = 0
         self.vote = ""
         self.epoch = 0
+        self.schema = 0
+        """Schema version of the state as of ``applied``."""
         self._joins = joins
         self._chain = bytes(16)  # of the last log row
         self._is_synced = True
@@ -149,6 +152,7 @@ class Disk:
         self.applied, self.identity, self.term, self.vote, self.epoch = db.execute(
             "SELECT applied, identity, term, vote, epoch FROM meta"
         ).fetchone()
+        self.schema = version_of(db)
         self._check_log()
         self._check_tail()
         self._applied_fd = os.open(self._applied_path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
@@ -268,9 +272,10 @@ class Disk:
             InternalError: the disk failed; this object is finished.
         """
         snapshot.give_identity(path, identity=self.identity, term=self.term, vote=self.vote)
-        source = sqlite3.connect(path)
+        source = sqlite3.connect(path, isolation_level=None)
         self._sync(True)
         try:
+            schema.migrate(source, identity=self.identity)  # The leader may be an older hostd.
             source.backup(self._open_db())
         except sqlite3.OperationalError as error:
             raise self._translated(error) from error
@@ -278,6 +283,7 @@ class Disk:
             source.close()
         row = self._open_db().execute("SELECT applied, epoch FROM meta").fetchone()
         self.applied, self.epoch = row
+        self.schema = version_of(self._open_db())
         self._check_log()
         self._note_applied()
         self._checkpoint()
@@ -419,6 +425,8 @@ class Disk:
 
     def _after_commit(self, size: int) -> None:
         self._note_applied()
+        if self.schema < schema.SCHEMA_VERSION:
+            self.schema = version_of(self._open_db())
         self._commits += 1
         self._bytes += size
         if self._commits >= CHECKPOINT_COMMITS or self._bytes >= CHECKPOINT_BYTES:

@@ -29,6 +29,7 @@ from hostd.store import (
     secrets,
     traces,
     users,
+    versions,
     volumes,
 )
 from hostd.store.change import Apply, Change, Domain
@@ -53,6 +54,7 @@ DOMAINS: tuple[Domain, ...] = (
     certificates.DOMAIN,
     proxy_tokens.DOMAIN,
     memory_snapshots.DOMAIN,
+    versions.DOMAIN,
 )
 
 SINCE = {kind: domain.since for domain in DOMAINS for kind in domain.commands}

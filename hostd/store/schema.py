@@ -7,10 +7,13 @@ table is STRICT. Times are microseconds since the Unix epoch and come from insid
 ``SCHEMA_VERSION`` history:
     1  the first
     2  memory_snapshots
+    3  the domains with ``since=3``. A file gets their tables when it is opened, and the number when
+       all hosts know it (``versions.RaiseSchema``): until then the version before can read it.
 """
 
 from __future__ import annotations
 
+import re
 import sqlite3
 
 import msgspec
@@ -18,8 +21,9 @@ import msgspec
 from hostd.errors import VersionMismatchError
 from hostd.store import domains
 from hostd.store.raft import Membership
+from hostd.store.versions import version_of
 
-SCHEMA_VERSION = 2
+SCHEMA_VERSION = 3
 
 TABLES = """
 CREATE TABLE log (
@@ -47,10 +51,14 @@ CREATE TABLE meta (
 
 MIGRATIONS: dict[int, str] = {0: TABLES + domains.tables_new_in(1), 1: domains.tables_new_in(2)}
 """Version of a file to the statements that bring it to the next version."""
+ADDED_TABLES = re.sub(
+    r"CREATE (TABLE|(UNIQUE )?INDEX) ", r"\g<0>IF NOT EXISTS ", domains.tables_new_in(3)
+)
+"""Statements that add the tables of schema 3 to a file, which may have them already."""
 
 
 def migrate(db: sqlite3.Connection, *, identity: str, joins: bool = False) -> None:
-    """Bring the open database to ``SCHEMA_VERSION``; one transaction per version.
+    """Give the open database all tables of ``SCHEMA_VERSION``; one transaction per version.
 
     Args:
         db: the write connection, in autocommit mode.
@@ -60,18 +68,19 @@ def migrate(db: sqlite3.Connection, *, identity: str, joins: bool = False) -> No
     Raises:
         VersionMismatchError: a newer hostd wrote the file.
     """
-    version = int(db.execute("PRAGMA user_version").fetchone()[0])
+    version = version_of(db)
     if version > SCHEMA_VERSION:
         raise VersionMismatchError(
             f"state.db has schema {version}, this hostd knows up to {SCHEMA_VERSION}",
             hint="install the hostd version that wrote it, or a newer one",
         )
-    while version < SCHEMA_VERSION:
+    while version in MIGRATIONS:
         statements = (
             f"BEGIN IMMEDIATE; {MIGRATIONS[version]} PRAGMA user_version = {version + 1}; COMMIT;"
         )
         db.executescript(statements)
         version += 1
+    db.executescript(f"BEGIN; {ADDED_TABLES} COMMIT;")
     members = Membership() if joins else Membership(voters=(identity,))
     db.execute(
         "INSERT OR IGNORE INTO meta VALUES (1, 0, zeroblob(16), ?, 0, '', ?, 0, 0, 0)",

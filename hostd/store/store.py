@@ -182,6 +182,15 @@ class Store:
         return self._disk.identity
 
     @property
+    def schema(self) -> int:
+        """Schema version of the state: an older hostd than that cannot open it."""
+        return self._disk.schema
+
+    def all_hosts_know(self, version: int) -> bool:
+        """Whether commands and fields that are new in this schema version may be proposed."""
+        return self.common_schema() >= version
+
+    @property
     def failure(self) -> Error | None:
         """Why the store stopped for good, or None. The daemon must restart to use it again."""
         return self._failure
