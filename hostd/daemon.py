@@ -21,9 +21,9 @@ if sys.version_info < (3, 11):  # noqa: UP036
     )
 
 from hostd import __version__
-from hostd.api.doctor import all_checks
 from hostd.assembly import lock_directory
 from hostd.config import Config, known_keys, load
+from hostd.control.doctor import all_checks
 from hostd.errors import ConflictError, ConnectionError, Error, from_problem
 from hostd.log import configure
 from hostd.peer import JoinToken, request_join, save_pending

@@ -12,9 +12,9 @@ from typing import Any
 from aiohttp import web
 
 from hostd.api.server import application
-from hostd.api.services import Services
 from hostd.clock import Clock, SystemClock
 from hostd.config import Config
+from hostd.control.services import Services
 from hostd.fs import CAS, ImageStore
 from hostd.peer.copies import Copies
 from hostd.runtime.credentials import ContainerCredentials

@@ -10,11 +10,11 @@ from contextlib import suppress
 
 import msgspec
 
-from hostd.api.json_calls import outcome_of, result_of
 from hostd.api.problems import problem_of
-from hostd.api.services import Services
+from hostd.api.routes.json_calls import outcome_of, result_of
 from hostd.api.webhook import post, signing_key
 from hostd.clock import scaled
+from hostd.control.services import Services
 from hostd.errors import Error
 from hostd.log import get_logger
 from hostd.store.callbacks import CallbackRow, RecordCallbackAttempt

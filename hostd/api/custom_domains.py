@@ -12,8 +12,8 @@ from collections.abc import Sequence
 
 from aiohttp import web
 
-from hostd.api.endpoints import url_at_domain
-from hostd.api.services import Services
+from hostd.api.routes.endpoints import url_at_domain
+from hostd.control.services import Services
 from hostd.errors import AlreadyExistsError, InvalidError, PermissionDeniedError
 from hostd.model import FunctionDefinition
 from hostd.peer.people import is_beyond_loopback

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Literal
 import aiohttp
 from aiohttp import WSCloseCode, WSMsgType, web
 
-from hostd.api.admission import FORWARDED, identity_header
+from hostd.api.auth.admission import FORWARDED, identity_header
 from hostd.api.services import services_of
 from hostd.errors import ConnectionError
 from hostd.ids import ContainerId, HostId
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterator
 
     from hostd.api.problems import Handler
-    from hostd.api.services import Services
+    from hostd.control.services import Services
 
 log = get_logger(__name__)
 

@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 
 from hostd import __version__
-from hostd.api.routes import Route
+from hostd.api.route import Route
 from hostd.model import ClientMessage, Problem, ServerMessage
 
 _PARAMETER = re.compile(r"\{(\w+)(?::[^}]*)?\}")

@@ -16,13 +16,13 @@ import aiohttp
 import msgspec
 
 from hostd.api.forwarding import session_with
-from hostd.api.routes import V1
+from hostd.api.route import V1
 from hostd.errors import Error
 from hostd.log import get_logger
 from hostd.model import CallInfo, EventInfo
 
 if TYPE_CHECKING:
-    from hostd.api.services import Services
+    from hostd.control.services import Services
     from hostd.ids import HostId
 
 log = get_logger(__name__)

@@ -8,7 +8,15 @@ from pathlib import Path
 
 from aiohttp import web
 
-from hostd.api import (
+from hostd.api import openapi, webui
+from hostd.api.auth import proxy_auth, sessions
+from hostd.api.auth.admission import FOR_CONTAINERS, NEEDS, admit, needs
+from hostd.api.auth.border import keep_border
+from hostd.api.forwarding import HANDLERS_HERE, HANDLERS_OF_STATE, pass_on
+from hostd.api.gateway import tunnels
+from hostd.api.problems import answer_problems
+from hostd.api.route import JSON_BODY_BYTES_MAX, V1, Route, reply
+from hostd.api.routes import (
     access,
     apps,
     artifacts,
@@ -36,9 +44,7 @@ from hostd.api import (
     logs,
     metrics,
     objects,
-    openapi,
     pinned,
-    proxy_auth,
     queues,
     results,
     sandbox_files,
@@ -47,24 +53,17 @@ from hostd.api import (
     sandboxes,
     schedules,
     secrets,
-    sessions,
     status,
     stream,
     terminal,
-    tunnels,
     upgrades,
     users,
     volume_usage,
     volumes,
-    webui,
 )
-from hostd.api.admission import FOR_CONTAINERS, NEEDS, admit, needs
-from hostd.api.border import keep_border
-from hostd.api.forwarding import HANDLERS_HERE, HANDLERS_OF_STATE, pass_on
-from hostd.api.problems import answer_problems
-from hostd.api.routes import JSON_BODY_BYTES_MAX, V1, Route, reply
-from hostd.api.services import SERVICES, Services
-from hostd.api.waiting import Waiters
+from hostd.api.services import SERVICES
+from hostd.control.services import Services
+from hostd.control.waiting import Waiters
 from hostd.errors import ConfigError
 
 SHUTDOWN_TIMEOUT_S = 2.0

@@ -16,7 +16,7 @@ from ipaddress import IPv4Address, IPv4Network
 import aiohttp
 import psutil
 
-from hostd.api.services import Services
+from hostd.control.services import Services
 from hostd.errors import InvalidError
 from hostd.model import AppRequest
 

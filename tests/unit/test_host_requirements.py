@@ -4,8 +4,8 @@ import ast
 import subprocess
 import sys
 
-from hostd.api.doctor import check_base_image
 from hostd.config import Config
+from hostd.control.doctor import check_base_image
 from tests.daemon_process import ROOT
 
 

@@ -15,7 +15,7 @@ import aiohttp
 import pytest
 
 import hostd
-from hostd.api.sessions import COOKIE
+from hostd.api.auth.sessions import COOKIE
 from hostd.errors import (
     AlreadyExistsError,
     ConflictError,

@@ -1,6 +1,6 @@
 """Rate limits of web endpoints."""
 
-from hostd.api.rate_limit import RateLimits
+from hostd.api.gateway.rate_limit import RateLimits
 
 
 def test_a_second_of_requests_may_come_at_once_and_refused_ones_do_not_count() -> None:

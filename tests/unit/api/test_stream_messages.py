@@ -6,7 +6,7 @@ import struct
 import msgspec
 import pytest
 
-from hostd.api.stream import _Outbox, split_body, split_message
+from hostd.api.routes.stream import _Outbox, split_body, split_message
 from hostd.errors import InvalidError
 from hostd.ids import CallId
 from hostd.model import CallDone, LogLine, Logs, Outputs, Ping, Pong, ServerMessage
@@ -83,7 +83,7 @@ def test_a_line_is_sent_before_the_end_of_the_call_that_wrote_it():
 
 
 def test_lines_beyond_the_limit_are_counted_not_kept(monkeypatch):
-    monkeypatch.setattr("hostd.api.stream.LOG_LINES_MAX", 2)
+    monkeypatch.setattr("hostd.api.routes.stream.LOG_LINES_MAX", 2)
     outbox = _Outbox(lambda: None)
     for number in range(5):
         outbox.log("ap-1", LogLine(at_us=number, container_id="ct-1", stream="stdout", text=""))

@@ -2,8 +2,8 @@
 
 from multidict import CIMultiDict
 
-from hostd.api.sessions import COOKIE
-from hostd.api.web_exchange import forwarded
+from hostd.api.auth.sessions import COOKIE
+from hostd.api.gateway.web_exchange import forwarded
 
 
 def test_the_session_of_the_web_ui_stays_out_of_apps() -> None:

@@ -1,0 +1,175 @@
+"""Who asks, and whether they may: every request comes through ``admit``.
+
+There are four ways in: the host's own unix socket (root and the group hostd, who may do
+everything), a token, a browser's session, and the credential of a container.
+A route says what it needs.
+"""
+
+from __future__ import annotations
+
+import hmac
+import os
+import pwd
+import socket
+import struct
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+
+import msgspec
+from aiohttp import web
+
+from hostd.api.auth.sessions import COOKIE, check_own_page, session_of
+from hostd.api.problems import Handler
+from hostd.api.route import Guard, Route
+from hostd.api.services import services_of
+from hostd.control.services import Services
+from hostd.errors import AuthError, PermissionDeniedError
+from hostd.ids import ContainerId
+from hostd.model import Identity, Role, may
+
+FORWARDED = "Hostd-Identity"
+"""Who asked the host that passes a request on; believed from hostd itself alone."""
+_CALLER = web.RequestKey("caller", str)
+_IDENTITY = web.RequestKey("identity", Identity)
+_UCRED = struct.Struct("3i")
+
+
+@web.middleware
+async def admit(request: web.Request, handler: Handler) -> web.StreamResponse:
+    """Find out who asks, and refuse what they may not do.
+
+    The credential of a container counts at every door, so that another host can pass its requests
+    on; it opens the routes that say so.
+    """
+    services, route = services_of(request), request.match_info.handler
+    scheme, _, given = request.headers.get("Authorization", "").partition(" ")
+    token = given if scheme.lower() == "bearer" else ""
+    container = services.credentials.container_of(token) if token else None
+    if container is not None:
+        if route not in request.app[FOR_CONTAINERS]:
+            raise PermissionDeniedError(
+                f"{request.method} {request.path} is not for code in containers",
+                hint="do it from a client: a laptop, or a shell on the host",
+            )
+        request[_CALLER] = container
+        return await handler(request)
+    needed = request.app[NEEDS].get(route)
+    if needed is None:
+        return await handler(request)
+    identity = _from_socket(request, services.config.socket)
+    if identity is None:
+        identity = await (_with_token(services, token) if given else _with_session(request))
+    _check(identity, needed)
+    request[_IDENTITY] = identity
+    return await handler(request)
+
+
+def _from_socket(request: web.Request, path: Path) -> Identity | None:
+    """Who is at the other end of the host's own socket; None: the request came another way."""
+    transport = request.transport
+    peer = transport.get_extra_info("socket") if transport is not None else None
+    if peer is None or peer.family != socket.AF_UNIX or peer.getsockname() != str(path):
+        return None
+    data = peer.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size)
+    _, uid, _ = _UCRED.unpack(data)
+    if uid == os.getuid() and (told := request.headers.get(FORWARDED)) is not None:
+        return msgspec.json.decode(told, type=Identity)
+    try:
+        name = pwd.getpwuid(uid).pw_name
+    except KeyError:
+        name = f"uid {uid}"
+    return Identity(name=name, role="admin", via="socket")
+
+
+async def identity_with(services: Services, token: str) -> tuple[Identity, str] | None:
+    """Whose token this is, and its id: a person's, or the host's own, which may do everything."""
+    if hmac.compare_digest(token.encode(), services.token.encode()):
+        return Identity(name="api-token", role="admin", via="token"), ""
+    found = await services.store.users.with_token(token, services.clock.wall_us())
+    if found is None:
+        return None
+    token_id, user = found
+    return Identity(name=user.name, role=user.role, via="token", user_id=user.id), token_id
+
+
+async def _with_token(services: Services, token: str) -> Identity:
+    found = await identity_with(services, token)
+    if found is None:
+        raise AuthError(
+            "the bearer token is wrong, has ended, or was revoked",
+            hint="hostctl token create makes one, on a host or with another token",
+        )
+    return found[0]
+
+
+async def _with_session(request: web.Request) -> Identity:
+    identity = await session_of(request) if COOKIE in request.cookies else None
+    if identity is None:
+        raise AuthError(
+            "the bearer token is missing",
+            hint="hostctl login, or HOSTD_TOKEN from hostctl token create; browsers: hostctl open",
+        )
+    check_own_page(request)
+    return identity
+
+
+def is_on_own_socket(request: web.Request) -> bool:
+    """Whether it came through the host's own socket, as from other hosts: no container has that."""
+    return _from_socket(request, services_of(request).config.socket) is not None
+
+
+def caller_of(request: web.Request) -> ContainerId | None:
+    """The container whose code asks; None: a person, or a program outside of containers."""
+    caller = request.get(_CALLER)
+    return None if caller is None else ContainerId(caller)
+
+
+def identity_of(request: web.Request) -> Identity:
+    """Who asks. Only for routes that are neither public nor for containers."""
+    return request[_IDENTITY]
+
+
+def owner_of(request: web.Request) -> str:
+    """The owner of the work that a request starts: who asks, or the owner of the asking container.
+
+    Empty for a container without an owner: its work is everybody's.
+    """
+    if caller_of(request) is not None:
+        return ""
+    return identity_of(request).name
+
+
+def check_may(request: web.Request, needed: Role) -> None:
+    """Refuse a part of what a route does to those whom the route itself admits.
+
+    Raises:
+        PermissionDeniedError: who asks is less than this; code in containers is what its app is.
+    """
+    identity = request.get(_IDENTITY)
+    if identity is not None:
+        _check(identity, needed)
+
+
+def _check(identity: Identity, needed: Role) -> None:
+    if not may(identity.role, needed):
+        raise PermissionDeniedError(
+            f"this needs the role {needed}, {identity.name} is {identity.role}",
+            hint="an admin can change that: hostctl user change",
+        )
+
+
+def identity_header(request: web.BaseRequest) -> dict[str, str]:
+    """Tells another host who asked this one."""
+    identity = request.get(_IDENTITY)
+    return {} if identity is None else {FORWARDED: msgspec.json.encode(identity).decode()}
+
+
+def needs(routes: Sequence[Route]) -> dict[Handler, Role]:
+    """What each handler needs; those that anybody may use are absent."""
+    return {each.handler: each.needs for each in routes if not each.public}
+
+
+FOR_CONTAINERS: web.AppKey[Mapping[Handler, Guard]] = web.AppKey("for_containers", dict)
+"""Handlers of the routes that containers may use, and what keeps them within their environment."""
+NEEDS: web.AppKey[Mapping[Handler, Role]] = web.AppKey("needs", dict)
+"""The least role for each handler; absent: anybody."""

@@ -1,0 +1,151 @@
+"""The border that code in containers cannot cross: the environment of its own app.
+
+Within an environment, functions may call each other, and whoever calls a function sends a pickle,
+which is code. So apps of one environment trust each other, and the API does not pretend otherwise:
+code in a container uses all dicts, queues, volumes, functions and calls of its environment. Of
+others it reaches nothing but the volumes that its own function names. Secrets are for people to
+change: code gets their variables, and can neither read nor replace them through the API.
+
+Each route for containers names the guard that holds this up (``Route.containers``); guards run on
+the leader, which knows every container.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+from aiohttp import web
+
+from hostd.api.auth.admission import FOR_CONTAINERS, caller_of, is_on_own_socket
+from hostd.api.forwarding import HERE
+from hostd.api.problems import Handler
+from hostd.api.services import services_of
+from hostd.control.services import Services
+from hostd.errors import NotFoundError, PermissionDeniedError
+from hostd.ids import AppId, CallId, ContainerId
+
+ADOPTION_S: Final = 45.0
+"""Less than clients wait for an answer."""
+LOOK_S: Final = 0.05
+READING: Final = frozenset(("GET", "HEAD"))
+HINT: Final = "code in containers uses what is in its own environment: deploy the app there, too"
+
+
+@web.middleware
+async def keep_border(request: web.Request, handler: Handler) -> web.StreamResponse:
+    """Ask the route's guard about requests of code in containers."""
+    caller = caller_of(request)
+    # What the leader asks another host on a container's behalf has passed the guard there.
+    if caller is not None and not (HERE in request.headers and is_on_own_socket(request)):
+        await _wait_adopted(services_of(request), caller)
+        await request.app[FOR_CONTAINERS][request.match_info.handler](request, caller)
+    return await handler(request)
+
+
+async def _wait_adopted(services: Services, caller: ContainerId) -> None:
+    """Code that outlived a leader may ask before the next one has taken its container over."""
+    loop = asyncio.get_running_loop()
+    until_s = loop.time() + ADOPTION_S
+    while services.cluster.is_elected and loop.time() < until_s:
+        if services.restored.is_set() and not services.everywhere.may_appear(caller):
+            return
+        await asyncio.sleep(LOOK_S)
+
+
+async def unguarded(request: web.Request, caller: ContainerId) -> None:
+    """The route is about the calling container itself or about content by its digest, or checks the
+    environment that its request names with the functions below.
+    """
+
+
+async def own_object(request: web.Request, caller: ContainerId) -> None:
+    """The object of the path is of the container's environment.
+
+    Raises:
+        PermissionDeniedError: it is of another one, or would be a changed secret.
+    """
+    services, object_id = services_of(request), request.match_info["id"]
+    row = await services.store.objects.find(object_id)
+    if row is None:
+        return  # The handler says so.
+    reads = request.method in READING
+    if row.kind == "secret" and not reads:
+        await no_code(request, caller)
+    function = services.scheduler.function_of(caller)
+    if row.environment != function.environment and not (reads and object_id in function.given):
+        raise _beyond(f"{row.kind} {row.name}", row.environment, function.environment)
+
+
+async def no_code(request: web.Request, caller: ContainerId) -> None:
+    """Refuse every change of a secret."""
+    raise PermissionDeniedError(
+        "code in containers cannot change secrets",
+        hint="hostctl secret create NAME KEY=VALUE --update does; a Dict keeps what code changes",
+    )
+
+
+async def own_app(request: web.Request, caller: ContainerId) -> None:
+    """The app of the path is of the container's environment; its id is whole."""
+    await check_apps(services_of(request), caller, request.match_info["id"])
+
+
+async def own_call(request: web.Request, caller: ContainerId) -> None:
+    """The call of the path is of the container's environment."""
+    services, call_id = services_of(request), request.match_info["id"]
+    try:
+        app_id = (await services.scheduler.call(CallId(call_id))).app_id
+    except NotFoundError:
+        app_id = (await services.store.calls.find(call_id)).app_id
+    await check_apps(services, caller, app_id)
+
+
+async def own_sandbox(request: web.Request, caller: ContainerId) -> None:
+    """The sandbox of the path is of the container's environment."""
+    services, ref = services_of(request), request.match_info["id"]
+    own = services.scheduler.function_of(caller).environment
+    row = await services.store.sandboxes.find(ref)
+    if row is None:
+        raise NotFoundError(f"sandbox {ref} does not exist")
+    if row.environment != own:
+        raise _beyond(f"sandbox {row.id}", row.environment, own)
+
+
+async def check_apps(services: Services, caller: ContainerId | None, *app_ids: str) -> None:
+    """Refuse code in containers that asks about apps, or their calls, of other environments."""
+    if caller is None:
+        return
+    own = services.scheduler.function_of(caller).environment
+    for app_id in set(app_ids):
+        environment = services.scheduler.environment_of(AppId(app_id))
+        if environment is None:
+            row = await services.store.apps.get(app_id)
+            if row is None:
+                raise NotFoundError(f"app {app_id} does not exist")
+            environment = row.environment
+        if environment != own:
+            raise _beyond(f"app {app_id}", environment, own)
+
+
+def check_environment(request: web.Request, environment: str | None) -> str | None:
+    """The environment whose names are meant; for code in containers only its own.
+
+    Raises:
+        PermissionDeniedError: another one was asked for.
+    """
+    caller = caller_of(request)
+    if caller is None:
+        return environment
+    own = services_of(request).scheduler.function_of(caller).environment
+    if environment not in (None, own):
+        raise PermissionDeniedError(
+            f"environment {environment} was asked for, and this code runs in {own}", hint=HINT
+        )
+    return own
+
+
+def _beyond(what: str, environment: str, own: str) -> PermissionDeniedError:
+    return PermissionDeniedError(
+        f"{what} is in environment {environment}, and this code runs in {own}",
+        hint=HINT,
+    )

@@ -1,0 +1,1 @@
+"""The way from outside into containers: web endpoints and tunnels."""

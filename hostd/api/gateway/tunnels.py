@@ -1,0 +1,152 @@
+"""Ports of running containers from outside: at an address of the host, or through the API."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+
+import msgspec
+from aiohttp import WSMsgType, web
+
+from hostd.api.auth.admission import caller_of
+from hostd.api.auth.border import unguarded
+from hostd.api.forwarding import HERE, ask_its_host
+from hostd.api.route import V1, Route, line_of, start_lines
+from hostd.api.routes.sandboxes import find_running
+from hostd.api.services import services_of
+from hostd.control.services import Services
+from hostd.errors import ConflictError, InvalidError
+from hostd.ids import ContainerId
+from hostd.model import Tunnel, TunnelKind
+from hostd.runtime import Container
+from hostd.runtime.tunnels import CHUNK_BYTES, CONNECT_TIMEOUT_S, reachable
+
+ALIVE_EVERY_S = 20.0
+"""A NAT router forgets connections that are silent for minutes."""
+
+
+async def find_container(services: Services, ref: str, *, is_here: bool = False) -> Container:
+    """A running container of a function or a sandbox, by the beginning of its id.
+
+    With ``is_here`` it is one of this host by its whole id: the leader asks.
+
+    Raises:
+        NotFoundError, ConflictError: there is none, or it has ended.
+    """
+    if ref.startswith("sb-"):
+        sandbox = await find_running(services, ref)
+        sandbox.touch()
+        return sandbox.running()
+    if is_here:
+        return services.runtime.container(ref)
+    return services.runtime.container(services.scheduler.container(ContainerId(ref)).id)
+
+
+def _port(text: str) -> int:
+    if not text.isdecimal() or len(text) > 5 or not 1 <= int(text) <= 65_535:
+        raise InvalidError(f"port is {text!r:.80}, expected 1 to 65535")
+    return int(text)
+
+
+async def open_tunnel(request: web.Request) -> web.StreamResponse:
+    """GET /api/v1/tunnels: one line with the address; the tunnel lasts as long as the response."""
+    services = services_of(request)
+    ref = caller_of(request) or request.query.get("container", "")
+    port = _port(request.query.get("port", ""))
+    kind = msgspec.convert(request.query.get("kind", "tcp"), TunnelKind)
+    if (answer := await ask_its_host(request, ref)) is not None:
+        return answer
+    container = await find_container(services, ref, is_here=HERE in request.headers)
+    async with services.tunnels.open(container.address, port, kind=kind) as tunnel:
+        response = await start_lines(request)
+        await response.write(line_of(tunnel))
+        # The client's end cancels this; the container's end is the tunnel's, too.
+        await container.wait()
+    return response
+
+
+async def connect_to_port(request: web.Request) -> web.StreamResponse:
+    """GET /api/v1/containers/{id}/ports/{port}: binary messages; an empty one ends a direction.
+
+    Without ``Upgrade`` the answer is a line now and then, for as long as the container runs.
+    """
+    ref, port = request.match_info["id"], _port(request.match_info["port"])
+    if (answer := await ask_its_host(request, ref)) is not None:
+        return answer
+    container = await find_container(services_of(request), ref, is_here=HERE in request.headers)
+    address = reachable(container.address, port)
+    socket = web.WebSocketResponse(compress=False)
+    if not socket.can_prepare(request):
+        return await _tell_alive(request, container)
+    try:
+        async with asyncio.timeout(CONNECT_TIMEOUT_S):
+            reader, writer = await asyncio.open_connection(address, port, limit=CHUNK_BYTES)
+    except OSError as error:
+        raise ConflictError(
+            f"port {port} of {container.id} takes no connection",
+            hint="its server must listen on 0.0.0.0",
+        ) from error
+    with contextlib.closing(writer):
+        await socket.prepare(request)
+        async with asyncio.TaskGroup() as tasks:
+            sending = tasks.create_task(_send(reader, socket))
+            await _receive(socket, writer)
+            sending.cancel()
+    return socket
+
+
+async def _tell_alive(request: web.Request, container: Container) -> web.StreamResponse:
+    response = await start_lines(request)
+    while container.is_running:
+        await response.write(line_of({"id": container.id, "is_running": True}))
+        with contextlib.suppress(TimeoutError):
+            await asyncio.wait_for(container.wait(), ALIVE_EVERY_S)
+    await response.write(line_of({"id": container.id, "is_running": False}))
+    return response
+
+
+async def _send(reader: asyncio.StreamReader, socket: web.WebSocketResponse) -> None:
+    with contextlib.suppress(OSError):
+        while data := await reader.read(CHUNK_BYTES):
+            await socket.send_bytes(data)
+    with contextlib.suppress(OSError):
+        await socket.send_bytes(b"")
+
+
+async def _receive(socket: web.WebSocketResponse, writer: asyncio.StreamWriter) -> None:
+    """Until the client closes, which it does when both directions have ended."""
+    with contextlib.suppress(OSError):
+        while (message := await socket.receive()).type is WSMsgType.BINARY and message.data:
+            writer.write(message.data)
+            await writer.drain()
+        with contextlib.suppress(OSError):  # What the server has sent may still be on its way.
+            writer.write_eof()
+        if message.type is WSMsgType.BINARY:
+            await socket.receive()
+
+
+ROUTES = (
+    Route(
+        "GET",
+        V1 + "/containers/{id}/ports/{port}",
+        connect_to_port,
+        "One TCP connection to a container or sandbox, as a WebSocket",
+        media="application/octet-stream",
+        role="user",
+    ),
+    Route(
+        "GET",
+        V1 + "/tunnels",
+        open_tunnel,
+        "Give a container's port an address, until the client hangs up",
+        reply=Tunnel,
+        media="application/x-ndjson",
+        query=(
+            ("container", "its id; code in containers has its own"),
+            ("port", "in it"),
+            ("kind", "tcp, tls or h2"),
+        ),
+        containers=unguarded,
+        role="user",
+    ),
+)

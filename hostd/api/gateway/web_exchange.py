@@ -1,0 +1,305 @@
+"""One web request on its way to a container and back.
+
+The request is an input of its function, in a call of its own: it waits in the line, starts
+containers, has the function's timeout and is cancelled when its client goes. The container that got
+the input connects to this host (``runtime/web_hub.py``); on that connection we are an HTTP client.
+A small request goes whole with the input, and its response may come with the answer: two messages
+on the connection that the container has anyway.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any, cast
+
+import aiohttp
+import msgspec
+from aiohttp import web
+from aiohttp.client_proto import ResponseHandler
+from multidict import CIMultiDict
+from yarl import URL
+
+from hostd.api.auth.sessions import COOKIE
+from hostd.errors import Error, from_problem
+from hostd.functions import Scheduler
+from hostd.ids import CallId, FunctionId, new_id
+from hostd.model import OutputStatus
+from hostd.runtime.web_hub import WebHub
+
+MESSAGE_BYTES_MAX = 16 * 2**20
+"""Of a WebSocket; the runner has the same figure."""
+AFFINITY_COOKIE = "hostd_affinity"
+"""For browsers, which send no headers of their own; the app sets it."""
+END_WAIT_S = 2.0
+"""Between the end of a connection and the news of why: a container that dies is reaped first."""
+HOP_BY_HOP = frozenset(
+    {
+        "connection",
+        "expect",
+        "keep-alive",
+        "proxy-authenticate",
+        "proxy-authorization",
+        "proxy-connection",
+        "te",
+        "trailer",
+        "transfer-encoding",
+        "upgrade",
+    }
+)
+"""Headers that are about one connection (RFC 9110, 7.6.1)."""
+FRAMING = HOP_BY_HOP | {"content-length"}
+"""Headers of a small response that are made anew."""
+AUTOMATIC = ("User-Agent", "Accept", "Accept-Encoding", "Content-Type")
+"""What aiohttp would add to a request that lacks it."""
+
+
+class ContainerConnector(aiohttp.BaseConnector):
+    """Gives an HTTP client the connection that a container opened, by the key in the URL's host."""
+
+    def __init__(self) -> None:
+        super().__init__(force_close=True, limit=0)
+        self._sockets: dict[str, socket.socket] = {}
+
+    def add(self, key: str, connection: socket.socket) -> None:
+        """Have this connection ready for one request."""
+        self._sockets[key] = connection
+
+    async def _create_connection(self, req: Any, traces: Any, timeout: Any) -> ResponseHandler:
+        """What connectors differ in (so do aiohttp's own)."""
+        connection = self._sockets.pop(req.url.raw_host, None)
+        if connection is None:  # aiohttp tries again what can be repeated; this connection is gone.
+            raise aiohttp.ServerDisconnectedError("the container closed the connection")
+        loop = asyncio.get_running_loop()
+        _, protocol = await loop.connect_accepted_socket(
+            lambda: ResponseHandler(loop=loop), connection
+        )
+        return protocol
+
+
+class WebClient:
+    """Sends requests into containers."""
+
+    def __init__(self, hub: WebHub, scheduler: Scheduler) -> None:
+        self.hub = hub
+        self.scheduler = scheduler
+        self.connector = ContainerConnector()
+        self.session = aiohttp.ClientSession(
+            connector=self.connector,
+            auto_decompress=False,
+            cookie_jar=aiohttp.DummyCookieJar(),
+            skip_auto_headers=AUTOMATIC,
+            timeout=aiohttp.ClientTimeout(total=None, sock_connect=None, sock_read=None),
+            max_line_size=64 * 1024,
+            max_field_size=64 * 1024,
+        )
+
+    async def close(self) -> None:
+        """End every connection."""
+        await self.session.close()
+
+
+@dataclass(frozen=True, slots=True)
+class SmallResponse:
+    """A whole response."""
+
+    status: int
+    reason: str
+    headers: CIMultiDict[str]
+    body: bytes
+
+
+class Exchange:
+    """A request that a function shall answer; the CallSink of its call."""
+
+    def __init__(
+        self, client: WebClient, function_id: FunctionId, small: bytes = b"", *, session: str
+    ) -> None:
+        """Prepare a request.
+
+        Args:
+            client: sends it.
+            function_id: answers it.
+            small: the whole request, when it may go with the input.
+            session: see ``session_of``.
+        """
+        self._client = client
+        self._function_id = function_id
+        self._key, self._coming = client.hub.expect()
+        self._small = small
+        self._session = session
+        loop = asyncio.get_running_loop()
+        self._ended: asyncio.Future[Error | None] = loop.create_future()
+        self._begun: asyncio.Future[None] = loop.create_future()
+        """Something came: a connection, a response, or the end."""
+        self._response: SmallResponse | None = None
+        self.call_id = CallId(new_id("fc"))
+
+    async def connect(self) -> str:
+        """Wait until a container takes the request up.
+
+        Returns:
+            The origin to send it to. Empty: the response is here.
+
+        Raises:
+            Error: none will; what the call ended with.
+        """
+        scheduler = self._client.scheduler
+        scheduler.open_call(self.call_id, self._function_id, "unary", self, session=self._session)
+        scheduler.add_inputs(self.call_id, [_arguments(self._key, self._small)], last=True)
+        self._coming.add_done_callback(self._begin)
+        await self._begun
+        if self._response is not None:
+            return ""
+        if not self._coming.done():
+            error = self._ended.result()
+            raise error or Error("the function did not answer the request")
+        self._client.connector.add(self._key, self._coming.result())
+        return f"http://{self._key}"
+
+    async def request(
+        self, method: str, target: str, headers: CIMultiDict[str], body: object
+    ) -> aiohttp.ClientResponse | SmallResponse:
+        """Send a request; the response when its head has come."""
+        origin = await self.connect()
+        if self._response is not None:
+            return self._response
+        return await self._client.session.request(
+            method,
+            URL(origin + target, encoded=True),
+            headers=headers,
+            data=body,
+            allow_redirects=False,
+        )
+
+    async def websocket(
+        self, target: str, headers: CIMultiDict[str], protocols: Sequence[str]
+    ) -> aiohttp.ClientWebSocketResponse:
+        """Open a WebSocket; WSServerHandshakeError when the app refuses."""
+        origin = await self.connect()
+        return await self._client.session.ws_connect(
+            URL(origin + target, encoded=True),
+            headers=headers,
+            protocols=protocols,
+            max_msg_size=MESSAGE_BYTES_MAX,
+        )
+
+    async def why(self) -> Error | None:
+        """Why the connection broke, as the call's end tells; None when it does not, or not soon."""
+        await asyncio.wait({self._ended}, timeout=END_WAIT_S)
+        return self._ended.result() if self._ended.done() else None
+
+    def _begin(self, _: object = None) -> None:
+        if not self._begun.done():
+            self._begun.set_result(None)
+
+    def end(self, reason: str) -> None:
+        """Nobody waits for it any more; nothing when it has ended."""
+        self._client.hub.forget(self._key)
+        if not self._ended.done():
+            self._client.scheduler.cancel_call(self.call_id, reason)
+
+    # --- what the scheduler calls --------------------------------------------------------------
+
+    def outputs(
+        self, call_id: CallId, index: int, status: OutputStatus, fields: Sequence[bytes]
+    ) -> None:
+        """Take a small response, or remember a failure that came before one."""
+        if status == "yield" and self._response is None:
+            self._response = _small_response(bytes(fields[0]))
+            self._client.hub.forget(self._key)
+            self._begin()
+        if self._ended.done():
+            return
+        if status == "raised":
+            kind, text = (bytes(field).decode("utf-8", "replace") for field in fields[:2])
+            self._ended.set_result(Error(f"the function raised {kind}: {text}"))
+        elif status == "failed":
+            self._ended.set_result(from_problem(msgspec.json.decode(fields[0])))
+
+    def done(
+        self,
+        call_id: CallId,
+        problem: dict[str, object] | None,
+        phases_us: dict[str, int],
+        start: str | None,
+    ) -> None:
+        """The call has ended: with the response, or without."""
+        if not self._ended.done():
+            self._ended.set_result(None if problem is None else from_problem(problem))
+        self._begin()
+
+
+def session_of(request: web.BaseRequest) -> str:
+    """A short name of the sticky session that a request names; empty: none."""
+    headers = request.headers
+    name = headers.get("Hostd-Session-Id") or headers.get("Modal-Session-Id")
+    if not name and AFFINITY_COOKIE in headers.get("Cookie", ""):
+        name = request.cookies.get(AFFINITY_COOKIE)
+    return str(hash(name)) if name else ""
+
+
+def _arguments(key: str, request: bytes) -> bytes:
+    """``((key, request), {})`` as the runner opens it: a pickle of a short text and bytes."""
+    text = key.encode("ascii")
+    size = len(request).to_bytes(4, "little")
+    return b"".join((b"\x80\x04\x8c", bytes([len(text)]), text, b"B", size, request, b"\x86}\x86."))
+
+
+def small_request(method: str, target: str, headers: CIMultiDict[str], body: bytes) -> bytes:
+    """A request as it goes with an input."""
+    lines = [f"{method} {target} HTTP/1.1", *(f"{k}: {v}" for k, v in headers.items()), "\r\n"]
+    return "\r\n".join(lines).encode("utf-8", "surrogateescape") + body
+
+
+def _small_response(data: bytes) -> SmallResponse:
+    """What a container says is a response; whoever writes it out refuses control characters."""
+    head, _, body = data.partition(b"\r\n\r\n")
+    first, *lines = head.decode("utf-8", "surrogateescape").split("\r\n")
+    code, _, reason = first.partition(" ")[2].partition(" ")
+    status = int(code) if code.isdecimal() and len(code) == 3 else 0
+    if status < 200:
+        return SmallResponse(502, "", CIMultiDict(), b"the function's answer is no response\n")
+    headers: CIMultiDict[str] = CIMultiDict()
+    for line in lines:
+        name, _, value = line.partition(":")
+        if name.lower() not in FRAMING:
+            headers.add(name, value.strip())
+    return SmallResponse(status, reason, headers, body)
+
+
+def forwarded(headers: CIMultiDict[str], drop: frozenset[str]) -> CIMultiDict[str]:
+    """Headers that go on to the other side.
+
+    The web UI's cookie belongs to this host name, whatever the port: it never reaches an app, and
+    no app sets it.
+    """
+    named = {
+        name.strip().lower()
+        for line in headers.getall("Connection", [])
+        for name in line.split(",")
+    }
+    kept: CIMultiDict[str] = CIMultiDict()
+    for name, value in headers.items():
+        lowered = name.lower()
+        if lowered in HOP_BY_HOP or lowered in named or lowered in drop:
+            continue
+        if (passed := _without_session(lowered, value)) is not None:
+            kept.add(name, passed)
+    return kept
+
+
+def _without_session(name: str, value: str) -> str | None:
+    """The header without the web UI's cookie; None: nothing is left of it."""
+    if name == "cookie":
+        cookies = [each for each in value.split(";") if each.partition("=")[0].strip() != COOKIE]
+        return ";".join(cookies).strip() or None
+    is_ours = name == "set-cookie" and value.partition("=")[0].strip() == COOKIE
+    return None if is_ours else value
+
+
+def mutable(headers: object) -> CIMultiDict[str]:
+    """Headers of a message for ``forwarded``."""
+    return cast("CIMultiDict[str]", headers)

@@ -1,0 +1,432 @@
+"""The port of users' web endpoints: finds the function, holds the request until it is answered.
+
+A port of its own, so that no page that a user serves shares an origin with the API or the UI.
+Endpoints are at their custom domains, at ``<label>.<web.domain>`` and at ``/web/<label>/``; those
+by path share one origin among themselves.
+
+A response that has not begun after ``web.redirect_after_s`` is answered with 303 and an address
+where it can be fetched: proxies and browsers give up on requests that are silent for minutes. Such
+a request waits PARKED_S for somebody who asks again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import secrets
+import ssl
+from collections.abc import Coroutine
+from dataclasses import dataclass
+from functools import partial
+from typing import Any
+
+import aiohttp
+import msgspec
+from aiohttp import WSMsgType, web
+from multidict import CIMultiDict
+
+from hostd.api.auth.proxy_auth import check_proxy_auth, drop_tokens
+from hostd.api.custom_domains import host_name_of, serve_challenges
+from hostd.api.forwarding import forward, leading, scheme_of, seen_from
+from hostd.api.gateway.rate_limit import RateLimits
+from hostd.api.gateway.web_exchange import (
+    MESSAGE_BYTES_MAX,
+    Exchange,
+    SmallResponse,
+    WebClient,
+    forwarded,
+    mutable,
+    session_of,
+    small_request,
+)
+from hostd.control.services import Services
+from hostd.errors import ConfigError, Error, ResourceExhaustedError, to_problem
+from hostd.functions.endpoints import Endpoint
+from hostd.log import get_logger
+
+log = get_logger(__name__)
+
+BY_PATH = "/web/"
+Coming = asyncio.Task[aiohttp.ClientResponse | SmallResponse | Exception]
+RESULT_PARAMETER = "__hostd_request"
+PARKED_S = 600.0
+WAITING_MAX = 1_000
+"""Requests of one function that wait for a container."""
+SMALL_BYTES = 64 * 1024
+"""A body of known length up to this goes out with its head, in one write."""
+PING_S = 30.0
+SHUTDOWN_TIMEOUT_S = 2.0
+ENDED = frozenset({"container_exited", "out_of_memory"})
+"""Errors that are a broken upstream to a client of HTTP."""
+
+
+@dataclass(frozen=True, slots=True)
+class Place:
+    """Where a request goes."""
+
+    endpoint: Endpoint
+    target: str
+    """Path and query as the app sees them."""
+    prefix: str
+    """What was taken off the path."""
+
+
+@dataclass(frozen=True, slots=True)
+class Parked:
+    """A response that somebody will ask for again."""
+
+    exchange: Exchange
+    response: Coming
+    timer: asyncio.TimerHandle
+
+
+class WebServer:
+    """Serves the web endpoints of this daemon."""
+
+    def __init__(self, services: Services) -> None:
+        self._services = services
+        self._config = services.config.web
+        self._client = WebClient(services.launcher.web, services.scheduler)
+        self._parked: dict[str, Parked] = {}
+        self._rates = RateLimits()
+        self._tasks: asyncio.TaskGroup | None = None
+        server = web.Server(self._serve, handler_cancellation=True, access_log=None)
+        self._runner = web.ServerRunner(server, shutdown_timeout=SHUTDOWN_TIMEOUT_S)
+        plain = web.Server(partial(serve_challenges, services), access_log=None)
+        self._challenges = web.ServerRunner(plain, shutdown_timeout=SHUTDOWN_TIMEOUT_S)
+
+    async def run(self) -> None:
+        """Carry requests that outlive their connection, until cancelled."""
+        async with asyncio.TaskGroup() as self._tasks:
+            if self._config.custom_domains:
+                self._tasks.create_task(self._services.certificates.follow())
+            await asyncio.Event().wait()
+
+    async def start(self) -> None:
+        """Listen, when an address is configured.
+
+        Raises:
+            ConfigError: the port is taken.
+        """
+        await self._runner.setup()
+        path = self._services.config.web_socket
+        path.unlink(missing_ok=True)
+        await web.UnixSite(self._runner, str(path)).start()
+        path.chmod(0o600)
+        if not self._config.listen:
+            return
+        context = await self._services.tls.context(self._config.listen)
+        if context is not None and self._config.custom_domains:
+            await self._services.certificates.load()
+            context = self._services.certificates.context(context)
+            if self._config.acme_directory:
+                await self._challenges.setup()
+                await _listen(self._challenges, "web.acme_listen", self._config.acme_listen, None)
+        await _listen(self._runner, "web.listen", self._config.listen, context)
+
+    async def close(self) -> None:
+        """Stop listening and end every request."""
+        for key in list(self._parked):
+            self._drop(key, "hostd stops")
+        await self._runner.cleanup()
+        await self._challenges.cleanup()
+        await self._client.close()
+
+    # --- a request ----------------------------------------------------------------------------
+
+    async def _serve(self, request: web.BaseRequest) -> web.StreamResponse:
+        """Answer one request; an error before the app's own answer becomes a problem document."""
+        try:
+            if not self._services.cluster.leads:
+                leader = await self._services.cluster.wait_leader()
+                return await forward(self._services, request, leader, target="web")
+            with leading(self._services, request):
+                await self._services.restored.wait()
+                return await self._serve_here(request)
+        except Error as error:
+            log.info("a web request was not answered", path=request.path, why=error.text)
+            return _problem(error)
+        except (aiohttp.ClientError, ConnectionError) as error:
+            log.info("a web function broke off", path=request.path, why=str(error))
+            return _plain(502, "the function ended before it answered")
+
+    async def _serve_here(self, request: web.BaseRequest) -> web.StreamResponse:
+        place = self._find(request)
+        if isinstance(place, web.Response):
+            return place
+        await self._admit(request, place.endpoint)
+        if (again := request.query.get(RESULT_PARAMETER)) is not None:
+            return await self._take_up(request, again)
+        if (rate := place.endpoint.spec.rate_limit) is not None:
+            now_us = self._services.clock.monotonic_us()
+            if wait_s := self._rates.take(place.endpoint.label, rate, now_us=now_us):
+                error = ResourceExhaustedError(f"this endpoint takes {rate:g} requests a second")
+                return _problem(error, retry_after_s=math.ceil(wait_s))
+        if request.headers.get("Upgrade", "").lower() == "websocket":
+            return await self._websocket(request, place)
+        return await self._http(request, place)
+
+    def _find(self, request: web.BaseRequest) -> Place | web.Response:
+        domain, path = self._config.domain, request.raw_path
+        if not path.startswith("/"):
+            return _plain(400, "the request names no path")
+        name = host_name_of(request)
+        if "." in name and self._config.allows(name):
+            endpoint = self._services.scheduler.endpoints.find(name)
+            if endpoint is not None:
+                return Place(endpoint, path, "")
+        if domain:
+            label, _, rest = name.partition(".")
+            if rest == domain:
+                return self._place(label, path, "")
+        if not path.startswith(BY_PATH):
+            return _plain(404, "web endpoints are at /web/<label>/")
+        label, slash, rest = path[len(BY_PATH) :].partition("/")
+        if not slash:
+            label, question, query = label.partition("?")
+            location = f"{BY_PATH}{label}/{question}{query}"
+            return web.Response(status=308, headers={"Location": location})
+        return self._place(label, "/" + rest, f"{BY_PATH}{label}")
+
+    def _place(self, label: str, target: str, prefix: str) -> Place | web.Response:
+        endpoint = self._services.scheduler.endpoints.find(label)
+        if endpoint is None:
+            return _plain(404, f"there is no web endpoint {label}")
+        return Place(endpoint, target, prefix)
+
+    async def _admit(self, request: web.BaseRequest, endpoint: Endpoint) -> None:
+        if endpoint.spec.requires_proxy_auth:
+            await check_proxy_auth(self._services, request, endpoint.pool.function.environment)
+        if endpoint.pool.queued >= WAITING_MAX:
+            text = f"{WAITING_MAX} requests wait for {endpoint.name} already"
+            raise ResourceExhaustedError(text)
+
+    async def _http(self, request: web.BaseRequest, place: Place) -> web.StreamResponse:
+        headers = _request_headers(self._services, request, place)
+        body: bytes | aiohttp.StreamReader | None = request.content if request.body_exists else None
+        small = b""
+        if _is_small(request):
+            body = await request.read() if body is not None else None
+            small = small_request(request.method, place.target, headers, body or b"")
+        exchange = Exchange(
+            self._client, place.endpoint.reference, small, session=session_of(request)
+        )
+        assert self._tasks is not None
+        response = self._tasks.create_task(
+            _quietly(exchange.request(request.method, place.target, headers, body))
+        )
+        return await self._answer(request, exchange, response)
+
+    async def _answer(
+        self,
+        request: web.BaseRequest,
+        exchange: Exchange,
+        response: Coming,
+    ) -> web.StreamResponse:
+        """Pass the response on, or say where it will be."""
+        limit_s = self._config.redirect_after_s or None
+        try:
+            while not response.done():
+                await asyncio.wait({response}, timeout=limit_s)
+                if not response.done() and request.content.at_eof():
+                    return self._park(request, exchange, response)
+            result = response.result()
+            if isinstance(result, Exception):
+                raise await exchange.why() or result
+            if isinstance(result, SmallResponse):
+                return web.Response(
+                    status=result.status,
+                    reason=result.reason,
+                    headers=result.headers,
+                    body=result.body,
+                )
+            async with result:
+                return await _pass_on(request, result)
+        except BaseException:
+            response.cancel()
+            exchange.end("the client has gone")
+            raise
+
+    # --- responses that take long -----------------------------------------------------------------
+
+    def _park(
+        self,
+        request: web.BaseRequest,
+        exchange: Exchange,
+        response: Coming,
+    ) -> web.Response:
+        key = secrets.token_urlsafe(18)
+        timer = asyncio.get_running_loop().call_later(
+            PARKED_S, self._drop, key, "nobody asked for the response"
+        )
+        self._parked[key] = Parked(exchange, response, timer)
+        path = request.raw_path.partition("?")[0]
+        location = f"{path}?{RESULT_PARAMETER}={key}"
+        return web.Response(status=303, headers={"Location": location, "Cache-Control": "no-store"})
+
+    async def _take_up(self, request: web.BaseRequest, key: str) -> web.StreamResponse:
+        parked = self._parked.pop(key, None)
+        if parked is None:
+            return _plain(410, "this response was fetched already, or nobody asked for it in time")
+        parked.timer.cancel()
+        return await self._answer(request, parked.exchange, parked.response)
+
+    def _drop(self, key: str, reason: str) -> None:
+        parked = self._parked.pop(key, None)
+        if parked is not None:
+            parked.timer.cancel()
+            parked.response.cancel()
+            parked.exchange.end(reason)
+
+    # --- WebSockets -------------------------------------------------------------------------------
+
+    async def _websocket(self, request: web.BaseRequest, place: Place) -> web.StreamResponse:
+        exchange = Exchange(self._client, place.endpoint.reference, session=session_of(request))
+        offered = request.headers.get("Sec-WebSocket-Protocol", "")
+        protocols = [name.strip() for name in offered.split(",") if name.strip()]
+        headers = _request_headers(self._services, request, place, drop=WEBSOCKET_HEADERS)
+        try:
+            inner = await exchange.websocket(place.target, headers, protocols)
+        except aiohttp.WSServerHandshakeError as refused:
+            return _plain(refused.status, "the app refused the WebSocket")
+        except BaseException:
+            exchange.end("the client has gone")
+            raise
+        chosen = (inner.protocol,) if inner.protocol else ()
+        outer = web.WebSocketResponse(
+            protocols=chosen, heartbeat=PING_S, max_msg_size=MESSAGE_BYTES_MAX, compress=False
+        )
+        try:
+            await outer.prepare(request)
+            async with asyncio.TaskGroup() as tasks:
+                ways = [tasks.create_task(_pass_messages(a, b)) for a, b in _pairs(outer, inner)]
+                await asyncio.wait(ways, return_when=asyncio.FIRST_COMPLETED)
+                for way in ways:
+                    way.cancel()
+        finally:
+            await inner.close()
+            exchange.end("the client has gone")
+        return outer
+
+
+Socket = web.WebSocketResponse | aiohttp.ClientWebSocketResponse
+WEBSOCKET_HEADERS = frozenset(
+    {
+        "sec-websocket-accept",
+        "sec-websocket-extensions",
+        "sec-websocket-key",
+        "sec-websocket-protocol",
+        "sec-websocket-version",
+    }
+)
+
+
+async def _listen(
+    runner: web.ServerRunner, setting: str, address: str, context: ssl.SSLContext | None
+) -> None:
+    host, _, port = address.rpartition(":")
+    try:
+        await web.TCPSite(runner, host, int(port), ssl_context=context).start()
+    except OSError as error:
+        flag = "--" + setting.replace(".", "-").replace("_", "-")
+        raise ConfigError(
+            f"{setting} {address} cannot be used: {error.strerror}",
+            hint=f"another program has this port: choose another with {flag}",
+        ) from error
+
+
+def _pairs(
+    outer: web.WebSocketResponse, inner: aiohttp.ClientWebSocketResponse
+) -> tuple[tuple[Socket, Socket], tuple[Socket, Socket]]:
+    return (outer, inner), (inner, outer)
+
+
+async def _pass_messages(source: Socket, target: Socket) -> None:
+    """One direction, and in the end the reason of the end."""
+    try:
+        while True:
+            message = await source.receive()
+            if message.type is WSMsgType.TEXT:
+                await target.send_str(message.data)
+            elif message.type is WSMsgType.BINARY:
+                await target.send_bytes(message.data)
+            else:
+                break
+        await target.close(code=source.close_code or 1000)
+    except ConnectionError:
+        return
+
+
+async def _quietly(
+    coming: Coroutine[Any, Any, aiohttp.ClientResponse | SmallResponse],
+) -> aiohttp.ClientResponse | SmallResponse | Exception:
+    """A task's result, or its error as a value: the task group must not hear of it."""
+    try:
+        return await coming
+    except Exception as error:  # noqa: BLE001 - raised again by whoever waits for the response
+        return error
+
+
+def _is_small(request: web.BaseRequest) -> bool:
+    """Whether all of it may wait here and go to the container at once."""
+    if request.method == "HEAD" or "Expect" in request.headers:
+        return False
+    return not request.body_exists or 0 < (request.content_length or 0) <= SMALL_BYTES
+
+
+def _request_headers(
+    services: Services,
+    request: web.BaseRequest,
+    place: Place,
+    *,
+    drop: frozenset[str] = frozenset(),
+) -> CIMultiDict[str]:
+    headers = forwarded(mutable(request.headers), drop)
+    drop_tokens(services, headers)
+    headers["X-Forwarded-For"] = seen_from(request)
+    headers["X-Forwarded-Proto"] = scheme_of(request)
+    headers.setdefault("X-Forwarded-Host", request.headers.get("Host", ""))
+    headers.pop("X-Forwarded-Prefix", None)
+    if place.prefix:
+        headers["X-Forwarded-Prefix"] = place.prefix
+    return headers
+
+
+async def _pass_on(request: web.BaseRequest, answer: aiohttp.ClientResponse) -> web.StreamResponse:
+    """The app's response to the client, piece by piece."""
+    headers = forwarded(mutable(answer.headers), frozenset())
+    if 0 < (answer.content_length or 0) <= SMALL_BYTES and request.method != "HEAD":
+        body = await answer.read()
+        return web.Response(status=answer.status, reason=answer.reason, headers=headers, body=body)
+    response = web.StreamResponse(status=answer.status, reason=answer.reason, headers=headers)
+    await response.prepare(request)
+    async for piece in answer.content.iter_any():
+        await response.write(piece)
+    await response.write_eof()
+    return response
+
+
+def _plain(status: int, text: str) -> web.Response:
+    return web.Response(status=status, text=text + "\n")
+
+
+def _problem(error: Error, *, retry_after_s: int = 1) -> web.Response:
+    """What strangers may know of a failure: its kind. The rest is for ``hostctl logs``."""
+    public = {
+        "resource_exhausted": error.text,
+        "unauthenticated": error.text,
+        "function_timed_out": "the function took longer than its timeout",
+        "daemon_stopped": "hostd stops; try again",
+    }
+    unknown = "the function could not answer; hostctl explain APP.FUNCTION says why"
+    text = public.get(error.code, unknown)
+    status = 502 if error.code in ENDED else error.http_status
+    status = 500 if status == 422 else status
+    headers = {"Retry-After": str(retry_after_s)} if status in (429, 503) else None
+    document = to_problem(type(error)(text)) | {"status": status}
+    return web.Response(
+        body=msgspec.json.encode(document),
+        status=status,
+        headers=headers,
+        content_type="application/problem+json",
+    )

@@ -1,0 +1,143 @@
+"""Routes that give other machines the client, and tell them where the cluster is, whom to trust."""
+
+from __future__ import annotations
+
+import asyncio
+
+from aiohttp import web
+
+from hostd.api.auth.admission import is_on_own_socket
+from hostd.api.route import V1, Route, reply
+from hostd.api.routes.status import ADDRESSES
+from hostd.api.services import services_of
+from hostd.control.services import Services
+from hostd.errors import ConflictError, NotFoundError
+from hostd.model import ClientAccess, ClientCommand
+from hostd.peer import installer
+from hostd.peer.people import ANY_ADDRESS, is_beyond_loopback, url_at
+
+OPEN_THE_API = 'set api.listen = "0.0.0.0:7900" and restart hostd'
+
+
+async def show_ca(request: web.Request) -> web.Response:
+    """GET /ca.crt."""
+    tls = services_of(request).tls
+    if not tls.ca_certificate:
+        raise NotFoundError("this host has the certificate of its site, or none")
+    return web.Response(text=tls.ca_certificate, content_type="application/x-pem-file")
+
+
+async def give_access(request: web.Request) -> web.Response:
+    """POST /api/v1/access."""
+    services = services_of(request)
+    host, _, port = services.config.api.listen.rpartition(":")
+    if not is_beyond_loopback(services.config.api.listen):
+        raise ConflictError(
+            f"other machines cannot reach this host's API: api.listen is {host or 'empty'}",
+            hint=OPEN_THE_API,
+        )
+    urls = _urls_of_hosts(services, port)
+    return reply(ClientAccess(urls=urls, ca=services.tls.ca_fingerprint, token=services.token))
+
+
+def _urls_of_hosts(services: Services, port: str) -> list[str]:
+    rows = services.cluster.hosts.values()
+    # The site's certificate knows hosts by name, ours by the address they have for each other.
+    is_of_site = services.tls.is_of_site
+    names = [row.name if is_of_site else row.address.rpartition(":")[0] for row in rows]
+    return [f"https://{name}:{port}" for name in names if name]
+
+
+def _own_url(request: web.Request) -> str:
+    """Where a laptop finds this host: where the request found it, unless that was the socket."""
+    services = services_of(request)
+    if not request.app[ADDRESSES]:
+        raise ConflictError("this host listens on its socket only", hint=OPEN_THE_API)
+    if not is_on_own_socket(request):
+        return f"{request.scheme}://{request.host}"
+    listen = request.app[ADDRESSES][0]
+    host, _, port = listen.rpartition(":")
+    if host in ANY_ADDRESS and not services.tls.is_of_site:
+        return f"https://{services.cluster.address.rpartition(':')[0]}:{port}"
+    return url_at(listen)
+
+
+def _curl_pin(services: Services) -> str:
+    return services.tls.curl_pin if is_beyond_loopback(services.config.api.listen) else ""
+
+
+async def show_client_command(request: web.Request) -> web.Response:
+    """GET /api/v1/client."""
+    services = services_of(request)
+    command = installer.client_command(_own_url(request), _curl_pin(services))
+    is_open = is_beyond_loopback(services.config.api.listen)
+    limit = f"other machines reach this host only through an SSH tunnel: {OPEN_THE_API}"
+    return reply(ClientCommand(command=command, hint="" if is_open else limit))
+
+
+async def show_client_script(request: web.Request) -> web.Response:
+    """GET /client.sh."""
+    services, url = services_of(request), _own_url(request)
+    urls, ca = [url], ""
+    if is_beyond_loopback(services.config.api.listen):
+        ca = services.tls.ca_fingerprint
+        urls += _urls_of_hosts(services, request.app[ADDRESSES][0].rpartition(":")[2])
+    script = installer.client_script(
+        url=url, curl_pin=_curl_pin(services), urls=list(dict.fromkeys(urls)), ca=ca
+    )
+    return web.Response(text=script, content_type="text/x-shellscript")
+
+
+async def send_wheel(_: web.Request) -> web.Response:
+    """GET /hostd.whl."""
+    name = f'attachment; filename="{installer.wheel_name()}"'
+    wheel = await asyncio.to_thread(installer.wheel)
+    return web.Response(body=wheel, headers={"Content-Disposition": name})
+
+
+ROUTES = (
+    Route(
+        "GET",
+        "/ca.crt",
+        show_ca,
+        "Certificate of the CA that signs for the hosts",
+        media="application/x-pem-file",
+        public=True,
+        here=True,
+    ),
+    Route(
+        "GET",
+        "/client.sh",
+        show_client_script,
+        "Script that installs hostctl and the SDK on a laptop, and logs in",
+        media="text/x-shellscript",
+        public=True,
+        here=True,
+    ),
+    Route(
+        "GET",
+        "/hostd.whl",
+        send_wheel,
+        "This host's version of hostd as a wheel",
+        media="application/octet-stream",
+        public=True,
+        here=True,
+    ),
+    Route(
+        "GET",
+        V1 + "/client",
+        show_client_command,
+        "The line that installs the client on a laptop",
+        reply=ClientCommand,
+        here=True,
+    ),
+    Route(
+        "POST",
+        V1 + "/access",
+        give_access,
+        "What clients on other machines need, the token included",
+        reply=ClientAccess,
+        here=True,
+        role="admin",
+    ),
+)

@@ -1,0 +1,157 @@
+"""Routes for the files of calls: from containers, for users, and by signed links for anybody."""
+
+from __future__ import annotations
+
+import asyncio
+import hmac
+from urllib.parse import quote, urlencode
+
+from aiohttp import web
+
+from hostd.api.auth.admission import caller_of
+from hostd.api.auth.border import own_call, unguarded
+from hostd.api.route import V1, Route, body_of, reply, reply_list
+from hostd.api.routes.blobs import send_blob
+from hostd.api.routes.calls import find_call
+from hostd.api.services import services_of
+from hostd.control.registration import digests_of
+from hostd.control.services import Services
+from hostd.errors import InvalidError, NotFoundError, PermissionDeniedError
+from hostd.ids import Digest
+from hostd.model import ArtifactInfo, ArtifactLink, ArtifactLinkRequest, NewArtifacts
+from hostd.store.artifacts import AddArtifacts
+
+
+async def add_artifacts(request: web.Request) -> web.Response:
+    """POST /api/v1/artifacts: a container reaches only the calls whose inputs it has."""
+    services, caller = services_of(request), caller_of(request)
+    if caller is None:
+        raise PermissionDeniedError("only containers add artifacts", hint="write to $HOSTD_OUTPUT")
+    wanted = await body_of(request, NewArtifacts)
+    places = services.scheduler.places_of(caller, wanted.inputs)
+    if not places:
+        raise NotFoundError(f"container {caller} does not work on {wanted.inputs[0][:80]}")
+    files = await _uploaded(services, wanted.files)
+    for call_id, number in places:
+        folder = "" if number is None else f"{number}/"
+        named = tuple((folder + path, blob, size) for path, blob, size in files)
+        at_us = services.clock.wall_us()
+        await services.store.propose(AddArtifacts(at_us=at_us, call_id=call_id, files=named))
+    return web.Response(status=204)
+
+
+async def _uploaded(services: Services, files: dict[str, str]) -> list[tuple[str, Digest, int]]:
+    blobs = await digests_of(services, files.values())
+    for path, name in files.items():
+        if not path.isprintable() or {"", ".", ".."} & set(path.split("/")):
+            raise InvalidError(f"artifact {path[:80]!r} has no plain relative path")
+        if name not in blobs:
+            raise NotFoundError(f"artifact {path[:80]} was not uploaded")
+    return await asyncio.to_thread(
+        lambda: [
+            (path, blobs[name], services.cas.path(blobs[name]).stat().st_size)
+            for path, name in files.items()
+        ]
+    )
+
+
+async def _call_id(request: web.Request) -> str:
+    """The whole one. Files outlast the history of their call, which a lost leader takes along."""
+    services, ref = services_of(request), request.match_info["id"]
+    if await services.store.artifacts.has_call(ref):
+        return ref
+    return (await find_call(services, ref)).id
+
+
+async def list_artifacts(request: web.Request) -> web.Response:
+    """GET /api/v1/calls/{id}/artifacts."""
+    return reply_list(await services_of(request).store.artifacts.of_call(await _call_id(request)))
+
+
+async def read_artifact(request: web.Request) -> web.StreamResponse:
+    """GET /api/v1/calls/{id}/artifacts/file."""
+    return await _send(request, await _call_id(request), request.query.get("path", ""))
+
+
+async def link_artifact(request: web.Request) -> web.Response:
+    """POST /api/v1/calls/{id}/artifacts/links."""
+    services, call_id = services_of(request), await _call_id(request)
+    wanted = await body_of(request, ArtifactLinkRequest)
+    await services.store.artifacts.blob(call_id, wanted.path)
+    until_us = services.clock.wall_us() + wanted.expires_s * 1_000_000
+    signature = services.sealer.sign("artifact", call_id, wanted.path, str(until_us))
+    query = urlencode({"path": wanted.path, "until_us": until_us, "signature": signature})
+    return reply(ArtifactLink(path=f"{V1}/artifacts/{call_id}?{query}", ends_at_us=until_us))
+
+
+async def read_linked_artifact(request: web.Request) -> web.StreamResponse:
+    """GET /api/v1/artifacts/{id}."""
+    services, call_id = services_of(request), request.match_info["id"]
+    path, until_us, given = (
+        request.query.get(key, "") for key in ("path", "until_us", "signature")
+    )
+    signature = services.sealer.sign("artifact", call_id, path, until_us)
+    is_signed = given.isascii() and hmac.compare_digest(given, signature)
+    if not is_signed or int(until_us) < services.clock.wall_us():
+        raise PermissionDeniedError("the link is wrong or has expired", hint="ask for a new one")
+    return await _send(request, call_id, path)
+
+
+async def _send(request: web.Request, call_id: str, path: str) -> web.StreamResponse:
+    """Always as a download: a page of a user's would run in the origin of the web UI."""
+    headers = {
+        "Content-Disposition": f"attachment; filename*=UTF-8''{quote(path.rpartition('/')[2])}",
+        "X-Content-Type-Options": "nosniff",
+        "Cache-Control": "no-store",
+    }
+    blob = await services_of(request).store.artifacts.blob(call_id, path)
+    return await send_blob(request, blob, headers)
+
+
+_PATH = ("path", "as the list has it")
+ROUTES = (
+    Route(
+        "POST",
+        V1 + "/artifacts",
+        add_artifacts,
+        "From a container: attach files to the calls that it works on",
+        request=NewArtifacts,
+        containers=unguarded,
+    ),
+    Route(
+        "GET",
+        V1 + "/calls/{id}/artifacts",
+        list_artifacts,
+        "List the files of a call",
+        reply=ArtifactInfo,
+        many=True,
+        containers=own_call,
+    ),
+    Route(
+        "GET",
+        V1 + "/calls/{id}/artifacts/file",
+        read_artifact,
+        "Download a file of a call",
+        media="application/octet-stream",
+        query=(_PATH,),
+        role="user",
+        containers=own_call,
+    ),
+    Route(
+        "POST",
+        V1 + "/calls/{id}/artifacts/links",
+        link_artifact,
+        "Make a public link to a file of a call",
+        request=ArtifactLinkRequest,
+        reply=ArtifactLink,
+    ),
+    Route(
+        "GET",
+        V1 + "/artifacts/{id}",
+        read_linked_artifact,
+        "Download a file of a call by its public link",
+        media="application/octet-stream",
+        query=(_PATH, ("until_us", "when the link expires"), ("signature", "of the link")),
+        public=True,
+    ),
+)

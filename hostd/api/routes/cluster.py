@@ -1,0 +1,236 @@
+"""Routes for the replicated state: its members, its leader, its backups."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+from aiohttp import web
+
+from hostd.api.forwarding import forward
+from hostd.api.route import V1, Route, body_of, reply, reply_list
+from hostd.api.services import services_of
+from hostd.control.services import Services
+from hostd.errors import ConflictError, Error, InternalError, InvalidError
+from hostd.model import BackupInfo, DoctorCheck, LeaderChange, LeaderInfo, MemberInfo
+from hostd.store import MemberState, StateCopy, recovery, snapshot
+
+CHUNK_BYTES = 2**20
+ELECTION_S = 5.0
+"""For the new leader to be known."""
+RESTART_AFTER_S = 0.2
+"""For the answer to reach the client."""
+STATE = "state.db"
+
+
+async def list_members(request: web.Request) -> web.Response:
+    """GET /api/v1/cluster/members."""
+    store = services_of(request).store
+    view = store.cluster
+    return reply_list(
+        [
+            MemberInfo(
+                id=each.member,
+                role="voter" if each.member in view.membership.voters else "learner",
+                is_leader=each.member == view.leader,
+                is_here=each.member == view.member,
+                behind=each.behind,
+                silent_s=each.silent_s,
+            )
+            for each in await store.member_states()
+        ]
+    )
+
+
+async def show_leader(request: web.Request) -> web.Response:
+    """GET /api/v1/cluster/leader."""
+    view = services_of(request).store.cluster
+    return reply(LeaderInfo(member=view.leader, term=view.term))
+
+
+async def move_leader(request: web.Request) -> web.Response:
+    """PUT /api/v1/cluster/leader: hand the leadership over."""
+    change = await body_of(request, LeaderChange)
+    services = services_of(request)
+    if request.transport is not None:
+        services.led.discard(request.transport)  # The answer comes when this host leads no more.
+    await services.store.transfer_leadership(change.member)
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(ELECTION_S):
+            async for view in services.store.watch():
+                if view.leader:
+                    break
+    return await show_leader(request)
+
+
+async def check_cluster(request: web.Request) -> web.StreamResponse:
+    """GET /api/v1/cluster/check: what the cluster can bear to lose, and what is wrong.
+
+    The host that is asked finds out whether there is a majority; the leader knows the rest.
+    """
+    services = services_of(request)
+    store = services.store
+    checks = []
+    try:
+        await store.barrier(timeout_s=5)
+    except Error as error:
+        fix = "start the other voters; hostd recover if they are gone for good"
+        checks.append(_finding("majority", "fail", str(error), "nothing can be written", fix))
+        return reply_list(checks)
+    if not store.cluster.is_leader:
+        return await forward(services, request, await services.cluster.wait_leader())
+    states = await store.member_states()
+    voters = [each for each in states if each.member in store.cluster.membership.voters]
+    checks.append(_finding("majority", "ok", f"answers; {len(voters)} of {len(states)} vote"))
+    checks.append(_safety(voters))
+    for each in states:
+        if not each.is_well:
+            found = f"{each.member}: silent for {each.silent_s:.0f} s, {each.behind} entries behind"
+            fix = "look at its host: hostd status, its log and its network"
+            checks.append(_finding("member", "warn", found, "it does not protect the state", fix))
+    return reply_list(checks)
+
+
+def _safety(voters: list[MemberState]) -> DoctorCheck:
+    spare = sum(each.is_well for each in voters) - len(voters) // 2 - 1
+    if spare > 0:
+        return _finding("safety", "ok", f"any {spare} of {len(voters)} voters may die")
+    why = "a lost disk loses the state" if len(voters) == 1 else "one more loss stops all writes"
+    return _finding("safety", "warn", "no voter may die", why, "add hosts: three make it safe")
+
+
+def _finding(check: str, status: str, found: str, why: str = "", fix: str = "") -> DoctorCheck:
+    assert status in ("ok", "warn", "fail"), status
+    return DoctorCheck(id=check, status=status, found=found, why=why, fix=fix)  # type: ignore[arg-type]  # checked above
+
+
+# --- backups --------------------------------------------------------------------------------------
+
+
+async def create_backup(request: web.Request) -> web.StreamResponse:
+    """GET /api/v1/cluster/backup: a copy of the state of this moment."""
+    services = services_of(request)
+    async with _scratch(services, "backup") as path:
+        await asyncio.to_thread(snapshot.copy_state, services.config.data_dir / STATE, path)
+        response = web.StreamResponse(headers={"Cache-Control": "no-store"})
+        response.content_type = "application/vnd.sqlite3"
+        response.content_length = path.stat().st_size
+        await response.prepare(request)
+        with path.open("rb") as file:
+            while chunk := await asyncio.to_thread(file.read, CHUNK_BYTES):
+                await response.write(chunk)
+        await response.write_eof()
+        return response
+
+
+async def verify_backup(request: web.Request) -> web.Response:
+    """POST /api/v1/cluster/backup/verify: the body is a backup."""
+    async with _received(request) as (path, found):
+        return reply(_info(path, found))
+
+
+async def restore_backup(request: web.Request) -> web.Response:
+    """POST /api/v1/cluster/backup/restore: the daemon starts again, with this state."""
+    services = services_of(request)
+    peers = services.cluster.peers
+    if peers is not None and (others := peers.connected):
+        raise ConflictError(
+            f"{len(others)} other hosts would go on with the present state of the cluster",
+            hint="let them go first (hostd leave on each); they can join again after the restore",
+        )
+    async with _received(request) as (path, found):
+        info = _info(path, found)
+        os.replace(path, services.config.data_dir / f"{STATE}.{recovery.STAGED}")
+    asyncio.get_running_loop().call_later(RESTART_AFTER_S, services.restart)
+    return reply(info)
+
+
+def _info(path: Path, found: StateCopy) -> BackupInfo:
+    return BackupInfo(log_index=found.index, term=found.term, size_bytes=path.stat().st_size)
+
+
+@contextlib.asynccontextmanager
+async def _scratch(services: Services, name: str) -> AsyncIterator[Path]:
+    path = services.config.data_dir / f"{STATE}.{name}-{os.urandom(4).hex()}"
+    try:
+        yield path
+    finally:
+        path.unlink(missing_ok=True)
+
+
+@contextlib.asynccontextmanager
+async def _received(request: web.Request) -> AsyncIterator[tuple[Path, StateCopy]]:
+    """The backup in the body, checked."""
+    async with _scratch(services_of(request), "received") as path:
+        with path.open("wb") as file:
+            async for chunk in request.content.iter_chunked(CHUNK_BYTES):
+                await asyncio.to_thread(file.write, chunk)
+        path.chmod(0o600)
+        try:
+            found = await asyncio.to_thread(recovery.verify, path)
+        except InternalError as error:
+            raise InvalidError(
+                "the file is no backup of hostd, or it is damaged",
+                hint="hostctl backup create makes one",
+            ) from error
+        yield path, found
+
+
+ROUTES = (
+    Route(
+        "GET",
+        V1 + "/cluster/members",
+        list_members,
+        "List the copies of the state",
+        reply=MemberInfo,
+        many=True,
+    ),
+    Route(
+        "GET", V1 + "/cluster/leader", show_leader, "Show who leads", reply=LeaderInfo, here=True
+    ),
+    Route(
+        "PUT",
+        V1 + "/cluster/leader",
+        move_leader,
+        "Hand the leadership over",
+        request=LeaderChange,
+        reply=LeaderInfo,
+        role="operator",
+    ),
+    Route(
+        "GET",
+        V1 + "/cluster/check",
+        check_cluster,
+        "What the cluster can bear to lose, and what is wrong",
+        reply=DoctorCheck,
+        many=True,
+        here=True,
+    ),
+    Route(
+        "GET",
+        V1 + "/cluster/backup",
+        create_backup,
+        "A copy of the state",
+        media="application/vnd.sqlite3",
+        role="admin",
+    ),
+    Route(
+        "POST",
+        V1 + "/cluster/backup/verify",
+        verify_backup,
+        "Check the backup in the body",
+        reply=BackupInfo,
+        role="admin",
+    ),
+    Route(
+        "POST",
+        V1 + "/cluster/backup/restore",
+        restore_backup,
+        "Use the backup in the body; the daemon starts again",
+        reply=BackupInfo,
+        role="admin",
+    ),
+)

@@ -1,0 +1,89 @@
+"""Routes for web endpoints: what there is, and where. Their requests come to ``web_server``."""
+
+from __future__ import annotations
+
+from aiohttp import web
+
+from hostd.api.auth.border import check_environment, unguarded
+from hostd.api.route import V1, Route, reply, reply_list
+from hostd.api.services import services_of
+from hostd.config import WebConfig
+from hostd.control.services import Services
+from hostd.errors import NotFoundError
+from hostd.functions.endpoints import Endpoint
+from hostd.model import EndpointInfo
+from hostd.peer.people import scheme_at, url_at
+
+
+def url_of(config: WebConfig, label: str) -> str:
+    """Where an endpoint is; empty when this host serves none."""
+    if not config.listen:
+        return ""
+    if config.domain:
+        return url_at_domain(config, f"{label}.{config.domain}")
+    return f"{url_at(config.listen)}/web/{label}/"
+
+
+def url_at_domain(config: WebConfig, domain: str) -> str:
+    """The address of the web port under this name."""
+    return f"{scheme_at(config.listen)}://{domain}:{config.listen.rpartition(':')[2]}/"
+
+
+def _info(services: Services, endpoint: Endpoint) -> EndpointInfo:
+    pool = endpoint.pool
+    function = next(
+        each
+        for each in services.scheduler.app(pool.function.app_id).functions
+        if each.id == pool.function.id
+    )
+    return EndpointInfo(
+        id=endpoint.label,
+        url=url_of(services.config.web, endpoint.label),
+        kind=endpoint.spec.kind,
+        app_id=pool.function.app_id,
+        app=pool.app_name,
+        function_id=endpoint.reference,
+        function=endpoint.name,
+        requires_proxy_auth=endpoint.spec.requires_proxy_auth,
+        containers=function.containers,
+        requests_queued=function.inputs_queued,
+        requests_running=function.inputs_running,
+        custom_urls=[url_at_domain(services.config.web, d) for d in endpoint.spec.custom_domains],
+    )
+
+
+async def list_endpoints(request: web.Request) -> web.Response:
+    """GET /api/v1/endpoints."""
+    services, environment = services_of(request), check_environment(request, None)
+    return reply_list(
+        [
+            _info(services, each)
+            for each in services.scheduler.endpoints.all()
+            if environment in (None, each.pool.function.environment)
+        ]
+    )
+
+
+async def show_endpoint(request: web.Request) -> web.Response:
+    """GET /api/v1/endpoints/{label}."""
+    services, label = services_of(request), request.match_info["label"]
+    endpoint = services.scheduler.endpoints.find(label)
+    if endpoint is None:
+        raise NotFoundError(f"there is no web endpoint {label}", hint="hostctl endpoint list")
+    return reply(_info(services, endpoint))
+
+
+ROUTES = (
+    Route(
+        "GET",
+        V1 + "/endpoints",
+        list_endpoints,
+        "List web endpoints",
+        reply=EndpointInfo,
+        many=True,
+        containers=unguarded,
+    ),
+    Route(
+        "GET", V1 + "/endpoints/{label}", show_endpoint, "Show a web endpoint", reply=EndpointInfo
+    ),
+)

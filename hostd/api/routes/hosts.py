@@ -1,0 +1,375 @@
+"""Routes for the cluster's hosts: who is there, who may join, who leaves."""
+
+from __future__ import annotations
+
+import asyncio
+
+from aiohttp import web
+
+from hostd.api.route import (
+    LINES,
+    V1,
+    Route,
+    body_of,
+    line_of,
+    reply,
+    reply_list,
+    start_lines,
+)
+from hostd.api.services import services_of
+from hostd.control.holdings import StateRoots
+from hostd.control.services import Services
+from hostd.errors import ConflictError, Error, to_problem
+from hostd.model import (
+    GPUInfo,
+    HostAddition,
+    HostAdditionEvent,
+    HostChange,
+    HostInfo,
+    JoinOrder,
+    JoinOutcome,
+    JoinTokenInfo,
+    JoinTokenRequest,
+)
+from hostd.peer import JoinToken, mark_leaving, request_join, save_pending
+from hostd.store import EMPTIED, DropToken, HostRow, LabelHost, SetHostState
+
+
+def _info(services: Services, row: HostRow) -> HostInfo:
+    peers = services.cluster.peers
+    is_connected = row.id == services.host_id or (peers is not None and row.id in peers.connected)
+    view = services.store.cluster
+    is_voter, is_learner = (
+        row.member in view.membership.voters,
+        row.member in view.membership.learners,
+    )
+    return HostInfo(
+        id=row.id,
+        name=row.name,
+        address=row.address,
+        role=row.role,
+        state=row.state,
+        joined_at_us=row.joined_at_us,
+        is_connected=is_connected,
+        is_leader=row.member == view.leader,
+        vote="voter" if is_voter else "learner" if is_learner else "",
+        reason=row.reason,
+        labels=row.labels,
+        drain_until_us=row.drain_until_us,
+        usage=services.metrics.usage(row.id),
+        version=services.cluster.versions().get(row.id, ""),
+    )
+
+
+async def list_hosts(request: web.Request) -> web.Response:
+    """GET /api/v1/hosts."""
+    services = services_of(request)
+    return reply_list([_info(services, row) for row in await services.store.hosts.all()])
+
+
+HOLDERS = {"sb": "sandbox", "bs": "build step"}
+"""Who has GPUs besides functions, by the prefix of its id."""
+
+
+async def list_gpus(request: web.Request) -> web.Response:
+    """GET /api/v1/gpus: all GPUs of the cluster, host by host."""
+    services = services_of(request)
+    holders = services.everywhere.gpu_holders
+    containers = {each.id: each for each in services.scheduler.containers(False)}
+    found = []
+    for row in await services.store.hosts.all():
+        usage = services.metrics.usage(row.id)
+        for gpu in usage.gpus if usage is not None else ():
+            holder_id = holders.get(gpu.id, "")
+            holder = containers.get(holder_id)
+            found.append(
+                GPUInfo(
+                    id=gpu.id,
+                    model=gpu.model,
+                    minor=gpu.minor,
+                    host_id=row.id,
+                    host=row.name,
+                    container_id=holder_id,
+                    function=f"{holder.app}.{holder.function}"
+                    if holder
+                    else HOLDERS.get(holder_id[:2], ""),
+                    use=usage.gpu_use.get(gpu.id) if usage is not None else None,
+                )
+            )
+    return reply_list(found)
+
+
+async def show_host(request: web.Request) -> web.Response:
+    """GET /api/v1/hosts/{id}: by id, unique prefix or name."""
+    services = services_of(request)
+    return reply(_info(services, await services.store.hosts.find(request.match_info["id"])))
+
+
+async def change_host(request: web.Request) -> web.Response:
+    """PATCH /api/v1/hosts/{id}: cordon, drain, let go, take back, label."""
+    services = services_of(request)
+    change = await body_of(request, HostChange)
+    host = await services.store.hosts.find(request.match_info["id"])
+    now_us = services.clock.wall_us()
+    if change.labels:
+        await services.store.propose(LabelHost(at_us=now_us, id=host.id, labels=change.labels))
+        await services.cluster.refresh()  # The next request may ask for them.
+    if change.state is not None:
+        if change.state == "leaving":
+            _refuse_if_cut_off(services, host)
+        is_emptied = change.state in EMPTIED
+        until_us = now_us + round(change.drain_deadline_s * 1e6) if is_emptied else 0
+        await services.store.propose(
+            SetHostState(
+                at_us=now_us,
+                id=host.id,
+                state=change.state,
+                reason=change.reason,
+                drain_until_us=until_us,
+            )
+        )
+    return reply(_info(services, await services.store.hosts.find(host.id)))
+
+
+def _refuse_if_cut_off(services: Services, leaver: HostRow) -> None:
+    """Somebody must be there who can take the state."""
+    rows = services.cluster.hosts.values()
+    others = [row for row in rows if row.id != leaver.id and row.role == "member"]
+    if others and not any(_info(services, row).is_connected for row in others):
+        names = ", ".join(row.name for row in others)
+        raise ConflictError(
+            f"no other member can be reached that would take the state of host {leaver.id}",
+            hint=f"start hostd on {names}, or remove what is gone for good: hostctl host remove",
+        )
+
+
+async def remove_host(request: web.Request) -> web.Response:
+    """DELETE /api/v1/hosts/{id}: it may not come back without a new token."""
+    services = services_of(request)
+    host = await services.store.hosts.find(request.match_info["id"])
+    if len(await services.store.hosts.all()) == 1:
+        raise ConflictError(f"host {host.id} is the only one of its cluster")
+    await services.cluster.remove(host)
+    return reply(_info(services, host))
+
+
+async def list_tokens(request: web.Request) -> web.Response:
+    """GET /api/v1/host-tokens: those that can still be used, without their secrets."""
+    services = services_of(request)
+    rows = await services.store.hosts.tokens(services.clock.wall_us())
+    return reply_list(
+        [
+            JoinTokenInfo(
+                id=row.id,
+                role=row.role,
+                uses_left=row.uses_left,
+                expires_at_us=row.expires_at_us,
+                labels=row.labels,
+            )
+            for row in rows
+        ]
+    )
+
+
+async def make_token(request: web.Request) -> web.Response:
+    """POST /api/v1/host-tokens."""
+    services = services_of(request)
+    wanted = await body_of(request, JoinTokenRequest)
+    token, command = await services.cluster.make_token(
+        role=wanted.role, uses=wanted.uses, valid_s=wanted.valid_s, labels=wanted.labels
+    )
+    return reply(
+        JoinTokenInfo(
+            id=token.id,
+            role=wanted.role,
+            uses_left=wanted.uses,
+            expires_at_us=services.clock.wall_us() + round(wanted.valid_s * 1e6),
+            labels=wanted.labels,
+            token=str(token),
+            command=command,
+        ),
+        status=201,
+    )
+
+
+async def drop_token(request: web.Request) -> web.Response:
+    """DELETE /api/v1/host-tokens/{id}."""
+    services = services_of(request)
+    token_id = request.match_info["id"]
+    await services.store.propose(DropToken(at_us=services.clock.wall_us(), id=token_id))
+    return reply({"id": token_id})
+
+
+async def add_host(request: web.Request) -> web.StreamResponse:
+    """POST /api/v1/host-additions: JSON lines of HostAdditionEvent."""
+    # 100 ms that no other request needs.
+    from hostd.cloud.ssh import Login, run_script  # noqa: PLC0415
+
+    services = services_of(request)
+    wanted = await body_of(request, HostAddition)
+    login = Login.parse(wanted.target, password=wanted.password, fingerprint=wanted.host_key)
+    script = await services.cluster.join_script(role=wanted.role, labels=wanted.labels)
+    known = services.config.data_dir / "ssh" / "known_hosts"
+    before = frozenset(services.cluster.hosts)
+    loop, lines = asyncio.get_running_loop(), asyncio.Queue[str | None]()
+
+    def tell(text: str | None) -> None:
+        loop.call_soon_threadsafe(lines.put_nowait, text)
+
+    def work() -> None:
+        try:
+            run_script(login, script, known=known, line=tell)
+        finally:
+            tell(None)
+
+    response = await start_lines(request)
+    installing = loop.run_in_executor(None, work)
+    while (text := await lines.get()) is not None:
+        await response.write(line_of(HostAdditionEvent(type="line", text=text)))
+    try:
+        await installing
+        host_id = await services.cluster.wait_new(before)
+        event = HostAdditionEvent(type="done", host_id=host_id)
+    except Error as error:
+        event = HostAdditionEvent(type="failed", text=error.text, problem=to_problem(error))
+    await response.write(line_of(event))
+    return response
+
+
+async def join(request: web.Request) -> web.Response:
+    """POST /api/v1/join: this host joins another cluster; its daemon restarts as a part of it."""
+    services = services_of(request)
+    order = await body_of(request, JoinOrder)
+    hosts = await services.store.hosts.all()
+    is_free = services.cluster.was_removed
+    if len(hosts) > 1 and not is_free:
+        raise ConflictError(
+            f"host {services.host_id} belongs to a cluster of {len(hosts)} hosts already",
+            hint="hostd leave takes it out, without losing anything",
+        )
+    if not (order.discard_state or is_free) and (images := await services.store.images.all()):
+        raise ConflictError(
+            f"host {services.host_id} has {len(images)} images, which would be put aside",
+            hint="if nobody needs what it has: hostd join --discard-state",
+        )
+    token = JoinToken.parse(order.token)
+    peer = services.config.peer
+    pending = await asyncio.to_thread(
+        request_join, order.address, token, listen=peer.listen, advertise=peer.advertise
+    )
+    await asyncio.to_thread(save_pending, services.config.data_dir, pending)
+    services.restart()
+    admitted = pending.reply
+    return reply(
+        JoinOutcome(id=admitted.host_id, cluster_id=admitted.cluster_id, role=admitted.role)
+    )
+
+
+async def leave(request: web.Request) -> web.Response:
+    """POST /api/v1/leave: the last step of ``hostd leave``; refused as long as this host is in use.
+
+    The error's field ``waits`` says that it is worth asking again.
+    """
+    services = services_of(request)
+    if not services.cluster.was_removed:
+        await _hand_over(services)
+    # First the mark: a host that crashes in between has nothing that others lack.
+    await asyncio.to_thread(mark_leaving, services.config.data_dir)
+    if not services.cluster.was_removed:
+        await services.cluster.leave()
+    services.restart()
+    return reply({"id": services.host_id})
+
+
+async def _hand_over(services: Services) -> None:
+    await services.store.barrier()
+    host = await services.store.hosts.find(services.host_id)
+    if host.state != "leaving":
+        raise ConflictError(f"host {host.id} is {host.state}, not leaving", hint="hostd leave")
+    if uses := _uses(services, host):
+        raise ConflictError(f"host {host.id} has {' and '.join(uses)}", waits=True)
+    await services.copies.hand_over(await StateRoots(services.store, services.clock).needed())
+
+
+def _uses(services: Services, host: HostRow) -> list[str]:
+    """What the cluster still has of this host."""
+    containers = services.launcher.statistics().containers
+    sandboxes = services.sandboxes.count
+    return [
+        *([f"{containers} containers"] if containers else ()),
+        *([f"{sandboxes} sandboxes"] if sandboxes else ()),
+        *(["a vote"] if host.member in services.store.cluster.membership.voters else ()),
+    ]
+
+
+ROUTES = (
+    Route("GET", V1 + "/hosts", list_hosts, "List the cluster's hosts", reply=HostInfo, many=True),
+    Route("GET", V1 + "/gpus", list_gpus, "List GPUs and who has them", reply=GPUInfo, many=True),
+    Route("GET", V1 + "/hosts/{id}", show_host, "Show a host", reply=HostInfo),
+    Route(
+        "PATCH",
+        V1 + "/hosts/{id}",
+        change_host,
+        "Cordon, drain, take back or label a host",
+        request=HostChange,
+        reply=HostInfo,
+        role="operator",
+    ),
+    Route(
+        "DELETE",
+        V1 + "/hosts/{id}",
+        remove_host,
+        "Remove a host from the cluster",
+        reply=HostInfo,
+        role="admin",
+    ),
+    Route(
+        "GET",
+        V1 + "/host-tokens",
+        list_tokens,
+        "List join tokens",
+        reply=JoinTokenInfo,
+        many=True,
+        role="operator",
+    ),
+    Route(
+        "POST",
+        V1 + "/host-tokens",
+        make_token,
+        "Make a join token",
+        request=JoinTokenRequest,
+        reply=JoinTokenInfo,
+        role="admin",
+    ),
+    Route(
+        "POST",
+        V1 + "/host-additions",
+        add_host,
+        "Install hostd on a machine over SSH and let it join",
+        request=HostAddition,
+        reply=HostAdditionEvent,
+        media=LINES,
+        role="admin",
+    ),
+    Route(
+        "DELETE", V1 + "/host-tokens/{id}", drop_token, "Make a join token useless", role="admin"
+    ),
+    Route(
+        "POST",
+        V1 + "/join",
+        join,
+        "Let this host join another cluster",
+        request=JoinOrder,
+        reply=JoinOutcome,
+        role="admin",
+        here=True,
+    ),
+    Route(
+        "POST",
+        V1 + "/leave",
+        leave,
+        "Let this host leave its cluster",
+        role="admin",
+        here=True,
+    ),
+)

@@ -1,0 +1,98 @@
+"""Routes into images: their trees, with what of them is ever read."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import stat
+from collections import OrderedDict
+from typing import Literal
+
+from aiohttp import web
+
+from hostd.api.route import V1, Route, reply_list
+from hostd.api.routes.sandbox_files import absolute_path
+from hostd.api.services import services_of
+from hostd.control.registration import readable_image
+from hostd.control.services import Services
+from hostd.errors import InvalidError, NotFoundError
+from hostd.fs import Total, sums_of
+from hostd.ids import ImageId
+from hostd.model import ImageFile
+
+KINDS: dict[int, Literal["file", "dir", "symlink"]] = {
+    stat.S_IFREG: "file",
+    stat.S_IFDIR: "dir",
+    stat.S_IFLNK: "symlink",
+}
+KEPT = 4
+"""Images whose sums are remembered: 20 MB each with 100,000 files."""
+
+
+class ImageTotals:
+    """Sums of the images that were looked into last. Used from threads; a race costs a sum more."""
+
+    def __init__(self) -> None:
+        self._kept: OrderedDict[tuple[ImageId, int], dict[int, Total]] = OrderedDict()
+
+    def of(self, services: Services, image: ImageId, read: frozenset[int]) -> dict[int, Total]:
+        """By nid."""
+        key = (image, len(read))
+        found = self._kept.pop(key, None) or sums_of(services.images.open_index(image), read)
+        self._kept[key] = found
+        while len(self._kept) > KEPT:
+            self._kept.popitem(last=False)
+        return found
+
+
+TOTALS: web.AppKey[ImageTotals] = web.AppKey("image_totals", ImageTotals)
+
+
+async def list_image_directory(request: web.Request) -> web.Response:
+    """GET /api/v1/images/{ref}/tree: one directory of the image, the largest first."""
+    services = services_of(request)
+    image = await readable_image(services, request.match_info["ref"])
+    rows = await services.store.traces.of(image)
+    read = frozenset(nid for row in rows for nid in row.reads)
+    path = absolute_path(request)
+    known = request.app[TOTALS]
+    return reply_list(await asyncio.to_thread(_list, services, known, image, path, read))
+
+
+def _list(
+    services: Services, known: ImageTotals, image: ImageId, path: str, read: frozenset[int]
+) -> list[ImageFile]:
+    reader = services.images.open_index(image)
+    directory = reader.resolve(os.fsencode(path))
+    if directory is None:
+        raise NotFoundError(f"the image has no {path}")
+    if not stat.S_ISDIR(reader.stat(directory).mode):
+        raise InvalidError(f"{path} is no directory")
+    sums, nothing = known.of(services, image, read), Total(0, 0, 0, 0)
+    found = []
+    for name, nid, kind in reader.readdir(directory):
+        total = sums.get(nid, nothing)
+        digest = reader.digest(nid) if kind == stat.S_IFREG else None
+        found.append(
+            ImageFile(
+                name=os.fsdecode(name),
+                path=f"{path.rstrip('/')}/{os.fsdecode(name)}",
+                kind=KINDS.get(kind, "other"),
+                digest=digest or "",
+                **total._asdict(),
+            )
+        )
+    return sorted(found, key=lambda each: (-each.size_bytes, each.name))
+
+
+ROUTES = (
+    Route(
+        "GET",
+        V1 + "/images/{ref}/tree",
+        list_image_directory,
+        "List a directory of an image, and what of it starts of functions read",
+        reply=ImageFile,
+        many=True,
+        query=(("path", "absolute, in the image"),),
+    ),
+)

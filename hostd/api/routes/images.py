@@ -1,0 +1,174 @@
+"""Routes for images."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from contextlib import aclosing
+
+from aiohttp import web
+
+from hostd.api.route import LINES, V1, Route, body_of, reply, reply_list
+from hostd.api.routes.builds import follow
+from hostd.api.services import services_of
+from hostd.build.overlap import IMAGES_MAX, overlap
+from hostd.control.registration import readable_image
+from hostd.control.services import Services
+from hostd.errors import ConflictError, InvalidError, NotFoundError
+from hostd.memory import PIECE_BYTES
+from hostd.model import BuildEvent, ImageInfo, OverlapReply, PushRequest
+from hostd.store import DeleteImage, ImageRow
+
+NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_./:-]{0,255}")
+
+
+def _info(row: ImageRow) -> ImageInfo:
+    return ImageInfo(
+        id=row.id,
+        names=list(row.names),
+        entries=row.entries,
+        size_bytes=row.size_bytes,
+        created_at_us=row.created_at_us,
+        config=row.config,
+        history=list(row.history),
+    )
+
+
+async def _row(services: Services, ref: str) -> ImageRow:
+    row = await services.store.images.find(ref)
+    if row is None:
+        raise NotFoundError(f"image {ref} is not known here", hint="hostctl image list shows all")
+    return row
+
+
+def _is_files(request: web.Request) -> bool:
+    """Whether an archive has the files alone, without layers and configuration."""
+    content = request.query.get("content", "image")
+    if content not in ("image", "files"):
+        raise InvalidError(f"content is {content[:40]!r}, expected image or files")
+    return content == "files"
+
+
+async def list_images(request: web.Request) -> web.Response:
+    """GET /api/v1/images."""
+    services = services_of(request)
+    return reply_list([_info(row) for row in await services.store.images.all()])
+
+
+async def show_image(request: web.Request) -> web.Response:
+    """GET /api/v1/images/{ref}."""
+    services = services_of(request)
+    return reply(_info(await _row(services, request.match_info["ref"])))
+
+
+async def delete_image(request: web.Request) -> web.Response:
+    """DELETE /api/v1/images/{ref}: refused while a running app uses it."""
+    services = services_of(request)
+    row = await _row(services, request.match_info["ref"])
+    users = [
+        app.name
+        for app in services.scheduler.apps()
+        if app.state == "running" and any(f.image_id == row.id for f in app.functions)
+    ]
+    if users:
+        raise ConflictError(
+            f"image {row.id} is used by app {users[0]}", hint="stop the app first: hostctl app stop"
+        )
+    at_us = services.clock.wall_us()
+    await services.store.propose(DeleteImage(image_id=row.id, at_us=at_us))
+    await services.fs.forget_image(row.id)
+    await asyncio.to_thread(services.images.delete, row.id)
+    return reply(_info(row))
+
+
+async def import_image(request: web.Request) -> web.Response:
+    """POST /api/v1/images/import: the body is an archive; the images that were in it."""
+    services = services_of(request)
+    name = request.query.get("name")
+    if name is not None and NAME.fullmatch(name) is None:
+        raise InvalidError(f"name {name[:80]!r} cannot be an image's")
+    pieces = request.content.iter_chunked(PIECE_BYTES)
+    images = await services.builder.exchange.read(pieces, name=name, is_files=_is_files(request))
+    return reply_list([_info(await _row(services, image)) for image in images])
+
+
+async def export_image(request: web.Request) -> web.StreamResponse:
+    """GET /api/v1/images/{ref}/archive: for docker, podman and skopeo; or its files alone."""
+    services = services_of(request)
+    row = await _row(services, request.match_info["ref"])
+    exchange = services.builder.exchange
+    response = web.StreamResponse(headers={"Content-Type": "application/x-tar"})
+    source = exchange.files(row) if _is_files(request) else exchange.archive(row)
+    async with aclosing(source) as pieces:
+        # Whatever keeps it from being exported is an answer of its own, not half an archive.
+        first = await anext(pieces)
+        await response.prepare(request)
+        await response.write(first)
+        async for piece in pieces:
+            await response.write(piece)
+    await response.write_eof()
+    return response
+
+
+async def push_image(request: web.Request) -> web.StreamResponse:
+    """POST /api/v1/images/{ref}/push: JSON lines of BuildEvent."""
+    services = services_of(request)
+    row = await _row(services, request.match_info["ref"])
+    wanted = await body_of(request, PushRequest)
+    return await follow(request, services.builder.push(row, wanted))
+
+
+async def compare_images(request: web.Request) -> web.Response:
+    """GET /api/v1/images/overlap?image=…&image=…: what the images share."""
+    services = services_of(request)
+    refs = request.query.getall("image", [])
+    if not 2 <= len(refs) <= IMAGES_MAX:
+        raise InvalidError(f"{len(refs)} images are named, expected 2 to {IMAGES_MAX}")
+    images = [await readable_image(services, ref) for ref in refs]
+    trees = [await asyncio.to_thread(services.images.tree, image) for image in images]
+    parts = await asyncio.to_thread(overlap, trees)
+    return reply(OverlapReply(images=[*images], parts=parts))
+
+
+ROUTES = (
+    Route(
+        "POST",
+        V1 + "/images/import",
+        import_image,
+        "Import images from an archive",
+        reply=ImageInfo,
+        many=True,
+    ),
+    Route(
+        "GET",
+        V1 + "/images/overlap",
+        compare_images,
+        "Files and bytes that images share",
+        reply=OverlapReply,
+    ),
+    Route(
+        "GET",
+        V1 + "/images/{ref}/archive",
+        export_image,
+        "Export an image as an archive",
+        media="application/x-tar",
+    ),
+    Route(
+        "POST",
+        V1 + "/images/{ref}/push",
+        push_image,
+        "Push an image to a registry and follow the log",
+        request=PushRequest,
+        reply=BuildEvent,
+        media=LINES,
+    ),
+    Route("GET", V1 + "/images", list_images, "List images", reply=ImageInfo, many=True),
+    Route(
+        "GET",
+        V1 + "/images/{ref}",
+        show_image,
+        "Show an image by id or name",
+        reply=ImageInfo,
+    ),
+    Route("DELETE", V1 + "/images/{ref}", delete_image, "Delete an image", reply=ImageInfo),
+)

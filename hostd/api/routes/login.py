@@ -1,0 +1,132 @@
+"""Signing browsers in and out: one-time links, tokens, and who somebody is."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import msgspec
+from aiohttp import web
+from msgspec import Meta
+
+from hostd.api.auth.admission import identity_of, identity_with
+from hostd.api.auth.sessions import COOKIE, SESSIONS, check_own_page
+from hostd.api.route import V1, Route, body_of, reply
+from hostd.api.services import services_of
+from hostd.control.services import Services
+from hostd.errors import PermissionDeniedError
+from hostd.model import ROLES, Identity, Record, Reply, Role, may
+
+LINK_LIFETIME_S = 15 * 60
+SESSION_LIFETIME_S = 7 * 86_400
+
+
+class LinkRequest(Record, frozen=True, kw_only=True):
+    """Make a link that signs a browser in, once."""
+
+    role: Role | None = None
+    """The most that the browser may be; None: all that the person is."""
+    user: str = ""
+    """Id or name of whom it is for; empty: who asks."""
+
+
+class LinkReply(Reply, frozen=True, kw_only=True):
+    """The link's path; put the address of any host before it."""
+
+    path: str
+    ends_at_us: int
+
+
+class SessionRequest(Record, frozen=True, kw_only=True):
+    """Sign in: with the code of a link, or with a token."""
+
+    code: Annotated[str, Meta(min_length=1, max_length=1_000)]
+
+
+def _now_s(services: Services) -> int:
+    return services.clock.wall_us() // 1_000_000
+
+
+async def make_link(request: web.Request) -> web.Response:
+    """POST /api/v1/session/links."""
+    services, who = services_of(request), identity_of(request)
+    wanted = await body_of(request, LinkRequest)
+    name, behind, most = who.name, who.user_id, who.role
+    if wanted.user:
+        user = await services.store.users.find(wanted.user)
+        if who.role != "admin" and user.id != who.user_id:
+            raise PermissionDeniedError(f"only an admin may sign in {user.name}")
+        name, behind, most = user.name, user.id, min(user.role, who.role, key=ROLES.index)
+    role = wanted.role or most
+    if not may(most, role):
+        raise PermissionDeniedError(f"{name} is {most}, a link cannot make more of them")
+    ends_at_s = _now_s(services) + LINK_LIFETIME_S
+    code = request.app[SESSIONS].sign("link", role, ends_at_s, name, behind)
+    # After the "#" nothing is sent to servers or noted in their logs.
+    return reply(LinkReply(path=f"/login#{code}", ends_at_us=ends_at_s * 1_000_000))
+
+
+async def begin_session(request: web.Request) -> web.Response:
+    """POST /api/v1/session."""
+    check_own_page(request)
+    services, sessions = services_of(request), request.app[SESSIONS]
+    code = (await body_of(request, SessionRequest)).code.strip()
+    now_s = _now_s(services)
+    if (shown := await identity_with(services, code)) is not None:
+        identity, behind = shown  # The session ends with the token.
+    else:
+        link = sessions.redeem(code, now_s)
+        identity, behind = Identity(name=link.name, role=link.role, via="browser"), link.behind
+    ends_at_s = now_s + SESSION_LIFETIME_S
+    response = reply(
+        msgspec.structs.replace(identity, via="browser", ends_at_us=ends_at_s * 1_000_000)
+    )
+    response.set_cookie(
+        COOKIE,
+        sessions.sign("session", identity.role, ends_at_s, identity.name, behind),
+        max_age=SESSION_LIFETIME_S,
+        path="/",
+        secure=True,
+        httponly=True,
+        samesite="Strict",
+    )
+    return response
+
+
+async def show_session(request: web.Request) -> web.Response:
+    """GET /api/v1/session."""
+    return reply(identity_of(request))
+
+
+async def end_session(request: web.Request) -> web.Response:
+    """DELETE /api/v1/session."""
+    response = web.Response(status=204)
+    response.del_cookie(COOKIE, path="/", secure=True, httponly=True, samesite="Strict")
+    return response
+
+
+ROUTES = (
+    Route(
+        "GET", V1 + "/session", show_session, "Who asks, and their role", reply=Identity, here=True
+    ),
+    Route(
+        "POST",
+        V1 + "/session",
+        begin_session,
+        "Sign a browser in",
+        request=SessionRequest,
+        reply=Identity,
+        public=True,
+        here=True,
+    ),
+    Route("DELETE", V1 + "/session", end_session, "Sign this browser out", public=True, here=True),
+    Route(
+        "POST",
+        V1 + "/session/links",
+        make_link,
+        "Make a link that signs a browser in, once",
+        request=LinkRequest,
+        reply=LinkReply,
+        role="viewer",
+        here=True,
+    ),
+)

@@ -1,0 +1,144 @@
+"""Routes for secrets. Values come in and never go out again."""
+
+from __future__ import annotations
+
+from aiohttp import web
+
+from hostd.api.auth.border import check_environment, no_code, own_object, unguarded
+from hostd.api.route import V1, Route, body_of, reply, reply_list
+from hostd.api.routes.objects import PREFIXES
+from hostd.api.services import services_of
+from hostd.control.services import Services
+from hostd.errors import ConflictError, PayloadTooLargeError
+from hostd.ids import new_id
+from hostd.model import SealedSecret, SecretInfo, SecretPut, SecretSeal
+from hostd.store import SecretRow, WriteSecret
+from hostd.store.objects import missing
+
+VALUES_BYTES_MAX = 128 * 1024
+"""Of one secret: what the kernel passes to a program in one variable (MAX_ARG_STRLEN)."""
+TRIES = 5
+"""Of an update that others overtake."""
+
+
+def _info(row: SecretRow) -> SecretInfo:
+    return SecretInfo(
+        id=row.id,
+        name=row.name,
+        environment=row.environment,
+        keys=list(row.keys),
+        created_at_us=row.created_at_us,
+        changed_at_us=row.changed_at_us,
+    )
+
+
+def _checked(env: dict[str, str]) -> dict[str, str]:
+    size = sum(len(key) + len(value.encode()) for key, value in env.items())
+    if size > VALUES_BYTES_MAX:
+        raise PayloadTooLargeError(
+            f"secret is {size} bytes, at most {VALUES_BYTES_MAX} are allowed",
+            hint="put files into a volume",
+        )
+    return env
+
+
+async def put_secret(request: web.Request) -> web.Response:
+    """PUT /api/v1/secrets."""
+    services = services_of(request)
+    wanted = await body_of(request, SecretPut)
+    _checked(wanted.env)
+    secret_id = ""
+    for tries_left in reversed(range(TRIES)):
+        try:
+            secret_id = await _write(services, wanted)
+            break
+        except ConflictError:
+            if not tries_left:
+                raise
+    row = await services.store.secrets.find(secret_id)
+    if row is None:
+        raise missing("secret", wanted.name, wanted.environment)
+    return reply(_info(row))
+
+
+async def _write(services: Services, wanted: SecretPut) -> str:
+    env, based_on = wanted.env, None
+    if wanted.mode == "update":
+        row = await services.store.secrets.named(wanted.name, wanted.environment)
+        if row is None:
+            raise missing("secret", wanted.name, wanted.environment)
+        env = _checked({**services.sealer.open(row.sealed), **env})
+        based_on = row.revision
+    command = WriteSecret(
+        at_us=services.clock.wall_us(),
+        id=new_id(PREFIXES["secret"]),
+        environment=wanted.environment,
+        name=wanted.name,
+        keys=tuple(sorted(env)),
+        sealed=services.sealer.seal(env),
+        revision=new_id("rv"),
+        must_be_new=wanted.mode == "new",
+        based_on=based_on,
+    )
+    return str(await services.store.propose(command))
+
+
+async def seal_secret(request: web.Request) -> web.Response:
+    """POST /api/v1/secrets/seal."""
+    wanted = await body_of(request, SecretSeal)
+    return reply(SealedSecret(sealed=services_of(request).sealer.seal_text(_checked(wanted.env))))
+
+
+async def list_secrets(request: web.Request) -> web.Response:
+    """GET /api/v1/secrets."""
+    environment = check_environment(request, request.query.get("environment"))
+    rows = await services_of(request).store.secrets.all(environment)
+    return reply_list([_info(row) for row in rows])
+
+
+async def show_secret(request: web.Request) -> web.Response:
+    """GET /api/v1/secrets/{id}."""
+    row = await services_of(request).store.secrets.find(request.match_info["id"])
+    if row is None:
+        raise missing("secret", request.match_info["id"])
+    return reply(_info(row))
+
+
+ROUTES = (
+    Route(
+        "PUT",
+        V1 + "/secrets",
+        put_secret,
+        "Make a secret or change its variables",
+        request=SecretPut,
+        reply=SecretInfo,
+        containers=no_code,
+    ),
+    Route(
+        "POST",
+        V1 + "/secrets/seal",
+        seal_secret,
+        "Encrypt variables for a function, without a name",
+        request=SecretSeal,
+        reply=SealedSecret,
+        containers=unguarded,
+    ),
+    Route(
+        "GET",
+        V1 + "/secrets",
+        list_secrets,
+        "List secrets and the names of their variables",
+        reply=SecretInfo,
+        many=True,
+        query=(("environment", "only of this environment"),),
+        containers=unguarded,
+    ),
+    Route(
+        "GET",
+        V1 + "/secrets/{id}",
+        show_secret,
+        "Show a secret without its values",
+        reply=SecretInfo,
+        containers=own_object,
+    ),
+)

@@ -1,0 +1,435 @@
+"""The client stream: one WebSocket per client that carries its calls, results, logs and progress.
+
+A message is 4 bytes big-endian length of the header, the header (JSON, a record of hostd.model),
+and a body: the concatenated payloads whose sizes the header lists. Payloads are opaque here.
+
+Concurrency: everything runs on the daemon's loop, in callbacks: a message is handled where it
+arrives. The scheduler calls the sinks of ``ClientStream`` from its own callbacks; they only append
+to the outbox, which is sent once per turn of the loop, so that results which finish together travel
+together. When the client goes, its calls are cancelled and the apps it attached to are stopped.
+When it is the host in between that goes, both wait ``CLAIM_S`` for the client to come another way.
+
+Bounds: inputs by ``INPUTS_OUTSTANDING_MAX`` per call (the scheduler refuses more), log lines by
+``LOG_LINES_MAX`` (older ones are counted as lost), a message by ``MESSAGE_BYTES_MAX``.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import struct
+from collections import deque
+from collections.abc import Callable, Sequence
+from typing import cast
+
+import msgspec
+from aiohttp import WSCloseCode, web
+
+from hostd.api.auth.admission import caller_of
+from hostd.api.auth.border import check_apps, unguarded
+from hostd.api.forwarding import RELAYED
+from hostd.api.problems import problem_of
+from hostd.api.route import V1, Route
+from hostd.api.services import services_of
+from hostd.api.websocket import Buffer, ServerSocket
+from hostd.control.services import Services
+from hostd.errors import ConnectionError, Error, InvalidError, PermissionDeniedError, to_problem
+from hostd.functions.adoption import CLAIM_S
+from hostd.ids import AppId, CallId, ContainerId, FunctionId
+from hostd.model import (
+    PAYLOAD_BYTES_MAX,
+    Attach,
+    CallDone,
+    CallOpen,
+    Cancel,
+    ClientMessage,
+    ContainerEvent,
+    Inputs,
+    LogLine,
+    Logs,
+    Output,
+    Outputs,
+    OutputStatus,
+    Ping,
+    Pong,
+    Spawn,
+    SpawnInputs,
+    StreamError,
+)
+from hostd.runtime.shared_memory import Mailbox
+
+MESSAGE_BYTES_MAX = PAYLOAD_BYTES_MAX + 2**20
+LOG_LINES_MAX = 20_000
+"""Of one app, waiting for a slow client: some megabytes."""
+OUTPUTS_PER_MESSAGE_MAX = 256
+VIEW_BYTES_MIN = 64 * 1024
+"""Payloads of this size stay where they were received; smaller ones are cheaper to copy."""
+
+Message = list[Buffer]
+"""Its parts, which are sent one after the other."""
+
+_decoder = msgspec.json.Decoder(ClientMessage)
+_encoder = msgspec.json.Encoder()
+
+
+def split_message(data: Buffer) -> tuple[ClientMessage, memoryview]:
+    """The header record of a message and its body.
+
+    Raises:
+        InvalidError: the length prefix does not fit.
+        msgspec.ValidationError: the header is not a known record.
+    """
+    if len(data) < 4:
+        raise InvalidError(f"stream message is {len(data)} bytes, expected at least 4")
+    (length,) = struct.unpack_from(">I", data)
+    if 4 + length > len(data):
+        raise InvalidError(f"stream header is {length} bytes, the message has {len(data) - 4}")
+    return _decoder.decode(memoryview(data)[4 : 4 + length]), memoryview(data)[4 + length :]
+
+
+def split_body(body: memoryview, sizes: Sequence[int]) -> list[bytes]:
+    """Cut a body into the payloads of these sizes; large ones are views, not copies.
+
+    Raises:
+        InvalidError: the sizes do not add up to the body.
+    """
+    if sum(sizes) != len(body) or any(size < 0 for size in sizes):
+        raise InvalidError(f"stream body is {len(body)} bytes, its sizes add up to {sum(sizes)}")
+    payloads = []
+    offset = 0
+    for size in sizes:
+        part = body[offset : offset + size]
+        payloads.append(bytes(part) if size < VIEW_BYTES_MIN else cast("bytes", part))
+        offset += size
+    return payloads
+
+
+def pack(header: msgspec.Struct, fields: Sequence[bytes] = ()) -> Message:
+    """A message from its header and the payloads of its body."""
+    text = _encoder.encode(header)
+    return [struct.pack(">I", len(text)) + text, *fields]
+
+
+class _Outbox:
+    """What waits to be sent to one client, in the order it must arrive.
+
+    Results of one call gather in one entry; log lines of one app do too and are dropped, counted,
+    beyond the limit. Iterating takes messages out.
+    """
+
+    def __init__(self, on_filled: Callable[[], None]) -> None:
+        self._on_filled = on_filled
+        self._messages: deque[Message] = deque()
+        self._call: CallId | None = None
+        self._items: list[Output] = []
+        self._fields: list[bytes] = []
+        self._logs: dict[str, list[LogLine]] = {}
+        self._lost: dict[str, int] = {}
+
+    def output(
+        self, call_id: CallId, index: int, status: OutputStatus, fields: Sequence[bytes]
+    ) -> None:
+        if call_id != self._call or len(self._items) >= OUTPUTS_PER_MESSAGE_MAX:
+            self._seal_outputs()
+            self._call = call_id
+        self._items.append(Output(index, status, [len(field) for field in fields]))
+        self._fields.extend(fields)
+        self._on_filled()
+
+    def log(self, app: str, line: LogLine) -> None:
+        lines = self._logs.setdefault(app, [])
+        if len(lines) >= LOG_LINES_MAX:
+            self._lost[app] = self._lost.get(app, 0) + 1
+            return
+        lines.append(line)
+        self._on_filled()
+
+    def message(self, header: msgspec.Struct) -> None:
+        """Send a header alone, after everything before it: a call's ``done`` follows its logs."""
+        self._seal_logs()
+        self._seal_outputs()
+        self._messages.append(pack(header))
+        self._on_filled()
+
+    def take(self) -> deque[Message]:
+        self._seal_logs()
+        self._seal_outputs()
+        taken, self._messages = self._messages, deque()
+        return taken
+
+    def _seal_outputs(self) -> None:
+        if self._call is not None and self._items:
+            self._messages.append(pack(Outputs(call=self._call, items=self._items), self._fields))
+            self._items, self._fields = [], []
+        self._call = None
+
+    def _seal_logs(self) -> None:
+        for app, lines in self._logs.items():
+            self._messages.append(pack(Logs(app=app, lines=lines, lost=self._lost.pop(app, 0))))
+        self._logs = {}
+
+
+class ClientStream:
+    """One client's stream; the scheduler's CallSink and AppSink."""
+
+    def __init__(
+        self,
+        services: Services,
+        socket: ServerSocket,
+        caller: ContainerId | None,
+        *,
+        memory_key: str = "",
+        is_relayed: bool = False,
+    ) -> None:
+        """``memory_key``: what the client calls its mailbox (``runtime/shared_memory.py``)."""
+        self._services = services
+        self._memory_key = memory_key
+        self._mailbox: Mailbox | None = None
+        self._caller = caller
+        """The container whose code is the client."""
+        self._socket = socket
+        self._outbox = _Outbox(self._flush_soon)
+        self._will_flush = False
+        self._calls: set[CallId] = set()
+        self._apps: set[AppId] = set()
+        self._is_relayed = is_relayed
+        self._tasks: asyncio.TaskGroup
+
+    async def serve(self) -> None:
+        """Serve until the client goes; then cancel its calls and stop its apps."""
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                self._tasks = tasks
+                self._socket.on_message = self._receive
+                self._socket.on_writable = self._flush
+                self._socket.begin()
+                await self._socket.wait_closed()
+        finally:
+            self._let_go()
+
+    def _receive(self, message: memoryview) -> None:
+        try:
+            header, body = split_message(message)
+            self._handle(header, body)
+        except (Error, msgspec.ValidationError, msgspec.DecodeError) as error:
+            self._flush()
+            self._socket.send(pack(StreamError(problem=to_problem(problem_of(error)))))
+            self._socket.close()
+
+    def _flush_soon(self) -> None:
+        """Send when everything that happens in this turn of the loop has happened."""
+        if not self._will_flush:
+            self._will_flush = True
+            asyncio.get_running_loop().call_soon(self._flush)
+
+    def _flush(self) -> None:
+        self._will_flush = False
+        if self._socket.may_write:
+            for message in self._outbox.take():
+                self._socket.send(message)
+
+    def end(self) -> None:
+        """Close it; what the scheduler told it last is sent before."""
+        for message in self._outbox.take():
+            self._socket.send(message)
+        self._socket.close(1001, b"the daemon stops")
+
+    def _find_mailbox(self) -> None:
+        """Only a client that speaks with this very daemon has one here."""
+        self._mailbox = self._services.launcher.memory.of_client(self._memory_key)
+        if self._mailbox is not None:
+            self._memory_key = ""
+            self._mailbox.ready()
+
+    def _payloads(self, body: memoryview, sizes: Sequence[int]) -> list[bytes]:
+        payloads = split_body(body, sizes)
+        return list(map(self._mailbox.opened, payloads)) if self._mailbox else payloads
+
+    def _handle(self, header: ClientMessage, body: memoryview) -> None:
+        if self._memory_key:
+            self._find_mailbox()
+        match header:
+            case CallOpen():
+                self._open(header, body)
+            case Inputs():
+                self._add(CallId(header.call), self._payloads(body, header.sizes), header)
+            case Spawn() | SpawnInputs():
+                self._tasks.create_task(self._spawn(header, self._payloads(body, header.sizes)))
+            case Cancel():
+                call_id = CallId(header.call)
+                if self._caller is None or call_id in self._calls:
+                    self._services.scheduler.cancel_call(call_id, "cancelled by the client")
+            case Attach():
+                self._attach(AppId(header.app), owns=header.owns)
+            case Ping():
+                self._outbox.message(Pong(value=header.value))
+
+    def _open(self, header: CallOpen, body: memoryview) -> None:
+        payloads = self._payloads(body, header.sizes)
+        call_id = CallId(header.call)
+        try:
+            self._check(header.function)
+            self._services.scheduler.open_call(
+                call_id,
+                FunctionId(header.function),
+                header.kind,
+                self,
+                caller=self._caller,
+                parent=header.parent,
+                origin=header.origin,
+            )
+        except Error as error:
+            self._outbox.message(CallDone(call=call_id, problem=to_problem(error)))
+            return
+        self._calls.add(call_id)
+        if payloads or header.last:
+            self._add(call_id, payloads, header)
+
+    def _check(self, reference: str) -> None:
+        if self._caller is not None:
+            self._services.scheduler.check_asked_in_container(reference, self._caller)
+
+    def _add(self, call_id: CallId, payloads: list[bytes], header: CallOpen | Inputs) -> None:
+        if call_id not in self._calls:
+            return  # It ended while these inputs were on their way.
+        if header.numbers and len(header.numbers) != len(payloads):
+            raise InvalidError(f"{len(payloads)} inputs came with {len(header.numbers)} numbers")
+        self._services.scheduler.add_inputs(
+            call_id, payloads, last=header.last, numbers=header.numbers
+        )
+
+    async def _spawn(self, header: Spawn | SpawnInputs, payloads: list[bytes]) -> None:
+        """Make a durable call, or more of its inputs, and say so. It does not end with us."""
+        call_id = CallId(header.call)
+        durable = self._services.durable
+        try:
+            if isinstance(header, Spawn):
+                self._check(header.function)
+                known = await durable.spawn(
+                    FunctionId(header.function),
+                    payloads,
+                    call_id=call_id,
+                    key=header.key,
+                    parent=header.parent,
+                    is_map=header.is_map,
+                    last=header.last,
+                )
+            else:
+                if self._caller is not None:
+                    row = await self._services.store.calls.find(call_id)
+                    await check_apps(self._services, self._caller, row.app_id)
+                await durable.add_inputs(call_id, header.first, payloads, last=header.last)
+                known = call_id
+        except Error as error:
+            self._outbox.message(CallDone(call=call_id, problem=to_problem(error)))
+            return
+        if known != call_id:
+            self._outbox.output(call_id, 0, "ok", [known.encode()])
+        self._outbox.message(CallDone(call=call_id))
+
+    def _attach(self, app_id: AppId, *, owns: bool) -> None:
+        if self._caller is not None:
+            raise PermissionDeniedError("code in containers cannot own an app")
+        self._services.scheduler.attach(app_id, self)
+        self._apps.add(app_id)
+        if owns:
+            self._services.owners[app_id] = self
+
+    def _let_go(self) -> None:
+        scheduler = self._services.scheduler
+        is_cut = self._is_relayed and self._socket.close_code in (None, WSCloseCode.SERVICE_RESTART)
+        for call_id in list(self._calls):
+            if is_cut:
+                scheduler.release_call(call_id)
+            else:
+                scheduler.cancel_call(call_id, "the client is gone")
+        for app_id in self._apps:
+            scheduler.detach(app_id, self)
+        if is_cut:
+            asyncio.get_running_loop().call_later(CLAIM_S, self._stop_apps)
+        else:
+            self._stop_apps()
+
+    def _stop_apps(self) -> None:
+        """Those that it owns, unless its client is back on another stream."""
+        for app_id in self._apps:
+            if self._services.owners.get(app_id) is self:
+                del self._services.owners[app_id]
+                self._services.scheduler.stop_app(app_id, "the client is gone")
+
+    # --- what the scheduler calls --------------------------------------------------------------
+
+    def outputs(
+        self, call_id: CallId, index: int, status: OutputStatus, fields: Sequence[bytes]
+    ) -> None:
+        """Pass on one result."""
+        if self._mailbox is not None:
+            fields = [self._mailbox.shared(field) for field in fields]
+        self._outbox.output(call_id, index, status, fields)
+
+    def done(
+        self,
+        call_id: CallId,
+        problem: dict[str, object] | None,
+        phases_us: dict[str, int],
+        start: str | None,
+    ) -> None:
+        """Tell that a call has ended."""
+        self._calls.discard(call_id)
+        self._outbox.message(
+            CallDone(call=call_id, problem=problem, phases_us=phases_us, start=start)
+        )
+
+    def log(self, line: LogLine, app: str) -> None:
+        """Pass on a line that a container of an attached app wrote."""
+        self._outbox.log(app, line)
+
+    def container(self, event: ContainerEvent) -> None:
+        """Pass on that a container changed its state."""
+        self._outbox.message(event)
+
+
+Streams = set[ClientStream]
+OPEN_STREAMS: web.AppKey[Streams] = web.AppKey("open_streams", set)
+
+
+async def close_streams(app: web.Application) -> None:
+    """End every stream when the daemon stops."""
+    streams = app[OPEN_STREAMS]
+    for stream in tuple(streams):
+        stream.end()
+
+
+async def open_stream(request: web.Request) -> web.StreamResponse:
+    """GET /api/v1/stream."""
+    caller = caller_of(request)
+    if caller is not None and not services_of(request).scheduler.has_container(caller):
+        # Its client makes its app again after a restart; then it is known, and may call.
+        raise ConnectionError(f"container {caller} is not known (yet)")
+    socket = ServerSocket(request, message_bytes_max=MESSAGE_BYTES_MAX)
+    memory_key = request.query.get("memory", "")
+    stream = ClientStream(
+        services_of(request),
+        socket,
+        caller,
+        memory_key=memory_key,
+        is_relayed=RELAYED in request.headers,
+    )
+    request.app[OPEN_STREAMS].add(stream)
+    try:
+        await stream.serve()
+    finally:
+        request.app[OPEN_STREAMS].discard(stream)
+    return web.Response()  # To nobody: the connection has ended.
+
+
+ROUTES = (
+    Route(
+        "GET",
+        V1 + "/stream",
+        open_stream,
+        "The client stream (WebSocket): ClientMessage in, ServerMessage out",
+        media="application/octet-stream",
+        containers=unguarded,
+        role="user",
+    ),
+)

@@ -1,0 +1,283 @@
+"""Routes for volumes: files, changes by clients, versions, commits by code in containers."""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import os
+
+import msgspec
+from aiohttp import web
+
+from hostd.api.auth.admission import caller_of
+from hostd.api.auth.border import own_object, unguarded
+from hostd.api.route import V1, Route, body_of, reply, reply_list
+from hostd.api.routes.objects import required
+from hostd.api.services import services_of
+from hostd.control.registration import digests_of
+from hostd.control.services import Services
+from hostd.errors import InvalidError, NotFoundError
+from hostd.fs import Node, Tree, directory, symlink
+from hostd.fs.volumes import find, listing, with_copies, with_files, without
+from hostd.ids import ContainerId, Digest
+from hostd.model import (
+    SourceFile,
+    VolumeCopy,
+    VolumeDone,
+    VolumeFile,
+    VolumeRemove,
+    VolumeRestore,
+    VolumeUpload,
+    VolumeVersion,
+)
+
+READ_BYTES = 1 << 20
+
+
+async def _tree(services: Services, request: web.Request) -> Tree:
+    """The files of the version that the request names, or of the newest."""
+    row = await required(services, request.match_info["id"], "volume")
+    wanted = request.query.get("version", "")
+    if not wanted:
+        return await services.volumes.tree((await services.volumes.newest(row.id))[1])
+    version = await services.store.volumes.version(row.id, _whole("version", wanted))
+    if version is None:
+        raise NotFoundError(
+            f"volume {row.name} has no version {wanted}", hint="hostctl volume versions lists them"
+        )
+    return await services.volumes.tree(version.image_id)
+
+
+def _whole(name: str, text: str) -> int:
+    if not (text.isascii() and text.isdigit()):
+        raise InvalidError(f"{name} is {text[:40]!r}, expected a whole number")
+    return int(text)
+
+
+async def list_volume_files(request: web.Request) -> web.Response:
+    """GET /api/v1/volumes/{id}/files."""
+    tree = await _tree(services_of(request), request)
+    path, recursive = request.query.get("path", "/"), "recursive" in request.query
+    found = await asyncio.to_thread(lambda: list(listing(tree, path, recursive=recursive)))
+    return reply_list([msgspec.convert(each, VolumeFile, from_attributes=True) for each in found])
+
+
+async def read_volume_file(request: web.Request) -> web.StreamResponse:
+    """GET /api/v1/volumes/{id}/content: a file, or ``length`` bytes of it from ``offset`` on."""
+    services = services_of(request)
+    path = request.query.get("path", "")
+    node = find(await _tree(services, request), path)
+    if node.is_dir:
+        raise InvalidError(f"{path!r} is a directory")
+    start = min(node.size, _whole("offset", request.query.get("offset", "0")))
+    length = _whole("length", request.query.get("length", str(node.size)))
+    end = min(node.size, start + length)
+    response = web.StreamResponse(headers={"Content-Type": "application/octet-stream"})
+    response.content_length = end - start
+    if node.digest is None:
+        await response.prepare(request)
+        await response.write((node.inline or b"")[start:end])
+        return response
+    await services.fs.have_blob(node.digest)
+    descriptor = await asyncio.to_thread(services.cas.open, node.digest)
+    try:
+        await response.prepare(request)
+        while start < end:
+            size = min(READ_BYTES, end - start)
+            await response.write(await asyncio.to_thread(os.pread, descriptor, size, start))
+            start += size
+        return response
+    finally:
+        os.close(descriptor)
+
+
+async def upload_volume_files(request: web.Request) -> web.Response:
+    """POST /api/v1/volumes/{id}/upload."""
+    services = services_of(request)
+    wanted = await body_of(request, VolumeUpload)
+    blobs = await digests_of(services, [f.digest for f in wanted.files if f.digest is not None])
+    now_ns = services.clock.wall_us() * 1000
+    make = functools.partial(_nodes, services, wanted.files, blobs, now_ns)
+    files = await asyncio.to_thread(make)
+    edit = functools.partial(with_files, files=files, force=wanted.force, now_ns=now_ns)
+    done = await services.volumes.change(request.match_info["id"], edit)
+    return reply(VolumeDone(version=done.version))
+
+
+def _nodes(
+    services: Services, files: list[SourceFile], blobs: dict[str, Digest], now_ns: int
+) -> list[tuple[str, Node]]:
+    """In a thread: small files are read into the index."""
+    nodes = []
+    for file in files:
+        if file.kind == "dir":
+            node = directory(file.mode, mtime_ns=now_ns)
+        elif file.kind == "symlink":
+            node = symlink(os.fsencode(file.target or ""), mtime_ns=now_ns)
+        elif file.digest not in blobs:
+            raise NotFoundError(
+                f"file {file.path} ({file.digest}) was not uploaded",
+                hint="PUT /api/v1/blobs/{digest} what POST /api/v1/blobs/missing names",
+            )
+        else:
+            node = services.images.file_node(blobs[file.digest], file.mode, mtime_ns=now_ns)
+        nodes.append((file.path, node))
+    return nodes
+
+
+async def remove_volume_file(request: web.Request) -> web.Response:
+    """POST /api/v1/volumes/{id}/remove."""
+    wanted = await body_of(request, VolumeRemove)
+    edit = functools.partial(without, path=wanted.path, recursive=wanted.recursive)
+    done = await services_of(request).volumes.change(request.match_info["id"], edit)
+    return reply(VolumeDone(version=done.version))
+
+
+async def copy_volume_files(request: web.Request) -> web.Response:
+    """POST /api/v1/volumes/{id}/copy."""
+    services = services_of(request)
+    wanted = await body_of(request, VolumeCopy)
+    edit = functools.partial(
+        with_copies,
+        sources=wanted.sources,
+        target=wanted.target,
+        recursive=wanted.recursive,
+        now_ns=services.clock.wall_us() * 1000,
+    )
+    done = await services.volumes.change(request.match_info["id"], edit)
+    return reply(VolumeDone(version=done.version))
+
+
+async def list_volume_versions(request: web.Request) -> web.Response:
+    """GET /api/v1/volumes/{id}/versions."""
+    services = services_of(request)
+    row = await required(services, request.match_info["id"], "volume")
+    versions = await services.store.volumes.versions(row.id)
+    return reply_list(
+        [msgspec.convert(each, VolumeVersion, from_attributes=True) for each in versions]
+    )
+
+
+async def restore_volume(request: web.Request) -> web.Response:
+    """POST /api/v1/volumes/{id}/restore."""
+    services = services_of(request)
+    wanted = await body_of(request, VolumeRestore)
+    row = await required(services, request.match_info["id"], "volume")
+    version = await services.store.volumes.version(row.id, wanted.version)
+    if version is None:
+        raise NotFoundError(
+            f"volume {row.name} has no version {wanted.version}",
+            hint="hostctl volume versions lists them",
+        )
+    done = await services.volumes.restore(row.id, version)
+    return reply(VolumeDone(version=done.version))
+
+
+def _container(request: web.Request) -> ContainerId:
+    caller = caller_of(request)
+    if caller is None:
+        raise InvalidError(
+            "only code in a container that has the volume mounted can commit or reload it",
+            hint="from here, batch_upload and the other methods change it at once",
+        )
+    return caller
+
+
+async def commit_volume(request: web.Request) -> web.Response:
+    """POST /api/v1/volumes/{id}/commit: by code in a container, on that container's host."""
+    attachments, caller = services_of(request).attachments, _container(request)
+    return reply(VolumeDone(version=await attachments.commit(caller, request.match_info["id"])))
+
+
+async def reload_volume(request: web.Request) -> web.Response:
+    """POST /api/v1/volumes/{id}/reload: by code in a container, on that container's host."""
+    attachments, caller = services_of(request).attachments, _container(request)
+    return reply(VolumeDone(version=await attachments.reload(caller, request.match_info["id"])))
+
+
+ONE = V1 + "/volumes/{id}"
+AT = (("path", "in the volume"), ("version", "of this version; none: the newest"))
+ROUTES = (
+    Route(
+        "GET",
+        ONE + "/files",
+        list_volume_files,
+        "List files of a volume",
+        reply=VolumeFile,
+        many=True,
+        query=(*AT, ("recursive", "directories below as well")),
+        containers=own_object,
+    ),
+    Route(
+        "GET",
+        ONE + "/content",
+        read_volume_file,
+        "Read a file of a volume",
+        media="application/octet-stream",
+        query=(*AT, ("offset", "first byte"), ("length", "how many bytes")),
+        containers=own_object,
+    ),
+    Route(
+        "POST",
+        ONE + "/upload",
+        upload_volume_files,
+        "Put uploaded files into a volume",
+        request=VolumeUpload,
+        reply=VolumeDone,
+        containers=own_object,
+    ),
+    Route(
+        "POST",
+        ONE + "/remove",
+        remove_volume_file,
+        "Remove a file or directory of a volume",
+        request=VolumeRemove,
+        reply=VolumeDone,
+        containers=own_object,
+    ),
+    Route(
+        "POST",
+        ONE + "/copy",
+        copy_volume_files,
+        "Copy files inside a volume",
+        request=VolumeCopy,
+        reply=VolumeDone,
+        containers=own_object,
+    ),
+    Route(
+        "GET",
+        ONE + "/versions",
+        list_volume_versions,
+        "List the versions of a volume, newest first",
+        reply=VolumeVersion,
+        many=True,
+        containers=own_object,
+    ),
+    Route(
+        "POST",
+        ONE + "/restore",
+        restore_volume,
+        "Make an earlier version of a volume the newest",
+        request=VolumeRestore,
+        reply=VolumeDone,
+        containers=own_object,
+    ),
+    Route(
+        "POST",
+        ONE + "/commit",
+        commit_volume,
+        "Commit what the calling container wrote",
+        reply=VolumeDone,
+        here=True,
+        containers=unguarded,
+    ),
+    Route(
+        "POST",
+        ONE + "/reload",
+        reload_volume,
+        "Show the calling container the newest version",
+        reply=VolumeDone,
+        here=True,
+        containers=unguarded,
+    ),
+)

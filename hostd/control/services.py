@@ -1,0 +1,95 @@
+"""What the handlers work with: the daemon's parts, handed in by the composition root."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
+
+from hostd.build import Builder
+from hostd.clock import Clock
+from hostd.config import Config
+from hostd.fs import CAS, FileSystem, ImageStore, StoreKeeper
+from hostd.functions import Scheduler
+from hostd.functions.cluster_launcher import ClusterLauncher
+from hostd.functions.durable import DurableCalls
+from hostd.functions.schedules import Schedules
+from hostd.ids import HostId
+from hostd.peer import Cluster, Upgrades
+from hostd.peer.certificates import DomainCertificates
+from hostd.peer.copies import Copies
+from hostd.peer.people import PeopleTLS
+from hostd.runtime import Runtime
+from hostd.runtime.attachments import Attachments
+from hostd.runtime.credentials import ContainerCredentials
+from hostd.runtime.launcher import Launcher
+from hostd.runtime.logstore import LogStore
+from hostd.runtime.tunnels import Tunnels
+from hostd.runtime.volumes import VolumeWriter
+from hostd.sandbox import Sandboxes
+from hostd.store import History, Sealer, Store
+from hostd.store.identity import Issuer
+
+if TYPE_CHECKING:
+    from hostd.api.routes.metrics import Metrics
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Services:
+    """The parts of one daemon that the API exposes."""
+
+    config: Config
+    clock: Clock
+    host_id: HostId
+    started_at_us: int
+    token: str
+    """What a caller over TCP must present."""
+    credentials: ContainerCredentials
+    """What containers present."""
+    store: Store
+    sealer: Sealer
+    """Encrypts secrets."""
+    issuer: Issuer
+    volumes: VolumeWriter
+    attachments: Attachments
+    """Of the containers on this host."""
+    history: History
+    cas: CAS
+    images: ImageStore
+    fs: FileSystem
+    keeper: StoreKeeper
+    runtime: Runtime
+    launcher: Launcher
+    builder: Builder
+    scheduler: Scheduler
+    durable: DurableCalls
+    """Calls that outlive their client: ``spawn`` makes one."""
+    sandboxes: Sandboxes
+    schedules: Schedules
+    tunnels: Tunnels
+    logs: LogStore
+    cluster: Cluster
+    everywhere: ClusterLauncher
+    copies: Copies
+    """Sees that accepted content is on enough hosts."""
+    tls: PeopleTLS
+    """Of the ports for people."""
+    certificates: DomainCertificates
+    metrics: Metrics
+    upgrades: Upgrades
+    """Of this host to other versions of hostd."""
+    restart: Callable[[], None]
+    """End the daemon in order and start it again in its place."""
+    deploying: asyncio.Lock = field(default_factory=asyncio.Lock)
+    """Held while an app is published, brought back or stopped."""
+    restored: asyncio.Event = field(default_factory=asyncio.Event)
+    """Set while this host leads and has all apps."""
+    stopping: asyncio.Event = field(default_factory=asyncio.Event)
+    """Set from the beginning of a clean stop on."""
+    owners: dict[str, object] = field(default_factory=dict)
+    """Of each ephemeral app the client stream that attached to it last, and with which it ends."""
+    led: set[asyncio.Transport] = field(default_factory=set)
+    """Connections whose requests this host answers as the leader; they end with its lead."""
+    pinned: dict[str, int] = field(default_factory=dict)
+    """Apps that run an earlier version, and when somebody asked for them last (monotonic)."""
