@@ -152,6 +152,8 @@ class SandboxInfo(Reply, frozen=True, kw_only=True):
     reason: str = ""
     """Why it ended."""
     tunnels: list[Tunnel] = []
+    owner: str = ""
+    """Who started it, or owns the container that did; empty: everybody."""
 
 
 class ProcessRequest(Record, frozen=True, kw_only=True):

@@ -19,6 +19,7 @@ from hostd.errors import AlreadyExistsError, ConflictError, NotFoundError
 from hostd.ids import AppId, FunctionId
 from hostd.model import FunctionSpec, SourceFile
 from hostd.store.change import Change, Domain, Reject
+from hostd.store.owners import OWNER, set_owner
 from hostd.store.reading import Reader
 from hostd.store.schedules import drop_schedules, replace_schedules
 
@@ -126,6 +127,8 @@ class PublishApp(Change, frozen=True, kw_only=True):
     tag: str = ""
     commit_info: str = ""
     strategy: Literal["rolling", "recreate"] = "rolling"
+    owner: str = ""
+    """Who publishes; the app is theirs if this is a new version."""
 
 
 class TagApp(Change, frozen=True, kw_only=True):
@@ -226,6 +229,7 @@ def _publish_app(db: sqlite3.Connection, _index: int, command: PublishApp) -> Pu
             (app_id, command.environment, command.name, command.state, command.at_us),
         )
     version = _add_version(db, app_id, command)
+    set_owner(db, app_id, command.owner)
     return Published(
         app_id=AppId(app_id), version=version, is_changed=True, functions=_functions(db, app_id)
     )
@@ -323,6 +327,8 @@ DOMAIN = Domain(
 
 # --- queries --------------------------------------------------------------------------------------
 
+_APPS = f"SELECT *, {OWNER} FROM apps "  # noqa: S608 - a constant
+
 
 @dataclass(frozen=True, slots=True)
 class AppRow:
@@ -337,6 +343,7 @@ class AppRow:
     stopped_at_us: int
     reason: str
     tags: str
+    owner: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -374,7 +381,7 @@ class Apps:
 
     async def live(self) -> list[AppRow]:
         """Deployed and detached apps, newest first."""
-        sql = "SELECT * FROM apps WHERE state != 'stopped' ORDER BY created_at_us DESC, id"
+        sql = _APPS + "WHERE state != 'stopped' ORDER BY created_at_us DESC, id"
         return [AppRow(*row) for row in await self._reader.rows(sql)]
 
     async def is_live(self, app_id: str) -> bool:
@@ -384,7 +391,7 @@ class Apps:
 
     async def get(self, app_id: str) -> AppRow | None:
         """An app by its whole id."""
-        rows = await self._reader.rows("SELECT * FROM apps WHERE id = ?", (app_id,))
+        rows = await self._reader.rows(_APPS + "WHERE id = ?", (app_id,))
         return AppRow(*rows[0]) if rows else None
 
     async def deployed(self, environment: str, name: str) -> AppRow:
@@ -394,7 +401,7 @@ class Apps:
             NotFoundError: there is none.
         """
         rows = await self._reader.rows(
-            "SELECT * FROM apps WHERE environment = ? AND name = ? AND state = 'deployed'",
+            _APPS + "WHERE environment = ? AND name = ? AND state = 'deployed'",
             (environment, name),
         )
         if not rows:

@@ -20,6 +20,7 @@ from hostd.errors import NotFoundError
 from hostd.ids import AppId, CallId, Digest, FunctionId
 from hostd.store.callbacks import Callback, add_callback
 from hostd.store.change import Change, Domain
+from hostd.store.owners import OWNER, set_owner
 from hostd.store.reading import Reader
 
 INLINE_BYTES_MAX = 256 * 1024
@@ -81,6 +82,7 @@ class NewCall(msgspec.Struct, frozen=True, array_like=True):
     key: str | None = None
     parent: str | None = None
     callback: Callback | None = None
+    owner: str = ""
 
 
 class NewInputs(msgspec.Struct, frozen=True, array_like=True):
@@ -199,6 +201,7 @@ def _open_call(
     if written.rowcount == 0:
         found = db.execute("SELECT id FROM calls WHERE id = ? OR key = ?", (call.id, key))
         return CallId(found.fetchone()[0])
+    set_owner(db, call.id, call.owner)
     if call.callback is not None:
         add_callback(db, call.id, call.callback)
     if first:
@@ -279,11 +282,11 @@ DOMAIN = Domain(tables=TABLES, commands={ChangeCalls: _change_calls, ExpireCalls
 
 # --- queries --------------------------------------------------------------------------------------
 
-_CALLS = """
+_CALLS = f"""
 SELECT number, id, app_id, function_id, function, kind, parent, created_at_us, inputs, answered,
-       failed, ended_at_us, is_last, is_expired, problem
+       failed, ended_at_us, is_last, is_expired, problem, {OWNER}
 FROM calls
-"""
+"""  # noqa: S608 - a constant
 
 
 @dataclass(frozen=True, slots=True)
@@ -305,6 +308,7 @@ class CallRow:
     is_last: bool
     is_expired: bool
     problem: dict[str, Any] | None
+    owner: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -319,7 +323,7 @@ class ResultRow:
 
 def _call_row(row: Sequence[Any]) -> CallRow:
     problem = None if row[14] is None else msgspec.json.decode(row[14])
-    values: list[Any] = [*row[:12], bool(row[12]), bool(row[13]), problem]
+    values: list[Any] = [*row[:12], bool(row[12]), bool(row[13]), problem, row[15]]
     return CallRow(*values)
 
 

@@ -21,6 +21,8 @@ from hostd.store import (
     images,
     memory_snapshots,
     objects,
+    once,
+    owners,
     proxy_tokens,
     queues,
     replies,
@@ -55,6 +57,8 @@ DOMAINS: tuple[Domain, ...] = (
     proxy_tokens.DOMAIN,
     memory_snapshots.DOMAIN,
     versions.DOMAIN,
+    owners.DOMAIN,
+    once.domain(lambda db, index, data: apply(db, index, decode(data))),
 )
 
 SINCE = {kind: domain.since for domain in DOMAINS for kind in domain.commands}

@@ -11,6 +11,7 @@ import msgspec
 from hostd.errors import AlreadyExistsError, ConflictError, NotFoundError
 from hostd.ids import HostId, ImageId
 from hostd.store.change import Change, Domain, Reject
+from hostd.store.owners import OWNER, set_owner
 from hostd.store.reading import Reader
 
 KEPT_US = 7 * 86_400 * 1_000_000
@@ -50,6 +51,7 @@ class RecordSandbox(Change, frozen=True, kw_only=True):
     isolation: str
     host_id: HostId
     environment: str = "main"
+    owner: str = ""
 
 
 class TagSandbox(Change, frozen=True, kw_only=True):
@@ -108,6 +110,7 @@ def _record(db: sqlite3.Connection, _index: int, command: RecordSandbox) -> obje
             command.environment,
         ),
     )
+    set_owner(db, command.id, command.owner)
     return None
 
 
@@ -172,11 +175,12 @@ class SandboxRow:
     returncode: int | None
     reason: str
     environment: str
+    owner: str
 
 
 _COLUMNS = (
-    "SELECT id, app, name, tags, image_id, isolation, host_id, created_at_us, ended_at_us,"
-    " returncode, reason, environment FROM sandboxes "
+    "SELECT id, app, name, tags, image_id, isolation, host_id, created_at_us, ended_at_us,"  # noqa: S608
+    f" returncode, reason, environment, {OWNER} FROM sandboxes "
 )
 
 
@@ -194,6 +198,7 @@ def _row(row: Any) -> SandboxRow:
         returncode=row[9],
         reason=row[10],
         environment=row[11],
+        owner=row[12],
     )
 
 

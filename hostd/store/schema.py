@@ -52,7 +52,7 @@ CREATE TABLE meta (
 MIGRATIONS: dict[int, str] = {0: TABLES + domains.tables_new_in(1), 1: domains.tables_new_in(2)}
 """Version of a file to the statements that bring it to the next version."""
 ADDED_TABLES = re.sub(
-    r"CREATE (TABLE|(UNIQUE )?INDEX) ", r"\g<0>IF NOT EXISTS ", domains.tables_new_in(3)
+    r"CREATE (TABLE|TRIGGER|(UNIQUE )?INDEX) ", r"\g<0>IF NOT EXISTS ", domains.tables_new_in(3)
 )
 """Statements that add the tables of schema 3 to a file, which may have them already."""
 

@@ -20,6 +20,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TypeVar
 
+import msgspec
+
 from hostd.clock import Clock
 from hostd.errors import (
     ConflictError,
@@ -47,6 +49,7 @@ from hostd.store.images import Images
 from hostd.store.memory_snapshots import MemorySnapshots
 from hostd.store.mentions import Mentions
 from hostd.store.objects import Objects
+from hostd.store.once import Answers, Once
 from hostd.store.proxy_tokens import ProxyTokens
 from hostd.store.queues import Queues
 from hostd.store.raft import Membership, RefusedError
@@ -118,6 +121,7 @@ class Store:
         self.certificates = Certificates(reader)
         self.proxy_tokens = ProxyTokens(reader)
         self.memory_snapshots = MemorySnapshots(reader)
+        self.answers = Answers(reader)
         self.common_schema: Callable[[], int] = lambda: SCHEMA_VERSION
         """The newest schema version that all members know; a command of a later one stops them."""
         self._loop = asyncio.get_running_loop()
@@ -190,6 +194,10 @@ class Store:
         """Whether commands and fields that are new in this schema version may be proposed."""
         return self.common_schema() >= version
 
+    def storable_owner(self, owner: str) -> str:
+        """The owner for a command; empty while an older host would drop it from its state."""
+        return owner if self.all_hosts_know(3) else ""
+
     @property
     def failure(self) -> Error | None:
         """Why the store stopped for good, or None. The daemon must restart to use it again."""
@@ -251,6 +259,19 @@ class Store:
             if is_late:
                 raise self._late(command, timeout_s, withdrawn=withdrawn) from None
             raise
+
+    async def propose_once(self, command: Change, request_id: str, answer: object = None) -> object:
+        """``propose``, and keep the answer to a request that may be repeated (``once.py``).
+
+        Without an id, or while a host is older than schema 3, nothing is kept.
+
+        Raises:
+            AlreadyExistsError: the request has taken effect before; ``answers`` has its answer.
+        """
+        if request_id and self.all_hosts_know(3):
+            data = msgspec.Raw(domains.encode(command))
+            command = Once(at_us=command.at_us, request_id=request_id, command=data, answer=answer)
+        return await self.propose(command)
 
     def _enqueue(self, command: Change) -> Proposal:
         if self._failure is not None:

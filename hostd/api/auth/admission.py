@@ -71,8 +71,9 @@ def _from_socket(request: web.Request, path: Path) -> Identity | None:
     if peer is None or peer.family != socket.AF_UNIX or peer.getsockname() != str(path):
         return None
     data = peer.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size)
-    _, uid, _ = _UCRED.unpack(data)
-    if uid == os.getuid() and (told := request.headers.get(FORWARDED)) is not None:
+    pid, uid, _ = _UCRED.unpack(data)
+    # Other hosts' requests come through the relay, which runs in this process.
+    if pid == os.getpid() and (told := request.headers.get(FORWARDED)) is not None:
         return msgspec.json.decode(told, type=Identity)
     try:
         name = pwd.getpwuid(uid).pw_name

@@ -60,6 +60,7 @@ def info_of(services: Services, row: SandboxRow) -> SandboxInfo:
         returncode=row.returncode,
         reason=row.reason,
         tunnels=tunnels,
+        owner=row.owner,
     )
 
 
