@@ -17,13 +17,13 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from hostd.api.routes.metrics import Metrics
 from hostd.api.routes.sandbox_network import open_gate
 from hostd.build import Builder
 from hostd.clock import Clock
 from hostd.cloud.bucket_mounts import BucketMounts
 from hostd.config import Config
 from hostd.control.holdings import AppRoots, StateRoots, StoredTraces
+from hostd.control.metrics import Metrics
 from hostd.control.services import Services
 from hostd.control.step_equipment import StepEquipment
 from hostd.errors import ConflictError

@@ -27,14 +27,13 @@ from typing import NoReturn
 
 import uvloop
 
-from hostd.api import callbacks, past
-from hostd.api.custom_domains import keep_certificates
 from hostd.api.gateway.web_server import WebServer
-from hostd.api.routes import deployments
 from hostd.api.server import APIServer
 from hostd.assembly import Assembly
 from hostd.clock import SystemClock
 from hostd.config import Config
+from hostd.control import callbacks, deployments, past
+from hostd.control.custom_domains import keep_certificates
 from hostd.control.draining import drain_hosts
 from hostd.control.holdings import StateRoots
 from hostd.control.sandbox_places import keep_sandboxes

@@ -20,6 +20,7 @@ from aiohttp import WSCloseCode, WSMsgType, web
 
 from hostd.api.auth.admission import FORWARDED, identity_header
 from hostd.api.services import services_of
+from hostd.control.host_client import HERE
 from hostd.errors import ConnectionError
 from hostd.ids import ContainerId, HostId
 from hostd.log import get_logger
@@ -32,7 +33,6 @@ if TYPE_CHECKING:
 
 log = get_logger(__name__)
 
-HERE = "Hostd-Here"
 RELAYED = "Hostd-Relayed"
 """Marks requests to the API that another host passes on."""
 BEGUN = "begun"
@@ -151,18 +151,6 @@ async def forward(
             )
         except aiohttp.ClientError as error:
             raise ConnectionError(f"host {host_id} did not answer: {error}") from error
-
-
-def session_with(services: Services, host_id: HostId, *, timeout_s: float) -> aiohttp.ClientSession:
-    """A client for this daemon's own questions to another host about itself."""
-    relay = services.cluster.relay
-    assert relay is not None, "who has peers has a relay"
-    return aiohttp.ClientSession(
-        connector=aiohttp.UnixConnector(str(relay.path(host_id, "api")), force_close=True),
-        timeout=aiohttp.ClientTimeout(total=timeout_s),
-        headers={HERE: "1"},
-        raise_for_status=True,
-    )
 
 
 def end_to_end(request: web.BaseRequest) -> dict[str, str]:

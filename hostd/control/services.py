@@ -32,7 +32,7 @@ from hostd.store import History, Sealer, Store
 from hostd.store.identity import Issuer
 
 if TYPE_CHECKING:
-    from hostd.api.routes.metrics import Metrics
+    from hostd.control.metrics import Metrics
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

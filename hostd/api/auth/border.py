@@ -18,9 +18,9 @@ from typing import Final
 from aiohttp import web
 
 from hostd.api.auth.admission import FOR_CONTAINERS, caller_of, is_on_own_socket
-from hostd.api.forwarding import HERE
 from hostd.api.problems import Handler
 from hostd.api.services import services_of
+from hostd.control.host_client import HERE
 from hostd.control.services import Services
 from hostd.errors import NotFoundError, PermissionDeniedError
 from hostd.ids import AppId, CallId, ContainerId

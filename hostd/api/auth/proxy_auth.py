@@ -12,9 +12,9 @@ from multidict import CIMultiDict
 
 from hostd.api.auth.admission import identity_of, identity_with
 from hostd.api.route import V1, Route, body_of, reply, reply_list
-from hostd.api.routes.users import TOKEN_PREFIX
 from hostd.api.services import services_of
 from hostd.control.services import Services
+from hostd.control.users import TOKEN_PREFIX
 from hostd.errors import AuthError, PermissionDeniedError
 from hostd.ids import new_id
 from hostd.model import ProxyTokenInfo, ProxyTokenRequest, may

@@ -10,10 +10,11 @@ from aiohttp import WSMsgType, web
 
 from hostd.api.auth.admission import caller_of
 from hostd.api.auth.border import unguarded
-from hostd.api.forwarding import HERE, ask_its_host
+from hostd.api.forwarding import ask_its_host
 from hostd.api.route import V1, Route, line_of, start_lines
-from hostd.api.routes.sandboxes import find_running
 from hostd.api.services import services_of
+from hostd.control.host_client import HERE
+from hostd.control.sandboxes import find_running
 from hostd.control.services import Services
 from hostd.errors import ConflictError, InvalidError
 from hostd.ids import ContainerId

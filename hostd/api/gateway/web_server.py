@@ -26,8 +26,8 @@ from aiohttp import WSMsgType, web
 from multidict import CIMultiDict
 
 from hostd.api.auth.proxy_auth import check_proxy_auth, drop_tokens
-from hostd.api.custom_domains import host_name_of, serve_challenges
 from hostd.api.forwarding import forward, leading, scheme_of, seen_from
+from hostd.api.gateway.custom_domains import host_name_of, serve_challenges
 from hostd.api.gateway.rate_limit import RateLimits
 from hostd.api.gateway.web_exchange import (
     MESSAGE_BYTES_MAX,

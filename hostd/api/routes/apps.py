@@ -4,19 +4,17 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-import msgspec
 from aiohttp import web
 
 from hostd.api.auth.border import own_app
 from hostd.api.route import V1, Route, body_of, reply, reply_list
 from hostd.api.services import services_of
-from hostd.api.webhook import check_keys
+from hostd.control.apps import _with_row, find_app, tag
 from hostd.control.registration import define_functions
-from hostd.control.services import Services
+from hostd.control.webhook import check_keys
 from hostd.errors import ConflictError
 from hostd.ids import AppId, FunctionId, new_id
 from hostd.model import AppInfo, AppTags, ClientAppRequest
-from hostd.store.apps import AppRow, TagApp
 
 
 async def create_app(request: web.Request) -> web.Response:
@@ -44,29 +42,6 @@ async def create_app(request: web.Request) -> web.Response:
     return reply(services.scheduler.app(app_id), status=201)
 
 
-def _with_row(info: AppInfo, row: AppRow | None) -> AppInfo:
-    """Add what only the store knows of an app that outlives its client."""
-    if row is None:
-        return info
-    return msgspec.structs.replace(
-        info,
-        kind="detached" if row.state == "detached" else "deployed",
-        environment=row.environment,
-        version=row.version,
-        tags=msgspec.json.decode(row.tags),
-    )
-
-
-async def describe(services: Services, info: AppInfo) -> AppInfo:
-    """An app with its environment and version, if it has them."""
-    return _with_row(info, await services.store.apps.get(info.id))
-
-
-async def find_app(services: Services, ref: str) -> AppInfo:
-    """An app by id or unique prefix; NotFoundError, ConflictError."""
-    return await describe(services, services.scheduler.app(AppId(ref)))
-
-
 async def list_apps(request: web.Request) -> web.Response:
     """GET /api/v1/apps."""
     services = services_of(request)
@@ -79,15 +54,6 @@ async def list_apps(request: web.Request) -> web.Response:
 async def show_app(request: web.Request) -> web.Response:
     """GET /api/v1/apps/{id}."""
     return reply(await find_app(services_of(request), request.match_info["id"]))
-
-
-async def tag(services: Services, app_id: AppId, tags: dict[str, str]) -> None:
-    """Replace the tags of an app, of whatever kind it is."""
-    row = await services.store.apps.get(app_id)
-    if row is None:
-        services.scheduler.tag_app(app_id, tags)
-    elif msgspec.json.decode(row.tags) != tags:
-        await services.store.propose(TagApp(at_us=services.clock.wall_us(), id=app_id, tags=tags))
 
 
 async def set_app_tags(request: web.Request) -> web.Response:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import hmac
 from urllib.parse import quote, urlencode
 
@@ -12,12 +11,10 @@ from hostd.api.auth.admission import caller_of
 from hostd.api.auth.border import own_call, unguarded
 from hostd.api.route import V1, Route, body_of, reply, reply_list
 from hostd.api.routes.blobs import send_blob
-from hostd.api.routes.calls import find_call
 from hostd.api.services import services_of
-from hostd.control.registration import digests_of
-from hostd.control.services import Services
-from hostd.errors import InvalidError, NotFoundError, PermissionDeniedError
-from hostd.ids import Digest
+from hostd.control.artifacts import _uploaded
+from hostd.control.calls import find_call
+from hostd.errors import NotFoundError, PermissionDeniedError
 from hostd.model import ArtifactInfo, ArtifactLink, ArtifactLinkRequest, NewArtifacts
 from hostd.store.artifacts import AddArtifacts
 
@@ -38,21 +35,6 @@ async def add_artifacts(request: web.Request) -> web.Response:
         at_us = services.clock.wall_us()
         await services.store.propose(AddArtifacts(at_us=at_us, call_id=call_id, files=named))
     return web.Response(status=204)
-
-
-async def _uploaded(services: Services, files: dict[str, str]) -> list[tuple[str, Digest, int]]:
-    blobs = await digests_of(services, files.values())
-    for path, name in files.items():
-        if not path.isprintable() or {"", ".", ".."} & set(path.split("/")):
-            raise InvalidError(f"artifact {path[:80]!r} has no plain relative path")
-        if name not in blobs:
-            raise NotFoundError(f"artifact {path[:80]} was not uploaded")
-    return await asyncio.to_thread(
-        lambda: [
-            (path, blobs[name], services.cas.path(blobs[name]).stat().st_size)
-            for path, name in files.items()
-        ]
-    )
 
 
 async def _call_id(request: web.Request) -> str:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import base64
 import binascii
-from collections.abc import Mapping
 from contextlib import aclosing
 
 import msgspec
@@ -15,11 +14,10 @@ from hostd.api.auth.sandbox_border import plain_build
 from hostd.api.route import LINES, V1, Route, body_of, line_of, start_lines
 from hostd.api.services import services_of
 from hostd.build import Build
-from hostd.control.services import Services
-from hostd.dockerconfig import split_registry
+from hostd.control.builds import _with_secret, _with_step_secrets
 from hostd.errors import InvalidError
 from hostd.ids import BuildId
-from hostd.model import AgentAnswer, BuildEvent, BuildRequest, Call, From, Recipe, Run
+from hostd.model import AgentAnswer, BuildEvent, BuildRequest
 
 
 async def build_image(request: web.Request) -> web.StreamResponse:
@@ -36,21 +34,6 @@ async def build_image(request: web.Request) -> web.StreamResponse:
     return await follow(request, services.builder.build(await _with_step_secrets(services, wanted)))
 
 
-async def _with_step_secrets(services: Services, wanted: BuildRequest) -> BuildRequest:
-    """Open the secrets that steps name: the builder knows only those that a request brings."""
-    steps, values = list(wanted.recipe.steps), dict(wanted.secrets)
-    for number, step in enumerate(steps):
-        if not isinstance(step, Run | Call) or not step.secrets:
-            continue
-        ids = dict(step.secret_env)
-        for reference in step.secrets:
-            for name, value in (await services.attachments.variables(reference)).items():
-                ids[name] = f"{name} of step {number}"
-                values[ids[name]] = base64.b64encode(value.encode()).decode()
-        steps[number] = msgspec.structs.replace(step, secrets=[], secret_env=ids)
-    return msgspec.structs.replace(wanted, recipe=Recipe(steps=steps), secrets=values)
-
-
 async def answer_for_agent(request: web.Request) -> web.Response:
     """POST /api/v1/builds/{id}/agent: for a step with ``RUN --mount=type=ssh``."""
     build = services_of(request).builder.find(BuildId(request.match_info["id"]))
@@ -61,20 +44,6 @@ async def answer_for_agent(request: web.Request) -> web.Response:
         raise InvalidError("message is no base64") from error
     build.agents.answer(answer.seq, message)
     return web.Response(status=204)
-
-
-def _with_secret(wanted: BuildRequest, variables: Mapping[str, str]) -> dict[str, str]:
-    """The credentials of a request with those of a secret, for the registry of its first step."""
-    first = wanted.recipe.steps[0]
-    absent = {"REGISTRY_USERNAME", "REGISTRY_PASSWORD"} - variables.keys()
-    if absent or not isinstance(first, From):
-        raise InvalidError(
-            f"the secret for the registry has no {', '.join(sorted(absent))}"
-            if absent
-            else "a secret for a registry needs an image of one as the first step"
-        )
-    login = f"{variables['REGISTRY_USERNAME']}:{variables['REGISTRY_PASSWORD']}"
-    return {**wanted.registry_auth, split_registry(first.image)[0]: login}
 
 
 async def follow(request: web.Request, build: Build) -> web.StreamResponse:

@@ -10,14 +10,9 @@ from msgspec.structs import replace
 
 from hostd.api.auth.border import own_call
 from hostd.api.route import V1, Route, reply
-from hostd.api.routes.calls import find_call, stored_info
 from hostd.api.services import services_of
-from hostd.control.services import Services
-from hostd.model import CallInfo, CallNode
-
-NODES_MAX = 10_000
-DEPTH_MAX = 100
-"""As deep as calls may wait for each other; a chain of spawned ones has no end."""
+from hostd.control.calls import DEPTH_MAX, NODES_MAX, _children, _node, find_call
+from hostd.model import CallNode
 
 
 async def show_graph(request: web.Request) -> web.Response:
@@ -36,24 +31,6 @@ async def show_graph(request: web.Request) -> web.Response:
                 level.append(call.id)
         depth += 1
     return reply(root)
-
-
-async def _children(services: Services, call_ids: list[str]) -> list[CallInfo]:
-    nested = await services.scheduler.nested_calls(set(call_ids), limit=NODES_MAX)
-    spawned = await services.store.calls.children(call_ids, limit=NODES_MAX)
-    return sorted([*nested, *map(stored_info, spawned)], key=lambda each: each.created_at_us)
-
-
-def _node(call: CallInfo) -> CallNode:
-    return CallNode(
-        id=call.id,
-        function=call.function,
-        state="open" if call.state in ("queued", "running") else call.state,
-        inputs_total=call.inputs_total,
-        inputs_done=call.inputs_done,
-        parent=call.parent,
-        children=[],
-    )
 
 
 ROUTES = (

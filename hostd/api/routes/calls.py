@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import Literal
 
 from aiohttp import web
 from msgspec.structs import asdict
@@ -11,10 +10,9 @@ from msgspec.structs import asdict
 from hostd.api.auth.border import own_call
 from hostd.api.route import V1, Route, reply, reply_list
 from hostd.api.services import services_of
-from hostd.control.services import Services
-from hostd.errors import CancelledError, InvalidError, NotFoundError
+from hostd.control.calls import find_call
+from hostd.errors import InvalidError, NotFoundError
 from hostd.functions import CallFilter
-from hostd.functions.variants import Reference
 from hostd.ids import CallId
 from hostd.model import (
     CallbackInfo,
@@ -24,7 +22,6 @@ from hostd.model import (
     Explanation,
     InputState,
 )
-from hostd.store.calls import CallRow
 
 LIMIT_DEFAULT = 50
 LIMIT_MAX = 1_000
@@ -86,54 +83,6 @@ async def show_call(request: web.Request) -> web.Response:
             state=row.state, attempts=row.attempts, failure=row.failure
         )
     return reply(CallDetails(**fields))
-
-
-async def find_call(services: Services, ref: str) -> CallInfo:
-    """A call by id or unique prefix; durable ones also when only the store knows them.
-
-    Raises:
-        NotFoundError: there is none.
-        ConflictError: several ids begin so.
-    """
-    try:
-        return await services.scheduler.call(CallId(ref))
-    except NotFoundError as error:
-        try:
-            row = await services.store.calls.find(ref)
-        except NotFoundError:
-            raise error from None
-        return stored_info(row)
-
-
-def state_of(row: CallRow) -> Literal["open", "succeeded", "failed", "cancelled"]:
-    """How a durable call has ended, or that it has not."""
-    if not row.ended_at_us:
-        return "open"
-    if row.problem and row.problem.get("code") == CancelledError.code:
-        return "cancelled"
-    return "failed" if row.failed or row.problem else "succeeded"
-
-
-def stored_info(row: CallRow) -> CallInfo:
-    """A durable call as the API shows it."""
-    state = state_of(row)
-    return CallInfo(
-        id=row.id,
-        app_id=row.app_id,
-        # Without options: they may hold sealed variables, which are a secret's content to all code.
-        function_id=Reference.parse(row.function_id).function_id,
-        function=row.function,
-        kind=row.kind,
-        state="queued" if state == "open" else state,
-        created_at_us=row.created_at_us,
-        finished_at_us=row.ended_at_us or None,
-        inputs_total=row.inputs,
-        inputs_done=row.answered,
-        inputs_failed=row.failed,
-        parent=row.parent or "",
-        error=row.problem,
-        why="" if row.ended_at_us else "it waits in the store for its turn",
-    )
 
 
 async def cancel_call(request: web.Request) -> web.Response:

@@ -13,10 +13,11 @@ from aiohttp import web
 from hostd.api.forwarding import forward
 from hostd.api.route import V1, Route, body_of, reply, reply_list
 from hostd.api.services import services_of
+from hostd.control.cluster_check import _finding, _safety
 from hostd.control.services import Services
 from hostd.errors import ConflictError, Error, InternalError, InvalidError
 from hostd.model import BackupInfo, DoctorCheck, LeaderChange, LeaderInfo, MemberInfo
-from hostd.store import MemberState, StateCopy, recovery, snapshot
+from hostd.store import StateCopy, recovery, snapshot
 
 CHUNK_BYTES = 2**20
 ELECTION_S = 5.0
@@ -92,19 +93,6 @@ async def check_cluster(request: web.Request) -> web.StreamResponse:
             fix = "look at its host: hostd status, its log and its network"
             checks.append(_finding("member", "warn", found, "it does not protect the state", fix))
     return reply_list(checks)
-
-
-def _safety(voters: list[MemberState]) -> DoctorCheck:
-    spare = sum(each.is_well for each in voters) - len(voters) // 2 - 1
-    if spare > 0:
-        return _finding("safety", "ok", f"any {spare} of {len(voters)} voters may die")
-    why = "a lost disk loses the state" if len(voters) == 1 else "one more loss stops all writes"
-    return _finding("safety", "warn", "no voter may die", why, "add hosts: three make it safe")
-
-
-def _finding(check: str, status: str, found: str, why: str = "", fix: str = "") -> DoctorCheck:
-    assert status in ("ok", "warn", "fail"), status
-    return DoctorCheck(id=check, status=status, found=found, why=why, fix=fix)  # type: ignore[arg-type]  # checked above
 
 
 # --- backups --------------------------------------------------------------------------------------

@@ -17,8 +17,7 @@ from hostd.api.route import (
     start_lines,
 )
 from hostd.api.services import services_of
-from hostd.control.holdings import StateRoots
-from hostd.control.services import Services
+from hostd.control.hosts import _hand_over, _info, _refuse_if_cut_off
 from hostd.errors import ConflictError, Error, to_problem
 from hostd.model import (
     GPUInfo,
@@ -32,33 +31,7 @@ from hostd.model import (
     JoinTokenRequest,
 )
 from hostd.peer import JoinToken, mark_leaving, request_join, save_pending
-from hostd.store import EMPTIED, DropToken, HostRow, LabelHost, SetHostState
-
-
-def _info(services: Services, row: HostRow) -> HostInfo:
-    peers = services.cluster.peers
-    is_connected = row.id == services.host_id or (peers is not None and row.id in peers.connected)
-    view = services.store.cluster
-    is_voter, is_learner = (
-        row.member in view.membership.voters,
-        row.member in view.membership.learners,
-    )
-    return HostInfo(
-        id=row.id,
-        name=row.name,
-        address=row.address,
-        role=row.role,
-        state=row.state,
-        joined_at_us=row.joined_at_us,
-        is_connected=is_connected,
-        is_leader=row.member == view.leader,
-        vote="voter" if is_voter else "learner" if is_learner else "",
-        reason=row.reason,
-        labels=row.labels,
-        drain_until_us=row.drain_until_us,
-        usage=services.metrics.usage(row.id),
-        version=services.cluster.versions().get(row.id, ""),
-    )
+from hostd.store import EMPTIED, DropToken, LabelHost, SetHostState
 
 
 async def list_hosts(request: web.Request) -> web.Response:
@@ -129,18 +102,6 @@ async def change_host(request: web.Request) -> web.Response:
             )
         )
     return reply(_info(services, await services.store.hosts.find(host.id)))
-
-
-def _refuse_if_cut_off(services: Services, leaver: HostRow) -> None:
-    """Somebody must be there who can take the state."""
-    rows = services.cluster.hosts.values()
-    others = [row for row in rows if row.id != leaver.id and row.role == "member"]
-    if others and not any(_info(services, row).is_connected for row in others):
-        names = ", ".join(row.name for row in others)
-        raise ConflictError(
-            f"no other member can be reached that would take the state of host {leaver.id}",
-            hint=f"start hostd on {names}, or remove what is gone for good: hostctl host remove",
-        )
 
 
 async def remove_host(request: web.Request) -> web.Response:
@@ -279,27 +240,6 @@ async def leave(request: web.Request) -> web.Response:
         await services.cluster.leave()
     services.restart()
     return reply({"id": services.host_id})
-
-
-async def _hand_over(services: Services) -> None:
-    await services.store.barrier()
-    host = await services.store.hosts.find(services.host_id)
-    if host.state != "leaving":
-        raise ConflictError(f"host {host.id} is {host.state}, not leaving", hint="hostd leave")
-    if uses := _uses(services, host):
-        raise ConflictError(f"host {host.id} has {' and '.join(uses)}", waits=True)
-    await services.copies.hand_over(await StateRoots(services.store, services.clock).needed())
-
-
-def _uses(services: Services, host: HostRow) -> list[str]:
-    """What the cluster still has of this host."""
-    containers = services.launcher.statistics().containers
-    sandboxes = services.sandboxes.count
-    return [
-        *([f"{containers} containers"] if containers else ()),
-        *([f"{sandboxes} sandboxes"] if sandboxes else ()),
-        *(["a vote"] if host.member in services.store.cluster.membership.voters else ()),
-    ]
 
 
 ROUTES = (

@@ -12,33 +12,14 @@ from hostd.api.route import LINES, V1, Route, body_of, reply, reply_list
 from hostd.api.routes.builds import follow
 from hostd.api.services import services_of
 from hostd.build.overlap import IMAGES_MAX, overlap
+from hostd.control.images import _info, _row
 from hostd.control.registration import readable_image
-from hostd.control.services import Services
-from hostd.errors import ConflictError, InvalidError, NotFoundError
+from hostd.errors import ConflictError, InvalidError
 from hostd.memory import PIECE_BYTES
 from hostd.model import BuildEvent, ImageInfo, OverlapReply, PushRequest
-from hostd.store import DeleteImage, ImageRow
+from hostd.store import DeleteImage
 
 NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_./:-]{0,255}")
-
-
-def _info(row: ImageRow) -> ImageInfo:
-    return ImageInfo(
-        id=row.id,
-        names=list(row.names),
-        entries=row.entries,
-        size_bytes=row.size_bytes,
-        created_at_us=row.created_at_us,
-        config=row.config,
-        history=list(row.history),
-    )
-
-
-async def _row(services: Services, ref: str) -> ImageRow:
-    row = await services.store.images.find(ref)
-    if row is None:
-        raise NotFoundError(f"image {ref} is not known here", hint="hostctl image list shows all")
-    return row
 
 
 def _is_files(request: web.Request) -> bool:

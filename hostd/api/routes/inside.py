@@ -8,11 +8,12 @@ from pathlib import Path
 
 from aiohttp import web
 
-from hostd.api.forwarding import HERE, ask_its_host
+from hostd.api.forwarding import ask_its_host
 from hostd.api.gateway.tunnels import find_container
 from hostd.api.route import V1, Route, reply_list
 from hostd.api.routes.sandbox_files import absolute_path, send_file
 from hostd.api.services import services_of
+from hostd.control.host_client import HERE
 from hostd.model import ContainerProcess, FileInfo
 from hostd.runtime import Container
 from hostd.sandbox.files import Files

@@ -10,10 +10,10 @@ import aiohttp
 import msgspec
 from aiohttp import web
 
-from hostd.api.forwarding import HERE, session_with
 from hostd.api.route import LINES, V1, Route, line_of, start_lines
 from hostd.api.routes.calls import number_of
 from hostd.api.services import services_of
+from hostd.control.host_client import HERE, session_with
 from hostd.control.services import Services
 from hostd.errors import NotFoundError
 from hostd.functions.variants import Reference

@@ -1,128 +1,17 @@
-"""How busy the hosts are and were: one sample every two seconds, kept in two rings in memory.
-
-The leader takes the samples, from what hosts report to it and from its scheduler. A new leader
-begins with empty rings: gaps are shown as gaps.
-"""
+"""The route for how busy the hosts are and were."""
 
 from __future__ import annotations
 
-import asyncio
-from collections import deque
-from dataclasses import astuple, dataclass, fields
 from typing import TYPE_CHECKING
 
 from aiohttp import web
 
 from hostd.api.route import V1, Route, reply
 from hostd.api.services import services_of
-from hostd.clock import Clock
-from hostd.errors import InvalidError
-from hostd.model import HostUsage, MetricsHistory
-from hostd.peer.reports import EVERY_S, HostReport, Reporter
+from hostd.model import MetricsHistory
 
 if TYPE_CHECKING:
-    from hostd.functions import Scheduler
-    from hostd.functions.cluster_launcher import ClusterLauncher
-    from hostd.ids import HostId
-
-RECENT = 15 * 60 // 2
-"""15 minutes of samples as they are taken."""
-PER_MINUTE = 60 // 2
-DAY = 24 * 60
-"""A day of one sample a minute: the mean of that minute."""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Sample:
-    """All hosts together at one moment; also the names of the series."""
-
-    cpu_used: float
-    """Busy cores."""
-    memory_used_bytes: float
-    inputs_running: float
-    inputs_queued: float
-    containers: float
-    gpus_busy: float
-    """GPUs times how busy each is."""
-
-
-SERIES = tuple(field.name for field in fields(Sample))
-
-
-class Metrics:
-    """Takes the samples and keeps them."""
-
-    def __init__(
-        self,
-        *,
-        clock: Clock,
-        scheduler: Scheduler,
-        everywhere: ClusterLauncher,
-        reporter: Reporter,
-        host_id: HostId,
-    ) -> None:
-        self._clock = clock
-        self._scheduler = scheduler
-        self._everywhere = everywhere
-        self._reporter = reporter
-        self._here = host_id
-        self._hosts: dict[HostId, HostReport] = {}
-        self._recent: deque[tuple[int, Sample]] = deque(maxlen=RECENT)
-        self._day: deque[tuple[int, Sample]] = deque(maxlen=DAY)
-        self._minute: list[Sample] = []
-
-    async def run(self) -> None:
-        """Take samples until cancelled."""
-        while True:
-            self.sample()
-            await asyncio.sleep(EVERY_S)
-
-    def sample(self) -> None:
-        """Take one now."""
-        self._hosts = {**self._everywhere.reports, self._here: self._reporter.report()}
-        reports, work = self._hosts.values(), self._scheduler.statistics()
-        now = Sample(
-            cpu_used=sum(each.cpu_used for each in reports),
-            memory_used_bytes=sum(each.memory_bytes - each.memory_free_bytes for each in reports),
-            inputs_running=work.inputs_running,
-            inputs_queued=work.inputs_queued,
-            containers=work.containers,
-            gpus_busy=sum(use.busy_pct for each in reports for use in each.gpu_use.values()) / 100,
-        )
-        at_us = self._clock.wall_us()
-        self._recent.append((at_us, now))
-        self._minute.append(now)
-        if len(self._minute) == PER_MINUTE:
-            self._day.append((at_us, _mean(self._minute)))
-            self._minute = []
-
-    def usage(self, host_id: HostId) -> HostUsage | None:
-        """What a host reported last; None: nothing lately."""
-        found = self._hosts.get(host_id)
-        if found is None:
-            return None
-        return HostUsage(**{name: getattr(found, name) for name in HostUsage.__struct_fields__})
-
-    def history(self, span: str) -> MetricsHistory:
-        """The samples of ``15m`` or ``24h``, column by column.
-
-        Raises:
-            InvalidError: another span.
-        """
-        rings = {"15m": self._recent, "24h": self._day}
-        if span not in rings:
-            raise InvalidError(f"span is {span[:20]!r}, there are {', '.join(rings)}")
-        rows = list(rings[span])
-        columns = zip(*(astuple(sample) for _, sample in rows), strict=True)
-        return MetricsHistory(
-            at_us=[at_us for at_us, _ in rows],
-            series=dict(zip(SERIES, map(list, columns), strict=False)),
-        )
-
-
-def _mean(samples: list[Sample]) -> Sample:
-    sums = [sum(column) for column in zip(*map(astuple, samples), strict=True)]
-    return Sample(**{name: total / len(samples) for name, total in zip(SERIES, sums, strict=True)})
+    pass
 
 
 async def show_history(request: web.Request) -> web.Response:

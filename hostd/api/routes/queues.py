@@ -6,8 +6,8 @@ from aiohttp import web
 
 from hostd.api.auth.border import own_object
 from hostd.api.route import V1, Route, body_of, reply
-from hostd.api.routes.objects import required
 from hostd.api.services import services_of
+from hostd.control.objects import required
 from hostd.control.values import stored_values
 from hostd.control.waiting import Waiters
 from hostd.errors import QueueFullError

@@ -12,12 +12,14 @@ from msgspec.structs import replace
 from yarl import URL
 
 from hostd.api.auth.sandbox_border import check_sandbox, for_code, new_sandbox
-from hostd.api.forwarding import HERE, forward
+from hostd.api.forwarding import forward
 from hostd.api.route import V1, Route, body_of, reply
-from hostd.api.routes.sandboxes import BASE, ONE, info_of, row_of, running_of, there
+from hostd.api.routes.sandboxes import BASE, ONE, running_of, there
 from hostd.api.services import services_of
+from hostd.control.host_client import HERE
 from hostd.control.registration import known_image
 from hostd.control.sandbox_places import place_sandbox
+from hostd.control.sandboxes import info_of, row_of
 from hostd.control.services import Services
 from hostd.errors import ResourceExhaustedError
 from hostd.ids import ContainerId, HostId, ImageId

@@ -12,11 +12,12 @@ from aiohttp import web
 
 from hostd.api.auth.border import check_environment, unguarded
 from hostd.api.auth.sandbox_border import for_code, new_mount, new_process
-from hostd.api.forwarding import HERE, ask_its_host
+from hostd.api.forwarding import ask_its_host
 from hostd.api.route import V1, Route, body_of, reply, reply_list
 from hostd.api.services import services_of
+from hostd.control.host_client import HERE
 from hostd.control.registration import known_image
-from hostd.control.services import Services
+from hostd.control.sandboxes import _is_reachable, find_running, info_of, row_of
 from hostd.errors import ConflictError, InvalidError, NotFoundError
 from hostd.model import (
     Done,
@@ -29,7 +30,7 @@ from hostd.model import (
     TagsRequest,
 )
 from hostd.sandbox import TERMINATED, Sandbox, SandboxProcess
-from hostd.store import EndSandbox, SandboxRow, TagSandbox
+from hostd.store import EndSandbox, TagSandbox
 
 if TYPE_CHECKING:
     from hostd.api.problems import Handler
@@ -39,58 +40,6 @@ WAIT_S_MAX = 55.0
 BASE = V1 + "/sandboxes"
 ONE = BASE + "/{id}"
 PROCESS = ONE + "/processes/{process}"
-
-
-def info_of(services: Services, row: SandboxRow) -> SandboxInfo:
-    """A sandbox as the API shows it."""
-    running = services.sandboxes.running(row.id)
-    tunnels = running.tunnels if running is not None else []
-    return SandboxInfo(
-        id=row.id,
-        app=row.app,
-        environment=row.environment,
-        name=row.name,
-        tags=row.tags,
-        image_id=row.image_id,
-        state="running" if row.ended_at_us is None else "stopped",
-        isolation=row.isolation,
-        host_id=row.host_id,
-        created_at_us=row.created_at_us,
-        ended_at_us=row.ended_at_us,
-        returncode=row.returncode,
-        reason=row.reason,
-        tunnels=tunnels,
-        owner=row.owner,
-    )
-
-
-async def row_of(services: Services, sandbox_id: str) -> SandboxRow:
-    """What is known of a sandbox.
-
-    Raises:
-        NotFoundError: nothing, or it ended more than a week ago.
-    """
-    row = await services.store.sandboxes.find(sandbox_id)
-    if row is None:
-        raise NotFoundError(f"sandbox {sandbox_id} does not exist")
-    return row
-
-
-async def find_running(services: Services, ref: str) -> Sandbox:
-    """The running sandbox of this id, or of the id that begins so.
-
-    Raises:
-        NotFoundError: there was never one.
-        ConflictError: it has ended.
-    """
-    sandbox = services.sandboxes.running(ref)
-    if sandbox is None:
-        row = await row_of(services, ref)
-        sandbox = services.sandboxes.running(row.id)
-        if sandbox is None:
-            text = f"sandbox {row.id} has ended: {row.reason}"
-            raise ConflictError(text, returncode=row.returncode)
-    return sandbox
 
 
 async def running_of(request: web.Request) -> Sandbox:
@@ -146,11 +95,6 @@ async def show_sandbox(request: web.Request) -> web.StreamResponse:
     if sandbox is not None:
         await _wait(sandbox.gone.wait(), request)
     return reply(info_of(services, await row_of(services, sandbox_id)))
-
-
-def _is_reachable(services: Services, row: SandboxRow) -> bool:
-    peers = services.cluster.peers
-    return row.host_id == services.host_id or (peers is not None and row.host_id in peers.connected)
 
 
 async def terminate_sandbox(request: web.Request) -> web.StreamResponse:

@@ -5,26 +5,13 @@ from __future__ import annotations
 from aiohttp import web
 
 from hostd.api.route import V1, Route, reply, reply_list
-from hostd.api.routes.calls import find_call
 from hostd.api.services import services_of
-from hostd.control.services import Services
+from hostd.control.calls import find_call
+from hostd.control.schedules import _info
 from hostd.errors import NotFoundError
 from hostd.ids import FunctionId
 from hostd.model import CallInfo, FireInfo, ScheduleInfo
 from hostd.store.schedules import PauseSchedule, ScheduleRow
-
-
-def _info(services: Services, row: ScheduleRow) -> ScheduleInfo:
-    return ScheduleInfo(
-        id=row.function_id,
-        function=row.function,
-        app_id=row.app_id,
-        environment=row.environment,
-        schedule=row.schedule,
-        is_paused=row.is_paused,
-        next_at_us=None if row.is_paused else services.schedules.next_us(row),
-        last_call_id=row.last_call_id,
-    )
 
 
 async def _find(request: web.Request) -> ScheduleRow:

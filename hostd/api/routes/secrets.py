@@ -6,19 +6,12 @@ from aiohttp import web
 
 from hostd.api.auth.border import check_environment, no_code, own_object, unguarded
 from hostd.api.route import V1, Route, body_of, reply, reply_list
-from hostd.api.routes.objects import PREFIXES
 from hostd.api.services import services_of
-from hostd.control.services import Services
-from hostd.errors import ConflictError, PayloadTooLargeError
-from hostd.ids import new_id
+from hostd.control.secrets import TRIES, _checked, _write
+from hostd.errors import ConflictError
 from hostd.model import SealedSecret, SecretInfo, SecretPut, SecretSeal
-from hostd.store import SecretRow, WriteSecret
+from hostd.store import SecretRow
 from hostd.store.objects import missing
-
-VALUES_BYTES_MAX = 128 * 1024
-"""Of one secret: what the kernel passes to a program in one variable (MAX_ARG_STRLEN)."""
-TRIES = 5
-"""Of an update that others overtake."""
 
 
 def _info(row: SecretRow) -> SecretInfo:
@@ -30,16 +23,6 @@ def _info(row: SecretRow) -> SecretInfo:
         created_at_us=row.created_at_us,
         changed_at_us=row.changed_at_us,
     )
-
-
-def _checked(env: dict[str, str]) -> dict[str, str]:
-    size = sum(len(key) + len(value.encode()) for key, value in env.items())
-    if size > VALUES_BYTES_MAX:
-        raise PayloadTooLargeError(
-            f"secret is {size} bytes, at most {VALUES_BYTES_MAX} are allowed",
-            hint="put files into a volume",
-        )
-    return env
 
 
 async def put_secret(request: web.Request) -> web.Response:
@@ -59,28 +42,6 @@ async def put_secret(request: web.Request) -> web.Response:
     if row is None:
         raise missing("secret", wanted.name, wanted.environment)
     return reply(_info(row))
-
-
-async def _write(services: Services, wanted: SecretPut) -> str:
-    env, based_on = wanted.env, None
-    if wanted.mode == "update":
-        row = await services.store.secrets.named(wanted.name, wanted.environment)
-        if row is None:
-            raise missing("secret", wanted.name, wanted.environment)
-        env = _checked({**services.sealer.open(row.sealed), **env})
-        based_on = row.revision
-    command = WriteSecret(
-        at_us=services.clock.wall_us(),
-        id=new_id(PREFIXES["secret"]),
-        environment=wanted.environment,
-        name=wanted.name,
-        keys=tuple(sorted(env)),
-        sealed=services.sealer.seal(env),
-        revision=new_id("rv"),
-        must_be_new=wanted.mode == "new",
-        based_on=based_on,
-    )
-    return str(await services.store.propose(command))
 
 
 async def seal_secret(request: web.Request) -> web.Response:

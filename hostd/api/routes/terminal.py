@@ -16,11 +16,12 @@ from typing import Any, Protocol, TypeVar
 import msgspec
 from aiohttp import WSMessage, WSMsgType, web
 
-from hostd.api.forwarding import HERE, ask_its_host
+from hostd.api.forwarding import ask_its_host
 from hostd.api.gateway.tunnels import find_container
 from hostd.api.problems import problem_of
 from hostd.api.route import V1, Route
 from hostd.api.services import services_of
+from hostd.control.host_client import HERE
 from hostd.control.registration import known_image, layers_of
 from hostd.control.services import Services
 from hostd.errors import InvalidError, to_problem

@@ -9,7 +9,7 @@ from aiohttp import web
 from hostd.api.auth.admission import identity_of
 from hostd.api.route import V1, Route, body_of, reply, reply_list
 from hostd.api.services import services_of
-from hostd.control.services import Services
+from hostd.control.users import TOKEN_PREFIX, _info, _infos, _token
 from hostd.errors import InvalidError, PermissionDeniedError
 from hostd.ids import new_id
 from hostd.model import TokenInfo, TokenRequest, UserChange, UserInfo, UserRequest, may
@@ -19,31 +19,9 @@ from hostd.store import (
     ChangeUser,
     DeleteUser,
     DropUserToken,
-    UserRow,
     UserTokenRow,
 )
 from hostd.store.users import hash_of
-
-TOKEN_PREFIX = "hostd_"  # noqa: S105 - by which people and scanners for leaked secrets know them
-
-
-async def _infos(services: Services) -> list[UserInfo]:
-    tokens = [each.user_id for each in await services.store.users.tokens(services.clock.wall_us())]
-    return [
-        UserInfo(
-            id=row.id,
-            name=row.name,
-            role=row.role,
-            is_disabled=row.is_disabled,
-            created_at_us=row.created_at_us,
-            tokens=tokens.count(row.id),
-        )
-        for row in await services.store.users.all()
-    ]
-
-
-async def _info(services: Services, row: UserRow) -> UserInfo:
-    return next(each for each in await _infos(services) if each.id == row.id)
 
 
 async def list_users(request: web.Request) -> web.Response:
@@ -80,17 +58,6 @@ async def delete_user(request: web.Request) -> web.Response:
     info = await _info(services, await services.store.users.find(request.match_info["id"]))
     await services.store.propose(DeleteUser(at_us=services.clock.wall_us(), id=info.id))
     return reply(info)
-
-
-def _token(row: UserTokenRow, token: str = "") -> TokenInfo:
-    return TokenInfo(
-        id=row.id,
-        user=row.user,
-        name=row.name,
-        created_at_us=row.created_at_us,
-        expires_at_us=row.expires_at_us,
-        token=token,
-    )
 
 
 async def list_user_tokens(request: web.Request) -> web.Response:

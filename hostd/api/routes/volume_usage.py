@@ -2,37 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-
 from aiohttp import web
 
 from hostd.api.route import V1, Route, body_of, reply, reply_list
-from hostd.api.routes.objects import required
 from hostd.api.services import services_of
-from hostd.control.services import Services
-from hostd.ids import Digest
+from hostd.control.objects import required
+from hostd.control.volumes import _usage
 from hostd.model import Done, VolumeQuota, VolumeUsage
 from hostd.store import ObjectRow
 from hostd.store.volumes import PruneVolume, SetQuota
-
-
-async def _usage(
-    services: Services, volumes: Sequence[ObjectRow], *, subject: str, name: str
-) -> VolumeUsage:
-    logical_bytes = 0
-    blobs: dict[Digest, int] = {}
-    for volume in volumes:
-        versions = await services.store.volumes.versions(volume.id)
-        logical_bytes += versions[0].size_bytes if versions else 0
-        for image in {version.image_id for version in versions}:
-            blobs |= await services.volumes.blob_sizes(image)
-    return VolumeUsage(
-        id=subject,
-        name=name,
-        logical_bytes=logical_bytes,
-        physical_bytes=sum(blobs.values()),
-        quota_bytes=(await services.store.volumes.quotas()).get(subject),
-    )
 
 
 async def show_volume_usage(request: web.Request) -> web.Response:

@@ -12,16 +12,16 @@ from aiohttp import web
 from hostd.api.auth.admission import caller_of
 from hostd.api.auth.border import own_object, unguarded
 from hostd.api.route import V1, Route, body_of, reply, reply_list
-from hostd.api.routes.objects import required
 from hostd.api.services import services_of
+from hostd.control.objects import required
 from hostd.control.registration import digests_of
 from hostd.control.services import Services
+from hostd.control.volumes import _nodes
 from hostd.errors import InvalidError, NotFoundError
-from hostd.fs import Node, Tree, directory, symlink
+from hostd.fs import Tree
 from hostd.fs.volumes import find, listing, with_copies, with_files, without
-from hostd.ids import ContainerId, Digest
+from hostd.ids import ContainerId
 from hostd.model import (
-    SourceFile,
     VolumeCopy,
     VolumeDone,
     VolumeFile,
@@ -102,27 +102,6 @@ async def upload_volume_files(request: web.Request) -> web.Response:
     edit = functools.partial(with_files, files=files, force=wanted.force, now_ns=now_ns)
     done = await services.volumes.change(request.match_info["id"], edit)
     return reply(VolumeDone(version=done.version))
-
-
-def _nodes(
-    services: Services, files: list[SourceFile], blobs: dict[str, Digest], now_ns: int
-) -> list[tuple[str, Node]]:
-    """In a thread: small files are read into the index."""
-    nodes = []
-    for file in files:
-        if file.kind == "dir":
-            node = directory(file.mode, mtime_ns=now_ns)
-        elif file.kind == "symlink":
-            node = symlink(os.fsencode(file.target or ""), mtime_ns=now_ns)
-        elif file.digest not in blobs:
-            raise NotFoundError(
-                f"file {file.path} ({file.digest}) was not uploaded",
-                hint="PUT /api/v1/blobs/{digest} what POST /api/v1/blobs/missing names",
-            )
-        else:
-            node = services.images.file_node(blobs[file.digest], file.mode, mtime_ns=now_ns)
-        nodes.append((file.path, node))
-    return nodes
 
 
 async def remove_volume_file(request: web.Request) -> web.Response:

@@ -5,9 +5,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from hostd.api import callbacks
-from hostd.api.webhook import is_allowed
 from hostd.clock import SystemClock
+from hostd.control import callbacks
+from hostd.control.webhook import is_allowed
 from hostd.store import Store
 from hostd.store.callbacks import Callback
 from hostd.store.calls import ChangeCalls, Ending, ExpireCalls, NewCall

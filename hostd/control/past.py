@@ -15,8 +15,7 @@ from typing import TYPE_CHECKING
 import aiohttp
 import msgspec
 
-from hostd.api.forwarding import session_with
-from hostd.api.route import V1
+from hostd.control.host_client import session_with
 from hostd.errors import Error
 from hostd.log import get_logger
 from hostd.model import CallInfo, EventInfo
@@ -59,6 +58,6 @@ async def _copy(
 ) -> None:
     async with session_with(services, host_id, timeout_s=TIMEOUT_S) as session:
         for name, kind in kinds:
-            async with session.get(f"http://localhost{V1}/{name}?limit={limit}") as reply:
+            async with session.get(f"http://localhost/api/v1/{name}?limit={limit}") as reply:
                 items = msgspec.json.decode(await reply.read())["items"]
             await services.history.adopt(msgspec.convert(items, list[kind]))  # type: ignore[valid-type]

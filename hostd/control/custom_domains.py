@@ -10,9 +10,6 @@ import re
 import socket
 from collections.abc import Sequence
 
-from aiohttp import web
-
-from hostd.api.routes.endpoints import url_at_domain
 from hostd.control.services import Services
 from hostd.errors import AlreadyExistsError, InvalidError, PermissionDeniedError
 from hostd.model import FunctionDefinition
@@ -21,7 +18,6 @@ from hostd.peer.trust import SUFFIX
 
 DOMAIN = re.compile(r"(?=.{1,253}$)([a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?\.)+[a-z][a-z0-9-]{0,62}")
 """RFC 1123; the last part begins with a letter, so that no IP address is one."""
-CHALLENGE = re.compile(r"/\.well-known/acme-challenge/([A-Za-z0-9_-]{1,256})")
 
 
 def check_domains(services: Services, functions: Sequence[FunctionDefinition]) -> None:
@@ -73,26 +69,9 @@ def _is_of_cluster(services: Services, domain: str) -> bool:
     )
 
 
-def host_name_of(request: web.BaseRequest) -> str:
-    """The name that a client asks for, without its port."""
-    return request.headers.get("Host", "").lower().partition(":")[0].removesuffix(".")
-
-
 async def keep_certificates(services: Services) -> None:
     """While this host leads: see that every custom domain has a certificate, if TLS is spoken."""
     config = services.config.web
     if config.custom_domains and is_beyond_loopback(config.listen):
         trust = await services.cluster.found()
         await services.certificates.keep(trust, services.scheduler.endpoints.domains)
-
-
-async def serve_challenges(services: Services, request: web.BaseRequest) -> web.Response:
-    """Answer on ``web.acme_listen``: the CA gets its proof, all others are sent to the web port."""
-    name, config = host_name_of(request), services.config.web
-    if not (DOMAIN.fullmatch(name) and config.allows(name)):
-        return web.Response(status=404)
-    if challenge := CHALLENGE.fullmatch(request.path):
-        proof = await services.certificates.key_authorization(challenge[1])
-        return web.Response(status=200 if proof else 404, text=proof)
-    location = url_at_domain(config, name) + request.raw_path.removeprefix("/")
-    return web.Response(status=308, headers={"Location": location})

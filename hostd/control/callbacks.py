@@ -10,11 +10,10 @@ from contextlib import suppress
 
 import msgspec
 
-from hostd.api.problems import problem_of
-from hostd.api.routes.json_calls import outcome_of, result_of
-from hostd.api.webhook import post, signing_key
 from hostd.clock import scaled
+from hostd.control.json_calls import outcome_of, result_of
 from hostd.control.services import Services
+from hostd.control.webhook import post, signing_key
 from hostd.errors import Error
 from hostd.log import get_logger
 from hostd.store.callbacks import CallbackRow, RecordCallbackAttempt
@@ -49,8 +48,11 @@ async def _attempt(services: Services, row: CallbackRow) -> None:
     try:
         key = await signing_key(services, msgspec.json.decode(row.secrets))
         failure = await post(services, row.url, await _body(services, row.call_id), key)
-    except Exception as error:  # noqa: BLE001 - the root of a task: no receiver may end the daemon
-        failure = problem_of(error).text
+    except Error as error:
+        failure = error.text
+    except Exception as error:  # The root of a task: no receiver may end the daemon.
+        log.exception("a callback failed", call=row.call_id)
+        failure = f"unexpected {type(error).__name__}"
     now_us = services.clock.wall_us()
     goes_on = failure and row.attempts < len(RETRY_DELAYS_S)
     command = RecordCallbackAttempt(

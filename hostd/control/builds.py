@@ -1,0 +1,42 @@
+"""Starting builds, with the secrets that they name."""
+
+from __future__ import annotations
+
+import base64
+from collections.abc import Mapping
+
+import msgspec
+
+from hostd.control.services import Services
+from hostd.dockerconfig import split_registry
+from hostd.errors import InvalidError
+from hostd.model import BuildRequest, Call, From, Recipe, Run
+
+
+async def _with_step_secrets(services: Services, wanted: BuildRequest) -> BuildRequest:
+    """Open the secrets that steps name: the builder knows only those that a request brings."""
+    steps, values = list(wanted.recipe.steps), dict(wanted.secrets)
+    for number, step in enumerate(steps):
+        if not isinstance(step, Run | Call) or not step.secrets:
+            continue
+        ids = dict(step.secret_env)
+        for reference in step.secrets:
+            for name, value in (await services.attachments.variables(reference)).items():
+                ids[name] = f"{name} of step {number}"
+                values[ids[name]] = base64.b64encode(value.encode()).decode()
+        steps[number] = msgspec.structs.replace(step, secrets=[], secret_env=ids)
+    return msgspec.structs.replace(wanted, recipe=Recipe(steps=steps), secrets=values)
+
+
+def _with_secret(wanted: BuildRequest, variables: Mapping[str, str]) -> dict[str, str]:
+    """The credentials of a request with those of a secret, for the registry of its first step."""
+    first = wanted.recipe.steps[0]
+    absent = {"REGISTRY_USERNAME", "REGISTRY_PASSWORD"} - variables.keys()
+    if absent or not isinstance(first, From):
+        raise InvalidError(
+            f"the secret for the registry has no {', '.join(sorted(absent))}"
+            if absent
+            else "a secret for a registry needs an image of one as the first step"
+        )
+    login = f"{variables['REGISTRY_USERNAME']}:{variables['REGISTRY_PASSWORD']}"
+    return {**wanted.registry_auth, split_registry(first.image)[0]: login}

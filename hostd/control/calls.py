@@ -1,0 +1,83 @@
+"""Calls as the scheduler and the store know them together."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+from hostd.control.services import Services
+from hostd.errors import CancelledError, NotFoundError
+from hostd.functions.variants import Reference
+from hostd.ids import CallId
+from hostd.model import CallInfo, CallNode
+from hostd.store.calls import CallRow
+
+
+async def find_call(services: Services, ref: str) -> CallInfo:
+    """A call by id or unique prefix; durable ones also when only the store knows them.
+
+    Raises:
+        NotFoundError: there is none.
+        ConflictError: several ids begin so.
+    """
+    try:
+        return await services.scheduler.call(CallId(ref))
+    except NotFoundError as error:
+        try:
+            row = await services.store.calls.find(ref)
+        except NotFoundError:
+            raise error from None
+        return stored_info(row)
+
+
+def state_of(row: CallRow) -> Literal["open", "succeeded", "failed", "cancelled"]:
+    """How a durable call has ended, or that it has not."""
+    if not row.ended_at_us:
+        return "open"
+    if row.problem and row.problem.get("code") == CancelledError.code:
+        return "cancelled"
+    return "failed" if row.failed or row.problem else "succeeded"
+
+
+def stored_info(row: CallRow) -> CallInfo:
+    """A durable call as the API shows it."""
+    state = state_of(row)
+    return CallInfo(
+        id=row.id,
+        app_id=row.app_id,
+        # Without options: they may hold sealed variables, which are a secret's content to all code.
+        function_id=Reference.parse(row.function_id).function_id,
+        function=row.function,
+        kind=row.kind,
+        state="queued" if state == "open" else state,
+        created_at_us=row.created_at_us,
+        finished_at_us=row.ended_at_us or None,
+        inputs_total=row.inputs,
+        inputs_done=row.answered,
+        inputs_failed=row.failed,
+        parent=row.parent or "",
+        error=row.problem,
+        why="" if row.ended_at_us else "it waits in the store for its turn",
+    )
+
+
+NODES_MAX = 10_000
+DEPTH_MAX = 100
+"""As deep as calls may wait for each other; a chain of spawned ones has no end."""
+
+
+async def _children(services: Services, call_ids: list[str]) -> list[CallInfo]:
+    nested = await services.scheduler.nested_calls(set(call_ids), limit=NODES_MAX)
+    spawned = await services.store.calls.children(call_ids, limit=NODES_MAX)
+    return sorted([*nested, *map(stored_info, spawned)], key=lambda each: each.created_at_us)
+
+
+def _node(call: CallInfo) -> CallNode:
+    return CallNode(
+        id=call.id,
+        function=call.function,
+        state="open" if call.state in ("queued", "running") else call.state,
+        inputs_total=call.inputs_total,
+        inputs_done=call.inputs_done,
+        parent=call.parent,
+        children=[],
+    )

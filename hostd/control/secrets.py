@@ -1,0 +1,48 @@
+"""Writing secrets. Their values are encrypted before they reach the store."""
+
+from __future__ import annotations
+
+from hostd.control.objects import PREFIXES
+from hostd.control.services import Services
+from hostd.errors import PayloadTooLargeError
+from hostd.ids import new_id
+from hostd.model import SecretPut
+from hostd.store import WriteSecret
+from hostd.store.objects import missing
+
+VALUES_BYTES_MAX = 128 * 1024
+"""Of one secret: what the kernel passes to a program in one variable (MAX_ARG_STRLEN)."""
+TRIES = 5
+"""Of an update that others overtake."""
+
+
+def _checked(env: dict[str, str]) -> dict[str, str]:
+    size = sum(len(key) + len(value.encode()) for key, value in env.items())
+    if size > VALUES_BYTES_MAX:
+        raise PayloadTooLargeError(
+            f"secret is {size} bytes, at most {VALUES_BYTES_MAX} are allowed",
+            hint="put files into a volume",
+        )
+    return env
+
+
+async def _write(services: Services, wanted: SecretPut) -> str:
+    env, based_on = wanted.env, None
+    if wanted.mode == "update":
+        row = await services.store.secrets.named(wanted.name, wanted.environment)
+        if row is None:
+            raise missing("secret", wanted.name, wanted.environment)
+        env = _checked({**services.sealer.open(row.sealed), **env})
+        based_on = row.revision
+    command = WriteSecret(
+        at_us=services.clock.wall_us(),
+        id=new_id(PREFIXES["secret"]),
+        environment=wanted.environment,
+        name=wanted.name,
+        keys=tuple(sorted(env)),
+        sealed=services.sealer.seal(env),
+        revision=new_id("rv"),
+        must_be_new=wanted.mode == "new",
+        based_on=based_on,
+    )
+    return str(await services.store.propose(command))
