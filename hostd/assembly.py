@@ -45,6 +45,7 @@ from hostd.peer.people import ANY_ADDRESS, PeopleTLS
 from hostd.peer.reports import Reporter
 from hostd.peer.trust import Trust, write_secret
 from hostd.runtime import Runtime
+from hostd.runtime.allocation import Allocations
 from hostd.runtime.attached_volume import VolumeParts
 from hostd.runtime.attachments import Attachments, read_mounts
 from hostd.runtime.credentials import ContainerCredentials
@@ -296,17 +297,17 @@ class Assembly:
             HostGPUs, Path("/"), ids_file=self.data / "gpu-ids.json", held=held
         )
         self.stack.callback(self.gpus.watch())
+        self.allocations = Allocations(
+            fs=self.fs, runtime=self.runtime, gpus=self.gpus, attachments=self.attachments
+        )
         self.launcher = Launcher(
-            fs=self.fs,
+            allocations=self.allocations,
             images=self.images,
             cas=self.cas,
-            runtime=self.runtime,
             run_dir=self.run,
             clock=clock,
             config=self.config,
             credentials=self.credentials,
-            attachments=self.attachments,
-            gpus=self.gpus,
             survivors=self.survivors,
         )
 

@@ -1,6 +1,6 @@
 """One container of a function, from the decision to start it until nothing of it is left.
 
-    slot -> rootfs, socket -> create -> start -> HELLO -> LOAD -> READY -> … -> end -> clean up
+    start (``allocation``) -> HELLO -> LOAD -> READY -> … -> end -> clean up
 
 The life is one task. It waits for a *verdict*, the decision that the container must end, from
 whoever is first: the container's own exit, a failed step of the start, the start's deadline, a
@@ -12,13 +12,13 @@ ready, with the inputs that it has.
 from __future__ import annotations
 
 import asyncio
-import builtins
+import contextlib
 import errno
 import os
 import shutil
 import signal
 import socket
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -27,7 +27,6 @@ import msgspec
 
 from hostd.errors import (
     BlobMissingError,
-    ConflictError,
     ConnectionError,
     ContainerExitedError,
     ContainerStartError,
@@ -43,10 +42,11 @@ from hostd.log import get_logger
 from hostd.model import FunctionDefinition, HeldInput, InputTimings, OutputStatus, RunnerInput
 from hostd.runner import wire
 from hostd.runtime import disk_use, web_hub
+from hostd.runtime.allocation import Setup, Workload, finish_in_thread
 from hostd.runtime.attachments import Attached
 from hostd.runtime.ending import Stage, Tail, Verdict, exit_error, with_tail
 from hostd.runtime.events import LOST, ContainerEvents
-from hostd.runtime.function_spec import allow_source, container_spec, memory_limit_bytes
+from hostd.runtime.function_spec import allow_source, container_spec, held_by, memory_limit_bytes
 from hostd.runtime.phases import PhaseTimer
 from hostd.runtime.runner_link import Hello, Load, Ready, RunnerLink, RunnerSocket
 from hostd.runtime.spec import ContainerExit, ContainerSpec, Usage
@@ -59,15 +59,13 @@ if TYPE_CHECKING:
 
 log = get_logger(__name__)
 
-KILL_TIMEOUT_S = 30.0
-"""For a killed container to end; only a process that hangs in the kernel takes longer."""
 CLOSED_GRACE_S = 2.0
 """Between the end of the connection and the end of the process; after it the process is killed."""
 FAILED_GRACE_S = 1.0
 """For a runner that could not load its function to end by itself."""
 
 
-class FunctionContainer:
+class FunctionContainer(Workload):
     """A container as its owner holds it. Methods run on the event loop and return at once."""
 
     def __init__(
@@ -83,7 +81,8 @@ class FunctionContainer:
         self._function = function
         self._events = events
         self._shop = workshop
-        self._gpus = gpus
+        self._allocation = workshop.allocations.hold(held_by(container_id, function, gpus))
+        self.output = self
         self._loop = asyncio.get_running_loop()
         self._survivor = survivor
         held = survivor.inputs if survivor is not None else None
@@ -96,8 +95,6 @@ class FunctionContainer:
         self._socket: RunnerSocket | None = None
         self._web: socket.socket | None = None
         self._container: Container | None = None
-        self._rootfs: RootFS | None = None
-        self._attached = Attached()
         self._verdict: asyncio.Future[Verdict] = self._loop.create_future()
         self._tasks: asyncio.TaskGroup | None = None
         self._steps: list[asyncio.Task[None]] = []
@@ -193,8 +190,9 @@ class FunctionContainer:
                 verdict = await self._verdict
                 for step in self._steps:
                     step.cancel()
-            exited = await self._end(verdict)
-            self._shop.gpus.release(self.id)
+            if verdict.grace_s > 0 and self._container is not None and self._container.is_running:
+                self._link.end()
+            exited = await self._allocation.stop(verdict.grace_s)
             self._report(*self._explain(verdict, exited))
         except Exception as error:  # the root of a container's task: its owner must hear of the end
             log.exception("a container's task failed", container=self.id)
@@ -226,27 +224,19 @@ class FunctionContainer:
 
     async def _start(self) -> None:
         """Bring it up, then wait for its end."""
-        shop = self._shop
-        await shop.staged.wait()
-        await shop.gpus.take(self._gpus, self.id)
-        async with shop.starts:
-            self._phases.end("place")
-            self._events.container_state(self.id, "pulling")
-            self._rootfs = await shop.fs.mount_rootfs(
-                self.id, self._function.layers, function=self._function.spec.name
-            )
-            self._phases.end_parts(self._rootfs.phases_us)
-            self._attached = await self._attach()
-            self._events.container_state(self.id, "creating")
-            spec = await self._in_thread(self._prepare)
-            self._container = await shop.runtime.create(spec, self)
-            self._phases.end("runc_create")
-            self._stage = Stage.BOOTING
-            self._events.container_state(self.id, "starting")
-            self._task(self._accept)
-            if self._web is not None:
-                self._task(self._accept_web)
-            await self._container.start()
+        function, attachments = self._function, self._shop.allocations.attachments
+        await self._shop.staged.wait()
+        if attachments is not None:
+            await attachments.check_environment(function)
+        setup = Setup(
+            layers=function.layers,
+            function=function.spec.name,
+            environment=function.environment,
+            secrets=function.spec.secrets,
+            mounts=function.spec.mounts,
+            gpu_wait_s=None,
+        )
+        await self._allocation.start(setup, self)
         await self._wait_end()
 
     async def _wait_end(self) -> None:
@@ -257,9 +247,9 @@ class FunctionContainer:
         self._decide(Verdict(by_itself=True))
 
     async def _limit_disk(self) -> None:
-        assert self._rootfs is not None, self.id
+        assert self._allocation.root is not None, self.id
         limit_mib = self._function.spec.disk_mib or 0
-        used = await disk_use.wait_exceeded(self._rootfs.upper, limit_mib * 2**20)
+        used = await disk_use.wait_exceeded(self._allocation.root.upper, limit_mib * 2**20)
         raise ResourceExhaustedError(
             f"{self.who} was killed: it wrote {used / 2**20:.0f} MiB, ephemeral_disk={limit_mib}",
             hint="raise ephemeral_disk, delete temporary files, or write to a volume",
@@ -268,16 +258,8 @@ class FunctionContainer:
     async def _take_over(self) -> None:
         """Get what an earlier daemon made; also when it shall end at once."""
         assert self._survivor is not None, self.id
-        try:
-            self._container = await self._shop.runtime.adopt(self._survivor.container, self)
-        except ConflictError as error:  # Nobody knows why: its inputs run again, uncounted.
-            raise ConnectionError(error.text) from error
-        self._rootfs = self._shop.fs.adopt_rootfs(self.id)
-        if self._rootfs is None:
-            raise ConnectionError(f"the files of {self.who} were lost while hostd was away")
-        attachments = self._shop.attachments
-        if self._function.spec.mounts and attachments and not attachments.is_whole(self.id):
-            raise ConnectionError(f"a mount of {self.who} was lost while hostd was away")
+        has_mounts = bool(self._function.spec.mounts)
+        await self._allocation.adopt(self._survivor.container, self, has_mounts=has_mounts)
 
     async def _go_on(self) -> None:
         """Wait for its runner, then for its end."""
@@ -287,27 +269,43 @@ class FunctionContainer:
         self._listen(io)
         if self._cancelled_early:
             self._container.signal(signal.SIGUSR1)
-        self._task(self._accept)
-        if self._web is not None:
-            self._task(self._accept_web)
+        self._accept_all()
         await self._wait_end()
 
-    async def _attach(self) -> Attached:
-        spec, attachments = self._function.spec, self._shop.attachments
-        if attachments is None or not (spec.secrets or spec.mounts):
-            return Attached()
-        await attachments.check_environment(self._function)
-        return await attachments.attach(
-            self.id,
-            environment=self._function.environment,
-            secrets=spec.secrets,
-            mounts=spec.mounts,
-        )
+    # --- Workload ------------------------------------------------------------------------------
 
-    def _prepare(self) -> ContainerSpec:
+    @contextlib.asynccontextmanager
+    async def start_turn(self) -> AsyncIterator[None]:
+        """Only so many functions' containers start at a time."""
+        async with self._shop.starts:
+            self._phases.end("place")
+            self._events.container_state(self.id, "pulling")
+            yield
+
+    def on_mounted(self, root: RootFS) -> None:
+        """Note the phases of the mount."""
+        self._phases.end_parts(root.phases_us)
+
+    async def make_spec(self, root: RootFS, attached: Attached) -> ContainerSpec:
+        """The container that runs the runner."""
+        self._events.container_state(self.id, "creating")
+        return await finish_in_thread(lambda: self._prepare(root.path, attached))
+
+    def on_created(self, container: Container) -> None:
+        """Signals can reach the container."""
+        self._container = container
+
+    async def run(self, container: Container) -> None:
+        """Listen for the runner, and let it boot."""
+        self._phases.end("runc_create")
+        self._stage = Stage.BOOTING
+        self._events.container_state(self.id, "starting")
+        self._accept_all()
+        await container.start()
+
+    def _prepare(self, root: Path, attached: Attached) -> ContainerSpec:
         """In a thread: what reads or writes files."""
-        assert self._rootfs is not None, self.id
-        shop, root = self._shop, self._rootfs.path
+        shop = self._shop
         image = self._function.layers[-1]
         config = shop.images.manifest(image).config
         directory = shop.run_dir / "ct" / self.id / "io"
@@ -321,11 +319,12 @@ class FunctionContainer:
             root=root,
             python=shop.python(image, root, config.env),
             shares=shop.shares(self.id, directory),
-            attached=self._attached,
+            attached=attached,
             memory_limit_bytes=self._memory_limit_bytes,
         )
-        made = replace(made, outlives=self._wait_s > 0)
-        return shop.gpus.equip(made, self._gpus) if self._gpus else made
+        return replace(made, outlives=self._wait_s > 0)
+
+    # --- its runner ----------------------------------------------------------------------------
 
     def _listen(self, directory: Path) -> None:
         """Make the sockets that its runner connects to: a few system calls on a tmpfs."""
@@ -336,14 +335,10 @@ class FunctionContainer:
         for token in self._cancelled_early:
             self._socket.mark_cancelled(token)
 
-    async def _in_thread(self, step: Callable[[], ContainerSpec]) -> ContainerSpec:
-        """Also when it is cancelled it waits for the thread, whose work must not be lost."""
-        work = self._loop.run_in_executor(None, step)
-        try:
-            return await asyncio.shield(work)
-        except asyncio.CancelledError:
-            await asyncio.wait({work})
-            raise
+    def _accept_all(self) -> None:
+        self._task(self._accept)
+        if self._web is not None:
+            self._task(self._accept_web)
 
     async def _accept_web(self) -> None:
         assert self._web is not None, self.id
@@ -357,7 +352,7 @@ class FunctionContainer:
         """Tell the runner what to load; a serialized function is read from the store first."""
         spec, blob = self._function.spec, b""
         if self._function.serialized is not None:
-            await self._shop.fs.have_blob(self._function.serialized)
+            await self._shop.allocations.fs.have_blob(self._function.serialized)
             blob = await asyncio.to_thread(self._shop.cas.read, self._function.serialized)
         self._link.send_load(
             Load(
@@ -380,27 +375,6 @@ class FunctionContainer:
     def _decide(self, verdict: Verdict) -> None:
         if not self._verdict.done():
             self._verdict.set_result(verdict)
-
-    async def _end(self, verdict: Verdict) -> ContainerExit | None:
-        """End the processes; None when there were none.
-
-        Raises:
-            TimeoutError: a process hangs in the kernel (the builtin one).
-        """
-        container = self._container
-        if container is None:
-            return None
-        if verdict.grace_s > 0 and container.is_running:
-            self._link.end()
-            container.signal(signal.SIGTERM)
-            try:
-                async with asyncio.timeout(verdict.grace_s):
-                    return await container.wait()
-            except builtins.TimeoutError:
-                pass
-        container.kill()
-        async with asyncio.timeout(KILL_TIMEOUT_S):
-            return await container.wait()
 
     def _explain(self, verdict: Verdict, exited: ContainerExit | None) -> tuple[Error | None, str]:
         """The error for callers, and a few words for lists."""
@@ -425,9 +399,10 @@ class FunctionContainer:
 
         The kernel gives programs EIO, or SIGBUS in mapped files, for what no host has.
         """
-        if self._rootfs is None or os.strerror(errno.EIO) not in text:
+        root = self._allocation.root
+        if root is None or os.strerror(errno.EIO) not in text:
             return None
-        failure = self._shop.fs.fetch_failure(since=self._rootfs)
+        failure = self._shop.allocations.fs.fetch_failure(since=root)
         if failure is None:
             return None
         return BlobMissingError(
@@ -439,6 +414,7 @@ class FunctionContainer:
     def _report(self, error: Error | None, summary: str) -> None:
         if not self._is_reported:
             self._is_reported = True
+            self._allocation.release()
             self._events.container_exited(self.id, error, summary)
 
     async def _clean_up(self) -> None:
@@ -447,20 +423,9 @@ class FunctionContainer:
             self._socket.close()
         if self._web is not None:
             self._web.close()
-        if self._container is not None:
-            await self._attempt(self._container.delete)
-        if (attachments := self._shop.attachments) is not None:
-            await self._attempt(lambda: attachments.detach(self.id))
-        if (rootfs := self._rootfs) is not None:
-            await self._attempt(lambda: self._shop.fs.unmount_rootfs(rootfs))
+        await self._allocation.close()
         directory = self._shop.run_dir / "ct" / self.id
         await asyncio.to_thread(shutil.rmtree, directory, ignore_errors=True)
-
-    async def _attempt(self, step: Callable[[], Awaitable[None]]) -> None:
-        try:
-            await step()
-        except Exception:  # the other steps must be tried, and other containers live in this group
-            log.exception("container not cleaned up", container=self.id)
 
     # --- phases and timers ---------------------------------------------------------------------
 
@@ -520,9 +485,9 @@ class FunctionContainer:
         """Let the next daemon find it."""
         if self._wait_s and self._container is not None:
             survivor = Survivor(
-                container=self._shop.runtime.keepsake(self._container),
+                container=self._shop.allocations.runtime.keepsake(self._container),
                 function=self._function,
-                gpus=list(self._gpus),
+                gpus=list(self._allocation.held.gpus),
                 lib=os.path.realpath(self._shop.lib),
             )
             self._notes.write_container(survivor)

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
 from hostd.errors import ContainerStartError
 from hostd.ids import ContainerId
 from hostd.model import FunctionDefinition, ImageConfig
+from hostd.model.allocations import HeldAllocation
 from hostd.model.apps import PIDS_OF_HOST
 from hostd.runtime import rootfs, syscalls
 from hostd.runtime.attachments import Attached
@@ -33,6 +35,8 @@ MODAL_NAMES = {
 HUGE_PAGES = "glibc.malloc.hugetlb=1"
 """Large arguments and results are received and opened four times as fast (see hostd/memory.py)."""
 MIB = 2**20
+JOB_MODULE = "hostd.sdk.job"
+"""Of the function that ``hostctl submit`` runs."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -49,6 +53,21 @@ class Shares:
     """The daemon's socket for containers; None: user code cannot use the API."""
     credential: str = ""
     """What it says there who it is."""
+
+
+def held_by(
+    container_id: ContainerId, function: FunctionDefinition, gpus: Sequence[str]
+) -> HeldAllocation:
+    """What a function's container holds of its host. The leader knows the owner."""
+    spec = function.spec
+    return HeldAllocation(
+        id=container_id,
+        kind="job" if spec.module == JOB_MODULE else "function",
+        name=spec.name,
+        cpu=spec.cpu or 0.0,
+        memory_mib=spec.memory_mib or 0,
+        gpus=tuple(gpus),
+    )
 
 
 def container_spec(

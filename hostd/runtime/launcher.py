@@ -22,11 +22,11 @@ from hostd.errors import AlreadyExistsError, DaemonStoppedError
 from hostd.ids import ContainerId
 from hostd.log import get_logger
 from hostd.model import FunctionDefinition
-from hostd.runtime.attachments import Attachments
+from hostd.runtime.allocation import Allocations
 from hostd.runtime.credentials import ContainerCredentials
 from hostd.runtime.events import ContainerEvents
 from hostd.runtime.function_container import FunctionContainer
-from hostd.runtime.gpus import HostGPUs
+from hostd.runtime.function_spec import held_by
 from hostd.runtime.shared_memory import SharedMemory
 from hostd.runtime.staging import stage
 from hostd.runtime.survivors import RESUME_S, Survivor, remove_others
@@ -34,8 +34,7 @@ from hostd.runtime.web_hub import WebHub
 from hostd.runtime.workshop import StartsUnderWay, Workshop
 
 if TYPE_CHECKING:
-    from hostd.fs import CAS, FileSystem, ImageStore
-    from hostd.runtime.runtime import Runtime
+    from hostd.fs import CAS, ImageStore
 
 __all__ = ["FunctionContainer", "Launcher", "LauncherStatistics"]
 
@@ -73,19 +72,16 @@ class Indifference:
 class Launcher:
     """Makes function containers. All methods are called on the event loop."""
 
-    def __init__(  # noqa: PLR0913 - parts of the daemon
+    def __init__(
         self,
         *,
-        fs: FileSystem,
+        allocations: Allocations,
         images: ImageStore,
         cas: CAS,
-        runtime: Runtime,
         run_dir: Path,
         clock: Clock,
         config: Config,
         credentials: ContainerCredentials | None = None,
-        attachments: Attachments | None = None,
-        gpus: HostGPUs | None = None,
         survivors: Sequence[Survivor] = (),
     ) -> None:
         self.web = WebHub()
@@ -93,10 +89,9 @@ class Launcher:
         self.memory = SharedMemory(run_dir)
         """Where large payloads lie."""
         self._shop = Workshop(
-            fs=fs,
+            allocations=allocations,
             images=images,
             cas=cas,
-            runtime=runtime,
             clock=clock,
             config=config,
             run_dir=run_dir,
@@ -105,16 +100,14 @@ class Launcher:
             under_way=StartsUnderWay(),
             clean_ups=asyncio.Semaphore(CLEAN_UPS_MAX),
             credentials=credentials,
-            attachments=attachments,
             web=self.web,
             memory=self.memory,
-            gpus=gpus or HostGPUs(),
             pythons={},
         )
         self.survivors = {each.id: each for each in survivors}
         """Of an earlier daemon; nobody has resumed them yet."""
         for each in survivors:
-            self._shop.gpus.keep(each.gpus, each.id)
+            allocations.hold(held_by(each.id, each.function, each.gpus))
         self._containers: dict[ContainerId, FunctionContainer] = {}
         self._tasks: asyncio.TaskGroup | None = None
         self._launched = 0

@@ -12,17 +12,15 @@ from typing import TYPE_CHECKING
 from hostd.clock import Clock
 from hostd.config import Config
 from hostd.ids import ContainerId, ImageId
-from hostd.runtime.attachments import Attachments
+from hostd.runtime.allocation import Allocations
 from hostd.runtime.credentials import ContainerCredentials
 from hostd.runtime.function_spec import Shares
-from hostd.runtime.gpus import HostGPUs
 from hostd.runtime.interpreter import find_python
 from hostd.runtime.shared_memory import SharedMemory
 from hostd.runtime.web_hub import WebHub
 
 if TYPE_CHECKING:
-    from hostd.fs import CAS, FileSystem, ImageStore
-    from hostd.runtime.runtime import Runtime
+    from hostd.fs import CAS, ImageStore
 
 PYTHONS_MAX = 1_000
 """Images whose interpreter is remembered; finding it takes a millisecond."""
@@ -66,10 +64,9 @@ class StartsUnderWay:
 class Workshop:
     """Parts of the daemon, and the bounds on starts and clean-ups."""
 
-    fs: FileSystem
+    allocations: Allocations
     images: ImageStore
     cas: CAS
-    runtime: Runtime
     clock: Clock
     config: Config
     run_dir: Path
@@ -80,12 +77,9 @@ class Workshop:
     clean_ups: asyncio.Semaphore
     credentials: ContainerCredentials | None
     """None: containers cannot use the API."""
-    attachments: Attachments | None
-    """None: containers have no secrets and volumes."""
     web: WebHub
     """Where containers take up web requests."""
     memory: SharedMemory
-    gpus: HostGPUs
     pythons: dict[ImageId, str]
     """Interpreter of each image, as far as it is known."""
 

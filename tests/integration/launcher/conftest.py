@@ -22,6 +22,7 @@ from hostd.errors import Error
 from hostd.fs import CAS, Fetcher, FileSystem, ImageStore
 from hostd.ids import AppId, ContainerId, FunctionId, ImageId, new_id
 from hostd.model import FunctionDefinition, FunctionSpec, InputTimings, OutputStatus
+from hostd.runtime.allocation import Allocations
 from hostd.runtime.function_container import FunctionContainer
 from hostd.runtime.gpus import HostGPUs
 from hostd.runtime.launcher import Launcher
@@ -180,15 +181,15 @@ class LauncherHost:
             fetcher=fetcher,
         )
         self.runtime = Runtime(config=self.config.runtime, run_dir=run_dir, clock=clock)
+        gpus = HostGPUs(_gpu_host(run_dir / "nvidia"))
+        self.allocations = Allocations(fs=self.fs, runtime=self.runtime, gpus=gpus)
         self.launcher = Launcher(
-            fs=self.fs,
+            allocations=self.allocations,
             images=self.images,
             cas=self.cas,
-            runtime=self.runtime,
             run_dir=run_dir,
             clock=clock,
             config=self.config,
-            gpus=HostGPUs(_gpu_host(run_dir / "nvidia")),
         )
 
     def function(
@@ -255,6 +256,7 @@ async def running_host(stored: StoredImage) -> AsyncIterator[LauncherHost]:
             serving.cancel()
         assert host.launcher.statistics().containers == 0
         assert host.fs.statistics().rootfs == 0
+        assert host.allocations.held() == []
     assert str(run_dir) not in Path("/proc/self/mountinfo").read_text()
 
 

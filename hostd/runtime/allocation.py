@@ -1,0 +1,310 @@
+"""Starts, adopts and ends every container of this host, and keeps the table of what they hold.
+
+    start:  GPUs free -> root -> secrets and volumes -> driver -> network, cgroup, runc -> running
+    adopt:  root -> volumes -> container, as an earlier daemon left them
+    close:  all that was made, in reverse order, however far the start came
+
+What differs between functions, sandboxes, build steps and shells is a ``Workload``. The table is
+the host's only record of what is taken; its reports carry it to the leader's ledger.
+Everything runs on the event loop.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import builtins
+import contextlib
+import itertools
+import signal
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, TypeVar
+
+from hostd.errors import (
+    ConflictError,
+    ConnectionError,
+    ContainerStartError,
+    ResourceExhaustedError,
+)
+from hostd.ids import ImageId
+from hostd.log import get_logger
+from hostd.model import Mount
+from hostd.model.allocations import HeldAllocation
+from hostd.runtime.adoption import KeptContainer
+from hostd.runtime.attachments import Attached, Attachments
+from hostd.runtime.container import KILL_TIMEOUT_S, Container
+from hostd.runtime.gpus import HostGPUs
+from hostd.runtime.spec import ContainerExit, ContainerSpec, OutputSink, Silence
+
+if TYPE_CHECKING:
+    from hostd.fs import FileSystem, RootFS
+    from hostd.runtime.runtime import Runtime
+
+log = get_logger(__name__)
+
+T = TypeVar("T")
+
+GPU_RELEASE_S = 60.0
+"""For a container that makes way to end, with its exit hooks."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Setup:
+    """What a container is made of, as ``mount_rootfs`` and ``Attachments.attach`` take it."""
+
+    layers: Sequence[ImageId]
+    plain_upper: bool = False
+    is_shifted: bool = False
+    function: str | None = None
+    environment: str = "main"
+    secrets: Sequence[str] = ()
+    mounts: Sequence[Mount] = ()
+    gpu_wait_s: float | None = GPU_RELEASE_S
+    """For earlier holders of its GPUs to end; None: the caller bounds the whole start."""
+
+
+class Workload(ABC):
+    """The hooks of one kind of container, in the order in which they are called.
+
+    What a hook makes, it pushes on ``Allocation.stack``. ``adopt`` calls ``on_attached`` and
+    ``on_created`` only.
+    """
+
+    output: OutputSink = Silence()
+
+    def start_turn(self) -> contextlib.AbstractAsyncContextManager[object]:
+        """Held from when the GPUs are free until the container runs."""
+        return contextlib.nullcontext()
+
+    def on_mounted(self, root: RootFS) -> None:  # noqa: B027 - optional
+        """The root file system is mounted."""
+
+    def on_attached(self, root: RootFS) -> None:  # noqa: B027 - optional
+        """Volumes, buckets and host directories are mounted on the host."""
+
+    @abstractmethod
+    async def make_spec(self, root: RootFS, attached: Attached) -> ContainerSpec:
+        """The container, without its GPUs."""
+
+    def on_created(self, container: Container) -> None:  # noqa: B027 - optional
+        """The container exists."""
+
+    async def run(self, container: Container) -> None:
+        """Let the container's program run."""
+        await container.start()
+
+
+@dataclass(kw_only=True)
+class Allocations:
+    """The allocations of this host, and the parts that their containers are made with."""
+
+    fs: FileSystem
+    runtime: Runtime
+    gpus: HostGPUs = field(default_factory=HostGPUs)
+    attachments: Attachments | None = None
+    """None: containers have no secrets and volumes."""
+    on_released: Callable[[HeldAllocation], None] = lambda _: None
+    """Called when an entry has left the table."""
+    _table: dict[str, HeldAllocation] = field(default_factory=dict)
+    """Oldest first."""
+    _changed: asyncio.Event = field(default_factory=asyncio.Event)
+
+    def held(self) -> list[HeldAllocation]:
+        """The table: containers that start or run, those of an earlier daemon included."""
+        return list(self._table.values())
+
+    def hold(self, held: HeldAllocation) -> Allocation:
+        """Enter an allocation in the table; ``Allocation.close`` must follow."""
+        self._table[held.id] = held
+        return Allocation(self, held)
+
+    def release(self, allocation_id: str) -> None:
+        """Take an entry out of the table; may be repeated."""
+        if (held := self._table.pop(allocation_id, None)) is not None:
+            self._changed.set()
+            self.on_released(held)
+
+    async def wait_gpus(self, held: HeldAllocation, timeout_s: float | None) -> None:
+        """Wait until no older entry has one of this one's GPUs.
+
+        The leader gives no GPU away twice, but the container that makes way may still be ending,
+        and so may one of an earlier leader.
+
+        Raises:
+            ContainerStartError: the host does not have one of them, or no more.
+            ResourceExhaustedError: the time is over.
+        """
+        wanted = set(held.gpus)
+        if unknown := wanted - {gpu.id for gpu in self.gpus.devices}:
+            raise ContainerStartError(f"this host has no GPU {', '.join(sorted(unknown))}")
+
+        def is_taken() -> bool:
+            older = itertools.takewhile(lambda each: each.id != held.id, self._table.values())
+            return any(wanted.intersection(each.gpus) for each in older)
+
+        try:
+            async with asyncio.timeout(timeout_s):
+                while is_taken():
+                    self._changed.clear()
+                    await self._changed.wait()
+        except builtins.TimeoutError:
+            raise ResourceExhaustedError(
+                f"the GPUs that were chosen for {held.id} are still in use", hint="try again"
+            ) from None
+
+
+class Allocation:
+    """One entry of the table and its container. ``async with`` closes it."""
+
+    def __init__(self, host: Allocations, held: HeldAllocation) -> None:
+        self.id = held.id
+        self.held = held
+        self.root: RootFS | None = None
+        self.spec: ContainerSpec | None = None
+        """With the GPUs; set just before the container is created."""
+        self.container: Container | None = None
+        self.stack = contextlib.AsyncExitStack()
+        """What ``close`` undoes."""
+        self._host = host
+
+    async def __aenter__(self) -> Allocation:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+    async def start(self, setup: Setup, workload: Workload) -> Container:
+        """Make the container and let it run.
+
+        Raises:
+            Error: of the GPUs, ``mount_rootfs``, ``attach``, ``Runtime.create``, or a hook.
+        """
+        host, gpus = self._host, self.held.gpus
+        if gpus:
+            await host.wait_gpus(self.held, setup.gpu_wait_s)
+        async with workload.start_turn():
+            root = self.root = await host.fs.mount_rootfs(
+                self.id,
+                setup.layers,
+                plain_upper=setup.plain_upper,
+                is_shifted=setup.is_shifted,
+                function=setup.function,
+            )
+            self.stack.push_async_callback(host.fs.unmount_rootfs, root)
+            workload.on_mounted(root)
+            attached = await self._attach(setup, root)
+            workload.on_attached(root)
+            spec = await workload.make_spec(root, attached)
+            self.spec = (
+                await finish_in_thread(lambda: host.gpus.equip(spec, gpus)) if gpus else spec
+            )
+            container = await host.runtime.create(self.spec, workload.output)
+            self._own(container, workload)
+            await workload.run(container)
+        return container
+
+    async def _attach(self, setup: Setup, root: RootFS) -> Attached:
+        attachments = self._host.attachments
+        if attachments is None or not (setup.secrets or setup.mounts):
+            return Attached()
+        self.stack.push_async_callback(attachments.detach, self.id)
+        return await attachments.attach(
+            self.id,
+            environment=setup.environment,
+            secrets=setup.secrets,
+            mounts=setup.mounts,
+            is_shifted=root.first_id > 0,
+        )
+
+    async def adopt(
+        self,
+        kept: KeptContainer,
+        workload: Workload,
+        *,
+        has_mounts: bool,
+        spec: ContainerSpec | None = None,
+    ) -> Container:
+        """Take over what ``start`` made under an earlier daemon; ``spec`` as in ``Runtime.adopt``.
+
+        Raises:
+            ConnectionError: the container, its root or a mount was lost meanwhile.
+        """
+        host, attachments = self._host, self._host.attachments
+        root = self.root = host.fs.adopt_rootfs(self.id)
+        if root is not None:
+            self.stack.push_async_callback(host.fs.unmount_rootfs, root)
+        if attachments is not None:
+            self.stack.push_async_callback(attachments.detach, self.id)
+        try:
+            container = await host.runtime.adopt(kept, workload.output, spec)
+        except ConflictError as error:
+            raise ConnectionError(error.text) from error
+        if root is not None:
+            workload.on_attached(root)
+        self._own(container, workload)
+        if root is None:
+            raise ConnectionError(f"the files of {self.id} were lost while hostd was away")
+        if has_mounts and attachments is not None and not attachments.is_whole(self.id):
+            raise ConnectionError(f"a mount of {self.id} was lost while hostd was away")
+        return container
+
+    def _own(self, container: Container, workload: Workload) -> None:
+        self.container = container
+        self.stack.callback(self.release)  # The last commit of its volumes may take long.
+        self.stack.push_async_callback(container.delete)
+        workload.on_created(container)
+
+    async def stop(self, grace_s: float = 0) -> ContainerExit | None:
+        """End the processes: SIGTERM, after the grace SIGKILL. None when there were none.
+
+        Raises:
+            TimeoutError: a process hangs in the kernel (the builtin one).
+        """
+        container = self.container
+        if container is None:
+            return None
+        if grace_s > 0 and container.is_running:
+            container.signal(signal.SIGTERM)
+            with contextlib.suppress(builtins.TimeoutError):
+                async with asyncio.timeout(grace_s):
+                    return await container.wait()
+        container.kill()
+        async with asyncio.timeout(KILL_TIMEOUT_S):
+            return await container.wait()
+
+    def release(self) -> None:
+        """Leave the table, before the leader hears of the end; ``close`` does so otherwise."""
+        self._host.release(self.id)
+
+    async def detach_upper(self) -> None:
+        """End the container and unmount its root; the writable layer stays until ``close``.
+
+        Raises:
+            Error: a volume cannot be committed.
+        """
+        assert self.container is not None, self.id
+        assert self.root is not None, self.id
+        await self.container.delete()
+        if self._host.attachments is not None:
+            await self._host.attachments.commit_all(self.id)
+        await self._host.fs.unmount_rootfs(self.root, keep_upper=True)
+
+    async def close(self) -> None:
+        """Remove everything; what cannot be removed is logged, and swept at the next start."""
+        try:
+            await self.stack.aclose()
+        except Exception:  # the stack has tried every step, and other containers must go on
+            log.exception("container not cleaned up", container=self.id)
+        finally:
+            self.release()
+
+
+async def finish_in_thread(step: Callable[[], T]) -> T:
+    """Run a step in a thread; wait for it also when cancelled, so that its work can be undone."""
+    work = asyncio.get_running_loop().run_in_executor(None, step)
+    try:
+        return await asyncio.shield(work)
+    except asyncio.CancelledError:
+        await asyncio.wait({work})
+        raise
