@@ -34,7 +34,9 @@ dotted name in upper case with ``_``; the flag is ``--`` and the dotted name wit
     pids_max = 0                    processes and threads of a container; 0: by the host's cores
     log_bytes_max = 104857600       of one container's log; what follows is counted and dropped
     stop_grace_s = 10.0             between SIGTERM and SIGKILL
-    outlive_s = 600                 containers go on so long without a daemon; 0: they end with it
+    outlive_s = 1800                containers go on so long without a daemon; 0: they end with it
+    patience_min_s = 60.0           work on this host is waited for as long as it has run when the
+    patience_max_s = 1800.0         host falls silent: at least and at most so long
     host_directories = ""           what containers may mount: "/nfs/data:ro,/scratch"
 
     [build]
@@ -125,7 +127,9 @@ class RuntimeConfig:
     pids_max: int = 0
     log_bytes_max: int = 100 * 2**20
     stop_grace_s: float = 10.0
-    outlive_s: int = 600
+    outlive_s: int = 1_800
+    patience_min_s: float = 60.0
+    patience_max_s: float = 1_800.0
     host_directories: str = ""
 
 
@@ -360,6 +364,8 @@ _RANGES: Mapping[str, tuple[float, float]] = {
     "runtime.stop_grace_s": (0, 86_400),
     "runtime.pids_max": (0, 1 << 22),
     "runtime.outlive_s": (0, 7 * 86_400),
+    "runtime.patience_min_s": (5, 7 * 86_400),
+    "runtime.patience_max_s": (5, 7 * 86_400),
     "build.parallel": (1, 64),
     "limits.containers_max": (1, 10_000),
     "limits.sandboxes_max": (0, 10_000),
@@ -381,6 +387,14 @@ def _check_api(api: APIConfig) -> None:
             raise ConfigError(
                 f"api.callback_networks has {network!r}, expected networks such as 10.1.0.0/16"
             ) from None
+
+
+def _check_patience(runtime: RuntimeConfig) -> None:
+    if runtime.patience_max_s < runtime.patience_min_s:
+        raise ConfigError(
+            f"runtime.patience_max_s is {runtime.patience_max_s:g}, expected at least"
+            f" runtime.patience_min_s, which is {runtime.patience_min_s:g}"
+        )
 
 
 def _check_bucket(address: str) -> None:
@@ -432,6 +446,7 @@ def _check(config: Config) -> None:
                 " commas, each with or without :ro and :owner=NAME"
             )
     _check_api(config.api)
+    _check_patience(config.runtime)
     _check_bucket(config.peer.bucket)
     _check_registries(config.build)
     _check_web(config.web)

@@ -8,7 +8,7 @@ flush comes first so that the daemon finds every line in the pipes when the answ
 
 import faulthandler
 import sys
-from posix import _exit, getpid
+from posix import F_OK, _exit, access, getpid
 from time import monotonic_ns, sleep
 
 from hostd.runner import context, values, wire
@@ -295,10 +295,14 @@ def flush():
 
 
 def main(directory, started_ns):
-    """Connect, load, serve. ``directory`` holds ``runner.sock`` and ``cancel``."""
+    """Connect, load, serve. ``directory`` holds ``runner.sock``, ``cancel`` and ``lease``."""
     connecting_ns = monotonic_ns()
     path = directory + "/runner.sock"
     connection = wire.connect(path)
+    if access(directory + "/lease", F_OK):
+        from hostd.runner.lease import watch
+
+        watch(directory + "/lease", connection)
     version = "%d.%d.%d" % sys.version_info[:3]
     connection.send(
         wire.HELLO,

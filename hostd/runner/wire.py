@@ -76,6 +76,10 @@ user code runs, and a signal alone could hit the input after the one that was me
 """
 CANCEL_CELL = Struct(">%dQ" % CANCEL_SLOTS)
 
+LEASE = Struct(">Q")
+"""The file ``lease`` beside the socket, of exclusive functions only: CLOCK_MONOTONIC in ns at which
+the container must have ended."""
+
 LENGTHS = tuple(Struct(">%dI" % count) for count in range(FIELDS_MAX + 1))
 
 MEMORY_MAGIC = b"\xffhsm"

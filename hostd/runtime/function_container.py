@@ -50,7 +50,7 @@ from hostd.runtime.function_spec import allow_source, container_spec, held_by, m
 from hostd.runtime.phases import PhaseTimer
 from hostd.runtime.runner_link import Hello, Load, Ready, RunnerLink, RunnerSocket
 from hostd.runtime.spec import ContainerExit, ContainerSpec, Usage
-from hostd.runtime.survivors import RESUME_S, Notes, Survivor, is_exclusive, streaming_methods
+from hostd.runtime.survivors import Notes, Survivor, streaming_methods
 from hostd.runtime.workshop import Workshop
 
 if TYPE_CHECKING:
@@ -90,8 +90,6 @@ class FunctionContainer(Workload):
         self._notes = Notes(workshop.run_dir / "ct" / container_id)
         self._streaming = streaming_methods(function.spec)
         self._wait_s = workshop.config.runtime.outlive_s
-        if is_exclusive(function.spec):
-            self._wait_s = min(self._wait_s, round(RESUME_S))
         self._socket: RunnerSocket | None = None
         self._web: socket.socket | None = None
         self._container: Container | None = None
@@ -150,6 +148,7 @@ class FunctionContainer(Workload):
             return
         # Should its caller ask again, with another daemon: not for this attempt.
         self._link.inputs[token] = msgspec.structs.replace(self._link.inputs[token], input_id="")
+        self.note_inputs()
         if self._socket is None:
             self._cancelled_early.append(token)
         else:

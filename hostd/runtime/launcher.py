@@ -4,7 +4,7 @@ One task per container, all of them in the task group of ``Launcher.run``; when 
 container is left. How many start and are cleaned up at a time is bounded here.
 
 Containers that outlived an earlier daemon wait in ``survivors`` until somebody who knows their
-function resumes them; those that nobody wants end.
+function resumes them; ``custody`` ends those that nobody wants.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from hostd.runtime.function_container import FunctionContainer
 from hostd.runtime.function_spec import held_by
 from hostd.runtime.shared_memory import SharedMemory
 from hostd.runtime.staging import stage
-from hostd.runtime.survivors import RESUME_S, Survivor, remove_others
+from hostd.runtime.survivors import Survivor, remove_others
 from hostd.runtime.web_hub import WebHub
 from hostd.runtime.workshop import StartsUnderWay, Workshop
 
@@ -124,12 +124,9 @@ class Launcher:
                 self.memory.start()
                 await asyncio.to_thread(self._prepare, list(self.survivors.values()))
                 self._shop.staged.set()
-                unclaimed_at = asyncio.get_running_loop().time() + RESUME_S
                 while True:
                     await asyncio.sleep(NOTE_EVERY_S)
                     self.note_inputs()
-                    if self.survivors and asyncio.get_running_loop().time() > unclaimed_at:
-                        self._end_survivors()
             finally:
                 self._end_survivors()
                 await self._end_all()

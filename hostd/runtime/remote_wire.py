@@ -12,6 +12,7 @@ import msgspec
 
 from hostd.ids import ContainerId
 from hostd.model import FunctionDefinition, HeldInput, InputTimings, OutputStatus, RunnerInput
+from hostd.runtime.patience import OF_RELEASE_0_1, Patience
 
 RUN, CLAIM = "container.run", "container.claim"
 """Names of the services."""
@@ -125,3 +126,7 @@ class Claimed(msgspec.Struct, frozen=True, array_like=True):
     now_us: int
     """On the monotonic clock of the host, as are the times of the inputs."""
     containers: list[LeftContainer]
+    others: list[ContainerId] = []
+    """Containers that this leader follows already, and those that are being ended."""
+    boot_id: str = ""
+    patience: Patience = OF_RELEASE_0_1

@@ -2,16 +2,20 @@
 
     <run>/ct/<id>/container     written when the container is ready: what it is, where it is
     <run>/ct/<id>/inputs        which inputs it has, by ids that their callers know
+    <run>/ct/<id>/io/lease      when the container of an exclusive function must have ended
     <run>/notes/                of other parts: what containers have mounted, sandboxes
 
 The second file is written when an input comes alone, and for those in quick succession a moment
 later: so whoever asks again for an input that takes long finds it running. A short one may run
-twice. A damaged file means that its container is swept, as is one without.
+twice. A long one stays in the file until the next input comes: its runner keeps the answer as long,
+which may not have reached the store. A damaged file means that its container is swept, as is one
+without.
 """
 
 from __future__ import annotations
 
 import shutil
+import time
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 
@@ -20,17 +24,20 @@ import msgspec
 from hostd.ids import ContainerId
 from hostd.log import get_logger
 from hostd.model import FunctionDefinition, FunctionSpec, HeldInput
+from hostd.runner import wire
 from hostd.runtime.adoption import KeptContainer
 from hostd.runtime.notes import write_note
 
 log = get_logger(__name__)
 
 RESUME_S = 150.0
-"""After the start, for somebody to resume containers that are there: clients try to reach a host
-for a minute, and apps whose images have to be fetched take longer than others."""
+"""For a leader that knows of a container to resume it: clients try to reach a host for a minute,
+and apps whose images have to be fetched take longer than others."""
 LEASE_S = 2 * RESUME_S + 30
 """After it, an exclusive function's container has ended of which nothing was heard: it goes on for
 RESUME_S without a daemon, and as long with one that nobody asks for it."""
+LONG_US = 1_000_000
+"""An input that has run so long is worth the trouble of not running it again."""
 QUICK_US = 50_000
 """Inputs that follow each other faster are written down by ``note_late``."""
 
@@ -85,9 +92,33 @@ class Notes:
 
     def note_late(self, inputs: Mapping[int, HeldInput]) -> None:
         """Write down what was not worth it at once; called several times a second."""
-        if (held := list(inputs.values())) != self._written:
+        held = list(inputs.values())
+        if held == self._written:
+            return
+        long_ago_us = time.monotonic_ns() // 1_000 - LONG_US
+        if held or not all(each.input_id and each.sent_us < long_ago_us for each in self._written):
             self._written = held
             write_note(self._directory / "inputs", held)
+
+
+def write_lease(directory: Path, end_s: float) -> None:
+    """Tell the watchdog in a container (``runner/lease.py``) when, on the monotonic clock, it ends.
+
+    Args:
+        directory: of the container.
+    """
+    temporary = directory / "io" / ".lease"
+    temporary.write_bytes(wire.LEASE.pack(round(end_s * 1e9)))
+    temporary.chmod(0o644)
+    temporary.replace(temporary.with_name("lease"))
+
+
+def read_lease(directory: Path) -> float | None:
+    """What ``write_lease`` wrote last; None: the container has no lease."""
+    try:
+        return float(wire.LEASE.unpack((directory / "io" / "lease").read_bytes())[0] / 1e9)
+    except FileNotFoundError:
+        return None
 
 
 def read_survivors(run_dir: Path, owner: str) -> list[Survivor]:

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 AGAIN_S = 30.0
 """How long a lost host is asked again: restarts and changes of the leader take some seconds."""
-CONTAINER_AGAIN_S = 600.0
+CONTAINER_AGAIN_S = 1_800.0
 """The same for a container's own host, which it outlives: the default of ``runtime.outlive_s``."""
 PAUSE_S, PAUSE_S_MAX = 0.05, 1.0
 INLINE_MAX = 256 * 1024

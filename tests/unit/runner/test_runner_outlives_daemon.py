@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import pickle
+import signal
+import time
 
 import pytest
 
 from hostd.model import RunnerInput
+from hostd.runtime.survivors import write_lease
 from tests.unit.runner.conftest import RunnerProcess
 
 COUNTER = """
@@ -136,3 +139,30 @@ async def test_an_input_that_was_not_noted_and_is_sent_again_runs_once(runner, t
     (tmp_path / "go").touch()
     assert await runner.values(1) == {token: 1}
     assert await runner.call() == 2
+
+
+DEAF = """
+    import os, re, signal
+
+    def f(spins):
+        if not spins:
+            try:
+                return os.wait()
+            except ChildProcessError:
+                return "no child"
+        signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+        print("begun", flush=True)
+        re.match("(a*)*b", "a" * 100)  # Holds the interpreter lock for ever.
+    """
+
+
+async def test_a_busy_runner_is_killed_when_its_lease_ends(runner, tmp_path) -> None:
+    write_lease(tmp_path, time.monotonic() + 3_600)
+    await runner.load(DEAF, wait_s=3_600)
+    assert await runner.call(False) == "no child"
+    runner.send(True)
+    await runner.printed(b"begun")
+    await runner.lose_daemon()
+    assert runner.process.poll() is None
+    write_lease(tmp_path, time.monotonic())
+    assert await runner.exit_code() == -signal.SIGKILL

@@ -1,0 +1,45 @@
+"""Patience: how long running work waits for a host and a leader to find each other again.
+
+Each host has its own settings and tells them to the leader, so both sides compute the same times.
+The leader waits ``wait_s`` before it starts the work elsewhere. The host keeps a container for
+longer than that; a container of an exclusive function it ends earlier, when its lease runs out.
+"""
+
+from __future__ import annotations
+
+from functools import cache
+from pathlib import Path
+
+import msgspec
+
+from hostd.config import RuntimeConfig
+
+FENCE_S = 30.0
+"""Added to the leader's wait for an exclusive input. A host notices a lost leader up to 6 s later
+than the leader notices it, and its input is older by as much; the rest is for unequal clocks."""
+
+
+class Patience(msgspec.Struct, frozen=True, array_like=True):
+    """The settings ``runtime.patience_min_s`` and ``runtime.patience_max_s`` of one host."""
+
+    min_s: float
+    max_s: float
+
+    @classmethod
+    def of(cls, config: RuntimeConfig) -> Patience:
+        """As a host's configuration has it."""
+        return cls(config.patience_min_s, config.patience_max_s)
+
+    def wait_s(self, age_s: float) -> float:
+        """How long work of this age is waited for: as long as it has run, within the bounds."""
+        return min(max(age_s, self.min_s), self.max_s)
+
+
+OF_RELEASE_0_1 = Patience(300.0, 300.0)
+"""Hosts of hostd 0.1.0 do not tell theirs; they keep a container for 150 s, at most twice."""
+
+
+@cache
+def boot_id() -> str:
+    """The kernel's name for this boot of the machine."""
+    return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
