@@ -13,15 +13,17 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Protocol
 
 import msgspec
 
 from hostd.clock import Clock
-from hostd.errors import ConnectionError, Error, InternalError
+from hostd.errors import ConnectionError, Error, InternalError, VersionMismatchError
 from hostd.ids import CallId, Digest
 from hostd.log import get_logger
 from hostd.store import Store
+from hostd.store.attempts import AttemptRow, HostPatienceRow, RecordAttempts
 from hostd.store.calls import (
     INLINE_BYTES_MAX,
     ChangeCalls,
@@ -59,6 +61,11 @@ class Batch:
         self.inputs: list[NewInputs] = []
         self.results: list[Result] = []
         self.endings: list[Ending] = []
+        self.attempts: list[AttemptRow] = []
+        self.hosts: list[HostPatienceRow] = []
+        """These two are a second command, which hosts of hostd 0.1.0 do not know."""
+        self.at_us = 0
+        """Wall clock of the command: when its calls were created."""
         self.size = 0
         self.bytes = 0
         self.written: asyncio.Future[dict[CallId, CallId]] = (
@@ -119,7 +126,7 @@ class Journal:
     async def _write(self, batch: Batch) -> None:
         while True:
             try:
-                known = await self._store.propose(await self._command(batch))
+                known = await self._propose(batch)
             except Error as error:
                 # The command may be repeated: what is there already is not written twice.
                 log.warning("durable calls wait for the store", error=str(error))
@@ -134,6 +141,20 @@ class Journal:
                 callback()
             return
 
+    async def _propose(self, batch: Batch) -> object:
+        batch.at_us = batch.at_us or self._clock.wall_us()
+        known: object = {}
+        has_records = bool(batch.attempts or batch.hosts)
+        if batch.calls or batch.inputs or batch.results or batch.endings or not has_records:
+            known = await self._store.propose(await self._command(batch))
+        if has_records:
+            attempts, hosts = tuple(batch.attempts), tuple(batch.hosts)
+            with suppress(VersionMismatchError):  # Results must not wait for an upgrade.
+                await self._store.propose(
+                    RecordAttempts(at_us=batch.at_us, attempts=attempts, hosts=hosts)
+                )
+        return known
+
     async def _command(self, batch: Batch) -> ChangeCalls:
         inputs = [
             msgspec.structs.replace(
@@ -146,7 +167,7 @@ class Journal:
             for each in batch.results
         ]
         return ChangeCalls(
-            at_us=self._clock.wall_us(),
+            at_us=batch.at_us,
             calls=tuple(batch.calls),
             inputs=tuple(inputs),
             results=tuple(results),

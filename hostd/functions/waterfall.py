@@ -1,4 +1,4 @@
-"""Where the time of a call's first input went: the 16 phases of ``model.PHASES``. Pure.
+"""Where the time of a call's first input went: the phases of ``model.PHASES``. Pure.
 
 The spans lie end to end from the arrival of the input to the hand-over of its output, so their sum
 is the wall time. What nobody measured is not lost: of a start it goes to ``place`` (between the
@@ -34,6 +34,7 @@ def waterfall(
     answered_us: int,
     timings: InputTimings,
     start: Start | None,
+    earlier_us: int = 0,
 ) -> dict[str, int]:
     """Phase to microseconds; absent ones are 0.
 
@@ -43,9 +44,12 @@ def waterfall(
         answered_us: its output arrived.
         timings: what the runner measured.
         start: of a container that became ready after the input had arrived; None: a warm start.
+        earlier_us: of the time before ``begun_us``, what went into attempts without success.
     """
     assert queued_us <= begun_us <= answered_us, (queued_us, begun_us, answered_us)
-    phases = _launch(queued_us, start) if start is not None else {}
+    earlier_us = min(earlier_us, begun_us - queued_us)
+    phases = _launch(queued_us + earlier_us, start) if start is not None else {}
+    phases["earlier_attempts"] = earlier_us
     phases["queue"] = begun_us - queued_us - sum(phases.values())
     left = answered_us - begun_us
     for name, measured in (

@@ -47,6 +47,8 @@ from hostd.model.base import (
 )
 from hostd.model.calls import (
     PHASES,
+    AttemptInfo,
+    AttemptOutcome,
     CallbackInfo,
     CallDetails,
     CallInfo,
@@ -230,6 +232,8 @@ __all__ = [
     "NewArtifacts",
     "AppTags",
     "AppEnd",
+    "AttemptInfo",
+    "AttemptOutcome",
     "CallbackInfo",
     "CallDetails",
     "JSONCall",

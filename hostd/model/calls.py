@@ -10,6 +10,7 @@ from msgspec import Meta
 from hostd.model.base import Record, Reply
 
 PHASES = (
+    "earlier_attempts",
     "queue",
     "place",
     "cloud_launch",
@@ -28,6 +29,30 @@ PHASES = (
     "deliver",
 )
 """The spans of a call's waterfall, in order; absent ones are 0; their sum is the wall time."""
+
+
+AttemptOutcome = Literal[
+    "running", "succeeded", "failed", "timed_out", "cancelled", "lost", "interrupted"
+]
+"""lost: with its host. interrupted: hostd ended its container. These two use up no retry."""
+
+
+class AttemptInfo(Reply, frozen=True, kw_only=True):
+    """One time that an input ran."""
+
+    input: int
+    number: int
+    """Among the attempts of that input, from 1."""
+    host_id: str
+    host: str
+    container_id: str
+    started_at_us: int
+    ended_at_us: int | None = None
+    outcome: AttemptOutcome = "running"
+    reason: str = ""
+    """Why it ended so; of one that runs, that its host is waited for."""
+    waits_until_us: int | None = None
+    """When it is given up, unless its host is back."""
 
 
 class CallInfo(Reply, frozen=True, kw_only=True):
@@ -53,6 +78,8 @@ class CallInfo(Reply, frozen=True, kw_only=True):
     error: dict[str, object] | None = None
     why: str = ""
     """One sentence with numbers: why it waits, was slow, or failed."""
+    origin: str = ""
+    """The call that this one goes on with after its client lost the leader; mostly empty."""
 
 
 class CallbackInfo(Reply, frozen=True, kw_only=True):
@@ -68,6 +95,7 @@ class CallDetails(CallInfo, frozen=True, kw_only=True):
     """A call with what only the store knows of it."""
 
     callback: CallbackInfo | None = None
+    attempts: list[AttemptInfo] = []
 
 
 InputState = Literal["queued", "running", "succeeded", "failed"]
@@ -173,3 +201,4 @@ class Explanation(Reply, frozen=True, kw_only=True):
     lines: list[str] = []
     phases_us: dict[str, int] = {}
     wall_us: int = 0
+    attempts: list[AttemptInfo] = []

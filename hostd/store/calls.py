@@ -18,6 +18,7 @@ import msgspec
 
 from hostd.errors import NotFoundError
 from hostd.ids import AppId, CallId, Digest, FunctionId
+from hostd.store.attempts import expire_attempts
 from hostd.store.callbacks import Callback, add_callback
 from hostd.store.change import Change, Domain
 from hostd.store.owners import OWNER, set_owner
@@ -275,6 +276,7 @@ def _expire_calls(db: sqlite3.Connection, _index: int, command: ExpireCalls) -> 
     )
     db.execute("DELETE FROM callbacks WHERE call_id NOT IN (SELECT id FROM calls)")
     db.execute("DELETE FROM artifacts WHERE at_us < ?", (command.results_before_us,))
+    expire_attempts(db, command.results_before_us)
     return expired
 
 

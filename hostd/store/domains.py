@@ -13,6 +13,7 @@ import msgspec
 from hostd.store import (
     apps,
     artifacts,
+    attempts,
     callbacks,
     calls,
     certificates,
@@ -58,6 +59,7 @@ DOMAINS: tuple[Domain, ...] = (
     memory_snapshots.DOMAIN,
     versions.DOMAIN,
     owners.DOMAIN,
+    attempts.DOMAIN,
     once.domain(lambda db, index, data: apply(db, index, decode(data))),
 )
 

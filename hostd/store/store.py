@@ -38,6 +38,7 @@ from hostd.log import get_logger
 from hostd.store import domains, snapshot
 from hostd.store.apps import Apps
 from hostd.store.artifacts import Artifacts
+from hostd.store.attempts import AttemptRecords
 from hostd.store.callbacks import Callbacks
 from hostd.store.calls import Calls
 from hostd.store.certificates import Certificates
@@ -105,6 +106,7 @@ class Store:
         self.images = Images(reader)
         self.apps = Apps(reader)
         self.calls = Calls(reader)
+        self.attempts = AttemptRecords(reader)
         self.callbacks = Callbacks(reader)
         self.artifacts = Artifacts(reader)
         self.schedules = Schedules(reader)
