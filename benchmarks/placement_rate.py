@@ -23,15 +23,20 @@ from hostd.clock import SystemClock
 from hostd.config import LimitsConfig
 from hostd.functions import Scheduler
 from hostd.functions.cluster_launcher import ClusterLauncher
+from hostd.functions.requests import request_of
 from hostd.ids import AppId, CallId, FunctionId, HostId, ImageId, new_id
 from hostd.model import FunctionDefinition, FunctionSpec, RunnerInput
 from hostd.peer.reports import HostReport
 from hostd.runtime import remote_wire
-from hostd.scheduler.capacity import Resources
-from hostd.scheduler.placement import HostView, place
+from hostd.scheduler.ledger import Account, Host
+from hostd.scheduler.loop import Allocator
+from hostd.scheduler.monitor import HostMonitor
+from hostd.scheduler.rank import best
+from hostd.scheduler.resources import Resources
 
 CORES, MEMORY_MIB = 16, 64 * 1024
 FUNCTIONS = 20
+REPORT = HostReport(CORES, 0.0, *[MEMORY_MIB * 2**20] * 4)
 
 _orders: msgspec.msgpack.Decoder[Any] = msgspec.msgpack.Decoder(remote_wire.Order)
 _encode = msgspec.msgpack.Encoder().encode
@@ -71,31 +76,35 @@ class Hosts:
         self.connected = frozenset(names)
 
     async def request(self, host_id: HostId, *_: object, **__: object) -> HostReport:
-        memory = MEMORY_MIB * 2**20
-        return HostReport(CORES, 0.0, memory, memory, memory, memory)
+        return REPORT
 
     def open(self, host_id: HostId, service: str) -> Channel:
         return Channel()
 
 
+async def simulated_cluster(hosts: int) -> tuple[Scheduler, Allocator, Any, list[Any]]:
+    """A leader, its allocator, its own launcher, and the parts that must run meanwhile."""
+    here, *others = [HostId(new_id("ho")) for _ in range(hosts)]
+    rows = {name: SimpleNamespace(name=name, state="active", labels={}) for name in (here, *others)}
+    cluster: Any = SimpleNamespace(host_id=here, peers=Hosts(others), hosts=rows, leads=True)
+    launcher: Any = EchoLauncher()
+    clock, limits = SystemClock(), LimitsConfig(containers_max=100)
+    allocator = Allocator(clock)
+    monitor = HostMonitor(allocator, cluster, clock, report_here=lambda: REPORT, limits=limits)
+    await monitor.rebuild()
+    everywhere = ClusterLauncher(
+        launcher, SimpleNamespace(**{**vars(cluster), "leads": False}), refused=monitor.refused
+    )
+    scheduler = Scheduler(launcher=everywhere, allocator=allocator, clock=clock)
+    return scheduler, allocator, launcher, [everywhere.run, monitor.run]
+
+
 async def decisions_per_s(hosts: int, inputs: int) -> float:
     """From the first input to the last answer; of processor time, whoever else is busy."""
-    here, *others = [HostId(new_id("ho")) for _ in range(hosts)]
-    rows = {name: SimpleNamespace(state="active") for name in (here, *others)}
-    cluster: Any = SimpleNamespace(host_id=here, peers=Hosts(others), hosts=rows, leads=False)
-    capacity = Resources(cpu=CORES, memory_mib=MEMORY_MIB)
-    launcher: Any = EchoLauncher()
-    everywhere = ClusterLauncher(launcher, cluster, capacity=capacity, containers_max=100)
-    scheduler = Scheduler(
-        launcher=everywhere,
-        places=everywhere,
-        clock=SystemClock(),
-        limits=LimitsConfig(containers_max=100),
-    )
+    scheduler, _, launcher, parts = await simulated_cluster(hosts)
     async with asyncio.TaskGroup() as tasks:
-        running = tasks.create_task(everywhere.run())
-        while len(everywhere.reports) < len(others):  # noqa: ASYNC110 - before the measuring
-            await asyncio.sleep(0.01)
+        running = [tasks.create_task(part()) for part in parts]
+        await asyncio.sleep(0)
         app_id = AppId(new_id("ap"))
         functions = [definition(number, app_id) for number in range(FUNCTIONS)]
         scheduler.add_app("bench", functions, app_id, None)
@@ -111,7 +120,8 @@ async def decisions_per_s(hosts: int, inputs: int) -> float:
                 container.answer_all()
         took = time.process_time() - begin
         await scheduler.drain()
-        running.cancel()
+        for task in running:
+            task.cancel()
     return sink.answered / took
 
 
@@ -133,12 +143,15 @@ def definition(number: int, app_id: AppId) -> FunctionDefinition:
 
 def choices_per_s(hosts: int, count: int) -> float:
     """The pure choice among views that are there already."""
-    capacity = Resources(cpu=CORES, memory_mib=MEMORY_MIB)
-    views = [HostView(id=HostId(new_id("ho")), capacity=capacity) for _ in range(hosts)]
-    demand, image = Resources(cpu=1.0, memory_mib=1024), ImageId("im-1")
+    capacity = Resources(cpu=CORES, memory_mib=MEMORY_MIB, containers=100, starts=100)
+    views = [
+        (Account(Host(id=HostId(new_id("ho")), name="", capacity=capacity)), capacity)
+        for _ in range(hosts)
+    ]
+    shape = request_of(definition(0, AppId("ap-1")), name="").shape
     begin = time.process_time()
     for _ in range(count):
-        place(demand, image, views, containers_max=100)
+        best(shape, "im-1", views)
     return count / (time.process_time() - begin)
 
 

@@ -18,13 +18,14 @@ from collections.abc import Sequence
 from types import SimpleNamespace
 
 from hostd.clock import SystemClock
-from hostd.config import LimitsConfig
 from hostd.functions import Scheduler
 from hostd.functions.cluster_launcher import ClusterLauncher
-from hostd.functions.service import host_capacity
 from hostd.ids import AppId, CallId, ContainerId, FunctionId, ImageId, new_id
 from hostd.model import FunctionDefinition, FunctionSpec, InputTimings, RunnerInput
 from hostd.runtime.events import ContainerEvents
+from hostd.scheduler.ledger import Host
+from hostd.scheduler.loop import Allocator
+from hostd.scheduler.resources import Resources
 
 TIMINGS = InputTimings(input_load_us=2, run_us=3, output_store_us=2)
 OK = (b"\x80\x04K\x01.",)
@@ -93,14 +94,11 @@ class CountingSink:
 async def _scheduler(containers: int) -> tuple[Scheduler, EchoLauncher, FunctionId]:
     launcher = EchoLauncher()
     cluster = SimpleNamespace(host_id="ho-1", peers=None, hosts={})
-    here = ClusterLauncher(launcher, cluster, capacity=host_capacity(), containers_max=containers)
-    scheduler = Scheduler(
-        launcher=here,
-        places=here,
-        clock=SystemClock(),
-        limits=LimitsConfig(),
-        starts_max=containers,
-    )
+    allocator = Allocator(SystemClock())
+    capacity = Resources(containers=containers, starts=containers)
+    allocator.set_host(Host(id="ho-1", name="here", capacity=capacity))
+    here = ClusterLauncher(launcher, cluster, refused=print)
+    scheduler = Scheduler(launcher=here, allocator=allocator, clock=SystemClock())
     app_id = AppId(new_id("ap"))
     spec = FunctionSpec(
         name="noop",

@@ -32,10 +32,10 @@ from hostd.functions import Scheduler
 from hostd.functions.cluster_launcher import ClusterLauncher
 from hostd.functions.durable import DurableCalls
 from hostd.functions.schedules import Schedules
-from hostd.functions.service import host_capacity
 from hostd.ids import HostId, ImageId, new_id
 from hostd.log import get_logger
 from hostd.model import EventInfo
+from hostd.model.allocations import HeldAllocation
 from hostd.peer import Cluster, Peers, Upgrades, apply_leaving, apply_pending
 from hostd.peer.certificates import DomainCertificates
 from hostd.peer.copies import Copies
@@ -63,6 +63,8 @@ from hostd.runtime.volumes import VolumeWriter
 from hostd.sandbox import Sandboxes
 from hostd.sandbox.snapshots import Snapshots
 from hostd.sandbox.survivors import find_sandboxes
+from hostd.scheduler.loop import Allocator
+from hostd.scheduler.monitor import HostMonitor
 from hostd.store import History, Sealer, Store, recovery
 from hostd.store.identity import Issuer
 
@@ -321,21 +323,30 @@ class Assembly:
             self.gpus.devices,
             lambda: meter.latest,
             self.fs.mounted_images,
-            self.gpus.of_sandboxes,
+            lambda: [
+                *self.allocations.held(),
+                *(
+                    HeldAllocation(id=by, kind="sandbox", gpus=(gpu,))
+                    for gpu, by in self.gpus.of_sandboxes().items()
+                ),
+            ],
+            config.limits,
         )
-        self.custody = Custody(self.launcher)
-        self.everywhere = ClusterLauncher(
-            self.custody,
+        self.allocator = Allocator(clock)
+        self.monitor = HostMonitor(
+            self.allocator,
             self.cluster,
-            capacity=host_capacity(self.gpus.devices),
-            containers_max=config.limits.containers_max,
+            clock,
             report_here=self.reporter.report,
+            limits=config.limits,
         )
+        self.cluster.hosts_changed = self.monitor.update
+        self.custody = Custody(self.launcher)
+        self.everywhere = ClusterLauncher(self.custody, self.cluster, refused=self.monitor.refused)
         self.scheduler = Scheduler(
             launcher=self.everywhere,
-            places=self.everywhere,
+            allocator=self.allocator,
             clock=clock,
-            limits=config.limits,
             history=self.history,
             logs=self.logs,
         )
@@ -353,8 +364,8 @@ class Assembly:
         config, clock = self.config, self.clock
         equipment = StepEquipment(
             host_id=self.host_id,
-            launcher=self.everywhere,
-            scheduler=self.scheduler,
+            allocator=self.allocator,
+            clock=clock,
             gpus=self.gpus,
             attachments=self.attachments,
         )
@@ -393,6 +404,7 @@ class Assembly:
             containers.offer,
             RemoteWeb(self.launcher.web, self.cluster).offer,
             self.reporter.offer,
+            self.monitor.offer,
             self.upgrades.offer,
         ):
             self.cluster.offer(register)
@@ -441,7 +453,7 @@ class Assembly:
         metrics = Metrics(
             clock=self.clock,
             scheduler=self.scheduler,
-            everywhere=self.everywhere,
+            monitor=self.monitor,
             reporter=self.reporter,
             host_id=self.host_id,
         )
@@ -473,6 +485,8 @@ class Assembly:
             logs=self.logs,
             cluster=self.cluster,
             everywhere=self.everywhere,
+            allocator=self.allocator,
+            monitor=self.monitor,
             copies=self.copies,
             tls=tls,
             certificates=DomainCertificates(

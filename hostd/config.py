@@ -51,6 +51,8 @@ dotted name in upper case with ``_``; the flag is ``--`` and the dotted name wit
     [limits]
     containers_max = 500            of this host
     sandboxes_max = 100             of this host
+    build_steps_max = 8             of this host
+    shells_max = 64                 of this host
     results_days = 7                how long results of spawned calls are kept
 
     [web]
@@ -152,6 +154,8 @@ class LimitsConfig:
 
     containers_max: int = 500
     sandboxes_max: int = 100
+    build_steps_max: int = 8
+    shells_max: int = 64
     results_days: int = 7
 
 
@@ -369,6 +373,8 @@ _RANGES: Mapping[str, tuple[float, float]] = {
     "build.parallel": (1, 64),
     "limits.containers_max": (1, 10_000),
     "limits.sandboxes_max": (0, 10_000),
+    "limits.build_steps_max": (0, 1_000),
+    "limits.shells_max": (0, 10_000),
     "limits.results_days": (1, 3_650),
     "web.redirect_after_s": (0, 86_400),
     "peer.replicas": (1, 10),

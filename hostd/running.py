@@ -153,7 +153,7 @@ async def lead(services: Services, ready: asyncio.Event) -> None:
 
 
 async def _work_as_leader(services: Services, ready: asyncio.Event) -> None:
-    await services.everywhere.claim()
+    await asyncio.gather(services.monitor.rebuild(), services.everywhere.claim())
     await deployments.restore(services)
     services.restored.set()
     ready.set()
@@ -185,6 +185,7 @@ def step_down(services: Services) -> None:
     services.cluster.leads = False
     services.restored.clear()
     services.scheduler.forget()
+    services.allocator.reset()
     services.pinned.clear()
     for transport in tuple(services.led):
         transport.abort()
@@ -225,6 +226,8 @@ async def run_daemon(config: Config, orders: Orders, ready: Callable[[], None]) 
                 services.launcher.run,
                 services.builder.run,
                 services.scheduler.run,
+                services.allocator.run,
+                services.monitor.run,
                 services.everywhere.run,
                 services.attachments.run,
                 services.sandboxes.run,

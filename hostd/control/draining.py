@@ -24,7 +24,6 @@ async def drain_hosts(scheduler: Scheduler, cluster: Cluster, clock: Clock) -> N
     """See to it for ever. Runs on the leader."""
     while True:
         await asyncio.sleep(LOOK_EVERY_S)
-        scheduler.use_free_places()
         for host in tuple(cluster.hosts.values()):
             if host.state in EMPTIED:
                 is_late = clock.wall_us() >= host.drain_until_us

@@ -18,8 +18,8 @@ from hostd.peer.reports import EVERY_S, HostReport, Reporter
 
 if TYPE_CHECKING:
     from hostd.functions import Scheduler
-    from hostd.functions.cluster_launcher import ClusterLauncher
     from hostd.ids import HostId
+    from hostd.scheduler.monitor import HostMonitor
 
 RECENT = 15 * 60 // 2
 """15 minutes of samples as they are taken."""
@@ -53,13 +53,13 @@ class Metrics:
         *,
         clock: Clock,
         scheduler: Scheduler,
-        everywhere: ClusterLauncher,
+        monitor: HostMonitor,
         reporter: Reporter,
         host_id: HostId,
     ) -> None:
         self._clock = clock
         self._scheduler = scheduler
-        self._everywhere = everywhere
+        self._monitor = monitor
         self._reporter = reporter
         self._here = host_id
         self._hosts: dict[HostId, HostReport] = {}
@@ -75,7 +75,7 @@ class Metrics:
 
     def sample(self) -> None:
         """Take one now."""
-        self._hosts = {**self._everywhere.reports, self._here: self._reporter.report()}
+        self._hosts = {**self._monitor.reports, self._here: self._reporter.report()}
         reports, work = self._hosts.values(), self._scheduler.statistics()
         now = Sample(
             cpu_used=sum(each.cpu_used for each in reports),

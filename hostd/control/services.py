@@ -28,6 +28,8 @@ from hostd.runtime.logstore import LogStore
 from hostd.runtime.tunnels import Tunnels
 from hostd.runtime.volumes import VolumeWriter
 from hostd.sandbox import Sandboxes
+from hostd.scheduler.loop import Allocator
+from hostd.scheduler.monitor import HostMonitor
 from hostd.store import History, Sealer, Store
 from hostd.store.identity import Issuer
 
@@ -71,6 +73,9 @@ class Services:
     logs: LogStore
     cluster: Cluster
     everywhere: ClusterLauncher
+    allocator: Allocator
+    """The one queue and ledger of all work."""
+    monitor: HostMonitor
     copies: Copies
     """Sees that accepted content is on enough hosts."""
     tls: PeopleTLS

@@ -7,16 +7,17 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, replace
 
-from hostd.control.sandbox_places import place_sandbox
+from hostd.clock import Clock
+from hostd.control.sandbox_places import GPU_WAIT_S
 from hostd.errors import NoCapacityError
-from hostd.functions.cluster_launcher import ClusterLauncher
-from hostd.functions.service import Scheduler
-from hostd.ids import HostId, ImageId
+from hostd.ids import HostId
 from hostd.model import Mount
 from hostd.runtime import ContainerSpec
 from hostd.runtime.attachments import Attachments
 from hostd.runtime.gpus import HostGPUs
 from hostd.scheduler.gpus import choose_first, described
+from hostd.scheduler.loop import Allocator
+from hostd.scheduler.request import AllocationRequest, Constraints, Demand
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -24,8 +25,8 @@ class StepEquipment:
     """``build.executor.Equipment``. Images are built on the leader, so the GPUs are its own."""
 
     host_id: HostId
-    launcher: ClusterLauncher
-    scheduler: Scheduler
+    allocator: Allocator
+    clock: Clock
     gpus: HostGPUs
     attachments: Attachments
 
@@ -52,8 +53,17 @@ class StepEquipment:
                 hint="leave gpu= out, or let a host with such GPUs lead: hostctl cluster"
                 " transfer-leader",
             )
-        async with place_sandbox(
-            self.launcher, self.scheduler, image=ImageId(""), hosts={self.host_id: 0}, gpu=gpu
-        ) as (_, ids):
+        request = AllocationRequest(
+            id=spec.id,
+            kind="build",
+            owner="",
+            name="",
+            submitted_at_us=self.clock.wall_us(),
+            demand=Demand(gpu=tuple(gpu)),
+            constraints=Constraints(only_host=self.host_id),
+        )
+        async with self.allocator.allocate(request, timeout_s=GPU_WAIT_S) as allocation:
+            ids = allocation.held.gpus
             await self.gpus.take_soon(ids, spec.id)
+            self.allocator.hand_over(spec.id)
         return await asyncio.to_thread(self.gpus.equip, spec, ids)

@@ -99,7 +99,7 @@ class Adoption:
         for survivor in self._launcher.survivors_of(pool.function.id):
             if not is_same(survivor.function, pool.function):
                 continue  # Of another version: it ends when nobody has claimed it.
-            container = self._fleet.adopt(pool, survivor.id)
+            container = self._fleet.adopt(pool, survivor)
             for held in survivor.inputs:
                 self._occupy(container, held)
             if pool.limits.single_use and not survivor.inputs:
@@ -109,7 +109,7 @@ class Adoption:
     def end(self, pool: Pool) -> None:
         """End those of a function that has stopped: they would keep their places from others."""
         for survivor in tuple(self._launcher.survivors_of(pool.function.id)):
-            self._fleet.kill(self._fleet.adopt(pool, survivor.id), "its app has stopped")
+            self._fleet.kill(self._fleet.adopt(pool, survivor), "its app has stopped")
 
     def _occupy(self, container: Container, held: HeldInput) -> None:
         pool = container.pool

@@ -28,6 +28,8 @@ class App:
     retired: list[Pool] = field(default_factory=list)
     """Of earlier versions, while their containers end."""
     sinks: list[AppSink] = field(default_factory=list)
+    owner: str = ""
+    """Who ran or deployed it; empty: it is everybody's."""
     is_running: bool = True
     tags: dict[str, str] = field(default_factory=dict)
     """Of an app that the store does not know."""

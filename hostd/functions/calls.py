@@ -176,6 +176,7 @@ class Call:
         "method",
         "origin",
         "outcomes",
+        "owner",
         "parent",
         "phases_us",
         "pool",
@@ -208,6 +209,7 @@ class Call:
         self.sink = sink
         self.parent = parent
         """Of a nested call: the input whose code made it."""
+        self.owner: str = parent.owner if parent is not None else pool.owner
         self.depth = parent.depth + 1 if parent is not None else 0
         self.app_id: AppId = pool.function.app_id
         self.function_id: FunctionId = pool.function.id

@@ -82,10 +82,14 @@ class Manner:
 class Pool:
     """A function's inputs and containers."""
 
-    def __init__(self, function: FunctionDefinition, app_name: str, clock: Clock) -> None:
+    def __init__(  # noqa: PLR0915 - one line for each field
+        self, function: FunctionDefinition, app_name: str, clock: Clock, owner: str = ""
+    ) -> None:
         spec = function.spec
         self.function = function
         self.app_name = app_name
+        self.owner = owner
+        """Of its app."""
         self._clock = clock
         self.limits = Limits(
             min_containers=spec.min_containers,
@@ -130,7 +134,7 @@ class Pool:
         self.successor: Pool | None = None
         """The pool of the app's newer version, which has this one's line."""
         self.is_held_by = ""
-        """What keeps it from having the containers it should have, in words."""
+        """What keeps it from asking for the containers that it should have, in words."""
         self.scale_timer: Timer | None = None
         self.scale_due_us = 0
         self.idle_timer: Timer | None = None

@@ -18,7 +18,6 @@ from itertools import zip_longest
 from typing import Literal
 
 from hostd.clock import Clock, scaled
-from hostd.config import LimitsConfig
 from hostd.errors import (
     ConnectionError,
     ContainerExitedError,
@@ -36,13 +35,14 @@ from hostd.functions.dispatch import Pool
 from hostd.functions.explain import span
 from hostd.functions.fleet import Fleet
 from hostd.functions.nesting import Nesting
-from hostd.functions.ports import ContainerHandle, ContainerLauncher, LogWriter, Places
+from hostd.functions.ports import ContainerHandle, ContainerLauncher, LogWriter
 from hostd.functions.views import container_info
 from hostd.functions.waterfall import Start, waterfall
 from hostd.ids import ContainerId
 from hostd.log import get_logger
 from hostd.model import ContainerInfo, InputTimings, LogLine, OutputStatus, RunnerInput
 from hostd.runtime.events import is_lost
+from hostd.scheduler.loop import Allocator
 from hostd.scheduler.timers import Timers
 from hostd.store import History
 
@@ -71,11 +71,9 @@ class Engine:
         launcher: ContainerLauncher,
         clock: Clock,
         timers: Timers,
-        limits: LimitsConfig,
-        starts_max: int,
         history: History | None,
         logs: LogWriter | None,
-        places: Places,
+        allocator: Allocator,
     ) -> None:
         self.clock = self._clock = clock
         self._timers = timers
@@ -97,11 +95,9 @@ class Engine:
             events=self,
             clock=clock,
             timers=timers,
-            limits=limits,
-            starts_max=starts_max,
             announce=self.apps.announce,
             logs=logs,
-            places=places,
+            allocator=allocator,
         )
         self.nesting = Nesting(self.fleet, take_back_waiting=self.take_back_waiting, pump=self.pump)
         self.adoption = Adoption(
@@ -229,6 +225,7 @@ class Engine:
         """Answer every waiting input of a function with an error."""
         while pool.queued:
             self.answers.refuse(pool.line.take(), error)
+        self.fleet.scale_soon(pool)
 
     # --- containers answer (ContainerEvents) ---------------------------------------------------
 
@@ -366,7 +363,6 @@ class Engine:
         pool = container.pool
         pool.became_ready(container, now_us)
         self.fleet.watch_idle(pool)
-        self.fleet.serve_held()
         self.pump(pool)
         self.fleet.scale(pool)
 
@@ -417,8 +413,6 @@ class Engine:
             self.fleet.start_lost(pool)
         elif failure is not None and self.fleet.start_failed(pool, failure):
             self.refuse_waiting(pool, failure)
-        # Others may have waited longer for the place than this function has.
-        self.fleet.serve_held()
         self.pump(pool)
         self.fleet.scale(pool)
 
@@ -487,6 +481,7 @@ class Engine:
             container = entry.container
             assert container is not None, call.id
             self._interrupt(container, entry)
+        self.fleet.scale_soon(call.pool)
 
     def _interrupt(self, container: Container, entry: Input) -> None:
         """Cancel a running input; its container is killed if that does not end it."""
@@ -562,12 +557,15 @@ class Engine:
 
     def abandon(self) -> None:
         """Leave all containers to the next scheduler, and hear nothing of them any more."""
+        for function_id in self.apps.pools:
+            self.fleet.allocator.withdraw(function_id)
         for ident in (*self.fleet.abandon(), *self.answers.calls, *self.apps.running):
             if self._logs is not None:
                 self._logs.end(ident)
 
     def check(self) -> None:
         """Assert what must and must not hold at any time. O(everything): for tests."""
+        self.fleet.allocator.check()
         self.fleet.check()
         self.adoption.check()
         for pool in self.apps.pools.values():

@@ -6,7 +6,7 @@ are needs, pool, host, start, story, inputs, error and try.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable
 from dataclasses import dataclass
 from itertools import islice
 
@@ -15,10 +15,10 @@ from hostd.functions.calls import Call, CallState, Input, InputPhase
 from hostd.functions.container import Container
 from hostd.functions.dispatch import Pool
 from hostd.functions.waterfall import LAUNCH_PHASES
-from hostd.model import GPU, CallInfo, ContainerInfo, Explanation
-from hostd.scheduler import constraints
-from hostd.scheduler.capacity import Resources, demand_of
-from hostd.scheduler.gpus import described
+from hostd.model import CallInfo, ContainerInfo, Explanation
+from hostd.model.allocations import WaitingRequest
+from hostd.scheduler.reasons import ordinal
+from hostd.scheduler.request import title
 
 LINE_MAX = 1_000
 """Waiting inputs that are looked through to find a place in line, for each call of a list."""
@@ -31,11 +31,9 @@ class HostView:
     now_us: int
     containers: int
     containers_max: int
-    room: Resources
-    capacity: Resources
     starting: int
-    starts_max: int
-    free_gpus: Sequence[GPU] = ()
+    waiting: Callable[[str], WaitingRequest | None]
+    """The request of a function for containers, if it is in the queue."""
 
 
 def span(us: float) -> str:
@@ -53,12 +51,6 @@ def span(us: float) -> str:
     if whole < 3_600:
         return f"{whole // 60} m {whole % 60} s"
     return f"{whole // 3_600} h {whole % 3_600 // 60} m"
-
-
-def ordinal(number: int) -> str:
-    """1st, 2nd, 3rd, 4th, 11th, …"""
-    ends = {1: "st", 2: "nd", 3: "rd"}
-    return f"{number}{'th' if number % 100 in (11, 12, 13) else ends.get(number % 10, 'th')}"
 
 
 # --- calls that have ended ------------------------------------------------------------------------
@@ -136,6 +128,9 @@ def why_open(call: Call, host: HostView) -> str:
         return _why_delayed(call, delayed[0], host)
     place = _place_in_line(call)
     in_line = f" ({ordinal(place)} in line)" if place else ""
+    if (waiting := host.waiting(call.pool.function.id)) is not None:
+        among = f"; {ordinal(place)} of its function's inputs" if place > 1 else ""
+        in_line = f" ({ordinal(waiting.place)} in the queue{among})"
     return f"is queued for {waited}{in_line}: {why_pool_waits(call.pool, host)}"
 
 
@@ -148,9 +143,12 @@ def _why_running(call: Call, running: list[Input], host: HostView) -> str:
     if call.kind != "map":
         return f"runs for {since} of at most {limit} in {container.id}"
     queued = len(call.inputs) - len(running)
+    more = ""
+    if queued and (waiting := host.waiting(call.pool.function.id)) is not None:
+        more = f". One more container is {ordinal(waiting.place)} in the queue: {waiting.reason}"
     return (
         f"runs {len(running)} of {len(call.inputs)} open inputs ({call.done} answered,"
-        f" {queued} waiting); the oldest for {since} of at most {limit} in {container.id}"
+        f" {queued} waiting); the oldest for {since} of at most {limit} in {container.id}{more}"
     )
 
 
@@ -179,33 +177,13 @@ def why_pool_waits(pool: Pool, host: HostView) -> str:
         return f"all {most} containers that max_containers allows are busy{_longest(pool, host)}"
     if pool.starting:
         return _why_starting(pool, host)
-    if pool.is_held_by == "host":
-        return (
-            f"this host runs {host.containers} containers, limits.containers_max ="
-            f" {host.containers_max}, and none of them can be ended for it"
-        )
-    if constraints.is_constrained(pool.function.spec) and pool.is_held_by not in ("", "starts"):
-        return _why_constrained(pool)
-    if pool.is_held_by == "capacity":
-        need = demand_of(pool.function.spec)
-        return f"it needs {need}; of this host's {host.capacity} there is {host.room} left"
-    if pool.is_held_by == "gpus":
-        wish, free = " or ".join(pool.function.spec.gpu), described(host.free_gpus)
-        return f"it needs gpu={wish}; of {described(host.capacity.gpus)} there is {free} free"
-    if pool.is_held_by == "starts":
-        return f"{host.starting} containers are starting, at most {host.starts_max} may at a time"
+    if pool.is_held_by == "absent host":
+        return "it must not run twice at once, and a host that may run it has not been heard yet"
+    if (waiting := host.waiting(pool.function.id)) is not None:
+        return waiting.reason
     if pool.stopping and not pool.ready:
         return f"{pool.stopping} containers must end before a new one may start"
     return f"{pool.busy} of {pool.ready} containers are busy{_longest(pool, host)}"
-
-
-def _why_constrained(pool: Pool) -> str:
-    spec = pool.function.spec
-    hosts = f"host with {constraints.described(spec)}"
-    if pool.is_held_by == "constraints":
-        return f"it needs a {hosts}; none is connected and takes containers"
-    need = f"gpu={' or '.join(spec.gpu)}" if pool.is_held_by == "gpus" else demand_of(spec)
-    return f"it needs {need}; no {hosts} has that left"
 
 
 def _why_starting(pool: Pool, host: HostView) -> str:
@@ -296,6 +274,10 @@ def function(pool: Pool, host: HostView) -> Explanation:
     wanted = f"{pool.queued} inputs wait" if pool.queued else "no input waits"
     why = f": {why_pool_waits(pool, host)}" if pool.queued else ""
     lines = [f"pool    {_containers(pool)}"]
+    if (waiting := host.waiting(pool.function.id)) is not None:
+        lines.append(
+            f"needs   a container, {ordinal(waiting.place)} in the queue: {waiting.reason}"
+        )
     if pool.run_us is not None:
         lines.append(f"usual   an input takes {span(pool.run_us)}")
     if pool.start_us is not None:
@@ -303,6 +285,18 @@ def function(pool: Pool, host: HostView) -> Explanation:
     if pool.last_failure is not None:
         lines.append(f"error   {_first_line(str(pool.last_failure))}")
     return Explanation(id=pool.function.id, sentence=f"{pool.name}: {wanted}{why}", lines=lines)
+
+
+def request(waiting: WaitingRequest, now_us: int) -> Explanation:
+    """A sandbox, build step or shell that waits; ``now_us`` is the wall clock."""
+    what = title(waiting.owner, waiting.kind, waiting.name)
+    waited_us = max(now_us - waiting.submitted_at_us, 0)
+    return Explanation(
+        id=waiting.id,
+        sentence=f"{waiting.id} {what} is queued for {span(waited_us)}"
+        f" ({ordinal(waiting.place)} in the queue): {waiting.reason}",
+        wall_us=waited_us,
+    )
 
 
 def _containers(pool: Pool) -> str:

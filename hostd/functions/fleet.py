@@ -1,21 +1,19 @@
-"""The host's containers: when one is started, why one is not, and when one is ended.
+"""The containers of functions: when they are asked for, and when one is ended.
 
 Performs the effects of ``allocation.step`` and the decisions of ``autoscaler``. Knows inputs only
 as numbers. All of it runs on the event loop, between two awaits.
 
-A pool that should have more containers than it may have now is *held*; ``Pool.is_held_by`` says by
-what. Held pools are looked at again when a place becomes free, those without any container first.
+A pool that lacks containers has one request in the allocator's queue, and gets them from there.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Collection, Sequence
-from functools import reduce
+from functools import partial
 from typing import assert_never
 
 from hostd.clock import Clock
-from hostd.config import LimitsConfig
 from hostd.errors import (
     BlobError,
     ConnectionError,
@@ -26,7 +24,7 @@ from hostd.errors import (
     ResourceExhaustedError,
     TimeoutError,
 )
-from hostd.functions import allocation, autoscaler
+from hostd.functions import allocation, autoscaler, requests
 from hostd.functions.allocation import (
     Announce,
     EndStartTimer,
@@ -41,13 +39,15 @@ from hostd.functions.autoscaler import START_FAILURES_MAX, backoff_us
 from hostd.functions.calls import Input
 from hostd.functions.container import Container
 from hostd.functions.dispatch import Pool
-from hostd.functions.ports import ContainerLauncher, LogWriter, Places
-from hostd.ids import ContainerId, FunctionId, new_id
+from hostd.functions.ports import ContainerLauncher, LogWriter, Survivor
+from hostd.ids import ContainerId, new_id
 from hostd.log import get_logger
-from hostd.model import GPU, FunctionSpec
+from hostd.model import FunctionDefinition
+from hostd.model.allocations import HeldAllocation
 from hostd.runtime.events import ContainerEvents
-from hostd.scheduler.capacity import NOTHING, Resources, demand_of
-from hostd.scheduler.constraints import is_constrained
+from hostd.scheduler.loop import Allocator
+from hostd.scheduler.plan import Start
+from hostd.scheduler.reclaim import Reclaimable
 from hostd.scheduler.timers import Timers
 
 log = get_logger(__name__)
@@ -55,7 +55,7 @@ log = get_logger(__name__)
 GATHER_S = 0.005
 """Inputs that arrive together are counted together, once a pool has its first container."""
 RESCALE_S = 0.25
-"""How often a pool with waiting inputs is looked at again."""
+"""How often a pool is looked at again whose inputs wait while others run: those may prove slow."""
 START_SLACK_S = 5.0
 """The launcher ends a start that takes too long and can say where it hung; this is the net."""
 
@@ -73,18 +73,16 @@ _MAY_PASS = (
 class Fleet:
     """Every container that has not ended."""
 
-    def __init__(  # noqa: PLR0913 - what it works with, handed in by the engine
+    def __init__(
         self,
         *,
         launcher: ContainerLauncher,
         events: ContainerEvents,
         clock: Clock,
         timers: Timers,
-        limits: LimitsConfig,
-        starts_max: int,
         announce: Callable[[Container, str], None],
         logs: LogWriter | None,
-        places: Places,
+        allocator: Allocator,
     ) -> None:
         self._launcher = launcher
         self._events = events
@@ -92,57 +90,30 @@ class Fleet:
         self._timers = timers
         self._announce = announce
         self._logs = logs
-        self._places = places
-        self._containers_max = limits.containers_max
-        self._capacity = NOTHING
-        self.promised = NOTHING
-        """To all containers together."""
+        self.allocator = allocator
+        allocator.reclaimer = self
         self.waiting = 0
         """Containers that only wait for calls they made; see ``nesting``."""
-        self.promised_waiting = NOTHING
-        """To those."""
         self.waiting_peak = 0
-        self._starts_max = starts_max
         self.containers: dict[ContainerId, Container] = {}
         self.starting = 0
         self.started = 0
-        self._held: dict[FunctionId, Pool] = {}
-        self._summed: Sequence[Resources] = ()
-        """Whose sum ``_capacity`` is."""
         self._empty = asyncio.Event()
 
     @property
     def containers_max(self) -> int:
         """On all hosts together."""
-        return self._containers_max * self._places.hosts
+        return self.allocator.ledger.capacity.containers
 
-    @property
-    def starts_max(self) -> int:
-        """Containers that start at the same time: more would only slow each other down."""
-        return self._starts_max * self._places.hosts
-
-    @property
-    def capacity(self) -> Resources:
-        """What all hosts have."""
-        hosts = self._places.capacities
-        if hosts is not self._summed:  # The same tuple for as long as nothing changed.
-            self._summed, self._capacity = hosts, reduce(Resources.plus, hosts, NOTHING)
-        return self._capacity
-
-    def check_possible(self, spec: FunctionSpec) -> None:
+    def check_possible(self, function: FunctionDefinition) -> None:
         """Refuse what no host could ever run: NoCapacityError."""
-        self._places.check_possible(spec)
-
-    @property
-    def free_gpus(self) -> Sequence[GPU]:
-        """That belong to no container."""
-        return self._places.free_gpus
+        self.allocator.check_possible(requests.request_of(function, name=function.spec.name))
 
     # --- how many ------------------------------------------------------------------------------
 
     def scale_soon(self, pool: Pool) -> None:
         """Look at the pool's size: at once for its first container, else in a moment."""
-        if pool.containers or pool.function.id in self._held:
+        if pool.containers or self.allocator.queue.get(pool.function.id) is not None:
             self._scale_later(pool, GATHER_S)
         else:
             self.scale(pool)
@@ -163,121 +134,74 @@ class Fleet:
         pool.scale_timer = self._timers.call_later(delay_s, scale)
 
     def scale(self, pool: Pool) -> None:
-        """Start what the pool lacks, as far as limits allow; look again while inputs wait."""
-        if pool.is_closed:
-            return
+        """Ask for what the pool lacks, and start what is free."""
+        if not pool.is_closed:
+            self._ask(pool)
+        self.allocator.flush()
+
+    def _ask(self, pool: Pool) -> None:
+        """Make the pool's request in the queue say what it lacks."""
+        missing = self._missing(pool)
+        if missing:
+            earlier = self.allocator.queue.get(pool.function.id)
+            at_us = self._clock.wall_us() if earlier is None else earlier.submitted_at_us
+            request = requests.next_request(pool, missing, at_us=at_us)
+            self.allocator.submit(request, partial(self._granted, pool))
+        else:
+            self.allocator.withdraw(pool.function.id)
+        if pool.queued and pool.containers and not pool.limits.single_use:
+            self._scale_later(pool, RESCALE_S)
+            self.allocator.reclaimable_changed()
+
+    def _missing(self, pool: Pool) -> int:
+        """How many containers it should get; none while ``Pool.is_held_by`` says why."""
         now_us = self._clock.monotonic_us()
         missing = pool.missing(now_us)
         pool.is_held_by = ""
         if missing and now_us < pool.retry_start_us:
             pool.is_held_by = "backoff"
             self._scale_later(pool, (pool.retry_start_us - now_us) / 1e6)
-            return
-        while missing and not (held_by := self._obstacle(pool)):
-            self._launch(pool, now_us)
-            missing -= 1
-        if missing:
-            pool.is_held_by = held_by
-            self._held[pool.function.id] = pool
-            if held_by in ("host", "capacity", "gpus"):
-                self._make_room(pool, missing)
-        else:
-            self._held.pop(pool.function.id, None)
-        if pool.queued:
+        elif missing and not self._launcher.may_start(pool.function):
+            pool.is_held_by = "absent host"
             self._scale_later(pool, RESCALE_S)
+        return 0 if pool.is_held_by else missing
 
-    def _obstacle(self, pool: Pool) -> str:
-        """Why no container of this function may be started now; empty: one may."""
-        places, spec = self._places, pool.function.spec
-        if is_constrained(spec) and not places.hosts_for(spec):
-            return "constraints"
-        is_nested = pool.line.nested > 0
-        spared = self.waiting if is_nested else 0
-        if len(self.containers) - spared >= self.containers_max:
-            return "host"
-        if not places.has_gpus(pool.function):
-            return "gpus"
-        room = self.room.plus(self.promised_waiting) if is_nested else self.room
-        if not demand_of(spec).fits(room):
-            return "capacity"
-        if not places.has_room(pool.function, is_nested=is_nested):
-            return "capacity"
-        return "starts" if self.starting >= self.starts_max else ""
+    def _granted(self, pool: Pool, start: Start) -> None:
+        if self._missing(pool):
+            self._launch(pool, start)
+        else:  # Its own containers were faster.
+            self.allocator.withdraw(pool.function.id)
 
-    def serve_held(self) -> None:
-        """A place became free: let those have it who have nothing, then those who wait longest."""
-        if self.starting >= self.starts_max:
-            return
-        for pool in sorted(self._held.values(), key=_urgency):
-            if not self._obstacle(pool):
-                self.scale(pool)
+    def reclaimable(self) -> Sequence[Reclaimable]:
+        """The containers that may make way for other work."""
+        return requests.reclaimable(self.containers.values())
 
-    @property
-    def room(self) -> Resources:
-        """What the host has and promised to nobody."""
-        return self.capacity.minus(self.promised)
-
-    def _make_room(self, pool: Pool, missing: int) -> None:
-        """End idle containers of other functions, the longest idle first; or a busy one, gently."""
-        helpful = self._whose_end_helps(pool)
-        ending = sum(each.stopping for each in {c.pool for c in helpful})
-        idle = [
-            each
-            for each in helpful
-            if each.pool is not pool and each.is_ready and not each.in_flight
-        ]
-        for container in sorted(idle, key=lambda each: each.idle_us):
-            if ending >= missing:
-                return
-            other = container.pool
-            if other.ready > other.limits.min_containers:
-                self.stop(container, f"idle, and {pool.name} needs its place")
-                ending += 1
-        if not ending and not pool.containers:
-            self._share(pool)
-
-    def _whose_end_helps(self, pool: Pool) -> list[Container]:
-        """Containers that hold what the pool lacks."""
-        needs_gpus = pool.is_held_by == "gpus"
-        found = [c for c in self.containers.values() if c.pool.function.spec.gpu or not needs_gpus]
-        if not is_constrained(pool.function.spec):
-            return found
-        hosts = self._places.hosts_for(pool.function.spec)
-        return [each for each in found if each.host_id in hosts]
-
-    def _share(self, pool: Pool) -> None:
-        """Let the function with the most containers give one up, after the input it runs."""
-        helpful = self._whose_end_helps(pool)
-        others = {each.pool for each in helpful} - {pool}
-        greedy = max(others, key=lambda each: each.ready - each.limits.min_containers, default=None)
-        if greedy is not None and greedy.ready > max(greedy.limits.min_containers, 1):
-            busy = (each for each in reversed(helpful) if each.pool is greedy and each.in_flight)
-            newest = next((each for each in busy if each.is_ready), None)
-            if newest is not None:
-                self.drain(newest, f"{pool.name} has no container yet")
+    def reclaim(self, allocation_id: str, reason: str) -> None:
+        """End one of them, after the inputs that it has."""
+        container = self.containers.get(ContainerId(allocation_id))
+        if container is not None and container.in_flight:
+            self.drain(container, reason)
+        elif container is not None:
+            self.stop(container, f"idle, and {reason}")
 
     def set_waiting(self, container: Container, *, waits: bool) -> None:
         """A container begins to wait for calls that it made, or goes on."""
         if container.is_waiting == waits:
             return
         container.pool.set_waiting(container, waits=waits)
-        self._places.set_waiting(container.id, waits=waits)
-        demand = demand_of(container.pool.function.spec)
-        if waits:
-            self.waiting += 1
-            self.waiting_peak = max(self.waiting_peak, self.waiting)
-            self.promised_waiting = self.promised_waiting.plus(demand)
-        else:
-            self.waiting -= 1
-            self.promised_waiting = self.promised_waiting.minus(demand)
+        self.allocator.set_lending(container.id, lends=waits)
+        self.waiting += 1 if waits else -1
+        self.waiting_peak = max(self.waiting_peak, self.waiting)
 
     # --- a container's life --------------------------------------------------------------------
 
-    def _launch(self, pool: Pool, now_us: int) -> None:
-        container_id = ContainerId(new_id("ct"))
+    def _launch(self, pool: Pool, start: Start) -> None:
+        container_id, now_us = ContainerId(new_id("ct")), self._clock.monotonic_us()
+        (placement,) = start.placements
+        self.allocator.take(container_id, start.request, placement)
         container = Container(container_id, pool, now_us=now_us, wall_us=self._clock.wall_us())
         self.containers[container_id] = container
-        self.promised = self.promised.plus(demand_of(pool.function.spec))
+        container.host_id = placement.host_id
         self.starting += 1
         self.started += 1
         pool.launched(container)
@@ -287,25 +211,34 @@ class Fleet:
         if self._logs is not None:
             self._logs.begin(container_id, pool.function.app_id, pool.function.base_id)
         self._announce(container, container.state)
-        container.handle = self._launcher.launch(container_id, pool.function, self._events)
-        container.host_id = self._places.host_of(container_id)
+        container.handle = self._launcher.launch(
+            container_id, pool.function, self._events, placement
+        )
 
-    def adopt(self, pool: Pool, container_id: ContainerId) -> Container:
+    def adopt(self, pool: Pool, survivor: Survivor) -> Container:
         """Take a container that began under an earlier scheduler; it is ready."""
-        now_us = self._clock.monotonic_us()
+        container_id, now_us = survivor.id, self._clock.monotonic_us()
         container = Container(container_id, pool, now_us=now_us, wall_us=self._clock.wall_us())
         container.allocation = allocation.Allocation(
             id=container_id, begun_us=now_us, phase=allocation.Phase.READY
         )
         self.containers[container_id] = container
-        self.promised = self.promised.plus(demand_of(pool.function.spec))
         pool.adopted(container, now_us)
         if self._logs is not None:
             self._logs.begin(container_id, pool.function.app_id, pool.function.base_id)
         container.handle = self._launcher.resume(container_id, self._events)
-        container.host_id = self._places.host_of(container_id)
+        container.host_id = host_id = self._launcher.host_of(container_id)
+        self.allocator.adopt(self._held_by(pool, survivor), host_id)
         self._announce(container, container.state)
         return container
+
+    def _held_by(self, pool: Pool, survivor: Survivor) -> HeldAllocation:
+        request = requests.next_request(pool, 1, at_us=0)
+        ends_by_us = None
+        if request.time_limit_s is not None and survivor.inputs:
+            age_us = self._clock.monotonic_us() - survivor.inputs[0].sent_us
+            ends_by_us = self._clock.wall_us() - age_us + round(request.time_limit_s * 1e6)
+        return request.held(survivor.id, survivor.gpus, ends_by_us)
 
     def _start_timed_out(self, container: Container) -> None:
         limit_s = container.pool.startup_timeout_s
@@ -324,6 +257,7 @@ class Fleet:
         container.allocation, effects = allocation.step(before, event)
         if before.is_launching and not container.allocation.is_launching:
             self.starting -= 1
+            self.allocator.started(container.id)
         for effect in effects:
             match effect:
                 case Announce():
@@ -374,8 +308,8 @@ class Fleet:
         for timer in container.timers():
             timer.cancel()
         del self.containers[container.id]
-        self.promised = self.promised.minus(demand_of(container.pool.function.spec))
-        self._places.gone(container.id)
+        self._launcher.gone(container.id)
+        self.allocator.release(container.id)
         if not self.containers:
             self._empty.set()
         return entries
@@ -386,7 +320,8 @@ class Fleet:
         for container in containers.values():
             if container.handle is not None:
                 self._launcher.leave(container.id, self._events)
-            self._places.gone(container.id)
+            self._launcher.gone(container.id)
+            self.allocator.release(container.id)
         return tuple(containers)
 
     async def wait_empty(self) -> None:
@@ -423,11 +358,13 @@ class Fleet:
 
     def watch_idle(self, pool: Pool) -> None:
         """A container became idle: see to its end when it stays so."""
+        self.allocator.reclaimable_changed()
         if pool.idle_timer is None and not pool.is_closed:
             self._watch_idle_for(pool, pool.limits.scaledown_window_us)
 
     def watch_idle_anew(self, pool: Pool) -> None:
         """Its limits have changed."""
+        self.allocator.reclaimable_changed()
         if pool.idle_timer is not None:
             pool.idle_timer.cancel()
             pool.idle_timer = None
@@ -459,7 +396,7 @@ class Fleet:
     def close_pool(self, pool: Pool, reason: str, *, spare: Collection[Container] = ()) -> None:
         """Start no more containers of this function and end those it has, except these."""
         pool.is_closed = True
-        self._held.pop(pool.function.id, None)
+        self.allocator.withdraw(pool.function.id)
         for timer in (pool.scale_timer, pool.idle_timer, pool.stuck_timer, pool.batch_timer):
             if timer is not None:
                 timer.cancel()
@@ -471,11 +408,12 @@ class Fleet:
         """Assert what must and must not hold at any time."""
         launching = [each for each in self.containers.values() if each.allocation.is_launching]
         assert self.starting == len(launching), (self.starting, len(launching))
-        assert len(self.containers) <= self.containers_max + self.waiting_peak
         assert self.waiting == sum(each.is_waiting for each in self.containers.values())
-        assert self.starting <= self.starts_max
         for container in self.containers.values():
             allocation.check(container.allocation)
+            held = self.allocator.ledger.allocations[container.id]
+            assert held.is_starting == container.allocation.is_launching, container.id
+            assert held.is_lending == container.is_waiting, container.id
             assert container.pool.containers.get(container.id) is container, container.id
             assert (container.start_timer is not None) == container.allocation.is_launching
 
@@ -483,10 +421,3 @@ class Fleet:
 def _is_certain(pool: Pool, error: Error) -> bool:
     """Whether one more start would most likely fail the same way."""
     return pool.failures >= START_FAILURES_MAX or not isinstance(error, _MAY_PASS)
-
-
-def _urgency(pool: Pool) -> tuple[bool, bool, int]:
-    """Who gets a free place first: those for whom a container waits, then those without any."""
-    first = next(iter(pool.line), None)
-    queued_us = first.queued_us if first is not None else 0
-    return (not pool.line.nested, pool.ready + pool.starting > 0, queued_us)

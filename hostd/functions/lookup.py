@@ -82,17 +82,14 @@ class Lookup:
         self._history = history
 
     def host(self) -> HostView:
-        """This host, as explanations need it."""
+        """The hosts, as explanations need them."""
         fleet = self._engine.fleet
         return HostView(
             now_us=self._clock.monotonic_us(),
             containers=len(fleet.containers),
             containers_max=fleet.containers_max,
-            room=fleet.room,
-            capacity=fleet.capacity,
-            free_gpus=fleet.free_gpus,
             starting=fleet.starting,
-            starts_max=fleet.starts_max,
+            waiting=fleet.allocator.waiting,
         )
 
     def statistics(self) -> SchedulerStatistics:
@@ -225,6 +222,8 @@ class Lookup:
     async def explain(self, ref: str) -> Explanation:
         """Why this call, container, function or app is where it is; NotFoundError."""
         kind = ref.partition("-")[0]
+        if kind != "fu" and (waiting := self._engine.fleet.allocator.waiting(ref)) is not None:
+            return explain.request(waiting, self._clock.wall_us())
         if kind == "fc":
             call = self.open_call(ref)
             if call is not None:

@@ -39,6 +39,8 @@ class Parent:
     input_id: str
     depth: int
     """Of its own call: 0 when a client made it."""
+    owner: str
+    """Of its own call, and so of the root."""
 
 
 class Nesting:
@@ -70,7 +72,11 @@ class Nesting:
             if input_id in ("", entry.id):
                 self._check(entry.call)
                 return Parent(
-                    container=container, token=token, input_id=entry.id, depth=entry.call.depth
+                    container=container,
+                    token=token,
+                    input_id=entry.id,
+                    depth=entry.call.depth,
+                    owner=entry.call.owner,
                 )
         return None
 

@@ -11,17 +11,15 @@ from typing import Protocol
 
 from hostd.ids import CallId, ContainerId, FunctionId, HostId
 from hostd.model import (
-    GPU,
     ContainerEvent,
     FunctionDefinition,
-    FunctionSpec,
     HeldInput,
     LogLine,
     OutputStatus,
     RunnerInput,
 )
 from hostd.runtime.events import ContainerEvents
-from hostd.scheduler.capacity import Resources
+from hostd.scheduler.plan import Placement
 
 
 class CallSink(Protocol):
@@ -128,8 +126,18 @@ class ContainerLauncher(Protocol):
         container_id: ContainerId,
         function: FunctionDefinition,
         events: ContainerEvents,
+        placement: Placement,
     ) -> ContainerHandle:
         """Begin to start one; returns at once. What fails is told by ``container_exited``."""
+
+    def may_start(self, function: FunctionDefinition) -> bool:
+        """False while a host that has not been heard may run what must not run twice."""
+
+    def host_of(self, container_id: ContainerId) -> HostId:
+        """Where a container runs that has not ended."""
+
+    def gone(self, container_id: ContainerId) -> None:
+        """A container has ended, or was left; once."""
 
     def survivors_of(self, function_id: FunctionId) -> Sequence[Survivor]:
         """Those of this function."""
@@ -164,40 +172,3 @@ class HostLauncher(Protocol):
         gpus: Sequence[str] = (),
     ) -> ContainerHandle:
         """As ``ContainerLauncher.launch``, with these GPUs of the host."""
-
-
-class Places(Protocol):
-    """Where containers can start: on one host, or on several."""
-
-    @property
-    def hosts(self) -> int:
-        """How many take containers."""
-
-    @property
-    def capacities(self) -> Sequence[Resources]:
-        """Of each of them; never empty."""
-
-    @property
-    def free_gpus(self) -> Sequence[GPU]:
-        """Of hosts that take containers."""
-
-    def check_possible(self, spec: FunctionSpec) -> None:
-        """Refuse what no host could ever run: NoCapacityError."""
-
-    def hosts_for(self, spec: FunctionSpec) -> set[HostId]:
-        """Those that take containers and meet its constraints, however busy they are."""
-
-    def has_gpus(self, function: FunctionDefinition) -> bool:
-        """Whether one of them has the GPUs free that each container of this function needs."""
-
-    def has_room(self, function: FunctionDefinition, *, is_nested: bool = False) -> bool:
-        """Whether a container of it may start now; for a nested call, in a parent's place too."""
-
-    def set_waiting(self, container_id: ContainerId, *, waits: bool) -> None:
-        """A container begins to wait for calls that it made, or goes on."""
-
-    def host_of(self, container_id: ContainerId) -> HostId:
-        """Where a container runs that has not ended."""
-
-    def gone(self, container_id: ContainerId) -> None:
-        """A container has ended, or was left; once."""

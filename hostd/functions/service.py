@@ -9,14 +9,12 @@ containers, ``answers`` brings outcomes to callers, ``lookup`` answers questions
 from __future__ import annotations
 
 import asyncio
-import os
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Literal, cast
 
 from hostd.clock import Clock
-from hostd.config import LimitsConfig
 from hostd.errors import (
     AlreadyExistsError,
     CancelledError,
@@ -36,14 +34,13 @@ from hostd.functions.dispatch import Pool
 from hostd.functions.endpoints import Endpoints
 from hostd.functions.engine import Engine
 from hostd.functions.lookup import ALL_CALLS, CallFilter, Lookup
-from hostd.functions.ports import AppSink, CallSink, ContainerLauncher, LogWriter, Places
+from hostd.functions.ports import AppSink, CallSink, ContainerLauncher, LogWriter
 from hostd.functions.replacing import replace_pools
 from hostd.functions.variants import Variants, renewed
 from hostd.functions.views import SchedulerStatistics
 from hostd.ids import AppId, CallId, ContainerId, FunctionId, HostId
 from hostd.log import get_logger
 from hostd.model import (
-    GPU,
     INPUTS_OUTSTANDING_MAX,
     PAYLOAD_BYTES_MAX,
     AppInfo,
@@ -56,7 +53,7 @@ from hostd.model import (
     FunctionDetails,
     FunctionStats,
 )
-from hostd.scheduler.capacity import Resources
+from hostd.scheduler.loop import Allocator
 from hostd.scheduler.timers import GuardedTimers, LoopTimers, Timers
 from hostd.store import History
 
@@ -75,24 +72,6 @@ APPS_MAX = 1_000
 CallKind = Literal["unary", "map", "gen"]
 
 
-def host_capacity(gpus: Sequence[GPU] = ()) -> Resources:
-    """What this host has: cores, GPUs, and memory without a tenth for the host itself."""
-    memory_bytes = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
-    return Resources(
-        cpu=float(os.cpu_count() or 1),
-        memory_mib=int(memory_bytes * 0.9 / 2**20),
-        gpus=tuple(gpus),
-    )
-
-
-def default_starts_max() -> int:
-    """Containers between decision and ready: enough to keep every core busy, no more.
-
-    The launcher bounds the part of it that is heavy (2 to 4 per core); imports come on top.
-    """
-    return max(8, 8 * (os.cpu_count() or 1))
-
-
 class Scheduler:
     """Runs the calls of all apps of this host."""
 
@@ -101,12 +80,10 @@ class Scheduler:
         *,
         launcher: ContainerLauncher,
         clock: Clock,
-        limits: LimitsConfig,
         history: History | None = None,
         logs: LogWriter | None = None,
         timers: Timers | None = None,
-        starts_max: int | None = None,
-        places: Places,
+        allocator: Allocator,
     ) -> None:
         self._clock = clock
         self._history = history
@@ -117,11 +94,9 @@ class Scheduler:
             launcher=launcher,
             clock=clock,
             timers=self._timers,
-            limits=limits,
-            starts_max=starts_max or default_starts_max(),
             history=history,
             logs=logs,
-            places=places,
+            allocator=allocator,
         )
         self._begin()
 
@@ -147,6 +122,7 @@ class Scheduler:
         *,
         is_watched: bool = False,
         is_resumed: bool = False,
+        owner: str = "",
     ) -> None:
         """Take an app and start the containers that its functions ask for from the beginning.
 
@@ -158,6 +134,7 @@ class Scheduler:
             is_watched: somebody attaches next; containers that are there already go on then, so
                 that nothing of their output is missed.
             is_resumed: an earlier scheduler accepted it; if its hosts are away now, its calls wait.
+            owner: who runs or deployed it.
 
         Raises:
             AlreadyExistsError: the app, or one of its functions.
@@ -171,8 +148,10 @@ class Scheduler:
             raise ResourceExhaustedError(f"{APPS_MAX} apps are running, the most there may be")
         if not is_resumed:
             self.check_possible(functions)
-        pools = {each.id: Pool(each, name, self._clock) for each in functions}
-        app = App(id=app_id, name=name, created_at_us=self._clock.wall_us(), pools=pools)
+        pools = {each.id: Pool(each, name, self._clock, owner) for each in functions}
+        app = App(
+            id=app_id, name=name, created_at_us=self._clock.wall_us(), pools=pools, owner=owner
+        )
         if sink is not None:
             app.sinks.append(sink)
         apps.add(app)
@@ -188,6 +167,8 @@ class Scheduler:
             if pool.idle:
                 self._engine.fleet.watch_idle(pool)
                 self._engine.pump(pool)
+            if pool.containers:
+                self._engine.fleet.scale_soon(pool)
 
     def settle(self) -> None:
         """More containers go on without a scheduler than when the apps began."""
@@ -198,7 +179,13 @@ class Scheduler:
                 self._engine.adoption.end(pool)
 
     def replace_app(
-        self, app_id: AppId, functions: Sequence[FunctionDefinition], *, recreate: bool, reason: str
+        self,
+        app_id: AppId,
+        functions: Sequence[FunctionDefinition],
+        *,
+        recreate: bool,
+        reason: str,
+        owner: str | None = None,
     ) -> None:
         """Let a running app go on with these functions.
 
@@ -207,6 +194,7 @@ class Scheduler:
             functions: of its new version; those it had before keep their ids.
             recreate: end containers of the old version at once; what they run begins again.
             reason: why the old containers end.
+            owner: who deployed the new version; None: the owner stays.
 
         Raises:
             NotFoundError: the app does not run.
@@ -219,13 +207,14 @@ class Scheduler:
         self.check_possible(functions)
         definitions = list(functions)
         renewed(app.pools, definitions)
-        pools = {each.id: Pool(each, app.name, self._clock) for each in definitions}
+        app.owner = app.owner if owner is None else owner
+        pools = {each.id: Pool(each, app.name, self._clock, app.owner) for each in definitions}
         replace_pools(self._engine, app, pools, recreate=recreate, reason=reason)
 
     def check_possible(self, functions: Sequence[FunctionDefinition]) -> None:
         """Refuse functions that ask for more than this host has: NoCapacityError."""
         for each in functions:
-            self._engine.fleet.check_possible(each.spec)
+            self._engine.fleet.check_possible(each)
 
     def tag_app(self, app_id: AppId, tags: dict[str, str]) -> None:
         """Replace the tags of an app; NotFoundError."""
@@ -257,6 +246,15 @@ class Scheduler:
         if container is None:
             raise ConnectionError(f"container {container_id} has ended, or is not taken over yet")
         return container.pool.function
+
+    def owner_of(self, container_id: ContainerId) -> str:
+        """Whose work a live container does: the owner of its input's call, else of its app.
+
+        Raises:
+            NotFoundError: it does not exist or has ended.
+        """
+        container = self._lookup.live_container(container_id)
+        return container.pool.owner if container.head is None else container.head.call.owner
 
     def places_of(
         self, container_id: ContainerId, input_ids: Sequence[str]
@@ -335,7 +333,7 @@ class Scheduler:
 
     # --- calls ---------------------------------------------------------------------------------
 
-    def open_call(
+    def open_call(  # noqa: PLR0913 - who calls, and how
         self,
         call_id: CallId,
         function_id: FunctionId,
@@ -346,6 +344,7 @@ class Scheduler:
         parent: str = "",
         origin: str = "",
         session: str = "",
+        owner: str | None = None,
     ) -> None:
         """Begin a call; its inputs follow.
 
@@ -354,6 +353,7 @@ class Scheduler:
             caller: the container whose code makes it; its input ``parent`` waits for the call.
             origin: the id of the call that this one goes on with, after a daemon was lost.
             session: calls of the same one prefer the same container.
+            owner: None: that of its parent, else of the function's app.
 
         Raises:
             NotFoundError: no running app has this function.
@@ -378,6 +378,8 @@ class Scheduler:
             call_id, kind, pool, sink, at_us=at_us, now_us=now_us, parent=made_by, method=method
         )
         call.origin, call.session = origin or call_id, session
+        if owner is not None and made_by is None:
+            call.owner = owner
         engine.answers.open(call)
         engine.nesting.begun(call)
 
@@ -475,6 +477,7 @@ class Scheduler:
             return
         for entry in self._engine.answers.end(call, error):
             self._engine.adoption.release(entry)
+        self._engine.fleet.scale_soon(call.pool)
 
     # --- containers ----------------------------------------------------------------------------
 
@@ -489,18 +492,6 @@ class Scheduler:
             NotFoundError: it does not exist or has ended.
         """
         self._engine.fleet.stop(self._lookup.live_container(container_id), reason)
-
-    def spare_containers(self) -> set[ContainerId]:
-        """Those that end already, and idle ones that no ``min_containers`` asks for."""
-        containers = self._engine.fleet.containers.values()
-        spare = {each.id for each in containers if each.is_closed}
-        for pool in {each.pool for each in containers}:
-            spare.update(list(pool.idle)[: max(0, pool.ready - pool.limits.min_containers)])
-        return spare
-
-    def use_free_places(self) -> None:
-        """Hosts may have come back, or have other labels: start what was held back."""
-        self._engine.fleet.serve_held()
 
     def empty_host(self, host_id: HostId, *, at_once: bool) -> None:
         """End the containers of a host: each after the inputs that it has, or all at once."""

@@ -174,7 +174,7 @@ class Variants:
         if len(self._known) >= VARIANTS_MAX:
             self._make_room()
         app = apps.running[function.app_id]
-        pool = Pool(function, app.name, self._engine.clock)
+        pool = Pool(function, app.name, self._engine.clock, app.owner)
         app.pools[function.id] = apps.pools[function.id] = pool
         self._known[whole] = function.id
         self._engine.adoption.settle(pool)

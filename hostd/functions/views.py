@@ -50,6 +50,7 @@ def app_info(app: App) -> AppInfo:
         ],
         reason=app.reason,
         tags=app.tags,
+        owner=app.owner,
         environment=next((pool.function.environment for pool in app.pools.values()), None),
     )
 
@@ -91,6 +92,7 @@ def container_info(container: Container) -> ContainerInfo:
         cpu_s=usage.cpu_s if usage is not None else None,
         call_id=head.call.id if head is not None else None,
         reason=container.allocation.reason,
+        owner=head.call.owner if head is not None else pool.owner,
     )
 
 
@@ -129,4 +131,5 @@ def call_info(call: Call, *, why: str) -> CallInfo:
         parent=call.parent.input_id if call.parent is not None else "",
         error=call.error,
         why=why,
+        owner=call.owner,
     )

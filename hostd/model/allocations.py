@@ -25,3 +25,18 @@ class HeldAllocation(Reply, frozen=True, kw_only=True):
     """Ids of those that it has for itself."""
     ends_by_us: int | None = None
     """Wall clock at which its time limit ends it; None: it has none."""
+
+
+class WaitingRequest(Reply, frozen=True, kw_only=True):
+    """A request in the queue."""
+
+    id: str
+    """Of the function, sandbox, build step or shell that waits for a container."""
+    kind: AllocationKind
+    owner: str
+    name: str
+    submitted_at_us: int
+    place: int
+    """In the whole queue, counted from 1."""
+    reason: str
+    """In plain words."""

@@ -263,6 +263,8 @@ class AppInfo(Reply, frozen=True, kw_only=True):
     environment: str | None = None
     tags: dict[str, str] = {}
     version: int | None = None
+    owner: str = ""
+    """Who ran or deployed it; empty: it is everybody's."""
 
 
 class Deployment(Reply, frozen=True, kw_only=True):

@@ -78,6 +78,8 @@ class CallInfo(Reply, frozen=True, kw_only=True):
     error: dict[str, object] | None = None
     why: str = ""
     """One sentence with numbers: why it waits, was slow, or failed."""
+    owner: str = ""
+    """Who ran, submitted or deployed it, or its root call; empty: it is everybody's."""
     origin: str = ""
     """The call that this one goes on with after its client lost the leader; mostly empty."""
 

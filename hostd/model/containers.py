@@ -34,6 +34,8 @@ class ContainerInfo(Reply, frozen=True, kw_only=True):
     call_id: str | None = None
     """What it works on now."""
     reason: str = ""
+    owner: str = ""
+    """Of that call, else of its app."""
 
 
 class ContainerProcess(Reply, frozen=True, kw_only=True):

@@ -87,6 +87,8 @@ class Cluster:
         self.relay: Relay | None = None
         self.hosts: dict[HostId, HostRow] = {}
         """As the state has them, without removed ones."""
+        self.hosts_changed: Callable[[], None] = lambda: None
+        """Called when ``hosts`` is different."""
         self.leads = False
         """Whether this host answers as the leader; the daemon sets it when it is ready to."""
         self._config = config
@@ -164,7 +166,9 @@ class Cluster:
         rows = await self._store.hosts.all(removed=True)
         self._applied = applied
         self._removed = {row.id for row in rows if row.state == "removed"}
-        self.hosts = {row.id: row for row in rows if row.state != "removed"}
+        before, self.hosts = self.hosts, {row.id: row for row in rows if row.state != "removed"}
+        if self.hosts != before:
+            self.hosts_changed()
         if self.peers is not None:
             self.peers.know(self._addresses())
 

@@ -12,7 +12,9 @@ from typing import TYPE_CHECKING
 import msgspec
 import psutil
 
+from hostd.config import LimitsConfig
 from hostd.model import GPU, GPUUse
+from hostd.model.allocations import HeldAllocation
 
 if TYPE_CHECKING:
     from hostd.ids import HostId
@@ -24,6 +26,9 @@ EVERY_S = 2.0
 
 class Ask(msgspec.Struct, frozen=True, array_like=True):
     """How are you?"""
+
+    with_allocations: bool = False
+    """Only the leader needs them."""
 
 
 class HostReport(msgspec.Struct, frozen=True, array_like=True):
@@ -43,7 +48,11 @@ class HostReport(msgspec.Struct, frozen=True, array_like=True):
     images: list[str] = []
     """Mounted now: what their containers read at the start is on this host."""
     sandbox_gpus: Mapping[str, str] = {}
-    """Sandboxes by the GPUs that they hold."""
+    """Sandboxes by the GPUs that they hold; for a leader of version 0.1.0."""
+    limits: Mapping[str, int] = {}
+    """How many containers, sandboxes, build_steps and shells it takes."""
+    allocations: list[HeldAllocation] | None = None
+    """All that it runs; None: they were not asked for, or the host is of version 0.1.0."""
 
 
 class Reporter:
@@ -55,9 +64,17 @@ class Reporter:
         gpus: Sequence[GPU] = (),
         gpu_use: Callable[[], Mapping[str, GPUUse]] = dict,
         images: Callable[[], Sequence[str]] = tuple,
-        sandbox_gpus: Callable[[], Mapping[str, str]] = dict,
+        allocations: Callable[[], Sequence[HeldAllocation]] = tuple,
+        limits: LimitsConfig | None = None,
     ) -> None:
-        self._sandbox_gpus = sandbox_gpus
+        self._allocations = allocations
+        limits = limits or LimitsConfig()
+        self._limits = {
+            "containers": limits.containers_max,
+            "sandboxes": limits.sandboxes_max,
+            "build_steps": limits.build_steps_max,
+            "shells": limits.shells_max,
+        }
         self._images = images
         self._data_dir = data_dir
         self._gpu_use = gpu_use
@@ -65,7 +82,7 @@ class Reporter:
         psutil.cpu_percent()
         self._cpu_share, self._measured_s = 0.0, time.monotonic()
 
-    def report(self) -> HostReport:
+    def report(self, *, with_allocations: bool = True) -> HostReport:
         """The machine as it is now; takes about a millisecond."""
         memory = psutil.virtual_memory()
         disk = shutil.disk_usage(self._data_dir)
@@ -73,6 +90,8 @@ class Reporter:
         # Every other host asks: over the moment between two of them the figure would be noise.
         if (now_s := time.monotonic()) - self._measured_s >= EVERY_S / 2:
             self._cpu_share, self._measured_s = psutil.cpu_percent() / 100, now_s
+        held = list(self._allocations())
+        others = (each for each in held if each.kind not in ("function", "job"))
         return HostReport(
             cpu_count=cores,
             cpu_used=self._cpu_share * cores,
@@ -83,13 +102,15 @@ class Reporter:
             gpus=list(self._gpus),
             gpu_use=self._gpu_use(),
             images=list(self._images()),
-            sandbox_gpus=self._sandbox_gpus(),
+            sandbox_gpus={gpu: each.id for each in others for gpu in each.gpus},
+            limits=self._limits,
+            allocations=held if with_allocations else None,
         )
 
     def offer(self, peers: Peers) -> None:
         """Let other hosts ask."""
 
-        async def answer(_host: HostId, _ask: Ask) -> HostReport:
-            return self.report()
+        async def answer(_host: HostId, ask: Ask) -> HostReport:
+            return self.report(with_allocations=ask.with_allocations)
 
         peers.answer(REPORT, Ask, answer)

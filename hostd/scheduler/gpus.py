@@ -10,6 +10,7 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Sequence
+from functools import lru_cache
 from itertools import combinations
 
 from hostd.model import GPU
@@ -18,6 +19,7 @@ _SAME = {"A10G": "A10"}
 """A cloud's name of a model, and its own."""
 
 
+@lru_cache(maxsize=4_096)
 def is_kind(model: str, kind: str) -> bool:
     """Whether a GPU of this model is what the kind asks for."""
     words = re.findall(r"[A-Z0-9]+", model.upper())

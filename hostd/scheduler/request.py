@@ -2,22 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import dataclass
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
 from enum import IntEnum
-from typing import Final
+from typing import Final, NamedTuple
 
 from hostd.ids import HostId
-from hostd.model.allocations import AllocationKind
+from hostd.model.allocations import AllocationKind, HeldAllocation
+from hostd.scheduler.resources import Resources, Slot, one_container
 
-SLOT_SETTINGS: Final[Mapping[AllocationKind, str]] = {
-    "function": "limits.containers_max",
-    "job": "limits.containers_max",
-    "sandbox": "limits.sandboxes_max",
-    "build": "limits.build_steps_max",
-    "shell": "limits.shells_max",
+SLOTS: Final[Mapping[AllocationKind, Slot]] = {
+    "function": "containers",
+    "job": "containers",
+    "sandbox": "sandboxes",
+    "build": "build_steps",
+    "shell": "shells",
 }
-"""The setting that bounds how many allocations of a kind one host has."""
+"""What an allocation of each kind counts as on its host."""
 
 
 class Tier(IntEnum):
@@ -54,6 +55,18 @@ class Constraints:
     """hostd's own choice, for work that needs something of that host. A cordon does not stop it."""
 
 
+class Shape(NamedTuple):
+    """Requests of one shape are alike to ``plan``: when the oldest must wait, all of them must."""
+
+    tier: Tier
+    need: Resources
+    """Of one container, without GPUs."""
+    gpu: tuple[str, ...]
+    constraints: Constraints
+    members: int
+    """``AllocationRequest.count``."""
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AllocationRequest:
     """One entry of the queue. All kinds of work wait in the same queue."""
@@ -81,6 +94,46 @@ class AllocationRequest:
     """Its containers count against their host's bound on simultaneous starts until ready."""
 
     @property
-    def slot(self) -> str:
-        """The setting that bounds how many such allocations one host has."""
-        return SLOT_SETTINGS[self.kind]
+    def shape(self) -> Shape:
+        """What decides whether it fits."""
+        demand = self.demand
+        need = one_container(
+            SLOTS[self.kind],
+            cpu=demand.cpu,
+            memory_mib=demand.memory_mib,
+            is_starting=self.is_paced,
+        )
+        return Shape(self.tier, need, demand.gpu, self.constraints, self.count)
+
+    @property
+    def title(self) -> str:
+        """For people: ``alice's job "resnet"``."""
+        return title(self.owner, self.kind, self.name)
+
+    def held(
+        self, allocation_id: str, gpus: Sequence[str], ends_by_us: int | None
+    ) -> HeldAllocation:
+        """What one of its containers holds."""
+        return HeldAllocation(
+            id=allocation_id,
+            kind=self.kind,
+            owner=self.owner,
+            name=self.name,
+            cpu=self.demand.cpu,
+            memory_mib=self.demand.memory_mib,
+            gpus=tuple(gpus),
+            ends_by_us=ends_by_us,
+        )
+
+    def after_start(self) -> AllocationRequest | None:
+        """What is still wanted when one copy has started; None: nothing."""
+        if self.copies == 1:
+            return None
+        tier = Tier.NESTED if self.tier is Tier.NESTED else Tier.FURTHER
+        return replace(self, copies=self.copies - 1, tier=tier)
+
+
+def title(owner: str, kind: AllocationKind, name: str) -> str:
+    """How sentences name a piece of work."""
+    whose = f"{owner}'s" if owner else "the"
+    return f'{whose} {kind} "{name}"' if name else f"{whose} {kind}"

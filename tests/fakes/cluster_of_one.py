@@ -6,12 +6,18 @@ import itertools
 from types import SimpleNamespace
 from typing import Any
 
+import msgspec
+
 from hostd.config import LimitsConfig
 from hostd.functions import Scheduler
 from hostd.functions.cluster_launcher import ClusterLauncher
+from hostd.functions.requests import request_of
 from hostd.ids import AppId, CallId, ContainerId, FunctionId, HostId, ImageId, new_id
 from hostd.model import FunctionDefinition, FunctionSpec, LogLine, Retries
-from hostd.scheduler.capacity import Resources
+from hostd.peer.reports import HostReport
+from hostd.scheduler.loop import Allocator
+from hostd.scheduler.monitor import HostMonitor
+from hostd.scheduler.resources import Resources
 from tests.fakes.fake_launcher import FakeContainer, FakeLauncher, RecordingSink
 from tests.fakes.virtual_clock import VirtualClock, VirtualTimers
 
@@ -37,6 +43,17 @@ class RecordingLogs:
         self.ended.append(ident)
 
 
+class SizedMonitor(HostMonitor):
+    """Gives its host a capacity that no machine needs to have."""
+
+    def __init__(self, *arguments: Any, capacity: Resources, **options: Any) -> None:
+        self._size = capacity
+        super().__init__(*arguments, **options)
+
+    def _capacity(self, report: HostReport) -> Resources:
+        return self._size
+
+
 class ClusterOfOne:
     """One host. Times are virtual: nothing happens unless the test makes it happen."""
 
@@ -54,23 +71,36 @@ class ClusterOfOne:
         self.launcher = FakeLauncher()
         self.sink = RecordingSink()
         self.logs = RecordingLogs()
-        cluster: Any = SimpleNamespace(host_id=HostId("ho-1"), peers=None, hosts={})
+        cluster: Any = SimpleNamespace(host_id=HostId("ho-1"), peers=None, hosts={}, leads=True)
         self.cluster = cluster
-        everywhere = ClusterLauncher(
-            self.launcher, cluster, capacity=capacity, containers_max=containers_max
+        self._report = HostReport(0, 0.0, 0, 0, 2**50, 2**50)
+        self.allocator = Allocator(self.clock, self.timers)
+        self.monitor = SizedMonitor(
+            self.allocator,
+            cluster,
+            self.clock,
+            report_here=self._report_here,
+            limits=LimitsConfig(),
+            capacity=capacity._replace(containers=containers_max, starts=starts_max),
         )
         self.scheduler = Scheduler(
-            launcher=everywhere,
-            places=everywhere,
+            launcher=ClusterLauncher(self.launcher, cluster, refused=self.monitor.refused),
+            allocator=self.allocator,
             clock=self.clock,
-            limits=LimitsConfig(containers_max=containers_max),
             history=history,
             logs=self.logs,
             timers=self.timers,
-            starts_max=starts_max,
         )
         engine: Any = self.scheduler._engine
         engine._tokens = itertools.count(1)  # Tests name inputs by them.
+
+    def _report_here(self) -> HostReport:
+        """Containers of an earlier daemon hold their part until they are resumed."""
+        held = [
+            request_of(each.function, name="").held(each.id, each.gpus, None)
+            for each in self.launcher.survivors.values()
+        ]
+        return msgspec.structs.replace(self._report, allocations=held)
 
     def app(
         self, *specs: FunctionSpec, name: str = "train", environment: str = "main"

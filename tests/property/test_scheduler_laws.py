@@ -317,6 +317,7 @@ class SchedulerLaws(RuleBasedStateMachine):
             if container.is_ready:
                 survivor = left_behind(container)
                 new.launcher.survivors[survivor.id] = survivor
+        new.monitor.refresh_here()
         for app in old.scheduler._engine.apps.running.values():
             functions = [pool.function for pool in app.pools.values()]
             new.scheduler.add_app(app.name, functions, app.id, new.sink)

@@ -40,20 +40,21 @@ async def list_hosts(request: web.Request) -> web.Response:
     return reply_list([_info(services, row) for row in await services.store.hosts.all()])
 
 
-HOLDERS = {"sb": "sandbox", "bs": "build step"}
-"""Who has GPUs besides functions, by the prefix of its id."""
+HOLDERS = {"sandbox": "sandbox", "build": "build step", "shell": "shell"}
+"""Who has GPUs besides functions, by the kind of its allocation."""
 
 
 async def list_gpus(request: web.Request) -> web.Response:
     """GET /api/v1/gpus: all GPUs of the cluster, host by host."""
     services = services_of(request)
-    holders = services.everywhere.gpu_holders
+    holders = services.allocator.ledger.gpu_holders()
     containers = {each.id: each for each in services.scheduler.containers(False)}
     found = []
     for row in await services.store.hosts.all():
         usage = services.metrics.usage(row.id)
         for gpu in usage.gpus if usage is not None else ():
-            holder_id = holders.get(gpu.id, "")
+            held = holders.get((row.id, gpu.id))
+            holder_id = held.id if held is not None else ""
             holder = containers.get(holder_id)
             found.append(
                 GPUInfo(
@@ -65,7 +66,7 @@ async def list_gpus(request: web.Request) -> web.Response:
                     container_id=holder_id,
                     function=f"{holder.app}.{holder.function}"
                     if holder
-                    else HOLDERS.get(holder_id[:2], ""),
+                    else HOLDERS.get(held.kind if held is not None else "", ""),
                     use=usage.gpu_use.get(gpu.id) if usage is not None else None,
                 )
             )

@@ -5,7 +5,7 @@ The leader chooses host and GPUs; the request is then passed on to that host, wi
 
 from __future__ import annotations
 
-from collections import Counter
+from collections.abc import Sequence
 
 from aiohttp import web
 from msgspec.structs import replace
@@ -18,11 +18,9 @@ from hostd.api.routes.sandboxes import BASE, ONE, running_of, there
 from hostd.api.services import services_of
 from hostd.control.host_client import HERE
 from hostd.control.registration import known_image
-from hostd.control.sandbox_places import place_sandbox
+from hostd.control.sandbox_places import GPU_WAIT_S
 from hostd.control.sandboxes import info_of, row_of
-from hostd.control.services import Services
-from hostd.errors import ResourceExhaustedError
-from hostd.ids import ContainerId, HostId, ImageId
+from hostd.ids import ContainerId, ImageId, new_id
 from hostd.model import (
     MemorySnapshotInfo,
     MemorySnapshotRequest,
@@ -31,6 +29,7 @@ from hostd.model import (
     SandboxRequest,
 )
 from hostd.peer.people import is_beyond_loopback
+from hostd.scheduler.request import AllocationRequest, Constraints, Demand
 from hostd.store.memory_snapshots import MemorySnapshot
 
 SNAPSHOT = V1 + "/memory-snapshots/{snapshot}"
@@ -64,42 +63,34 @@ async def _start(
 ) -> web.StreamResponse:
     services = services_of(request)
 
-    async def here(gpus: list[str]) -> web.Response:
+    async def here(gpus: Sequence[str]) -> web.Response:
         await services.fs.prepare_image(image)
         sandbox = await services.sandboxes.create(wanted, image, gpus=gpus, origin=snapshot)
         return reply(info_of(services, await row_of(services, sandbox.id)), status=201)
 
     if HERE in request.headers:
         return await here(request.query.getall("gpu", []))
-    hosts = await _candidates(services, wanted, snapshot)
-    async with place_sandbox(
-        services.everywhere, services.scheduler, image=image, hosts=hosts, gpu=wanted.gpu
-    ) as (host_id, gpus):
-        if host_id == services.host_id:
-            return await here(gpus)
-        path = str(URL(request.path).with_query(gpu=gpus))
-        return await forward(services, request, host_id, path=path)
-
-
-async def _candidates(
-    services: Services, wanted: SandboxRequest, snapshot: MemorySnapshot | None
-) -> dict[HostId, int]:
-    """Hosts that may have the sandbox, and how many each runs.
-
-    Raises:
-        ResourceExhaustedError: there is none.
-    """
-    running = Counter(row.host_id for row in await services.store.sandboxes.all(ended=False))
-    most = services.config.limits.sandboxes_max
-    hosts = [view.id for view in services.everywhere.views if view.is_open]
-    if wanted.tunnels and not is_beyond_loopback(services.config.web.listen):
-        hosts = [services.host_id]  # On another host nobody could reach them.
-    found = {host_id: running[host_id] for host_id in hosts if running[host_id] < most}
-    if not found:
-        raise ResourceExhaustedError(
-            f"{running.total()} sandboxes run, limits.sandboxes_max on each host that takes any"
-        )
-    return {snapshot.host_id: 0} if snapshot is not None and snapshot.host_id in found else found
+    is_local = wanted.tunnels and not is_beyond_loopback(services.config.web.listen)
+    asked = AllocationRequest(
+        id=new_id("sb"),
+        kind="sandbox",
+        owner="",
+        name=wanted.name or "",
+        submitted_at_us=services.clock.wall_us(),
+        demand=Demand(gpu=tuple(wanted.gpu)),
+        # On another host nobody could reach its ports.
+        constraints=Constraints(only_host=services.host_id if is_local else None),
+        image=image,
+    )
+    async with services.allocator.allocate(asked, timeout_s=GPU_WAIT_S) as allocation:
+        gpus = allocation.held.gpus
+        if allocation.host_id == services.host_id:
+            answer: web.StreamResponse = await here(gpus)
+        else:
+            path = str(URL(request.path).with_query(gpu=gpus))
+            answer = await forward(services, request, allocation.host_id, path=path)
+        services.allocator.hand_over(allocation.id)
+        return answer
 
 
 @there

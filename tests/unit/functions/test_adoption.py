@@ -14,7 +14,7 @@ from hostd.runtime.adoption import KeptContainer
 from hostd.runtime.events import LOST
 from hostd.runtime.rootfs import User
 from hostd.runtime.survivors import LEASE_S, Survivor
-from hostd.scheduler.capacity import Resources
+from hostd.scheduler.resources import Resources
 from tests.fakes.cluster_of_one import ClusterOfOne
 
 IMAGE = "im-" + "a" * 26
@@ -46,6 +46,7 @@ class Restarted(ClusterOfOne):
             container=kept, function=function, gpus=list(gpus), lib="", inputs=inputs
         )
         self.launcher.survivors[ContainerId("ct-1")] = survivor
+        self.monitor.refresh_here()
 
     def take_app(self, function: FunctionDefinition) -> None:
         self.scheduler.add_app("train", [function], self.old_app, self.sink)
@@ -144,15 +145,15 @@ def test_gpus_of_a_container_that_nobody_resumed_are_not_free() -> None:
 
 async def test_exclusive_function_waits_until_all_hosts_have_said_what_they_run() -> None:
     one = Restarted()
-    places: Any = one.scheduler._engine.fleet._places
+    places: Any = one.scheduler._engine.fleet._launcher
     exclusive = one.definition(single_use=True, nonpreemptible=True)
-    assert places.has_room(exclusive)
+    assert places.may_start(exclusive)
     places._cluster.hosts = {"ho-1": None, "ho-2": None}
     places._led_since = asyncio.get_running_loop().time()
-    assert not places.has_room(exclusive)
-    assert places.has_room(one.definition(single_use=True))
+    assert not places.may_start(exclusive)
+    assert places.may_start(one.definition(single_use=True))
     places._led_since -= LEASE_S + 1
-    assert places.has_room(exclusive)
+    assert places.may_start(exclusive)
 
 
 def test_container_that_comes_when_its_app_has_stopped_ends(one: Restarted) -> None:

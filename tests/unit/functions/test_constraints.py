@@ -8,9 +8,10 @@ from hostd.errors import NoCapacityError
 
 
 def set_host(one, state="active", **labels):
-    row = SimpleNamespace(id="ho-1", name="gpu1", state=state, labels=labels)
-    away = SimpleNamespace(id="ho-2", name="attic", state="active", labels={})
+    row = SimpleNamespace(id="ho-1", name="gpu1", state=state, labels=labels, reason="")
+    away = SimpleNamespace(id="ho-2", name="attic", state="active", labels={}, reason="")
     one.cluster.hosts = {row.id: row, away.id: away}
+    one.monitor.update()
 
 
 @pytest.mark.parametrize(
@@ -42,7 +43,8 @@ async def test_a_call_waits_for_its_absent_host_and_ends_no_container_elsewhere(
     call = one.call(one.function("pinned", hosts=["attic"]), b"x")
     one.advance(1)
     assert (len(one.launcher.containers), one.state(idle)) == (1, "idle")
-    assert "needs a host with name attic" in (await one.scheduler.explain(call)).sentence
+    sentence = (await one.scheduler.explain(call)).sentence
+    assert sentence.endswith("waiting for a host with name attic; attic is not connected")
 
 
 async def test_warm_containers_start_when_their_host_is_uncordoned(one):
@@ -50,5 +52,5 @@ async def test_warm_containers_start_when_their_host_is_uncordoned(one):
     one.function(labels={"rack": "a"}, min_containers=1)
     assert not one.launcher.containers
     set_host(one, rack="a")
-    one.scheduler.use_free_places()
+    one.advance(0.01)
     assert len(one.launcher.containers) == 1

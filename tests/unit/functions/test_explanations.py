@@ -71,7 +71,7 @@ async def test_call_waits_for_a_start_slot() -> None:
     one = ClusterOfOne(starts_max=1)
     one.call(one.function(name="other"), b"x", kind="unary")
     call = one.call(one.function(), b"x", kind="unary")
-    assert (await why(one, call)).endswith("1 containers are starting, at most 1 may at a time")
+    assert (await why(one, call)).endswith("this host starts no more than 1 at a time")
 
 
 async def test_running_call_tells_its_container_and_limit(one: ClusterOfOne) -> None:

@@ -6,7 +6,7 @@ import pytest
 
 from hostd.errors import NotFoundError, ResourceExhaustedError
 from hostd.functions import nesting
-from hostd.scheduler.capacity import Resources
+from hostd.scheduler.resources import Resources
 from tests.fakes.cluster_of_one import ClusterOfOne
 from tests.fakes.fake_launcher import FakeContainer
 

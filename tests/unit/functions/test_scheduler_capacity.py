@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from hostd.errors import NoCapacityError
-from hostd.scheduler.capacity import Resources
+from hostd.scheduler.resources import Resources
 from tests.fakes.cluster_of_one import ClusterOfOne
 from tests.unit.functions.test_scheduler_scaling import ready_all, started
 
@@ -64,8 +64,8 @@ async def test_waiting_for_room_is_explained_with_numbers(small: ClusterOfOne) -
     call = small.call(small.function("late", cpu=1.5, memory_mib=100), b"x", kind="unary")
     small.advance(0.5)
     sentence = (await small.scheduler.explain(call)).sentence
-    assert "cpu=1.5 and memory=100 MiB" in sentence
-    assert "cpu=0 and memory=4096 MiB left" in sentence
+    assert "(1st in the queue): it needs 1.5 cores and 100 MiB of memory" in sentence
+    assert "has 0 of 2 cores free" in sentence
 
 
 @pytest.mark.parametrize("fields", [{"cpu": 2.5}, {"memory_mib": 5_000}])

@@ -7,15 +7,12 @@ from typing import Any
 import pytest
 
 from hostd.errors import NoCapacityError
-from hostd.ids import HostId, ImageId
 from hostd.model import GPU
-from hostd.scheduler.capacity import NOTHING, Resources
 from hostd.scheduler.gpus import choose, choose_first, described, is_kind
-from hostd.scheduler.placement import HostView, place
+from hostd.scheduler.resources import Resources
 from tests.fakes.cluster_of_one import ClusterOfOne
 
 A100, H100, T4 = "NVIDIA A100-SXM4-80GB", "NVIDIA H100 80GB HBM3", "Tesla T4"
-IMAGE = ImageId("im-" + "a" * 26)
 
 
 def gpus(*models: str) -> tuple[GPU, ...]:
@@ -45,27 +42,6 @@ def test_the_gpus_of_a_container_are_of_one_model_and_large_groups_stay_whole() 
     assert described(choose_first(["H100:2", "A100:1", "ANY:1"], free)) == f"1 x {A100}"
 
 
-def view(name: str, *models: str, **fields: Any) -> HostView:
-    capacity = Resources(cpu=8, memory_mib=8_000, gpus=gpus(*models))
-    return HostView(id=HostId(name), capacity=capacity, **fields)
-
-
-@pytest.mark.parametrize(
-    ("wishes", "expected"),
-    [
-        (["H100:1"], "h"),
-        (["H100:2", "A100:1"], "a1"),
-        (["A100:2"], "a4"),
-        (["T4:1"], None),
-        ([], "plain"),
-    ],
-)
-def test_containers_go_where_they_leave_most_gpus_together(wishes: Any, expected: Any) -> None:
-    hosts = [view("a4", *[A100] * 4), view("a1", A100), view("h", H100), view("plain")]
-    chosen = place(NOTHING, IMAGE, hosts, containers_max=10, gpu=wishes)
-    assert (chosen.id if chosen is not None else None) == expected
-
-
 @pytest.fixture
 def host() -> ClusterOfOne:
     capacity = Resources(cpu=8, memory_mib=8_000, gpus=gpus(A100, A100))
@@ -92,7 +68,7 @@ async def test_who_waits_for_a_gpu_is_told_so_and_gets_an_idle_one(host: Cluster
     call = host.call(host.function("second", gpu=["H100:1", "A100:1"]), b"x", kind="unary")
     host.advance(0.5)
     sentence = (await host.scheduler.explain(call)).sentence
-    assert f"needs gpu=H100:1 or A100:1; of 2 x {A100} there is no GPU free" in sentence
+    assert "needs 1 H100 GPU or 1 A100 GPU; containers on this host are ending" in sentence
     assert (first.is_told_to_end, plain.is_told_to_end) == (True, False)
     first.exit(None, "stopped on request")
     host.advance(0.5)

@@ -203,7 +203,10 @@ async def test_host_limit_is_kept_and_told() -> None:
     one.advance(1.0)
     assert started(one) == 3
     sentence = (await one.scheduler.explain(waiting)).sentence
-    assert "this host runs 3 containers, limits.containers_max = 3" in sentence
+    assert (
+        "needs one of the 3 places of limits.containers_max; containers on this host are ending"
+        in sentence
+    )
     assert call not in one.sink.ends
 
 

@@ -1,0 +1,104 @@
+"""A function's containers as the scheduler sees them: what is asked for, and what may make way."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from hostd.functions.allocation import Phase
+from hostd.functions.calls import Input
+from hostd.functions.container import Container
+from hostd.functions.dispatch import Pool
+from hostd.model import FunctionDefinition, FunctionSpec
+from hostd.model.allocations import AllocationKind
+from hostd.runtime.function_spec import JOB_MODULE
+from hostd.scheduler.reclaim import Holder, Reclaimable, Stage
+from hostd.scheduler.request import AllocationRequest, Constraints, Demand, Tier
+
+
+def kind_of(spec: FunctionSpec) -> AllocationKind:
+    """``job`` for the function that ``hostctl submit`` makes, else ``function``."""
+    return "job" if spec.module == JOB_MODULE else "function"
+
+
+def request_of(
+    function: FunctionDefinition,
+    *,
+    name: str,
+    owner: str = "",
+    at_us: int = 0,
+    tier: Tier = Tier.FIRST,
+    copies: int = 1,
+) -> AllocationRequest:
+    """The request for containers of a function; it has the function's id."""
+    spec = function.spec
+    return AllocationRequest(
+        id=function.id,
+        kind=kind_of(spec),
+        owner=owner,
+        name=name,
+        submitted_at_us=at_us,
+        demand=Demand(cpu=spec.cpu or 0.0, memory_mib=spec.memory_mib or 0, gpu=tuple(spec.gpu)),
+        constraints=Constraints(
+            hosts=tuple(spec.hosts), labels=tuple(spec.labels.items()), disk_mib=spec.disk_mib or 0
+        ),
+        tier=tier,
+        copies=copies,
+        image=function.layers[-1],
+        time_limit_s=spec.timeout_s if spec.single_use else None,
+        is_paced=True,
+    )
+
+
+def next_request(pool: Pool, copies: int, *, at_us: int) -> AllocationRequest:
+    """What a pool asks for, with the age and owner of its first waiting input, if any."""
+    first = next(iter(pool.line), None)
+    tier = Tier.FURTHER if pool.ready + pool.starting else Tier.FIRST
+    is_job = kind_of(pool.function.spec) == "job"
+    return request_of(
+        pool.function,
+        name=pool.app_name if is_job else pool.name,
+        owner=pool.owner if first is None else first.call.owner,
+        at_us=at_us if first is None else _came_at_us(first),
+        tier=Tier.NESTED if pool.line.nested else tier,
+        copies=copies,
+    )
+
+
+def _came_at_us(entry: Input) -> int:
+    """On the wall clock; neither a retry nor another leader changes it for a call's first input."""
+    call = entry.call
+    return call.created_at_us + (entry.queued_us - call.begun_us if entry.index else 0)
+
+
+def reclaimable(containers: Iterable[Container]) -> list[Reclaimable]:
+    """Those that end already, idle ones, and busy ones that would take another input."""
+    holders: dict[Pool, Holder] = {}
+    seen: dict[Pool, int] = {}
+    found = []
+    for container in containers:
+        pool, phase = container.pool, container.allocation.phase
+        if phase is Phase.STOPPING:
+            stage, order = Stage.STOPPING, 0
+        elif phase is Phase.DRAINING:
+            stage, order = Stage.DRAINING, 0
+        elif phase is not Phase.READY:
+            continue
+        elif not container.in_flight:
+            stage, order = Stage.IDLE, container.idle_us
+        elif pool.limits.single_use:
+            continue
+        else:  # The newest of the function that has most.
+            seen[pool] = seen.get(pool, 0) + 1
+            stage, order = Stage.BUSY, -seen[pool]
+        if stage in (Stage.DRAINING, Stage.BUSY) and container.children:
+            continue  # It may be waiting for the very request that would wait for its end.
+        if pool not in holders:
+            first = next(iter(pool.line), None)
+            holders[pool] = Holder(
+                request_id=pool.function.id,
+                ready=pool.ready,
+                kept=pool.limits.min_containers,
+                next_input_at_us=None if first is None else _came_at_us(first),
+            )
+        found.append(Reclaimable(stage, order, container.id, holders[pool]))
+    return found

@@ -1,0 +1,125 @@
+"""Which hosts could run a request at all, and the refusal when none could. Pure."""
+
+from __future__ import annotations
+
+import difflib
+from collections.abc import Collection, Iterable
+
+from hostd.errors import NoCapacityError, ResourceExhaustedError
+from hostd.scheduler.gpus import choose_first, described
+from hostd.scheduler.ledger import Host
+from hostd.scheduler.request import SLOTS, AllocationRequest, Constraints, Shape
+from hostd.scheduler.resources import NOTHING, Resources
+
+
+def matches(constraints: Constraints, host: Host) -> bool:
+    """Whether the host is one of those that are named, and has all the labels."""
+    return (
+        constraints.only_host in (None, host.id)
+        and (
+            not constraints.hosts or host.name in constraints.hosts or host.id in constraints.hosts
+        )
+        and all(host.labels.get(key) == value for key, value in constraints.labels)
+    )
+
+
+def is_open(constraints: Constraints, host: Host) -> bool:
+    """Whether a host that matches takes such work at present, however busy it is."""
+    takes_work = not host.closed or (host.is_reachable and constraints.only_host is not None)
+    return takes_work and constraints.disk_mib <= host.disk_free_mib
+
+
+def fits(shape: Shape, free: Resources) -> bool:
+    """Whether one container of this shape has room there."""
+    return shape.need.fits(free) and (not shape.gpu or bool(choose_first(shape.gpu, free.gpus)))
+
+
+def share(shape: Shape, free: Resources) -> Resources:
+    """What one container takes where it fits: its need, and the GPUs that it gets."""
+    return shape.need._replace(gpus=choose_first(shape.gpu, free.gpus)) if shape.gpu else shape.need
+
+
+def wanted_host(constraints: Constraints) -> str:
+    """For people: ``name gpu1 or gpu2 and scratch=nvme``; empty without constraints."""
+    names = [f"name {' or '.join(constraints.hosts)}"] if constraints.hosts else []
+    disk = [f"{constraints.disk_mib} MiB of free disk"] if constraints.disk_mib else []
+    return " and ".join([*names, *_pairs(constraints.labels), *disk])
+
+
+def check_possible(request: AllocationRequest, hosts: Collection[Host]) -> None:
+    """Refuse what no host could run even if it were empty. One that is away is waited for.
+
+    Raises:
+        NoCapacityError: with the nearest thing that there is.
+        ResourceExhaustedError: the settings of all hosts allow no work of its kind.
+    """
+    constraints, shape = request.constraints, request.shape
+    asks = f"which {request.kind} {request.name}".rstrip() + " asks for"
+    named = [host for host in hosts if matches(constraints, host)]
+    known = [
+        host for host in named if host.capacity != NOTHING and constraints.disk_mib <= host.disk_mib
+    ]
+    if not known:
+        if all(host.capacity != NOTHING for host in named):
+            raise _no_such_host(constraints, hosts, asks)
+        return
+    if sum(_how_many(shape, host.capacity) for host in known) < request.count:
+        raise _too_small(request, [host.capacity for host in known], asks)
+
+
+def _how_many(shape: Shape, free: Resources) -> int:
+    """Containers of this shape that fit there, up to the number that start together."""
+    count = 0
+    while count < shape.members and fits(shape, free):
+        count, free = count + 1, free.minus(share(shape, free))
+    return count
+
+
+def _too_small(
+    request: AllocationRequest, hosts: Collection[Resources], asks: str
+) -> NoCapacityError | ResourceExhaustedError:
+    demand, slot = request.demand, SLOTS[request.kind]
+    if not any(getattr(host, slot) for host in hosts):
+        return ResourceExhaustedError(f"limits.{slot}_max is 0 on each host that could take it")
+    equipped = [host for host in hosts if not demand.gpu or choose_first(demand.gpu, host.gpus)]
+    if not equipped:
+        there = "; ".join(described(host.gpus) for host in hosts if host.gpus)
+        return NoCapacityError(
+            f"no host has gpu={' or '.join(demand.gpu)}, {asks} (there is {there or 'no GPU'})",
+            hint="ask for GPUs that one host has; hostctl host list shows them",
+        )
+    which = "no host with such GPUs has" if demand.gpu else "no host has"
+    if demand.cpu > (most := max(host.cpu for host in equipped)):
+        return NoCapacityError(
+            f"{which} cpu={demand.cpu:g}, {asks} (the largest has {most:g})",
+            hint="ask for less cpu",
+        )
+    most = max(host.memory_mib for host in equipped if demand.cpu <= host.cpu)
+    if demand.memory_mib > most:
+        return NoCapacityError(
+            f"{which} memory={demand.memory_mib} MiB, {asks} (the largest has {most})",
+            hint="ask for less memory",
+        )
+    return NoCapacityError(
+        f"the hosts have no room for {request.count} such containers at once, {asks}",
+        hint="ask for fewer or smaller ones",
+    )
+
+
+def _no_such_host(constraints: Constraints, hosts: Collection[Host], asks: str) -> NoCapacityError:
+    known = {word for host in hosts for word in (host.id, host.name, *_pairs(host.labels.items()))}
+    nearest = [
+        match
+        for word in (*constraints.hosts, *_pairs(constraints.labels))
+        if word not in known
+        for match in difflib.get_close_matches(word, known, n=1)
+    ]
+    guess = f"did you mean {', '.join(nearest)}? " if nearest else ""
+    return NoCapacityError(
+        f"no host has {wanted_host(constraints) or f'id {constraints.only_host}'}, {asks}",
+        hint=f"{guess}hostctl host list shows names and labels",
+    )
+
+
+def _pairs(labels: Iterable[tuple[str, str]]) -> list[str]:
+    return [f"{key}={value}" for key, value in labels]

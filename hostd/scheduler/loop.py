@@ -1,0 +1,363 @@
+"""The allocator: keeps the queue and the ledger, runs ``plan`` after events, and acts on it.
+
+It is used on the leader, from the event loop. Nothing polls: a pass follows a change of the queue,
+of the ledger, or of what can be reclaimed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import OrderedDict
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, replace
+from itertools import islice
+from typing import Protocol
+
+from hostd.clock import Clock, scaled
+from hostd.errors import ConnectionError, ResourceExhaustedError
+from hostd.ids import HostId
+from hostd.model.allocations import HeldAllocation, WaitingRequest
+from hostd.scheduler import feasible, reasons
+from hostd.scheduler.ledger import Allocation, Host, Ledger
+from hostd.scheduler.plan import Placement, Plan, Start, plan
+from hostd.scheduler.queue import Queue
+from hostd.scheduler.reclaim import Reclaimable
+from hostd.scheduler.request import AllocationRequest
+from hostd.scheduler.timers import GuardedTimers, LoopTimers, Timer, Timers
+
+GATHER_S = 0.005
+"""Events within this time share a pass."""
+SHORT_QUEUE_MAX = 100
+"""Up to this length ``flush`` runs the pass at once, so that a cold start waits for nothing."""
+RECLAIM_GATHER_S = 0.25
+"""The same for containers that become idle, which warm calls make thousands of times a second."""
+TELL_EVERY_S = scaled(1.0)
+"""How often a waiter with ``on_wait`` is told, if its reason or place has changed."""
+RELEASED_KEPT_US = 30_000_000
+"""Longer than a report can be under way."""
+
+
+class Reclaimer(Protocol):
+    """Has containers that may make way."""
+
+    def reclaimable(self) -> Sequence[Reclaimable]:
+        """Those that end already, or may be told to."""
+
+    def reclaim(self, allocation_id: str, reason: str) -> None:
+        """End one of them, after the inputs that it has."""
+
+
+@dataclass(slots=True)
+class _Waiter:
+    """Who asked through ``allocate``."""
+
+    done: asyncio.Event
+    allocation: Allocation | None = None
+
+
+class Allocator:
+    """Gives out parts of hosts to all kinds of work."""
+
+    def __init__(self, clock: Clock, timers: Timers | None = None) -> None:
+        self.queue = Queue()
+        self.ledger = Ledger()
+        self.reclaimer: Reclaimer | None = None
+        self.passes = 0
+        self._clock = clock
+        self._timers = GuardedTimers(timers or LoopTimers())
+        self._plan = Plan()
+        self._on_start: dict[str, Callable[[Start], None]] = {}
+        self._waiters: dict[str, _Waiter] = {}
+        self._reported: dict[str, int] = {}
+        """Allocations that last while their host reports them, and since when (monotonic)."""
+        self._released: OrderedDict[str, int] = OrderedDict()
+        """When each was released lately: a report from before still lists it."""
+        self._is_due = False
+        self._is_passing = False
+        self._timer: Timer | None = None
+        self._timer_due_us = 0
+
+    async def run(self) -> None:
+        """Run until cancelled; raises what a pass raised: a bug of ours."""
+        await self._timers.wait_failed()
+
+    def reset(self) -> None:
+        """Forget requests and allocations: another host leads. Waiters get ConnectionError."""
+        self.queue, self._plan = Queue(), Plan()
+        self._on_start.clear()
+        self._reported.clear()
+        self._released.clear()
+        for allocation_id in tuple(self.ledger.allocations):
+            self.ledger.release(allocation_id)
+        for waiter in self._waiters.values():
+            waiter.allocation = None
+            waiter.done.set()
+
+    # --- requests --------------------------------------------------------------------------------
+
+    def check_possible(self, request: AllocationRequest) -> None:
+        """Refuse what no host could ever run: NoCapacityError, ResourceExhaustedError."""
+        feasible.check_possible(request, [each.host for each in self.ledger.accounts.values()])
+
+    def submit(self, request: AllocationRequest, on_start: Callable[[Start], None]) -> None:
+        """Queue a request, or replace the one with its id.
+
+        Args:
+            on_start: called for each copy that may start, when that has left the queue. It calls
+                ``take`` for each container, unless it wants none any more.
+        """
+        if self.queue.get(request.id) != request:
+            self.queue.put(request)
+            self._changed()
+        self._on_start[request.id] = on_start
+
+    def withdraw(self, request_id: str) -> None:
+        """Take a request out of the queue; nothing if it does not wait."""
+        if self._on_start.pop(request_id, None) is not None:
+            self.queue.remove(request_id)
+            self._changed()
+
+    def take(
+        self, allocation_id: str, request: AllocationRequest, placement: Placement
+    ) -> Allocation:
+        """Enter a container of a ``Start`` into the ledger; it holds its part until ``release``."""
+        limit_s = request.time_limit_s
+        ends_by_us = None if limit_s is None else self._clock.wall_us() + round(limit_s * 1e6)
+        held = request.held(allocation_id, placement.gpus, ends_by_us)
+        allocation = Allocation(held=held, host_id=placement.host_id, is_starting=request.is_paced)
+        self.ledger.put(allocation)
+        if request.image:
+            self.ledger.note_images(placement.host_id, [request.image])
+        return allocation
+
+    @asynccontextmanager
+    async def allocate(
+        self,
+        request: AllocationRequest,
+        *,
+        timeout_s: float,
+        on_wait: Callable[[str], None] | None = None,
+    ) -> AsyncIterator[Allocation]:
+        """Wait for the allocation of one container, which ends with the block (or ``hand_over``).
+
+        Args:
+            on_wait: gets a sentence with place and reason, whenever these have changed.
+
+        Raises:
+            NoCapacityError: no host could ever run it.
+            ResourceExhaustedError: its turn did not come within the timeout.
+            ConnectionError: this host leads no more.
+        """
+        assert request.count == request.copies == 1, request
+        self.check_possible(request)
+        waiter = self._waiters[request.id] = _Waiter(asyncio.Event())
+
+        def start(granted: Start) -> None:
+            waiter.allocation = self.take(request.id, request, granted.placements[0])
+            waiter.done.set()
+
+        try:
+            self.submit(request, start)
+            self.flush()
+            await self._wait(request, waiter.done, timeout_s, on_wait)
+            if waiter.allocation is None:
+                raise ConnectionError(f"the leader changed while {request.title} waited")
+            yield waiter.allocation
+        finally:
+            del self._waiters[request.id]
+            self.withdraw(request.id)
+            if request.id not in self._reported:
+                self.release(request.id)
+
+    async def _wait(
+        self,
+        request: AllocationRequest,
+        done: asyncio.Event,
+        timeout_s: float,
+        on_wait: Callable[[str], None] | None,
+    ) -> None:
+        loop, told = asyncio.get_running_loop(), None
+        deadline = loop.time() + timeout_s
+        while not done.is_set():
+            try:
+                async with asyncio.timeout_at(
+                    deadline if on_wait is None else min(deadline, loop.time() + TELL_EVERY_S)
+                ):
+                    await done.wait()
+            except TimeoutError:
+                if (waiting := self.waiting(request.id)) is None:
+                    continue  # Its turn came in the same moment.
+                text = f"{reasons.ordinal(waiting.place)} in the queue: {waiting.reason}"
+                if loop.time() >= deadline - 0.001:
+                    raise ResourceExhaustedError(
+                        f"{request.title} did not start within {timeout_s:g} s; it was {text}",
+                        hint="try again later; hostctl ps and hostctl gpu show who holds what",
+                    ) from None
+                # Without the time until a limit, which changes by itself.
+                news = waiting.place, self._sentence(request, now_us=0)
+                if on_wait is not None and news != told:
+                    told = news
+                    on_wait(text)
+
+    def waiting(self, request_id: str) -> WaitingRequest | None:
+        """A request with its place and reason; None: it does not wait."""
+        request = self.queue.get(request_id)
+        if request is None:
+            return None
+        return WaitingRequest(
+            id=request.id,
+            kind=request.kind,
+            owner=request.owner,
+            name=request.name,
+            submitted_at_us=request.submitted_at_us,
+            place=self.queue.place(request_id),
+            reason=self._sentence(request, now_us=self._clock.wall_us()),
+        )
+
+    def first_waiting(self, limit: int) -> list[WaitingRequest]:
+        """The head of the queue."""
+        return [found for each in islice(self.queue, limit) if (found := self.waiting(each.id))]
+
+    def _sentence(self, request: AllocationRequest, *, now_us: int) -> str:
+        return reasons.sentence(request, self._plan.reason(request), now_us=now_us)
+
+    # --- allocations -----------------------------------------------------------------------------
+
+    def adopt(self, held: HeldAllocation, host_id: HostId) -> None:
+        """Take over a container of an earlier leader; it holds its part until ``release``."""
+        self._reported.pop(held.id, None)
+        self.ledger.put(Allocation(held=held, host_id=host_id))
+
+    def started(self, allocation_id: str) -> None:
+        """A paced container is ready, or will never be: its host may start another."""
+        self.set_lending(allocation_id, lends=False)
+
+    def set_lending(self, allocation_id: str, *, lends: bool) -> None:
+        """A container begins to wait for calls that it made, which may use its part, or goes on."""
+        self.ledger.mark(allocation_id, is_lending=lends)
+        self._changed()
+
+    def hand_over(self, allocation_id: str) -> None:
+        """Let an allocation last for as long as its host reports it. The host must have it."""
+        if allocation_id in self.ledger.allocations:
+            self._reported[allocation_id] = self._clock.monotonic_us()
+
+    def release(self, allocation_id: str) -> None:
+        """Free what an allocation holds; nothing if it is gone."""
+        self._reported.pop(allocation_id, None)
+        if not self.ledger.release(allocation_id):
+            return
+        now_us = self._clock.monotonic_us()
+        self._released.pop(allocation_id, None)
+        self._released[allocation_id] = now_us
+        while next(iter(self._released.values())) < now_us - RELEASED_KEPT_US:
+            self._released.popitem(last=False)
+        self._changed()
+
+    # --- hosts -----------------------------------------------------------------------------------
+
+    def set_host(self, host: Host) -> None:
+        """Add a host, or replace what is known of it."""
+        known = self.ledger.accounts.get(host.id)
+        before = known.host if known is not None else None
+        self.ledger.set_host(host)
+        if before is None or self._matters(before, host):
+            self._changed()
+
+    def _matters(self, before: Host, host: Host) -> bool:
+        """Whether the difference can change who waits: load and free disk differ all the time."""
+        if replace(before, cpu_used=host.cpu_used, disk_free_mib=host.disk_free_mib) != host:
+            return True
+        least, most = sorted((before.disk_free_mib, host.disk_free_mib))
+        return any(least < shape.constraints.disk_mib <= most for shape in self.queue.by_shape)
+
+    def remove_host(self, host_id: HostId) -> None:
+        """Forget a host that has left the cluster."""
+        for allocation_id in self.ledger.accounts[host_id].allocations:
+            self._reported.pop(allocation_id, None)
+        self.ledger.remove_host(host_id)
+        self._changed()
+
+    def reconcile(self, host_id: HostId, held: Sequence[HeldAllocation], *, asked_us: int) -> None:
+        """Make the ledger agree with what a host says that it runs.
+
+        What is unknown here is entered, and lasts while the host reports it. What somebody here
+        will release is left alone: its container may not have reached the host yet.
+
+        Args:
+            asked_us: when the report was asked for (monotonic); later events are not in it.
+        """
+        there = {each.id: each for each in held}
+        for key in [key for key in self.ledger.accounts[host_id].allocations if key not in there]:
+            if self._reported.get(key, asked_us + 1) <= asked_us:
+                self.release(key)
+        for key in there.keys() - self.ledger.allocations.keys():
+            if self._released.get(key, -1) < asked_us:
+                self.ledger.put(Allocation(held=there[key], host_id=host_id))
+                self._reported[key] = asked_us
+                self._changed()
+
+    # --- passes ----------------------------------------------------------------------------------
+
+    def reclaimable_changed(self) -> None:
+        """A container may make way that could not before."""
+        if self.queue:
+            self._pass_later(RECLAIM_GATHER_S)
+
+    def flush(self) -> None:
+        """Run the pass that is due at once, unless the queue is long. It calls requesters back."""
+        if self._is_due and not self._is_passing and len(self.queue) <= SHORT_QUEUE_MAX:
+            self._pass()
+
+    def _changed(self) -> None:
+        if self.queue:
+            self._is_due = True
+            self._pass_later(GATHER_S)
+
+    def _pass_later(self, delay_s: float) -> None:
+        due_us = self._clock.monotonic_us() + round(delay_s * 1e6)
+        if self._timer is not None:
+            if self._timer_due_us <= due_us:
+                return
+            self._timer.cancel()
+        self._timer, self._timer_due_us = self._timers.call_later(delay_s, self._pass), due_us
+
+    def _pass(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer, self._is_due, self._is_passing = None, False, True
+        self.passes += 1
+        reclaimer = self.reclaimer
+        try:
+            self._plan = plan(
+                self.queue, self.ledger, reclaimer.reclaimable if reclaimer else tuple
+            )
+            for start in self._plan.starts:
+                self._start(start)
+            for each in self._plan.reclaims:
+                assert reclaimer is not None
+                reclaimer.reclaim(each.allocation_id, f"{each.request.title} needs its place")
+        finally:
+            self._is_passing = False
+
+    def _start(self, start: Start) -> None:
+        request, before = self.queue.get(start.request.id), len(self.ledger.allocations)
+        if request is not None:  # An earlier start may have led to its withdrawal.
+            on_start = self._on_start[request.id]
+            if (remainder := request.after_start()) is None:
+                self.queue.remove(request.id)
+                del self._on_start[request.id]
+            else:
+                self.queue.put(remainder)
+            on_start(start)
+        if len(self.ledger.allocations) <= before:
+            self._changed()  # Its room is free for others.
+
+    def check(self) -> None:
+        """Assert the invariants of the whole state; for tests."""
+        self._timers.check()
+        self.queue.check()
+        self.ledger.check()
+        assert self._on_start.keys() == {each.id for each in self.queue}
+        assert self._reported.keys() <= self.ledger.allocations.keys()

@@ -1,0 +1,199 @@
+"""Keeps the ledger's hosts up to date, from their rows, connections and reports."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from hostd.clock import Clock
+from hostd.config import LimitsConfig
+from hostd.errors import Error
+from hostd.ids import HostId
+from hostd.log import get_logger
+from hostd.model.allocations import HeldAllocation
+from hostd.peer.reports import EVERY_S, REPORT, Ask, HostReport
+from hostd.scheduler.ledger import Host
+from hostd.scheduler.loop import Allocator
+from hostd.scheduler.resources import NOTHING, Resources
+
+if TYPE_CHECKING:
+    from hostd.peer import Cluster, Peers
+
+log = get_logger(__name__)
+
+MIB = 2**20
+MEMORY_SHARE = 0.9
+"""Of a machine's memory that can be allocated; the rest is the host's own."""
+STARTS_PER_CORE = 8
+"""Enough to keep every core busy. The launcher bounds the heavy part; imports come on top."""
+FIRST_REPORT_TIMEOUT_S = 1.0
+"""For hosts to say what they run before a new leader begins; a late one takes work later."""
+_CLOSED = {"cordoned": "cordoned", "draining": "being drained", "leaving": "leaving the cluster"}
+
+
+class HostMonitor:
+    """Asks all hosts how they are. Runs on every host, so that a new leader knows their sizes."""
+
+    def __init__(
+        self,
+        allocator: Allocator,
+        cluster: Cluster,
+        clock: Clock,
+        *,
+        report_here: Callable[[], HostReport],
+        limits: LimitsConfig,
+    ) -> None:
+        """``limits`` are this host's, and stand in for those of a host of version 0.1.0."""
+        self._allocator = allocator
+        self._cluster = cluster
+        self._clock = clock
+        self._report_here = report_here
+        self._limits = limits
+        self._reports: dict[HostId, HostReport] = {}
+        self._counted: set[HostId] = set()
+        """Hosts whose allocations are in the ledger. Others take no work."""
+        self._stopping: set[HostId] = set()
+        self._wake = asyncio.Event()
+        self.refresh_here()
+
+    @property
+    def reports(self) -> dict[HostId, HostReport]:
+        """What this host and the connected ones told last."""
+        present = {self._cluster.host_id, *self._connected()}
+        return {key: report for key, report in self._reports.items() if key in present}
+
+    def offer(self, peers: Peers) -> None:
+        """Follow the connections to other hosts."""
+        peers.watch(self._connection_changed)
+
+    async def run(self) -> None:
+        """Ask every other second, and when a host connects, until cancelled."""
+        while True:
+            self._wake.clear()
+            await self._ask_all(EVERY_S)
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(EVERY_S):
+                    await self._wake.wait()
+
+    async def rebuild(self) -> None:
+        """Fill the ledger with what the hosts run: this host has begun to lead."""
+        self._counted.clear()
+        await self._ask_all(FIRST_REPORT_TIMEOUT_S)
+
+    def refresh_here(self) -> None:
+        """Look at this host at once: work has ended that nobody on the leader waits for."""
+        self._note(self._cluster.host_id, self._report_here(), self._clock.monotonic_us())
+
+    def refused(self, host_id: HostId) -> None:
+        """A host refused a container, as it stops; it gets the next one after its next report."""
+        self._stopping.add(host_id)
+        self._set(host_id)
+
+    def update(self) -> None:
+        """Bring all hosts of the ledger in line with the state's list of hosts."""
+        known = {self._cluster.host_id, *self._cluster.hosts, *self._connected()}
+        for host_id in self._allocator.ledger.accounts.keys() - known:
+            self._reports.pop(host_id, None)
+            self._allocator.remove_host(host_id)
+        for host_id in sorted(known):
+            self._set(host_id)
+
+    def _connected(self) -> tuple[HostId, ...]:
+        return self._cluster.peers.connected if self._cluster.peers is not None else ()
+
+    def _connection_changed(self, host_id: HostId, is_up: bool) -> None:
+        self._counted.discard(host_id)
+        self._set(host_id)
+        if is_up:
+            self._wake.set()
+
+    async def _ask_all(self, timeout_s: float) -> None:
+        self.refresh_here()
+        self.update()
+        if (peers := self._cluster.peers) is not None:
+            async with asyncio.TaskGroup() as asking:
+                for host_id in peers.connected:
+                    asking.create_task(self._ask(peers, host_id, timeout_s))
+
+    async def _ask(self, peers: Peers, host_id: HostId, timeout_s: float) -> None:
+        asked_us, leads = self._clock.monotonic_us(), self._cluster.leads
+        try:
+            report = await peers.request(
+                host_id, REPORT, Ask(with_allocations=leads), HostReport, timeout_s=timeout_s
+            )
+        except Error as error:
+            log.debug("host did not report", host=host_id, why=str(error))
+        else:
+            self._note(host_id, report, asked_us if leads else None)
+
+    def _note(self, host_id: HostId, report: HostReport, asked_us: int | None) -> None:
+        """``asked_us`` is None when its allocations were not asked for."""
+        self._reports[host_id] = report
+        self._stopping.discard(host_id)
+        if asked_us is not None:
+            self._counted.add(host_id)
+        self._set(host_id)
+        self._allocator.ledger.note_images(host_id, report.images)
+        if asked_us is not None:
+            self._allocator.reconcile(host_id, _allocations(report), asked_us=asked_us)
+
+    def _set(self, host_id: HostId) -> None:
+        row, report = self._cluster.hosts.get(host_id), self._reports.get(host_id)
+        is_here = host_id == self._cluster.host_id
+        absence = self._absence(host_id)
+        closed = _CLOSED.get(row.state, "") if row is not None else ""
+        if closed and row is not None and row.reason:
+            closed += f" ({row.reason})"
+        host = Host(
+            id=host_id,
+            name=row.name if row is not None else "this host" if is_here else host_id,
+            labels=row.labels if row is not None else {},
+            capacity=self._capacity(report) if report is not None else NOTHING,
+            closed=closed or absence,
+            is_reachable=not absence,
+            is_leader=is_here,
+            disk_mib=report.disk_bytes // MIB if report is not None else 0,
+            disk_free_mib=report.disk_free_bytes // MIB if report is not None else 0,
+            cpu_used=report.cpu_used if report is not None else 0.0,
+        )
+        self._allocator.set_host(host)
+
+    def _absence(self, host_id: HostId) -> str:
+        """Why a host cannot start containers, whatever its state; empty: it can."""
+        if host_id == self._cluster.host_id:
+            return ""
+        if host_id not in self._connected():
+            return "not connected"
+        if host_id in self._stopping:
+            return "stopping"
+        is_known = host_id in self._counted and host_id in self._cluster.hosts
+        return "" if is_known else "not heard from yet"
+
+    def _capacity(self, report: HostReport) -> Resources:
+        # A host of 0.1.0 reports no limits, and runs build steps and shells only as the leader.
+        limits = report.limits or {
+            "containers": self._limits.containers_max,
+            "sandboxes": self._limits.sandboxes_max,
+        }
+        return Resources(
+            cpu=float(report.cpu_count),
+            memory_mib=int(report.memory_bytes * MEMORY_SHARE / MIB),
+            gpus=tuple(report.gpus),
+            containers=limits.get("containers", 0),
+            sandboxes=limits.get("sandboxes", 0),
+            build_steps=limits.get("build_steps", 0),
+            shells=limits.get("shells", 0),
+            starts=STARTS_PER_CORE * report.cpu_count,
+        )
+
+
+def _allocations(report: HostReport) -> list[HeldAllocation]:
+    """What a host runs; of a host of 0.1.0 only the GPUs of its sandboxes are known."""
+    if report.allocations is not None:
+        return report.allocations
+    gpus: dict[str, list[str]] = {}
+    for gpu_id, holder in report.sandbox_gpus.items():
+        gpus.setdefault(holder, []).append(gpu_id)
+    return [HeldAllocation(id=key, kind="sandbox", gpus=tuple(ids)) for key, ids in gpus.items()]

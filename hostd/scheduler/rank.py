@@ -1,0 +1,62 @@
+"""On which host a container starts, of those where it fits. Pure.
+
+The least loaded wins. A host that has the image counts as less loaded. So does the leader's own,
+whose containers answer without a network between. Both advantages are small enough that many
+containers spread over all hosts.
+
+GPUs stay together for those who need many: a container with GPUs goes where the fewest are free,
+one without rather to a host that has none free.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from hostd.scheduler.gpus import choose
+from hostd.scheduler.ledger import Account
+from hostd.scheduler.request import Shape
+from hostd.scheduler.resources import Resources
+
+IMAGE_BONUS = 0.5
+"""Of a core's load per core: fetching an image takes about as long as waiting for half a core."""
+LEADER_BONUS = 0.25
+GPU_MALUS = 0.5
+"""For containers without GPUs where some are free: those need cores and memory, too."""
+
+Candidate = tuple[Account, Resources]
+"""A host, and what a request may use of it."""
+
+
+def best(shape: Shape, image: str, candidates: Iterable[Candidate]) -> Candidate | None:
+    """The host for one container that starts at once; None: it fits nowhere.
+
+    Of equal hosts the one with the smaller id is taken.
+    """
+    need = shape.need
+    fitting = [
+        each
+        for each in candidates
+        if need.fits(each[1]) and (each[1].starts > 0 or not need.starts)
+    ]
+    for wish in shape.gpu:
+        if equipped := [each for each in fitting if choose(wish, each[1].gpus)]:
+            return min(
+                equipped, key=lambda each: (len(each[1].gpus), _cost(each, image), each[0].host.id)
+            )
+    if shape.gpu:
+        return None
+    return min(
+        fitting,
+        key=lambda each: (_cost(each, image) + GPU_MALUS * bool(each[1].gpus), each[0].host.id),
+        default=None,
+    )
+
+
+def _cost(candidate: Candidate, image: str) -> float:
+    """Containers, allocated cores or busy cores per core, whichever is most, less the bonuses."""
+    account, free = candidate
+    host = account.host
+    capacity = host.capacity
+    load = max(capacity.slots - free.slots, capacity.cpu - free.cpu, host.cpu_used)
+    bonus = IMAGE_BONUS * (image in account.images) + LEADER_BONUS * host.is_leader
+    return load / max(capacity.cpu, 1e-3) - bonus

@@ -1,0 +1,204 @@
+"""Why a request waits: found during a pass, and put into words when somebody asks. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import assert_never
+
+from hostd.scheduler import feasible
+from hostd.scheduler.gpus import is_kind
+from hostd.scheduler.ledger import Host, Ledger
+from hostd.scheduler.rank import Candidate
+from hostd.scheduler.request import SLOTS, AllocationRequest, Shape, title
+from hostd.scheduler.reservation import Reservation
+from hostd.scheduler.resources import NOTHING, Resources
+
+CLOSED_NAMED_MAX = 3
+
+
+class Cause(StrEnum):
+    """The first thing that would have to change for a request to start."""
+
+    HOST = "host"
+    """No host that could hold it takes work."""
+    ROOM = "room"
+    """Other work holds what it needs."""
+    RESERVED = "reserved"
+    """It would fit, but for the reservation of an older request."""
+    RECLAIM = "reclaim"
+    """Containers are ending to make way for it."""
+    STARTS = "starts"
+    """Its host is starting as many containers as it may at a time."""
+
+
+@dataclass(frozen=True, slots=True)
+class Reason:
+    """Why a request waits, with what the sentence needs."""
+
+    cause: Cause
+    host: Host | None = None
+    """Where it comes nearest to fitting."""
+    free: Resources = NOTHING
+    """There."""
+    closed: Sequence[Host] = ()
+    """That could hold it and take no work, or lack the disk."""
+    reservation: Reservation | None = None
+
+
+def reason_without_room(
+    request: AllocationRequest,
+    candidates: Sequence[Candidate],
+    unreserved: Sequence[Candidate],
+    ledger: Ledger,
+    reservation: Reservation | None,
+) -> Reason:
+    """The reason of a request that neither fits nor can reclaim.
+
+    Args:
+        candidates: the hosts that take it, with what it may use of each.
+        unreserved: the same, were there no reservation.
+    """
+    shape, constraints = request.shape, request.constraints
+    closed = [
+        host
+        for account in ledger.accounts.values()
+        if not feasible.is_open(constraints, host := account.host)
+        and feasible.matches(constraints, host)
+        and (host.capacity == NOTHING or feasible.fits(shape, host.capacity))
+    ]
+    for (account, free), (_, whole) in zip(candidates, unreserved, strict=True):
+        if free is not whole and feasible.fits(shape, whole) and not feasible.fits(shape, free):
+            return Reason(Cause.RESERVED, account.host, whole, closed, reservation)
+    large = [each for each in unreserved if feasible.fits(shape, each[0].host.capacity)]
+    if not large:
+        return Reason(Cause.HOST, closed=closed)
+    if reservation is not None and reservation.request.id == request.id:
+        large = [each for each in large if each[0].host.id in reservation.shares]
+    account, free = max(large, key=lambda each: (_nearness(shape, each[1]), each[0].host.id))
+    return Reason(Cause.ROOM, account.host, free, closed, reservation)
+
+
+def _nearness(shape: Shape, free: Resources) -> tuple[int, float, int]:
+    need = shape.need
+    gpus = len(free.gpus) if shape.gpu else 0
+    return gpus, min(free.cpu, need.cpu), min(free.memory_mib, need.memory_mib)
+
+
+def sentence(request: AllocationRequest, reason: Reason | None, *, now_us: int) -> str:
+    """The reason in plain words; ``now_us`` is the wall clock."""
+    if reason is None:
+        return "waiting for the scheduler's next pass"
+    closed = _closed(request, reason.closed)
+    also = f"; {closed}" if closed else ""
+    where = reason.host.name if reason.host is not None else ""
+    match reason.cause:
+        case Cause.HOST:
+            wanted = feasible.wanted_host(request.constraints)
+            which = f"a host with {wanted}" if wanted else "a host"
+            return f"waiting for {which}{also or f' that has {_needs(request)}; there is none'}"
+        case Cause.RESERVED:
+            assert reason.reservation is not None
+            return (
+                f"it needs {_needs(request, reason.host)}; what is free on {where} is reserved"
+                f" for {reason.reservation.request.title}, which is ahead in the queue{also}"
+            )
+        case Cause.ROOM:
+            return f"{_lack(request, reason)}{_next(request, reason.reservation, now_us)}{also}"
+        case Cause.RECLAIM:
+            needs = _needs(request, reason.host)
+            return f"it needs {needs}; containers on {where} are ending to make room"
+        case Cause.STARTS:
+            assert reason.host is not None
+            most = reason.host.capacity.starts
+            return f"other containers are starting; {where} starts no more than {most} at a time"
+        case _:
+            assert_never(reason.cause)
+
+
+def _needs(request: AllocationRequest, host: Host | None = None) -> str:
+    demand, slot = request.demand, SLOTS[request.kind]
+    place = "a place"
+    if host is not None:
+        place = f"one of the {getattr(host.capacity, slot)} places of limits.{slot}_max"
+    parts = [
+        _gpus(demand.gpu),
+        _cores(demand.cpu) if demand.cpu else "",
+        f"{demand.memory_mib} MiB of memory" if demand.memory_mib else "",
+    ]
+    each = " and ".join(filter(None, parts)) or place
+    return f"{request.count} times {each}" if request.count > 1 else each
+
+
+def _gpus(wishes: Sequence[str]) -> str:
+    """``ANY:4`` as ``4 GPUs``, ``A100:1`` as ``1 A100 GPU``."""
+    words = []
+    for kind, _, count in (wish.partition(":") for wish in wishes):
+        model = "" if kind == "ANY" else f" {kind}"
+        words.append(f"{count}{model} GPU{'' if count == '1' else 's'}")
+    return " or ".join(words)
+
+
+def _cores(count: float) -> str:
+    return f"{count:g} core{'' if count == 1 else 's'}"
+
+
+def _lack(request: AllocationRequest, reason: Reason) -> str:
+    """What the nearest host is short of."""
+    host, free, demand = reason.host, reason.free, request.demand
+    assert host is not None
+    capacity, slot = host.capacity, SLOTS[request.kind]
+    short = []
+    if demand.gpu:
+        kinds = [wish.partition(":")[0] for wish in demand.gpu]
+        fitting = [gpu for gpu in capacity.gpus if any(is_kind(gpu.model, each) for each in kinds)]
+        short.append(f"{sum(gpu in free.gpus for gpu in fitting)} of {len(fitting)} GPUs")
+    if demand.cpu > free.cpu and demand.cpu:
+        short.append(f"{max(free.cpu, 0):g} of {_cores(capacity.cpu)}")
+    if demand.memory_mib > free.memory_mib and demand.memory_mib:
+        short.append(f"{max(free.memory_mib, 0)} of {capacity.memory_mib} MiB")
+    if getattr(free, slot) < 1:
+        most = getattr(capacity, slot)
+        what = slot.replace("_", " ")
+        return f"{host.name} runs as many {what} as it may, limits.{slot}_max = {most}"
+    if not short:
+        return f"it needs {_needs(request)}; not all of that is free yet"
+    return f"it needs {_needs(request)}; {host.name} has {' and '.join(short)} free"
+
+
+def _next(request: AllocationRequest, reservation: Reservation | None, now_us: int) -> str:
+    """For the request that has the reservation: whose end it waits for."""
+    if reservation is None or reservation.request.id != request.id or reservation.last is None:
+        return ""
+    last = reservation.last
+    text = f". It is next there, after {title(last.owner, last.kind, last.name)}"
+    if last.ends_by_us is None:
+        return text
+    return f"{text}, whose time limit ends in {_about(max(last.ends_by_us - now_us, 0) / 1e6)}"
+
+
+def _about(seconds: float) -> str:
+    for unit, length in (("d", 86_400), ("h", 3_600), ("min", 60)):
+        if seconds >= 2 * length:
+            return f"{seconds / length:.0f} {unit}"
+    return f"{seconds:.0f} s"
+
+
+def _closed(request: AllocationRequest, hosts: Sequence[Host]) -> str:
+    told = [
+        f"{host.name} is {host.closed}"
+        if host.closed
+        else f"{host.name} has {host.disk_free_mib} of the {request.constraints.disk_mib} MiB of"
+        " disk free that it needs"
+        for host in hosts[:CLOSED_NAMED_MAX]
+    ]
+    if len(hosts) > CLOSED_NAMED_MAX:
+        told.append(f"{len(hosts) - CLOSED_NAMED_MAX} more hosts take no work")
+    return ", ".join(told)
+
+
+def ordinal(number: int) -> str:
+    """1st, 2nd, 3rd, 4th, 11th, …"""
+    ends = {1: "st", 2: "nd", 3: "rd"}
+    return f"{number}{'th' if number % 100 in (11, 12, 13) else ends.get(number % 10, 'th')}"

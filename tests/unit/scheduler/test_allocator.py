@@ -1,0 +1,146 @@
+"""The allocator's waiters, and how the ledger follows the reports of hosts."""
+
+import asyncio
+from types import SimpleNamespace
+
+import pytest
+
+from hostd.clock import SystemClock
+from hostd.config import LimitsConfig
+from hostd.errors import ConnectionError, ResourceExhaustedError
+from hostd.model import GPU
+from hostd.model.allocations import HeldAllocation
+from hostd.peer.reports import HostReport
+from hostd.scheduler import loop
+from hostd.scheduler.loop import Allocator
+from hostd.scheduler.monitor import HostMonitor
+from hostd.scheduler.request import AllocationRequest, Demand
+from tests.fakes.unlike_hosts import A100, UnlikeHosts, host
+
+
+def sandbox(name, **demand):
+    return AllocationRequest(
+        id=name, kind="sandbox", owner="ada", name=name, submitted_at_us=0, demand=Demand(**demand)
+    )
+
+
+@pytest.fixture
+def allocator():
+    made = Allocator(SystemClock())
+    made.set_host(host("one"))
+    yield made
+    made.check()
+    assert (len(made.queue), made.ledger.allocations) == (0, {})
+
+
+async def hold(allocator, request, **options):
+    async with allocator.allocate(request, **{"timeout_s": 30, **options}) as allocation:
+        return allocation
+
+
+async def test_a_waiter_is_told_its_place_and_starts_when_the_holder_leaves(allocator, monkeypatch):
+    monkeypatch.setattr(loop, "TELL_EVERY_S", 0.001)
+    told = asyncio.Queue()
+    async with asyncio.TaskGroup() as tasks:  # noqa: SIM117 - the holder leaves first
+        async with allocator.allocate(sandbox("a", cpu=8), timeout_s=30):
+            second = tasks.create_task(
+                hold(allocator, sandbox("b", cpu=2), on_wait=told.put_nowait)
+            )
+            text = await told.get()
+            await asyncio.sleep(0.02)
+    assert text.startswith("1st in the queue: it needs 2 cores; one has 0 of 8 cores free")
+    assert (told.qsize(), second.result().held.cpu) == (0, 2)
+
+
+async def test_a_wait_that_runs_out_says_why(allocator):
+    async with allocator.allocate(sandbox("a", memory_mib=8_000), timeout_s=30):
+        with pytest.raises(ResourceExhaustedError, match="0.01 s; it was 1st.*0 of 8000 MiB free"):
+            await hold(allocator, sandbox("b", memory_mib=1), timeout_s=0.01)
+
+
+async def test_a_waiter_that_is_cancelled_as_its_turn_comes_holds_nothing(allocator):
+    async with asyncio.TaskGroup() as tasks:
+        async with allocator.allocate(sandbox("a", cpu=8), timeout_s=30):
+            second = tasks.create_task(hold(allocator, sandbox("b", cpu=8)))
+            await asyncio.sleep(0)
+        allocator.flush()
+        assert list(allocator.ledger.allocations) == ["b"]
+        second.cancel()
+
+
+async def test_waiters_of_a_deposed_leader_are_sent_to_the_next(allocator):
+    async with allocator.allocate(sandbox("a", cpu=8), timeout_s=30):
+        asyncio.get_running_loop().call_soon(allocator.reset)
+        with pytest.raises(ConnectionError, match="leader changed"):
+            await hold(allocator, sandbox("b", cpu=8))
+
+
+def report(lab, *held, asked_us=None):
+    lab.allocator.reconcile("one", held, asked_us=asked_us or lab.clock.monotonic_us())
+    lab.settle()
+
+
+def test_a_new_leader_counts_what_hosts_report_until_they_report_it_no_more():
+    lab = UnlikeHosts(host("one", A100))
+    report(lab, HeldAllocation(id="sb-1", kind="sandbox", owner="bo", gpus=("one/0",)))
+    lab.submit("job", gpu=["ANY:1"])
+    assert "0 of 1 GPUs free. It is next there, after bo's sandbox" in lab.reason("job")
+    report(lab)
+    assert lab.waiting == []
+
+
+def test_a_report_that_is_older_than_a_start_or_an_end_changes_nothing():
+    lab = UnlikeHosts(host("one"))
+    lab.settle()
+    lab.submit("ends", cpu=1)
+    ended = lab.ledger.allocations[lab.containers("ends")[0]].held
+    asked_us = lab.clock.monotonic_us()
+    lab.settle()
+    lab.end("ends")
+    lab.submit("starts", cpu=1)
+    lab.submit("handed-over", cpu=1)
+    lab.allocator.hand_over(lab.containers("handed-over")[0])
+    report(lab, ended, asked_us=asked_us)
+    assert [each.held.name for each in lab.ledger.allocations.values()] == ["starts", "handed-over"]
+    report(lab)
+    assert [each.held.name for each in lab.ledger.allocations.values()] == ["starts"]
+
+
+class Peers:
+    def __init__(self, reports):
+        self.reports = reports
+        self.connected = tuple(reports)
+
+    async def request(self, host_id, *_, **__):
+        return self.reports[host_id]
+
+
+async def test_hosts_bring_their_own_limits_and_those_of_the_released_version_their_gpus():
+    gpu = GPU(id="GPU-0", model=A100, minor=0)
+    sizes = 4, 0.0, 2**33, 2**33, 2**40, 2**40
+    peers = Peers(
+        {
+            "old": HostReport(*sizes, gpus=[gpu], sandbox_gpus={"GPU-0": "sb-1"}),
+            "new": HostReport(*sizes, limits={"containers": 3, "shells": 1}, allocations=[]),
+        }
+    )
+    rows = {
+        name: SimpleNamespace(name=name, state="active", reason="", labels={})
+        for name in ("here", "old", "new", "away")
+    }
+    cluster = SimpleNamespace(host_id="here", hosts=rows, peers=peers, leads=False)
+    allocator, limits = Allocator(SystemClock()), LimitsConfig(containers_max=7)
+    monitor = HostMonitor(
+        allocator, cluster, SystemClock(), report_here=lambda: HostReport(*sizes), limits=limits
+    )
+    await monitor.rebuild()
+    accounts = allocator.ledger.accounts
+    assert accounts["old"].host.closed == "not heard from yet"
+    cluster.leads = True
+    await monitor.rebuild()
+    assert {key: each.host.closed for key, each in accounts.items()} == {
+        "here": "", "old": "", "new": "", "away": "not connected",
+    }  # fmt: skip
+    old, new = accounts["old"].free, accounts["new"].free
+    assert (old.containers, old.shells, old.gpus) == (7, 0, ())
+    assert (new.containers, new.shells) == (3, 1)
