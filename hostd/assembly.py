@@ -24,8 +24,8 @@ from hostd.cloud.bucket_mounts import BucketMounts
 from hostd.config import Config
 from hostd.control.holdings import AppRoots, StateRoots, StoredTraces
 from hostd.control.metrics import Metrics
+from hostd.control.placer import Placer
 from hostd.control.services import Services
-from hostd.control.step_equipment import StepEquipment
 from hostd.errors import ConflictError
 from hostd.fs import CAS, BlobSource, DirectorySource, Fetcher, FileSystem, ImageStore, StoreKeeper
 from hostd.functions import Scheduler
@@ -56,6 +56,7 @@ from hostd.runtime.logstore import LogStore
 from hostd.runtime.nvml import GPUMeter
 from hostd.runtime.remote_service import ContainerService
 from hostd.runtime.remote_web import RemoteWeb
+from hostd.runtime.shells import Shells
 from hostd.runtime.survivors import read_survivors
 from hostd.runtime.token_files import TokenFiles
 from hostd.runtime.tunnels import Tunnels
@@ -323,16 +324,20 @@ class Assembly:
             self.gpus.devices,
             lambda: meter.latest,
             self.fs.mounted_images,
-            lambda: [
-                *self.allocations.held(),
-                *(
-                    HeldAllocation(id=by, kind="sandbox", gpus=(gpu,))
-                    for gpu, by in self.gpus.of_sandboxes().items()
-                ),
-            ],
+            self.allocations.held,
             config.limits,
         )
         self.allocator = Allocator(clock)
+        self.allocations.on_released = self._free_at_once
+        self.placer = Placer(
+            allocator=self.allocator,
+            cluster=self.cluster,
+            clock=clock,
+            web_listen=config.web.listen,
+        )
+        self.shells = Shells(
+            allocations=self.allocations, store=self.store, wait_lib=self.launcher.wait_lib
+        )
         self.monitor = HostMonitor(
             self.allocator,
             self.cluster,
@@ -359,23 +364,20 @@ class Assembly:
             results_days=config.limits.results_days,
         )
 
+    def _free_at_once(self, ended: HeldAllocation) -> None:
+        """Tell this host's ledger before the next report does; functions tell it themselves."""
+        if ended.kind not in ("function", "job"):
+            self.allocator.release(ended.id)
+
     def _prepare_images(self) -> None:
         """What makes them, and what removes those that nobody needs."""
         config, clock = self.config, self.clock
-        equipment = StepEquipment(
-            host_id=self.host_id,
-            allocator=self.allocator,
-            clock=clock,
-            gpus=self.gpus,
-            attachments=self.attachments,
-        )
         self.builder = Builder(
-            equipment=equipment,
+            allocations=self.allocations,
+            placer=self.placer,
             finished=self._secure,
             cas=self.cas,
             images=self.images,
-            fs=self.fs,
-            runtime=self.runtime,
             store=self.store,
             config=config.build,
             clock=clock,
@@ -403,6 +405,8 @@ class Assembly:
             self.copies.offer,
             containers.offer,
             RemoteWeb(self.launcher.web, self.cluster).offer,
+            self.builder.dispatcher.offer,
+            self.shells.offer,
             self.reporter.offer,
             self.monitor.offer,
             self.upgrades.offer,
@@ -430,18 +434,14 @@ class Assembly:
             secure=self._secure,
         )
         sandboxes = Sandboxes(
-            runtime=self.runtime,
-            fs=self.fs,
+            allocations=self.allocations,
             manifests=self.images,
             snapshots=snapshots,
-            gpus=self.gpus,
             issuer=self.issuer,
             store=self.store,
             host_id=self.host_id,
             clock=self.clock,
-            limits=self.config.limits,
             tunnels=tunnels,
-            attachments=self.attachments,
             survivors=self.sandboxes,
             open_gate=open_gate,
         )
@@ -479,6 +479,8 @@ class Assembly:
             builder=self.builder,
             scheduler=self.scheduler,
             durable=self.durable,
+            placer=self.placer,
+            shells=self.shells,
             sandboxes=sandboxes,
             schedules=Schedules(store=self.store, durable=self.durable, clock=self.clock),
             tunnels=tunnels,

@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 from hostd.build.eventlog import EventLog
-from hostd.build.mounts import Mount
+from hostd.build.mounts import MountOptions
 from hostd.errors import InvalidError
 
 MESSAGE_BYTES_MAX = 256 * 1024
@@ -44,7 +44,9 @@ class Agents:
         if asked is not None and not asked.done():
             asked.set_result(message)
 
-    async def listen(self, path: Path, mount: Mount, stack: contextlib.AsyncExitStack) -> bool:
+    async def listen(
+        self, path: Path, mount: MountOptions, stack: contextlib.AsyncExitStack
+    ) -> bool:
         """Make a step's socket; False: nobody offers this agent, and the step can do without.
 
         Raises:

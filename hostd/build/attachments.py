@@ -19,15 +19,13 @@ from pathlib import Path
 from hostd.build import site as site_settings
 from hostd.build.agents import Agents
 from hostd.build.caches import Caches
-from hostd.build.copying import CopyWork, Source
-from hostd.build.mounts import Mount
-from hostd.build.placing import place_copies
+from hostd.build.mounts import MountOptions
+from hostd.build.order import StepOrder
 from hostd.build.site import Site
-from hostd.build.steps import SCRIPT_PATH, RunWork
+from hostd.build.steps import SCRIPT_PATH
 from hostd.errors import InvalidError
-from hostd.fs import FileSystem, ImageStore, Tree
-from hostd.ids import Digest
-from hostd.model import ImageConfig
+from hostd.fs import FileSystem
+from hostd.ids import ImageId
 from hostd.runtime import BindMount
 from hostd.runtime.function_spec import LIB_TARGET
 from hostd.runtime.staging import stage
@@ -59,13 +57,11 @@ class Attachments:
     def __init__(
         self,
         *,
-        images: ImageStore,
         fs: FileSystem,
         caches: Caches,
         run_dir: Path,
         scratch: Path,
     ) -> None:
-        self._images = images
         self._fs = fs
         self._caches = caches
         self._site_dir = run_dir / "build" / "site"
@@ -76,12 +72,10 @@ class Attachments:
 
     async def make(
         self,
-        name: str,
-        work: RunWork,
+        order: StepOrder,
         *,
         site: Site,
-        granted: Granted,
-        digests: Mapping[str, Digest],
+        agents: Agents | None,
         stack: contextlib.AsyncExitStack,
     ) -> tuple[list[BindMount], dict[str, str]]:
         """The mounts of a step, and the environment that comes with them; gone with the stack.
@@ -89,7 +83,8 @@ class Attachments:
         Raises:
             InvalidError: a secret or an agent is required and was not given.
         """
-        sharing = "shared" if granted.shares_packages else "never"
+        name = order.held.id
+        sharing = "shared" if order.shares_packages else "never"
         cache = self._caches.use("packages", sharing=sharing, mode=0o1777)
         packages = await stack.enter_async_context(cache)
         mounts = [BindMount(source=packages, target=PACKAGES_DIR, read_only=False)]
@@ -98,29 +93,27 @@ class Attachments:
         env = dict(PACKAGES_ENV)
         own = self._scratch / name
         stack.callback(shutil.rmtree, own, ignore_errors=True)
-        if work.script is not None:
+        if order.script is not None:
             own.mkdir(parents=True)
             script = own / "script"
-            script.write_bytes(work.script)
+            script.write_bytes(order.script)
             script.chmod(0o755)
             mounts.append(BindMount(source=script, target=SCRIPT_PATH))
-        if work.has_sdk:
+        if order.has_sdk:
             mounts.append(BindMount(source=await self._sdk(), target=LIB_TARGET))
-        for number, mount in enumerate(work.mounts):
+        for number, (mount, files) in enumerate(order.mounts):
             if mount.kind == "secret":
-                self._add_secret(f"{name}-{number}", mount, granted.secrets, mounts, env, stack)
+                self._add_secret(f"{name}-{number}", mount, order.secrets, mounts, env, stack)
                 continue
             if mount.kind == "ssh":
                 socket = self._secrets_dir / f"{name}-{number}"
-                if await granted.agents.listen(socket, mount, stack):
+                if agents is not None and await agents.listen(socket, mount, stack):
                     target = mount.target or f"/run/buildkit/ssh_agent.{number}"
                     mounts.append(BindMount(source=socket, target=target))
                     env.setdefault("SSH_AUTH_SOCK", target)
                 continue
             if mount.kind == "cache":
-                first = None
-                if mount.files is not None:
-                    first = await self._bind(f"{name}-{number}", mount, digests, stack)
+                first = await self._bind(f"{name}-{number}", files, stack) if files else None
                 source = await stack.enter_async_context(
                     self._caches.use(
                         f"mount {mount.id}",
@@ -134,7 +127,8 @@ class Attachments:
             elif mount.kind == "tmpfs":
                 continue  # The runtime makes it.
             else:
-                source = await self._bind(f"{name}-{number}", mount, digests, stack)
+                assert files is not None, mount.target
+                source = await self._bind(f"{name}-{number}", files, stack)
             mounts.append(BindMount(source=source, target=mount.target, read_only=mount.read_only))
         return mounts, env
 
@@ -149,7 +143,7 @@ class Attachments:
     def _add_secret(
         self,
         name: str,
-        mount: Mount,
+        mount: MountOptions,
         secrets: Mapping[str, str],
         mounts: list[BindMount],
         env: dict[str, str],
@@ -180,17 +174,7 @@ class Attachments:
         shutil.chown(path, mount.uid, mount.gid)
         mounts.append(BindMount(source=path, target=mount.target))
 
-    async def _bind(
-        self,
-        name: str,
-        mount: Mount,
-        digests: Mapping[str, Digest],
-        stack: contextlib.AsyncExitStack,
-    ) -> Path:
-        assert isinstance(mount.files, Source), "sources are bound before a step is done"
-        work = CopyWork(sources=(mount.files,), destination="/files", into_directory=False)
-        tree = await asyncio.to_thread(place_copies, Tree(), work, self._images, digests)
-        image = await asyncio.to_thread(self._images.save, tree, ImageConfig(), sync=False)
+    async def _bind(self, name: str, image: ImageId, stack: contextlib.AsyncExitStack) -> Path:
         root = await self._fs.mount_rootfs(name, [image])
         stack.push_async_callback(self._fs.unmount_rootfs, root)
         return root.path / "files"

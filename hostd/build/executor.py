@@ -12,38 +12,37 @@ import contextlib
 import os
 import time
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import replace
+from functools import partial
 from pathlib import Path
-from typing import Protocol
 
 from hostd.build import base_apt
+from hostd.build.agents import Agents
 from hostd.build.attachments import Attachments, Granted
 from hostd.build.caches import Caches
-from hostd.build.copying import CopyWork
+from hostd.build.copying import CopyWork, Source
+from hostd.build.layers import Layers
 from hostd.build.lines import problem
+from hostd.build.mounts import Mount
+from hostd.build.order import StepOrder
 from hostd.build.placing import account_blobs, place_copies, place_directory
+from hostd.build.resolution import Bases
 from hostd.build.site import Site
-from hostd.build.steps import SCRIPT_PATH, DirectoryWork, PlannedStep, RunWork, Wishes
+from hostd.build.steps import SCRIPT_PATH, DirectoryWork, PlannedStep, RunWork
 from hostd.errors import ContainerStartError, Error, ImageBuildError, InvalidError
-from hostd.fs import (
-    CAS,
-    FileSystem,
-    ImageStore,
-    IndexReader,
-    RootFS,
-    Tree,
-    apply_upper,
-)
-from hostd.ids import Digest, ImageId, new_id
+from hostd.fs import CAS, ImageStore, IndexReader, RootFS, Tree, apply_upper
+from hostd.ids import Digest, ImageId
 from hostd.log import get_logger
-from hostd.model import Mount
-from hostd.runtime import BindMount, Container, ContainerExit, ContainerSpec, Runtime, TmpfsMount
+from hostd.model import ImageConfig
+from hostd.model.allocations import HeldAllocation
+from hostd.runtime import BindMount, Container, ContainerExit, ContainerSpec, OutputSink, TmpfsMount
+from hostd.runtime.allocation import Allocation, Allocations, Setup, Workload, finish_in_thread
+from hostd.runtime.attachments import Attached
 
 log = get_logger(__name__)
 
 STEP_TIMEOUT_S = 3_600.0
 """Of one RUN: Modal's default for build functions. Compiling a large package takes minutes."""
-STOP_TIMEOUT_S = 30.0
-"""For removing a container that does not want to go; the daemon's next start sweeps the rest."""
 _STEP_ENV = {
     # Being root is no mistake in a container: pip need not warn of it.
     "PIP_ROOT_USER_ACTION": "ignore",
@@ -53,27 +52,10 @@ OUTPUT_TAIL = 20
 """Lines of a failed step that its error repeats."""
 
 
-class StepOutput(Protocol):
-    """Takes the output of a step; called on the event loop, must not wait."""
-
-    def line(self, stream: str, text: bytes, at_us: int) -> None:
-        """One line, as ``OutputSink`` of the runtime has it."""
-        ...
-
-
-class Equipment(Protocol):
-    """Has the cluster's volumes and GPUs; called on the event loop, for several steps at once."""
-
-    def lend(
-        self, spec: ContainerSpec, *, mounts: Sequence[Mount], gpu: Sequence[str], environment: str
-    ) -> contextlib.AbstractAsyncContextManager[ContainerSpec]:
-        """The same container with these, which must have ended when the block does."""
-
-
 class _Tail:
     """Hands lines on and remembers the last ones."""
 
-    def __init__(self, output: StepOutput) -> None:
+    def __init__(self, output: OutputSink) -> None:
         self._output = output
         self.lines: list[str] = []
 
@@ -93,20 +75,22 @@ class Executor:
         *,
         cas: CAS,
         images: ImageStore,
-        fs: FileSystem,
-        runtime: Runtime,
+        allocations: Allocations,
+        layers: Layers,
+        bases: Bases,
         run_dir: Path,
         scratch: Path,
         caches: Caches,
-        equipment: Equipment | None,
     ) -> None:
-        self._equipment = equipment
         self._cas = cas
         self._images = images
-        self._fs = fs
-        self._runtime = runtime
+        self._allocations = allocations
+        self._fs = allocations.fs
+        self._runtime = allocations.runtime
+        self._layers = layers
+        self._bases = bases
         self._attachments = Attachments(
-            images=images, fs=fs, caches=caches, run_dir=run_dir, scratch=scratch / "steps"
+            fs=self._fs, caches=caches, run_dir=run_dir, scratch=scratch / "steps"
         )
         self.containers = 0
         """RUN steps that were executed: a rebuild with nothing changed must not raise it."""
@@ -135,24 +119,53 @@ class Executor:
         assert isinstance(step.work, DirectoryWork)
         return place_directory(parent, step.work, self._images)
 
-    async def run(
-        self,
-        step: PlannedStep,
-        work: RunWork,
-        parent: ImageId,
-        *,
-        site: Site,
-        granted: Granted,
-        digests: Mapping[str, Digest],
-        output: StepOutput,
-        phases_us: dict[str, int],
-    ) -> Tree:
-        """Do a RUN on an image; gives the tree after it.
+    async def order(
+        self, step: PlannedStep, parent: ImageId, held: HeldAllocation, granted: Granted
+    ) -> StepOrder:
+        """A RUN in the form that any host can run: the files of its mounts become images.
 
-        Args:
-            granted: secrets and the like, for mounts that name them.
-            digests: for every digest of the client in a bind mount the blob's name.
-            phases_us: where the durations of the parts are noted.
+        Raises:
+            NotFoundError: a file was not uploaded.
+        """
+        work = step.work
+        assert isinstance(work, RunWork), step.text
+        digests = await self._layers.uploaded([step])
+        named = {mount.id for mount in work.mounts if mount.kind == "secret"}
+        own = {"HOSTD_BUILD_STEP": "1"} if work.wishes else {}
+        return StepOrder(
+            held=held,
+            text=step.text,
+            parent=parent,
+            args=work.args if work.script is None else (SCRIPT_PATH,),
+            stdin=work.stdin,
+            script=work.script,
+            build_args={**dict(work.unkeyed), **dict(work.build_args)},
+            # The image wins: who sets ENV PIP_INDEX_URL means it.
+            env={**step.config.env, **dict(work.env), **own},
+            workdir=step.config.workdir,
+            user=step.config.user,
+            mounts=[
+                (replace(mount, files=None), await self._image_of(mount, digests))
+                for mount in work.mounts
+            ],
+            secrets={name: value for name, value in granted.secrets.items() if name in named},
+            volumes=work.wishes.mounts if work.wishes else (),
+            environment=work.wishes.environment if work.wishes else "main",
+            has_network=work.has_network,
+            has_sdk=work.has_sdk,
+            shares_packages=granted.shares_packages,
+        )
+
+    async def _image_of(self, mount: Mount, digests: Mapping[str, Digest]) -> ImageId | None:
+        if mount.files is None:
+            return None
+        assert isinstance(mount.files, Source), "sources are bound before a step is done"
+        work = CopyWork(sources=(mount.files,), destination="/files", into_directory=False)
+        tree = await asyncio.to_thread(place_copies, Tree(), work, self._images, digests)
+        return await asyncio.to_thread(self._images.save, tree, ImageConfig(), sync=False)
+
+    async def run(self, order: StepOrder, output: OutputSink, agents: Agents | None) -> Tree:
+        """Do a RUN on this host; gives the tree after it. ``agents`` are on the leader only.
 
         Raises:
             ImageBuildError: the command could not be started, failed or took too long; with its
@@ -161,106 +174,57 @@ class Executor:
             BlobCorruptError, BlobMissingError: content of the parent.
             StorageFullError: no space for what the command writes, or for keeping it.
         """
-        name = new_id("bs")
         self.containers += 1
-        timer = _Timer(phases_us)
-        async with contextlib.AsyncExitStack() as stack:
-            mounts, own_env = await self._attachments.make(
-                name,
-                work,
-                site=site,
-                granted=granted,
-                digests=digests,
-                stack=stack,
-            )
-            root = await self._fs.mount_rootfs(name, [parent], plain_upper=True)
-            stack.push_async_callback(self._fs.unmount_rootfs, root)
-            timer.note("mount")
-            env = {**self._env(work, site, parent), **own_env}
-            spec = self._spec(step, work, name, root.path, mounts, env, site.opened)
-            async with self._equipped(spec, work.wishes) as spec:
-                await self._execute(step, spec, parent, _Tail(output), timer)
-            await self._fs.unmount_rootfs(root, keep_upper=True)
-            timer.note("unmount")
-            tree = await asyncio.to_thread(self.collect, parent, root, spec)
-            timer.note("apply_upper")
-        return tree
-
-    def _equipped(
-        self, spec: ContainerSpec, wishes: Wishes | None
-    ) -> contextlib.AbstractAsyncContextManager[ContainerSpec]:
-        if wishes is None:
-            return contextlib.nullcontext(spec)
-        assert self._equipment is not None, "a builder without a cluster"
-        return self._equipment.lend(
-            spec, mounts=wishes.mounts, gpu=wishes.gpu, environment=wishes.environment
-        )
-
-    def _env(self, work: RunWork, site: Site, parent: ImageId) -> dict[str, str]:
-        """What a step sees besides the image's own environment."""
-        has_default = _has_default_sources(self._images.open_index(parent))
-        env = site.step_env(has_default_sources=has_default)
-        return {**_STEP_ENV, **env, **dict(work.unkeyed), **dict(work.build_args)}
-
-    def _spec(
-        self,
-        step: PlannedStep,
-        work: RunWork,
-        name: str,
-        root: Path,
-        mounts: Sequence[BindMount],
-        env: Mapping[str, str],
-        opened: Sequence[str],
-    ) -> ContainerSpec:
-        return ContainerSpec(
-            id=name,
-            rootfs=root,
-            args=work.args if work.script is None else (SCRIPT_PATH,),
-            # The image wins: who sets ENV PIP_INDEX_URL means it.
-            env={**env, **step.config.env, **dict(work.env)},
-            cwd=step.config.workdir,
-            user=step.config.user,
-            hostname="build",
-            mounts=mounts,
-            tmpfs=[
-                TmpfsMount(target=each.target, size_bytes=each.size_bytes)
-                for each in work.mounts
-                if each.kind == "tmpfs"
-            ],
-            network="bridge" if work.has_network else "none",
-            opened=opened if work.has_network else (),
-            profile="build",
-            stdin=work.stdin,
-        )
-
-    async def _execute(
-        self,
-        step: PlannedStep,
-        spec: ContainerSpec,
-        parent: ImageId,
-        output: _Tail,
-        timer: _Timer,
-    ) -> None:
+        timer = _Timer()
         try:
-            container = await self._runtime.create(spec, output)
-            try:
-                timer.note("create")
-                await container.start()
-                timer.note("start")
-                self._warm(parent)
-                ended = await _wait(container, step, output)
-                timer.note("command")
-            finally:
-                await _delete(container)
-                timer.note("delete")
+            async with self._allocations.hold(order.held) as allocation:
+                await self._fs.have_index(order.parent)
+                site = await self._bases.site_for_step(order.parent)
+                mounts, env = await self._attachments.make(
+                    order, site=site, agents=agents, stack=allocation.stack
+                )
+                has_default = _has_default_sources(self._images.open_index(order.parent))
+                below = {**_STEP_ENV, **site.step_env(has_default_sources=has_default)}
+                env = {**below, **order.build_args, **env, **order.env}
+                await self._execute(allocation, _Step(order, site, mounts, env, output, timer))
+                await allocation.detach_upper()
+                timer.note("unmount")
+                assert allocation.root is not None, allocation.id
+                tree = await finish_in_thread(
+                    partial(self.collect, order.parent, allocation.root, allocation.spec)
+                )
+                timer.note("apply_upper")
+                return tree
+        finally:
+            log.info("build step", step=order.text[:80], **timer.phases_us)
+
+    async def _execute(self, allocation: Allocation, step: _Step) -> None:
+        order, lines = step.order, step.tail.lines
+        setup = Setup(
+            layers=[order.parent],
+            plain_upper=True,
+            environment=order.environment,
+            mounts=order.volumes,
+        )
+        try:
+            container = await allocation.start(setup, step)
         except ContainerStartError as error:
+            if allocation.spec is None:
+                raise
             # Mostly what the recipe asks for: a user or a program that the image does not have.
-            text = f"{step.text} cannot be started: {error.text}"
-            raise ImageBuildError(
-                text, hint=error.hint, exit_code=None, output=output.lines
-            ) from error
+            text = f"{order.text} cannot be started: {error.text}"
+            raise ImageBuildError(text, hint=error.hint, exit_code=None, output=lines) from error
+        step.timer.note("start")
+        self._warm(order.parent)
+        try:
+            async with asyncio.timeout(STEP_TIMEOUT_S):
+                ended = await container.wait()
+        except TimeoutError:
+            text = f"{order.text} ran longer than {STEP_TIMEOUT_S:.0f} s"
+            raise ImageBuildError(text, exit_code=None, output=lines) from None
+        step.timer.note("command")
         if ended.status != 0 or ended.oom:
-            raise failure(step, ended, output.lines)
+            raise failure(order.text, ended, lines)
 
     def _warm(self, parent: ImageId) -> None:
         """Read the parent's tree while the command runs; ``collect`` then finds it in memory.
@@ -293,40 +257,68 @@ class Executor:
 class _Timer:
     """Notes how long each part took."""
 
-    def __init__(self, phases_us: dict[str, int]) -> None:
-        self._phases_us = phases_us
+    def __init__(self) -> None:
+        self.phases_us: dict[str, int] = {}
         self._last_ns = time.perf_counter_ns()
 
     def note(self, name: str) -> None:
         now_ns = time.perf_counter_ns()
-        self._phases_us[name] = (now_ns - self._last_ns) // 1_000
+        self.phases_us[f"{name}_us"] = (now_ns - self._last_ns) // 1_000
         self._last_ns = now_ns
 
 
-async def _wait(container: Container, step: PlannedStep, output: _Tail) -> ContainerExit:
-    try:
-        async with asyncio.timeout(STEP_TIMEOUT_S):
-            return await container.wait()
-    except TimeoutError:
-        raise ImageBuildError(
-            f"{step.text} ran longer than {STEP_TIMEOUT_S:.0f} s",
-            exit_code=None,
-            output=output.lines,
-        ) from None
+class _Step(Workload):
+    """The hooks of a step's container."""
+
+    def __init__(
+        self,
+        order: StepOrder,
+        site: Site,
+        mounts: Sequence[BindMount],
+        env: Mapping[str, str],
+        output: OutputSink,
+        timer: _Timer,
+    ) -> None:
+        self.order = order
+        self.output = self.tail = _Tail(output)
+        self.timer = timer
+        self._site = site
+        self._mounts = mounts
+        self._env = env
+
+    def on_mounted(self, root: RootFS) -> None:
+        self.timer.note("mount")
+
+    async def make_spec(self, root: RootFS, attached: Attached) -> ContainerSpec:
+        order = self.order
+        return ContainerSpec(
+            id=order.held.id,
+            rootfs=root.path,
+            args=order.args,
+            env=self._env,
+            cwd=order.workdir,
+            user=order.user,
+            hostname="build",
+            mounts=[*self._mounts, *attached.mounts],
+            tmpfs=[
+                TmpfsMount(target=each.target, size_bytes=each.size_bytes)
+                for each, _ in order.mounts
+                if each.kind == "tmpfs"
+            ],
+            network="bridge" if order.has_network else "none",
+            opened=self._site.opened if order.has_network else (),
+            profile="build",
+            stdin=order.stdin,
+        )
+
+    def on_created(self, container: Container) -> None:
+        self.timer.note("create")
 
 
-async def _delete(container: Container) -> None:
-    try:
-        async with asyncio.timeout(STOP_TIMEOUT_S):
-            await container.delete()
-    except TimeoutError:
-        log.warning("build container does not end", container=container.id)
-
-
-def failure(step: PlannedStep, ended: ContainerExit, lines: Sequence[str]) -> ImageBuildError:
+def failure(step: str, ended: ContainerExit, lines: Sequence[str]) -> ImageBuildError:
     """The error of a command that did not end well."""
     last = next((line for line in reversed(lines) if line.strip()), "")
-    text = f"{step.text} {ended.describe()}"
+    text = f"{step} {ended.describe()}"
     return ImageBuildError(
         f"{text}: {last}" if last else text, exit_code=ended.status, output=list(lines)
     )

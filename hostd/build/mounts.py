@@ -35,16 +35,14 @@ MOUNTS_MAX = 32
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Mount:
-    """One mount of a step, complete but for the files of other stages."""
+class MountOptions:
+    """One mount of a step, without its files."""
 
     kind: str
     target: str
     """Absolute; "" for a secret that is a variable only, and for an agent's usual place."""
     id: str = ""
     """Of a cache, a secret or an agent."""
-    files: AnySource | None = None
-    """Of a bind mount; what a new cache begins with."""
     read_only: bool = False
     sharing: str = "shared"
     """Of a cache that another step uses: ``shared``, ``locked`` (wait) or ``private`` (another)."""
@@ -56,6 +54,14 @@ class Mount:
     is_required: bool = False
     variable: str = ""
     """Of a secret: the environment variable that gets it."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Mount(MountOptions):
+    """One mount of a step, complete but for the files of other stages."""
+
+    files: AnySource | None = None
+    """Of a bind mount; what a new cache begins with."""
 
 
 def parse_options(text: str) -> dict[str, str]:

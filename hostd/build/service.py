@@ -5,8 +5,8 @@ step that was made before; making the rest. Its log is a stream of events that a
 follow from the start; a build that nobody reads for ABANDONED_S is cancelled.
 
 Concurrency: everything runs on the daemon's loop. Each build is a task of the builder's group.
-``BuildConfig.parallel`` builds run steps at the same time; looking into the cache needs no place
-among them. Two builds that come to the same step run it once (``Layers.making``).
+``BuildConfig.parallel`` builds work at the same time; looking into the cache and steps with GPUs
+need no place among them. Two builds that come to the same step run it once (``Layers.making``).
 """
 
 from __future__ import annotations
@@ -22,10 +22,11 @@ from pathlib import Path
 from hostd.build.agents import Agents
 from hostd.build.attachments import Granted
 from hostd.build.caches import Caches
+from hostd.build.dispatch import Dispatcher, StepPlacer
 from hostd.build.downloads import Downloads
 from hostd.build.eventlog import EventLog
 from hostd.build.exchange import Exchange
-from hostd.build.executor import Equipment, Executor
+from hostd.build.executor import Executor
 from hostd.build.graph import make_image
 from hostd.build.layers import Layers
 from hostd.build.pulling import Puller
@@ -44,11 +45,13 @@ from hostd.errors import (
     to_problem,
     unforeseen,
 )
-from hostd.fs import CAS, FileSystem, ImageStore, RootFS, Tree
+from hostd.fs import CAS, ImageStore, RootFS, Tree
 from hostd.ids import BuildId, ImageId, new_id
 from hostd.log import get_logger
 from hostd.model import BuildEvent, BuildRequest, ImageConfig, PushRequest
-from hostd.runtime import ContainerSpec, Runtime
+from hostd.runtime import ContainerSpec
+from hostd.runtime.allocation import Allocations
+from hostd.runtime.placed import Requester
 from hostd.store import ImageRow, NameImage, Store
 
 log = get_logger(__name__)
@@ -127,17 +130,17 @@ class Builder:
         *,
         cas: CAS,
         images: ImageStore,
-        fs: FileSystem,
-        runtime: Runtime,
+        allocations: Allocations,
+        placer: StepPlacer,
         store: Store,
         config: BuildConfig,
         clock: Clock,
         data_dir: Path,
         run_dir: Path,
-        equipment: Equipment | None = None,
         finished: Callable[[ImageId], Awaitable[None]] | None = None,
     ) -> None:
         """``finished`` is awaited with each image before its build or import counts as done."""
+        fs = allocations.fs
         self._finished_image = finished
         self._store = store
         self._clock = clock
@@ -168,12 +171,15 @@ class Builder:
         self.executor = Executor(
             cas=cas,
             images=images,
-            fs=fs,
-            runtime=runtime,
+            allocations=allocations,
+            layers=self._layers,
+            bases=self._bases,
             run_dir=run_dir,
             scratch=self._scratch,
             caches=self._caches,
-            equipment=equipment,
+        )
+        self.dispatcher = Dispatcher(
+            executor=self.executor, placer=placer, images=images, fs=fs, store=store
         )
         self._downloads = Downloads(cas)
         self._repositories = Repositories(cas, self._scratch / "repositories")
@@ -200,14 +206,14 @@ class Builder:
             shutil.rmtree(path, ignore_errors=True)
         self._caches.sweep(self._clock)
 
-    def build(self, request: BuildRequest) -> Build:
+    def build(self, request: BuildRequest, requester: Requester | None = None) -> Build:
         """Begin a build, or join the identical one that runs; failures are events of its log.
 
         Raises:
             ConflictError: the builder does not run (any more).
         """
         key = request_key(request.recipe, force=request.force, pull=request.pull)
-        build = self._begin(key, lambda build: self._make(build, request))
+        build = self._begin(key, lambda build: self._make(build, request, requester or Requester()))
         if request.name is not None:
             build.names.add(request.name)
         build.agents.offered.update(request.ssh)
@@ -317,14 +323,16 @@ class Builder:
         while len(self._finished) > FINISHED_MAX:
             self._finished.popitem(last=False)
 
-    async def _make(self, build: Build, request: BuildRequest) -> ImageId:
+    async def _make(self, build: Build, request: BuildRequest, requester: Requester) -> ImageId:
         shop = Shop(
             request=request,
+            requester=requester,
             events=build.log,
             granted=Granted(request.secrets, build.agents, request.shares_packages),
             layers=self._layers,
             bases=self._bases,
             executor=self.executor,
+            dispatcher=self.dispatcher,
             downloads=self._downloads,
             repositories=self._repositories,
             places=self._places,

@@ -20,6 +20,7 @@ from dataclasses import dataclass, field
 from hostd.build.attachments import Granted
 from hostd.build.binding import bound, match_tree
 from hostd.build.copying import RemoteSource, Source, selected
+from hostd.build.dispatch import Dispatcher
 from hostd.build.downloads import Downloads
 from hostd.build.eventlog import EventLog
 from hostd.build.executor import Executor
@@ -31,13 +32,8 @@ from hostd.build.steps import PlannedStep, RunWork
 from hostd.errors import BlobError, ImageBuildError
 from hostd.fs import Tree
 from hostd.ids import ImageId
-from hostd.log import get_logger
 from hostd.model import BuildRequest, ImageConfig
-
-log = get_logger(__name__)
-
-COMMANDS_MAX = 4
-"""Steps of one build that run at the same time: more only take each other's processor."""
+from hostd.runtime.placed import Requester
 
 
 class StepOutput:
@@ -79,15 +75,16 @@ class Shop:
     """What the stages of a build share."""
 
     request: BuildRequest
+    requester: Requester
     events: EventLog
     granted: Granted
     layers: Layers
     bases: Bases
     executor: Executor
+    dispatcher: Dispatcher
     downloads: Downloads
     repositories: Repositories
     places: asyncio.Semaphore
-    commands: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(COMMANDS_MAX))
     damaged: ImageId | None = None
     """An image whose content was found damaged when it was used."""
     _has_place: bool = False
@@ -97,11 +94,14 @@ class Shop:
         """Wait until this build may work; looking into the cache needs no place."""
         async with self._taking:
             if not self._has_place:
+                if self.places.locked():
+                    text = "waiting for another build to end (build.parallel)"
+                    self.events.line(text, step=0, stream="stderr")
                 await self.places.acquire()
                 self._has_place = True
 
     def give_place(self) -> None:
-        """The build is over."""
+        """The build is over, or waits for GPUs."""
         if self._has_place:
             self.places.release()
             self._has_place = False
@@ -290,7 +290,10 @@ class Stage:
             if isinstance(step.work, RunWork):
                 if tree is not None or image is None:
                     image = await self._save(tree or Tree(), number - 1, image)
-                image, tree = await self._run(number, step, step.work, image), None
+                if step.work.wishes and step.work.wishes.gpu:
+                    self._shop.give_place()  # GPUs may be taken for hours; other builds go on.
+                image, tree = await self._run(number, step, image), None
+                await self._shop.take_place()
                 continue
             with self._step(number, step.text) as output:
                 if step.warning:
@@ -300,45 +303,38 @@ class Stage:
                     tree = await self._shop.executor.put(step, before, digests)
         return image, tree
 
-    async def _run(self, number: int, step: PlannedStep, work: RunWork, parent: ImageId) -> ImageId:
+    async def _run(self, number: int, step: PlannedStep, parent: ImageId) -> ImageId:
         key = self._keys[number]
         # Another build may be at the same step just now: it runs once.
-        async with self._shop.layers.making(key), self._shop.commands:
+        async with self._shop.layers.making(key):
             if not self._is_forced(number):
                 found = await self._shop.layers.find(key)
                 if found is not None:
                     self._add_cached(number, step.text)
                     return found
             with self._step(number, step.text) as output:
-                tree = await self._execute(number, step, work, parent, output)
+                tree = await self._execute(number, step, parent, output)
                 return await self._save(tree, number, parent)
 
     def _is_forced(self, number: int) -> bool:
         return self._shop.request.force or any(step.force for step in self._steps[:number])
 
     async def _execute(
-        self, number: int, step: PlannedStep, work: RunWork, parent: ImageId, output: StepOutput
+        self, number: int, step: PlannedStep, parent: ImageId, output: StepOutput
     ) -> Tree:
-        site = await self._shop.bases.site_for_step(parent)
-        phases_us: dict[str, int] = {}
         try:
             with self._shop.using(parent):
-                return await self._shop.executor.run(
+                return await self._shop.dispatcher.run(
                     step,
-                    work,
                     parent,
-                    site=site,
+                    requester=self._shop.requester,
                     granted=self._shop.granted,
-                    digests=await self._shop.layers.uploaded([step]),
                     output=output,
-                    phases_us=phases_us,
+                    note=lambda text: output.text(text, is_error=True),
                 )
         except ImageBuildError as error:
             error.fields.update(step=number + 1, image_id=parent)
             raise
-        finally:
-            durations = {f"{phase}_us": took_us for phase, took_us in phases_us.items()}
-            log.info("build step", step=step.text[:80], **durations)
 
     async def _save(self, tree: Tree, number: int, parent: ImageId | None) -> ImageId:
         """Store what the first ``number`` steps made, with the configuration that follows it."""

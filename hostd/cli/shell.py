@@ -15,6 +15,7 @@ from hostd.cli.settings import Settings, in_environment
 from hostd.cli.terminal import run_session, terminal_request
 from hostd.errors import InvalidError
 from hostd.sdk.image import SOURCE_ROOT, Image
+from hostd.sdk.options import gpu_wishes
 
 LIB_ROOT = "/run/hostd/lib"
 """Where every container has the SDK."""
@@ -28,6 +29,7 @@ SHELL = "if command -v bash >/dev/null; then exec bash; fi; exec sh"
 @click.option("-c", "--command", "text", metavar="COMMAND", help="Run this and leave.")
 @click.option("--volume", "volumes", metavar="NAME", multiple=True, help="Mount it at /mnt/NAME.")
 @click.option("--secret", "secrets", metavar="NAME", multiple=True, help="Set its variables.")
+@click.option("--gpu", metavar="KIND[:COUNT]", help="any, H100:2, none. Default: the function's.")
 @click.pass_obj
 def command(
     settings: Settings,
@@ -35,6 +37,7 @@ def command(
     text: str | None,
     volumes: tuple[str, ...],
     secrets: tuple[str, ...],
+    gpu: str | None,
 ) -> int:
     """Open a shell in an image or in a function's environment.
 
@@ -44,6 +47,10 @@ def command(
     with pass_through(settings):
         image_id, source, fields = _environment(settings, place)
         _add_named(settings, fields, volumes, secrets)
+        if gpu is not None:
+            fields["gpu"] = [] if gpu == "none" else gpu_wishes("--gpu", gpu)
+        if not fields.get("gpu"):
+            fields.pop("gpu", None)  # An older hostd refuses the field.
         request: dict[str, object] = {
             "image_id": image_id,
             "source": source,
@@ -56,7 +63,7 @@ def command(
 
 
 Place = tuple[str, list[dict[str, object]], dict[str, Any]]
-"""An image, the files that lie over it, and a function's secrets and mounts."""
+"""An image, the files that lie over it, and a function's secrets, mounts and GPUs."""
 
 
 def _add_named(
@@ -103,11 +110,8 @@ def _of_function(settings: Settings, place: str) -> Place:
     source = contents.describe(of_function(target))
     contents.upload(settings.client(), PlainOutput())
     given = {k: v for k, v in target.fields.items() if k in ("secrets", "mounts")}
-    return (
-        image_id,
-        source,
-        {**resolved(given, settings.client()), "environment": environment_of(None)},
-    )
+    more = {"environment": environment_of(None), "gpu": target.fields.get("gpu")}
+    return image_id, source, {**resolved(given, settings.client()), **more}
 
 
 def _built(settings: Settings, image: Image) -> str:

@@ -1,4 +1,4 @@
-"""Where sandboxes run, and what becomes of them when their host is lost or emptied.
+"""What becomes of sandboxes when their host is lost or emptied.
 
 A sandbox belongs to one host from its start to its end. That host has its life in hand and writes
 its end into the state; the leader chooses the host, and ends the records of those that nobody can
@@ -25,8 +25,6 @@ LOOK_EVERY_S = scaled(2.0)
 LOST_S = 300.0
 """A host may be away for so long before its sandboxes count as ended."""
 TERMINATED = 137
-GPU_WAIT_S = 120.0
-"""A sandbox waits so long for GPUs; its client for 300 s in all."""
 
 
 async def keep_sandboxes(store: Store, cluster: Cluster, clock: Clock) -> None:

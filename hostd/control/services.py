@@ -25,6 +25,7 @@ from hostd.runtime.attachments import Attachments
 from hostd.runtime.credentials import ContainerCredentials
 from hostd.runtime.launcher import Launcher
 from hostd.runtime.logstore import LogStore
+from hostd.runtime.shells import Shells
 from hostd.runtime.tunnels import Tunnels
 from hostd.runtime.volumes import VolumeWriter
 from hostd.sandbox import Sandboxes
@@ -35,6 +36,7 @@ from hostd.store.identity import Issuer
 
 if TYPE_CHECKING:
     from hostd.control.metrics import Metrics
+    from hostd.control.placer import Placer
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -67,6 +69,8 @@ class Services:
     scheduler: Scheduler
     durable: DurableCalls
     """Calls that outlive their client: ``spawn`` makes one."""
+    placer: Placer
+    shells: Shells
     sandboxes: Sandboxes
     schedules: Schedules
     tunnels: Tunnels

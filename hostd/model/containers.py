@@ -7,6 +7,7 @@ from typing import Annotated, Literal
 import msgspec
 from msgspec import Meta
 
+from hostd.model.apps import GPUWish
 from hostd.model.base import EnvMap, Name, Record, Reply
 from hostd.model.files import SourceFile
 from hostd.model.objects import Mount
@@ -88,6 +89,8 @@ class ShellRequest(Record, frozen=True, kw_only=True):
     environment: Name = "main"
     """As which it assumes the roles of buckets."""
     source: list[SourceFile] = []
+    gpu: Annotated[list[GPUWish], Meta(max_length=20)] = []
+    """As in FunctionSpec."""
     tty: bool = True
     rows: int = 24
     columns: int = 80

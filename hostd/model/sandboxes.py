@@ -45,6 +45,8 @@ class SandboxRequest(Record, frozen=True, kw_only=True):
     not written either, so hosts that wait for their upgrade can read the request."""
     cpu_limit: Annotated[float, Meta(gt=0, le=1024)] | None = None
     memory_limit_mib: Annotated[int, Meta(ge=16, le=1 << 24)] | None = None
+    memory_mib: Annotated[int, Meta(ge=16, le=1 << 24)] | UnsetType = UNSET
+    """What it holds of its host. Absent: as ``memory_limit_mib``, and not written, like ``cpu``."""
     block_network: bool = False
     cidr_allowlist: Networks | None = None
     domain_allowlist: Domains | None = None
@@ -73,6 +75,16 @@ class SandboxRequest(Record, frozen=True, kw_only=True):
             len({*of}) for of in (self.ports, self.tls_ports, self.h2_ports)
         ):
             raise ValueError("a port is in more than one of ports, tls_ports and h2_ports")
+
+    @property
+    def cpu_asked(self) -> float:
+        """The cores that it holds of its host."""
+        return self.cpu or self.cpu_limit or 0.0
+
+    @property
+    def memory_asked_mib(self) -> int:
+        """The memory that it holds of its host."""
+        return self.memory_mib or self.memory_limit_mib or 0
 
     @property
     def tunnels(self) -> dict[int, TunnelKind]:

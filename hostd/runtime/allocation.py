@@ -291,7 +291,13 @@ class Allocation:
         await self._host.fs.unmount_rootfs(self.root, keep_upper=True)
 
     async def close(self) -> None:
-        """Remove everything; what cannot be removed is logged, and swept at the next start."""
+        """Remove everything, also when cancelled meanwhile: volumes get their last commit here.
+
+        What cannot be removed is logged, and swept at the next start.
+        """
+        await _finish(asyncio.create_task(self._undo()))  # noqa: TID251 - awaited to its end
+
+    async def _undo(self) -> None:
         try:
             await self.stack.aclose()
         except Exception:  # the stack has tried every step, and other containers must go on
@@ -302,7 +308,10 @@ class Allocation:
 
 async def finish_in_thread(step: Callable[[], T]) -> T:
     """Run a step in a thread; wait for it also when cancelled, so that its work can be undone."""
-    work = asyncio.get_running_loop().run_in_executor(None, step)
+    return await _finish(asyncio.get_running_loop().run_in_executor(None, step))
+
+
+async def _finish(work: asyncio.Future[T]) -> T:
     try:
         return await asyncio.shield(work)
     except asyncio.CancelledError:

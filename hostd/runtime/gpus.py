@@ -1,4 +1,4 @@
-"""NVIDIA GPUs of this host: which there are, what they are called, and who holds each.
+"""NVIDIA GPUs of this host: which there are, and what they are called.
 
 A container gets what NVIDIA's container toolkit gives for CDI: device nodes (``nvidia_nodes``) and
 the driver's files (``nvidia_driver``, ``gpu_files``).
@@ -6,7 +6,6 @@ the driver's files (``nvidia_driver``, ``gpu_files``).
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import subprocess
 import threading
@@ -17,7 +16,7 @@ from typing import Final
 
 import msgspec
 
-from hostd.errors import ContainerStartError, ResourceExhaustedError
+from hostd.errors import ContainerStartError
 from hostd.log import get_logger
 from hostd.model import GPU, DoctorCheck
 from hostd.runtime import nvidia_nodes
@@ -30,8 +29,6 @@ log = get_logger(__name__)
 GPUS_DIRECTORY: Final = "proc/driver/nvidia/gpus"
 LOOK_EVERY_S: Final = 2.0
 """For a driver that is loaded after the daemon, and for GPUs that come or go."""
-RELEASE_S: Final = 60.0
-"""For a container that makes way to end, with its exit hooks."""
 
 
 def find_gpus(root: Path) -> dict[str, GPU]:
@@ -78,11 +75,7 @@ def _stable_id(address: str, shown: str, known: str | None) -> str:
 
 
 class HostGPUs:
-    """The GPUs of this host, each held by one container at a time.
-
-    The scheduler chooses them and never gives one away twice. What is kept here matters when the
-    cluster gets another leader while containers of the last one still end.
-    """
+    """The GPUs of this host. The table of ``allocation`` says who holds each."""
 
     def __init__(
         self, root: Path | None = None, *, ids_file: Path | None = None, held: Collection[str] = ()
@@ -102,8 +95,6 @@ class HostGPUs:
         """By PCI address."""
         self._found: Mapping[str, GPU] = {}
         self._listed: set[tuple[Path, int, int]] = set()
-        self._holders: dict[str, str] = {}
-        self._released = asyncio.Event()
         if root == Path("/") and _has_hardware(root):
             nvidia_nodes.load_modules(nvidia_nodes.MODULES)
         if root is not None:
@@ -145,43 +136,6 @@ class HostGPUs:
         self._found, self._listed = found, listed
         self.devices[:] = found.values()
         _write_ids(self._ids_file, self._ids)
-
-    async def take(self, ids: Sequence[str], holder: str) -> None:
-        """Wait until nobody holds these GPUs, then hold them.
-
-        Raises:
-            ContainerStartError: the host does not have one of them, or no more.
-        """
-        if unknown := set(ids) - {gpu.id for gpu in self.devices}:
-            raise ContainerStartError(f"this host has no GPU {', '.join(sorted(unknown))}")
-        while not self._holders.keys().isdisjoint(ids):
-            self._released.clear()
-            await self._released.wait()
-        self._holders.update(dict.fromkeys(ids, holder))
-
-    async def take_soon(self, ids: Sequence[str], holder: str) -> None:
-        """The same for a holder whose start has no time limit; ResourceExhaustedError."""
-        try:
-            async with asyncio.timeout(RELEASE_S):
-                await self.take(ids, holder)
-        except TimeoutError:
-            raise ResourceExhaustedError(
-                f"the GPUs that were chosen for {holder} are still in use", hint="try again"
-            ) from None
-
-    def keep(self, ids: Sequence[str], holder: str) -> None:
-        """A container of an earlier daemon holds these; before anybody takes one."""
-        self._holders.update(dict.fromkeys(ids, holder))
-
-    def of_sandboxes(self) -> dict[str, str]:
-        """GPUs that no function's container has, and the sandbox or build step that holds each."""
-        return {gpu_id: by for gpu_id, by in self._holders.items() if not by.startswith("ct-")}
-
-    def release(self, holder: str) -> None:
-        """Its processes have ended."""
-        for gpu_id in [each for each, by in self._holders.items() if by == holder]:
-            del self._holders[gpu_id]
-        self._released.set()
 
     def equip(self, spec: ContainerSpec, ids: Sequence[str]) -> ContainerSpec:
         """The same container with these GPUs; blocking. Its root must be mounted.

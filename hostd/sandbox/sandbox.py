@@ -6,8 +6,8 @@ import asyncio
 import secrets
 import time
 from collections import OrderedDict
-from collections.abc import Awaitable, Callable, Sequence
-from contextlib import AbstractAsyncContextManager, AsyncExitStack
+from collections.abc import Awaitable, Callable
+from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
 from typing import TypeVar
 
@@ -16,7 +16,6 @@ from hostd.errors import (
     NotFoundError,
     ResourceExhaustedError,
 )
-from hostd.fs import RootFS
 from hostd.ids import ImageId, new_id
 from hostd.model import (
     ImageConfig,
@@ -26,6 +25,7 @@ from hostd.model import (
     VolumeMount,
 )
 from hostd.runtime import Container, ContainerSpec, ExecProcess
+from hostd.runtime.allocation import Allocation
 from hostd.runtime.shim import Shim
 from hostd.runtime.spec import Isolation
 from hostd.runtime.streams import Pipes
@@ -60,7 +60,7 @@ class Sandbox:
 
     def __init__(
         self,
-        sandbox_id: str,
+        allocation: Allocation,
         request: SandboxRequest,
         image: ImageId,
         config: ImageConfig,
@@ -68,13 +68,13 @@ class Sandbox:
         shim: Shim,
     ) -> None:
         self._shim = shim
-        self.id = sandbox_id
+        self.id = allocation.id
+        self.allocation = allocation
         self.request = request
         self.image = image
         self.config = config
         self.isolation: Isolation = isolation
         self.container: Container | None = None
-        self.root: RootFS | None = None
         self.main: SandboxProcess | None = None
         """Its own command, when it has one."""
         self.processes: OrderedDict[str, SandboxProcess] = OrderedDict()
@@ -87,13 +87,11 @@ class Sandbox:
         """Signs its connect tokens."""
         self.changing = asyncio.Lock()
         """Held by who adds to what its end must remove; the end waits for it."""
-        self.stack = AsyncExitStack()
         self.gates: dict[int, Tunnel] = {}
         self.files: Files | None = None
         self.mounts: Mounts | None = None
         self.spec: ContainerSpec | None = None
         """With all its volumes, also those that ``mounts`` has."""
-        self.gpus: Sequence[str] = ()
         self.own_streams: frozenset[str] = frozenset()
         """What its container had open before any ``exec``; see ``snapshots``."""
         self.deadline_s = 0.0
@@ -182,7 +180,7 @@ class Sandbox:
                     raise ResourceExhaustedError(
                         f"sandbox {self.id} has connect tokens for {GATES_MAX} ports already"
                     )
-                self.gates[port] = await self.stack.enter_async_context(new)
+                self.gates[port] = await self.allocation.stack.enter_async_context(new)
                 self.changed()
             return self.gates[port]
 

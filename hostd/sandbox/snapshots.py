@@ -160,7 +160,7 @@ class Snapshots:
         return await self.builder.snapshot(
             part.image,
             part.root,
-            sandbox.spec if part.root is sandbox.root else None,
+            sandbox.spec if part.root is sandbox.allocation.root else None,
             history=f"snapshot of {sandbox.id}",
             directory=part.directory if path else None,
             expires_at_us=end_us,

@@ -19,6 +19,7 @@ from hostd import compat
 from hostd.ids import HostId, ImageId
 from hostd.log import get_logger
 from hostd.model import ImageConfig, SandboxRequest
+from hostd.model.allocations import HeldAllocation
 from hostd.runtime import Container, ContainerSpec, Runtime
 from hostd.runtime.adoption import KeptContainer
 from hostd.runtime.container import LastingProcess
@@ -51,6 +52,8 @@ class KeptSandbox(msgspec.Struct, frozen=True, kw_only=True):
     gates: list[int]
     gpus: list[str] = []
     own_streams: frozenset[str] = frozenset()
+    held: HeldAllocation | None = None
+    """None: an older hostd started it."""
 
 
 def keep(shim: Shim, kept: KeptSandbox) -> None:

@@ -127,7 +127,7 @@ class Sandbox:
 
         Args:
             isolation: ``gvisor`` or ``runc``; ``auto`` takes gVisor where the host has it.
-            gpu: as for a function; it waits up to two minutes for them, and runs without gVisor.
+            gpu: as for a function; it then runs without gVisor.
             enable_memory_snapshot: allows ``snapshot_memory``.
             cidr_allowlist: it reaches these networks only, and no name server that is not in them.
             outbound_domain_allowlist: it resolves these names only, and reaches their addresses.
@@ -556,11 +556,12 @@ def _app_name(app: Union[App, str]) -> str:
 
 
 def _limits(cpu: Request, memory: Request) -> dict[str, object]:
-    """A sandbox has no queue to wait in, so what is asked for is the limit, too."""
+    """What a sandbox asks for is its limit too, unless a pair gives both."""
     fields = resource_fields(cpu, memory)
     limits = {
         "cpu": fields["cpu"] if "cpu_limit" in fields else None,
         "cpu_limit": fields.get("cpu_limit", fields.get("cpu")),
+        "memory_mib": fields["memory_mib"] if "memory_limit_mib" in fields else None,
         "memory_limit_mib": fields.get("memory_limit_mib", fields.get("memory_mib")),
     }
     return {name: value for name, value in limits.items() if value is not None}

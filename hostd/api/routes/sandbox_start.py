@@ -1,16 +1,16 @@
 """Routes that start sandboxes, new ones and those that go on from a snapshot of another's memory.
 
-The leader chooses host and GPUs; the request is then passed on to that host, with the GPUs in it.
+The leader waits for an allocation; the request is then passed on to that host, with the allocation.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-
+import msgspec
 from aiohttp import web
 from msgspec.structs import replace
 from yarl import URL
 
+from hostd.api.auth.admission import caller_of, is_on_own_socket, owner_of
 from hostd.api.auth.sandbox_border import check_sandbox, for_code, new_sandbox
 from hostd.api.forwarding import forward
 from hostd.api.route import V1, Route, body_of, reply
@@ -18,8 +18,8 @@ from hostd.api.routes.sandboxes import BASE, ONE, running_of, there
 from hostd.api.services import services_of
 from hostd.control.host_client import HERE
 from hostd.control.registration import known_image
-from hostd.control.sandbox_places import GPU_WAIT_S
 from hostd.control.sandboxes import info_of, row_of
+from hostd.errors import PermissionDeniedError
 from hostd.ids import ContainerId, ImageId, new_id
 from hostd.model import (
     MemorySnapshotInfo,
@@ -28,8 +28,9 @@ from hostd.model import (
     SandboxInfo,
     SandboxRequest,
 )
-from hostd.peer.people import is_beyond_loopback
-from hostd.scheduler.request import AllocationRequest, Constraints, Demand
+from hostd.model.allocations import HeldAllocation
+from hostd.runtime.placed import Requester
+from hostd.sandbox.start import held_by
 from hostd.store.memory_snapshots import MemorySnapshot
 
 SNAPSHOT = V1 + "/memory-snapshots/{snapshot}"
@@ -63,34 +64,32 @@ async def _start(
 ) -> web.StreamResponse:
     services = services_of(request)
 
-    async def here(gpus: Sequence[str]) -> web.Response:
+    async def here(held: HeldAllocation) -> web.Response:
         await services.fs.prepare_image(image)
-        sandbox = await services.sandboxes.create(wanted, image, gpus=gpus, origin=snapshot)
+        sandbox = await services.sandboxes.create(wanted, image, held=held, origin=snapshot)
         return reply(info_of(services, await row_of(services, sandbox.id)), status=201)
 
     if HERE in request.headers:
-        return await here(request.query.getall("gpu", []))
-    is_local = wanted.tunnels and not is_beyond_loopback(services.config.web.listen)
-    asked = AllocationRequest(
-        id=new_id("sb"),
-        kind="sandbox",
-        owner="",
-        name=wanted.name or "",
-        submitted_at_us=services.clock.wall_us(),
-        demand=Demand(gpu=tuple(wanted.gpu)),
-        # On another host nobody could reach its ports.
-        constraints=Constraints(only_host=services.host_id if is_local else None),
-        image=image,
-    )
-    async with services.allocator.allocate(asked, timeout_s=GPU_WAIT_S) as allocation:
-        gpus = allocation.held.gpus
-        if allocation.host_id == services.host_id:
-            answer: web.StreamResponse = await here(gpus)
-        else:
-            path = str(URL(request.path).with_query(gpu=gpus))
-            answer = await forward(services, request, allocation.host_id, path=path)
-        services.allocator.hand_over(allocation.id)
-        return answer
+        return await here(_allocation_in(request, wanted))
+    requester = Requester(owner_of(request), is_nested=caller_of(request) is not None)
+    origin = snapshot.host_id if snapshot is not None else None
+    async with services.placer.sandbox(requester, wanted, image, origin) as placed:
+        if placed.peers is None:
+            return await here(placed.held)
+        told = msgspec.json.encode(placed.held).decode()
+        path = str(URL(request.path).with_query(gpu=placed.held.gpus, allocation=told))
+        return await forward(services, request, placed.host_id, path=path)
+
+
+def _allocation_in(request: web.Request, wanted: SandboxRequest) -> HeldAllocation:
+    """What the leader gave the sandbox. Version 0.1.0 tells and reads the GPUs only."""
+    if not is_on_own_socket(request):
+        raise PermissionDeniedError(
+            "only the leader chooses the host of a sandbox", hint=f"leave the header {HERE} out"
+        )
+    if (told := request.query.get("allocation")) is not None:
+        return msgspec.json.decode(told, type=HeldAllocation)
+    return held_by(new_id("sb"), wanted, request.query.getall("gpu", []))
 
 
 @there

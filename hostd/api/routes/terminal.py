@@ -3,59 +3,43 @@
 The first message (text) is the request. Then binary messages carry bytes: their first byte is the
 channel (0 stdin, 1 stdout, 2 stderr; a terminal has 0 and 1 only). Text from the client is
 ``{"resize": [rows, columns]}`` or ``{"eof": true}``. The server ends with ``{"exit_code": n}`` or
-``{"problem": {…}}`` as text. When the client goes, the command is killed.
+``{"problem": {…}}`` as text. When the client goes, the command is killed. A shell that waits
+for a host says why on channel 2, with a terminal too.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
-from typing import Any, Protocol, TypeVar
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from typing import Any, TypeVar
 
 import msgspec
 from aiohttp import WSMessage, WSMsgType, web
 
+from hostd.api.auth.admission import owner_of
 from hostd.api.forwarding import ask_its_host
 from hostd.api.gateway.tunnels import find_container
 from hostd.api.problems import problem_of
 from hostd.api.route import V1, Route
 from hostd.api.services import services_of
 from hostd.control.host_client import HERE
-from hostd.control.registration import known_image, layers_of
-from hostd.control.services import Services
+from hostd.control.shells import shell_session
 from hostd.errors import InvalidError, to_problem
-from hostd.ids import new_id
 from hostd.model import ExecRequest, Record, ShellRequest
-from hostd.runtime import BindMount, ContainerSpec
-from hostd.runtime.bundle import INIT_TARGET
-from hostd.runtime.function_spec import LIB_TARGET
+from hostd.runtime.placed import Requester
+from hostd.runtime.shells import Session
 
 STDIN, STDOUT, STDERR = b"\0", b"\1", b"\2"
 FIRST_MESSAGE_TIMEOUT_S = 10.0
 MESSAGE_BYTES_MAX = 2**20
 PING_S = 15.0
+MESSAGES_KEPT_MAX = 64
+"""Of the client, until the command takes them."""
+CONTROL_C, INTERRUPTED = b"\3", 130
 
-R = TypeVar("R", bound=Record)
-
-
-class Session(Protocol):
-    """A running command: ``hostd.runtime.ExecProcess``."""
-
-    async def read(self) -> tuple[str, bytes] | None:
-        """The next piece of output and its stream; None at the end."""
-
-    async def write(self, data: bytes) -> bool:
-        """Give it input."""
-
-    async def write_eof(self) -> None:
-        """End its input."""
-
-    def resize(self, rows: int, columns: int) -> None:
-        """Set the size of its terminal."""
-
-    async def wait(self) -> int:
-        """Its exit status."""
+R = TypeVar("R", ExecRequest, ShellRequest)
+OnWait = Callable[[str], None]
 
 
 class Control(Record, frozen=True, kw_only=True):
@@ -63,13 +47,6 @@ class Control(Record, frozen=True, kw_only=True):
 
     resize: tuple[int, int] | None = None
     eof: bool = False
-
-
-class _Silent:
-    """Output of a container that only waits: there is none."""
-
-    def line(self, stream: str, text: bytes, at_us: int) -> None:
-        pass
 
 
 async def exec_in_container(request: web.Request) -> web.StreamResponse:
@@ -80,7 +57,7 @@ async def exec_in_container(request: web.Request) -> web.StreamResponse:
         return answer
 
     @asynccontextmanager
-    async def start(record: ExecRequest) -> AsyncIterator[Session]:
+    async def start(record: ExecRequest, _: OnWait) -> AsyncIterator[Session]:
         container = await find_container(services, wanted, is_here=HERE in request.headers)
         size = (record.rows, record.columns) if record.tty else None
         process = await container.exec(record.args, env=record.env, cwd=record.workdir, tty=size)
@@ -94,59 +71,18 @@ async def exec_in_container(request: web.Request) -> web.StreamResponse:
 
 async def open_shell(request: web.Request) -> web.StreamResponse:
     """GET /api/v1/shell (WebSocket)."""
-    services = services_of(request)
-
-    @asynccontextmanager
-    async def start(record: ShellRequest) -> AsyncIterator[Session]:
-        async with _container_on(services, record) as container:
-            size = (record.rows, record.columns) if record.tty else None
-            process = await container.exec(record.args, tty=size)
-            try:
-                yield process
-            finally:
-                await process.close()
-
-    return await _converse(request, ShellRequest, start)
-
-
-@asynccontextmanager
-async def _container_on(services: Services, record: ShellRequest) -> AsyncIterator[Any]:
-    """A container on an image that does nothing until it is left."""
-    image = await known_image(services, record.image_id)
-    layers = await layers_of(services, image, tuple(record.source))
-    config = services.images.manifest(image).config
-    name = new_id("ct")
-    rootfs = await services.fs.mount_rootfs(name, layers)
-    try:
-        attached = await services.attachments.attach(
-            name, environment=record.environment, secrets=record.secrets, mounts=record.mounts
-        )
-        spec = ContainerSpec(
-            id=name,
-            rootfs=rootfs.path,
-            args=(INIT_TARGET, "-P"),
-            env={**config.env, **attached.env, **record.env},
-            mounts=[
-                BindMount(source=await services.launcher.wait_lib(), target=LIB_TARGET),
-                *attached.mounts,
-            ],
-            cwd=config.workdir or "/",
-            user=config.user,
-            profile="shell",
-        )
-        container = await services.runtime.create(spec, _Silent())
-        try:
-            await container.start()
-            yield container
-        finally:
-            await container.delete()
-    finally:
-        await services.attachments.detach(name)
-        await services.fs.unmount_rootfs(rootfs)
+    services, requester = services_of(request), Requester(owner_of(request))
+    return await _converse(
+        request,
+        ShellRequest,
+        lambda wanted, on_wait: shell_session(services, wanted, requester, on_wait),
+    )
 
 
 async def _converse(
-    request: web.Request, record: type[R], start: Callable[[R], Any]
+    request: web.Request,
+    record: type[R],
+    start: Callable[[R, OnWait], AbstractAsyncContextManager[Session]],
 ) -> web.StreamResponse:
     """Read the request, run the command, connect it to the client."""
     socket = web.WebSocketResponse(max_msg_size=MESSAGE_BYTES_MAX, heartbeat=PING_S, compress=False)
@@ -156,31 +92,64 @@ async def _converse(
             first = await socket.receive()
         if first.type is not WSMsgType.TEXT:
             raise InvalidError(f"the first message must be a {record.__name__} as text")
-        async with start(msgspec.json.decode(first.data, type=record)) as session:
-            await _connect(socket, session)
+        wanted = msgspec.json.decode(first.data, type=record)
+        async with asyncio.TaskGroup() as tasks:
+            client = _Client(socket, tasks, has_terminal=wanted.tty)
+            running = tasks.create_task(client.run(start(wanted, client.tell_wait)))
+            receiving = tasks.create_task(client.receive())
+            await asyncio.wait((running, receiving), return_when=asyncio.FIRST_COMPLETED)
+            running.cancel()
+            receiving.cancel()
+        await _end(socket, {"exit_code": INTERRUPTED if running.cancelled() else running.result()})
     except Exception as error:  # noqa: BLE001 - the root of a session: every error is told
-        await _end(socket, {"problem": to_problem(problem_of(error))})
+        cause: BaseException = error
+        while isinstance(cause, BaseExceptionGroup):
+            cause = cause.exceptions[0]
+        await _end(socket, {"problem": to_problem(problem_of(cause))})
     return socket
 
 
-async def _connect(socket: web.WebSocketResponse, session: Session) -> None:
-    """Pass bytes both ways until the command ends or the client goes."""
-    async with asyncio.TaskGroup() as tasks:
-        output = tasks.create_task(_send_output(socket, session))
-        try:
-            async for message in socket:
-                if output.done():
-                    break
-                await _take(message, session)
-        finally:
-            output.cancel()
+class _Client:
+    """The WebSocket of a session. It is read from the start: pings come while a shell waits."""
 
+    def __init__(
+        self, socket: web.WebSocketResponse, tasks: asyncio.TaskGroup, *, has_terminal: bool
+    ) -> None:
+        self._socket = socket
+        self._tasks = tasks
+        self._has_terminal = has_terminal
+        self._is_waiting = False
+        self._messages: asyncio.Queue[WSMessage] = asyncio.Queue(MESSAGES_KEPT_MAX)
 
-async def _send_output(socket: web.WebSocketResponse, session: Session) -> None:
-    while (piece := await session.read()) is not None:
-        stream, data = piece
-        await socket.send_bytes((STDERR if stream == "stderr" else STDOUT) + data)
-    await _end(socket, {"exit_code": await session.wait()})
+    def tell_wait(self, reason: str) -> None:
+        """Show why the command has not begun."""
+        self._is_waiting = True
+        line = f"hostd: {reason}" + ("\r\n" if self._has_terminal else "\n")
+        self._tasks.create_task(self._socket.send_bytes(STDERR + line.encode()))
+
+    async def receive(self) -> None:
+        """Take messages until the client goes, or ends the wait with Ctrl-C."""
+        async for message in self._socket:
+            is_typed = self._has_terminal and message.type is WSMsgType.BINARY
+            if self._is_waiting and is_typed and CONTROL_C in message.data:
+                return
+            await self._messages.put(message)
+
+    async def run(self, opening: AbstractAsyncContextManager[Session]) -> int:
+        """Pass bytes both ways until the command ends; its exit status."""
+        async with opening as session, asyncio.TaskGroup() as tasks:
+            self._is_waiting = False
+            feeding = tasks.create_task(self._feed(session))
+            while (piece := await session.read()) is not None:
+                stream, data = piece
+                await self._socket.send_bytes((STDERR if stream == "stderr" else STDOUT) + data)
+            status = await session.wait()
+            feeding.cancel()
+        return status
+
+    async def _feed(self, session: Session) -> None:
+        while True:
+            await _take(await self._messages.get(), session)
 
 
 async def _take(message: WSMessage, session: Session) -> None:

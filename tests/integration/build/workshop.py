@@ -17,9 +17,12 @@ from hostd.clock import SystemClock
 from hostd.config import BuildConfig, RuntimeConfig
 from hostd.errors import Error, from_problem
 from hostd.fs import CAS, Fetcher, FileSystem, ImageStore, IndexReader
-from hostd.ids import ImageId
+from hostd.ids import ImageId, new_id
 from hostd.model import BuildEvent, BuildRequest, Dockerfile, Recipe, SourceFile, Step
+from hostd.model.allocations import HeldAllocation
 from hostd.runtime import Runtime
+from hostd.runtime.allocation import Allocations
+from hostd.runtime.placed import Placed
 from hostd.store import RecordLayer, RecordUploads, Store, Upload
 from tests.base_image import copy_base_image
 
@@ -120,6 +123,14 @@ class Workshop:
         return index, nid
 
 
+class ThisHost:
+    """Places every step here, at once."""
+
+    def step(self, *_, **__):
+        held = HeldAllocation(id=new_id("bs"), kind="build")
+        return contextlib.nullcontext(Placed(held=held, host_id="here", host_name="", peers=None))
+
+
 @contextlib.asynccontextmanager
 async def open_workshop(data_dir: Path, config: BuildConfig) -> AsyncIterator[Workshop]:
     """A workshop whose store knows the machine's base image."""
@@ -149,8 +160,8 @@ async def open_workshop(data_dir: Path, config: BuildConfig) -> AsyncIterator[Wo
         builder = Builder(
             cas=cas,
             images=images,
-            fs=fs,
-            runtime=runtime,
+            allocations=Allocations(fs=fs, runtime=runtime),
+            placer=ThisHost(),
             store=store,
             config=config,
             clock=clock,

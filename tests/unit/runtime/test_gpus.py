@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 import re
 import shutil
@@ -11,7 +10,6 @@ from pathlib import Path
 
 import pytest
 
-from hostd.errors import ContainerStartError
 from hostd.runtime.gpus import HostGPUs, check_gpus, find_gpus
 from tests.fakes.nvidia_host import VERSION, add_devices, add_driver_library, add_gpus, gpu_uuid
 
@@ -88,27 +86,6 @@ def test_gpus_come_and_go_with_their_driver(tmp_path):
     shutil.rmtree(tmp_path / "proc")
     gpus.look()
     assert devices == []
-
-
-async def test_a_gpu_has_one_holder_at_a_time(tmp_path: Path) -> None:
-    add_gpus(tmp_path, ["Tesla T4", "Tesla T4"])
-    gpus = HostGPUs(tmp_path)
-    await gpus.take([gpu_uuid(0)], "first")
-    second = asyncio.create_task(gpus.take([gpu_uuid(0), gpu_uuid(1)], "second"))
-    await asyncio.sleep(0)
-    assert not second.done()
-    gpus.release("nobody")
-    await gpus.take([gpu_uuid(1)], "third")
-    gpus.release("first")
-    await asyncio.sleep(0)
-    assert not second.done()
-    gpus.release("third")
-    await asyncio.wait_for(second, 10)
-
-
-async def test_a_gpu_that_the_host_lacks_is_an_error() -> None:
-    with pytest.raises(ContainerStartError, match="no GPU GPU-1"):
-        await HostGPUs().take(["GPU-1"], "a")
 
 
 def test_doctor_says_what_a_host_with_gpus_lacks(tmp_path: Path) -> None:

@@ -1,0 +1,181 @@
+"""Sandboxes, build steps and shells as allocation requests: what each needs, and which hosts suit.
+
+They wait in the scheduler's one queue, with functions' containers. Used on the leader.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable, Collection, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from hostd.build.executor import STEP_TIMEOUT_S
+from hostd.clock import Clock
+from hostd.ids import HostId, ImageId, new_id
+from hostd.model import HostMount, SandboxRequest, ShellRequest
+from hostd.model.allocations import AllocationKind
+from hostd.peer.people import is_beyond_loopback
+from hostd.runtime.placed import Placed, Requester
+from hostd.scheduler.ledger import Host
+from hostd.scheduler.loop import Allocator
+from hostd.scheduler.request import SLOTS, AllocationRequest, Constraints, Demand, Tier
+
+if TYPE_CHECKING:
+    from hostd.peer import Cluster
+
+SANDBOX_WAIT_S = 120.0
+"""In the queue; its client waits for 300 s in all."""
+WAIT_S = 3_000.0
+"""The same for a step or a shell; a client waits an hour for the next line of a build."""
+NAME_CHARACTERS_MAX = 60
+_PREFIXES: dict[AllocationKind, str] = {"sandbox": "sb", "build": "bs", "shell": "ct"}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Placer:
+    """Each method gives an allocation for a block, and raises what ``Allocator.allocate`` does."""
+
+    allocator: Allocator
+    cluster: Cluster
+    clock: Clock
+    web_listen: str
+
+    def sandbox(
+        self, requester: Requester, wanted: SandboxRequest, image: ImageId, origin: HostId | None
+    ) -> AbstractAsyncContextManager[Placed]:
+        """For a sandbox. If the block ends well, it lasts for as long as its host reports it.
+
+        Args:
+            origin: where the snapshot of memory was taken that it goes on from.
+        """
+        constraints = Constraints()
+        if wanted.tunnels and not is_beyond_loopback(self.web_listen):
+            # On another host nobody could reach its ports.
+            constraints = Constraints(only_host=self.cluster.host_id)
+        elif origin is not None and self._has_sandbox_slot(origin):
+            constraints = Constraints(hosts=(origin,))
+        elif wanted.memory_mib and len(new := self._upgraded()) < len(self._hosts()):
+            constraints = Constraints(hosts=tuple(host.id for host in new))  # Others refuse it.
+        return self._allocate(
+            "sandbox",
+            requester,
+            name=wanted.name or "",
+            image=image,
+            demand=Demand(
+                cpu=wanted.cpu_asked, memory_mib=wanted.memory_asked_mib, gpu=tuple(wanted.gpu)
+            ),
+            constraints=constraints,
+            time_limit_s=wanted.timeout_s,
+        )
+
+    def step(
+        self,
+        requester: Requester,
+        *,
+        name: str,
+        image: ImageId,
+        gpu: tuple[str, ...],
+        needs_leader: bool,
+        avoid: Collection[HostId],
+        on_wait: Callable[[str], None],
+    ) -> AbstractAsyncContextManager[Placed]:
+        """For a RUN step on its parent ``image``, on a host that is not among ``avoid``."""
+        constraints = self._anywhere("build", gpu, needs_leader=needs_leader, avoid=avoid)
+        self.allocator.ledger.note_images(self.cluster.host_id, [image])  # The build has it.
+        return self._allocate(
+            "build",
+            requester,
+            name=name,
+            image=image,
+            demand=Demand(gpu=gpu),
+            constraints=constraints,
+            time_limit_s=STEP_TIMEOUT_S,
+            on_wait=on_wait,
+        )
+
+    def shell(
+        self,
+        requester: Requester,
+        wanted: ShellRequest,
+        image: ImageId,
+        on_wait: Callable[[str], None],
+    ) -> AbstractAsyncContextManager[Placed]:
+        """For a shell. Without GPUs, directories of the host are the leader's."""
+        needs_leader = not wanted.gpu and any(isinstance(m, HostMount) for m in wanted.mounts)
+        return self._allocate(
+            "shell",
+            requester,
+            name="",
+            image=image,
+            demand=Demand(gpu=tuple(wanted.gpu)),
+            constraints=self._anywhere("shell", wanted.gpu, needs_leader=needs_leader),
+            on_wait=on_wait,
+        )
+
+    def _anywhere(
+        self,
+        kind: AllocationKind,
+        gpu: Sequence[str],
+        *,
+        needs_leader: bool,
+        avoid: Collection[HostId] = (),
+    ) -> Constraints:
+        """Any open host; the leader, even if it is cordoned, when there is none."""
+        if needs_leader or not (gpu or any(host.id not in avoid for host in self._open(kind))):
+            return Constraints(only_host=self.cluster.host_id)
+        others = (host.id for host in self._hosts() if host.id not in avoid)
+        return Constraints(hosts=tuple(others) if avoid else ())
+
+    def _hosts(self) -> list[Host]:
+        return [account.host for account in self.allocator.ledger.accounts.values()]
+
+    def _open(self, kind: AllocationKind) -> list[Host]:
+        """Hosts that take work of this kind, however busy they are."""
+        return [h for h in self._hosts() if not h.closed and getattr(h.capacity, SLOTS[kind])]
+
+    def _has_sandbox_slot(self, host_id: HostId) -> bool:
+        account = self.allocator.ledger.accounts.get(host_id)
+        return account is not None and not account.host.closed and account.free.sandboxes > 0
+
+    def _upgraded(self) -> list[Host]:
+        """All hosts but those that run version 0.1.0."""
+        hellos = self.cluster.peers.hellos() if self.cluster.peers is not None else []
+        old = {host_id for host_id, hello in hellos if hello.schema < 3}
+        return [host for host in self._hosts() if host.id not in old]
+
+    @asynccontextmanager
+    async def _allocate(
+        self,
+        kind: AllocationKind,
+        requester: Requester,
+        *,
+        name: str,
+        image: ImageId,
+        demand: Demand,
+        constraints: Constraints,
+        time_limit_s: float | None = None,
+        on_wait: Callable[[str], None] | None = None,
+    ) -> AsyncIterator[Placed]:
+        request = AllocationRequest(
+            id=new_id(_PREFIXES[kind]),
+            kind=kind,
+            owner=requester.owner,
+            name=name if len(name) <= NAME_CHARACTERS_MAX else f"{name[:NAME_CHARACTERS_MAX]}…",
+            submitted_at_us=self.clock.wall_us(),
+            demand=demand,
+            constraints=constraints,
+            tier=Tier.NESTED if requester.is_nested else Tier.FIRST,
+            image=image,
+            time_limit_s=time_limit_s,
+        )
+        timeout_s = SANDBOX_WAIT_S if kind == "sandbox" else WAIT_S
+        async with self.allocator.allocate(request, timeout_s=timeout_s, on_wait=on_wait) as given:
+            yield Placed(
+                held=given.held,
+                host_id=given.host_id,
+                host_name=self.allocator.ledger.accounts[given.host_id].host.name,
+                peers=None if given.host_id == self.cluster.host_id else self.cluster.peers,
+            )
+            if kind == "sandbox":
+                self.allocator.hand_over(given.id)

@@ -1,0 +1,208 @@
+"""What a sandbox adds to the start and the adoption of a container: mounts, policy and ports."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import AbstractAsyncContextManager, closing, nullcontext
+from dataclasses import dataclass, replace
+
+from hostd.fs import RootFS
+from hostd.model import OutboundPolicy, SandboxRequest, Tunnel
+from hostd.model.allocations import HeldAllocation
+from hostd.runtime import BindMount, Container, ContainerSpec
+from hostd.runtime.allocation import Allocations, Setup, Workload
+from hostd.runtime.attachments import Attached
+from hostd.runtime.bundle import INIT_TARGET
+from hostd.runtime.streams import Pipes
+from hostd.runtime.threads import with_thread_counts
+from hostd.runtime.tunnels import Tunnels, reachable
+from hostd.sandbox.files import Files
+from hostd.sandbox.mounts import Mounts, Part
+from hostd.sandbox.policy import KeptPolicy, NetworkPolicy
+from hostd.sandbox.sandbox import TERMINATED, Sandbox
+from hostd.sandbox.snapshots import Snapshots
+from hostd.sandbox.survivors import KeptSandbox, adopt_processes
+from hostd.store.identity import Issuer
+from hostd.store.memory_snapshots import MemorySnapshot
+
+MIB = 2**20
+
+
+def held_by(sandbox_id: str, request: SandboxRequest, gpus: Sequence[str]) -> HeldAllocation:
+    """What a sandbox holds that an older hostd started or placed. It has no owner."""
+    return HeldAllocation(
+        id=sandbox_id,
+        kind="sandbox",
+        name=request.name or "",
+        cpu=request.cpu_asked,
+        memory_mib=request.memory_asked_mib,
+        gpus=tuple(gpus),
+    )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SandboxParts:
+    """The parts of the daemon that sandboxes start with."""
+
+    allocations: Allocations
+    snapshots: Snapshots
+    issuer: Issuer
+    tunnels: Tunnels
+    open_gate: Callable[[Tunnels, Sandbox, int], AbstractAsyncContextManager[Tunnel]]
+    note_denials: Callable[[], Awaitable[None]]
+
+
+class SandboxStart(Workload):
+    """The hooks of one sandbox; with an ``origin`` its programs go on from that snapshot."""
+
+    _mounts: Mounts
+    _root: RootFS
+
+    def __init__(
+        self, parts: SandboxParts, sandbox: Sandbox, origin: MemorySnapshot | None = None
+    ) -> None:
+        assert parts.allocations.attachments is not None
+        self._parts = parts
+        self._fs = parts.allocations.fs
+        self._runtime = parts.allocations.runtime
+        self._attachments = parts.allocations.attachments
+        self._sandbox = sandbox
+        self._origin = origin
+        self._stack = sandbox.allocation.stack
+        self._pipes: Pipes | None = None
+        self._live: list[BindMount] = []
+        """Volumes that ``Mounts`` shows, and the OCI runtime does not."""
+
+    async def start(self) -> Container:
+        """Make the sandbox's container and let it run."""
+        sandbox, request = self._sandbox, self._sandbox.request
+        setup = Setup(
+            layers=[sandbox.image],
+            plain_upper=True,
+            is_shifted=sandbox.may_shift and self._runtime.program.joins_user_namespaces,
+            environment=request.environment,
+            secrets=request.secrets,
+            mounts=request.mounts,
+        )
+        with closing(Pipes()) if sandbox.is_command_first else nullcontext() as self._pipes:
+            return await sandbox.allocation.start(setup, self)
+
+    async def adopt(self, kept: KeptSandbox) -> Container:
+        """Get what ``start`` made under an earlier daemon."""
+        sandbox, parts = self._sandbox, self._parts
+        sandbox.spec, sandbox.key, sandbox.deadline_s = kept.spec, kept.key, kept.deadline_s
+        sandbox.own_streams = kept.own_streams
+        for name in kept.places.images.values():
+            if (each := self._fs.adopt_rootfs(name)) is not None:
+                self._stack.push_async_callback(self._fs.unmount_rootfs, each)
+        container = await sandbox.allocation.adopt(
+            kept.container, self, has_mounts=bool(sandbox.request.mounts), spec=kept.spec
+        )
+        if sandbox.request.memory_snapshots:
+            await container.resume()  # The daemon may have gone in the middle of one.
+        await self._mounts.adopt(kept.places, container, self._attachments)
+        user, first_id = container.user, self._root.first_id
+        sandbox.files = Files(self._root.path, first_id + user.uid, first_id + user.gid, first_id)
+        await self._connect(container.address, kept.policy)
+        sandbox.container = container
+        for port in kept.gates:
+            await sandbox.gate(port, parts.open_gate(parts.tunnels, sandbox, port))
+        sandbox.processes.update((p.id, p) for p in adopt_processes(self._runtime.shim, container))
+        sandbox.main = sandbox.processes.get(kept.main)
+        if kept.main and sandbox.main is None:
+            sandbox.end(TERMINATED, "its command was lost while hostd was away")
+        return container
+
+    def on_attached(self, root: RootFS) -> None:
+        """Prepare for mounts that change while the sandbox runs."""
+        sandbox, self._root = self._sandbox, root
+        self._mounts = sandbox.mounts = Mounts(
+            self._fs,
+            Part(sandbox.image, root),
+            given=sandbox.request.mounts,
+            is_propagated=sandbox.isolation == "gvisor",
+        )
+        self._stack.push_async_callback(self._mounts.close)
+
+    async def make_spec(self, root: RootFS, attached: Attached) -> ContainerSpec:
+        """A container whose init only waits, unless its command must come first."""
+        sandbox, request, config = self._sandbox, self._sandbox.request, self._sandbox.config
+        own = {"HOSTD_SANDBOX_ID": sandbox.id, "HOSTD_IMAGE_ID": sandbox.image}
+        if request.identity_token:
+            token = self._parts.issuer.token(request.environment, life_s=request.timeout_s)
+            own |= {"HOSTD_IDENTITY_TOKEN": token, "MODAL_IDENTITY_TOKEN": token}
+        limit_mib, cpu = request.memory_limit_mib, request.cpu or request.cpu_limit
+        live = await asyncio.to_thread(self._mounts.prepare)
+        self._live = [each for each in attached.mounts if each.target in live]
+        spec = ContainerSpec(
+            id=sandbox.id,
+            rootfs=root.path,
+            hostname=self._origin.hostname if self._origin else "",
+            args=(INIT_TARGET, "-P"),
+            env=with_thread_counts({**config.env, **attached.env, **request.env, **own}, cpu),
+            mounts=[each for each in attached.mounts if each.target not in live],
+            cwd=request.workdir or config.workdir or "/",
+            init_cwd="/",  # It must keep no volume busy.
+            user=config.user,
+            cpu=cpu,
+            cpu_limit=request.cpu_limit,
+            memory_limit_bytes=limit_mib * MIB if limit_mib else None,
+            network="none" if request.block_network else "bridge",
+            isolation=sandbox.isolation,
+            first_id=root.first_id,
+            outlives=True,
+            follows=sandbox.isolation == "gvisor",
+        )
+        if self._pipes is not None:
+            spec = replace(spec, args=request.args, init_cwd="", stdio=self._pipes.stdio)
+        return spec
+
+    def on_created(self, container: Container) -> None:
+        """PID 1 does not end while a command is a zombie of the shim."""
+        self._stack.callback(self._runtime.shim.drop, container.id)
+
+    async def run(self, container: Container) -> None:
+        """Give the container its policy, ports and volumes, then let it run."""
+        sandbox, root = self._sandbox, self._root
+        sandbox.spec = replace(container.spec, mounts=[*container.spec.mounts, *self._live])
+        sandbox.files = await asyncio.to_thread(
+            Files.of, root.path, sandbox.config.user, root.first_id
+        )
+        await self._connect(container.address)
+        await self._mounts.begin(container, self._attachments)
+        if self._origin is None:
+            await container.start()
+        else:
+            await self._parts.snapshots.restore(self._origin, container, self._mounts)
+        if sandbox.request.memory_snapshots:
+            sandbox.own_streams = await asyncio.to_thread(container.open_streams)
+        if self._pipes is not None:
+            sandbox.take_first_process(container, self._pipes)
+
+    async def _connect(self, address: str | None, kept: KeptPolicy | None = None) -> None:
+        """Its network policy and its tunnels, before anything runs in it."""
+        sandbox, request = self._sandbox, self._sandbox.request
+        if address is None:
+            for port in request.tunnels:
+                reachable(address, port)
+            return
+        policy = sandbox.policy = NetworkPolicy(
+            self._runtime.network,
+            address,
+            sandbox_id=sandbox.id,
+            inbound=request.inbound_cidr_allowlist,
+        )
+        self._stack.callback(policy.close)
+        self._stack.push_async_callback(self._parts.note_denials)
+        outbound = OutboundPolicy(
+            cidr_allowlist=request.cidr_allowlist, domain_allowlist=request.domain_allowlist
+        )
+        await policy.restore(kept or KeptPolicy(outbound))
+        policy.changed = sandbox.changed
+        for port, kind in request.tunnels.items():
+            name = f"{sandbox.id}/port-{port}"
+            tunnel = self._parts.tunnels.open(
+                address, port, kind=kind, admits=policy.admits, lasts_as=name
+            )
+            sandbox.tunnels.append(await self._stack.enter_async_context(tunnel))
