@@ -122,17 +122,15 @@ class Placer:
         avoid: Collection[HostId] = (),
     ) -> Constraints:
         """Any open host; the leader, even if it is cordoned, when there is none."""
-        if needs_leader or not (gpu or any(host.id not in avoid for host in self._open(kind))):
+        able = [h for h in self._hosts() if getattr(h.capacity, SLOTS[kind]) and h.id not in avoid]
+        is_last = all(host.closed for host in able) and any(host.is_leader for host in able)
+        if needs_leader or (is_last and not gpu):
             return Constraints(only_host=self.cluster.host_id)
         others = (host.id for host in self._hosts() if host.id not in avoid)
         return Constraints(hosts=tuple(others) if avoid else ())
 
     def _hosts(self) -> list[Host]:
         return [account.host for account in self.allocator.ledger.accounts.values()]
-
-    def _open(self, kind: AllocationKind) -> list[Host]:
-        """Hosts that take work of this kind, however busy they are."""
-        return [h for h in self._hosts() if not h.closed and getattr(h.capacity, SLOTS[kind])]
 
     def _has_sandbox_slot(self, host_id: HostId) -> bool:
         account = self.allocator.ledger.accounts.get(host_id)
