@@ -29,6 +29,8 @@ from hostd.control.services import Services
 from hostd.errors import ConflictError
 from hostd.fs import CAS, BlobSource, DirectorySource, Fetcher, FileSystem, ImageStore, StoreKeeper
 from hostd.functions import Scheduler
+from hostd.functions.attempt_log import AttemptLog
+from hostd.functions.claims import Claims
 from hostd.functions.cluster_launcher import ClusterLauncher
 from hostd.functions.durable import DurableCalls
 from hostd.functions.schedules import Schedules
@@ -54,6 +56,7 @@ from hostd.runtime.gpus import HostGPUs
 from hostd.runtime.launcher import Launcher
 from hostd.runtime.logstore import LogStore
 from hostd.runtime.nvml import GPUMeter
+from hostd.runtime.patience import Patience
 from hostd.runtime.remote_service import ContainerService
 from hostd.runtime.remote_web import RemoteWeb
 from hostd.runtime.shells import Shells
@@ -346,7 +349,8 @@ class Assembly:
             limits=config.limits,
         )
         self.cluster.hosts_changed = self.monitor.update
-        self.custody = Custody(self.launcher)
+        self.custody = Custody(self.launcher, config.runtime, self.run)
+        self.container_service = ContainerService(self.custody, self.cluster)
         self.everywhere = ClusterLauncher(self.custody, self.cluster, refused=self.monitor.refused)
         self.scheduler = Scheduler(
             launcher=self.everywhere,
@@ -355,13 +359,25 @@ class Assembly:
             history=self.history,
             logs=self.logs,
         )
-        self.everywhere.found = self.scheduler.settle
         self.durable = DurableCalls(
             scheduler=self.scheduler,
             store=self.store,
             blobs=self.copies,
             clock=clock,
             results_days=config.limits.results_days,
+        )
+        self.claims = Claims(
+            self.everywhere, self.cluster, clock, claim_here=self.container_service.claim_here
+        )
+        self.attempts = AttemptLog(
+            scheduler=self.scheduler,
+            launcher=self.everywhere,
+            claims=self.claims,
+            journal=self.durable.journal,
+            store=self.store,
+            cluster=self.cluster,
+            clock=clock,
+            patience=Patience.of(config.runtime),
         )
 
     def _free_at_once(self, ended: HeldAllocation) -> None:
@@ -394,8 +410,7 @@ class Assembly:
 
     def _offer(self) -> None:
         """What other hosts may ask of this one."""
-        containers = ContainerService(self.custody, self.cluster, self.clock)
-        self.stack.callback(containers.close)
+        self.stack.callback(self.container_service.close)
         self.upgrades = Upgrades(
             data_dir=self.data, fs=self.fs, cas=self.cas, begin_anew=self.begin_anew
         )
@@ -403,7 +418,8 @@ class Assembly:
         for register in (
             partial(join_blobs, self.config, self.fetcher, blobs, self._buckets()),
             self.copies.offer,
-            containers.offer,
+            self.container_service.offer,
+            self.claims.offer,
             RemoteWeb(self.launcher.web, self.cluster).offer,
             self.builder.dispatcher.offer,
             self.shells.offer,
@@ -479,6 +495,9 @@ class Assembly:
             builder=self.builder,
             scheduler=self.scheduler,
             durable=self.durable,
+            attempts=self.attempts,
+            custody=self.custody,
+            container_service=self.container_service,
             placer=self.placer,
             shells=self.shells,
             sandboxes=sandboxes,

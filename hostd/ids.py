@@ -26,6 +26,7 @@ Digest = NewType("Digest", str)
 
 _ALPHABET = "0123456789abcdefghjkmnpqrstvwxyz"
 _DIGEST = re.compile(r"blake3:[0-9a-f]{64}")
+_ID_DIGITS = 26
 _last = [0, 0]
 
 
@@ -45,6 +46,17 @@ def new_id(prefix: str) -> str:
         now_ms, tail = _last[0], _last[1] + 1
     _last[0], _last[1] = now_ms, tail
     return f"{prefix}-{_base32((now_ms << 80) | (tail & ((1 << 80) - 1)), 26)}"
+
+
+def made_at_us(ident: str, default: int) -> int:
+    """When ``new_id`` made an id, to the millisecond; ``default`` for any other text."""
+    digits = ident.partition("-")[2]
+    if len(digits) != _ID_DIGITS or digits.strip(_ALPHABET):
+        return default
+    milliseconds = 0
+    for digit in digits[:10]:
+        milliseconds = milliseconds * 32 + _ALPHABET.find(digit)
+    return milliseconds * 1_000
 
 
 def derived_id(prefix: str, identity: bytes) -> str:

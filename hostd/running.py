@@ -6,8 +6,8 @@ again in the same process. One that loses the lead goes on: it votes, keeps its 
 forgets what is another host's business now.
 
 SIGHUP begins anew and leaves functions and sandboxes running, and so does SIGTERM when systemd says
-that the service is being restarted. That is a crash with good manners: the next daemon finds
-everything as after kill -9, so there is one way to go on and not two.
+that the service is being restarted. A leader hands over first. The rest is a crash with good
+manners: the next daemon finds everything as after kill -9, so there is one way to go on, not two.
 """
 
 from __future__ import annotations
@@ -113,7 +113,9 @@ async def leave(services: Services, orders: Orders) -> None:
     await orders.leave.wait()
     log.info("restarting; functions and sandboxes go on")
     services.runtime.pause_output()
+    services.container_service.close()
     await asyncio.sleep(SETTLE_S)
+    await hand_over(services)
     services.launcher.note_inputs()
     services.logs.close()
     services.history.close()
@@ -153,7 +155,7 @@ async def lead(services: Services, ready: asyncio.Event) -> None:
 
 
 async def _work_as_leader(services: Services, ready: asyncio.Event) -> None:
-    await asyncio.gather(services.monitor.rebuild(), services.everywhere.claim())
+    await asyncio.gather(services.monitor.rebuild(), services.attempts.begin())
     await deployments.restore(services)
     services.restored.set()
     ready.set()
@@ -164,8 +166,15 @@ async def _work_as_leader(services: Services, ready: asyncio.Event) -> None:
             partial(services.copies.fill_vault, needed),
             partial(drain_hosts, services.scheduler, services.cluster, services.clock),
             services.durable.run,
+            services.attempts.run,
             partial(callbacks.deliver, services),
-            partial(keep_sandboxes, services.store, services.cluster, services.clock),
+            partial(
+                keep_sandboxes,
+                services.store,
+                services.cluster,
+                services.clock,
+                services.attempts.patience_of,
+            ),
             services.schedules.run,
             services.metrics.run,
             partial(past.gather, services),
@@ -184,7 +193,9 @@ def step_down(services: Services) -> None:
     """
     services.cluster.leads = False
     services.restored.clear()
+    services.attempts.forget()
     services.scheduler.forget()
+    services.custody.lose_leader()
     services.allocator.reset()
     services.pinned.clear()
     for transport in tuple(services.led):
@@ -193,12 +204,13 @@ def step_down(services: Services) -> None:
 
 async def hand_over(services: Services) -> None:
     """Let another voter lead before this host stops, so that work on the others goes on."""
+    await services.attempts.finish_writing()
     if not services.cluster.leads or services.cluster.is_alone:
         return
     try:
         await services.store.transfer_leadership()
     except Error as error:
-        log.warning("no other host takes the lead; all containers end", why=str(error))
+        log.warning("no other host takes the lead", why=str(error))
     else:
         step_down(services)
 
@@ -224,6 +236,7 @@ async def run_daemon(config: Config, orders: Orders, ready: Callable[[], None]) 
                 services.fs.run,
                 services.keeper.run,
                 services.launcher.run,
+                services.custody.run,
                 services.builder.run,
                 services.scheduler.run,
                 services.allocator.run,
@@ -256,6 +269,7 @@ async def run_daemon(config: Config, orders: Orders, ready: Callable[[], None]) 
                     ends.create_task(services.scheduler.drain())
                     ends.create_task(services.launcher.drain())
                     ends.create_task(services.sandboxes.drain())
+                await services.attempts.note_stopped()
             finally:
                 await endpoints.close()
                 await server.close()

@@ -251,6 +251,21 @@ def label(settings: Settings, host: str, labels: tuple[str, ...]) -> None:
     _change(settings, host, {"labels": parse_labels(labels)}, "labelled")
 
 
+@command.command("lost")
+@click.argument("host")
+@click.option("--reason", default="", help="Shown with the attempts that it ends.")
+@click.pass_obj
+def lost(settings: Settings, host: str, reason: str) -> None:
+    """Stop waiting for a host that does not answer: its work starts again elsewhere.
+
+    Be sure that the machine is off. If it is not, its work runs twice until it is back.
+    """
+    if is_terminal(sys.stdin) and not settings.yes:
+        click.confirm(f"Start the work of host {host} again elsewhere?", abort=True, err=True)
+    record = settings.request("POST", f"{_path(host)}/lost", {"reason": reason})
+    print_record(settings, record, [("lost", f"{record['id']} {record['name']}")])
+
+
 @command.command("remove")
 @click.argument("host")
 @click.pass_obj

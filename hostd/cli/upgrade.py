@@ -28,6 +28,10 @@ INSTALL_TIMEOUT_S = 2_000.0
 CHANGE_TIMEOUT_S = 180.0
 """For a host to be back, and for the others to keep up."""
 LOOK_EVERY_S = 0.5
+IMPATIENT_VERSION = "0.1.0"
+"""Its leader waits for a restarting host only as long as the work there had run."""
+WORK_AGE_S = 30.0
+"""Longer than a host takes to restart."""
 COLUMNS: Columns = (
     ("HOST", lambda item: item["id"]),
     ("NAME", lambda item: item["name"]),
@@ -87,6 +91,7 @@ def apply(settings: Settings, bundle: str) -> None:
         _say(settings, f"installing hostd {version} on {len(plan['hosts'])} hosts")
         _install(settings, plan)
     for host in plan["hosts"]:
+        _let_work_age(settings, host)
         _change(settings, plan, host)
         _say(settings, f"{host} runs hostd {version}")
     lines = [("version", version), ("changed", f"{len(plan['hosts'])} hosts")]
@@ -172,6 +177,32 @@ def _install(settings: Settings, plan: Item) -> None:
                 f" {host['why'] or 'it restarted meanwhile'}",
                 hint="no host was changed; see its log (journalctl -u hostd), then try again",
             )
+
+
+def _let_work_age(settings: Settings, host_id: str) -> None:
+    """Under a leader of 0.1.0, wait until the inputs that run on a host are worth its wait."""
+    hosts = _wait("the hosts are listed", lambda: _items(settings, "hosts"), CHANGE_TIMEOUT_S)
+    leader = next((host for host in hosts["items"] if host["is_leader"]), None)
+    if leader is None or leader["version"] != IMPATIENT_VERSION or leader["id"] == host_id:
+        return
+
+    def running() -> set[tuple[str, str]]:
+        found = _wait(
+            "its work is listed", lambda: _items(settings, "containers"), CHANGE_TIMEOUT_S
+        )
+        there = (each for each in found["items"] if each["host_id"] == host_id)
+        return {(each["id"], each["call_id"]) for each in there if each["call_id"]}
+
+    if young := running():
+        _say(settings, f"waiting up to {WORK_AGE_S:.0f} s, so that work on {host_id} goes on")
+    end_s = time.monotonic() + WORK_AGE_S
+    while young and time.monotonic() < end_s:
+        time.sleep(LOOK_EVERY_S)
+        young &= running()
+
+
+def _items(settings: Settings, what: str) -> Any:
+    return settings.request("GET", f"/api/v1/{what}")
 
 
 def _change(settings: Settings, plan: Item, host_id: str) -> None:

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from hostd.control.holdings import StateRoots
+from hostd.control.sandbox_places import TERMINATED
 from hostd.control.services import Services
 from hostd.errors import ConflictError
+from hostd.ids import HostId
 from hostd.model import (
     HostInfo,
 )
-from hostd.store import HostRow
+from hostd.store import EndSandbox, HostRow
 
 
 def _info(services: Services, row: HostRow) -> HostInfo:
@@ -35,6 +37,29 @@ def _info(services: Services, row: HostRow) -> HostInfo:
         usage=services.metrics.usage(row.id),
         version=services.cluster.versions().get(row.id, ""),
     )
+
+
+async def declare_lost(services: Services, ref: str, reason: str) -> HostInfo:
+    """Wait no longer for a host: its attempts and sandboxes end. It may come back as it is.
+
+    Raises:
+        ConflictError: it is connected.
+    """
+    host = _info(services, await services.store.hosts.find(ref))
+    if host.is_connected:
+        raise ConflictError(
+            f"host {host.name} is connected, so it is not lost",
+            hint=f"hostctl host drain {host.id} moves its work away",
+        )
+    why = "its host was declared lost" + (f" ({reason})" if reason else "")
+    await services.attempts.declare_lost(HostId(host.id), why)
+    for row in await services.store.sandboxes.all(ended=False):
+        if row.host_id == host.id:
+            at_us = services.clock.wall_us()
+            await services.store.propose(
+                EndSandbox(at_us=at_us, id=row.id, returncode=TERMINATED, reason=why)
+            )
+    return host
 
 
 def _refuse_if_cut_off(services: Services, leaver: HostRow) -> None:

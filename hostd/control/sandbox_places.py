@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from hostd.clock import scaled
@@ -19,15 +20,19 @@ from hostd.store import EMPTIED, EndSandbox, ExpireImages
 if TYPE_CHECKING:
     from hostd.clock import Clock
     from hostd.peer import Cluster
+    from hostd.runtime.patience import Patience
     from hostd.store import Store
 
 LOOK_EVERY_S = scaled(2.0)
 LOST_S = 300.0
-"""A host may be away for so long before its sandboxes count as ended."""
+"""A host may be away for its patience, and at least so long, before its sandboxes count as ended:
+nothing starts in their place."""
 TERMINATED = 137
 
 
-async def keep_sandboxes(store: Store, cluster: Cluster, clock: Clock) -> None:
+async def keep_sandboxes(
+    store: Store, cluster: Cluster, clock: Clock, patience_of: Callable[[HostId], Patience]
+) -> None:
     """End those of lost and emptied hosts and expire snapshots, for ever. Runs on the leader."""
     loop = asyncio.get_running_loop()
     seen_at: dict[HostId, float] = {}
@@ -42,8 +47,10 @@ async def keep_sandboxes(store: Store, cluster: Cluster, clock: Clock) -> None:
                 reason = "its host was removed from the cluster"
             elif host.state in EMPTIED and clock.wall_us() >= host.drain_until_us:
                 reason = "its host is drained"
-            elif now - seen_at.setdefault(row.host_id, now) > LOST_S:
-                reason = f"its host was away for {LOST_S:.0f} s"
+            elif (away_s := now - seen_at.setdefault(row.host_id, now)) > LOST_S:
+                age_s = (clock.wall_us() - row.created_at_us) / 1e6 - away_s
+                if away_s > patience_of(row.host_id).wait_s(age_s):
+                    reason = f"its host was away for {away_s:.0f} s"
             if reason:
                 end = EndSandbox(
                     at_us=clock.wall_us(), id=row.id, returncode=TERMINATED, reason=reason

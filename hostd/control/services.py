@@ -12,6 +12,7 @@ from hostd.clock import Clock
 from hostd.config import Config
 from hostd.fs import CAS, FileSystem, ImageStore, StoreKeeper
 from hostd.functions import Scheduler
+from hostd.functions.attempt_log import AttemptLog
 from hostd.functions.cluster_launcher import ClusterLauncher
 from hostd.functions.durable import DurableCalls
 from hostd.functions.schedules import Schedules
@@ -23,8 +24,10 @@ from hostd.peer.people import PeopleTLS
 from hostd.runtime import Runtime
 from hostd.runtime.attachments import Attachments
 from hostd.runtime.credentials import ContainerCredentials
+from hostd.runtime.custody import Custody
 from hostd.runtime.launcher import Launcher
 from hostd.runtime.logstore import LogStore
+from hostd.runtime.remote_service import ContainerService
 from hostd.runtime.shells import Shells
 from hostd.runtime.tunnels import Tunnels
 from hostd.runtime.volumes import VolumeWriter
@@ -68,6 +71,9 @@ class Services:
     builder: Builder
     scheduler: Scheduler
     durable: DurableCalls
+    attempts: AttemptLog
+    custody: Custody
+    container_service: ContainerService
     """Calls that outlive their client: ``spawn`` makes one."""
     placer: Placer
     shells: Shells

@@ -21,11 +21,12 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from hostd.clock import Clock
+from hostd.functions.attempts import Attempts
 from hostd.functions.calls import Call, Input, InputPhase
 from hostd.functions.container import Container
 from hostd.functions.dispatch import Pool
 from hostd.functions.fleet import Fleet
-from hostd.functions.ports import ContainerLauncher
+from hostd.functions.ports import ContainerLauncher, Survivor
 from hostd.ids import CallId
 from hostd.log import get_logger
 from hostd.model import FunctionDefinition, HeldInput, OutputStatus
@@ -64,28 +65,34 @@ class _Nobody:
 class Adoption:
     """Unclaimed executions, by the id of their input."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - what it works with, handed in by the engine
         self,
         *,
         launcher: ContainerLauncher,
         fleet: Fleet,
+        attempts: Attempts,
         clock: Clock,
         timers: Timers,
         cancel: Callable[[Container, int], None],
         find: Callable[[str], Input | None],
         claimed: Callable[[Container], None],
+        retired_pool: Callable[[Pool, FunctionDefinition], Pool],
     ) -> None:
         """Args:
         launcher: has the containers.
         fleet: takes them.
+        attempts: knows which of their inputs are waited for.
         clock: for what they run.
         timers: for what nobody claims.
         cancel: interrupts an execution.
         find: an unanswered input of an open call, by its id.
         claimed: called when a container runs an input that somebody waits for again.
+        retired_pool: makes the pool of an earlier version of a pool's function.
         """
         self._launcher = launcher
         self._fleet = fleet
+        self._attempts = attempts
+        self._retired_pool = retired_pool
         self._clock = clock
         self._timers = timers
         self._cancel = cancel
@@ -98,13 +105,22 @@ class Adoption:
         """Take the containers of this function that are there already."""
         for survivor in self._launcher.survivors_of(pool.function.id):
             if not is_same(survivor.function, pool.function):
-                continue  # Of another version: it ends when nobody has claimed it.
+                # Of another version: it finishes long inputs, or ends when nobody has claimed it.
+                if self._attempts.expects(survivor):
+                    self._settle_retired(self._retired_pool(pool, survivor.function), survivor)
+                continue
             container = self._fleet.adopt(pool, survivor)
             for held in survivor.inputs:
                 self._occupy(container, held)
             if pool.limits.single_use and not survivor.inputs:
                 self._fleet.stop(container, "single use: it may have run its input")
             log.info("container goes on", container=container.id, inputs=len(survivor.inputs))
+
+    def _settle_retired(self, pool: Pool, survivor: Survivor) -> None:
+        container = self._fleet.adopt(pool, survivor)
+        for held in survivor.inputs:
+            self._occupy(container, held)
+        self._fleet.drain(container, "a newer version takes its place")
 
     def end(self, pool: Pool) -> None:
         """End those of a function that has stopped: they would keep their places from others."""
@@ -121,10 +137,18 @@ class Adoption:
         entry = Input(call, int(number or 0), b"", held.sent_us)
         pool.send(container, entry, held.token, held.sent_us)
         pool.abandon(entry)
+        if self._attempts.is_superseded(held.token, held.input_id):
+            self._cancel(container, held.token)
+            return
         asked = self._find(held.input_id) if held.input_id else None
-        if asked is not None and asked.phase is InputPhase.QUEUED:
-            # Its caller was faster than whoever brought the app back.
-            asked.call.pool.line.remove(asked)
+        if held.input_id:
+            self._attempts.follow(container, held.token)
+        if asked is not None and asked.phase in (InputPhase.QUEUED, InputPhase.ABSENT):
+            # Its caller was faster than whoever brought the app, or its host, back.
+            if asked.phase is InputPhase.QUEUED:
+                asked.call.pool.line.remove(asked)
+            else:
+                asked.stop_waiting()
             pool.claim(container, asked, held.token)
             self._claimed(container)
             return
@@ -161,6 +185,7 @@ class Adoption:
         found = self.unclaimed.pop(entry.id, None)
         if found is not None and found.status is None:
             found.container.pool.claim(found.container, entry, found.token)
+            self._attempts.claimed(entry, found.token)
         return found
 
     def answered(self, entry: Input, found: Unclaimed) -> None:

@@ -145,6 +145,7 @@ class Answers:
             self._pump(pool)
 
         entry.phase = InputPhase.DELAYED
+        entry.spent_us += round(delay_s * 1e6)
         entry.retry_at_us = self._clock.monotonic_us() + round(delay_s * 1e6)
         entry.timer = self._timers.call_later(delay_s, queue)
 

@@ -137,6 +137,16 @@ class Apps:
             for sink in app.sinks:
                 sink.log(line, app.id)
 
+    def tell(self, app_id: AppId, line: LogLine, *, has_ended: bool) -> None:
+        """Add a line of hostd's own to the log of a container, which may have ended."""
+        if self._logs is not None:
+            self._logs.append(line, app_id)
+            if has_ended:
+                self._logs.end(line.container_id)
+        if (app := self.running.get(app_id)) is not None:
+            for sink in app.sinks:
+                sink.log(line, app_id)
+
     def _of(self, container: Container) -> App | None:
         # A stopped app's containers still write while they end.
         app_id = container.pool.function.app_id

@@ -8,6 +8,7 @@ comes later (a late result, the exit of its container) finds it answered and is 
       ^          |  \\
       |          v    -> DROPPED      the call ended before the input did
       +------ DELAYED                 a retry waits for its time
+      +------ ABSENT                  it may still run on a host that is silent (``attempts``)
 
 What is tried again:
 - ``raised`` and timed out, and the container died under it: by the function's ``retries``, with
@@ -46,6 +47,7 @@ class InputPhase(StrEnum):
     QUEUED = "queued"
     RUNNING = "running"
     DELAYED = "delayed"
+    ABSENT = "absent"
     ANSWERED = "answered"
     DROPPED = "dropped"
 
@@ -86,16 +88,20 @@ class Input:
     """One input. Changed only by the scheduler, between two awaits."""
 
     __slots__ = (
+        "absence",
+        "attempts",
         "call",
         "container",
         "failures",
         "index",
+        "is_tracked",
         "losses",
         "number",
         "payload",
         "phase",
         "queued_us",
         "retry_at_us",
+        "spent_us",
         "timer",
         "token",
         "yielded",
@@ -122,6 +128,26 @@ class Input:
         """Something of it was delivered: it must not run again."""
         self.timer: Timer | None = None
         self.retry_at_us = 0
+        self.is_tracked = False
+        """Its next attempt may have to be recorded when it begins."""
+        self.attempts = 0
+        """Recorded ones that have ended."""
+        self.spent_us = 0
+        """In attempts without success, and in the pauses after them."""
+        self.absence = ""
+        """While its host is silent: a sentence that says so."""
+
+    def wait_for_host(self, container_id: str) -> None:
+        """Stay out of the line: it may run in this container; empty: nobody knows where."""
+        self.phase = InputPhase.ABSENT
+        self.call.pool.line.absent[self] = container_id
+        if container_id:
+            self.call.state = CallState.RUNNING
+
+    def stop_waiting(self) -> None:
+        """Undo ``wait_for_host``; the caller gives it its next phase."""
+        del self.call.pool.line.absent[self]
+        self.absence = ""
 
     @property
     def id(self) -> str:
@@ -171,7 +197,9 @@ class Call:
         "function_name",
         "id",
         "inputs",
+        "is_durable",
         "is_last",
+        "is_tracked",
         "kind",
         "method",
         "origin",
@@ -202,6 +230,10 @@ class Call:
         self.id = call_id
         self.origin: str = call_id
         """The id under which its caller began it."""
+        self.is_durable = False
+        """It is in the store, and so will its results be."""
+        self.is_tracked = pool.is_exclusive
+        """Durable or exclusive: attempts that may run long are recorded before they start."""
         self.session = ""
         """Of a web request; see ``affinity``."""
         self.kind = kind
@@ -246,6 +278,7 @@ class Call:
         """Take one more input."""
         assert self.is_open, self.id
         entry = Input(self, self.total, payload, now_us, number)
+        entry.is_tracked = self.is_tracked
         self.inputs[self.total] = entry
         self.outcomes.append(OPEN)
         self.total += 1
@@ -265,7 +298,7 @@ class Call:
         """How each input is now, one byte for each."""
         now = bytearray(self.outcomes)
         for entry in self.inputs.values():
-            if entry.phase is InputPhase.RUNNING:
+            if entry.phase in (InputPhase.RUNNING, InputPhase.ABSENT):
                 now[entry.index] = RUNNING
         return bytes(now)
 
@@ -300,4 +333,5 @@ class Call:
                 self.id,
                 index,
             )
-            assert entry.phase in (InputPhase.QUEUED, InputPhase.RUNNING, InputPhase.DELAYED)
+            assert entry.phase not in (InputPhase.ANSWERED, InputPhase.DROPPED)
+            assert (entry.phase is InputPhase.ABSENT) == (entry in self.pool.line.absent), self.id

@@ -9,6 +9,7 @@ from hostd.errors import Error
 from hostd.functions.allocation import Allocation, Phase
 from hostd.functions.calls import Input
 from hostd.ids import ContainerId
+from hostd.model import RunnerInput
 
 if TYPE_CHECKING:
     from hostd.functions.dispatch import Pool
@@ -42,6 +43,7 @@ class Container:
         "ready_us",
         "start_failure",
         "start_timer",
+        "unsent",
     )
 
     def __init__(self, container_id: ContainerId, pool: Pool, *, now_us: int, wall_us: int) -> None:
@@ -55,6 +57,8 @@ class Container:
         self.in_flight: dict[int, Input] = {}
         """By token, in the order they were sent. The first runs, even if nobody waits for it; the
         others run beside it or wait behind it, as the function has it."""
+        self.unsent: list[RunnerInput] = []
+        """The last of them, which it gets when their attempts are on record."""
         self.head_us = 0
         """When the first one's turn began."""
         self.begun_us: dict[int, int] = {}
@@ -112,6 +116,11 @@ class Container:
     def wanted(self) -> Iterator[tuple[int, Input]]:
         """Inputs in it that somebody still waits for."""
         return ((token, entry) for token, entry in self.in_flight.items() if entry.token == token)
+
+    def running(self) -> list[tuple[int, Input]]:
+        """Inputs in it that have begun, by token; not those that wait behind the first."""
+        held = list(self.in_flight.items())
+        return held if self.pool.is_shared else held[:1]
 
     def timers(self) -> Iterator[Timer]:
         """Those that are set."""

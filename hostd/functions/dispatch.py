@@ -32,6 +32,7 @@ from hostd.functions.container import Container
 from hostd.functions.line import Line
 from hostd.ids import ContainerId
 from hostd.model import FunctionDefinition, FunctionSpec, InputTimings
+from hostd.runtime.survivors import is_exclusive
 
 if TYPE_CHECKING:
     from hostd.scheduler.timers import Timer
@@ -99,6 +100,7 @@ class Pool:
             single_use=spec.single_use,
         )
         self.timeout_us = round(spec.timeout_s * 1e6)
+        self.is_exclusive = is_exclusive(spec)
         self.manner = Manner.of(spec)
         self.is_shared = self.manner.is_shared
         self.may_send_ahead = self.manner.may_send_ahead
@@ -232,7 +234,7 @@ class Pool:
 
     def claim(self, container: Container, entry: Input, token: int) -> None:
         """Somebody waits again for an attempt that was abandoned."""
-        entry.queued_us = container.in_flight[token].queued_us
+        entry.queued_us = min(entry.queued_us, container.in_flight[token].queued_us)
         entry.call.begun_us = min(entry.call.begun_us, entry.queued_us)
         container.in_flight[token] = entry
         entry.phase = InputPhase.RUNNING
@@ -398,6 +400,10 @@ class Pool:
         count = containers_to_start(
             load, self.limits, starting=self.starting, ready=self.ready, stopping=self.stopping
         )
+        if self.line.absent and (most := self.limits.max_containers) is not None:
+            # Containers on silent hosts may come back.
+            absent = len(set(self.line.absent.values()))
+            count = max(min(count, most - len(self.containers) - absent), 0)
         if not (self.line.nested and self.waiting):
             return count
         load = replace(load, queued=self.line.nested, running=self.busy - self.waiting)

@@ -73,6 +73,7 @@ class _Running:
     id: CallId
     function_id: FunctionId
     kind: Literal["unary", "map"]
+    created_at_us: int = 0
     is_open: bool = False
     """The scheduler knows it."""
     positions: list[int] = field(default_factory=list)
@@ -120,7 +121,7 @@ class DurableCalls:
         self._scheduler = scheduler
         self._store = store
         self._clock = clock
-        self._journal = Journal(store, blobs, clock)
+        self.journal = self._journal = Journal(store, blobs, clock)
         self._lanes: dict[FunctionId, _Lane] = {}
         self._running: dict[CallId, _Running] = {}
         self._hungry: set[_Running] = set()
@@ -213,6 +214,7 @@ class DurableCalls:
                 if is_direct:
                     self._forget(running)
             elif is_direct:
+                running.created_at_us = batch.at_us
                 self._begin(running, list(enumerate(payloads)), last=True)
             else:
                 lane.has_more = True
@@ -354,7 +356,13 @@ class DurableCalls:
         """Hand inputs to the scheduler, the first time with their call."""
         try:
             if not running.is_open:
-                self._scheduler.open_call(running.id, running.function_id, running.kind, running)
+                self._scheduler.open_call(
+                    running.id,
+                    running.function_id,
+                    running.kind,
+                    running,
+                    stored_at_us=running.created_at_us,
+                )
                 running.is_open = True
             running.positions += [position for position, _ in inputs]
             running.next = inputs[-1][0] + 1 if inputs else running.next
@@ -407,6 +415,7 @@ class DurableCalls:
         if row.ended_at_us:
             self._forget(running)
             return
+        running.created_at_us = row.created_at_us
         if not await self._has_function(row):
             return
         room = OUTSTANDING_MAX - (len(running.positions) - running.answered)

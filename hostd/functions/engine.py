@@ -17,10 +17,13 @@ from functools import partial
 from itertools import zip_longest
 from typing import Literal
 
+import msgspec
+
 from hostd.clock import Clock, scaled
 from hostd.errors import (
     ConnectionError,
     ContainerExitedError,
+    DaemonStoppedError,
     Error,
     FunctionTimeoutError,
     ResourceExhaustedError,
@@ -29,6 +32,7 @@ from hostd.functions.adoption import Adoption, Unclaimed
 from hostd.functions.allocation import LAUNCHING, Advanced, BecameReady, Phase
 from hostd.functions.answers import Answers
 from hostd.functions.apps import Apps
+from hostd.functions.attempts import Attempts
 from hostd.functions.calls import Call, Cause, Input, InputPhase
 from hostd.functions.container import Container
 from hostd.functions.dispatch import Pool
@@ -40,7 +44,15 @@ from hostd.functions.views import container_info
 from hostd.functions.waterfall import Start, waterfall
 from hostd.ids import ContainerId
 from hostd.log import get_logger
-from hostd.model import ContainerInfo, InputTimings, LogLine, OutputStatus, RunnerInput
+from hostd.model import (
+    AttemptOutcome,
+    ContainerInfo,
+    FunctionDefinition,
+    InputTimings,
+    LogLine,
+    OutputStatus,
+    RunnerInput,
+)
 from hostd.runtime.events import is_lost
 from hostd.scheduler.loop import Allocator
 from hostd.scheduler.timers import Timers
@@ -50,6 +62,8 @@ log = get_logger(__name__)
 
 CANCEL_GRACE_S = scaled(5.0)
 """What cancelled code may take to end before its container is killed."""
+KEPT_ANSWER_US = 1_000_000
+"""For an answer that a host has kept to arrive, before its input counts as late."""
 STUCK_CHECK_S = 0.05
 """How often inputs that were sent ahead are looked at."""
 CONTAINERS_ENDED_MAX = 1_000
@@ -100,14 +114,19 @@ class Engine:
             allocator=allocator,
         )
         self.nesting = Nesting(self.fleet, take_back_waiting=self.take_back_waiting, pump=self.pump)
+        self.attempts = Attempts(
+            clock, find=self.answers.find_input, tell=self._tell, run_again=self._run_again
+        )
         self.adoption = Adoption(
             launcher=launcher,
             fleet=self.fleet,
+            attempts=self.attempts,
             clock=clock,
             timers=timers,
             cancel=self._cancel,
             find=self.answers.find_input,
             claimed=self._watch_claimed,
+            retired_pool=self._retired_pool,
         )
         self.ended: OrderedDict[ContainerId, ContainerInfo] = OrderedDict()
 
@@ -116,13 +135,20 @@ class Engine:
     def add(self, call: Call, payloads: Sequence[bytes], numbers: Sequence[int] = ()) -> None:
         """Take inputs of an open call and run what can be run."""
         now_us = self._clock.monotonic_us()
+        if call.is_durable and not call.total:
+            now_us = call.begun_us  # They have waited in the store.
         pool = call.pool
         entries = [
             call.add(payload, now_us, number) for payload, number in zip_longest(payloads, numbers)
         ]
         self.answers.bytes_held += sum(map(len, payloads))
+        if has_past := self.attempts.has_past:
+            for entry in entries:
+                self.attempts.restore(entry)
         if self.adoption.unclaimed:
             entries = [entry for entry in entries if not self._claim(entry)]
+        if has_past:
+            entries = [entry for entry in entries if not self.attempts.holds(entry)]
         for entry in entries:
             pool.line.append(entry)
         refusal = self.fleet.refusal(pool)
@@ -153,7 +179,37 @@ class Engine:
 
     def _watch_claimed(self, container: Container) -> None:
         if container.deadline_timer is None:
-            self._watch_deadline(container, 0)
+            self._watch_deadline(container, KEPT_ANSWER_US)
+
+    def _retired_pool(self, pool: Pool, function: FunctionDefinition) -> Pool:
+        retired = Pool(function, pool.app_name, self._clock, pool.owner)
+        retired.is_closed, retired.successor = True, pool
+        self.apps.find(pool.function.app_id).retired.append(retired)
+        return retired
+
+    def _tell(self, entry: Input, container_id: ContainerId, text: str) -> None:
+        """Write a line of hostd's own to the log of an input."""
+        call = entry.call
+        line = LogLine(
+            at_us=self._clock.wall_us(),
+            container_id=container_id,
+            stream="system",
+            text=text,
+            call_id=call.id,
+            input=entry.index,
+        )
+        self.apps.tell(call.app_id, line, has_ended=container_id not in self.fleet.containers)
+
+    def _run_again(self, entry: Input, reason: str) -> None:
+        """An input has waited for a host in vain; without a reason it may never have run."""
+        pool = entry.call.pool
+        if reason:
+            error = ConnectionError(f"input {entry.index} of {pool.name} was lost: {reason}")
+            self.answers.did_not_succeed(entry, Cause.LOST, error)
+        else:
+            pool.line.append(entry)
+        self.pump(pool)
+        self.fleet.scale_soon(pool)
 
     def pump(self, pool: Pool) -> None:
         """Give waiting inputs to containers that can take them; see to more containers."""
@@ -202,17 +258,43 @@ class Engine:
             pool.stuck_timer = self._timers.call_later(STUCK_CHECK_S, partial(self._unstick, pool))
         call = entry.call
         call.container_id = call.container_id or container.id
-        handle = _handle(container)
+        sent = RunnerInput(token, entry.payload, call.id, entry.id, call.method, goes_on)
+        if (entry.is_tracked and self.attempts.begin(container, entry)) or container.unsent:
+            container.unsent.append(sent)
+            self.attempts.when_written(partial(self._send_recorded, container))
+        else:
+            self._hand_over(container, sent, now_us)
+
+    def _send_recorded(self, container: Container) -> None:
+        """The first input that waited for the store may start."""
+        sent = container.unsent.pop(0)
+        entry = container.in_flight.get(sent.token)
+        if entry is None or container.id not in self.fleet.containers:
+            return
+        self._hand_over(container, sent, self._clock.monotonic_us())
+        if entry.token != sent.token and sent.token in container.in_flight:
+            _handle(container).cancel_input(sent.token)  # It was cancelled meanwhile.
+
+    def _hand_over(self, container: Container, sent: RunnerInput, now_us: int) -> None:
         try:
-            handle.send_input(
-                RunnerInput(token, entry.payload, call.id, entry.id, call.method, goes_on)
-            )
+            _handle(container).send_input(sent)
         except Error as error:
+            pool, token = container.pool, sent.token
+            self._end_attempt(container, token, "interrupted", error.text)
             found = pool.take_back(container, token, now_us)
             if found is not None and type(error) is ResourceExhaustedError:
                 self._replace_hanging(container, found)
             elif found is not None:
                 self.answers.did_not_succeed(found, Cause.FAILED, error)
+
+    def _end_attempt(
+        self, container: Container, token: int, outcome: AttemptOutcome, reason: str
+    ) -> None:
+        """Note why an attempt ends that is still in its container."""
+        entry = container.in_flight[token]
+        begun_us = container.begun_us.get(token, container.head_us)
+        wanted = entry if entry.token == token else None
+        self.attempts.end(container, token, wanted, begun_us, (outcome, reason))
 
     def _replace_hanging(self, container: Container, entry: Input) -> None:
         """Its runner is full of inputs that were taken back while it hung: another shall run it."""
@@ -250,6 +332,9 @@ class Engine:
         now_us = self._clock.monotonic_us()
         pool = container.pool
         begun_us = container.begun_us.get(token, container.head_us)
+        is_recorded = token in self.attempts.open
+        if is_recorded or status != "ok":
+            self._end_attempt(container, token, *_outcome(status, fields))
         if container.children:
             self.nesting.answered(container, token)
         entry = pool.take_back(container, token, now_us)
@@ -262,9 +347,25 @@ class Engine:
         container.inputs_done += 1
         if entry is not None and entry.index == 0:
             self._note_phases(entry, container, begun_us, now_us, timings)
-        self._next(container, now_us)
+        if is_recorded and pool.limits.single_use and entry is not None and entry.call.is_durable:
+            self._stop_when_stored(container)
+        else:
+            self._next(container, now_us)
         if entry is not None:
             self._answer(entry, status, fields)
+
+    def _stop_when_stored(self, container: Container) -> None:
+        """Until the store has its result, a single-use container keeps it for the next leader."""
+        reason = "single use: it has run its input"
+
+        def stop() -> None:
+            if container.id in self.fleet.containers:
+                self.fleet.stop(container, reason)
+
+        self.fleet.drain(container, reason)
+        self.attempts.when_written(stop)
+        if container.pool.queued:
+            self.fleet.scale_soon(container.pool)
 
     def _answer(self, entry: Input, status: OutputStatus, fields: Sequence[bytes]) -> None:
         if status == "raised":
@@ -337,6 +438,7 @@ class Engine:
             answered_us=now_us,
             timings=timings,
             start=start,
+            earlier_us=entry.spent_us,
         )
 
     def container_state(self, container_id: ContainerId, state: str) -> None:
@@ -397,7 +499,11 @@ class Engine:
             before is Phase.READY and not container.inputs_done and not container.in_flight
         )
         self.adoption.gone(container)
+        absent = self._end_attempts(container, error, summary)
         entries = self.fleet.exited(container, summary)
+        entries = [(entry, ran) for entry, ran in entries if entry not in absent]
+        for entry, token in absent.items():
+            self.attempts.hold(token, entry)
         self._remember(container)
         self.apps.container_gone(container)
         died = error or ContainerExitedError(f"container {container_id} ended: {summary}")
@@ -415,6 +521,30 @@ class Engine:
             self.refuse_waiting(pool, failure)
         self.pump(pool)
         self.fleet.scale(pool)
+
+    def _end_attempts(
+        self, container: Container, error: Error | None, summary: str
+    ) -> dict[Input, int]:
+        """A container is gone; the inputs that wait for its host instead, with their tokens."""
+        is_silent = error is not None and "host_id" in error.fields
+        is_ordered = container.allocation.phase is Phase.STOPPING
+        may_wait = is_silent and (container.pool.is_exclusive or not is_ordered)
+        outcome: tuple[AttemptOutcome, str] = ("failed", summary)
+        if isinstance(error, ConnectionError):
+            outcome = ("lost", summary)
+        elif error is None or container.allocation.phase is not Phase.READY:
+            outcome = (
+                "interrupted",
+                container.allocation.reason or "hostd was stopped on its host",
+            )
+        absent, running = {}, dict(container.running())
+        for token, entry in container.in_flight.items():
+            if may_wait and not entry.yielded and self.attempts.lose(token):
+                if entry.token == token:
+                    absent[entry] = token
+            elif token in running or token in self.attempts.open:
+                self._end_attempt(container, token, *outcome)
+        return absent
 
     def _remember(self, container: Container) -> None:
         info = container_info(container)
@@ -447,6 +577,8 @@ class Engine:
         left_us = begun_us + pool.timeout_us - now_us
         if left_us > 0:
             self._watch_deadline(container, left_us)
+        elif self.attempts.is_silent(token):  # It may have ended in time.
+            self._watch_deadline(container, KEPT_ANSWER_US)
         else:
             self._time_out(container, entry)
 
@@ -467,6 +599,7 @@ class Engine:
         else:
             self.fleet.drain(container, f"an input ran longer than {limit}")
         for each in late:
+            self._end_attempt(container, each.token, "timed_out", error.text)
             self._interrupt(container, each)
         self.take_back_waiting(container)
         for each in late:
@@ -477,11 +610,22 @@ class Engine:
 
     def end_call(self, call: Call, error: Error) -> None:
         """End an open call before its inputs are answered."""
+        is_final = not isinstance(error, DaemonStoppedError)
+        self.drop_absent(call, error.text if is_final else None)
+        for entry in call.inputs.values() if self.attempts.open else ():
+            if entry.container is not None and entry.token in self.attempts.open:
+                outcome: AttemptOutcome = "cancelled" if is_final else "interrupted"
+                self._end_attempt(entry.container, entry.token, outcome, error.text)
         for entry in self.answers.end(call, error):
             container = entry.container
             assert container is not None, call.id
             self._interrupt(container, entry)
         self.fleet.scale_soon(call.pool)
+
+    def drop_absent(self, call: Call, reason: str | None) -> None:
+        """A call ends whose inputs may wait for hosts; without a reason their attempts go on."""
+        for entry in [each for each in call.pool.line.absent if each.call is call]:
+            self.attempts.drop(entry, reason)
 
     def _interrupt(self, container: Container, entry: Input) -> None:
         """Cancel a running input; its container is killed if that does not end it."""
@@ -490,6 +634,8 @@ class Engine:
         self._cancel(container, token)
 
     def _cancel(self, container: Container, token: int) -> None:
+        if token in self.attempts.open:
+            self._end_attempt(container, token, "cancelled", "nobody waits for it any more")
         container.cancelled_us = self._clock.monotonic_us()
         _handle(container).cancel_input(token)
         if container.cancel_timer is None:
@@ -549,6 +695,8 @@ class Engine:
             self._take_back(container, token)
 
     def _take_back(self, container: Container, token: int) -> None:
+        if token in self.attempts.open:
+            self._end_attempt(container, token, "interrupted", "it waited behind another input")
         entry = container.pool.take_back(container, token, self._clock.monotonic_us())
         # The runner must not begin it; should it have, its answer finds nobody.
         _handle(container).cancel_input(token)
@@ -584,6 +732,19 @@ class Engine:
             for token, entry in container.in_flight.items()
         )
         assert running == waited_for, (running, waited_for)
+
+
+def _outcome(status: OutputStatus, fields: Sequence[bytes]) -> tuple[AttemptOutcome, str]:
+    """How an attempt has ended that its container answered."""
+    if status == "raised":
+        names, message = (bytes(each[:1_000]).decode(errors="replace") for each in fields[:2])
+        kind = names.partition("\0")[0]
+        return "failed", f"{kind}: {message}" if message else kind
+    if status != "failed":
+        return "succeeded", ""
+    if is_lost(status, fields):
+        return "lost", "it broke off with a connection to its container"
+    return "failed", str(msgspec.json.decode(fields[0]).get("detail", ""))
 
 
 def _handle(container: Container) -> ContainerHandle:

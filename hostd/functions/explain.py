@@ -1,13 +1,14 @@
 """Why something waits, was slow or failed: one sentence with numbers, then lines of detail. Pure.
 
 The sentence names the first thing that would have to change. Lines are ``word  text``; the words
-are needs, pool, host, start, story, inputs, error and try.
+are needs, pool, host, start, story, inputs, attempt, error and try.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from datetime import UTC, datetime
 from itertools import islice
 
 from hostd.functions.allocation import tell
@@ -15,7 +16,7 @@ from hostd.functions.calls import Call, CallState, Input, InputPhase
 from hostd.functions.container import Container
 from hostd.functions.dispatch import Pool
 from hostd.functions.waterfall import LAUNCH_PHASES
-from hostd.model import CallInfo, ContainerInfo, Explanation
+from hostd.model import AttemptInfo, CallInfo, ContainerInfo, Explanation
 from hostd.model.allocations import WaitingRequest
 from hostd.scheduler.reasons import ordinal
 from hostd.scheduler.request import title
@@ -53,6 +54,23 @@ def span(us: float) -> str:
     return f"{whole // 3_600} h {whole % 3_600 // 60} m"
 
 
+def clock_time(at_us: int) -> str:
+    """A point in time for sentences: 2026-03-01 14:05:09 UTC."""
+    return datetime.fromtimestamp(at_us / 1e6, UTC).strftime("%Y-%m-%d %H:%M:%S UTC")
+
+
+def attempt_line(attempt: AttemptInfo, *, is_map: bool) -> str:
+    """One attempt: where, when, and how it ended."""
+    of_input = f" of input {attempt.input}" if is_map else ""
+    begun = f"attempt {attempt.number}{of_input} on host {attempt.host}"
+    since = clock_time(attempt.started_at_us)
+    if attempt.ended_at_us is None:
+        return f"{begun} since {since}: {attempt.reason or 'running'}"
+    took = span(attempt.ended_at_us - attempt.started_at_us)
+    why = f", {attempt.reason}" if attempt.reason else ""
+    return f"{begun} from {since} for {took}: {attempt.outcome.replace('_', ' ')}{why}"
+
+
 # --- calls that have ended ------------------------------------------------------------------------
 
 
@@ -65,7 +83,9 @@ def ended_call(call: Call) -> str:
         what = f"{call.failed} of {call.total} inputs failed" if call.total > 1 else "failed"
         return f"{what} after {span(took_us)}: {_detail(call.error)}"
     what = f"{call.total} inputs took" if call.total != 1 else "took"
-    return f"{what} {span(took_us)}{_where(call.phases_us, call.start)}"
+    earlier_us = call.phases_us.get("earlier_attempts", 0)
+    earlier = f"; earlier attempts took {span(earlier_us)}" if earlier_us else ""
+    return f"{what} {span(took_us)}{_where(call.phases_us, call.start)}{earlier}"
 
 
 def _detail(error: dict[str, object] | None) -> str:
@@ -120,12 +140,17 @@ def why_open(call: Call, host: HostView) -> str:
     waited = span(host.now_us - call.begun_us)
     if not call.inputs:
         return f"waits for inputs from its caller for {waited} ({call.done} answered)"
+    if absent := [each for each in call.inputs.values() if each.absence]:
+        which = f"has {len(absent)} inputs on silent hosts; input {absent[0].number} "
+        return f"{which if call.kind == 'map' else ''}{absent[0].absence}"
     running = [each for each in call.inputs.values() if each.phase is InputPhase.RUNNING]
     if running:
         return _why_running(call, running, host)
     delayed = [each for each in call.inputs.values() if each.phase is InputPhase.DELAYED]
     if delayed and len(delayed) == len(call.inputs):
         return _why_delayed(call, delayed[0], host)
+    spent_us = next(iter(call.inputs.values())).spent_us
+    waited = span(max(host.now_us - call.begun_us - spent_us, 0))
     place = _place_in_line(call)
     in_line = f" ({ordinal(place)} in line)" if place else ""
     if (waiting := host.waiting(call.pool.function.id)) is not None:
@@ -177,8 +202,8 @@ def why_pool_waits(pool: Pool, host: HostView) -> str:
         return f"all {most} containers that max_containers allows are busy{_longest(pool, host)}"
     if pool.starting:
         return _why_starting(pool, host)
-    if pool.is_held_by == "absent host":
-        return "it must not run twice at once, and a host that may run it has not been heard yet"
+    if most is not None and pool.line.absent and not pool.missing(host.now_us):
+        return f"of the {most} containers that max_containers allows, some are on a silent host"
     if (waiting := host.waiting(pool.function.id)) is not None:
         return waiting.reason
     if pool.stopping and not pool.ready:

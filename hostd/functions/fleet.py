@@ -40,7 +40,7 @@ from hostd.functions.calls import Input
 from hostd.functions.container import Container
 from hostd.functions.dispatch import Pool
 from hostd.functions.ports import ContainerLauncher, LogWriter, Survivor
-from hostd.ids import ContainerId, new_id
+from hostd.ids import ContainerId, made_at_us, new_id
 from hostd.log import get_logger
 from hostd.model import FunctionDefinition
 from hostd.model.allocations import HeldAllocation
@@ -161,9 +161,6 @@ class Fleet:
         if missing and now_us < pool.retry_start_us:
             pool.is_held_by = "backoff"
             self._scale_later(pool, (pool.retry_start_us - now_us) / 1e6)
-        elif missing and not self._launcher.may_start(pool.function):
-            pool.is_held_by = "absent host"
-            self._scale_later(pool, RESCALE_S)
         return 0 if pool.is_held_by else missing
 
     def _granted(self, pool: Pool, start: Start) -> None:
@@ -199,7 +196,8 @@ class Fleet:
         container_id, now_us = ContainerId(new_id("ct")), self._clock.monotonic_us()
         (placement,) = start.placements
         self.allocator.take(container_id, start.request, placement)
-        container = Container(container_id, pool, now_us=now_us, wall_us=self._clock.wall_us())
+        wall_us = made_at_us(container_id, self._clock.wall_us())
+        container = Container(container_id, pool, now_us=now_us, wall_us=wall_us)
         self.containers[container_id] = container
         container.host_id = placement.host_id
         self.starting += 1
@@ -218,7 +216,8 @@ class Fleet:
     def adopt(self, pool: Pool, survivor: Survivor) -> Container:
         """Take a container that began under an earlier scheduler; it is ready."""
         container_id, now_us = survivor.id, self._clock.monotonic_us()
-        container = Container(container_id, pool, now_us=now_us, wall_us=self._clock.wall_us())
+        wall_us = made_at_us(container_id, self._clock.wall_us())
+        container = Container(container_id, pool, now_us=now_us, wall_us=wall_us)
         container.allocation = allocation.Allocation(
             id=container_id, begun_us=now_us, phase=allocation.Phase.READY
         )

@@ -17,13 +17,15 @@ from hostd.functions.calls import Call, Input, InputPhase
 class Line:
     """Waiting inputs. Everything is O(1) for calls that are not nested."""
 
-    __slots__ = ("_by_depth", "_flat", "count", "nested")
+    __slots__ = ("_by_depth", "_flat", "absent", "count", "nested")
 
     def __init__(self) -> None:
         self._flat: deque[Input] = deque()
         """Inputs of calls made by clients; those that are not QUEUED any more are skipped."""
         self._by_depth: dict[int, deque[Input]] = {}
         """The same for nested calls."""
+        self.absent: dict[Input, str] = {}
+        """Inputs that wait for a silent host and not in the line, with their containers there."""
         self.count = 0
         self.nested = 0
         """How many of them belong to nested calls."""

@@ -130,9 +130,6 @@ class ContainerLauncher(Protocol):
     ) -> ContainerHandle:
         """Begin to start one; returns at once. What fails is told by ``container_exited``."""
 
-    def may_start(self, function: FunctionDefinition) -> bool:
-        """False while a host that has not been heard may run what must not run twice."""
-
     def host_of(self, container_id: ContainerId) -> HostId:
         """Where a container runs that has not ended."""
 

@@ -29,6 +29,7 @@ from hostd.errors import (
 )
 from hostd.functions import tuning
 from hostd.functions.apps import App
+from hostd.functions.attempts import Attempts
 from hostd.functions.calls import Call
 from hostd.functions.dispatch import Pool
 from hostd.functions.endpoints import Endpoints
@@ -38,7 +39,7 @@ from hostd.functions.ports import AppSink, CallSink, ContainerLauncher, LogWrite
 from hostd.functions.replacing import replace_pools
 from hostd.functions.variants import Variants, renewed
 from hostd.functions.views import SchedulerStatistics
-from hostd.ids import AppId, CallId, ContainerId, FunctionId, HostId
+from hostd.ids import AppId, CallId, ContainerId, FunctionId, HostId, made_at_us
 from hostd.log import get_logger
 from hostd.model import (
     INPUTS_OUTSTANDING_MAX,
@@ -103,6 +104,7 @@ class Scheduler:
     def _begin(self) -> None:
         """With no apps, calls or containers."""
         self._engine = self._make_engine()
+        self.attempts: Attempts = self._engine.attempts
         self.endpoints = Endpoints(self._engine.apps)
         self._variants = Variants(self._engine)
         self._lookup = Lookup(self._engine, clock=self._clock, history=self._history)
@@ -150,7 +152,11 @@ class Scheduler:
             self.check_possible(functions)
         pools = {each.id: Pool(each, name, self._clock, owner) for each in functions}
         app = App(
-            id=app_id, name=name, created_at_us=self._clock.wall_us(), pools=pools, owner=owner
+            id=app_id,
+            name=name,
+            created_at_us=made_at_us(app_id, self._clock.wall_us()),
+            pools=pools,
+            owner=owner,
         )
         if sink is not None:
             app.sinks.append(sink)
@@ -228,7 +234,8 @@ class Scheduler:
         """Whether some client follows this app, or waits for an input of it."""
         app = self._engine.apps.running.get(app_id)
         return app is not None and (
-            bool(app.sinks) or any(pool.queued or pool.running for pool in app.pools.values())
+            bool(app.sinks)
+            or any(pool.queued or pool.running or pool.line.absent for pool in app.pools.values())
         )
 
     def definition(self, function_id: FunctionId) -> FunctionDefinition:
@@ -345,6 +352,7 @@ class Scheduler:
         origin: str = "",
         session: str = "",
         owner: str | None = None,
+        stored_at_us: int | None = None,
     ) -> None:
         """Begin a call; its inputs follow.
 
@@ -354,6 +362,7 @@ class Scheduler:
             origin: the id of the call that this one goes on with, after a daemon was lost.
             session: calls of the same one prefer the same container.
             owner: None: that of its parent, else of the function's app.
+            stored_at_us: of a durable call, when it was created; None: it is not durable.
 
         Raises:
             NotFoundError: no running app has this function.
@@ -373,11 +382,15 @@ class Scheduler:
                 if each.origin == origin and each.pool is pool:
                     self.release_call(each.id)
         now_us, at_us = self._clock.monotonic_us(), self._clock.wall_us()
+        if stored_at_us is not None:
+            now_us, at_us = now_us - max(at_us - stored_at_us, 0), stored_at_us
         made_by = engine.nesting.parent(caller, parent) if caller is not None else None
         call = Call(
             call_id, kind, pool, sink, at_us=at_us, now_us=now_us, parent=made_by, method=method
         )
         call.origin, call.session = origin or call_id, session
+        if stored_at_us is not None:
+            call.is_durable = call.is_tracked = True
         if owner is not None and made_by is None:
             call.owner = owner
         engine.answers.open(call)
@@ -475,11 +488,16 @@ class Scheduler:
         if call.kind == "gen":  # Values would be missed.
             self._engine.end_call(call, error)
             return
+        self._engine.drop_absent(call, None)
         for entry in self._engine.answers.end(call, error):
             self._engine.adoption.release(entry)
         self._engine.fleet.scale_soon(call.pool)
 
     # --- containers ----------------------------------------------------------------------------
+
+    def record_long_attempts(self) -> None:
+        """Put the inputs on record that turn out to run long."""
+        self.attempts.record_long(self._engine.fleet.containers.values())
 
     def has_container(self, container_id: ContainerId) -> bool:
         """Whether this is a container that has not ended."""

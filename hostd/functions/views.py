@@ -131,5 +131,6 @@ def call_info(call: Call, *, why: str) -> CallInfo:
         parent=call.parent.input_id if call.parent is not None else "",
         error=call.error,
         why=why,
+        origin=call.origin if call.origin != call.id else "",
         owner=call.owner,
     )

@@ -159,6 +159,12 @@ class HostChange(Record, frozen=True, kw_only=True):
     """An empty text takes the label away."""
 
 
+class HostLoss(Record, frozen=True, kw_only=True):
+    """A host that does not answer will not come back with its work."""
+
+    reason: Annotated[str, Meta(max_length=200)] = ""
+
+
 class JoinTokenRequest(Record, frozen=True, kw_only=True):
     """Make a token with which machines can join the cluster."""
 

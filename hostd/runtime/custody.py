@@ -2,9 +2,12 @@
 
 The leader's scheduler follows each container, on this host or on another one. It may be lost:
 another host leads, the network is cut, a daemon was killed. Containers that are ready
-then go on for ``RESUME_S`` and what they tell is kept. Whoever leads finds them among
-``survivors``, with those that an earlier daemon of this host left, and gets everything with
-``resume``. The others end.
+then go on and what they tell is kept. Whoever leads finds them among ``survivors``, with those that
+an earlier daemon of this host left, and gets everything with ``resume``.
+
+A survivor ends when a connected leader has known of it for ``RESUME_S`` and does not want it.
+Without a leader it is kept for its patience (``patience.py``) and ``RESUME_S`` more. A container of
+an exclusive function has a lease of its patience, which is renewed only while it is followed.
 
 Everything runs on the event loop.
 """
@@ -12,17 +15,21 @@ Everything runs on the event loop.
 from __future__ import annotations
 
 import asyncio
+import time
 from collections import ChainMap, deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from pathlib import Path
 from typing import TYPE_CHECKING
 
-from hostd.errors import Error
+from hostd.config import RuntimeConfig
+from hostd.errors import ConnectionError, Error
 from hostd.ids import ContainerId
 from hostd.log import get_logger
 from hostd.model import FunctionDefinition, HeldInput, InputTimings, OutputStatus
 from hostd.runtime.launcher import Indifference, Launcher
-from hostd.runtime.remote_wire import LeftContainer, Output
-from hostd.runtime.survivors import RESUME_S, Survivor
+from hostd.runtime.patience import OF_RELEASE_0_1, Patience, boot_id
+from hostd.runtime.remote_wire import Claimed, LeftContainer, Output
+from hostd.runtime.survivors import RESUME_S, Survivor, is_exclusive, read_lease, write_lease
 
 if TYPE_CHECKING:
     from hostd.runtime.events import ContainerEvents
@@ -32,6 +39,11 @@ log = get_logger(__name__)
 
 LINES_MAX = 1_000
 """Kept of one container that nobody follows; what it writes beyond is lost."""
+UNSURE_S = 10.0
+"""An answer that was passed on so long ago has arrived, or its follower would have been lost."""
+POLL_INTERVAL_S = 1.0
+LEASE_MIN_S = 5.0
+"""However short ``runtime.outlive_s`` is, a lease lasts some renewals."""
 
 Tell = Callable[["ContainerEvents"], None]
 
@@ -39,13 +51,70 @@ Tell = Callable[["ContainerEvents"], None]
 class Custody:
     """The launcher, for schedulers that come and go."""
 
-    def __init__(self, launcher: Launcher) -> None:
+    def __init__(self, launcher: Launcher, config: RuntimeConfig, run_dir: Path) -> None:
         self._launcher = launcher
+        self._patience = Patience.of(config)
+        self._outlive_s = max(config.outlive_s, LEASE_MIN_S)
+        self._is_leader_patient = False
+        self._directory = run_dir / "ct"
+        self._claimed_s: float | None = None
+        """When the leader was told of the survivors; None: no leader that was told is connected."""
+        self._left_s = dict.fromkeys(launcher.survivors, time.monotonic())
+        """Since when nobody follows each of ``survivors``."""
         self._wards: dict[ContainerId, _Ward] = {}
         self._left: dict[ContainerId, Survivor | LeftContainer] = {}
         found: dict[ContainerId, Survivor | LeftContainer] = launcher.survivors  # type: ignore[assignment]  # only read here
         self.survivors: Mapping[ContainerId, Survivor | LeftContainer] = ChainMap(self._left, found)
         """Containers that nobody follows and that may be resumed."""
+
+    async def run(self) -> None:
+        """Renew leases and end the survivors that nobody wants, until cancelled."""
+        while True:
+            await asyncio.sleep(POLL_INTERVAL_S)
+            self.reconcile(time.monotonic())
+
+    def reconcile(self, now_s: float) -> None:
+        """One round of ``run``; the time is the monotonic clock's."""
+        for ward in self._wards.values():
+            ward.note_running(now_s)
+            if ward.follower is not None and ward.has_lease:
+                self._renew(ward, now_s)
+        for survivor in tuple(self.survivors.values()):
+            if now_s > self._kept_until_s(survivor, now_s):
+                log.info("nobody goes on with a container", container=survivor.id)
+                self.resume(survivor.id, Indifference()).kill()
+
+    def _kept_until_s(self, survivor: Survivor | LeftContainer, now_s: float) -> float:
+        left_s = self._left_s.setdefault(survivor.id, now_s)
+        if self._claimed_s is not None:
+            return max(left_s, self._claimed_s) + RESUME_S
+        wanted = [each for each in survivor.inputs if each.input_id]
+        return left_s + RESUME_S + (self._patience.wait_s(_age_s(wanted, left_s)) if wanted else 0)
+
+    def _renew(self, ward: _Ward, now_s: float) -> None:
+        held = ward.handle.held.values() if ward.handle is not None else ()
+        lease_s = min(self._patience.wait_s(_age_s(held, now_s)), self._outlive_s)
+        if not self._is_leader_patient:
+            lease_s = min(lease_s, OF_RELEASE_0_1.max_s)
+        try:
+            write_lease(ward.directory, now_s + lease_s)
+        except OSError as error:
+            log.warning("a lease was not renewed", container=ward.directory.name, why=str(error))
+
+    def claim(self, *, is_patient: bool) -> Claimed:
+        """Tell a leader what runs here; it has ``RESUME_S`` to resume what it wants."""
+        self._claimed_s = now_s = time.monotonic()
+        self._is_leader_patient = is_patient
+        left = [
+            LeftContainer(each.id, each.function, each.gpus, each.inputs)
+            for each in self.survivors.values()
+        ]
+        others = [each for each in self._wards if each not in self._left]
+        return Claimed(round(now_s * 1e6), left, others, boot_id(), self._patience)
+
+    def lose_leader(self) -> None:
+        """The leader that claimed last leads no more, or cannot be reached."""
+        self._claimed_s = None
 
     def launch(
         self,
@@ -56,20 +125,29 @@ class Custody:
         gpus: Sequence[str] = (),
     ) -> FunctionContainer:
         """As ``Launcher.launch``."""
-        ward = _Ward(container_id, function, gpus, events, self._wards)
+        ward = _Ward(self._directory / container_id, function, gpus, events, self._wards)
+        if is_exclusive(function.spec):
+            ward.begin_lease = lambda: self._begin_lease(ward)
         ward.handle = self._launcher.launch(container_id, function, ward, gpus=gpus)
         self._wards[container_id] = ward
         return ward.handle
 
+    def _begin_lease(self, ward: _Ward) -> None:
+        ward.has_lease = True
+        self._renew(ward, time.monotonic())
+
     def resume(self, container_id: ContainerId, events: ContainerEvents) -> FunctionContainer:
         """Follow one of ``survivors``; it tells what was kept in the next turn of the loop."""
+        self._left_s.pop(container_id, None)
         if self._left.pop(container_id, None) is not None:
             ward = self._wards[container_id]
             ward.follow(events)
         else:
             survivor = self._launcher.survivors[container_id]
-            ward = _Ward(container_id, survivor.function, survivor.gpus, events, self._wards)
+            directory = self._directory / container_id
+            ward = _Ward(directory, survivor.function, survivor.gpus, events, self._wards)
             ward.is_ready = True
+            ward.has_lease = read_lease(directory) is not None
             ward.handle = self._launcher.resume(container_id, ward)
             self._wards[container_id] = ward
         assert ward.handle is not None, container_id
@@ -96,19 +174,17 @@ class Custody:
             ward.follow(Indifference())
             ward.handle.kill()
             return
-        inputs = [*(held for held, _ in answers), *ward.handle.held.values()]
-        ward.leave([output for _, output in answers])
+        unsure = {held.token: (held, output) for held, output in (*ward.unsure(), *answers)}
+        inputs = [*(held for held, _ in unsure.values()), *ward.handle.held.values()]
+        ward.leave([output for _, output in unsure.values()])
         self._left[container_id] = LeftContainer(container_id, ward.function, ward.gpus, inputs)
-        asyncio.get_running_loop().call_later(
-            RESUME_S, self._give_up, container_id, ward.times_left
-        )
+        self._left_s[container_id] = time.monotonic()
         log.info("container goes on alone", container=container_id, inputs=len(inputs))
 
-    def _give_up(self, container_id: ContainerId, times_left: int) -> None:
-        ward = self._wards.get(container_id)
-        if container_id in self._left and ward is not None and ward.times_left == times_left:
-            log.info("nobody goes on with a container", container=container_id)
-            self.resume(container_id, Indifference()).kill()
+
+def _age_s(inputs: Iterable[HeldInput], now_s: float) -> float:
+    """How long the oldest of these inputs has run."""
+    return max((now_s - each.sent_us / 1e6 for each in inputs), default=0.0)
 
 
 class _Ward:
@@ -116,7 +192,7 @@ class _Ward:
 
     def __init__(
         self,
-        container_id: ContainerId,
+        directory: Path,
         function: FunctionDefinition,
         gpus: Sequence[str],
         follower: ContainerEvents,
@@ -127,17 +203,35 @@ class _Ward:
         self.follower: ContainerEvents | None = follower
         self.handle: FunctionContainer | None = None
         self.is_ready = False
-        self.times_left = 0
-        self._id = container_id
+        self.directory = directory
+        self.has_lease = False
+        self.begin_lease: Callable[[], None] | None = None
+        """Of an exclusive function: called before the runner starts."""
+        self._id = ContainerId(directory.name)
+        self._running: Mapping[int, HeldInput] = {}
+        """The inputs that it had at the last poll: those that take long are among them."""
+        self._answered: list[tuple[float, HeldInput, Output]] = []
+        """The latest answers to such inputs, and when they were passed on."""
         self._wards = wards
         self._listener: ContainerEvents | None = follower
         """The follower, once it has heard what was kept."""
         self._kept: deque[Tell] = deque()
         self._lines = 0
 
+    def note_running(self, now_s: float) -> None:
+        """Remember which inputs run, and forget answers that have arrived."""
+        if self.handle is not None and (self._running or self.handle.held):
+            self._running = dict(self.handle.held)
+        if self._answered:
+            self._answered = [each for each in self._answered if each[0] > now_s - UNSURE_S]
+
+    def unsure(self) -> list[tuple[HeldInput, Output]]:
+        """Answers to long inputs that a leader without a majority may not have stored."""
+        return [(held, output) for _, held, output in self._answered]
+
     def leave(self, answers: Sequence[Output]) -> None:
         """Keep what comes, after these answers."""
-        self.times_left += 1
+        self._answered = []
         self.follower = self._listener = None
         for each in answers:
             self.input_output(self._id, each.token, each.status, each.fields, each.timings)
@@ -158,6 +252,8 @@ class _Ward:
 
     def container_state(self, container_id: ContainerId, state: str) -> None:
         """Only while it starts, when it is never left."""
+        if state == "starting" and self.begin_lease is not None:
+            self.begin_lease()
         if self._listener is not None:
             self._listener.container_state(container_id, state)
 
@@ -177,6 +273,9 @@ class _Ward:
     ) -> None:
         """Pass it on, or keep it."""
         if self._listener is not None:
+            if token in self._running and status != "yield":
+                output = Output(token, status, list(fields), timings)
+                self._answered.append((time.monotonic(), self._running[token], output))
             self._listener.input_output(container_id, token, status, fields, timings)
         elif status != "yield":  # A stream ends with its follower.
             self._kept.append(
@@ -199,6 +298,10 @@ class _Ward:
         self, container_id: ContainerId, error: Error | None, summary: str
     ) -> None:
         """Pass it on, or keep it: answers from before may wait."""
+        end_s = read_lease(self.directory) if self.has_lease and error is not None else None
+        if end_s is not None and end_s <= time.monotonic():
+            summary = "its lease ended while no leader followed it"
+            error = ConnectionError(f"container {container_id} was killed: {summary}")
         if self._listener is not None:
             del self._wards[container_id]
             self._listener.container_exited(container_id, error, summary)

@@ -14,6 +14,7 @@ import msgspec
 
 from hostd.config import RuntimeConfig
 
+BOOT_ID_PATH = "/proc/sys/kernel/random/boot_id"
 FENCE_S = 30.0
 """Added to the leader's wait for an exclusive input. A host notices a lost leader up to 6 s later
 than the leader notices it, and its input is older by as much; the rest is for unequal clocks."""
@@ -42,4 +43,4 @@ OF_RELEASE_0_1 = Patience(300.0, 300.0)
 @cache
 def boot_id() -> str:
     """The kernel's name for this boot of the machine."""
-    return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
+    return Path(BOOT_ID_PATH).read_text().strip()

@@ -1,10 +1,10 @@
 """Containers on other hosts, as the leader's scheduler holds them.
 
 When the connection to its host is lost, a container goes on alone (``custody``), and the
-leader tries to take it up again before it counts it as lost: for as long as its oldest input had
-run. So nobody waits more than twice as long as that input took until then, and work of hours is not
-begun anew because a daemon was restarted. Streams and web requests are not waited for and never go
-on: parts of their answers may be missing.
+leader tries to take it up again: for as long as its oldest input had run, at most ``RECONNECT_S``.
+Then the scheduler hears that it is lost; inputs that are on record wait for their host beyond that
+(``functions/attempts.py``). Streams and web requests are not waited for and never go on: parts of
+their answers may be missing.
 """
 
 from __future__ import annotations
@@ -44,7 +44,9 @@ from hostd.runtime.remote_wire import (
     Stop,
     Used,
 )
-from hostd.runtime.survivors import LEASE_S, RESUME_S, is_exclusive, streaming_methods
+from hostd.runtime.survivors import streaming_methods
+
+RECONNECT_S = 10.0
 
 _encode = msgspec.msgpack.Encoder().encode
 # Any: a union is no type that mypy accepts as an argument.
@@ -186,20 +188,13 @@ class RemoteContainer:
 
     async def _reach_again(self) -> None:
         """Open another channel to it, if that is worth the wait."""
-        spec = self._function.spec
-        streaming = streaming_methods(spec)
+        streaming = streaming_methods(self._function.spec)
         self._broken = {t for t, (_, entry) in self._inputs.items() if entry.method in streaming}
         begun = [each.sent_us / 1e6 for each in self._inherited.values() if each.input_id]
-        begun += [
-            sent
-            for token, (sent, _) in self._inputs.items()
-            if token not in self._broken or is_exclusive(spec)
-        ]
+        begun += [sent for token, (sent, _) in self._inputs.items() if token not in self._broken]
         if not begun:
             return
-        patience_s = min(asyncio.get_running_loop().time() - min(begun), RESUME_S)
-        if is_exclusive(spec):
-            patience_s = LEASE_S
+        patience_s = min(asyncio.get_running_loop().time() - min(begun), RECONNECT_S)
         try:
             await self._peers.wait_connected(self.host_id, timeout_s=patience_s)
             if not self._is_left:

@@ -10,7 +10,6 @@ from typing import Any
 
 import msgspec
 
-from hostd.clock import Clock
 from hostd.errors import (
     ConnectionError,
     DaemonStoppedError,
@@ -22,7 +21,7 @@ from hostd.errors import (
 from hostd.ids import ContainerId, HostId
 from hostd.model import HeldInput, InputTimings, OutputStatus, RunnerInput
 from hostd.peer import Channel, Cluster, Peers
-from hostd.runtime.custody import Custody
+from hostd.runtime.custody import UNSURE_S, Custody
 from hostd.runtime.function_container import FunctionContainer
 from hostd.runtime.remote_wire import (
     CLAIM,
@@ -33,7 +32,6 @@ from hostd.runtime.remote_wire import (
     Exited,
     Kill,
     Launch,
-    LeftContainer,
     Line,
     Order,
     Output,
@@ -48,8 +46,6 @@ from hostd.runtime.remote_wire import (
 
 LOOK_S = 0.02
 USED_EVERY_S = 2.0
-UNSURE_S = 10.0
-"""An answer that was sent so long ago has arrived, or the connection would be given up."""
 UNSURE_BYTES_MAX = 16 * 2**20
 """Of older answers that are kept until then, for each container."""
 
@@ -61,10 +57,9 @@ _orders: msgspec.msgpack.Decoder[Any] = msgspec.msgpack.Decoder(Order)
 class ContainerService:
     """Starts containers for whoever opens a channel, and lets leaders follow each other."""
 
-    def __init__(self, custody: Custody, cluster: Cluster, clock: Clock) -> None:
+    def __init__(self, custody: Custody, cluster: Cluster) -> None:
         self._custody = custody
         self._cluster = cluster
-        self._clock = clock
         self._leader = ""
         """Who claimed the containers last."""
         self._followed: dict[ContainerId, tuple[HostId, _Reporter]] = {}
@@ -78,6 +73,11 @@ class ContainerService:
         """Register the services."""
         peers.serve(RUN, self._run)
         peers.answer(CLAIM, Claim, self._claim)
+        peers.watch(self._connection_changed)
+
+    def _connection_changed(self, host_id: HostId, is_up: bool) -> None:
+        if host_id == self._leader and not is_up:
+            self._custody.lose_leader()
 
     async def _claim(self, leader: HostId, claim: Claim) -> Claimed:
         """Take all containers from earlier leaders; what is there for this one."""
@@ -85,15 +85,20 @@ class ContainerService:
             raise ConnectionError(f"host {leader} leads no more")
         while self._cluster.leads:  # noqa: ASYNC110 - not for long: it is about to step down
             await asyncio.sleep(LOOK_S)
+        if self._is_closed:
+            raise DaemonStoppedError("this host stops")
+        return self._hand_to(leader, is_patient=claim.is_patient)
+
+    def claim_here(self) -> Claimed:
+        """Take all containers from earlier leaders: this host leads."""
+        return self._hand_to(self._cluster.host_id, is_patient=True)
+
+    def _hand_to(self, leader: HostId, *, is_patient: bool) -> Claimed:
         self._leader = leader
         for container_id, (host_id, _) in list(self._followed.items()):
             if host_id != leader:
                 self._leave(container_id, ConnectionError(f"host {leader} leads now"))
-        left = [
-            LeftContainer(each.id, each.function, each.gpus, each.inputs)
-            for each in self._custody.survivors.values()
-        ]
-        return Claimed(self._clock.monotonic_us(), left)
+        return self._custody.claim(is_patient=is_patient)
 
     def _leave(self, container_id: ContainerId, why: Error) -> None:
         """Take a container from who follows it, if anybody does."""

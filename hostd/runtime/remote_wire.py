@@ -118,6 +118,8 @@ class Claim(msgspec.Struct, frozen=True, array_like=True):
     """The leader of this term follows all containers now: which are there?"""
 
     term: int
+    is_patient: bool = False
+    """It waits as ``Claimed.patience`` says, which a leader of hostd 0.1.0 does not."""
 
 
 class Claimed(msgspec.Struct, frozen=True, array_like=True):

@@ -33,9 +33,6 @@ log = get_logger(__name__)
 RESUME_S = 150.0
 """For a leader that knows of a container to resume it: clients try to reach a host for a minute,
 and apps whose images have to be fetched take longer than others."""
-LEASE_S = 2 * RESUME_S + 30
-"""After it, an exclusive function's container has ended of which nothing was heard: it goes on for
-RESUME_S without a daemon, and as long with one that nobody asks for it."""
 LONG_US = 1_000_000
 """An input that has run so long is worth the trouble of not running it again."""
 QUICK_US = 50_000

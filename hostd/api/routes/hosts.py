@@ -17,7 +17,7 @@ from hostd.api.route import (
     start_lines,
 )
 from hostd.api.services import services_of
-from hostd.control.hosts import _hand_over, _info, _refuse_if_cut_off
+from hostd.control.hosts import _hand_over, _info, _refuse_if_cut_off, declare_lost
 from hostd.errors import ConflictError, Error, to_problem
 from hostd.model import (
     GPUInfo,
@@ -25,6 +25,7 @@ from hostd.model import (
     HostAdditionEvent,
     HostChange,
     HostInfo,
+    HostLoss,
     JoinOrder,
     JoinOutcome,
     JoinTokenInfo,
@@ -113,6 +114,13 @@ async def remove_host(request: web.Request) -> web.Response:
         raise ConflictError(f"host {host.id} is the only one of its cluster")
     await services.cluster.remove(host)
     return reply(_info(services, host))
+
+
+async def lose_host(request: web.Request) -> web.Response:
+    """POST /api/v1/hosts/{id}/lost: nothing waits for it any more."""
+    services = services_of(request)
+    loss = await body_of(request, HostLoss) if await request.read() else HostLoss()
+    return reply(await declare_lost(services, request.match_info["id"], loss.reason))
 
 
 async def list_tokens(request: web.Request) -> web.Response:
@@ -261,6 +269,15 @@ ROUTES = (
         V1 + "/hosts/{id}",
         remove_host,
         "Remove a host from the cluster",
+        reply=HostInfo,
+        role="admin",
+    ),
+    Route(
+        "POST",
+        V1 + "/hosts/{id}/lost",
+        lose_host,
+        "Declare a silent host lost: its work starts again elsewhere",
+        request=HostLoss,
         reply=HostInfo,
         role="admin",
     ),

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from typing import Any
 
 import pytest
@@ -13,7 +12,7 @@ from hostd.model import GPU, FunctionDefinition, FunctionSpec, HeldInput
 from hostd.runtime.adoption import KeptContainer
 from hostd.runtime.events import LOST
 from hostd.runtime.rootfs import User
-from hostd.runtime.survivors import LEASE_S, Survivor
+from hostd.runtime.survivors import Survivor
 from hostd.scheduler.resources import Resources
 from tests.fakes.cluster_of_one import ClusterOfOne
 
@@ -141,19 +140,6 @@ def test_gpus_of_a_container_that_nobody_resumed_are_not_free() -> None:
     call = one.ask_again(7)
     one.launcher.last.answer(token=5)
     assert one.sink.results(call) == [(0, "ok")]
-
-
-async def test_exclusive_function_waits_until_all_hosts_have_said_what_they_run() -> None:
-    one = Restarted()
-    places: Any = one.scheduler._engine.fleet._launcher
-    exclusive = one.definition(single_use=True, nonpreemptible=True)
-    assert places.may_start(exclusive)
-    places._cluster.hosts = {"ho-1": None, "ho-2": None}
-    places._led_since = asyncio.get_running_loop().time()
-    assert not places.may_start(exclusive)
-    assert places.may_start(one.definition(single_use=True))
-    places._led_since -= LEASE_S + 1
-    assert places.may_start(exclusive)
 
 
 def test_container_that_comes_when_its_app_has_stopped_ends(one: Restarted) -> None:

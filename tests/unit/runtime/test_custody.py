@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from hostd.clock import SystemClock
+from hostd.config import RuntimeConfig
 from hostd.errors import ConnectionError
 from hostd.ids import AppId, ContainerId, FunctionId, HostId, new_id
 from hostd.model import FunctionDefinition, FunctionSpec, HeldInput, MethodSpec, RunnerInput
@@ -98,7 +98,7 @@ async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
     launcher: Any = FakeLauncher()
     async with hosts(tmp_path, 3) as (first, second, worker):
         here: Any = SimpleNamespace(term=2, leads=False)
-        ContainerService(Custody(launcher), here, SystemClock()).offer(worker)
+        ContainerService(Custody(launcher, RuntimeConfig(), tmp_path), here).offer(worker)
         meet(first, second, worker)
         for leader in (first, second):
             await leader.wait_connected(worker.host_id)
@@ -171,17 +171,3 @@ async def test_a_stream_never_goes_on_after_a_gap(cluster: Cluster) -> None:
     cluster.container.answer(token=5)
     await until(lambda: len(heard.outputs) == 3)
     assert heard.outputs == [(4, [LOST]), (6, [LOST]), (5, [b"x"])]
-
-
-async def test_exclusive_input_is_not_given_up_with_its_connection(cluster: Cluster) -> None:
-    """Another host may not begin it before its container has ended for certain."""
-    handle, heard = await cluster.launch(function(nonpreemptible=True, single_use=True))
-    cluster.leaders[0].know({})
-    await until(lambda: cluster.leaders[0].connected == ())
-    await asyncio.sleep(0.1)
-    assert heard.exits == []
-    meet(cluster.leaders[0], cluster.worker)
-    cluster.container.answer(token=5)
-    await until(lambda: heard.outputs)
-    handle.kill()
-    await until(lambda: cluster.container.kills)
