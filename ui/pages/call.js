@@ -1,6 +1,6 @@
 import { html, useState } from "../vendor/preact.js";
 import { Action } from "../lib/action.js";
-import { bytes, duration } from "../lib/fmt.js";
+import { bytes, duration, moment } from "../lib/fmt.js";
 import { useResource } from "../lib/live.js";
 import { Inputs } from "../lib/inputs.js";
 import { LogView } from "../lib/logview.js";
@@ -24,7 +24,7 @@ export default function Call({ id }) {
     consequence="Inputs that wait are dropped; those that run are interrupted." />`;
   return html`<${Page} title=${call?.function ?? id} badge=${call && html`<${State} state=${call.state} />`} crumbs=${[["Calls", "/calls"]]} actions=${cancel} command=${["inputs", "graph", "artifacts"].includes(tab) ? `hostctl calls ${tab} ${id}` : tab === "logs" ? `hostctl logs ${id}` : `hostctl explain ${id}`}>
     <${Loaded} of=${shown}>${() => html`
-      ${call.why || why ? html`<div class=${`explain ${call.state}`}><strong>${call.why || why.sentence}</strong>${open && why?.lines.length ? html`<${Details} lines=${why.lines} open=${call.state === "queued"} />` : null}</div>` : null}
+      ${call.why || why ? html`<div class=${`explain ${call.state}`}><strong>${call.why || why.sentence}</strong>${open && why?.lines.length ? html`<${Details} lines=${why.lines.filter((/** @type {string} */ line) => !line.startsWith("attempt "))} open=${call.state === "queued"} />` : null}</div>` : null}
       <${Facts} rows=${[
         ["Id", html`<code>${call.id}</code>`], ["Function", html`<a href=${`/apps/${call.app_id}/${call.function.split(".")[0]}`}>${[app?.name, call.function].filter(Boolean).join(".")}</a>`], ["Begun", html`<${Ago} at=${call.created_at_us} />`],
         ["Took", call.finished_at_us ? duration(call.finished_at_us - call.created_at_us) : "not finished"],
@@ -33,11 +33,28 @@ export default function Call({ id }) {
         ["Webhook", call.callback && [call.callback.state, call.callback.failure].filter(Boolean).join(": ")],
         ["Inputs", call.inputs_total > 1 ? `${call.inputs_done} of ${call.inputs_total} done, ${call.inputs_failed} failed` : null],
       ]} />
+      ${why?.attempts?.length ? html`<${Attempts} attempts=${why.attempts} isMap=${call.kind === "map"} />` : null}
       <${Tabs} tabs=${[["time", "Where the time went"], ...(call.inputs_total > 1 ? [["inputs", "Inputs"]] : []), ["logs", "Logs"], ["graph", "Call graph"], ["artifacts", "Artifacts"], ...(call.error ? [["error", "Error"]] : [])]} chosen=${tab} choose=${(/** @type {string} */ to) => setQuery({ tab: to })} />
       ${tab === "inputs" && call.inputs_total > 1 ? html`<${Grid} id=${call.id} />` : tab === "logs" ? html`<${LogView} of=${id} />` : tab === "error" && call.error ? html`<pre class="text">${call.error.traceback ?? call.error.detail}</pre>`
         : tab === "graph" ? html`<${Graph} id=${call.id} />` : tab === "artifacts" ? html`<${Artifacts} id=${call.id} />`
         : Object.keys(call.phases_us).length ? html`<${Times} call=${call} />` : html`<p class="muted">Its first input is not finished yet.</p>`}`}<//>
   <//>`;
+}
+
+/** Each time that an input ran. @param {{attempts: any[], isMap: boolean}} props */
+function Attempts({ attempts, isMap }) {
+  return html`<table class="attempts">
+    <caption>${isMap ? "Attempts of the first inputs, and of the first that had trouble" : "Attempts"}</caption>
+    <thead><tr>${[...(isMap ? ["Input"] : []), "Attempt", "Host", "Started", "Ended", "Outcome", "Why"].map((name) => html`<th scope="col">${name}</th>`)}</tr></thead>
+    <tbody>${attempts.map((each) => html`<tr>
+      ${isMap ? html`<td>${each.input}</td>` : null}<td>${each.number}</td>
+      <td><a href=${`/hosts/${each.host_id}`}>${each.host}</a></td>
+      <td>${moment(each.started_at_us)}</td>
+      <td>${each.ended_at_us ? `after ${duration(each.ended_at_us - each.started_at_us)}` : ""}</td>
+      <td><${State} state=${each.waits_until_us ? "unreachable" : each.outcome.replace("_", "-")} /></td>
+      <td class="why">${each.reason}</td>
+    </tr>`)}</tbody>
+  </table>`;
 }
 
 /** Beside what other calls of the function took that began as this one did, cold or warm. @param {{call: any}} props */

@@ -25,6 +25,8 @@ export function Actions({ host, inList }) {
     : html`<${Action} text="Take back" ...${change} body=${() => ({ state: "active" })} done=${`${host.name} takes work again`} command=${`hostctl host uncordon ${host.name}`} />`}
     ${inList || host.state !== "active" ? null : html`<${Action} text="Cordon" ...${change} body=${() => ({ state: "cordoned" })} what=${`Cordon ${host.name}?`} done=${`Nothing new starts on ${host.name}`} command=${`hostctl host cordon ${host.name}`}
       consequence="No new container starts there; those that run stay." />`}
+    ${inList || host.is_connected ? null : html`<${Action} text="Declare lost" danger path=${`/hosts/${host.id}/lost`} body=${() => ({})} needs="admin" what=${`Declare ${host.name} lost?`} done=${`Nothing waits for ${host.name} any more`} command=${`hostctl host lost ${host.name}`}
+      consequence="Its jobs and calls start again elsewhere at once, and its sandboxes end. If the machine still runs them, they run twice until it is back." />`}
     ${inList ? null : html`<${Label} host=${host} /><${Action} text="Remove" danger ...${change} needs="admin" method="DELETE" what=${`Remove ${host.name}?`} typed=${host.name} done=${`${host.name} is removed`} command=${`hostctl host remove ${host.name}`}
       consequence="It leaves the cluster for good. To come back it has to join again." />`}`;
 }
