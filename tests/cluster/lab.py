@@ -53,13 +53,21 @@ def wait_for(what: str, is_true: Callable[[], Any], *, deadline_s: float = DEADL
 class Lab:
     """Hosts that can reach each other, and the faults of their network."""
 
-    def __init__(self, count: int, *, small_disk_mib: int = 0, clocks: bool = False) -> None:
+    def __init__(
+        self,
+        count: int,
+        *,
+        small_disk_mib: int = 0,
+        clocks: bool = False,
+        install: Callable[[Path], list[str]] | None = None,
+    ) -> None:
         """Prepare the hosts.
 
         Args:
             count: how many.
             small_disk_mib: the last host's data directory is a file system of this size.
             clocks: let ``set_clock`` change what time it is on a host.
+            install: in place of ``installed``.
         """
         self._names = [f"ht{os.getpid() % 100_000}-{number}" for number in range(count + 1)]
         self._net = f"10.{64 + os.getpid() % 32}.{os.getpid() // 32 % 256}"
@@ -67,7 +75,7 @@ class Lab:
         # Beside the base image: its files are given away as hard links.
         self._directory = Path(tempfile.mkdtemp(prefix="lab-", dir=CACHE))
         self.programs = self._directory / "opt"
-        program = installed(self.programs)
+        program = (install or installed)(self.programs)
         self.hosts: list[DaemonProcess] = []
         for number in range(1, count + 1):
             host = DaemonProcess(
@@ -262,9 +270,9 @@ class Lab:
         return found
 
 
-def installed(prefix: Path) -> list[str]:
+def installed(prefix: Path, *, version: str = __version__, source: Path = ROOT) -> list[str]:
     """This checkout, installed as by install.sh; runs the version that was chosen last."""
-    environment = make_environment(prefix, __version__, ROOT)
+    environment = make_environment(prefix, version, source)
     program = environment / "bin/hostd"
     lines = (
         f"#!{environment}/bin/python",
