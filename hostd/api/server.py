@@ -63,7 +63,6 @@ from hostd.api.routes import (
 )
 from hostd.api.services import SERVICES
 from hostd.control.services import Services
-from hostd.control.waiting import Waiters
 from hostd.errors import ConfigError
 
 SHUTDOWN_TIMEOUT_S = 2.0
@@ -155,7 +154,6 @@ def application(services: Services) -> web.Application:
     app[live.OPEN_WATCHES] = set()
     app[image_files.TOTALS] = image_files.ImageTotals()
     app.on_shutdown.append(live.end_watches)
-    app[queues.WAITERS] = Waiters()
     app.on_shutdown.append(stream.close_streams)
     app.on_shutdown.append(queues.end_waits)
     for route in ROUTES:

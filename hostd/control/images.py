@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
+
+from hostd.control.repeats import repeatable
 from hostd.control.services import Services
-from hostd.errors import NotFoundError
+from hostd.errors import ConflictError, NotFoundError
 from hostd.model import ImageInfo
-from hostd.store import ImageRow
+from hostd.store import DeleteImage, ImageRow
 
 
-def _info(row: ImageRow) -> ImageInfo:
+def image_info(row: ImageRow) -> ImageInfo:
+    """An image as the API shows it."""
     return ImageInfo(
         id=row.id,
         names=list(row.names),
@@ -20,8 +24,29 @@ def _info(row: ImageRow) -> ImageInfo:
     )
 
 
-async def _row(services: Services, ref: str) -> ImageRow:
+async def image_row(services: Services, ref: str) -> ImageRow:
+    """An image by id, unique prefix or name; NotFoundError."""
     row = await services.store.images.find(ref)
     if row is None:
         raise NotFoundError(f"image {ref} is not known here", hint="hostctl image list shows all")
     return row
+
+
+@repeatable
+async def delete(services: Services, request_id: str, ref: str) -> ImageInfo:
+    """Delete an image; ConflictError while a running app uses it."""
+    row = await image_row(services, ref)
+    users = [
+        app.name
+        for app in services.scheduler.apps()
+        if app.state == "running" and any(f.image_id == row.id for f in app.functions)
+    ]
+    if users:
+        raise ConflictError(
+            f"image {row.id} is used by app {users[0]}", hint="stop the app first: hostctl app stop"
+        )
+    command = DeleteImage(image_id=row.id, at_us=services.clock.wall_us())
+    await services.store.propose_once(command, request_id, image_info(row))
+    await services.fs.forget_image(row.id)
+    await asyncio.to_thread(services.images.delete, row.id)
+    return image_info(row)

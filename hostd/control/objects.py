@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
+from hostd.control.repeats import repeatable
 from hostd.control.services import Services
-from hostd.errors import NotFoundError
+from hostd.errors import InvalidError, NotFoundError
 from hostd.ids import new_id
 from hostd.model import (
     ObjectInfo,
     ObjectKind,
     ObjectRequest,
 )
-from hostd.store import CreateObject, ObjectRow
+from hostd.store import CreateObject, DeleteObject, KeepObjects, ObjectRow, RenameObject
 from hostd.store.objects import missing
 
 PREFIXES: Final[dict[ObjectKind, str]] = {
@@ -51,7 +53,24 @@ async def required(services: Services, object_id: str, kind: ObjectKind | None =
     return row
 
 
-async def _create(services: Services, wanted: ObjectRequest, owner: str) -> str:
+async def find_or_create(
+    services: Services, request_id: str, wanted: ObjectRequest, user_id: str
+) -> ObjectInfo:
+    """The object of a name, or a new one, as ``wanted.create`` says."""
+    row = None
+    if wanted.name is not None and wanted.create != "new":
+        row = await services.store.objects.named(wanted.kind, wanted.name, wanted.environment)
+    if row is None:
+        if wanted.name is not None and wanted.create == "never":
+            raise missing(wanted.kind, wanted.name, wanted.environment)
+        if wanted.kind == "secret":
+            raise InvalidError("a secret is made with its content: PUT /api/v1/secrets")
+        row = await required(services, await _create(services, request_id, wanted, user_id))
+    return object_info(row)
+
+
+@repeatable
+async def _create(services: Services, request_id: str, wanted: ObjectRequest, owner: str) -> str:
     now_us = services.clock.wall_us()
     new = new_id(PREFIXES[wanted.kind])
     is_ephemeral = wanted.name is None
@@ -65,4 +84,31 @@ async def _create(services: Services, wanted: ObjectRequest, owner: str) -> str:
         expires_at_us=now_us + HOLDER_SILENT_US_MAX if is_ephemeral else 0,
         must_be_new=wanted.create == "new",
     )
-    return str(await services.store.propose(command))
+    return str(await services.store.propose_once(command, request_id))
+
+
+@repeatable
+async def delete(services: Services, request_id: str, object_id: str) -> ObjectInfo:
+    """Delete an object with everything it holds."""
+    info = object_info(await required(services, object_id))
+    command = DeleteObject(at_us=services.clock.wall_us(), id=info.id)
+    await services.store.propose_once(command, request_id, info)
+    return info
+
+
+@repeatable
+async def rename(services: Services, request_id: str, object_id: str, name: str) -> None:
+    """Give an object another name."""
+    command = RenameObject(at_us=services.clock.wall_us(), id=object_id, name=name)
+    await services.store.propose_once(command, request_id)
+
+
+async def keep(services: Services, ids: Sequence[str]) -> int:
+    """Prolong the life of ephemeral objects; how many of them are still there."""
+    now_us = services.clock.wall_us()
+    expires_at_us = now_us + HOLDER_SILENT_US_MAX
+    kept = await services.store.propose(
+        KeepObjects(at_us=now_us, ids=tuple(ids), expires_at_us=expires_at_us)
+    )
+    assert isinstance(kept, int), kept
+    return kept

@@ -7,6 +7,7 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
+from hostd.control.images import image_row
 from hostd.control.services import Services
 from hostd.errors import InvalidError, NotFoundError
 from hostd.fs.image import SourceEntry
@@ -80,10 +81,7 @@ async def known_image(services: Services, ref: str) -> ImageId:
     Raises:
         NotFoundError: no image of this host.
     """
-    row = await services.store.images.find(ref)
-    if row is None:
-        raise NotFoundError(f"image {ref} is not known here", hint="hostctl image list shows all")
-    return ImageId(row.id)
+    return ImageId((await image_row(services, ref)).id)
 
 
 async def readable_image(services: Services, ref: str) -> ImageId:

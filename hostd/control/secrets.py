@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 from hostd.control.objects import PREFIXES
+from hostd.control.repeats import repeatable
 from hostd.control.services import Services
-from hostd.errors import PayloadTooLargeError
+from hostd.errors import ConflictError, PayloadTooLargeError
 from hostd.ids import new_id
 from hostd.model import SecretPut
 from hostd.store import WriteSecret
@@ -16,7 +19,8 @@ TRIES = 5
 """Of an update that others overtake."""
 
 
-def _checked(env: dict[str, str]) -> dict[str, str]:
+def checked(env: dict[str, str]) -> dict[str, str]:
+    """The variables of one secret; PayloadTooLargeError when they are too many bytes."""
     size = sum(len(key) + len(value.encode()) for key, value in env.items())
     if size > VALUES_BYTES_MAX:
         raise PayloadTooLargeError(
@@ -26,13 +30,23 @@ def _checked(env: dict[str, str]) -> dict[str, str]:
     return env
 
 
-async def _write(services: Services, wanted: SecretPut) -> str:
+@repeatable
+async def put(services: Services, request_id: str, wanted: SecretPut) -> str:
+    """Make a secret, or replace or update its variables; its id."""
+    checked(wanted.env)
+    for _ in range(TRIES - 1):
+        with suppress(ConflictError):
+            return await _write(services, request_id, wanted)
+    return await _write(services, request_id, wanted)
+
+
+async def _write(services: Services, request_id: str, wanted: SecretPut) -> str:
     env, based_on = wanted.env, None
     if wanted.mode == "update":
         row = await services.store.secrets.named(wanted.name, wanted.environment)
         if row is None:
             raise missing("secret", wanted.name, wanted.environment)
-        env = _checked({**services.sealer.open(row.sealed), **env})
+        env = checked({**services.sealer.open(row.sealed), **env})
         based_on = row.revision
     command = WriteSecret(
         at_us=services.clock.wall_us(),
@@ -45,4 +59,4 @@ async def _write(services: Services, wanted: SecretPut) -> str:
         must_be_new=wanted.mode == "new",
         based_on=based_on,
     )
-    return str(await services.store.propose(command))
+    return str(await services.store.propose_once(command, request_id))

@@ -2,17 +2,40 @@
 
 from __future__ import annotations
 
+import secrets
+from dataclasses import replace
+
+from hostd.control.repeats import repeatable
 from hostd.control.services import Services
-from hostd.model import TokenInfo, UserInfo
+from hostd.errors import InvalidError, PermissionDeniedError
+from hostd.ids import new_id
+from hostd.model import (
+    Identity,
+    ProxyTokenInfo,
+    ProxyTokenRequest,
+    TokenInfo,
+    TokenRequest,
+    UserChange,
+    UserInfo,
+    UserRequest,
+    may,
+)
 from hostd.store import (
-    UserRow,
+    AddUser,
+    AddUserToken,
+    ChangeUser,
+    DeleteUser,
+    DropUserToken,
     UserTokenRow,
 )
+from hostd.store.proxy_tokens import AddProxyToken, DropProxyToken
+from hostd.store.users import hash_of
 
 TOKEN_PREFIX = "hostd_"  # noqa: S105 - by which people and scanners for leaked secrets know them
 
 
-async def _infos(services: Services) -> list[UserInfo]:
+async def list_all(services: Services) -> list[UserInfo]:
+    """All users, by name."""
     tokens = [each.user_id for each in await services.store.users.tokens(services.clock.wall_us())]
     return [
         UserInfo(
@@ -27,11 +50,14 @@ async def _infos(services: Services) -> list[UserInfo]:
     ]
 
 
-async def _info(services: Services, row: UserRow) -> UserInfo:
-    return next(each for each in await _infos(services) if each.id == row.id)
+async def find(services: Services, ref: str) -> UserInfo:
+    """A user by id or name; NotFoundError."""
+    row = await services.store.users.find(ref)
+    return next(each for each in await list_all(services) if each.id == row.id)
 
 
-def _token(row: UserTokenRow, token: str = "") -> TokenInfo:
+def token_info(row: UserTokenRow, token: str = "") -> TokenInfo:
+    """A token as the API shows it; its secret only when it is new."""
     return TokenInfo(
         id=row.id,
         user=row.user,
@@ -40,3 +66,107 @@ def _token(row: UserTokenRow, token: str = "") -> TokenInfo:
         expires_at_us=row.expires_at_us,
         token=token,
     )
+
+
+@repeatable
+async def add(services: Services, request_id: str, wanted: UserRequest) -> UserInfo:
+    """Add a user; AlreadyExistsError."""
+    at_us, user_id, name, role = services.clock.wall_us(), new_id("us"), wanted.name, wanted.role
+    info = UserInfo(
+        id=user_id, name=name, role=role, is_disabled=False, created_at_us=at_us, tokens=0
+    )
+    command = AddUser(at_us=at_us, id=user_id, name=name, role=role)
+    await services.store.propose_once(command, request_id, info)
+    return info
+
+
+async def change(services: Services, ref: str, wanted: UserChange) -> UserInfo:
+    """Change a user's role, or whether they may come in."""
+    user, at_us = await services.store.users.find(ref), services.clock.wall_us()
+    await services.store.propose(
+        ChangeUser(at_us=at_us, id=user.id, role=wanted.role, is_disabled=wanted.is_disabled)
+    )
+    return await find(services, user.id)
+
+
+@repeatable
+async def delete(services: Services, request_id: str, ref: str) -> UserInfo:
+    """Remove a user with all their tokens; what they made stays."""
+    info = await find(services, ref)
+    command = DeleteUser(at_us=services.clock.wall_us(), id=info.id)
+    await services.store.propose_once(command, request_id, info)
+    return info
+
+
+async def create_token(services: Services, who: Identity, wanted: TokenRequest) -> TokenInfo:
+    """Make a token: an admin for everybody, others for themselves."""
+    if not (wanted.user or who.user_id):
+        raise InvalidError(
+            f"{who.name} is no user of the cluster, so say whose token it shall be",
+            hint="hostctl user add NAME, then hostctl token create --user NAME",
+        )
+    user = await services.store.users.find(wanted.user or who.user_id)
+    is_all_of_them = user.id == who.user_id and may(who.role, user.role)
+    if who.role != "admin" and not is_all_of_them:
+        raise PermissionDeniedError(
+            f"{who.name}, as {who.role}, may not make tokens of {user.name}"
+        )
+    token, token_id = TOKEN_PREFIX + secrets.token_urlsafe(32), new_id("tk")
+    now_us = services.clock.wall_us()
+    expires_at_us = now_us + round(wanted.valid_s * 1e6) if wanted.valid_s else 0
+    await services.store.propose(
+        AddUserToken(
+            at_us=now_us,
+            id=token_id,
+            user_id=user.id,
+            name=wanted.name,
+            hash=hash_of(token),
+            expires_at_us=expires_at_us,
+        )
+    )
+    row = UserTokenRow(token_id, user.id, user.name, wanted.name, now_us, expires_at_us)
+    return token_info(row, token)
+
+
+@repeatable
+async def revoke_token(services: Services, request_id: str, who: Identity, token_id: str) -> None:
+    """Revoke a token: an admin everybody's, others their own."""
+    now_us = services.clock.wall_us()
+    rows = await services.store.users.tokens(now_us)
+    is_own = any(row.id == token_id and row.user_id == who.user_id for row in rows)
+    if who.role != "admin" and not is_own:
+        raise PermissionDeniedError("only an admin may revoke tokens of others")
+    await services.store.propose_once(DropUserToken(at_us=now_us, id=token_id), request_id)
+
+
+async def create_proxy_token(
+    services: Services, who: Identity, wanted: ProxyTokenRequest
+) -> ProxyTokenInfo:
+    """Make a token for the web endpoints of some environments."""
+    for environment in wanted.environments:
+        await services.store.apps.check_environment(environment)
+    key, secret = new_id("wk"), "ws-" + secrets.token_urlsafe(32)
+    await services.store.propose(
+        AddProxyToken(
+            at_us=services.clock.wall_us(),
+            id=key,
+            environments=wanted.environments,
+            name=wanted.name,
+            user_id=who.user_id,
+            hash=hash_of(secret),
+        )
+    )
+    return replace(await services.store.proxy_tokens.find(key), secret=secret)
+
+
+@repeatable
+async def revoke_proxy_token(
+    services: Services, request_id: str, who: Identity, key: str
+) -> ProxyTokenInfo:
+    """Revoke a proxy auth token: an admin everybody's, others their own."""
+    token = await services.store.proxy_tokens.find(key)
+    if who.role != "admin" and not (who.user_id and who.name == token.user):
+        raise PermissionDeniedError("only an admin may revoke tokens of others")
+    command = DropProxyToken(at_us=services.clock.wall_us(), id=token.id)
+    await services.store.propose_once(command, request_id, token)
+    return token

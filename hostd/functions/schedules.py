@@ -96,21 +96,28 @@ class Schedules:
         except Error:
             return False  # It ended long ago.
 
-    async def fire_now(self, function_id: FunctionId) -> CallId:
+    async def fire_now(self, function_id: FunctionId, request_id: str = "") -> CallId:
         """Begin a call at once, whatever the schedule says; NotFoundError."""
-        call_id = await self._durable.spawn(function_id, [NO_ARGUMENTS])
-        await self._record(function_id, self._clock.wall_us(), call_id, "by hand")
+        call_id = await self._durable.spawn(function_id, [NO_ARGUMENTS], key=request_id or None)
+        await self._record(function_id, self._clock.wall_us(), call_id, "by hand", request_id)
         return call_id
 
     async def _record(
-        self, function_id: FunctionId, due_us: int, call_id: CallId | None, outcome: Outcome
+        self,
+        function_id: FunctionId,
+        due_us: int,
+        call_id: CallId | None,
+        outcome: Outcome,
+        request_id: str = "",
     ) -> None:
-        await self._store.propose(
+        await self._store.propose_once(
             RecordFire(
                 at_us=max(self._clock.wall_us(), due_us),
                 function_id=function_id,
                 due_at_us=due_us,
                 call_id=call_id,
                 outcome=outcome,
-            )
+            ),
+            request_id,
+            call_id,
         )

@@ -94,6 +94,7 @@ class VolumeWriter:
         *,
         writer: str = "",
         is_draft: bool = False,
+        request_id: str = "",
     ) -> Committed:
         """Append the newest version with a change; durable when this returns.
 
@@ -102,6 +103,7 @@ class VolumeWriter:
             edit: makes the change; called again, in a thread, when another commit was faster.
             writer: the container that commits, or nothing.
             is_draft: the same writer's next commit takes the place of this one.
+            request_id: of a request that may be repeated; see ``Store.propose_once``.
 
         Raises:
             NotFoundError: there is no such volume; or what ``edit`` raises.
@@ -115,18 +117,27 @@ class VolumeWriter:
             if changed == image:
                 return Committed(base, image, base)
             try:
-                return await self._append(volume_id, base, changed, writer, is_draft=is_draft)
+                return await self._append(
+                    volume_id, base, changed, writer, request_id, is_draft=is_draft
+                )
             except ConflictError:
                 continue
         raise ConflictError(f"volume {volume_id} is changed by others all the time")
 
-    async def restore(self, volume_id: str, row: VersionRow) -> Committed:
+    async def restore(self, volume_id: str, row: VersionRow, *, request_id: str = "") -> Committed:
         """Make an earlier version the newest again."""
         tree = await self.tree(row.image_id)
-        return await self.change(volume_id, lambda _: tree)
+        return await self.change(volume_id, lambda _: tree, request_id=request_id)
 
     async def _append(
-        self, volume_id: str, base: int, image: ImageId, writer: str, *, is_draft: bool
+        self,
+        volume_id: str,
+        base: int,
+        image: ImageId,
+        writer: str,
+        request_id: str,
+        *,
+        is_draft: bool,
     ) -> Committed:
         if self._secure is not None:
             await self._secure(image)
@@ -141,5 +152,5 @@ class VolumeWriter:
             writer=writer,
             is_draft=is_draft,
         )
-        await self._store.propose(command)
+        await self._store.propose_once(command, request_id)
         return Committed(base + 1, image, base)

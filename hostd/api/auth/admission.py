@@ -7,6 +7,8 @@ A route says what it needs.
 
 from __future__ import annotations
 
+import asyncio
+import hashlib
 import hmac
 import os
 import pwd
@@ -29,6 +31,8 @@ from hostd.model import Identity, Role, may
 
 FORWARDED = "Hostd-Identity"
 """Who asked the host that passes a request on; believed from hostd itself alone."""
+IDEMPOTENCY_KEY = "Idempotency-Key"
+"""The same in all attempts of one request."""
 _CALLER = web.RequestKey("caller", str)
 _IDENTITY = web.RequestKey("identity", Identity)
 _UCRED = struct.Struct("3i")
@@ -138,6 +142,19 @@ def owner_of(request: web.Request) -> str:
     if caller_of(request) is not None:
         return ""
     return identity_of(request).name
+
+
+async def request_id_of(request: web.Request) -> str:
+    """The id that all attempts of a request share; empty when it has no ``Idempotency-Key``.
+
+    The same key from somebody else, or with another path or body, gives another id.
+    """
+    if not (key := request.headers.get(IDEMPOTENCY_KEY)):
+        return ""
+    who = caller_of(request) or identity_of(request).name
+    body = (await asyncio.to_thread(hashlib.sha256, await request.read())).hexdigest()
+    parts = (who, request.method, request.path_qs, body, key)
+    return services_of(request).sealer.sign("request", *parts)  # A body may hold a secret.
 
 
 def check_may(request: web.Request, needed: Role) -> None:

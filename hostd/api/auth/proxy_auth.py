@@ -4,22 +4,18 @@ from __future__ import annotations
 
 import hmac
 import re
-import secrets
 
 from aiohttp import web
-from msgspec.structs import replace
 from multidict import CIMultiDict
 
-from hostd.api.auth.admission import identity_of, identity_with
+from hostd.api.auth.admission import identity_of, identity_with, request_id_of
 from hostd.api.route import V1, Route, body_of, reply, reply_list
 from hostd.api.services import services_of
+from hostd.control import users
 from hostd.control.services import Services
 from hostd.control.users import TOKEN_PREFIX
-from hostd.errors import AuthError, PermissionDeniedError
-from hostd.ids import new_id
+from hostd.errors import AuthError
 from hostd.model import ProxyTokenInfo, ProxyTokenRequest, may
-from hostd.store.proxy_tokens import AddProxyToken, DropProxyToken
-from hostd.store.users import hash_of
 
 TOKEN_HEADERS = ("Hostd-Token", "Modal-Key", "Modal-Secret")
 PROXY_TOKEN = re.compile(r"(wk-[0-9a-z]+)\.(ws-[\w-]+)")
@@ -78,32 +74,16 @@ async def list_proxy_tokens(request: web.Request) -> web.Response:
 
 async def create_proxy_token(request: web.Request) -> web.Response:
     """POST /api/v1/proxy-tokens."""
-    services = services_of(request)
     wanted = await body_of(request, ProxyTokenRequest)
-    for environment in wanted.environments:
-        await services.store.apps.check_environment(environment)
-    key, secret = new_id("wk"), "ws-" + secrets.token_urlsafe(32)
-    await services.store.propose(
-        AddProxyToken(
-            at_us=services.clock.wall_us(),
-            id=key,
-            environments=wanted.environments,
-            name=wanted.name,
-            user_id=identity_of(request).user_id,
-            hash=hash_of(secret),
-        )
-    )
-    return reply(replace(await services.store.proxy_tokens.find(key), secret=secret), status=201)
+    token = await users.create_proxy_token(services_of(request), identity_of(request), wanted)
+    return reply(token, status=201)
 
 
 async def revoke_proxy_token(request: web.Request) -> web.Response:
     """DELETE /api/v1/proxy-tokens/{id}: by whoever made it, or an admin."""
-    services, who = services_of(request), identity_of(request)
-    token = await services.store.proxy_tokens.find(request.match_info["id"])
-    if who.role != "admin" and not (who.user_id and who.name == token.user):
-        raise PermissionDeniedError("only an admin may revoke tokens of others")
-    await services.store.propose(DropProxyToken(at_us=services.clock.wall_us(), id=token.id))
-    return reply(token)
+    services, request_id = services_of(request), await request_id_of(request)
+    who, key = identity_of(request), request.match_info["id"]
+    return reply(await users.revoke_proxy_token(services, request_id, who, key))
 
 
 ALL = V1 + "/proxy-tokens"

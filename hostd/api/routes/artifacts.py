@@ -12,28 +12,17 @@ from hostd.api.auth.border import own_call, unguarded
 from hostd.api.route import V1, Route, body_of, reply, reply_list
 from hostd.api.routes.blobs import send_blob
 from hostd.api.services import services_of
-from hostd.control.artifacts import _uploaded
+from hostd.control import artifacts
 from hostd.control.calls import find_call
-from hostd.errors import NotFoundError, PermissionDeniedError
+from hostd.errors import PermissionDeniedError
 from hostd.model import ArtifactInfo, ArtifactLink, ArtifactLinkRequest, NewArtifacts
-from hostd.store.artifacts import AddArtifacts
 
 
 async def add_artifacts(request: web.Request) -> web.Response:
     """POST /api/v1/artifacts: a container reaches only the calls whose inputs it has."""
-    services, caller = services_of(request), caller_of(request)
-    if caller is None:
+    if (caller := caller_of(request)) is None:
         raise PermissionDeniedError("only containers add artifacts", hint="write to $HOSTD_OUTPUT")
-    wanted = await body_of(request, NewArtifacts)
-    places = services.scheduler.places_of(caller, wanted.inputs)
-    if not places:
-        raise NotFoundError(f"container {caller} does not work on {wanted.inputs[0][:80]}")
-    files = await _uploaded(services, wanted.files)
-    for call_id, number in places:
-        folder = "" if number is None else f"{number}/"
-        named = tuple((folder + path, blob, size) for path, blob, size in files)
-        at_us = services.clock.wall_us()
-        await services.store.propose(AddArtifacts(at_us=at_us, call_id=call_id, files=named))
+    await artifacts.add(services_of(request), caller, await body_of(request, NewArtifacts))
     return web.Response(status=204)
 
 

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import hashlib
 import os
-import re
 
 from aiohttp import web
 
@@ -13,12 +11,11 @@ from hostd.api.auth.border import unguarded
 from hostd.api.route import V1, Route, body_of, reply
 from hostd.api.services import services_of
 from hostd.control.registration import digests_of
-from hostd.errors import BlobCorruptError, InvalidError
+from hostd.control.values import store_upload
+from hostd.errors import InvalidError
 from hostd.ids import Digest, is_digest
 from hostd.model import BlobReply, MissingReply, MissingRequest
-from hostd.store import RecordUploads, Upload
 
-_SHA256 = re.compile(r"sha256:[0-9a-f]{64}")
 READ_BYTES = 1 << 20
 
 
@@ -31,24 +28,8 @@ async def list_missing(request: web.Request) -> web.Response:
 
 async def put_blob(request: web.Request) -> web.Response:
     """PUT /api/v1/blobs/{digest}: streamed into the store; kept only when it hashes to its name."""
-    services = services_of(request)
-    name = request.match_info["digest"]
-    if _SHA256.fullmatch(name) is None:
-        raise InvalidError(f"upload name {name[:80]!r} is not sha256: and 64 hexadecimal digits")
-    sha256 = hashlib.sha256()
-    size = 0
-    with services.cas.writer() as writer:
-        async for chunk in request.content.iter_chunked(READ_BYTES):
-            sha256.update(chunk)
-            size += len(chunk)
-            await asyncio.to_thread(writer.write, chunk)
-        if f"sha256:{sha256.hexdigest()}" != name:
-            raise BlobCorruptError(f"upload {name} is {size} bytes that hash to something else")
-        digest = await asyncio.to_thread(writer.commit)
-    await services.copies.secure(blobs=[digest])
-    upload = Upload(name, digest, size)
-    await services.store.propose(RecordUploads(uploads=(upload,), at_us=services.clock.wall_us()))
-    return reply(BlobReply(digest=digest, size_bytes=size))
+    name, chunks = request.match_info["digest"], request.content.iter_chunked(READ_BYTES)
+    return reply(await store_upload(services_of(request), name, chunks))
 
 
 async def get_blob(request: web.Request) -> web.StreamResponse:

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-import msgspec
 from aiohttp import web
 
+from hostd.api.auth.admission import request_id_of
 from hostd.api.auth.border import own_object
 from hostd.api.route import V1, Route, body_of, reply
 from hostd.api.services import services_of
+from hostd.control import dicts
 from hostd.control.objects import required
-from hostd.control.values import stored_values
 from hostd.model import (
     DictFound,
     DictLookup,
@@ -18,60 +18,25 @@ from hostd.model import (
     DictPut,
     DictScan,
     Done,
-    Value,
 )
-from hostd.store import ClearDict, NoteEntryRead, PopEntry, PutEntries
-from hostd.store.dicts import NOTED_US
 
 
 async def get_entry(request: web.Request) -> web.Response:
     """POST /api/v1/dicts/{id}/get."""
-    services = services_of(request)
     wanted = await body_of(request, DictLookup)
-    dict_id, now_us = request.match_info["id"], services.clock.wall_us()
-    found = await services.store.dicts.entry(dict_id, wanted.key, now_us=now_us)
-    if found is None:
-        await required(services, dict_id, "dict")
-        return reply(DictFound(value=None))
-    if found.used_at_us < now_us - NOTED_US:
-        note = NoteEntryRead(at_us=now_us, dict_id=dict_id, key=wanted.key)
-        await services.store.propose(note)
-    return reply(DictFound(value=found.value))
+    return reply(await dicts.get(services_of(request), request.match_info["id"], wanted))
 
 
 async def put_entries(request: web.Request) -> web.Response:
     """POST /api/v1/dicts/{id}/put."""
-    services = services_of(request)
     wanted = await body_of(request, DictPut)
-    values = await stored_values(services, [entry.value for entry in wanted.entries])
-    command = PutEntries(
-        at_us=services.clock.wall_us(),
-        dict_id=request.match_info["id"],
-        entries=tuple(
-            msgspec.structs.replace(entry, value=value)
-            for entry, value in zip(wanted.entries, values, strict=True)
-        ),
-        only_absent=wanted.only_absent,
-        request_id=wanted.request_id,
-    )
-    written = await services.store.propose(command)
-    assert isinstance(written, int), written
-    return reply(Done(count=written))
+    return reply(await dicts.put(services_of(request), request.match_info["id"], wanted))
 
 
 async def pop_entry(request: web.Request) -> web.Response:
     """POST /api/v1/dicts/{id}/pop."""
-    services = services_of(request)
     wanted = await body_of(request, DictPop)
-    command = PopEntry(
-        at_us=services.clock.wall_us(),
-        dict_id=request.match_info["id"],
-        key=wanted.key,
-        request_id=wanted.request_id,
-    )
-    value = await services.store.propose(command)
-    assert value is None or isinstance(value, Value), value
-    return reply(DictFound(value=value))
+    return reply(await dicts.pop(services_of(request), request.match_info["id"], wanted))
 
 
 async def scan_dict(request: web.Request) -> web.Response:
@@ -97,11 +62,8 @@ async def count_entries(request: web.Request) -> web.Response:
 
 async def clear_dict(request: web.Request) -> web.Response:
     """POST /api/v1/dicts/{id}/clear."""
-    services = services_of(request)
-    command = ClearDict(at_us=services.clock.wall_us(), dict_id=request.match_info["id"])
-    dropped = await services.store.propose(command)
-    assert isinstance(dropped, int), dropped
-    return reply(Done(count=dropped))
+    services, request_id = services_of(request), await request_id_of(request)
+    return reply(Done(count=await dicts.clear(services, request_id, request.match_info["id"])))
 
 
 ONE = V1 + "/dicts/{id}"

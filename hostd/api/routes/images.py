@@ -8,16 +8,16 @@ from contextlib import aclosing
 
 from aiohttp import web
 
+from hostd.api.auth.admission import request_id_of
 from hostd.api.route import LINES, V1, Route, body_of, reply, reply_list
 from hostd.api.routes.builds import follow
 from hostd.api.services import services_of
 from hostd.build.overlap import IMAGES_MAX, overlap
-from hostd.control.images import _info, _row
+from hostd.control.images import delete, image_info, image_row
 from hostd.control.registration import readable_image
-from hostd.errors import ConflictError, InvalidError
+from hostd.errors import InvalidError
 from hostd.memory import PIECE_BYTES
 from hostd.model import BuildEvent, ImageInfo, OverlapReply, PushRequest
-from hostd.store import DeleteImage
 
 NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_./:-]{0,255}")
 
@@ -33,33 +33,19 @@ def _is_files(request: web.Request) -> bool:
 async def list_images(request: web.Request) -> web.Response:
     """GET /api/v1/images."""
     services = services_of(request)
-    return reply_list([_info(row) for row in await services.store.images.all()])
+    return reply_list([image_info(row) for row in await services.store.images.all()])
 
 
 async def show_image(request: web.Request) -> web.Response:
     """GET /api/v1/images/{ref}."""
     services = services_of(request)
-    return reply(_info(await _row(services, request.match_info["ref"])))
+    return reply(image_info(await image_row(services, request.match_info["ref"])))
 
 
 async def delete_image(request: web.Request) -> web.Response:
     """DELETE /api/v1/images/{ref}: refused while a running app uses it."""
-    services = services_of(request)
-    row = await _row(services, request.match_info["ref"])
-    users = [
-        app.name
-        for app in services.scheduler.apps()
-        if app.state == "running" and any(f.image_id == row.id for f in app.functions)
-    ]
-    if users:
-        raise ConflictError(
-            f"image {row.id} is used by app {users[0]}", hint="stop the app first: hostctl app stop"
-        )
-    at_us = services.clock.wall_us()
-    await services.store.propose(DeleteImage(image_id=row.id, at_us=at_us))
-    await services.fs.forget_image(row.id)
-    await asyncio.to_thread(services.images.delete, row.id)
-    return reply(_info(row))
+    services, request_id = services_of(request), await request_id_of(request)
+    return reply(await delete(services, request_id, request.match_info["ref"]))
 
 
 async def import_image(request: web.Request) -> web.Response:
@@ -70,13 +56,13 @@ async def import_image(request: web.Request) -> web.Response:
         raise InvalidError(f"name {name[:80]!r} cannot be an image's")
     pieces = request.content.iter_chunked(PIECE_BYTES)
     images = await services.builder.exchange.read(pieces, name=name, is_files=_is_files(request))
-    return reply_list([_info(await _row(services, image)) for image in images])
+    return reply_list([image_info(await image_row(services, image)) for image in images])
 
 
 async def export_image(request: web.Request) -> web.StreamResponse:
     """GET /api/v1/images/{ref}/archive: for docker, podman and skopeo; or its files alone."""
     services = services_of(request)
-    row = await _row(services, request.match_info["ref"])
+    row = await image_row(services, request.match_info["ref"])
     exchange = services.builder.exchange
     response = web.StreamResponse(headers={"Content-Type": "application/x-tar"})
     source = exchange.files(row) if _is_files(request) else exchange.archive(row)
@@ -94,7 +80,7 @@ async def export_image(request: web.Request) -> web.StreamResponse:
 async def push_image(request: web.Request) -> web.StreamResponse:
     """POST /api/v1/images/{ref}/push: JSON lines of BuildEvent."""
     services = services_of(request)
-    row = await _row(services, request.match_info["ref"])
+    row = await image_row(services, request.match_info["ref"])
     wanted = await body_of(request, PushRequest)
     return await follow(request, services.builder.push(row, wanted))
 

@@ -6,11 +6,12 @@ from typing import get_args
 
 from aiohttp import web
 
-from hostd.api.auth.admission import caller_of, check_may, identity_of
+from hostd.api.auth.admission import caller_of, check_may, identity_of, request_id_of
 from hostd.api.auth.border import check_environment, own_object, unguarded
 from hostd.api.route import V1, Route, body_of, reply, reply_list
 from hostd.api.services import services_of
-from hostd.control.objects import HOLDER_SILENT_US_MAX, PREFIXES, _create, object_info, required
+from hostd.control import objects
+from hostd.control.objects import PREFIXES, object_info, required
 from hostd.errors import InvalidError
 from hostd.model import (
     Done,
@@ -20,28 +21,17 @@ from hostd.model import (
     ObjectRequest,
     RenameRequest,
 )
-from hostd.store import DeleteObject, KeepObjects, RenameObject
-from hostd.store.objects import missing
 
 
 async def create_object(request: web.Request) -> web.Response:
     """POST /api/v1/objects."""
-    services = services_of(request)
+    services, request_id = services_of(request), await request_id_of(request)
     wanted = await body_of(request, ObjectRequest)
     check_environment(request, wanted.environment)
-    row = None
     if wanted.create != "never":
         check_may(request, "user")
-    if wanted.name is not None and wanted.create != "new":
-        row = await services.store.objects.named(wanted.kind, wanted.name, wanted.environment)
-    if row is None:
-        if wanted.name is not None and wanted.create == "never":
-            raise missing(wanted.kind, wanted.name, wanted.environment)
-        if wanted.kind == "secret":
-            raise InvalidError("a secret is made with its content: PUT /api/v1/secrets")
-        owner = "" if caller_of(request) else identity_of(request).user_id
-        row = await required(services, await _create(services, wanted, owner))
-    return reply(object_info(row))
+    user_id = "" if caller_of(request) else identity_of(request).user_id
+    return reply(await objects.find_or_create(services, request_id, wanted, user_id))
 
 
 async def list_objects(request: web.Request) -> web.Response:
@@ -61,33 +51,22 @@ async def show_object(request: web.Request) -> web.Response:
 
 async def delete_object(request: web.Request) -> web.Response:
     """DELETE /api/v1/objects/{id}: with everything it holds."""
-    services = services_of(request)
-    row = await required(services, request.match_info["id"])
-    await services.store.propose(DeleteObject(at_us=services.clock.wall_us(), id=row.id))
-    return reply(object_info(row))
+    services, request_id = services_of(request), await request_id_of(request)
+    return reply(await objects.delete(services, request_id, request.match_info["id"]))
 
 
 async def rename_object(request: web.Request) -> web.Response:
     """POST /api/v1/objects/{id}/rename."""
-    services = services_of(request)
+    services, request_id = services_of(request), await request_id_of(request)
     wanted = await body_of(request, RenameRequest)
-    object_id = request.match_info["id"]
-    at_us = services.clock.wall_us()
-    await services.store.propose(RenameObject(at_us=at_us, id=object_id, name=wanted.name))
-    return reply(object_info(await required(services, object_id)))
+    await objects.rename(services, request_id, request.match_info["id"], wanted.name)
+    return await show_object(request)
 
 
 async def keep_objects(request: web.Request) -> web.Response:
     """POST /api/v1/objects/heartbeat."""
-    services = services_of(request)
     wanted = await body_of(request, HeartbeatRequest)
-    now_us = services.clock.wall_us()
-    expires_at_us = now_us + HOLDER_SILENT_US_MAX
-    kept = await services.store.propose(
-        KeepObjects(at_us=now_us, ids=tuple(wanted.ids), expires_at_us=expires_at_us)
-    )
-    assert isinstance(kept, int), kept
-    return reply(Done(count=kept))
+    return reply(Done(count=await objects.keep(services_of(request), wanted.ids)))
 
 
 OF_KIND = (

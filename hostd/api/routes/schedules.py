@@ -4,35 +4,25 @@ from __future__ import annotations
 
 from aiohttp import web
 
+from hostd.api.auth.admission import request_id_of
 from hostd.api.route import V1, Route, reply, reply_list
 from hostd.api.services import services_of
+from hostd.control import schedules
 from hostd.control.calls import find_call
-from hostd.control.schedules import _info
-from hostd.errors import NotFoundError
-from hostd.ids import FunctionId
 from hostd.model import CallInfo, FireInfo, ScheduleInfo
-from hostd.store.schedules import PauseSchedule, ScheduleRow
-
-
-async def _find(request: web.Request) -> ScheduleRow:
-    function_id = request.match_info["id"]
-    for row in await services_of(request).store.schedules.all():
-        if row.function_id == function_id:
-            return row
-    raise NotFoundError(
-        f"function {function_id} has no schedule", hint="hostctl schedule list shows all"
-    )
 
 
 async def list_schedules(request: web.Request) -> web.Response:
     """GET /api/v1/schedules."""
     services = services_of(request)
-    return reply_list([_info(services, row) for row in await services.store.schedules.all()])
+    return reply_list(
+        [schedules.info_of(services, row) for row in await services.store.schedules.all()]
+    )
 
 
 async def list_fires(request: web.Request) -> web.Response:
     """GET /api/v1/schedules/{id}/fires: newest first."""
-    row = await _find(request)
+    row = await schedules.find(services_of(request), request.match_info["id"])
     return reply_list(
         [
             FireInfo(
@@ -46,34 +36,24 @@ async def list_fires(request: web.Request) -> web.Response:
     )
 
 
-async def _set_paused(request: web.Request, *, is_paused: bool) -> web.Response:
-    services = services_of(request)
-    await services.store.propose(
-        PauseSchedule(
-            at_us=services.clock.wall_us(),
-            function_id=FunctionId(request.match_info["id"]),
-            is_paused=is_paused,
-        )
-    )
-    services.schedules.look()
-    return reply(_info(services, await _find(request)))
-
-
 async def pause(request: web.Request) -> web.Response:
     """POST /api/v1/schedules/{id}/pause."""
-    return await _set_paused(request, is_paused=True)
+    return reply(
+        await schedules.set_paused(services_of(request), request.match_info["id"], is_paused=True)
+    )
 
 
 async def resume(request: web.Request) -> web.Response:
     """POST /api/v1/schedules/{id}/resume."""
-    return await _set_paused(request, is_paused=False)
+    return reply(
+        await schedules.set_paused(services_of(request), request.match_info["id"], is_paused=False)
+    )
 
 
 async def run_now(request: web.Request) -> web.Response:
     """POST /api/v1/schedules/{id}/run."""
-    services = services_of(request)
-    row = await _find(request)
-    call_id = await services.schedules.fire_now(row.function_id)
+    services, request_id = services_of(request), await request_id_of(request)
+    call_id = await schedules.run_now(services, request_id, request.match_info["id"])
     return reply(await find_call(services, call_id), status=201)
 
 

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from aiohttp import web
 
+from hostd.api.auth.admission import request_id_of
 from hostd.api.auth.border import check_environment, no_code, own_object, unguarded
 from hostd.api.route import V1, Route, body_of, reply, reply_list
 from hostd.api.services import services_of
-from hostd.control.secrets import TRIES, _checked, _write
-from hostd.errors import ConflictError
+from hostd.control import secrets
+from hostd.control.secrets import checked
 from hostd.model import SealedSecret, SecretInfo, SecretPut, SecretSeal
 from hostd.store import SecretRow
 from hostd.store.objects import missing
@@ -27,18 +28,9 @@ def _info(row: SecretRow) -> SecretInfo:
 
 async def put_secret(request: web.Request) -> web.Response:
     """PUT /api/v1/secrets."""
-    services = services_of(request)
+    services, request_id = services_of(request), await request_id_of(request)
     wanted = await body_of(request, SecretPut)
-    _checked(wanted.env)
-    secret_id = ""
-    for tries_left in reversed(range(TRIES)):
-        try:
-            secret_id = await _write(services, wanted)
-            break
-        except ConflictError:
-            if not tries_left:
-                raise
-    row = await services.store.secrets.find(secret_id)
+    row = await services.store.secrets.find(await secrets.put(services, request_id, wanted))
     if row is None:
         raise missing("secret", wanted.name, wanted.environment)
     return reply(_info(row))
@@ -47,7 +39,7 @@ async def put_secret(request: web.Request) -> web.Response:
 async def seal_secret(request: web.Request) -> web.Response:
     """POST /api/v1/secrets/seal."""
     wanted = await body_of(request, SecretSeal)
-    return reply(SealedSecret(sealed=services_of(request).sealer.seal_text(_checked(wanted.env))))
+    return reply(SealedSecret(sealed=services_of(request).sealer.seal_text(checked(wanted.env))))
 
 
 async def list_secrets(request: web.Request) -> web.Response:

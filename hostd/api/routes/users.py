@@ -2,62 +2,37 @@
 
 from __future__ import annotations
 
-import secrets
-
 from aiohttp import web
 
-from hostd.api.auth.admission import identity_of
+from hostd.api.auth.admission import identity_of, request_id_of
 from hostd.api.route import V1, Route, body_of, reply, reply_list
 from hostd.api.services import services_of
-from hostd.control.users import TOKEN_PREFIX, _info, _infos, _token
-from hostd.errors import InvalidError, PermissionDeniedError
-from hostd.ids import new_id
-from hostd.model import TokenInfo, TokenRequest, UserChange, UserInfo, UserRequest, may
-from hostd.store import (
-    AddUser,
-    AddUserToken,
-    ChangeUser,
-    DeleteUser,
-    DropUserToken,
-    UserTokenRow,
-)
-from hostd.store.users import hash_of
+from hostd.control import users
+from hostd.model import TokenInfo, TokenRequest, UserChange, UserInfo, UserRequest
 
 
 async def list_users(request: web.Request) -> web.Response:
     """GET /api/v1/users."""
-    return reply_list(await _infos(services_of(request)))
+    return reply_list(await users.list_all(services_of(request)))
 
 
 async def add_user(request: web.Request) -> web.Response:
     """POST /api/v1/users."""
-    services = services_of(request)
+    services, request_id = services_of(request), await request_id_of(request)
     wanted = await body_of(request, UserRequest)
-    at_us = services.clock.wall_us()
-    await services.store.propose(
-        AddUser(at_us=at_us, id=new_id("us"), name=wanted.name, role=wanted.role)
-    )
-    return reply(await _info(services, await services.store.users.find(wanted.name)), status=201)
+    return reply(await users.add(services, request_id, wanted), status=201)
 
 
 async def change_user(request: web.Request) -> web.Response:
     """PATCH /api/v1/users/{id}: role, or whether they may come in."""
-    services = services_of(request)
-    change = await body_of(request, UserChange)
-    user = await services.store.users.find(request.match_info["id"])
-    at_us = services.clock.wall_us()
-    await services.store.propose(
-        ChangeUser(at_us=at_us, id=user.id, role=change.role, is_disabled=change.is_disabled)
-    )
-    return reply(await _info(services, user))
+    wanted = await body_of(request, UserChange)
+    return reply(await users.change(services_of(request), request.match_info["id"], wanted))
 
 
 async def delete_user(request: web.Request) -> web.Response:
     """DELETE /api/v1/users/{id}: with all their tokens; what they made stays."""
-    services = services_of(request)
-    info = await _info(services, await services.store.users.find(request.match_info["id"]))
-    await services.store.propose(DeleteUser(at_us=services.clock.wall_us(), id=info.id))
-    return reply(info)
+    services, request_id = services_of(request), await request_id_of(request)
+    return reply(await users.delete(services, request_id, request.match_info["id"]))
 
 
 async def list_user_tokens(request: web.Request) -> web.Response:
@@ -65,51 +40,22 @@ async def list_user_tokens(request: web.Request) -> web.Response:
     services, who = services_of(request), identity_of(request)
     rows = await services.store.users.tokens(services.clock.wall_us())
     return reply_list(
-        [_token(row) for row in rows if who.role == "admin" or row.user_id == who.user_id]
+        [users.token_info(row) for row in rows if who.role == "admin" or row.user_id == who.user_id]
     )
 
 
 async def create_token(request: web.Request) -> web.Response:
     """POST /api/v1/tokens: an admin makes them for everybody, others for themselves."""
-    services, who = services_of(request), identity_of(request)
     wanted = await body_of(request, TokenRequest)
-    if not (wanted.user or who.user_id):
-        raise InvalidError(
-            f"{who.name} is no user of the cluster, so say whose token it shall be",
-            hint="hostctl user add NAME, then hostctl token create --user NAME",
-        )
-    user = await services.store.users.find(wanted.user or who.user_id)
-    is_all_of_them = user.id == who.user_id and may(who.role, user.role)
-    if who.role != "admin" and not is_all_of_them:
-        raise PermissionDeniedError(
-            f"{who.name}, as {who.role}, may not make tokens of {user.name}"
-        )
-    token, token_id = TOKEN_PREFIX + secrets.token_urlsafe(32), new_id("tk")
-    now_us = services.clock.wall_us()
-    expires_at_us = now_us + round(wanted.valid_s * 1e6) if wanted.valid_s else 0
-    await services.store.propose(
-        AddUserToken(
-            at_us=now_us,
-            id=token_id,
-            user_id=user.id,
-            name=wanted.name,
-            hash=hash_of(token),
-            expires_at_us=expires_at_us,
-        )
-    )
-    row = UserTokenRow(token_id, user.id, user.name, wanted.name, now_us, expires_at_us)
-    return reply(_token(row, token), status=201)
+    token = await users.create_token(services_of(request), identity_of(request), wanted)
+    return reply(token, status=201)
 
 
 async def revoke_token(request: web.Request) -> web.Response:
     """DELETE /api/v1/tokens/{id}: browsers that signed in with it are signed out too."""
-    services, who = services_of(request), identity_of(request)
-    token_id, now_us = request.match_info["id"], services.clock.wall_us()
-    rows = await services.store.users.tokens(now_us)
-    is_own = any(row.id == token_id and row.user_id == who.user_id for row in rows)
-    if who.role != "admin" and not is_own:
-        raise PermissionDeniedError("only an admin may revoke tokens of others")
-    await services.store.propose(DropUserToken(at_us=now_us, id=token_id))
+    services, request_id = services_of(request), await request_id_of(request)
+    token_id = request.match_info["id"]
+    await users.revoke_token(services, request_id, identity_of(request), token_id)
     return reply({"id": token_id})
 
 

@@ -4,32 +4,24 @@ from __future__ import annotations
 
 from aiohttp import web
 
+from hostd.api.auth.admission import request_id_of
 from hostd.api.route import V1, Route, body_of, reply, reply_list
 from hostd.api.services import services_of
+from hostd.control import volumes
 from hostd.control.objects import required
-from hostd.control.volumes import _usage
 from hostd.model import Done, VolumeQuota, VolumeUsage
-from hostd.store import ObjectRow
-from hostd.store.volumes import PruneVolume, SetQuota
 
 
 async def show_volume_usage(request: web.Request) -> web.Response:
     """GET /api/v1/volumes/{id}/usage: reads the index of every version, and no file."""
     services = services_of(request)
     row = await required(services, request.match_info["id"], "volume")
-    return reply(await _usage(services, [row], subject=row.id, name=row.name))
+    return reply(await volumes.usage(services, [row], subject=row.id, name=row.name))
 
 
 async def list_usage_by_user(request: web.Request) -> web.Response:
     """GET /api/v1/volume-usage: over all environments."""
-    services = services_of(request)
-    names = {user.id: user.name for user in await services.store.users.all()} | {"": ""}
-    owned: dict[str, list[ObjectRow]] = {user_id: [] for user_id in names}
-    for row in await services.store.objects.all("volume"):
-        owned.get(row.owner, owned[""]).append(row)
-    return reply_list(
-        [await _usage(services, owned[key], subject=key, name=names[key]) for key in names]
-    )
+    return reply_list(await volumes.usage_by_user(services_of(request)))
 
 
 async def set_volume_quota(request: web.Request) -> web.Response:
@@ -45,22 +37,15 @@ async def set_user_quota(request: web.Request) -> web.Response:
 
 
 async def _set_quota(request: web.Request, subject: str) -> web.Response:
-    services, wanted = services_of(request), await body_of(request, VolumeQuota)
-    await services.store.propose(
-        SetQuota(at_us=services.clock.wall_us(), subject=subject, size_bytes=wanted.size_bytes)
-    )
+    wanted = await body_of(request, VolumeQuota)
+    await volumes.set_quota(services_of(request), subject, wanted.size_bytes)
     return reply(wanted)
 
 
 async def prune_volume(request: web.Request) -> web.Response:
     """POST /api/v1/volumes/{id}/prune: the garbage collector frees the blobs later."""
-    services, volume_id = services_of(request), request.match_info["id"]
-    newest, _ = await services.volumes.newest(volume_id)
-    dropped = await services.store.propose(
-        PruneVolume(at_us=services.clock.wall_us(), volume_id=volume_id, version=newest)
-    )
-    assert isinstance(dropped, int), dropped
-    return reply(Done(count=dropped))
+    services, request_id = services_of(request), await request_id_of(request)
+    return reply(Done(count=await volumes.prune(services, request_id, request.match_info["id"])))
 
 
 ONE = V1 + "/volumes/{id}"

@@ -3,23 +3,21 @@
 from __future__ import annotations
 
 import asyncio
-import functools
 import os
 
 import msgspec
 from aiohttp import web
 
-from hostd.api.auth.admission import caller_of
+from hostd.api.auth.admission import caller_of, request_id_of
 from hostd.api.auth.border import own_object, unguarded
 from hostd.api.route import V1, Route, body_of, reply, reply_list
 from hostd.api.services import services_of
+from hostd.control import volumes
 from hostd.control.objects import required
-from hostd.control.registration import digests_of
 from hostd.control.services import Services
-from hostd.control.volumes import _nodes
-from hostd.errors import InvalidError, NotFoundError
+from hostd.errors import InvalidError
 from hostd.fs import Tree
-from hostd.fs.volumes import find, listing, with_copies, with_files, without
+from hostd.fs.volumes import find, listing
 from hostd.ids import ContainerId
 from hostd.model import (
     VolumeCopy,
@@ -40,12 +38,12 @@ async def _tree(services: Services, request: web.Request) -> Tree:
     wanted = request.query.get("version", "")
     if not wanted:
         return await services.volumes.tree((await services.volumes.newest(row.id))[1])
-    version = await services.store.volumes.version(row.id, _whole("version", wanted))
-    if version is None:
-        raise NotFoundError(
-            f"volume {row.name} has no version {wanted}", hint="hostctl volume versions lists them"
-        )
+    version = await volumes.version_of(services, row, _whole("version", wanted))
     return await services.volumes.tree(version.image_id)
+
+
+def _done(version: int) -> web.Response:
+    return reply(VolumeDone(version=version))
 
 
 def _whole(name: str, text: str) -> int:
@@ -93,38 +91,23 @@ async def read_volume_file(request: web.Request) -> web.StreamResponse:
 
 async def upload_volume_files(request: web.Request) -> web.Response:
     """POST /api/v1/volumes/{id}/upload."""
-    services = services_of(request)
+    services, request_id = services_of(request), await request_id_of(request)
     wanted = await body_of(request, VolumeUpload)
-    blobs = await digests_of(services, [f.digest for f in wanted.files if f.digest is not None])
-    now_ns = services.clock.wall_us() * 1000
-    make = functools.partial(_nodes, services, wanted.files, blobs, now_ns)
-    files = await asyncio.to_thread(make)
-    edit = functools.partial(with_files, files=files, force=wanted.force, now_ns=now_ns)
-    done = await services.volumes.change(request.match_info["id"], edit)
-    return reply(VolumeDone(version=done.version))
+    return _done(await volumes.upload(services, request_id, request.match_info["id"], wanted))
 
 
 async def remove_volume_file(request: web.Request) -> web.Response:
     """POST /api/v1/volumes/{id}/remove."""
+    services, request_id = services_of(request), await request_id_of(request)
     wanted = await body_of(request, VolumeRemove)
-    edit = functools.partial(without, path=wanted.path, recursive=wanted.recursive)
-    done = await services_of(request).volumes.change(request.match_info["id"], edit)
-    return reply(VolumeDone(version=done.version))
+    return _done(await volumes.remove(services, request_id, request.match_info["id"], wanted))
 
 
 async def copy_volume_files(request: web.Request) -> web.Response:
     """POST /api/v1/volumes/{id}/copy."""
-    services = services_of(request)
+    services, request_id = services_of(request), await request_id_of(request)
     wanted = await body_of(request, VolumeCopy)
-    edit = functools.partial(
-        with_copies,
-        sources=wanted.sources,
-        target=wanted.target,
-        recursive=wanted.recursive,
-        now_ns=services.clock.wall_us() * 1000,
-    )
-    done = await services.volumes.change(request.match_info["id"], edit)
-    return reply(VolumeDone(version=done.version))
+    return _done(await volumes.copy(services, request_id, request.match_info["id"], wanted))
 
 
 async def list_volume_versions(request: web.Request) -> web.Response:
@@ -139,17 +122,9 @@ async def list_volume_versions(request: web.Request) -> web.Response:
 
 async def restore_volume(request: web.Request) -> web.Response:
     """POST /api/v1/volumes/{id}/restore."""
-    services = services_of(request)
+    services, request_id = services_of(request), await request_id_of(request)
     wanted = await body_of(request, VolumeRestore)
-    row = await required(services, request.match_info["id"], "volume")
-    version = await services.store.volumes.version(row.id, wanted.version)
-    if version is None:
-        raise NotFoundError(
-            f"volume {row.name} has no version {wanted.version}",
-            hint="hostctl volume versions lists them",
-        )
-    done = await services.volumes.restore(row.id, version)
-    return reply(VolumeDone(version=done.version))
+    return _done(await volumes.restore(services, request_id, request.match_info["id"], wanted))
 
 
 def _container(request: web.Request) -> ContainerId:
@@ -165,13 +140,13 @@ def _container(request: web.Request) -> ContainerId:
 async def commit_volume(request: web.Request) -> web.Response:
     """POST /api/v1/volumes/{id}/commit: by code in a container, on that container's host."""
     attachments, caller = services_of(request).attachments, _container(request)
-    return reply(VolumeDone(version=await attachments.commit(caller, request.match_info["id"])))
+    return _done(await attachments.commit(caller, request.match_info["id"]))
 
 
 async def reload_volume(request: web.Request) -> web.Response:
     """POST /api/v1/volumes/{id}/reload: by code in a container, on that container's host."""
     attachments, caller = services_of(request).attachments, _container(request)
-    return reply(VolumeDone(version=await attachments.reload(caller, request.match_info["id"])))
+    return _done(await attachments.reload(caller, request.match_info["id"]))
 
 
 ONE = V1 + "/volumes/{id}"
