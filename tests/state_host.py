@@ -15,6 +15,7 @@ from hostd.api.server import application
 from hostd.clock import Clock, SystemClock
 from hostd.config import Config
 from hostd.control.services import Services
+from hostd.control.waiting import Waiters
 from hostd.fs import CAS, ImageStore
 from hostd.peer.copies import Copies
 from hostd.runtime.credentials import ContainerCredentials
@@ -90,6 +91,7 @@ class StateHost:
             "fs": Local(),
             "sealer": Sealer("5e" * 32),
             "led": set(),
+            "waiters": Waiters(),
             "restored": restored,
             **self._parts,
         }

@@ -128,7 +128,7 @@ def roll_back(settings: Settings, app: str, version: int | None, environment: st
     It becomes the newest version, so that history tells what happened.
     """
     path = f"/api/v1/apps/{quote(app_id(settings, app, environment), safe='')}/rollback"
-    record = settings.request("POST", path, {"version": version})
+    record = settings.change("POST", path, {"version": version})
     lines = [("app", record["app"]["name"]), ("version", record["version"])]
     print_record(settings, {**record, "id": record["app"]["id"]}, lines)
 

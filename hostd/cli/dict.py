@@ -73,5 +73,5 @@ def list_items(settings: Settings, name: str, limit: int, environment: str) -> N
 def clear(settings: Settings, name: str, environment: str) -> None:
     """Drop all entries."""
     record = find(settings, "dict", name, environment)
-    done = settings.request("POST", f"/api/v1/dicts/{record['id']}/clear")
+    done = settings.change("POST", f"/api/v1/dicts/{record['id']}/clear")
     print_record(settings, {**record, **done}, [("dropped", done["count"])])

@@ -99,7 +99,7 @@ def create_token(settings: Settings, environments: tuple[str, ...], name: str) -
 def revoke_tokens(settings: Settings, keys: tuple[str, ...]) -> None:
     """Make proxy auth tokens useless."""
     for key in keys:
-        record = settings.request("DELETE", f"{TOKENS}/{quote(key, safe='')}")
+        record = settings.change("DELETE", f"{TOKENS}/{quote(key, safe='')}")
         print_record(settings, record, [("revoked", record["id"])])
 
 

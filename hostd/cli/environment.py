@@ -41,7 +41,7 @@ def create(settings: Settings, name: str) -> None:
     from hostd.sdk.options import check_name
 
     check_name("environment name", name)
-    record = settings.request("POST", "/api/v1/environments", {"name": name})
+    record = settings.change("POST", "/api/v1/environments", {"name": name})
     print_record(settings, record, [("created", record["id"])])
 
 
@@ -50,5 +50,5 @@ def create(settings: Settings, name: str) -> None:
 @click.pass_obj
 def delete(settings: Settings, name: str) -> None:
     """Delete an environment without apps."""
-    settings.request("DELETE", f"/api/v1/environments/{quote(name, safe='')}")
+    settings.change("DELETE", f"/api/v1/environments/{quote(name, safe='')}")
     print_record(settings, {"id": name}, [("deleted", name)])

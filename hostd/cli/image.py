@@ -70,7 +70,7 @@ def delete_images(settings: Settings, images: tuple[str, ...]) -> None:
     for ref in images:
         if is_terminal(sys.stdin) and not settings.yes:
             click.confirm(f"Delete image {ref}?", abort=True, err=True)
-        record = settings.request("DELETE", image_path(ref))
+        record = settings.change("DELETE", image_path(ref))
         print_record(settings, record, [("deleted", record["id"])])
 
 

@@ -31,7 +31,7 @@ def environment_option(command: C) -> C:
 def find(settings: Settings, kind: str, name: str, environment: str) -> Any:
     """The record of the object with this name; errors say how to make one."""
     wanted = {"kind": kind, "name": name, "environment": environment}
-    return settings.client().request("POST", "/api/v1/objects", wanted, timeout=settings.timeout_s)
+    return settings.change("POST", "/api/v1/objects", wanted)
 
 
 def delete(settings: Settings, kind: str, names: tuple[str, ...], environment: str) -> None:
@@ -40,7 +40,7 @@ def delete(settings: Settings, kind: str, names: tuple[str, ...], environment: s
         record = find(settings, kind, name, environment)
         if is_terminal(sys.stdin) and not settings.yes:
             click.confirm(f"Delete {kind} {name} and all it holds?", abort=True, err=True)
-        settings.request("DELETE", f"/api/v1/objects/{record['id']}")
+        settings.change("DELETE", f"/api/v1/objects/{record['id']}")
         print_record(settings, record, [("deleted", f"{name} ({record['id']})")])
 
 
@@ -69,7 +69,7 @@ def add_shared_commands(group: CommandGroup, kind: str, *, can_create: bool = Tr
     def rename(settings: Settings, name: str, new_name: str, environment: str) -> None:
         object_id = find(settings, kind, name, environment)["id"]
         path = f"/api/v1/objects/{object_id}/rename"
-        record = settings.client().request("POST", path, {"name": new_name})
+        record = settings.change("POST", path, {"name": new_name})
         print_record(settings, record, [("name", record["name"]), ("id", record["id"])])
 
     if not can_create:
@@ -81,5 +81,5 @@ def add_shared_commands(group: CommandGroup, kind: str, *, can_create: bool = Tr
     @click.pass_obj
     def create(settings: Settings, name: str, environment: str) -> None:
         wanted = {"kind": kind, "name": name, "environment": environment, "create": "new"}
-        record = settings.client().request("POST", "/api/v1/objects", wanted)
+        record = settings.change("POST", "/api/v1/objects", wanted)
         print_record(settings, record, [("name", record["name"]), ("id", record["id"])])

@@ -66,5 +66,5 @@ def clear(
     record = find(settings, "queue", name, environment)
     path = f"/api/v1/queues/{record['id']}/clear"
     wanted = {"partition": partition, "everything": everything}
-    settings.client().request("POST", path, wanted)
+    settings.change("POST", path, wanted)
     print_record(settings, record, [("cleared", name)])

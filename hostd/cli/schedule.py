@@ -82,7 +82,7 @@ def history(settings: Settings, function: str, environment: str | None) -> None:
 @click.pass_obj
 def pause(settings: Settings, function: str, environment: str | None) -> None:
     """Pause it; what is due until it is resumed is left out."""
-    record = settings.request("POST", _path(settings, function, environment, "pause"))
+    record = settings.change("POST", _path(settings, function, environment, "pause"))
     print_record(settings, record, [("paused", record["function"])])
 
 
@@ -92,7 +92,7 @@ def pause(settings: Settings, function: str, environment: str | None) -> None:
 @click.pass_obj
 def resume(settings: Settings, function: str, environment: str | None) -> None:
     """Let it run by itself again."""
-    record = settings.request("POST", _path(settings, function, environment, "resume"))
+    record = settings.change("POST", _path(settings, function, environment, "resume"))
     print_record(settings, record, [("next", moment(record["next_at_us"]))])
 
 
@@ -102,5 +102,5 @@ def resume(settings: Settings, function: str, environment: str | None) -> None:
 @click.pass_obj
 def run_now(settings: Settings, function: str, environment: str | None) -> None:
     """Call it now, whatever its schedule says."""
-    record = settings.request("POST", _path(settings, function, environment, "run"))
+    record = settings.change("POST", _path(settings, function, environment, "run"))
     print_record(settings, record, [("call", record["id"])])

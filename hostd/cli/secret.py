@@ -73,5 +73,5 @@ def create(
         )
     mode = "update" if update else "replace" if force else "new"
     wanted = {"name": name, "environment": environment, "env": env, "mode": mode}
-    record = settings.client().request("PUT", "/api/v1/secrets", wanted)
+    record = settings.change("PUT", "/api/v1/secrets", wanted)
     print_record(settings, record, [("name", name), ("variables", ", ".join(record["keys"]))])

@@ -66,6 +66,12 @@ class Settings:
         """The API's answer, within ``--timeout``."""
         return self.client().request(method, path, body, timeout=self.timeout_s)
 
+    def change(self, method: str, path: str, body: object = None) -> Any:
+        """``request``, repeated when its answer is lost; for routes that take effect once."""
+        from hostd.sdk.asking import ask
+
+        return ask(self.client(), method, path, body, timeout_s=self.timeout_s)
+
     def has_color(self, stream: Any) -> bool:
         """Whether escape sequences may go to this stream."""
         return not self.no_color and not os.environ.get("NO_COLOR") and is_terminal(stream)

@@ -71,5 +71,5 @@ def create(settings: Settings, user: str, name: str, days: float) -> None:
 def revoke(settings: Settings, tokens: tuple[str, ...]) -> None:
     """Make tokens useless; browsers that signed in with them are signed out."""
     for token in tokens:
-        record = settings.request("DELETE", f"/api/v1/tokens/{token}")
+        record = settings.change("DELETE", f"/api/v1/tokens/{token}")
         print_record(settings, record, [("revoked", record["id"])])

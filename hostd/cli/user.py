@@ -43,7 +43,7 @@ def list_users(settings: Settings) -> None:
 def add(settings: Settings, name: str, role: str) -> None:
     """Add a user. Then hostctl token create, or hostctl open --user, lets them in."""
     wanted = {"name": name, "role": role}
-    record = settings.client().request("POST", "/api/v1/users", wanted)
+    record = settings.change("POST", "/api/v1/users", wanted)
     print_record(settings, record, [(title, record[field]) for title, field in LINES])
 
 
@@ -57,7 +57,7 @@ def add(settings: Settings, name: str, role: str) -> None:
 def change(settings: Settings, name: str, role: str | None, disable: bool | None) -> None:
     """Change a user's role, or shut them out; it counts at once."""
     wanted = {"role": role, "is_disabled": disable}
-    record = settings.client().request("PATCH", f"/api/v1/users/{name}", wanted)
+    record = settings.change("PATCH", f"/api/v1/users/{name}", wanted)
     state = "disabled" if record["is_disabled"] else "active"
     lines = [(title, record[field]) for title, field in LINES]
     print_record(settings, record, [*lines, ("state", state)])
@@ -71,5 +71,5 @@ def delete(settings: Settings, names: tuple[str, ...]) -> None:
     for name in names:
         if is_terminal(sys.stdin) and not settings.yes:
             click.confirm(f"Remove {name} and their tokens?", abort=True, err=True)
-        record = settings.request("DELETE", f"/api/v1/users/{name}")
+        record = settings.change("DELETE", f"/api/v1/users/{name}")
         print_record(settings, record, [("removed", record["name"])])

@@ -231,7 +231,7 @@ def quota(settings: Settings, name: str, limit: str, is_user: bool, environment:
         subject = f"users/{quote(name, safe='')}"
     else:
         subject = f"volumes/{_volume(settings, name, environment).object_id}"
-    settings.client().request("PUT", f"/api/v1/{subject}/quota", {"size_bytes": size_bytes})
+    settings.change("PUT", f"/api/v1/{subject}/quota", {"size_bytes": size_bytes})
 
 
 @command.command("prune")
@@ -243,4 +243,4 @@ def prune(settings: Settings, name: str, environment: str) -> None:
     object_id = _volume(settings, name, environment).object_id
     if is_terminal(sys.stdin) and not settings.yes:
         click.confirm(f"Drop the earlier versions of volume {name}?", abort=True, err=True)
-    settings.request("POST", f"/api/v1/volumes/{object_id}/prune")
+    settings.change("POST", f"/api/v1/volumes/{object_id}/prune")

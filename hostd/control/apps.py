@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import msgspec
 
+from hostd.control.registration import define_functions
 from hostd.control.services import Services
-from hostd.ids import AppId
-from hostd.model import AppInfo
+from hostd.control.webhook import check_keys
+from hostd.errors import ConflictError
+from hostd.ids import AppId, FunctionId, new_id
+from hostd.model import AppInfo, ClientAppRequest
 from hostd.store.apps import AppRow, TagApp
 
 
@@ -40,3 +45,32 @@ async def tag(services: Services, app_id: AppId, tags: dict[str, str]) -> None:
         services.scheduler.tag_app(app_id, tags)
     elif msgspec.json.decode(row.tags) != tags:
         await services.store.propose(TagApp(at_us=services.clock.wall_us(), id=app_id, tags=tags))
+
+
+async def list_all(services: Services) -> list[AppInfo]:
+    """The apps that run, and those that stopped lately."""
+    rows = {row.id: row for row in await services.store.apps.live()}
+    return [_with_row(info, rows.get(AppId(info.id))) for info in services.scheduler.apps()]
+
+
+async def create(services: Services, wanted: ClientAppRequest, owner: str) -> tuple[AppInfo, bool]:
+    """Make an app that ends with its client, or find it again; the app, and whether it is new."""
+    await services.store.apps.check_environment(wanted.environment)
+    await check_keys(services, wanted)
+    app_id = AppId(wanted.id or new_id("ap"))
+    functions = await define_functions(services, app_id, wanted, is_deployed=False)
+    if wanted.id:
+        ids = wanted.function_ids
+        functions = [
+            replace(each, id=FunctionId(ids.get(each.spec.name, each.id))) for each in functions
+        ]
+        if await services.store.apps.get(app_id) is not None:
+            raise ConflictError(f"app {app_id} is deployed")
+        if services.scheduler.has_app(app_id):  # Its client lost another host, not this one.
+            return services.scheduler.app(app_id), False
+    # Its client attaches next.
+    services.scheduler.add_app(
+        wanted.name, functions, app_id, None, is_watched=True, is_resumed=bool(wanted.id)
+    )
+    services.scheduler.tag_app(app_id, wanted.tags)
+    return services.scheduler.app(app_id), True

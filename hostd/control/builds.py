@@ -1,4 +1,4 @@
-"""Starting builds, with the secrets that they name."""
+"""Opening the secrets that a build names."""
 
 from __future__ import annotations
 
@@ -11,6 +11,16 @@ from hostd.control.services import Services
 from hostd.dockerconfig import split_registry
 from hostd.errors import InvalidError
 from hostd.model import BuildRequest, Call, From, Recipe, Run
+
+
+async def with_secrets(services: Services, wanted: BuildRequest) -> BuildRequest:
+    """A request with the values of the secrets that it names, for its registry and its steps."""
+    if wanted.registry_secret is not None:
+        variables = await services.attachments.variables(wanted.registry_secret)
+        wanted = msgspec.structs.replace(
+            wanted, registry_auth=_with_secret(wanted, variables), registry_secret=None
+        )
+    return await _with_step_secrets(services, wanted)
 
 
 async def _with_step_secrets(services: Services, wanted: BuildRequest) -> BuildRequest:

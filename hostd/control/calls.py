@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Literal
+
+from msgspec.structs import asdict, replace
 
 from hostd.control.services import Services
 from hostd.errors import CancelledError, NotFoundError
 from hostd.functions.variants import Reference
 from hostd.ids import CallId
-from hostd.model import CallInfo, CallNode
+from hostd.model import CallbackInfo, CallDetails, CallInfo, CallInputs, CallNode, InputState
 from hostd.store.calls import CallRow
 
 
@@ -65,6 +68,23 @@ DEPTH_MAX = 100
 """As deep as calls may wait for each other; a chain of spawned ones has no end."""
 
 
+async def graph_of(services: Services, ref: str) -> CallNode:
+    """A call, those that its code made, and theirs: level by level, two queries for each."""
+    root = _node(await find_call(services, ref))
+    nodes, level, depth = {root.id: root}, [root.id], 0
+    while level:
+        found, level = await _children(services, level), []
+        for call in found:
+            if depth == DEPTH_MAX or len(nodes) == NODES_MAX:
+                return replace(root, is_truncated=True)
+            if call.id not in nodes:
+                nodes[call.id] = _node(call)
+                nodes[call.parent.partition(":")[0]].children.append(nodes[call.id])
+                level.append(call.id)
+        depth += 1
+    return root
+
+
 async def _children(services: Services, call_ids: list[str]) -> list[CallInfo]:
     nested = await services.scheduler.nested_calls(set(call_ids), limit=NODES_MAX)
     spawned = await services.store.calls.children(call_ids, limit=NODES_MAX)
@@ -81,3 +101,37 @@ def _node(call: CallInfo) -> CallNode:
         parent=call.parent,
         children=[],
     )
+
+
+async def details_of(services: Services, ref: str) -> CallDetails:
+    """A call with what only the store knows of it."""
+    call = await find_call(services, ref)
+    fields = asdict(call)
+    with suppress(NotFoundError):  # The scheduler does not know who spawned a call.
+        fields["parent"] = (await services.store.calls.find(call.id)).parent or ""
+    if (row := await services.store.callbacks.find(call.id)) is not None:
+        fields["callback"] = CallbackInfo(
+            state=row.state, attempts=row.attempts, failure=row.failure
+        )
+    return CallDetails(**fields)
+
+
+async def inputs_of(services: Services, ref: str) -> CallInputs:
+    """The state of each input of a call."""
+    call = await find_call(services, ref)
+    known = services.scheduler.call_inputs(CallId(call.id))
+    if known is None:
+        all_alike = not call.inputs_failed and call.inputs_done == call.inputs_total
+        runs: list[tuple[InputState, int]] = [("succeeded", call.inputs_total)] if all_alike else []
+        known = CallInputs(id=call.id, total=call.inputs_total, runs=runs)
+    return known
+
+
+async def cancel(services: Services, ref: str) -> CallInfo:
+    """Cancel a call, durable or not."""
+    call = await find_call(services, ref)
+    try:
+        await services.durable.cancel(CallId(call.id), "cancelled by request")
+    except NotFoundError:
+        services.scheduler.cancel_call(CallId(call.id), "cancelled by request")
+    return await find_call(services, call.id)

@@ -2,8 +2,33 @@
 
 from __future__ import annotations
 
+from hostd.errors import Error
 from hostd.model import DoctorCheck
-from hostd.store import MemberState
+from hostd.store import MemberState, Store
+
+
+async def lost_majority(store: Store) -> DoctorCheck | None:
+    """The finding that most voters do not answer; None when they do."""
+    try:
+        await store.barrier(timeout_s=5)
+    except Error as error:
+        fix = "start the other voters; hostd recover if they are gone for good"
+        return _finding("majority", "fail", str(error), "nothing can be written", fix)
+    return None
+
+
+async def findings(store: Store) -> list[DoctorCheck]:
+    """What the leader knows about the members of a cluster that has its majority."""
+    states = await store.member_states()
+    voters = [each for each in states if each.member in store.cluster.membership.voters]
+    checks = [_finding("majority", "ok", f"answers; {len(voters)} of {len(states)} vote")]
+    checks.append(_safety(voters))
+    for each in states:
+        if not each.is_well:
+            found = f"{each.member}: silent for {each.silent_s:.0f} s, {each.behind} entries behind"
+            fix = "look at its host: hostd status, its log and its network"
+            checks.append(_finding("member", "warn", found, "it does not protect the state", fix))
+    return checks
 
 
 def _safety(voters: list[MemberState]) -> DoctorCheck:

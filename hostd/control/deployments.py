@@ -15,26 +15,31 @@ from typing import Literal
 import msgspec
 
 from hostd.clock import scaled
-from hostd.control.apps import describe
+from hostd.control.apps import describe, find_app, tag
 from hostd.control.custom_domains import check_domains
 from hostd.control.registration import define_functions, digests_of
+from hostd.control.repeats import repeatable
 from hostd.control.services import Services
 from hostd.control.webhook import check_keys
 from hostd.errors import ConflictError, Error, NotFoundError
 from hostd.ids import AppId, FunctionId, new_id
 from hostd.log import get_logger
 from hostd.model import (
-    AppInfo,
     AppRequest,
+    AppVersion,
     Deployment,
     DeployRequest,
+    EnvironmentInfo,
     FunctionDefinition,
     FunctionSpec,
+    RollbackRequest,
     SourceFile,
 )
 from hostd.store.apps import (
     AppRow,
+    CreateEnvironment,
     Definition,
+    DeleteEnvironment,
     PublishApp,
     Published,
     StopApp,
@@ -50,7 +55,58 @@ DETACHED_IDLE_S = scaled(3.0)
 """A detached app without open calls and without anybody who watches it ends after this time."""
 
 
-async def publish(services: Services, request: DeployRequest) -> Published:
+async def deploy(
+    services: Services, request_id: str, request: DeployRequest, owner: str
+) -> Deployment:
+    """Publish an app with its tags; errors as ``publish``."""
+    if request.kind == "detached":
+        request_id = ""  # The app of a lost answer has no calls, and may have ended by now.
+    published = await publish(services, request_id, request, owner)
+    await tag(services, published.app_id, request.tags)
+    return await _deployed(services, published)
+
+
+async def roll_back(
+    services: Services, request_id: str, ref: str, wanted: RollbackRequest, owner: str
+) -> Deployment:
+    """Publish the definition of an earlier version as the newest one."""
+    return await _deployed(
+        services, await _publish_earlier(services, request_id, ref, wanted, owner)
+    )
+
+
+@repeatable
+async def _publish_earlier(
+    services: Services, request_id: str, ref: str, wanted: RollbackRequest, owner: str
+) -> Published:
+    row = await _row_of(services, ref)
+    known = [each.version for each in await services.store.apps.versions(row.id)]
+    older = [version for version in known if version < row.version]
+    if wanted.version is None and not older:
+        raise ConflictError(f"app {row.name} has no version before {row.version}")
+    version = wanted.version if wanted.version is not None else max(older)
+    definition = await services.store.apps.definition(row.id, version)
+    request = DeployRequest(
+        name=row.name,
+        environment=row.environment,
+        functions=definition.specs(),
+        tag=f"as version {version}",
+        strategy=wanted.strategy,
+    )
+    return await publish(services, request_id, request, owner)
+
+
+async def _deployed(services: Services, published: Published) -> Deployment:
+    row = await services.store.apps.get(published.app_id)
+    assert row is not None
+    await _restore(services, row)  # An earlier attempt may have ended right after its write.
+    return await deployment_of(services, row, is_changed=published.is_changed)
+
+
+@repeatable
+async def publish(
+    services: Services, request_id: str, request: DeployRequest, owner: str
+) -> Published:
     """Make a version of an app and run it; nothing happens when it runs already.
 
     Raises:
@@ -75,7 +131,7 @@ async def publish(services: Services, request: DeployRequest) -> Published:
         services.scheduler.check_possible(definitions)
         check_domains(services, definitions)
         definition = Definition.of(await _settled(services, request.functions))
-        published = await services.store.propose(
+        published = await services.store.propose_once(
             PublishApp(
                 at_us=services.clock.wall_us(),
                 id=app_id,
@@ -88,12 +144,14 @@ async def publish(services: Services, request: DeployRequest) -> Published:
                 tag=request.tag,
                 commit_info=request.commit_info,
                 strategy=request.strategy,
-            )
+                owner=services.store.storable_owner(owner),
+            ),
+            request_id,
         )
         assert isinstance(published, Published)
-        if published.is_changed or not services.scheduler.has_app(app_id):
-            _run(services, app_id, request.name, definitions, published, request.strategy)
-        services.schedules.look()
+        row = await services.store.apps.get(published.app_id)
+        if row is not None and not _runs(services, row):
+            _run(services, row, definitions, request.strategy, is_resumed=False)
         return published
 
 
@@ -142,36 +200,44 @@ def _fingerprint(definition: Definition) -> str:
     return hashlib.blake2b(msgspec.json.encode(definition), digest_size=16).hexdigest()
 
 
+def _runs(services: Services, row: AppRow) -> bool:
+    """Whether the scheduler has this version of the app, or a later one."""
+    return services.scheduler.has_app(row.id) and services.versions.get(row.id, 0) >= row.version
+
+
 def _run(
     services: Services,
-    app_id: AppId,
-    name: str,
+    row: AppRow,
     definitions: list[FunctionDefinition],
-    published: Published,
     strategy: Literal["rolling", "recreate"],
+    *,
+    is_resumed: bool,
 ) -> None:
-    if services.scheduler.has_app(app_id):
+    if services.scheduler.has_app(row.id):
         services.scheduler.replace_app(
-            app_id,
+            row.id,
             definitions,
             recreate=strategy == "recreate",
-            reason=f"version {published.version} of {name} takes its place",
+            reason=f"version {row.version} of {row.name} takes its place",
         )
     else:
-        services.scheduler.add_app(name, definitions, app_id, None)
+        services.scheduler.add_app(row.name, definitions, row.id, None, is_resumed=is_resumed)
+    services.versions[row.id] = row.version
+    services.schedules.look()
 
 
 async def restore(services: Services) -> None:
-    """Run every live app of the store that does not run; one that cannot is tried again later."""
+    """Run the newest version of every live app; one that cannot run is tried again later."""
     for row in await services.store.apps.live():
-        if not services.scheduler.has_app(row.id):
-            try:
-                await _restore(services, row)
-            except Error as error:
-                log.warning("an app cannot run now", app=row.name, id=row.id, error=str(error))
+        try:
+            await _restore(services, row)
+        except Error as error:
+            log.warning("an app cannot run now", app=row.name, id=row.id, error=str(error))
 
 
 async def _restore(services: Services, row: AppRow) -> None:
+    if _runs(services, row):
+        return
     async with services.deploying:
         definition = await services.store.apps.definition(row.id, row.version)
         ids = await services.store.apps.functions(row.id)
@@ -181,10 +247,10 @@ async def _restore(services: Services, row: AppRow) -> None:
         defined = await define_functions(
             services, row.id, request, is_deployed=row.state == "deployed"
         )
-        definitions = _with_ids(defined, ids)
-        if not services.scheduler.has_app(row.id) and await services.store.apps.is_live(row.id):
-            services.scheduler.add_app(row.name, definitions, row.id, None, is_resumed=True)
-    log.info("app is back", app=row.name, id=row.id, version=row.version)
+        strategy = (await services.store.apps.versions(row.id))[0].strategy
+        if await services.store.apps.is_live(row.id) and not _runs(services, row):
+            _run(services, row, _with_ids(defined, ids), strategy, is_resumed=True)
+            log.info("app is back", app=row.name, id=row.id, version=row.version)
 
 
 async def tend(services: Services) -> None:
@@ -249,6 +315,7 @@ async def stop(services: Services, app_id: AppId, reason: str) -> None:
             services.scheduler.stop_app(app_id, reason)
     else:
         services.scheduler.stop_app(app_id, reason)
+    services.versions.pop(app_id, None)
 
 
 async def deployment_of(services: Services, row: AppRow, *, is_changed: bool) -> Deployment:
@@ -260,7 +327,8 @@ async def deployment_of(services: Services, row: AppRow, *, is_changed: bool) ->
     )
 
 
-async def _row_of(services: Services, app: AppInfo) -> AppRow:
+async def _row_of(services: Services, ref: str) -> AppRow:
+    app = await find_app(services, ref)
     row = await services.store.apps.get(app.id)
     if row is None:
         raise ConflictError(
@@ -268,3 +336,36 @@ async def _row_of(services: Services, app: AppInfo) -> AppRow:
             hint="hostctl deploy FILE deploys it",
         )
     return row
+
+
+async def versions(services: Services, ref: str) -> list[AppVersion]:
+    """The versions of an app, newest first."""
+    row = await _row_of(services, ref)
+    return [
+        AppVersion(
+            id=str(each.version),
+            version=each.version,
+            at_us=each.at_us,
+            tag=each.tag,
+            commit_info=each.commit_info,
+            strategy=each.strategy,
+            is_current=each.version == row.version,
+        )
+        for each in await services.store.apps.versions(row.id)
+    ]
+
+
+@repeatable
+async def create_environment(services: Services, request_id: str, name: str) -> EnvironmentInfo:
+    """Make a name space for apps and objects; AlreadyExistsError."""
+    info = EnvironmentInfo(id=name, created_at_us=services.clock.wall_us(), apps=0)
+    command = CreateEnvironment(at_us=info.created_at_us, name=name)
+    await services.store.propose_once(command, request_id, info)
+    return info
+
+
+@repeatable
+async def delete_environment(services: Services, request_id: str, name: str) -> None:
+    """Delete an environment that has no apps and no objects."""
+    command = DeleteEnvironment(at_us=services.clock.wall_us(), name=name)
+    await services.store.propose_once(command, request_id)

@@ -17,7 +17,8 @@ from msgspec.structs import replace
 
 from hostd.control.calls import state_of
 from hostd.control.services import Services
-from hostd.control.validation import mismatch_of
+from hostd.control.validation import check_arguments, mismatch_of
+from hostd.control.webhook import signing_key
 from hostd.errors import (
     DeserializationError,
     InvalidError,
@@ -27,13 +28,13 @@ from hostd.errors import (
     to_problem,
 )
 from hostd.functions.variants import Reference
-from hostd.ids import FunctionId
+from hostd.ids import CallId, FunctionId
 from hostd.model import FunctionDefinition, FunctionSpec, JSONCall, JSONResult, MethodSpec, Schema
 from hostd.runner.envelope import JSON_MAGIC
 from hostd.store.calls import CallRow, ResultRow
 
 
-async def _find(
+async def find_function(
     services: Services, environment: str, app: str, name: str
 ) -> tuple[FunctionDefinition, str]:
     """The function or class that a name means, and the method."""
@@ -55,6 +56,25 @@ async def _find(
     if spec.is_generator:
         raise InvalidError(f"{name} streams values", hint="use remote_gen, or let it return a list")
     return function, spec.name if isinstance(spec, MethodSpec) else ""
+
+
+async def spawn(
+    services: Services,
+    target: tuple[FunctionDefinition, str],
+    call: JSONCall,
+    payload: bytes,
+    owner: str,
+) -> CallId:
+    """Check the arguments of a call against its function's signature, and begin it."""
+    function, method = target
+    if (signature := function.spec.signatures.get(method)) is not None:
+        name = f"{function.spec.name}.{method}" if method else function.spec.name
+        await asyncio.to_thread(check_arguments, name, signature, call)
+    if call.callback_url:
+        await signing_key(services, function.spec.secrets)
+    return await services.durable.spawn(
+        _reference(function, method, call), [payload], key=call.key, callback_url=call.callback_url
+    )
 
 
 def _reference(function: FunctionDefinition, method: str, call: JSONCall) -> FunctionId:
@@ -102,12 +122,12 @@ async def result_of(services: Services, row: CallRow) -> JSONResult:
         value = msgspec.json.decode(memoryview(data)[len(JSON_MAGIC) :], type=msgspec.Raw)
     except (ValueError, RecursionError) as error:
         raise DeserializationError(f"the result of call {row.id} is not JSON: {error}") from None
-    if (returns := await _returns(services, row)) != Schema():
+    if (returns := await returns_of(services, row)) != Schema():
         outcome = replace(outcome, mismatch=await asyncio.to_thread(mismatch_of, returns, value))
     return replace(outcome, result=value)
 
 
-async def _returns(services: Services, row: CallRow) -> Schema:
+async def returns_of(services: Services, row: CallRow) -> Schema:
     """What the function said that it returns when it was called; empty when that is not known."""
     reference = Reference.parse(row.function_id)
     name = row.function.removesuffix(f".{reference.method}")

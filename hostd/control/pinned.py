@@ -35,7 +35,8 @@ async def with_version(services: Services, newest: AppRow, version: int) -> AppR
             kind="detached",
             tag=tag,
         )
-        row = await services.store.apps.get((await publish(services, request)).app_id)
+        published = await publish(services, "", request, newest.owner)
+        row = await services.store.apps.get(published.app_id)
         if row is None:
             raise InternalError(f"{tag} was published and is not there")
     services.pinned[row.id] = services.clock.monotonic_us()

@@ -9,8 +9,8 @@ from hostd.errors import ConflictError, NotFoundError
 from hostd.model import (
     SandboxInfo,
 )
-from hostd.sandbox import Sandbox
-from hostd.store import SandboxRow
+from hostd.sandbox import TERMINATED, Sandbox
+from hostd.store import EndSandbox, SandboxRow, TagSandbox
 
 if TYPE_CHECKING:
     pass
@@ -68,6 +68,24 @@ async def find_running(services: Services, ref: str) -> Sandbox:
     return sandbox
 
 
-def _is_reachable(services: Services, row: SandboxRow) -> bool:
+def is_reachable(services: Services, row: SandboxRow) -> bool:
+    """Whether the host of a sandbox is this one, or connected."""
     peers = services.cluster.peers
     return row.host_id == services.host_id or (peers is not None and row.host_id in peers.connected)
+
+
+async def end_while_away(services: Services, row: SandboxRow) -> None:
+    """Record the end of a sandbox; its host ends it when it comes back and reads this."""
+    at_us, reason = services.clock.wall_us(), "terminated by request while its host was away"
+    await services.store.propose(
+        EndSandbox(at_us=at_us, id=row.id, returncode=TERMINATED, reason=reason)
+    )
+
+
+async def set_tags(services: Services, ref: str, tags: dict[str, str]) -> SandboxInfo:
+    """Replace the tags of a sandbox."""
+    sandbox_id = (await row_of(services, ref)).id
+    await services.store.propose(
+        TagSandbox(at_us=services.clock.wall_us(), id=sandbox_id, tags=tags)
+    )
+    return info_of(services, await row_of(services, sandbox_id))

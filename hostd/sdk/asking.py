@@ -1,6 +1,6 @@
 """Requests about stored objects: asking again when an answer is lost.
 
-Operations that must not happen twice carry a request id, under which the host keeps its answer.
+All attempts of a request carry one id, under which the host keeps the answer to a change.
 So a broken connection, a daemon that restarts or another leader costs a moment, not an error.
 """
 
@@ -33,17 +33,26 @@ GROUP_BYTES, GROUP_VALUES = 2 << 20, 1_000
 """Of values that are stored by one request, all or none."""
 
 
-def ask(client: Client, method: str, path: str, body: object = None, *, wait_s: float = 0.0) -> Any:
+def ask(
+    client: Client,
+    method: str,
+    path: str,
+    body: object = None,
+    *,
+    wait_s: float = 0.0,
+    timeout_s: float = REQUEST_TIMEOUT_S,
+) -> Any:
     """The answer to a request that may be repeated.
 
     Args:
         wait_s: how long the host was told to wait before it answers.
+        timeout_s: for each attempt, after that wait.
 
     Raises:
         Error: what the host says; ConnectionError when it is not there.
     """
-    timeout_s = wait_s + REQUEST_TIMEOUT_S
-    return repeat(client, lambda: client.request(method, path, body, timeout=timeout_s))
+    key, timeout = "" if method == "GET" else request_id(), wait_s + timeout_s
+    return repeat(client, lambda: client.request(method, path, body, timeout=timeout, key=key))
 
 
 def repeat(client: Client, act: Callable[[], T]) -> T:

@@ -140,13 +140,14 @@ class Client:
         body: object = None,
         *,
         timeout: float = REQUEST_TIMEOUT_S,
+        key: str = "",
     ) -> Any:
-        """One request with a JSON body; the decoded answer.
+        """One request with a JSON body; the decoded answer. Its attempts share one ``key``.
 
         Raises:
             Error: what the server's problem document says; ConnectionError when there is no server.
         """
-        content = self.request_bytes(method, path, body, timeout=timeout)
+        content = self.request_bytes(method, path, body, timeout=timeout, key=key)
         return json.loads(content) if content else None
 
     def request_bytes(
@@ -156,10 +157,11 @@ class Client:
         body: object = None,
         *,
         timeout: float = REQUEST_TIMEOUT_S,
+        key: str = "",
     ) -> bytes:
         """``request`` for answers that are not JSON."""
-        data = _encoded(body)
-        connection, response = self._send(method, path, data, _JSON, timeout)
+        headers = {**_JSON, "Idempotency-Key": key} if key else _JSON
+        connection, response = self._send(method, path, _encoded(body), headers, timeout)
         with _Exchange(self, connection, timeout):
             return response.read()
 
@@ -291,6 +293,8 @@ class Client:
         try:
             if connection.sock is None:
                 connection.connect()
+                # Not over plain TCP: a tunnel accepts connections also when no host is behind it.
+                self.was_answered |= self._tls is not None or not self._addresses
             connection.sock.settimeout(min(timeout, WAIT_S_MAX))
             interrupting.watch(connection.sock)
             connection.request(method, path, body, self._headers(headers))

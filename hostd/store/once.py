@@ -16,7 +16,9 @@ import msgspec
 from hostd.errors import AlreadyExistsError
 from hostd.store.change import Change, Domain, Reject
 from hostd.store.reading import Reader
-from hostd.store.replies import KEPT_US
+
+KEPT_US = 3_600 * 1_000_000
+"""Longer than any client repeats a request: code in containers waits longest."""
 
 TABLES = """
 CREATE TABLE answers (

@@ -2,53 +2,28 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
-
 from aiohttp import web
 
+from hostd.api.auth.admission import owner_of
 from hostd.api.auth.border import own_app
 from hostd.api.route import V1, Route, body_of, reply, reply_list
 from hostd.api.services import services_of
-from hostd.control.apps import _with_row, find_app, tag
-from hostd.control.registration import define_functions
-from hostd.control.webhook import check_keys
-from hostd.errors import ConflictError
-from hostd.ids import AppId, FunctionId, new_id
+from hostd.control import apps
+from hostd.control.apps import find_app, tag
+from hostd.ids import AppId
 from hostd.model import AppInfo, AppTags, ClientAppRequest
 
 
 async def create_app(request: web.Request) -> web.Response:
     """POST /api/v1/apps."""
-    services = services_of(request)
     wanted = await body_of(request, ClientAppRequest)
-    await services.store.apps.check_environment(wanted.environment)
-    await check_keys(services, wanted)
-    app_id = AppId(wanted.id or new_id("ap"))
-    functions = await define_functions(services, app_id, wanted, is_deployed=False)
-    if wanted.id:
-        ids = wanted.function_ids
-        functions = [
-            replace(each, id=FunctionId(ids.get(each.spec.name, each.id))) for each in functions
-        ]
-        if await services.store.apps.get(app_id) is not None:
-            raise ConflictError(f"app {app_id} is deployed")
-        if services.scheduler.has_app(app_id):  # Its client lost another host, not this one.
-            return reply(services.scheduler.app(app_id))
-    # Its client attaches next.
-    services.scheduler.add_app(
-        wanted.name, functions, app_id, None, is_watched=True, is_resumed=bool(wanted.id)
-    )
-    services.scheduler.tag_app(app_id, wanted.tags)
-    return reply(services.scheduler.app(app_id), status=201)
+    info, is_new = await apps.create(services_of(request), wanted, owner_of(request))
+    return reply(info, status=201 if is_new else 200)
 
 
 async def list_apps(request: web.Request) -> web.Response:
     """GET /api/v1/apps."""
-    services = services_of(request)
-    rows = {row.id: row for row in await services.store.apps.live()}
-    return reply_list(
-        [_with_row(info, rows.get(AppId(info.id))) for info in services.scheduler.apps()]
-    )
+    return reply_list(await apps.list_all(services_of(request)))
 
 
 async def show_app(request: web.Request) -> web.Response:

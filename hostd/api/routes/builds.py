@@ -14,7 +14,7 @@ from hostd.api.auth.sandbox_border import plain_build
 from hostd.api.route import LINES, V1, Route, body_of, line_of, start_lines
 from hostd.api.services import services_of
 from hostd.build import Build
-from hostd.control.builds import _with_secret, _with_step_secrets
+from hostd.control.builds import with_secrets
 from hostd.errors import InvalidError
 from hostd.ids import BuildId
 from hostd.model import AgentAnswer, BuildEvent, BuildRequest
@@ -26,12 +26,7 @@ async def build_image(request: web.Request) -> web.StreamResponse:
     wanted = await body_of(request, BuildRequest)
     if caller_of(request) is not None:
         wanted = msgspec.structs.replace(wanted, shares_packages=False)
-    if wanted.registry_secret is not None:
-        variables = await services.attachments.variables(wanted.registry_secret)
-        wanted = msgspec.structs.replace(
-            wanted, registry_auth=_with_secret(wanted, variables), registry_secret=None
-        )
-    return await follow(request, services.builder.build(await _with_step_secrets(services, wanted)))
+    return await follow(request, services.builder.build(await with_secrets(services, wanted)))
 
 
 async def answer_for_agent(request: web.Request) -> web.Response:

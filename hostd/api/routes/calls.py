@@ -2,25 +2,20 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
-
 from aiohttp import web
-from msgspec.structs import asdict
 
 from hostd.api.auth.border import own_call
 from hostd.api.route import V1, Route, reply, reply_list
 from hostd.api.services import services_of
-from hostd.control.calls import find_call
-from hostd.errors import InvalidError, NotFoundError
+from hostd.control import calls
+from hostd.errors import InvalidError
 from hostd.functions import CallFilter
-from hostd.ids import CallId
 from hostd.model import (
-    CallbackInfo,
     CallDetails,
     CallInfo,
     CallInputs,
+    CallNode,
     Explanation,
-    InputState,
 )
 
 LIMIT_DEFAULT = 50
@@ -61,39 +56,22 @@ def _place_of(cursor: str) -> tuple[int, str]:
 
 async def list_call_inputs(request: web.Request) -> web.Response:
     """GET /api/v1/calls/{id}/inputs."""
-    services = services_of(request)
-    call = await find_call(services, request.match_info["id"])
-    known = services.scheduler.call_inputs(CallId(call.id))
-    if known is None:
-        all_alike = not call.inputs_failed and call.inputs_done == call.inputs_total
-        runs: list[tuple[InputState, int]] = [("succeeded", call.inputs_total)] if all_alike else []
-        known = CallInputs(id=call.id, total=call.inputs_total, runs=runs)
-    return reply(known)
+    return reply(await calls.inputs_of(services_of(request), request.match_info["id"]))
 
 
 async def show_call(request: web.Request) -> web.Response:
     """GET /api/v1/calls/{id}."""
-    services = services_of(request)
-    call = await find_call(services, request.match_info["id"])
-    fields = asdict(call)
-    with suppress(NotFoundError):  # The scheduler does not know who spawned a call.
-        fields["parent"] = (await services.store.calls.find(call.id)).parent or ""
-    if (row := await services.store.callbacks.find(call.id)) is not None:
-        fields["callback"] = CallbackInfo(
-            state=row.state, attempts=row.attempts, failure=row.failure
-        )
-    return reply(CallDetails(**fields))
+    return reply(await calls.details_of(services_of(request), request.match_info["id"]))
+
+
+async def show_graph(request: web.Request) -> web.Response:
+    """GET /api/v1/calls/{id}/graph."""
+    return reply(await calls.graph_of(services_of(request), request.match_info["id"]))
 
 
 async def cancel_call(request: web.Request) -> web.Response:
     """POST /api/v1/calls/{id}/cancel."""
-    services = services_of(request)
-    call = await find_call(services, request.match_info["id"])
-    try:
-        await services.durable.cancel(CallId(call.id), "cancelled by request")
-    except NotFoundError:
-        services.scheduler.cancel_call(CallId(call.id), "cancelled by request")
-    return reply(await find_call(services, call.id))
+    return reply(await calls.cancel(services_of(request), request.match_info["id"]))
 
 
 async def explain(request: web.Request) -> web.Response:
@@ -124,6 +102,14 @@ ROUTES = (
         reply=CallInputs,
     ),
     Route("GET", V1 + "/calls/{id}", show_call, "Show a call", reply=CallDetails),
+    Route(
+        "GET",
+        V1 + "/calls/{id}/graph",
+        show_graph,
+        "A call and those that its code made",
+        reply=CallNode,
+        containers=own_call,
+    ),
     Route(
         "POST",
         V1 + "/calls/{id}/cancel",

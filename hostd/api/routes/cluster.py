@@ -13,9 +13,9 @@ from aiohttp import web
 from hostd.api.forwarding import forward
 from hostd.api.route import V1, Route, body_of, reply, reply_list
 from hostd.api.services import services_of
-from hostd.control.cluster_check import _finding, _safety
+from hostd.control import cluster_check
 from hostd.control.services import Services
-from hostd.errors import ConflictError, Error, InternalError, InvalidError
+from hostd.errors import ConflictError, InternalError, InvalidError
 from hostd.model import BackupInfo, DoctorCheck, LeaderChange, LeaderInfo, MemberInfo
 from hostd.store import StateCopy, recovery, snapshot
 
@@ -73,26 +73,11 @@ async def check_cluster(request: web.Request) -> web.StreamResponse:
     The host that is asked finds out whether there is a majority; the leader knows the rest.
     """
     services = services_of(request)
-    store = services.store
-    checks = []
-    try:
-        await store.barrier(timeout_s=5)
-    except Error as error:
-        fix = "start the other voters; hostd recover if they are gone for good"
-        checks.append(_finding("majority", "fail", str(error), "nothing can be written", fix))
-        return reply_list(checks)
-    if not store.cluster.is_leader:
+    if (failure := await cluster_check.lost_majority(services.store)) is not None:
+        return reply_list([failure])
+    if not services.store.cluster.is_leader:
         return await forward(services, request, await services.cluster.wait_leader())
-    states = await store.member_states()
-    voters = [each for each in states if each.member in store.cluster.membership.voters]
-    checks.append(_finding("majority", "ok", f"answers; {len(voters)} of {len(states)} vote"))
-    checks.append(_safety(voters))
-    for each in states:
-        if not each.is_well:
-            found = f"{each.member}: silent for {each.silent_s:.0f} s, {each.behind} entries behind"
-            fix = "look at its host: hostd status, its log and its network"
-            checks.append(_finding("member", "warn", found, "it does not protect the state", fix))
-    return reply_list(checks)
+    return reply_list(await cluster_check.findings(services.store))
 
 
 # --- backups --------------------------------------------------------------------------------------

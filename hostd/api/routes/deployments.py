@@ -3,18 +3,16 @@
 from __future__ import annotations
 
 from aiohttp import web
+from msgspec.structs import replace
 
+from hostd.api.auth.admission import owner_of, request_id_of
+from hostd.api.auth.border import check_environment, unguarded
 from hostd.api.route import V1, Route, body_of, reply, reply_list
 from hostd.api.services import services_of
-from hostd.control.apps import find_app, tag
-from hostd.control.deployments import (
-    _row_of,
-    deployment_of,
-    publish,
-    replace,
-    stop,
-)
-from hostd.errors import ConflictError
+from hostd.control import deployments
+from hostd.control.apps import find_app
+from hostd.control.pinned import with_version
+from hostd.errors import InvalidError
 from hostd.ids import AppId
 from hostd.model import (
     AppEnd,
@@ -27,76 +25,47 @@ from hostd.model import (
     EnvironmentRequest,
     RollbackRequest,
 )
-from hostd.store.apps import (
-    CreateEnvironment,
-    DeleteEnvironment,
-)
 
 
 async def deploy(request: web.Request) -> web.Response:
     """POST /api/v1/deployments."""
-    services = services_of(request)
-    wanted = await body_of(request, DeployRequest)
-    published = await publish(services, wanted)
-    await tag(services, published.app_id, wanted.tags)
-    row = await services.store.apps.get(published.app_id)
-    assert row is not None
-    return reply(await deployment_of(services, row, is_changed=published.is_changed), status=201)
+    services, request_id = services_of(request), await request_id_of(request)
+    wanted, owner = await body_of(request, DeployRequest), owner_of(request)
+    return reply(await deployments.deploy(services, request_id, wanted, owner), status=201)
+
+
+async def show_deployment(request: web.Request) -> web.Response:
+    """GET /api/v1/deployments/{environment}/{name}."""
+    services, environment = services_of(request), request.match_info["environment"]
+    check_environment(request, environment)
+    row = await services.store.apps.deployed(environment, request.match_info["name"])
+    if text := request.query.get("version"):
+        if not (text.isascii() and text.isdigit()):
+            raise InvalidError(f"version is {text[:40]!r}, expected a whole number")
+        pinned = await with_version(services, row, int(text))
+        found = await deployments.deployment_of(services, pinned, is_changed=False)
+        return reply(replace(found, version=int(text)))
+    return reply(await deployments.deployment_of(services, row, is_changed=False))
 
 
 async def replace_app(request: web.Request) -> web.Response:
     """PUT /api/v1/apps/{id}."""
     services = services_of(request)
     app = await find_app(services, request.match_info["id"])
-    await replace(services, AppId(app.id), await body_of(request, AppRequest))
+    await deployments.replace(services, AppId(app.id), await body_of(request, AppRequest))
     return reply(await find_app(services, app.id))
 
 
 async def list_versions(request: web.Request) -> web.Response:
     """GET /api/v1/apps/{id}/versions: newest first."""
-    services = services_of(request)
-    app = await find_app(services, request.match_info["id"])
-    row = await _row_of(services, app)
-    return reply_list(
-        [
-            AppVersion(
-                id=str(each.version),
-                version=each.version,
-                at_us=each.at_us,
-                tag=each.tag,
-                commit_info=each.commit_info,
-                strategy=each.strategy,
-                is_current=each.version == row.version,
-            )
-            for each in await services.store.apps.versions(app.id)
-        ]
-    )
+    return reply_list(await deployments.versions(services_of(request), request.match_info["id"]))
 
 
 async def roll_back(request: web.Request) -> web.Response:
     """POST /api/v1/apps/{id}/rollback: the old definition becomes the newest version."""
-    services = services_of(request)
-    wanted = await body_of(request, RollbackRequest)
-    row = await _row_of(services, await find_app(services, request.match_info["id"]))
-    versions = [each.version for each in await services.store.apps.versions(row.id)]
-    older = [version for version in versions if version < row.version]
-    if wanted.version is None and not older:
-        raise ConflictError(f"app {row.name} has no version before {row.version}")
-    version = wanted.version if wanted.version is not None else max(older)
-    definition = await services.store.apps.definition(row.id, version)
-    published = await publish(
-        services,
-        DeployRequest(
-            name=row.name,
-            environment=row.environment,
-            functions=definition.specs(),
-            tag=f"as version {version}",
-            strategy=wanted.strategy,
-        ),
-    )
-    newest = await services.store.apps.get(row.id)
-    assert newest is not None
-    return reply(await deployment_of(services, newest, is_changed=published.is_changed))
+    services, request_id = services_of(request), await request_id_of(request)
+    ref, wanted = request.match_info["id"], await body_of(request, RollbackRequest)
+    return reply(await deployments.roll_back(services, request_id, ref, wanted, owner_of(request)))
 
 
 async def stop_app(request: web.Request) -> web.Response:
@@ -104,7 +73,7 @@ async def stop_app(request: web.Request) -> web.Response:
     services = services_of(request)
     app = await find_app(services, request.match_info["id"])
     end = await body_of(request, AppEnd) if await request.read() else AppEnd()
-    await stop(services, AppId(app.id), end.reason)
+    await deployments.stop(services, AppId(app.id), end.reason)
     return reply(await find_app(services, app.id))
 
 
@@ -118,18 +87,17 @@ async def list_environments(request: web.Request) -> web.Response:
 
 async def create_environment(request: web.Request) -> web.Response:
     """POST /api/v1/environments."""
-    services = services_of(request)
+    services, request_id = services_of(request), await request_id_of(request)
     wanted = await body_of(request, EnvironmentRequest)
-    at_us = services.clock.wall_us()
-    await services.store.propose(CreateEnvironment(at_us=at_us, name=wanted.name))
-    return reply(EnvironmentInfo(id=wanted.name, created_at_us=at_us, apps=0), status=201)
+    return reply(
+        await deployments.create_environment(services, request_id, wanted.name), status=201
+    )
 
 
 async def delete_environment(request: web.Request) -> web.Response:
     """DELETE /api/v1/environments/{name}."""
-    services = services_of(request)
-    name = request.match_info["name"]
-    await services.store.propose(DeleteEnvironment(at_us=services.clock.wall_us(), name=name))
+    services, request_id = services_of(request), await request_id_of(request)
+    await deployments.delete_environment(services, request_id, request.match_info["name"])
     return web.Response(status=204)
 
 
@@ -141,6 +109,15 @@ ROUTES = (
         "Publish an app, or a new version of it",
         request=DeployRequest,
         reply=Deployment,
+    ),
+    Route(
+        "GET",
+        V1 + "/deployments/{environment}/{name}",
+        show_deployment,
+        "Show the deployed app of a name; with a version that one, which runs beside the newest",
+        reply=Deployment,
+        query=(("version", "its number; none: the newest"),),
+        containers=unguarded,
     ),
     Route(
         "PUT",

@@ -6,19 +6,19 @@ import asyncio
 
 import msgspec
 from aiohttp import web
+from msgspec.structs import replace
 
 from hostd.api import cbor
+from hostd.api.auth.admission import owner_of, request_id_of
 from hostd.api.route import V1, Route, reply
 from hostd.api.routes.calls import number_of
 from hostd.api.services import services_of
 from hostd.control.json_calls import (
-    _find,
-    _reference,
-    _returns,
+    find_function,
     result_of,
+    returns_of,
+    spawn,
 )
-from hostd.control.validation import check_arguments
-from hostd.control.webhook import signing_key
 from hostd.errors import (
     InvalidError,
 )
@@ -33,20 +33,14 @@ WAIT_S_MAX = 55
 async def call_function(request: web.Request) -> web.Response:
     """POST /api/v1/call/{environment}/{app}/{function}."""
     services, path = services_of(request), request.match_info
-    function, method = await _find(services, path["environment"], path["app"], path["function"])
+    target = await find_function(services, path["environment"], path["app"], path["function"])
     try:
         call = await _call_of(request)
         payload = JSON_MAGIC + msgspec.json.encode((call.args, call.kwargs))
     except (RecursionError, UnicodeDecodeError) as error:
         raise InvalidError(f"request: {error}", hint="send UTF-8, nested less deeply") from None
-    if (signature := function.spec.signatures.get(method)) is not None:
-        await asyncio.to_thread(check_arguments, path["function"], signature, call)
-    if call.callback_url:
-        await signing_key(services, function.spec.secrets)
-    reference = _reference(function, method, call)
-    call_id = await services.durable.spawn(
-        reference, [payload], key=call.key, callback_url=call.callback_url
-    )
+    call = replace(call, key=call.key or await request_id_of(request) or None)
+    call_id = await spawn(services, target, call, payload, owner_of(request))
     return await _answer(request, call_id, call.wait_s)
 
 
@@ -73,7 +67,7 @@ async def _answer(request: web.Request, call_id: CallId, wait_s: float) -> web.R
     outcome, status = await result_of(services, row), 200 if row.ended_at_us else 202
     accepted = request.headers.get("Accept", "*/*")
     if cbor.MEDIA in (request.content_type if accepted == "*/*" else accepted):
-        body = await asyncio.to_thread(cbor.encode, outcome, await _returns(services, row))
+        body = await asyncio.to_thread(cbor.encode, outcome, await returns_of(services, row))
         response = web.Response(body=body, status=status, content_type=cbor.MEDIA)
     else:
         response = reply(outcome, status=status)

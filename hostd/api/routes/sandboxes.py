@@ -17,7 +17,14 @@ from hostd.api.route import V1, Route, body_of, reply, reply_list
 from hostd.api.services import services_of
 from hostd.control.host_client import HERE
 from hostd.control.registration import known_image
-from hostd.control.sandboxes import _is_reachable, find_running, info_of, row_of
+from hostd.control.sandboxes import (
+    end_while_away,
+    find_running,
+    info_of,
+    is_reachable,
+    row_of,
+    set_tags,
+)
 from hostd.errors import ConflictError, InvalidError, NotFoundError
 from hostd.model import (
     Done,
@@ -30,7 +37,6 @@ from hostd.model import (
     TagsRequest,
 )
 from hostd.sandbox import TERMINATED, Sandbox, SandboxProcess
-from hostd.store import EndSandbox, TagSandbox
 
 if TYPE_CHECKING:
     from hostd.api.problems import Handler
@@ -86,7 +92,7 @@ async def show_sandbox(request: web.Request) -> web.StreamResponse:
     """GET /api/v1/sandboxes/{id}."""
     services = services_of(request)
     row = await row_of(services, request.match_info["id"])
-    if row.ended_at_us is None and _is_reachable(services, row):
+    if row.ended_at_us is None and is_reachable(services, row):
         answer = await ask_its_host(request, request.match_info["id"])
         if answer is not None:
             return answer
@@ -102,16 +108,8 @@ async def terminate_sandbox(request: web.Request) -> web.StreamResponse:
     services = services_of(request)
     row = await row_of(services, request.match_info["id"])
     sandbox_id = row.id
-    if row.ended_at_us is None and not _is_reachable(services, row):
-        # Its host ends it when it comes back and reads this.
-        await services.store.propose(
-            EndSandbox(
-                at_us=services.clock.wall_us(),
-                id=row.id,
-                returncode=TERMINATED,
-                reason="terminated by request while its host was away",
-            )
-        )
+    if row.ended_at_us is None and not is_reachable(services, row):
+        await end_while_away(services, row)
     elif (answer := await ask_its_host(request, request.match_info["id"])) is not None:
         return answer
     sandbox = services.sandboxes.running(sandbox_id)
@@ -132,12 +130,8 @@ async def reload_sandbox_volumes(request: web.Request) -> web.Response:
 
 async def tag_sandbox(request: web.Request) -> web.Response:
     """PUT /api/v1/sandboxes/{id}/tags."""
-    services = services_of(request)
-    tags = (await body_of(request, TagsRequest)).tags
-    sandbox_id = (await row_of(services, request.match_info["id"])).id
-    command = TagSandbox(at_us=services.clock.wall_us(), id=sandbox_id, tags=tags)
-    await services.store.propose(command)
-    return reply(info_of(services, await row_of(services, command.id)))
+    wanted = await body_of(request, TagsRequest)
+    return reply(await set_tags(services_of(request), request.match_info["id"], wanted.tags))
 
 
 @there

@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 import pytest
 
 from hostd.errors import VersionMismatchError
-from hostd.peer import apply_pending, request_join, save_pending
+from hostd.peer import Cluster, apply_pending, request_join, save_pending
 from hostd.store import SetHostState
 from hostd.store.memory_snapshots import DropExpiredMemorySnapshots
 from tests.daemon_process import free_port
@@ -53,3 +53,32 @@ async def test_commands_that_an_older_host_does_not_know_are_refused(host, tmp_p
         with pytest.raises(VersionMismatchError, match="DropExpiredMemorySnapshots"):
             await host.store.propose(DropExpiredMemorySnapshots(at_us=2))
         await host.store.propose(SetHostState(at_us=3, id=older.cluster.host_id, state="cordoned"))
+
+
+async def test_schema_is_raised_when_every_host_has_been_seen_with_it(tmp_path, monkeypatch):
+    async def until(is_true):
+        async with asyncio.timeout(60):
+            while not is_true():  # noqa: ASYNC110 - the cluster's loop decides
+                await asyncio.sleep(0.01)
+
+    raise_schema = Cluster._raise_schema
+    monkeypatch.setattr(Cluster, "_raise_schema", lambda _: asyncio.sleep(0))
+    async with one_host(tmp_path / "leader") as leader:  # Upgraded: its state has schema 2.
+        await leader.token()
+        monkeypatch.setattr("hostd.peer.peers.SCHEMA_VERSION", 2)
+        async with worker_of(leader, tmp_path / "worker") as older:
+            joined = (older.cluster.host_id, older.config.peer.listen)
+            await until(lambda: leader.cluster.peers.connected)
+            await raise_schema(leader.cluster)
+            assert not leader.store.all_hosts_know(3)
+        await until(lambda: not leader.cluster.peers.connected)
+        await raise_schema(leader.cluster)
+        assert (leader.store.schema, leader.store.storable_owner("ada")) == (2, "")
+        await leader.store.propose_once(DropExpiredMemorySnapshots(at_us=1), "a request")
+        assert await leader.store.answers.find("a request", 1) is None
+
+        monkeypatch.undo()
+        async with one_host(tmp_path / "worker", joined=joined) as upgraded:
+            await until(lambda: upgraded.store.schema == 3)
+        await until(lambda: not leader.cluster.peers.connected)
+        assert (leader.store.schema, leader.store.storable_owner("ada")) == (3, "ada")

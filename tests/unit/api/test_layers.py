@@ -1,0 +1,35 @@
+"""The border between api/ and control/, where an import contract cannot see it."""
+
+import ast
+from pathlib import Path
+
+import hostd
+
+PACKAGE = Path(hostd.__file__).parent
+
+
+def nodes_of(folder):
+    found = [
+        (f"{path.relative_to(PACKAGE)}:{node.lineno}", node)
+        for path in (PACKAGE / folder).rglob("*.py")
+        for node in ast.walk(ast.parse(path.read_text()))
+        if isinstance(node, ast.Attribute | ast.Import | ast.ImportFrom)
+    ]
+    assert found
+    return found
+
+
+def test_api_proposes_nothing():
+    writes = ("propose", "propose_once")
+    assert [at for at, node in nodes_of("api") if getattr(node, "attr", "") in writes] == []
+
+
+def test_control_uses_aiohttp_as_a_client_only():
+    def names(node):
+        if isinstance(node, ast.Attribute):
+            return [ast.unparse(node)]
+        module = f"{node.module}." if isinstance(node, ast.ImportFrom) else ""
+        return [module + each.name for each in node.names]
+
+    used = [(at, name) for at, node in nodes_of("control") for name in names(node)]
+    assert [at for at, name in used if name.startswith("aiohttp.web")] == []
