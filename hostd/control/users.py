@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import secrets
-from dataclasses import replace
+from msgspec.structs import replace
 
 from hostd.control.repeats import repeatable
 from hostd.control.services import Services
