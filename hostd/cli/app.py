@@ -18,6 +18,7 @@ COLUMNS: Columns = (
     ("APP", lambda item: item["id"]),
     ("NAME", lambda item: item["name"]),
     ("ENVIRONMENT", lambda item: item.get("environment") or "-"),
+    ("OWNER", lambda item: item.get("owner") or "-"),
     ("STATE", lambda item: _state(item)),
     (">VERSION", lambda item: str(item.get("version") or "-")),
     (">AGE", lambda item: age(item["created_at_us"])),
@@ -90,6 +91,7 @@ def show_app(settings: Settings, app: str) -> None:
     lines = [
         ("id", record["id"]),
         ("name", record["name"]),
+        ("owner", record.get("owner") or "-"),
         ("state", record["state"]),
         ("created", moment(record["created_at_us"])),
     ]

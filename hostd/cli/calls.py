@@ -31,6 +31,7 @@ def _inputs(call: Mapping[str, Any]) -> str:
 COLUMNS: Columns = (
     ("CALL", lambda item: item["id"]),
     ("FUNCTION", lambda item: item["function"]),
+    ("OWNER", lambda item: item.get("owner") or "-"),
     ("KIND", lambda item: item["kind"]),
     ("STATE", lambda item: item["state"]),
     (">AGE", lambda item: age(item["created_at_us"])),
@@ -94,6 +95,7 @@ def show_call(settings: Settings, call: str) -> None:
         ("id", record["id"]),
         ("function", record["function"]),
         ("app", record["app_id"]),
+        ("owner", record.get("owner") or "-"),
         ("state", record["state"]),
         ("created", moment(record["created_at_us"])),
         ("took", _took(record)),

@@ -55,7 +55,7 @@ def list_containers(settings: Settings, everything: bool) -> None:
 def show(settings: Settings, container: str) -> None:
     """Show a container."""
     record = settings.request("GET", _path(container))
-    names = ("id", "state", "app", "function", "image_id", "host_id", "call_id", "reason")
+    names = ("id", "state", "app", "function", "owner", "image_id", "host_id", "call_id", "reason")
     lines = [(name.removesuffix("_id"), record.get(name) or "-") for name in names]
     lines += [("begun", age(record["started_at_us"])), ("memory", size(record["memory_bytes"]))]
     print_record(settings, record, lines)

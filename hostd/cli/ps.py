@@ -13,6 +13,7 @@ COLUMNS: Columns = (
     ("CONTAINER", lambda item: item["id"]),
     ("APP", lambda item: item["app"]),
     ("FUNCTION", lambda item: item["function"]),
+    ("OWNER", lambda item: item.get("owner") or "-"),
     ("STATE", lambda item: item["state"]),
     (">AGE", lambda item: age(item["started_at_us"])),
     (">INPUTS", lambda item: str(item["inputs_done"])),

@@ -70,7 +70,13 @@ async def create(services: Services, wanted: ClientAppRequest, owner: str) -> tu
             return services.scheduler.app(app_id), False
     # Its client attaches next.
     services.scheduler.add_app(
-        wanted.name, functions, app_id, None, is_watched=True, is_resumed=bool(wanted.id)
+        wanted.name,
+        functions,
+        app_id,
+        None,
+        is_watched=True,
+        is_resumed=bool(wanted.id),
+        owner=owner,
     )
     services.scheduler.tag_app(app_id, wanted.tags)
     return services.scheduler.app(app_id), True

@@ -59,6 +59,7 @@ def stored_info(row: CallRow) -> CallInfo:
         inputs_failed=row.failed,
         parent=row.parent or "",
         error=row.problem,
+        owner=row.owner,
         why="" if row.ended_at_us else "it waits in the store for its turn",
     )
 

@@ -219,9 +219,12 @@ def _run(
             definitions,
             recreate=strategy == "recreate",
             reason=f"version {row.version} of {row.name} takes its place",
+            owner=row.owner,
         )
     else:
-        services.scheduler.add_app(row.name, definitions, row.id, None, is_resumed=is_resumed)
+        services.scheduler.add_app(
+            row.name, definitions, row.id, None, is_resumed=is_resumed, owner=row.owner
+        )
     services.versions[row.id] = row.version
     services.schedules.look()
 

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 from hostd.build import Builder
 from hostd.clock import Clock
 from hostd.config import Config
+from hostd.control.waiting import Waiters
 from hostd.fs import CAS, FileSystem, ImageStore, StoreKeeper
 from hostd.functions import Scheduler
 from hostd.functions.attempt_log import AttemptLog
@@ -106,5 +107,9 @@ class Services:
     """Of each ephemeral app the client stream that attached to it last, and with which it ends."""
     led: set[asyncio.Transport] = field(default_factory=set)
     """Connections whose requests this host answers as the leader; they end with its lead."""
+    waiters: Waiters = field(default_factory=Waiters)
+    """Requests that wait for an item of a queue, or for room in one."""
+    versions: dict[str, int] = field(default_factory=dict)
+    """The version of each deployed or detached app that the scheduler runs."""
     pinned: dict[str, int] = field(default_factory=dict)
     """Apps that run an earlier version, and when somebody asked for them last (monotonic)."""

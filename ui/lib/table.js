@@ -14,6 +14,9 @@ const MARGIN = 20;
  * of: what the cell shows; by: what it is sorted and searched by (none: neither); silent: its name is for screen readers; wide: left out on narrow screens
  */
 
+/** The column of apps, calls, containers and sandboxes; those without an owner are everybody's. @type {Column<any>} */
+export const OWNER = { name: "Owner", wide: true, by: (row) => row.owner ?? "", of: (row) => row.owner || "–" };
+
 /**
  * A list from the API with its filter.
  * @param {{

@@ -39,7 +39,7 @@ export default function App({ id }) {
     consequence=${busy ? `Its containers end, and ${busy} inputs are cancelled.` : "Its containers end. No input is waiting or running."} />`;
   return html`<${Page} title=${app?.name ?? id} badge=${app && html`<${State} state=${stateOf(app)} />`} crumbs=${[["Apps", "/apps"]]} actions=${stop} command=${`hostctl app show ${id}`}>
     <${Loaded} of=${shown}>${() => html`
-      <${Facts} rows=${[["Id", html`<code>${app.id}</code>`], ["Kind", app.kind], ["Environment", app.environment], ["Version", app.version], ["Begun", html`<${Ago} at=${app.created_at_us} />`], ["Tags", Object.entries(app.tags ?? {}).map((each) => each.join("=")).join(", ")], ["Why it stopped", app.reason]]} />
+      <${Facts} rows=${[["Id", html`<code>${app.id}</code>`], ["Kind", app.kind], ["Owner", app.owner], ["Environment", app.environment], ["Version", app.version], ["Begun", html`<${Ago} at=${app.created_at_us} />`], ["Tags", Object.entries(app.tags ?? {}).map((each) => each.join("=")).join(", ")], ["Why it stopped", app.reason]]} />
       <${Tabs} tabs=${[["functions", "Functions"], ...(app.version ? [["versions", "Versions"]] : []), ["logs", "Logs"]]} chosen=${tab} choose=${(/** @type {string} */ to) => setQuery({ tab: to })} />
       ${tab === "logs" ? html`<${LogView} of=${id} />` : tab === "versions" && app.version ? html`<${Versions} app=${app} />` : html`<${Table} rows=${app.functions} columns=${COLUMNS} name="functions" id=${(/** @type {any} */ each) => each.id} />`}`}<//>
   <//>`;

@@ -2,7 +2,7 @@ import { html } from "../vendor/preact.js";
 import { useResource } from "../lib/live.js";
 import { Ago, Empty, Page, State } from "../lib/page.js";
 import { query, setQuery } from "../lib/router.js";
-import { List } from "../lib/table.js";
+import { List, OWNER } from "../lib/table.js";
 
 /** Deployed apps run until somebody stops them, others as long as their script. @param {any} app */
 export const stateOf = (app) => (app.version && app.state === "running" ? "deployed" : app.state);
@@ -12,6 +12,7 @@ const sum = (app, field) => app.functions.reduce((/** @type {number} */ total, /
 
 const COLUMNS = [
   { name: "App", by: (/** @type {any} */ app) => app.name, of: (/** @type {any} */ app) => html`<a href=${`/apps/${app.id}`}>${app.name}</a>` },
+  OWNER,
   { name: "State", by: stateOf, of: (/** @type {any} */ app) => html`<${State} state=${stateOf(app)} />` },
   { name: "Functions", grow: true, by: (/** @type {any} */ app) => app.functions.map((/** @type {any} */ each) => each.name).join(", "), of: (/** @type {any} */ app) => app.functions.map((/** @type {any} */ each) => each.name).join(", ") },
   { name: "Containers", right: true, by: (/** @type {any} */ app) => sum(app, "containers"), of: (/** @type {any} */ app) => sum(app, "containers") },

@@ -5,7 +5,7 @@ import { digits, duration } from "../lib/fmt.js";
 import { useResource } from "../lib/live.js";
 import { Ago, Empty, Loaded, Page, State, Tabs } from "../lib/page.js";
 import { query, setQuery } from "../lib/router.js";
-import { Table } from "../lib/table.js";
+import { Table, OWNER } from "../lib/table.js";
 import { Timeline } from "../lib/timeline.js";
 
 const STATES = ["queued", "running", "succeeded", "failed", "cancelled"];
@@ -19,6 +19,7 @@ const took = (call) => (call.finished_at_us ? call.finished_at_us - call.created
 const COLUMNS = [
   { name: "Call", by: (/** @type {any} */ call) => call.function, of: (/** @type {any} */ call) => html`<a href=${`/calls/${call.id}`}>${call.function}</a>` },
   { name: "Id", wide: true, by: (/** @type {any} */ call) => call.id, of: (/** @type {any} */ call) => html`<span class="mono">${call.id}</span>` },
+  OWNER,
   { name: "State", by: (/** @type {any} */ call) => call.state, of: (/** @type {any} */ call) => html`<${State} state=${call.state} />` },
   { name: "Start", wide: true, by: (/** @type {any} */ call) => call.start ?? "", of: (/** @type {any} */ call) => call.start ?? "–" },
   { name: "Inputs", right: true, by: (/** @type {any} */ call) => call.inputs_total, of: (/** @type {any} */ call) => (call.inputs_total > 1 ? `${call.inputs_done} of ${call.inputs_total}` : "1") },

@@ -24,7 +24,7 @@ export default function Container({ id }) {
     command=${commands[tab] ?? `hostctl logs -f ${id}`}>
     <${Loaded} of=${shown}>${() => html`
       <${Facts} rows=${[
-        ["Id", html`<code>${one.id}</code>`], ["App", html`<a href=${`/apps/${one.app_id}`}>${one.app}</a>`], ["Image", html`<a href=${`/images/${one.image_id}`}>${one.image_id.slice(0, 16)}</a>`],
+        ["Id", html`<code>${one.id}</code>`], ["App", html`<a href=${`/apps/${one.app_id}`}>${one.app}</a>`], ["Owner", one.owner], ["Image", html`<a href=${`/images/${one.image_id}`}>${one.image_id.slice(0, 16)}</a>`],
         ["Works on", one.call_id && html`<a href=${`/calls/${one.call_id}`}>${one.call_id}</a>`], ["Memory", bytes(one.memory_bytes)], ["CPU time", one.cpu_s == null ? null : `${one.cpu_s.toFixed(2)} s`],
         ["Inputs done", one.inputs_done], ["Begun", html`<${Ago} at=${one.started_at_us} />`], ["Why it ended", one.reason],
       ]} />

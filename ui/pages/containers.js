@@ -3,11 +3,12 @@ import { bytes } from "../lib/fmt.js";
 import { useResource } from "../lib/live.js";
 import { Ago, Empty, Page, State } from "../lib/page.js";
 import { query, setQuery } from "../lib/router.js";
-import { List } from "../lib/table.js";
+import { List, OWNER } from "../lib/table.js";
 
 const COLUMNS = [
   { name: "Container", by: (/** @type {any} */ each) => `${each.app}.${each.function}`, of: (/** @type {any} */ each) => html`<a href=${`/containers/${each.id}`}>${each.app}.${each.function}</a>` },
   { name: "Id", wide: true, grow: true, by: (/** @type {any} */ each) => each.id, of: (/** @type {any} */ each) => html`<span class="mono">${each.id}</span>` },
+  OWNER,
   { name: "State", by: (/** @type {any} */ each) => each.state, of: (/** @type {any} */ each) => html`<${State} state=${each.state} />` },
   { name: "Memory", right: true, by: (/** @type {any} */ each) => each.memory_bytes ?? 0, of: (/** @type {any} */ each) => bytes(each.memory_bytes) },
   { name: "CPU time", wide: true, right: true, by: (/** @type {any} */ each) => each.cpu_s ?? 0, of: (/** @type {any} */ each) => (each.cpu_s == null ? "–" : `${each.cpu_s.toFixed(1)} s`) },

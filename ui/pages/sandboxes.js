@@ -3,12 +3,13 @@ import { Action } from "../lib/action.js";
 import { useResource } from "../lib/live.js";
 import { Ago, Empty, Page, State } from "../lib/page.js";
 import { go, query, setQuery } from "../lib/router.js";
-import { List } from "../lib/table.js";
+import { List, OWNER } from "../lib/table.js";
 import { nameOf } from "./overlap.js";
 
 const COLUMNS = [
   { name: "Sandbox", by: (/** @type {any} */ each) => each.name ?? each.id, of: (/** @type {any} */ each) => html`<a href=${`/sandboxes/${each.id}`}>${each.name ?? html`<span class="mono">${each.id}</span>`}</a>` },
   { name: "App", wide: true, by: (/** @type {any} */ each) => each.app, of: (/** @type {any} */ each) => each.app },
+  OWNER,
   { name: "State", by: (/** @type {any} */ each) => each.state, of: (/** @type {any} */ each) => html`<${State} state=${each.state} />` },
   { name: "Why it ended", grow: true, by: (/** @type {any} */ each) => each.reason, of: (/** @type {any} */ each) => each.reason || "–" },
   { name: "Isolation", wide: true, by: (/** @type {any} */ each) => each.isolation, of: (/** @type {any} */ each) => each.isolation },

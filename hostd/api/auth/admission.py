@@ -137,10 +137,11 @@ def identity_of(request: web.Request) -> Identity:
 def owner_of(request: web.Request) -> str:
     """The owner of the work that a request starts: who asks, or the owner of the asking container.
 
-    Empty for a container without an owner: its work is everybody's.
+    Empty for a container without an owner: its work is everybody's. Only the leader knows the
+    owners of containers.
     """
-    if caller_of(request) is not None:
-        return ""
+    if (caller := caller_of(request)) is not None:
+        return services_of(request).scheduler.owner_of(caller)
     return identity_of(request).name
 
 

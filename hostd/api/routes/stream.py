@@ -24,7 +24,7 @@ from typing import cast
 import msgspec
 from aiohttp import WSCloseCode, web
 
-from hostd.api.auth.admission import caller_of
+from hostd.api.auth.admission import caller_of, owner_of
 from hostd.api.auth.border import check_apps, unguarded
 from hostd.api.forwarding import RELAYED
 from hostd.api.problems import problem_of
@@ -177,6 +177,7 @@ class ClientStream:
         socket: ServerSocket,
         caller: ContainerId | None,
         *,
+        owner: str = "",
         memory_key: str = "",
         is_relayed: bool = False,
     ) -> None:
@@ -186,6 +187,8 @@ class ClientStream:
         self._mailbox: Mailbox | None = None
         self._caller = caller
         """The container whose code is the client."""
+        self._owner = owner
+        """Of the calls of a client that is no container."""
         self._socket = socket
         self._outbox = _Outbox(self._flush_soon)
         self._will_flush = False
@@ -276,6 +279,7 @@ class ClientStream:
                 caller=self._caller,
                 parent=header.parent,
                 origin=header.origin,
+                owner=self._owner_now(),
             )
         except Error as error:
             self._outbox.message(CallDone(call=call_id, problem=to_problem(error)))
@@ -283,6 +287,12 @@ class ClientStream:
         self._calls.add(call_id)
         if payloads or header.last:
             self._add(call_id, payloads, header)
+
+    def _owner_now(self) -> str:
+        """A container works for one user after the other, on the same stream."""
+        if self._caller is None:
+            return self._owner
+        return self._services.scheduler.owner_of(self._caller)
 
     def _check(self, reference: str) -> None:
         if self._caller is not None:
@@ -411,6 +421,7 @@ async def open_stream(request: web.Request) -> web.StreamResponse:
         services_of(request),
         socket,
         caller,
+        owner=owner_of(request) if caller is None else "",
         memory_key=memory_key,
         is_relayed=RELAYED in request.headers,
     )

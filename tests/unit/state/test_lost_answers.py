@@ -133,7 +133,7 @@ def test_hostctl_repeats_its_changes(lose, hostctl, name):
     for command in (
         ("token", "revoke", hostctl("token", "create", "--user", name)["id"]),
         ("endpoint", "token", "revoke", hostctl("endpoint", "token", "create")["id"]),
-        ("user", "remove", name),
+        ("user", "delete", name),
         ("environment", "delete", name),
     ):
         with lose("DELETE"):
