@@ -504,7 +504,7 @@ class Attempts:
                 self._look_at_absent(attempt, now_us)
         self._unrecorded = {each for each in self._unrecorded if not self.recorder.is_removed(each)}
         unsure, self._unsure = self._unsure, []
-        over = []
+        over: list[Input] = []
         for entry in unsure:
             if entry.phase is InputPhase.ABSENT and entry.id not in self._absent:
                 waits = self._unrecorded and now_us < self._unsure_until_us(entry)

@@ -5,13 +5,13 @@ long as a leader follows the container. The watchdog is a process of its own: us
 interpreter lock, or take over signals and timers. The container ends with its runner.
 """
 
-from _signal import SIGKILL
 from posix import _exit, close, fork, getpid, kill, waitpid
 from time import monotonic_ns, sleep
 
 from hostd.runner.wire import LEASE, Connection
 
 POLL_INTERVAL_S = 0.25
+SIGKILL = 9
 
 
 def watch(path: str, connection: Connection) -> None:
