@@ -9,9 +9,18 @@ from msgspec.structs import asdict, replace
 
 from hostd.control.services import Services
 from hostd.errors import CancelledError, NotFoundError
+from hostd.functions.explain import attempt_line, past_call
 from hostd.functions.variants import Reference
 from hostd.ids import CallId
-from hostd.model import CallbackInfo, CallDetails, CallInfo, CallInputs, CallNode, InputState
+from hostd.model import (
+    CallbackInfo,
+    CallDetails,
+    CallInfo,
+    CallInputs,
+    CallNode,
+    Explanation,
+    InputState,
+)
 from hostd.store.calls import CallRow
 
 
@@ -30,6 +39,24 @@ async def find_call(services: Services, ref: str) -> CallInfo:
         except NotFoundError:
             raise error from None
         return stored_info(row)
+
+
+async def explanation_of(services: Services, ref: str) -> Explanation:
+    """Why something is where it is; of a call also its attempts.
+
+    Raises:
+        NotFoundError: nothing has this id or name.
+    """
+    if not ref.startswith("fc-"):
+        return await services.scheduler.explain(ref)
+    call = await find_call(services, ref)
+    try:
+        found = await services.scheduler.explain(call.id)
+    except NotFoundError:  # Only the store knows it.
+        found = past_call(replace(call, why=call.why or call.state))
+    attempts = await services.attempts.of_work(call.origin or call.id)
+    lines = [attempt_line(each, is_map=call.kind == "map") for each in attempts]
+    return replace(found, lines=[*found.lines, *lines], attempts=attempts)
 
 
 def state_of(row: CallRow) -> Literal["open", "succeeded", "failed", "cancelled"]:
@@ -108,6 +135,7 @@ async def details_of(services: Services, ref: str) -> CallDetails:
     """A call with what only the store knows of it."""
     call = await find_call(services, ref)
     fields = asdict(call)
+    fields["attempts"] = await services.attempts.of_work(call.origin or call.id)
     with suppress(NotFoundError):  # The scheduler does not know who spawned a call.
         fields["parent"] = (await services.store.calls.find(call.id)).parent or ""
     if (row := await services.store.callbacks.find(call.id)) is not None:

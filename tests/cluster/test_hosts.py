@@ -24,6 +24,7 @@ from hostd.functions.adoption import CLAIM_S
 from hostd.sdk.client import Client
 from tests.browser import Tab, act, chromium, open_browser
 from tests.bundle import bundle_of
+from tests.cluster import jobs
 from tests.cluster.lab import make_environment, wait_for
 from tests.daemon_process import DaemonProcess
 
@@ -570,6 +571,21 @@ def test_a_leader_that_was_stopped_does_not_answer_with_the_past(lab):
             leader.process.send_signal(signal.SIGCONT)
         assert found.result(60) == "new"
     wait_for("the host is back", lambda: lab.is_whole(other))
+
+
+def test_jobs_keep_their_processes_when_the_leader_restarts_or_is_killed(lab):
+    """``test_running_work.py`` has the faults that take longer."""
+    lab.wait_safe()
+    works = [jobs.submit(lab, host) for host in lab.hosts]
+    jobs.restart(lab.leader())
+    jobs.assert_untouched(lab, works)
+    leader = lab.leader()
+    leader.kill9()
+    leader.start()
+    jobs.assert_untouched(lab, works)
+    for work in works:
+        work.finish(leader)
+        assert [each["outcome"] for each in work.shown(leader)["attempts"]] == ["succeeded"]
 
 
 def test_the_leader_leaves_and_joins_again(lab, use):

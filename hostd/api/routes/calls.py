@@ -76,7 +76,7 @@ async def cancel_call(request: web.Request) -> web.Response:
 
 async def explain(request: web.Request) -> web.Response:
     """GET /api/v1/explain/{id}."""
-    return reply(await services_of(request).scheduler.explain(request.match_info["id"]))
+    return reply(await calls.explanation_of(services_of(request), request.match_info["id"]))
 
 
 ROUTES = (
