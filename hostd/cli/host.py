@@ -273,5 +273,5 @@ def remove(settings: Settings, host: str) -> None:
     """Remove a host for good; it needs a new token to come back."""
     if is_terminal(sys.stdin) and not settings.yes:
         click.confirm(f"Remove host {host} from the cluster?", abort=True, err=True)
-    record = settings.request("DELETE", _path(host))
+    record = settings.change("DELETE", _path(host))
     print_record(settings, record, [("removed", f"{record['id']} {record['name']}")])

@@ -73,7 +73,11 @@ async def spawn(
     if call.callback_url:
         await signing_key(services, function.spec.secrets)
     return await services.durable.spawn(
-        _reference(function, method, call), [payload], key=call.key, callback_url=call.callback_url
+        _reference(function, method, call),
+        [payload],
+        key=call.key,
+        callback_url=call.callback_url,
+        owner=owner,
     )
 
 

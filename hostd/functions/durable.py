@@ -74,6 +74,8 @@ class _Running:
     function_id: FunctionId
     kind: Literal["unary", "map"]
     created_at_us: int = 0
+    user: str = ""
+    """The owner of the call."""
     is_open: bool = False
     """The scheduler knows it."""
     positions: list[int] = field(default_factory=list)
@@ -149,7 +151,7 @@ class DurableCalls:
 
     # --- what others call ----------------------------------------------------------------------
 
-    async def spawn(
+    async def spawn(  # noqa: PLR0913 - all but two are keywords
         self,
         function_id: FunctionId,
         payloads: Sequence[bytes],
@@ -160,6 +162,7 @@ class DurableCalls:
         is_map: bool = False,
         last: bool = True,
         callback_url: str | None = None,
+        owner: str | None = None,
     ) -> CallId:
         """Begin a call that runs to its end; returns when the store has it.
 
@@ -172,6 +175,7 @@ class DurableCalls:
             is_map: it may have any number of inputs, which ``add_inputs`` brings.
             last: there will be no others.
             callback_url: is told of its end, in place of the function's own.
+            owner: whose call it is; None: the app's, as for a schedule.
 
         Returns:
             The id of the call; another one's when the key was used before.
@@ -195,7 +199,8 @@ class DurableCalls:
             and len(payloads) <= OUTSTANDING_MAX
         )  # fmt: skip
         kind: Literal["unary", "map"] = "map" if is_map else "unary"
-        running = _Running(self, call_id, function_id, kind)
+        owner = self._scheduler.app(function.app_id).owner if owner is None else owner
+        running = _Running(self, call_id, function_id, kind, user=owner)
         if is_direct:
             self._running[call_id] = running
             lane.active += 1
@@ -205,6 +210,7 @@ class DurableCalls:
             NewCall(
                 call_id, function.app_id, function_id, function.spec.name,
                 kind, key, parent, Callback(url, tuple(function.spec.secrets)) if url else None,
+                self._store.storable_owner(owner),
             )
         )  # fmt: skip
         batch.inputs.append(NewInputs(call_id, 0, tuple(map(Payload, payloads)), last))
@@ -362,6 +368,7 @@ class DurableCalls:
                     running.kind,
                     running,
                     stored_at_us=running.created_at_us,
+                    owner=running.user,
                 )
                 running.is_open = True
             running.positions += [position for position, _ in inputs]
@@ -415,7 +422,7 @@ class DurableCalls:
         if row.ended_at_us:
             self._forget(running)
             return
-        running.created_at_us = row.created_at_us
+        running.created_at_us, running.user = row.created_at_us, row.owner
         if not await self._has_function(row):
             return
         room = OUTSTANDING_MAX - (len(running.positions) - running.answered)

@@ -254,13 +254,18 @@ class Scheduler:
             raise ConnectionError(f"container {container_id} has ended, or is not taken over yet")
         return container.pool.function
 
-    def owner_of(self, container_id: ContainerId) -> str:
+    def owner_of(self, container_id: ContainerId, call_id: str | None = None) -> str:
         """Whose work a live container does: the owner of its input's call, else of its app.
+
+        Of several inputs, the one of ``call_id`` counts, else the first.
 
         Raises:
             NotFoundError: it does not exist or has ended.
         """
         container = self._lookup.live_container(container_id)
+        for entry in container.in_flight.values():
+            if entry.call.id == call_id:
+                return entry.call.owner
         return container.pool.owner if container.head is None else container.head.call.owner
 
     def places_of(

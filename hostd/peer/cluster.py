@@ -441,15 +441,17 @@ class Cluster:
             files={name: path.read_text() for name, path in paths.items() if path.exists()},
         )
 
-    async def remove(self, host: HostRow) -> None:
+    async def remove(self, host: HostRow, request_id: str = "", answer: object = None) -> None:
         """Take a host out of the cluster: nobody talks to it any more."""
-        await self._store.propose(
+        await self._store.propose_once(
             SetHostState(
                 at_us=self._clock.wall_us(),
                 id=host.id,
                 state="removed",
                 reason="removed by request",
-            )
+            ),
+            request_id,
+            answer,
         )
         await self.refresh()
 

@@ -27,7 +27,7 @@ export default function Call({ id }) {
       ${call.why || why ? html`<div class=${`explain ${call.state}`}><strong>${call.why || why.sentence}</strong>${open && why?.lines.length ? html`<${Details} lines=${why.lines.filter((/** @type {string} */ line) => !line.startsWith("attempt "))} open=${call.state === "queued"} />` : null}</div>` : null}
       <${Facts} rows=${[
         ["Id", html`<code>${call.id}</code>`], ["Function", html`<a href=${`/apps/${call.app_id}/${call.function.split(".")[0]}`}>${[app?.name, call.function].filter(Boolean).join(".")}</a>`], ["Begun", html`<${Ago} at=${call.created_at_us} />`],
-        ["Took", call.finished_at_us ? duration(call.finished_at_us - call.created_at_us) : "not finished"],
+        ["Owner", call.owner], ["Took", call.finished_at_us ? duration(call.finished_at_us - call.created_at_us) : "not finished"],
         ["Container", call.container_id && html`<a href=${`/containers/${call.container_id}`}>${{ cold: "a new one", warm: "one that was warm" }[/** @type {"cold" | "warm"} */ (call.start)] ?? "open"}</a>`],
         ["Called by", call.parent && html`<a href=${`/calls/${call.parent.split(":")[0]}`}>another call</a>`],
         ["Webhook", call.callback && [call.callback.state, call.callback.failure].filter(Boolean).join(": ")],

@@ -68,17 +68,23 @@ async def admit(request: web.Request, handler: Handler) -> web.StreamResponse:
     return await handler(request)
 
 
-def _from_socket(request: web.Request, path: Path) -> Identity | None:
-    """Who is at the other end of the host's own socket; None: the request came another way."""
+def _peer_of(request: web.Request, path: Path) -> tuple[int, int] | None:
+    """Process and user at the other end of the host's own socket; None: it came another way."""
     transport = request.transport
     peer = transport.get_extra_info("socket") if transport is not None else None
     if peer is None or peer.family != socket.AF_UNIX or peer.getsockname() != str(path):
         return None
-    data = peer.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size)
-    pid, uid, _ = _UCRED.unpack(data)
-    # Other hosts' requests come through the relay, which runs in this process.
-    if pid == os.getpid() and (told := request.headers.get(FORWARDED)) is not None:
+    pid, uid, _ = _UCRED.unpack(peer.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size))
+    return pid, uid
+
+
+def _from_socket(request: web.Request, path: Path) -> Identity | None:
+    """Who is at the other end of the host's own socket; None: the request came another way."""
+    if (peer := _peer_of(request, path)) is None:
+        return None
+    if (told := request.headers.get(FORWARDED)) is not None and is_from_host(request):
         return msgspec.json.decode(told, type=Identity)
+    _, uid = peer
     try:
         name = pwd.getpwuid(uid).pw_name
     except KeyError:
@@ -119,8 +125,14 @@ async def _with_session(request: web.Request) -> Identity:
 
 
 def is_on_own_socket(request: web.Request) -> bool:
-    """Whether it came through the host's own socket, as from other hosts: no container has that."""
-    return _from_socket(request, services_of(request).config.socket) is not None
+    """Whether it came through the host's own socket, which no container has."""
+    return _peer_of(request, services_of(request).config.socket) is not None
+
+
+def is_from_host(request: web.Request) -> bool:
+    """Whether another host sent it: those come through the relay, which runs in this process."""
+    peer = _peer_of(request, services_of(request).config.socket)
+    return peer is not None and peer[0] == os.getpid()
 
 
 def caller_of(request: web.Request) -> ContainerId | None:

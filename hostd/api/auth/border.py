@@ -17,7 +17,7 @@ from typing import Final
 
 from aiohttp import web
 
-from hostd.api.auth.admission import FOR_CONTAINERS, caller_of, is_on_own_socket
+from hostd.api.auth.admission import FOR_CONTAINERS, caller_of, is_from_host
 from hostd.api.problems import Handler
 from hostd.api.services import services_of
 from hostd.control.host_client import HERE
@@ -37,7 +37,7 @@ async def keep_border(request: web.Request, handler: Handler) -> web.StreamRespo
     """Ask the route's guard about requests of code in containers."""
     caller = caller_of(request)
     # What the leader asks another host on a container's behalf has passed the guard there.
-    if caller is not None and not (HERE in request.headers and is_on_own_socket(request)):
+    if caller is not None and not (HERE in request.headers and is_from_host(request)):
         await _wait_adopted(services_of(request), caller)
         await request.app[FOR_CONTAINERS][request.match_info.handler](request, caller)
     return await handler(request)

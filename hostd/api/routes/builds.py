@@ -9,7 +9,7 @@ from contextlib import aclosing
 import msgspec
 from aiohttp import web
 
-from hostd.api.auth.admission import caller_of
+from hostd.api.auth.admission import caller_of, owner_of
 from hostd.api.auth.sandbox_border import plain_build
 from hostd.api.route import LINES, V1, Route, body_of, line_of, start_lines
 from hostd.api.services import services_of
@@ -18,6 +18,7 @@ from hostd.control.builds import with_secrets
 from hostd.errors import InvalidError
 from hostd.ids import BuildId
 from hostd.model import AgentAnswer, BuildEvent, BuildRequest
+from hostd.runtime.placed import Requester
 
 
 async def build_image(request: web.Request) -> web.StreamResponse:
@@ -26,7 +27,9 @@ async def build_image(request: web.Request) -> web.StreamResponse:
     wanted = await body_of(request, BuildRequest)
     if caller_of(request) is not None:
         wanted = msgspec.structs.replace(wanted, shares_packages=False)
-    return await follow(request, services.builder.build(await with_secrets(services, wanted)))
+    requester = Requester(owner_of(request), is_nested=caller_of(request) is not None)
+    build = services.builder.build(await with_secrets(services, wanted), requester)
+    return await follow(request, build)
 
 
 async def answer_for_agent(request: web.Request) -> web.Response:

@@ -6,6 +6,7 @@ import asyncio
 
 from aiohttp import web
 
+from hostd.api.auth.admission import request_id_of
 from hostd.api.route import (
     LINES,
     V1,
@@ -17,8 +18,8 @@ from hostd.api.route import (
     start_lines,
 )
 from hostd.api.services import services_of
-from hostd.control.hosts import _hand_over, _info, _refuse_if_cut_off, declare_lost
-from hostd.errors import ConflictError, Error, to_problem
+from hostd.control import hosts
+from hostd.errors import Error, to_problem
 from hostd.model import (
     GPUInfo,
     HostAddition,
@@ -31,96 +32,42 @@ from hostd.model import (
     JoinTokenInfo,
     JoinTokenRequest,
 )
-from hostd.peer import JoinToken, mark_leaving, request_join, save_pending
-from hostd.store import EMPTIED, DropToken, LabelHost, SetHostState
 
 
 async def list_hosts(request: web.Request) -> web.Response:
     """GET /api/v1/hosts."""
     services = services_of(request)
-    return reply_list([_info(services, row) for row in await services.store.hosts.all()])
-
-
-HOLDERS = {"sandbox": "sandbox", "build": "build step", "shell": "shell"}
-"""Who has GPUs besides functions, by the kind of its allocation."""
+    return reply_list([hosts.info_of(services, row) for row in await services.store.hosts.all()])
 
 
 async def list_gpus(request: web.Request) -> web.Response:
     """GET /api/v1/gpus: all GPUs of the cluster, host by host."""
-    services = services_of(request)
-    holders = services.allocator.ledger.gpu_holders()
-    containers = {each.id: each for each in services.scheduler.containers(False)}
-    found = []
-    for row in await services.store.hosts.all():
-        usage = services.metrics.usage(row.id)
-        for gpu in usage.gpus if usage is not None else ():
-            held = holders.get((row.id, gpu.id))
-            holder_id = held.id if held is not None else ""
-            holder = containers.get(holder_id)
-            found.append(
-                GPUInfo(
-                    id=gpu.id,
-                    model=gpu.model,
-                    minor=gpu.minor,
-                    host_id=row.id,
-                    host=row.name,
-                    container_id=holder_id,
-                    function=f"{holder.app}.{holder.function}"
-                    if holder
-                    else HOLDERS.get(held.kind if held is not None else "", ""),
-                    use=usage.gpu_use.get(gpu.id) if usage is not None else None,
-                )
-            )
-    return reply_list(found)
+    return reply_list(await hosts.gpus(services_of(request)))
 
 
 async def show_host(request: web.Request) -> web.Response:
     """GET /api/v1/hosts/{id}: by id, unique prefix or name."""
     services = services_of(request)
-    return reply(_info(services, await services.store.hosts.find(request.match_info["id"])))
+    return reply(hosts.info_of(services, await services.store.hosts.find(request.match_info["id"])))
 
 
 async def change_host(request: web.Request) -> web.Response:
     """PATCH /api/v1/hosts/{id}: cordon, drain, let go, take back, label."""
-    services = services_of(request)
-    change = await body_of(request, HostChange)
-    host = await services.store.hosts.find(request.match_info["id"])
-    now_us = services.clock.wall_us()
-    if change.labels:
-        await services.store.propose(LabelHost(at_us=now_us, id=host.id, labels=change.labels))
-        await services.cluster.refresh()  # The next request may ask for them.
-    if change.state is not None:
-        if change.state == "leaving":
-            _refuse_if_cut_off(services, host)
-        is_emptied = change.state in EMPTIED
-        until_us = now_us + round(change.drain_deadline_s * 1e6) if is_emptied else 0
-        await services.store.propose(
-            SetHostState(
-                at_us=now_us,
-                id=host.id,
-                state=change.state,
-                reason=change.reason,
-                drain_until_us=until_us,
-            )
-        )
-    return reply(_info(services, await services.store.hosts.find(host.id)))
+    wanted = await body_of(request, HostChange)
+    return reply(await hosts.change(services_of(request), request.match_info["id"], wanted))
 
 
 async def remove_host(request: web.Request) -> web.Response:
     """DELETE /api/v1/hosts/{id}: it may not come back without a new token."""
-    services = services_of(request)
-    host = await services.store.hosts.find(request.match_info["id"])
-    if len(await services.store.hosts.all()) == 1:
-        raise ConflictError(f"host {host.id} is the only one of its cluster")
-    await services.cluster.remove(host)
-    return reply(_info(services, host))
+    services, request_id = services_of(request), await request_id_of(request)
+    return reply(await hosts.remove(services, request_id, request.match_info["id"]))
 
 
 async def lose_host(request: web.Request) -> web.Response:
     """POST /api/v1/hosts/{id}/lost: nothing waits for it any more."""
     services = services_of(request)
     loss = await body_of(request, HostLoss) if await request.read() else HostLoss()
-    return reply(await declare_lost(services, request.match_info["id"], loss.reason))
+    return reply(await hosts.declare_lost(services, request.match_info["id"], loss.reason))
 
 
 async def list_tokens(request: web.Request) -> web.Response:
@@ -164,10 +111,9 @@ async def make_token(request: web.Request) -> web.Response:
 
 async def drop_token(request: web.Request) -> web.Response:
     """DELETE /api/v1/host-tokens/{id}."""
-    services = services_of(request)
-    token_id = request.match_info["id"]
-    await services.store.propose(DropToken(at_us=services.clock.wall_us(), id=token_id))
-    return reply({"id": token_id})
+    services, request_id = services_of(request), await request_id_of(request)
+    await hosts.drop_token(services, request_id, request.match_info["id"])
+    return reply({"id": request.match_info["id"]})
 
 
 async def add_host(request: web.Request) -> web.StreamResponse:
@@ -208,31 +154,7 @@ async def add_host(request: web.Request) -> web.StreamResponse:
 
 async def join(request: web.Request) -> web.Response:
     """POST /api/v1/join: this host joins another cluster; its daemon restarts as a part of it."""
-    services = services_of(request)
-    order = await body_of(request, JoinOrder)
-    hosts = await services.store.hosts.all()
-    is_free = services.cluster.was_removed
-    if len(hosts) > 1 and not is_free:
-        raise ConflictError(
-            f"host {services.host_id} belongs to a cluster of {len(hosts)} hosts already",
-            hint="hostd leave takes it out, without losing anything",
-        )
-    if not (order.discard_state or is_free) and (images := await services.store.images.all()):
-        raise ConflictError(
-            f"host {services.host_id} has {len(images)} images, which would be put aside",
-            hint="if nobody needs what it has: hostd join --discard-state",
-        )
-    token = JoinToken.parse(order.token)
-    peer = services.config.peer
-    pending = await asyncio.to_thread(
-        request_join, order.address, token, listen=peer.listen, advertise=peer.advertise
-    )
-    await asyncio.to_thread(save_pending, services.config.data_dir, pending)
-    services.restart()
-    admitted = pending.reply
-    return reply(
-        JoinOutcome(id=admitted.host_id, cluster_id=admitted.cluster_id, role=admitted.role)
-    )
+    return reply(await hosts.join(services_of(request), await body_of(request, JoinOrder)))
 
 
 async def leave(request: web.Request) -> web.Response:
@@ -241,13 +163,7 @@ async def leave(request: web.Request) -> web.Response:
     The error's field ``waits`` says that it is worth asking again.
     """
     services = services_of(request)
-    if not services.cluster.was_removed:
-        await _hand_over(services)
-    # First the mark: a host that crashes in between has nothing that others lack.
-    await asyncio.to_thread(mark_leaving, services.config.data_dir)
-    if not services.cluster.was_removed:
-        await services.cluster.leave()
-    services.restart()
+    await hosts.leave(services)
     return reply({"id": services.host_id})
 
 

@@ -10,7 +10,7 @@ from aiohttp import web
 from msgspec.structs import replace
 from yarl import URL
 
-from hostd.api.auth.admission import caller_of, is_on_own_socket, owner_of
+from hostd.api.auth.admission import caller_of, is_from_host, owner_of
 from hostd.api.auth.sandbox_border import check_sandbox, for_code, new_sandbox
 from hostd.api.forwarding import forward
 from hostd.api.route import V1, Route, body_of, reply
@@ -83,7 +83,7 @@ async def _start(
 
 def _allocation_in(request: web.Request, wanted: SandboxRequest) -> HeldAllocation:
     """What the leader gave the sandbox. Version 0.1.0 tells and reads the GPUs only."""
-    if not is_on_own_socket(request):
+    if not is_from_host(request):
         raise PermissionDeniedError(
             "only the leader chooses the host of a sandbox", hint=f"leave the header {HERE} out"
         )

@@ -288,11 +288,11 @@ class ClientStream:
         if payloads or header.last:
             self._add(call_id, payloads, header)
 
-    def _owner_now(self) -> str:
+    def _owner_now(self, call_id: str | None = None) -> str:
         """A container works for one user after the other, on the same stream."""
         if self._caller is None:
             return self._owner
-        return self._services.scheduler.owner_of(self._caller)
+        return self._services.scheduler.owner_of(self._caller, call_id)
 
     def _check(self, reference: str) -> None:
         if self._caller is not None:
@@ -320,6 +320,7 @@ class ClientStream:
                     call_id=call_id,
                     key=header.key,
                     parent=header.parent,
+                    owner=self._owner_now(header.parent),
                     is_map=header.is_map,
                     last=header.last,
                 )
