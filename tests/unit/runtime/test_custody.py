@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass
 from pathlib import Path
@@ -18,9 +19,11 @@ from hostd.model import FunctionDefinition, FunctionSpec, HeldInput, MethodSpec,
 from hostd.peer import Peers
 from hostd.runtime.custody import Custody
 from hostd.runtime.events import LOST
+from hostd.runtime.patience import Patience
 from hostd.runtime.remote_launcher import RemoteContainer
 from hostd.runtime.remote_service import ContainerService
 from hostd.runtime.remote_wire import CLAIM, Claim, Claimed
+from hostd.runtime.survivors import RESUME_S, read_lease
 from tests.fakes.fake_launcher import FakeContainer, FakeLauncher
 from tests.unit.peer.hosts_on_loopback import hosts, meet
 
@@ -112,7 +115,8 @@ async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
 
 async def test_container_goes_on_while_its_host_is_cut_off(cluster: Cluster) -> None:
     handle, heard = await cluster.launch(function())
-    await asyncio.sleep(0.5)  # It is waited for as long as the input has run.
+    sent_s, entry = handle._inputs[5]
+    handle._inputs[5] = sent_s - 60, entry  # It is waited for as long as the input has run.
     cluster.lose(0)
     handle.send_input(RunnerInput(6, b"y", "fc-1", "fc-1:1", "", False))
     cluster.container.answer(token=5)
@@ -171,3 +175,55 @@ async def test_a_stream_never_goes_on_after_a_gap(cluster: Cluster) -> None:
     cluster.container.answer(token=5)
     await until(lambda: len(heard.outputs) == 3)
     assert heard.outputs == [(4, [LOST]), (6, [LOST]), (5, [b"x"])]
+
+
+def alone(tmp_path: Path, what: FunctionDefinition) -> tuple[Custody, FakeContainer, Heard]:
+    """A container of the leader's own host with an input, which ``FakeContainer`` says is old."""
+    launcher: Any = FakeLauncher()
+    custody, heard = Custody(launcher, RuntimeConfig(), tmp_path), Heard()
+    custody.claim(is_patient=True)
+    (tmp_path / "ct" / ID / "io").mkdir(parents=True)
+    custody.launch(ID, what, heard)
+    launcher.last.advance("starting")
+    launcher.last.ready()
+    launcher.last.send_input(RunnerInput(5, b"x", "fc-1", "fc-1:0"))
+    return custody, launcher.last, heard
+
+
+@pytest.mark.parametrize("has_leader", [False, True])
+async def test_a_survivor_is_kept_for_its_patience_unless_a_leader_does_not_want_it(
+    tmp_path: Path, has_leader: bool
+) -> None:
+    custody, container, heard = alone(tmp_path, function())
+    custody.leave(ID, heard)
+    now_s = time.monotonic()
+    if not has_leader:
+        custody.lose_leader()
+    kept_s = RESUME_S + (0 if has_leader else Patience.of(RuntimeConfig()).wait_s(now_s))
+    custody.reconcile(now_s + kept_s - 5)
+    assert container.kills == 0
+    custody.reconcile(now_s + kept_s + 5)
+    assert container.kills == 1
+
+
+async def test_a_lease_is_renewed_only_while_a_leader_follows(tmp_path: Path) -> None:
+    custody, _, heard = alone(tmp_path, function(nonpreemptible=True, single_use=True))
+    assert read_lease(tmp_path / "ct" / ID) is not None, "before its runner starts"
+    custody.reconcile(3_600)
+    assert read_lease(tmp_path / "ct" / ID) == 3_600 + RuntimeConfig().patience_max_s
+    custody.claim(is_patient=False)
+    custody.reconcile(3_600)
+    assert read_lease(tmp_path / "ct" / ID) == 3_600 + 300
+    custody.leave(ID, heard)
+    custody.reconcile(3_700)
+    assert read_lease(tmp_path / "ct" / ID) == 3_600 + 300
+
+
+async def test_a_long_input_s_answer_is_kept_for_the_next_leader(tmp_path: Path) -> None:
+    custody, container, heard = alone(tmp_path, function())
+    custody.reconcile(time.monotonic())
+    container.answer()
+    custody.leave(ID, heard)
+    custody.resume(ID, next_heard := Heard())
+    await until(lambda: next_heard.outputs)
+    assert heard.outputs == next_heard.outputs == [(5, [b"x"])]
