@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import sys
 import threading
+from functools import partial
 from typing import Any
 from urllib.parse import quote
 
@@ -13,6 +14,7 @@ import click
 from hostd.cli.group import Command
 from hostd.cli.settings import Settings
 from hostd.cli.user_code import UserCodeError, text_of
+from hostd.cli.waiting import QueueWatcher
 from hostd.errors import Error
 
 LOGS_JOIN_S = 2.0
@@ -38,6 +40,8 @@ def follow(settings: Settings, call: str, *, tail: int) -> int | None:
         target=_show_logs, args=(settings, record["id"], tail), name="hostctl-logs", daemon=True
     )
     shown.start()
+    if record["state"] == "queued":
+        QueueWatcher(settings, record["app_id"], partial(print, file=sys.stderr, flush=True))
     from hostd.sdk.function_call import FunctionCall
     from hostd.sdk.job import CommandFailed
 

@@ -17,6 +17,7 @@ from typing import Any, Optional, TextIO
 
 from hostd.cli.settings import Settings
 from hostd.cli.units import age, duration, plain
+from hostd.cli.waiting import QueueWatcher
 
 STARTING = ("pulling", "creating", "starting", "warming")
 BUILD_LINES_SHOWN = 4
@@ -40,7 +41,9 @@ class Progress:
     """Says facts as lines; knows what is going on for the live form."""
 
     def __init__(self, settings: Settings) -> None:
+        self._settings = settings
         self._is_quiet = settings.quiet
+        self._watcher: Optional[QueueWatcher] = None
         self.app_id: Optional[str] = None
         self._steps: dict[tuple[str, int], str] = {}
         self._cached: list[str] = []
@@ -129,8 +132,14 @@ class Progress:
             self.say(f"uploaded {total} file{'s' if total != 1 else ''}")
 
     def running(self, app_id: str, name: str) -> None:
-        """Remember the app."""
+        """Remember the app, and say why it waits whenever it does."""
         self.app_id = app_id
+        self._stop_watching()
+        self._watcher = QueueWatcher(self._settings, app_id, self.say)
+
+    def _stop_watching(self) -> None:
+        if self._watcher is not None:
+            self._watcher.stop()
 
     def logs(self, event: Mapping[str, Any]) -> None:
         """Write the lines of containers."""
@@ -153,6 +162,7 @@ class Progress:
     def stopped(self, app_id: str) -> None:
         """Nothing is going on any more."""
         self._containers = {}
+        self._stop_watching()
 
     def containers(self) -> Counter[str]:
         """How many containers are starting, busy, idle and stopping now."""

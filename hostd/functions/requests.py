@@ -37,6 +37,7 @@ def request_of(
         owner=owner,
         name=name,
         submitted_at_us=at_us,
+        app_id=function.app_id,
         demand=Demand(cpu=spec.cpu or 0.0, memory_mib=spec.memory_mib or 0, gpu=tuple(spec.gpu)),
         constraints=Constraints(
             hosts=tuple(spec.hosts), labels=tuple(spec.labels.items()), disk_mib=spec.disk_mib or 0

@@ -40,3 +40,7 @@ class WaitingRequest(Reply, frozen=True, kw_only=True):
     """In the whole queue, counted from 1."""
     reason: str
     """In plain words."""
+    is_further: bool = False
+    """Its function has a container, and asks for one more."""
+    app_id: str = ""
+    """Of a function or job."""

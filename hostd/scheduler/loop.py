@@ -23,7 +23,7 @@ from hostd.scheduler.ledger import Allocation, Host, Ledger
 from hostd.scheduler.plan import Placement, Plan, Start, plan
 from hostd.scheduler.queue import Queue
 from hostd.scheduler.reclaim import Reclaimable
-from hostd.scheduler.request import AllocationRequest
+from hostd.scheduler.request import AllocationRequest, Tier
 from hostd.scheduler.timers import GuardedTimers, LoopTimers, Timer, Timers
 
 GATHER_S = 0.005
@@ -213,11 +213,14 @@ class Allocator:
             submitted_at_us=request.submitted_at_us,
             place=self.queue.place(request_id),
             reason=self._sentence(request, now_us=self._clock.wall_us()),
+            is_further=request.tier is Tier.FURTHER,
+            app_id=request.app_id,
         )
 
-    def first_waiting(self, limit: int) -> list[WaitingRequest]:
-        """The head of the queue."""
-        return [found for each in islice(self.queue, limit) if (found := self.waiting(each.id))]
+    def first_waiting(self, limit: int, *, app_id: str = "") -> list[WaitingRequest]:
+        """The head of the queue, or of one app's part of it."""
+        wanted = (each for each in self.queue if app_id in ("", each.app_id))
+        return [found for each in islice(wanted, limit) if (found := self.waiting(each.id))]
 
     def _sentence(self, request: AllocationRequest, *, now_us: int) -> str:
         return reasons.sentence(request, self._plan.reason(request), now_us=now_us)

@@ -80,6 +80,8 @@ class AllocationRequest:
     """Of the work, as its owner knows it."""
     submitted_at_us: int
     """Wall clock."""
+    app_id: str = ""
+    """Of a function or job."""
     demand: Demand = Demand()
     constraints: Constraints = Constraints()
     tier: Tier = Tier.FIRST

@@ -15,7 +15,7 @@ const FIRST = 5;
 // Each part has its own data: what arrives draws that part alone.
 
 export default function Overview() {
-  return html`<${Page} title="Overview" command="hostctl top" actions=${html`<a class="button" href="/welcome">First steps</a>`}><${Attention} /><${Now} /><${History} /><h2>Hosts</h2><${Machines} /><${Calls} /><//>`;
+  return html`<${Page} title="Overview" command="hostctl top" actions=${html`<a class="button" href="/welcome">First steps</a>`}><${Attention} /><${Now} /><${Waiting} /><${History} /><h2>Hosts</h2><${Machines} /><${Calls} /><//>`;
 }
 
 /** @param {any[]} items @param {(item: any) => number} value */
@@ -69,6 +69,24 @@ export function failures(calls) {
     const times = since < 0 ? its.length : since;
     return ["bad", `/calls/${its[0].id}`, its[0].function, `failed${times > 1 ? ` ${times} times in a row` : ""}: ${its[0].error?.detail ?? its[0].why}`];
   });
+}
+
+/** So many requests are shown, from the head of the queue. */
+const HEAD = 10;
+
+const WAITING = [
+  { name: "Place", right: true, of: (/** @type {any} */ each) => each.place },
+  { name: "Work", of: (/** @type {any} */ each) => (each.app_id ? html`${each.kind} <a href=${`/apps/${each.app_id}`}>${each.name}</a>` : `${each.kind} ${each.name}`) },
+  { name: "Owner", of: (/** @type {any} */ each) => each.owner },
+  { name: "Why", wide: true, grow: true, of: (/** @type {any} */ each) => html`<span title=${each.reason}>${each.reason}</span>` },
+  { name: "Since", right: true, of: (/** @type {any} */ each) => html`<${Ago} at=${each.submitted_at_us} />` },
+];
+
+/** Who waits for a container; nothing is drawn while nobody does. */
+function Waiting() {
+  const items = useResource(`/waiting?limit=${HEAD + 1}`, "metrics").data?.items ?? [];
+  return items.length ? html`<h2>Waiting</h2><${Table} rows=${items.slice(0, HEAD)} columns=${WAITING} name="waiting" id=${(/** @type {any} */ each) => each.id} />
+    ${items.length > HEAD ? html`<p class="muted">More wait behind these. <a href="/calls?state=queued">All waiting calls</a></p>` : null}` : null;
 }
 
 const SPANS = [["15m", "15 minutes"], ["24h", "A day"]];

@@ -5,9 +5,11 @@ from __future__ import annotations
 from aiohttp import web
 
 from hostd.api.route import V1, Route, reply, reply_list
+from hostd.api.routes.calls import LIMIT_DEFAULT, LIMIT_MAX, number_of
 from hostd.api.services import services_of
 from hostd.ids import ContainerId
 from hostd.model import ContainerInfo
+from hostd.model.allocations import WaitingRequest
 
 
 async def list_containers(request: web.Request) -> web.Response:
@@ -30,7 +32,23 @@ async def stop_container(request: web.Request) -> web.Response:
     return reply(scheduler.container(ContainerId(container.id)))
 
 
+async def list_waiting(request: web.Request) -> web.Response:
+    """GET /api/v1/waiting: the queue of requests for containers, from its head."""
+    limit = number_of(request, "limit", LIMIT_DEFAULT, LIMIT_MAX)
+    allocator = services_of(request).allocator
+    return reply_list(allocator.first_waiting(limit, app_id=request.query.get("app", "")))
+
+
 ROUTES = (
+    Route(
+        "GET",
+        V1 + "/waiting",
+        list_waiting,
+        "List the work that waits for a container, with its place and reason",
+        reply=WaitingRequest,
+        many=True,
+        query=(("limit", "how many, from the head"), ("app", "only those of the app with this id")),
+    ),
     Route(
         "GET",
         V1 + "/containers",
