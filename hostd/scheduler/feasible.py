@@ -6,7 +6,7 @@ import difflib
 from collections.abc import Collection, Iterable
 
 from hostd.errors import NoCapacityError, ResourceExhaustedError
-from hostd.scheduler.gpus import choose_first, described
+from hostd.scheduler.gpus import choose_first, described, is_kind
 from hostd.scheduler.ledger import Host
 from hostd.scheduler.request import SLOTS, AllocationRequest, Constraints, Shape
 from hostd.scheduler.resources import NOTHING, Resources
@@ -37,6 +37,23 @@ def fits(shape: Shape, free: Resources) -> bool:
 def share(shape: Shape, free: Resources) -> Resources:
     """What one container takes where it fits: its need, and the GPUs that it gets."""
     return shape.need._replace(gpus=choose_first(shape.gpu, free.gpus)) if shape.gpu else shape.need
+
+
+def helps(shape: Shape, free: Resources, part: Resources) -> bool:
+    """Whether a part, once it is free too, adds to what a container of this shape lacks."""
+    need = shape.need
+    if part.gpus and shape.gpu and not choose_first(shape.gpu, free.gpus):
+        kinds = [wish.partition(":")[0] for wish in shape.gpu]
+        if any(is_kind(gpu.model, kind) for gpu in part.gpus for kind in kinds):
+            return True
+    return bool(
+        (need.cpu and need.cpu > free.cpu and part.cpu)
+        or (need.memory_mib and need.memory_mib > free.memory_mib and part.memory_mib)
+        or (need.containers and need.containers > free.containers and part.containers)
+        or (need.sandboxes and need.sandboxes > free.sandboxes and part.sandboxes)
+        or (need.build_steps and need.build_steps > free.build_steps and part.build_steps)
+        or (need.shells and need.shells > free.shells and part.shells)
+    )
 
 
 def wanted_host(constraints: Constraints) -> str:

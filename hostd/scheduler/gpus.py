@@ -29,7 +29,8 @@ def is_kind(model: str, kind: str) -> bool:
     return all(_SAME.get(part, part) in names for part in kind.split("-"))
 
 
-def choose(wish: str, free: Sequence[GPU]) -> tuple[GPU, ...]:
+@lru_cache(maxsize=16_384)
+def choose(wish: str, free: tuple[GPU, ...]) -> tuple[GPU, ...]:
     """GPUs that fulfil the wish, of the model that fewest are left of; empty: there are not enough.
 
     So larger groups stay whole for those who need many.
@@ -45,7 +46,10 @@ def choose(wish: str, free: Sequence[GPU]) -> tuple[GPU, ...]:
 
 def choose_first(wishes: Sequence[str], free: Sequence[GPU]) -> tuple[GPU, ...]:
     """GPUs for the first wish that can be fulfilled; empty: none can."""
-    return next((found for wish in wishes if (found := choose(wish, free))), ())
+    for wish in wishes if free else ():
+        if found := choose(wish, tuple(free)):
+            return found
+    return ()
 
 
 def described(gpus: Sequence[GPU]) -> str:

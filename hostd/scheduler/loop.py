@@ -108,9 +108,18 @@ class Allocator:
                 ``take`` for each container, unless it wants none any more.
         """
         if self.queue.get(request.id) != request:
+            is_new = self.queue.get(request.id) is None
             self.queue.put(request)
-            self._changed()
+            if not (is_new and self._waits_behind_its_like(request)):
+                self._changed()
         self._on_start[request.id] = on_start
+
+    def _waits_behind_its_like(self, request: AllocationRequest) -> bool:
+        """Whether a pass is needless: an older request of its shape had to wait in the last one."""
+        shape = request.shape
+        first = self.queue.by_shape[shape][0].request
+        told = self._plan.reasons
+        return first.id != request.id and shape in told and first.id not in told
 
     def withdraw(self, request_id: str) -> None:
         """Take a request out of the queue; nothing if it does not wait."""

@@ -39,7 +39,7 @@ def best(shape: Shape, image: str, candidates: Iterable[Candidate]) -> Candidate
         if need.fits(each[1]) and (each[1].starts > 0 or not need.starts)
     ]
     for wish in shape.gpu:
-        if equipped := [each for each in fitting if choose(wish, each[1].gpus)]:
+        if equipped := [each for each in fitting if each[1].gpus and choose(wish, each[1].gpus)]:
             return min(
                 equipped, key=lambda each: (len(each[1].gpus), _cost(each, image), each[0].host.id)
             )

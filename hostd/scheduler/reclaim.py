@@ -14,8 +14,7 @@ from functools import reduce
 from typing import NamedTuple
 
 from hostd.ids import HostId
-from hostd.scheduler.feasible import fits
-from hostd.scheduler.gpus import choose_first, is_kind
+from hostd.scheduler.feasible import fits, helps
 from hostd.scheduler.ledger import Account, Ledger
 from hostd.scheduler.request import AllocationRequest, Shape, Tier
 from hostd.scheduler.resources import NOTHING, Resources
@@ -91,14 +90,15 @@ class Victims:
             chosen: for other containers of the same request.
         """
         last = Stage.IDLE if request.tier is Tier.FURTHER else Stage.BUSY
-        if not fits(shape, free.plus(self._sum(account, last))):
+        there = self._by_host.get(account.host.id, ())
+        if not fits(shape, free.plus(self._sum(account, last)) if there else free):
             return None
         found: list[Reclaimable] = []
-        for each in self._by_host.get(account.host.id, ()):
+        for each in there:
             if each.stage > last or fits(shape, free):
                 break
             part = account.shares[each.id]
-            if _helps(shape, free, part) and self._yields(each, request, [*chosen, *found]):
+            if helps(shape, free, part) and self._yields(each, request, [*chosen, *found]):
                 found.append(each)
                 free = part.plus(free)  # Its GPUs come first: those that are free stay so.
         if not fits(shape, free):
@@ -139,17 +139,3 @@ class Victims:
         kept = holder.kept if each.stage is Stage.IDLE or is_overtaken else max(holder.kept, 1)
         taken = self._taken[holder] + sum(one.holder is holder and one.is_new for one in chosen)
         return holder.ready - taken > kept
-
-
-def _helps(shape: Shape, free: Resources, part: Resources) -> bool:
-    """Whether the part has something of what the shape lacks."""
-    need = shape.need
-    if part.gpus and shape.gpu and not choose_first(shape.gpu, free.gpus):
-        kinds = [wish.partition(":")[0] for wish in shape.gpu]
-        if any(is_kind(gpu.model, kind) for gpu in part.gpus for kind in kinds):
-            return True
-    return bool(
-        (need.cpu and need.cpu > free.cpu and part.cpu)
-        or (need.memory_mib and need.memory_mib > free.memory_mib and part.memory_mib)
-        or (need.containers and need.containers > free.containers)
-    )

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 from hostd.ids import HostId
 from hostd.model.allocations import HeldAllocation
-from hostd.scheduler.feasible import fits, share
+from hostd.scheduler.feasible import fits, helps, share
 from hostd.scheduler.ledger import Account
 from hostd.scheduler.rank import Candidate
 from hostd.scheduler.reclaim import Reclaimable
@@ -90,10 +90,11 @@ def _outlook(
         for key, each in account.allocations.items()
         if soon.get(key, True)
     )
-    at_us, count, last = 0.0, 0, None
-    while not fits(shape, left := free.minus(taken) if taken is not NOTHING else free):
-        if count == len(ends):
-            return None
-        at_us, key = ends[count]
-        free, count, last = free.plus(account.shares[key]), count + 1, account.allocations[key].held
-    return _Outlook(at_us, count, account.host.id, left, last)
+    at_us, count, last, left = 0.0, 0, None, free.minus(taken)
+    for ends_at_us, key in () if fits(shape, left) else ends:
+        if helps(shape, left, part := account.shares[key]):
+            at_us, count, last = ends_at_us, count + 1, account.allocations[key].held
+            free = free.plus(part)
+            if fits(shape, left := free.minus(taken)):
+                break
+    return _Outlook(at_us, count, account.host.id, left, last) if fits(shape, left) else None

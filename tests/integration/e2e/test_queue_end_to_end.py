@@ -87,7 +87,6 @@ def test_a_large_job_is_not_overtaken_and_everybody_sees_why(daemon, jobs, progr
                 row = tab.open("/").get_by_role("row").filter(has_text="job small")
                 expect(row).to_contain_text('reserved for root\'s job "large"')
                 expect(row.get_by_role("cell").first).to_have_text("2")
-                tab.page.screenshot(path="/tmp/s/waiting.png")
                 assert tab.wrong == []
             jobs.stop(first)
             jobs.wait_running(large)

@@ -1,0 +1,148 @@
+"""A queue of 10,000 requests: what it costs a real daemon while nothing happens, and one pass.
+
+The floor of the first figure is the same daemon with an empty queue. The pass is over 50 full
+hosts of 8 GPUs and requests of 20 shapes: once when nothing fits, once after a job has ended.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import random
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import psutil
+
+import hostd
+from benchmarks.measure import daemon, ratio, report, summary
+from hostd.clock import SystemClock
+from hostd.ids import HostId
+from hostd.model import GPU
+from hostd.model.allocations import HeldAllocation
+from hostd.scheduler.ledger import Allocation, Host, Ledger
+from hostd.scheduler.plan import plan
+from hostd.scheduler.queue import Queue
+from hostd.scheduler.request import AllocationRequest, Demand
+from hostd.scheduler.resources import Resources
+
+SHAPES = [
+    Demand(cpu=cpu, memory_mib=8_192 * count, gpu=(f"{kind}:{count}",))
+    for cpu in (2.0, 6.0)
+    for kind, count in [(kind, count) for kind in ("A100", "ANY") for count in (1, 2, 3, 4, 8)]
+]
+
+app = hostd.App("long-queue")
+
+
+@app.function(cpu=os.cpu_count(), timeout=3_600)
+def hold() -> None:
+    time.sleep(3_600)
+
+
+@app.function(cpu=1)
+def wait() -> None:
+    pass
+
+
+def full_cluster(hosts: int) -> Ledger:
+    """Every GPU has a job of its own, beside 24 small containers on each host."""
+    ledger, now_us = Ledger(), SystemClock().wall_us()
+    for host_id in (HostId(f"ho-{number}") for number in range(hosts)):
+        gpus = tuple(GPU(id=f"{host_id}/{n}", model="NVIDIA A100", minor=n) for n in range(8))
+        capacity = Resources(cpu=64, memory_mib=512_000, gpus=gpus, containers=500, starts=512)
+        ledger.set_host(Host(id=host_id, name=host_id, capacity=capacity))
+        for number in range(32):
+            held = HeldAllocation(
+                id=f"{host_id}.{number}",
+                kind="job",
+                cpu=4 if number < len(gpus) else 0.5,
+                gpus=tuple(gpu.id for gpu in gpus[number : number + 1]),
+                ends_by_us=now_us + random.Random(number).randrange(10**11),
+            )
+            ledger.put(Allocation(held=held, host_id=host_id))
+    return ledger
+
+
+def pass_seconds(hosts: int, requests: int) -> dict[str, object]:
+    """Processor time of one pass."""
+    ledger, queue = full_cluster(hosts), Queue()
+    for number in range(requests):
+        request = AllocationRequest(
+            id=f"fu-{number}",
+            kind="job",
+            owner="",
+            name="",
+            submitted_at_us=number,
+            demand=SHAPES[number % len(SHAPES)],
+            is_paced=True,
+        )
+        queue.put(request)
+
+    def timed_passes(starts: int) -> dict[str, float]:
+        times = []
+        for _ in range(50):
+            begin = time.process_time()
+            decided = plan(queue, ledger, tuple)
+            times.append(time.process_time() - begin)
+            assert len(decided.starts) == starts
+        return summary(times)
+
+    nothing_fits = timed_passes(0)
+    ledger.release("ho-0.0")
+    return {"nothing_fits": nothing_fits, "one_starts": timed_passes(1)}
+
+
+def share_of_a_core(process: psutil.Process, seconds: float) -> float:
+    """In percent, over so many seconds."""
+    before = sum(process.cpu_times()[:2])
+    time.sleep(seconds)
+    return round(100 * float(sum(process.cpu_times()[:2]) - before) / seconds, 2)
+
+
+def idle_cost(requests: int, seconds: float) -> dict[str, object]:
+    """Each request is a spawned call of a variant of its own, behind one that holds all cores."""
+    with daemon() as host, app.run():
+        assert host.process is not None
+        process, client = psutil.Process(host.process.pid), host.client()
+        hold.spawn()
+        time.sleep(5)
+        empty = share_of_a_core(process, seconds)
+        variants = (
+            wait.with_options(memory=128 + number % len(SHAPES), timeout=60 + number)
+            for number in range(requests)
+        )
+        with ThreadPoolExecutor(16) as threads:
+            list(threads.map(lambda each: each.spawn(), variants))
+        time.sleep(5)
+        full = share_of_a_core(process, seconds)
+        last = client.request("GET", "/api/v1/calls?limit=1")["items"][0]["why"]
+        assert f"({requests}" in last, last
+        return {
+            "empty_pct": empty,
+            "waiting_pct": full,
+            "vs_empty": ratio(full, empty),
+            "daemon_mb": round(process.memory_info().rss / 1e6),
+        }
+
+
+def main() -> None:
+    """Measure and print."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--hosts", type=int, default=50)
+    parser.add_argument("--requests", type=int, default=10_000)
+    parser.add_argument("--seconds", type=float, default=30)
+    options = parser.parse_args()
+    figures = {
+        "requests": options.requests,
+        "pass": pass_seconds(options.hosts, options.requests),
+        "idle": idle_cost(options.requests, options.seconds),
+        "bars": {"pass_ms": "< 20", "waiting_pct": "< 2"},
+    }
+    report("long_queue", figures)
+
+
+if __name__ == "__main__":
+    from benchmarks import long_queue  # Containers import its functions by this name.
+
+    long_queue.main()
