@@ -66,6 +66,16 @@ def pid_of_job(machine):
     return machine.run("pgrep -of '^sh -c .*: marke[r]'").stdout.strip()
 
 
+def go_back_and_forth(machine):
+    """While another host runs the release. Its containers get no network through the gate."""
+    change = "ln -sfn versions/{} /opt/hostd/current; systemctl restart hostd"
+    assert "action block" in machine.run("ip xfrm policy").stdout
+    for version in ("0.1.0", __version__):
+        machine.run(change.format(version))
+        assert (machine.run("ip xfrm policy").stdout == "") == (version == "0.1.0")
+        machine.run("timeout 120 sh -c 'until hostctl volume ls kept; do sleep 0.2; done'")
+
+
 @pytest.mark.parametrize("way", ["from the newest host", "from a file"])
 def test_cluster_of_the_release_changes_to_the_bundle_and_keeps_its_data(bundle, way):
     with released() as first, released() as second:
@@ -85,6 +95,7 @@ def test_cluster_of_the_release_changes_to_the_bundle_and_keeps_its_data(bundle,
                 second.run(f"{client} upgrade apply {URL}/{bundle.name}")
             else:
                 second.run(f"curl -fsS {URL}/install.sh | sh -s -- --yes")
+                go_back_and_forth(second)
                 second.run("hostctl upgrade apply")
 
         assert versions(first) == [__version__, __version__]
@@ -102,8 +113,4 @@ def test_cluster_of_the_release_changes_to_the_bundle_and_keeps_its_data(bundle,
         first.run("hostctl upgrade apply /srv/next.whl")
         assert versions(first) == ["9.9.9", "9.9.9"]
 
-        # The way back: the release's containers get no network through the gate.
-        assert "action block" in second.run("ip xfrm policy").stdout
-        second.run("ln -sfn versions/0.1.0 /opt/hostd/current; systemctl restart hostd")
-        assert second.run("ip xfrm policy").stdout == ""
         first.run("/opt/hostd/uninstall.sh --yes" + GONE)

@@ -131,6 +131,17 @@ def test_figures_in_charts_have_enough_contrast(tab):
         wait_for(f"contrast in {scheme}", lambda: chart.evaluate(CONTRAST) >= 4.5)
 
 
+def test_lists_and_pages_of_work_name_its_owner(tab, host):
+    addresses, browser = pages(host), tab()
+    for name in ("apps", "calls", "containers", "sandboxes"):
+        page = browser.open(addresses[name])
+        expect(page.get_by_role("columnheader", name="Owner")).to_be_visible()
+        expect(page.get_by_role("cell", name="root", exact=True).first).to_be_visible()
+    for name in ("app", "call", "container", "sandbox"):
+        page = browser.open(addresses[name] + ("?tab=about" if name == "sandbox" else ""))
+        expect(page.locator(".facts div", has_text="Owner").locator("dd")).to_have_text("root")
+
+
 def test_foreign_text_stays_text_in_logs(tab, host):
     page = tab().open(pages(host)["call-log"])
     expect(page.locator(".lines")).to_contain_text("red <img src=x")

@@ -1,0 +1,58 @@
+"""A deployment whose request is cancelled between its write and the scheduler."""
+
+from __future__ import annotations
+
+import asyncio
+from types import SimpleNamespace
+
+import pytest
+
+from hostd.clock import SystemClock
+from hostd.control import deployments
+from hostd.ids import new_id
+from hostd.model import DeployRequest, FunctionSpec
+from hostd.store import Store
+
+
+@pytest.mark.parametrize("healer", ["the repeated request", "the leader's loop"])
+async def test_the_written_version_runs_in_the_end(one, tmp_path, monkeypatch, healer):
+    async def define(_services, app_id, request, **_):
+        return one.definitions(app_id, {spec.name: new_id("fu") for spec in request.functions})
+
+    def version(name):
+        spec = FunctionSpec(name=name, image_id="im-" + "a" * 26, module="m", qualname=name)
+        return DeployRequest(name="app", functions=[spec])
+
+    async def write_then_cancel(*arguments):
+        await Store.propose_once(store, *arguments)
+        raise asyncio.CancelledError
+
+    def running():
+        app = one.scheduler.app(app_id)
+        return app.owner, [each.name for each in app.functions]
+
+    monkeypatch.setattr(deployments, "define_functions", define)
+    store = await Store.open(tmp_path / "state.db", clock=SystemClock(), ballast_bytes=0)
+    services = SimpleNamespace(
+        store=store,
+        clock=SystemClock(),
+        scheduler=one.scheduler,
+        deploying=asyncio.Lock(),
+        versions={},
+        cluster=SimpleNamespace(peers=None),
+        schedules=SimpleNamespace(look=bool),
+    )
+    try:
+        app_id = (await deployments.deploy(services, "1", version("first"), "ada")).app.id
+        with monkeypatch.context() as patch, pytest.raises(asyncio.CancelledError):
+            patch.setattr(store, "propose_once", write_then_cancel)
+            await deployments.deploy(services, "2", version("second"), "bob")
+        assert running() == ("ada", ["first"])
+        if healer == "the leader's loop":
+            await deployments.restore(services)
+        else:
+            again = await deployments.deploy(services, "2", version("second"), "bob")
+            assert (again.version, again.is_changed) == (2, True)
+        assert running() == ("bob", ["second"])
+    finally:
+        await store.close()
