@@ -347,7 +347,8 @@ class Engine:
         container.inputs_done += 1
         if entry is not None and entry.index == 0:
             self._note_phases(entry, container, begun_us, now_us, timings)
-        if is_recorded and pool.limits.single_use and entry is not None and entry.call.is_durable:
+        is_done = pool.limits.single_use or (container.is_closed and not container.in_flight)
+        if is_recorded and is_done and entry is not None and entry.call.is_durable:
             self._stop_when_stored(container)
         else:
             self._next(container, now_us)
@@ -355,8 +356,9 @@ class Engine:
             self._answer(entry, status, fields)
 
     def _stop_when_stored(self, container: Container) -> None:
-        """Until the store has its result, a single-use container keeps it for the next leader."""
-        reason = "single use: it has run its input"
+        """Until the store has its last result, a container keeps it for the next leader."""
+        is_single_use = container.pool.limits.single_use
+        reason = "single use: it has run its input" if is_single_use else "drained"
 
         def stop() -> None:
             if container.id in self.fleet.containers:

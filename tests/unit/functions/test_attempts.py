@@ -270,7 +270,9 @@ def test_a_container_of_an_earlier_version_finishes_its_input() -> None:
     assert not one.come_back(left)
     [container] = one.launcher.live
     container.answer()
-    assert (one.sink.results(one.call_id), container.is_told_to_end) == ([(0, "ok")], True)
+    assert (one.sink.results(one.call_id), container.is_told_to_end) == ([(0, "ok")], False)
+    one.commit()
+    assert container.is_told_to_end
 
 
 @pytest.mark.parametrize(
