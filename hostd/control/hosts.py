@@ -10,13 +10,7 @@ from hostd.control.sandbox_places import TERMINATED
 from hostd.control.services import Services
 from hostd.errors import ConflictError
 from hostd.ids import HostId
-from hostd.model import (
-    GPUInfo,
-    HostChange,
-    HostInfo,
-    JoinOrder,
-    JoinOutcome,
-)
+from hostd.model import GPUInfo, HostChange, HostInfo, JoinOrder, JoinOutcome
 from hostd.peer import JoinToken, mark_leaving, request_join, save_pending
 from hostd.store import EMPTIED, DropToken, EndSandbox, HostRow, LabelHost, SetHostState
 

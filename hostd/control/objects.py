@@ -9,11 +9,7 @@ from hostd.control.repeats import repeatable
 from hostd.control.services import Services
 from hostd.errors import InvalidError, NotFoundError
 from hostd.ids import new_id
-from hostd.model import (
-    ObjectInfo,
-    ObjectKind,
-    ObjectRequest,
-)
+from hostd.model import ObjectInfo, ObjectKind, ObjectRequest
 from hostd.store import CreateObject, DeleteObject, KeepObjects, ObjectRow, RenameObject
 from hostd.store.objects import missing
 

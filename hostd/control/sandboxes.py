@@ -6,9 +6,7 @@ from typing import TYPE_CHECKING
 
 from hostd.control.services import Services
 from hostd.errors import ConflictError, NotFoundError
-from hostd.model import (
-    SandboxInfo,
-)
+from hostd.model import SandboxInfo
 from hostd.sandbox import TERMINATED, Sandbox
 from hostd.store import EndSandbox, SandboxRow, TagSandbox
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import secrets
+
 from msgspec.structs import replace
 
 from hostd.control.repeats import repeatable
@@ -20,14 +21,7 @@ from hostd.model import (
     UserRequest,
     may,
 )
-from hostd.store import (
-    AddUser,
-    AddUserToken,
-    ChangeUser,
-    DeleteUser,
-    DropUserToken,
-    UserTokenRow,
-)
+from hostd.store import AddUser, AddUserToken, ChangeUser, DeleteUser, DropUserToken, UserTokenRow
 from hostd.store.proxy_tokens import AddProxyToken, DropProxyToken
 from hostd.store.users import hash_of
 

@@ -2,7 +2,7 @@
 
 A command whose repetition would do harm (append, take, pop) carries a request id that its client
 made. The first time its answer is kept under that id; when it comes again, that answer is all that
-happens. Kept for as long as clients try (``KEPT_US``), by the times inside the commands.
+happens. Kept for as long as clients try, by the times inside the commands.
 """
 
 from __future__ import annotations
@@ -15,9 +15,12 @@ import msgspec
 
 from hostd.errors import ConflictError
 from hostd.store.change import Domain, Reject
+from hostd.store.versions import version_of
 
 KEPT_US = 15 * 60 * 1_000_000
-"""Clients give up after a minute; a leader's clock may be some minutes off."""
+"""In states up to schema 2, whose members must all forget at the same command."""
+KEPT_SINCE_3_US = 40 * 60 * 1_000_000
+"""Code in containers tries for half an hour; a leader's clock may be some minutes off."""
 
 TABLES = """
 CREATE TABLE replies (
@@ -54,7 +57,8 @@ def remember(
     db: sqlite3.Connection, request_id: str, at_us: int, reply: Any, blobs: Iterable[str] = ()
 ) -> None:
     """Keep an answer, and forget those that nobody will ask for any more."""
-    db.execute("DELETE FROM replies WHERE at_us < ?", (at_us - KEPT_US,))
+    kept_us = KEPT_SINCE_3_US if version_of(db) >= 3 else KEPT_US
+    db.execute("DELETE FROM replies WHERE at_us < ?", (at_us - kept_us,))
     names = msgspec.json.encode(list(blobs)).decode()
     db.execute(
         "INSERT OR REPLACE INTO replies (request_id, at_us, reply, blobs) VALUES (?, ?, ?, ?)",

@@ -10,13 +10,7 @@ from hostd.api.services import services_of
 from hostd.control import calls
 from hostd.errors import InvalidError
 from hostd.functions import CallFilter
-from hostd.model import (
-    CallDetails,
-    CallInfo,
-    CallInputs,
-    CallNode,
-    Explanation,
-)
+from hostd.model import CallDetails, CallInfo, CallInputs, CallNode, Explanation
 
 LIMIT_DEFAULT = 50
 LIMIT_MAX = 1_000

@@ -10,15 +10,7 @@ from hostd.api.route import V1, Route, body_of, reply
 from hostd.api.services import services_of
 from hostd.control import dicts
 from hostd.control.objects import required
-from hostd.model import (
-    DictFound,
-    DictLookup,
-    DictPage,
-    DictPop,
-    DictPut,
-    DictScan,
-    Done,
-)
+from hostd.model import DictFound, DictLookup, DictPage, DictPop, DictPut, DictScan, Done
 
 
 async def get_entry(request: web.Request) -> web.Response:

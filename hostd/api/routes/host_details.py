@@ -11,13 +11,7 @@ from hostd.api.route import V1, Route
 from hostd.api.routes import content, status
 from hostd.api.services import services_of
 from hostd.ids import HostId
-from hostd.model import (
-    CollectReply,
-    CollectRequest,
-    DoctorCheck,
-    HostStatus,
-    StoreInfo,
-)
+from hostd.model import CollectReply, CollectRequest, DoctorCheck, HostStatus, StoreInfo
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 

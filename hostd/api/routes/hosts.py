@@ -7,16 +7,7 @@ import asyncio
 from aiohttp import web
 
 from hostd.api.auth.admission import request_id_of
-from hostd.api.route import (
-    LINES,
-    V1,
-    Route,
-    body_of,
-    line_of,
-    reply,
-    reply_list,
-    start_lines,
-)
+from hostd.api.route import LINES, V1, Route, body_of, line_of, reply, reply_list, start_lines
 from hostd.api.services import services_of
 from hostd.control import hosts
 from hostd.errors import Error, to_problem

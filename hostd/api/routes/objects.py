@@ -13,14 +13,7 @@ from hostd.api.services import services_of
 from hostd.control import objects
 from hostd.control.objects import PREFIXES, object_info, required
 from hostd.errors import InvalidError
-from hostd.model import (
-    Done,
-    HeartbeatRequest,
-    ObjectInfo,
-    ObjectKind,
-    ObjectRequest,
-    RenameRequest,
-)
+from hostd.model import Done, HeartbeatRequest, ObjectInfo, ObjectKind, ObjectRequest, RenameRequest
 
 
 async def create_object(request: web.Request) -> web.Response:

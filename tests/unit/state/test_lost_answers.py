@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import io
 import json
+import sqlite3
+from contextlib import closing
 
 import pytest
 
@@ -11,8 +13,9 @@ import hostd
 from hostd.cli.group import run_command_line
 from hostd.errors import AlreadyExistsError, NotFoundError
 from hostd.ids import new_id
+from hostd.sdk.asking import CONTAINER_AGAIN_S
 from hostd.sdk.client import Client
-from hostd.store import CreateObject
+from hostd.store import CreateObject, replies, schema
 from hostd.store.once import KEPT_US
 from tests.lossy import lossy_proxy
 
@@ -170,3 +173,15 @@ def test_an_attempt_that_reaches_the_log_late_changes_nothing(host, name):
     assert json.loads(host.do(store.answers.find(name, now_us - 1))) == first
     assert host.do(store.answers.find(name, now_us)) is None
     assert attempt(now_us) != first
+
+
+@pytest.mark.parametrize(("version", "recalled"), [(2, None), (3, 7)])
+def test_from_schema_3_on_answers_outlast_the_attempts_of_a_container(version, recalled):
+    last_attempt_us = round(CONTAINER_AGAIN_S * 1e6)
+    assert last_attempt_us < KEPT_US
+    with closing(sqlite3.connect(":memory:", isolation_level=None)) as db:
+        schema.migrate(db, identity="test")
+        db.execute(f"PRAGMA user_version = {version}")
+        replies.remember(db, "first", 0, 7)
+        replies.remember(db, "another", last_attempt_us, 8)
+        assert replies.recall(db, "first", int) == recalled
