@@ -349,9 +349,14 @@ class Assembly:
             limits=config.limits,
         )
         self.cluster.hosts_changed = self.monitor.update
-        self.custody = Custody(self.launcher, config.runtime, self.run)
+        self.custody = Custody(self.launcher, config.runtime, self.run, self.logs.last_at_us)
         self.container_service = ContainerService(self.custody, self.cluster)
-        self.everywhere = ClusterLauncher(self.custody, self.cluster, refused=self.monitor.refused)
+        self.everywhere = ClusterLauncher(
+            self.custody,
+            self.cluster,
+            refused=self.monitor.refused,
+            logged_until=self.logs.last_at_us,
+        )
         self.scheduler = Scheduler(
             launcher=self.everywhere,
             allocator=self.allocator,

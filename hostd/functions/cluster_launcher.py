@@ -30,9 +30,18 @@ class ClusterLauncher:
     """Starts and follows containers on all hosts. Runs on every host, is used on the leader."""
 
     def __init__(
-        self, local: HostLauncher, cluster: Cluster, *, refused: Callable[[HostId], None]
+        self,
+        local: HostLauncher,
+        cluster: Cluster,
+        *,
+        refused: Callable[[HostId], None],
+        logged_until: Callable[[ContainerId], int] = lambda _: 0,
     ) -> None:
-        """``refused`` is told of a host that would not start a container, since it stops."""
+        """Args:
+        refused: is told of a host that would not start a container, since it stops.
+        logged_until: gives the time of a container's last line in this host's log store.
+        """
+        self._logged_until = logged_until
         self._local = local
         self._cluster = cluster
         self._refused = refused
@@ -167,7 +176,7 @@ class ClusterLauncher:
             return self._local.resume(container_id, events)
         del self._left_there[host_id][container_id]
         container = self._there(container_id, host_id, survivor.function)
-        container.inherit(survivor.inputs)
+        container.inherit(survivor.inputs, self._logged_until(container_id))
         return self._follow(container, container.resume, events)
 
 

@@ -3,7 +3,8 @@
 The leader's scheduler follows each container, on this host or on another one. It may be lost:
 another host leads, the network is cut, a daemon was killed. Containers that are ready
 then go on and what they tell is kept. Whoever leads finds them among ``survivors``, with those that
-an earlier daemon of this host left, and gets everything with ``resume``.
+an earlier daemon of this host left, and gets everything with ``resume``. Log lines stay in a
+``backlog`` until a leader has stored them, and are sent again to the next follower.
 
 A survivor ends when a connected leader has known of it for ``RESUME_S`` and does not want it.
 Without a leader it is kept for its patience (``patience.py``) and ``RESUME_S`` more. A container of
@@ -26,6 +27,7 @@ from hostd.errors import ConnectionError, Error
 from hostd.ids import ContainerId
 from hostd.log import get_logger
 from hostd.model import FunctionDefinition, HeldInput, InputTimings, OutputStatus
+from hostd.runtime.backlog import Backlog, Backlogs
 from hostd.runtime.launcher import Indifference, Launcher
 from hostd.runtime.patience import OF_RELEASE_0_1, Patience, boot_id
 from hostd.runtime.remote_wire import Claimed, LeftContainer, Output
@@ -37,8 +39,6 @@ if TYPE_CHECKING:
 
 log = get_logger(__name__)
 
-LINES_MAX = 1_000
-"""Kept of one container that nobody follows; what it writes beyond is lost."""
 UNSURE_S = 10.0
 """An answer that was passed on so long ago has arrived, or its follower would have been lost."""
 POLL_INTERVAL_S = 1.0
@@ -51,7 +51,16 @@ Tell = Callable[["ContainerEvents"], None]
 class Custody:
     """The launcher, for schedulers that come and go."""
 
-    def __init__(self, launcher: Launcher, config: RuntimeConfig, run_dir: Path) -> None:
+    def __init__(
+        self,
+        launcher: Launcher,
+        config: RuntimeConfig,
+        run_dir: Path,
+        logged_until: Callable[[ContainerId], int] = lambda _: 0,
+    ) -> None:
+        """``logged_until`` gives the time of a container's last line in this host's log store."""
+        self._logged_until = logged_until
+        self._backlogs = Backlogs(run_dir / "backlog", launcher.survivors)
         self._launcher = launcher
         self._patience = Patience.of(config)
         self._outlive_s = max(config.outlive_s, LEASE_MIN_S)
@@ -77,6 +86,7 @@ class Custody:
         """One round of ``run``; the time is the monotonic clock's."""
         for ward in self._wards.values():
             ward.note_running(now_s)
+            ward.acknowledge_old_lines()
             if ward.follower is not None and ward.has_lease:
                 self._renew(ward, now_s)
         for survivor in tuple(self.survivors.values()):
@@ -125,31 +135,62 @@ class Custody:
         gpus: Sequence[str] = (),
     ) -> FunctionContainer:
         """As ``Launcher.launch``."""
-        ward = _Ward(self._directory / container_id, function, gpus, events, self._wards)
+        ward = self._ward(container_id, function, gpus, events)
         if is_exclusive(function.spec):
             ward.begin_lease = lambda: self._begin_lease(ward)
         ward.handle = self._launcher.launch(container_id, function, ward, gpus=gpus)
         self._wards[container_id] = ward
         return ward.handle
 
+    def _ward(
+        self,
+        container_id: ContainerId,
+        function: FunctionDefinition,
+        gpus: Sequence[str],
+        events: ContainerEvents,
+    ) -> _Ward:
+        directory, backlog = self._directory / container_id, self._backlogs.open(container_id)
+        return _Ward(directory, function, gpus, events, self._wards, backlog)
+
+    def expect_acknowledgements(self, container_id: ContainerId) -> None:
+        """Its present follower says which lines it has stored; others count as storing all."""
+        self._wards[container_id].is_acknowledged = True
+
+    def acknowledge(self, container_id: ContainerId, until_us: int) -> None:
+        """A leader has stored a container's lines until this time."""
+        if (ward := self._wards.get(container_id)) is not None:
+            ward.backlog.acknowledge(until_us)
+
     def _begin_lease(self, ward: _Ward) -> None:
         ward.has_lease = True
         self._renew(ward, time.monotonic())
 
     def resume(self, container_id: ContainerId, events: ContainerEvents) -> FunctionContainer:
-        """Follow one of ``survivors``; it tells what was kept in the next turn of the loop."""
+        """Follow one of ``survivors`` from this host."""
+        return self.resume_after(container_id, events, self._logged_until(container_id))
+
+    def resume_after(
+        self, container_id: ContainerId, events: ContainerEvents, logged_until_us: int | None
+    ) -> FunctionContainer:
+        """Follow one of ``survivors``; it tells what was kept in the next turn of the loop.
+
+        Args:
+            logged_until_us: the follower has the lines until then. None: it does not say, and would
+                store a line twice that is sent twice.
+        """
         self._left_s.pop(container_id, None)
         if self._left.pop(container_id, None) is not None:
             ward = self._wards[container_id]
-            ward.follow(events)
         else:
             survivor = self._launcher.survivors[container_id]
             directory = self._directory / container_id
-            ward = _Ward(directory, survivor.function, survivor.gpus, events, self._wards)
+            ward = self._ward(container_id, survivor.function, survivor.gpus, events)
             ward.is_ready = True
             ward.has_lease = read_lease(directory) is not None
             ward.handle = self._launcher.resume(container_id, ward)
             self._wards[container_id] = ward
+        ward.backlog.acknowledge(ward.passed_us if logged_until_us is None else logged_until_us)
+        ward.follow(events)
         assert ward.handle is not None, container_id
         return ward.handle
 
@@ -197,6 +238,7 @@ class _Ward:
         gpus: Sequence[str],
         follower: ContainerEvents,
         wards: dict[ContainerId, _Ward],
+        backlog: Backlog,
     ) -> None:
         self.function = function
         self.gpus = list(gpus)
@@ -215,8 +257,21 @@ class _Ward:
         self._wards = wards
         self._listener: ContainerEvents | None = follower
         """The follower, once it has heard what was kept."""
-        self._kept: deque[Tell] = deque()
-        self._lines = 0
+        self._kept: deque[tuple[int, Tell]] = deque()
+        """What nobody has heard, each with the time of the last line before it."""
+        self.backlog = backlog
+        self.is_acknowledged = False
+        """Its follower says which lines it has stored."""
+        self.passed_us = 0
+        """Of the last line that a follower was told."""
+        self._passed_earlier_us = 0
+        """The same at the last poll."""
+
+    def acknowledge_old_lines(self) -> None:
+        """Count a line as stored when a follower that says nothing has had it for a whole poll."""
+        if self._listener is not None and not self.is_acknowledged:
+            self.backlog.acknowledge(self._passed_earlier_us)
+            self._passed_earlier_us = self.passed_us
 
     def note_running(self, now_s: float) -> None:
         """Remember which inputs run, and forget answers that have arrived."""
@@ -233,20 +288,32 @@ class _Ward:
         """Keep what comes, after these answers."""
         self._answered = []
         self.follower = self._listener = None
+        self.is_acknowledged, self._passed_earlier_us = False, 0
         for each in answers:
             self.input_output(self._id, each.token, each.status, each.fields, each.timings)
 
     def follow(self, follower: ContainerEvents) -> None:
         """Tell this one from now on. Not at once: it is only about to know the container."""
-        self.follower = follower
+        self.follower, self._listener = follower, None
         asyncio.get_running_loop().call_soon(self._catch_up, follower)
 
     def _catch_up(self, follower: ContainerEvents) -> None:
-        while self._kept and self.follower is follower:
-            self._kept.popleft()(follower)
+        for line in self.backlog.lines():
+            self._tell_kept(follower, before_us=line.at_us)
+            if self.follower is not follower:
+                return
+            self.passed_us = line.at_us
+            follower.container_line(self._id, *line)
+        self._tell_kept(follower, before_us=self.backlog.last_us + 1)
         if self.follower is follower:
             self._listener = follower
-            self._lines = 0
+
+    def _tell_kept(self, follower: ContainerEvents, *, before_us: int) -> None:
+        while self._kept and self._kept[0][0] < before_us and self.follower is follower:
+            self._kept.popleft()[1](follower)
+
+    def _keep(self, tell: Tell) -> None:
+        self._kept.append((self.backlog.last_us, tell))
 
     # --- ContainerEvents ------------------------------------------------------------------------
 
@@ -278,21 +345,18 @@ class _Ward:
                 self._answered.append((time.monotonic(), self._running[token], output))
             self._listener.input_output(container_id, token, status, fields, timings)
         elif status != "yield":  # A stream ends with its follower.
-            self._kept.append(
+            self._keep(
                 lambda events: events.input_output(container_id, token, status, fields, timings)
             )
 
     def container_line(
         self, container_id: ContainerId, stream: str, text: bytes, at_us: int
     ) -> None:
-        """Pass it on, or keep it."""
+        """Keep it until it is acknowledged, and pass it on if somebody listens."""
+        at_us = self.backlog.add(stream, text, at_us)
         if self._listener is not None:
+            self.passed_us = at_us
             self._listener.container_line(container_id, stream, text, at_us)
-        elif self._lines < LINES_MAX:
-            self._lines += 1
-            self._kept.append(
-                lambda events: events.container_line(container_id, stream, text, at_us)
-            )
 
     def container_exited(
         self, container_id: ContainerId, error: Error | None, summary: str
@@ -303,11 +367,11 @@ class _Ward:
             summary = "its lease ended while no leader followed it"
             error = ConnectionError(f"container {container_id} was killed: {summary}")
         if self._listener is not None:
-            del self._wards[container_id]
-            self._listener.container_exited(container_id, error, summary)
+            self._exited(self._listener, error, summary)
         else:
-            self._kept.append(lambda events: self._exited(events, error, summary))
+            self._keep(lambda events: self._exited(events, error, summary))
 
     def _exited(self, events: ContainerEvents, error: Error | None, summary: str) -> None:
         self._wards.pop(self._id, None)
+        self.backlog.close()
         events.container_exited(self._id, error, summary)

@@ -65,8 +65,18 @@ def last_lines(parts: Iterable[Part], wanted: Lines) -> list[LogLine]:
 
 
 def merged(count: int, *logs: Iterable[LogLine]) -> list[LogLine]:
-    """The latest lines of several hosts' parts of a log, by time."""
-    return list(deque(heapq.merge(*logs, key=lambda line: line.at_us), count))
+    """The latest lines of several hosts' parts of a log, by time.
+
+    A line that two leaders have stored, one just before the other took over, appears once.
+    """
+    found: list[LogLine] = []
+    earlier: set[tuple[int, str, str, str]] = set()
+    for log in logs:
+        lines = [((each.at_us, each.container_id, each.stream, each.text), each) for each in log]
+        found += [line for key, line in lines if key not in earlier]
+        earlier.update(key for key, _ in lines)
+    found.sort(key=lambda line: line.at_us)
+    return found[max(len(found) - count, 0) :]
 
 
 def _matching(part: Part, wanted: Lines) -> Iterator[tuple[bytes, LogLine]]:

@@ -46,6 +46,8 @@ PAIRS_MAX = 200_000
 """Entries of the index of calls: about 40 MB."""
 ENDED_MAX = 10_000
 """Ids that ended and wrote nothing: asking for their log is no error."""
+SYSTEM_LINES_MAX = 100
+"""At the end of a file, that are passed over in search of a container's own last line."""
 PREFIX_CHARS_MIN = 7
 PRUNE_EVERY_BYTES = 16 * 2**20
 
@@ -65,6 +67,8 @@ class _Source:
     dropped: int = 0
     """Lines beyond the limits."""
     waiting: list[bytes] = field(default_factory=list)
+    last_us: int | None = None
+    """Of the container's last own line; None: only the file knows."""
     last_call: str | None = None
     function_id: str = ""
 
@@ -145,10 +149,26 @@ class LogStore:
         source = self._source(line.container_id, app_id)
         if source is not None:
             self._keep(source, line)
+            if line.stream != "system":
+                source.last_us = line.at_us
         if self._followers:
             for ident in (line.container_id, line.call_id, app_id):
                 for follower in self._followers.get(ident or "", ()):
                     follower.add(line)
+
+    def last_at_us(self, container_id: str) -> int:
+        """The time of the last line here that a container wrote itself; 0: there is none.
+
+        Lines of hostd do not count: their times may be of another host's clock.
+        """
+        source = self._sources.get(container_id)
+        if source is None:
+            return 0
+        if source.last_us is None:
+            last = last_lines([Part(source.path, source.size)], Lines(count=SYSTEM_LINES_MAX))
+            own = (line.at_us for line in last if line.stream != "system")
+            source.last_us = max(own, default=0)
+        return source.last_us
 
     def end(self, ident: str) -> None:
         """No more lines of this app, container or call will come."""

@@ -30,6 +30,7 @@ from hostd.peer import Channel, Peers
 from hostd.runtime.events import LOST, ContainerEvents
 from hostd.runtime.remote_wire import (
     RUN,
+    Acknowledge,
     CancelInput,
     Exited,
     Kill,
@@ -47,6 +48,8 @@ from hostd.runtime.remote_wire import (
 from hostd.runtime.survivors import streaming_methods
 
 RECONNECT_S = 10.0
+ACKNOWLEDGE_AFTER_S = 0.25
+"""A line that arrived so long ago is in its file (``logstore.GATHER_S``)."""
 
 _encode = msgspec.msgpack.Encoder().encode
 # Any: a union is no type that mypy accepts as an argument.
@@ -94,6 +97,9 @@ class RemoteContainer:
         """Not from the loss of the connection until its host has said which inputs it has."""
         self._unsent: list[CancelInput | Stop | Kill] = []
         """Other orders of that time."""
+        self._logged_until_us = 0
+        """The time of its last line that has arrived."""
+        self._will_acknowledge = False
 
     def send_input(self, entry: RunnerInput) -> None:
         """Hand over an input."""
@@ -134,10 +140,14 @@ class RemoteContainer:
         Raises:
             ConnectionError: the host cannot be reached.
         """
-        self._open(Launch(self.id, self._function, gpus))
+        self._open(Launch(self.id, self._function, gpus, acknowledges=True))
 
-    def inherit(self, inputs: Sequence[HeldInput]) -> None:
-        """It has these from an earlier leader; their times are on this host's clock."""
+    def inherit(self, inputs: Sequence[HeldInput], logged_until_us: int = 0) -> None:
+        """It has these inputs from an earlier leader; their times are on this host's clock.
+
+        ``logged_until_us`` is the time of its last line in this host's log store.
+        """
+        self._logged_until_us = logged_until_us
         self._inherited = {each.token: each for each in inputs}
 
     def resume(self) -> None:
@@ -147,7 +157,7 @@ class RemoteContainer:
             ConnectionError: the host cannot be reached.
         """
         self._listens = False
-        self._open(Resume(self.id))
+        self._open(Resume(self.id, self._logged_until_us))
 
     def _open(self, order: Launch | Resume) -> None:
         self._channel = self._peers.open(self.host_id, RUN)
@@ -216,6 +226,18 @@ class RemoteContainer:
         for token in self._broken.union(self._inherited).difference(tokens):
             self._pass_on(Output(token, "failed", [LOST], InputTimings()), events)
 
+    def _acknowledge_later(self) -> None:
+        self._will_acknowledge = True
+        loop = asyncio.get_running_loop()
+        loop.call_later(ACKNOWLEDGE_AFTER_S, self._acknowledge, self._logged_until_us)
+
+    def _acknowledge(self, until_us: int) -> None:
+        self._will_acknowledge = False
+        if self._listens and self._channel is not None:  # Else ``Resume`` says it.
+            self._channel.send_nowait(_encode(Acknowledge(until_us)))
+            if self._logged_until_us > until_us:
+                self._acknowledge_later()
+
     def _pass_on(
         self, report: Resumed | State | Ready | Output | Line | Used, events: ContainerEvents
     ) -> None:
@@ -231,8 +253,12 @@ class RemoteContainer:
                 events.input_output(self.id, token, status, fields, timings)
             case Resumed(tokens):
                 self._catch_up(tokens, events)
-            case Line(stream, text, at_us):
-                events.container_line(self.id, stream, text, at_us)
+            case Line(stream, text, at_us, is_kept):
+                if not self._is_left:  # Else it is the next leader's to store.
+                    events.container_line(self.id, stream, text, at_us)
+                    self._logged_until_us = at_us
+                    if is_kept and not self._will_acknowledge:
+                        self._acknowledge_later()
             case State(state):
                 events.container_state(self.id, state)
             case Ready(phases_us):

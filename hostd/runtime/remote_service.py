@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections import deque
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -26,6 +27,7 @@ from hostd.runtime.function_container import FunctionContainer
 from hostd.runtime.remote_wire import (
     CLAIM,
     RUN,
+    Acknowledge,
     CancelInput,
     Claim,
     Claimed,
@@ -113,8 +115,10 @@ class ContainerService:
         if self._is_closed:
             raise DaemonStoppedError("this host stops")
         container_id = order.container_id
-        reporter = _Reporter(channel)
+        reporter = _Reporter(channel, partial(self._custody.acknowledge, container_id))
         handle = self._begin(channel.host_id, order, reporter)
+        if order.acknowledges if isinstance(order, Launch) else order.logged_until_us is not None:
+            self._custody.expect_acknowledgements(container_id)
         self._followed[container_id] = channel.host_id, reporter
         try:
             async with asyncio.TaskGroup() as tasks:
@@ -145,7 +149,7 @@ class ContainerService:
             raise NotFoundError(f"container {container_id} does not wait for anybody")
         reporter.inputs.update((each.token, each) for each in left.inputs)
         reporter.tell(Resumed([each.token for each in left.inputs]))
-        return self._custody.resume(container_id, reporter)
+        return self._custody.resume_after(container_id, reporter, order.logged_until_us)
 
 
 async def _obey(channel: Channel, handle: FunctionContainer, reporter: _Reporter) -> None:
@@ -172,6 +176,8 @@ def _do(order: Order, handle: FunctionContainer, reporter: _Reporter) -> None:
             handle.stop(grace_s=grace_s)
         case Kill():
             handle.kill()
+        case Acknowledge(until_us):
+            reporter.acknowledge(until_us)
         case other:
             raise InvalidError(f"container {handle.id} is launched already, got {other!r:.100}")
 
@@ -187,7 +193,8 @@ async def _tell_usage(channel: Channel, handle: FunctionContainer, reporter: _Re
 class _Reporter:
     """``ContainerEvents`` that go to the leader."""
 
-    def __init__(self, channel: Channel) -> None:
+    def __init__(self, channel: Channel, acknowledge: Callable[[int], None]) -> None:
+        self.acknowledge = acknowledge
         self.over = asyncio.Event()
         """It has exited, or nobody listens."""
         self.inputs: dict[int, HeldInput] = {}
@@ -249,7 +256,7 @@ class _Reporter:
     def container_line(
         self, _container_id: ContainerId, stream: str, text: bytes, at_us: int
     ) -> None:
-        self.tell(Line(stream, text, at_us))
+        self.tell(Line(stream, text, at_us, is_kept=True))
 
     def container_exited(
         self, _container_id: ContainerId, error: Error | None, summary: str

@@ -25,12 +25,22 @@ class Launch(msgspec.Struct, frozen=True, array_like=True, tag="launch"):
     function: FunctionDefinition
     gpus: list[str]
     """Their ids; for it alone."""
+    acknowledges: bool = False
+    """The leader sends ``Acknowledge``, which one of hostd 0.1.0 does not."""
 
 
 class Resume(msgspec.Struct, frozen=True, array_like=True, tag="resume"):
     """Go on with a container that nobody follows. The first message, instead of ``Launch``."""
 
     container_id: ContainerId
+    logged_until_us: int | None = None
+    """The leader has its lines until then, and sends ``Acknowledge``. None: hostd 0.1.0."""
+
+
+class Acknowledge(msgspec.Struct, frozen=True, array_like=True, tag="ack"):
+    """The lines until this time are in the leader's log: nobody needs them again."""
+
+    until_us: int
 
 
 class CancelInput(msgspec.Struct, frozen=True, array_like=True, tag="cancel"):
@@ -83,6 +93,8 @@ class Line(msgspec.Struct, frozen=True, array_like=True, tag="line"):
     stream: str
     text: bytes
     at_us: int
+    is_kept: bool = False
+    """Until it is acknowledged. A host of hostd 0.1.0 keeps none, and knows no ``Acknowledge``."""
 
 
 class Used(msgspec.Struct, frozen=True, array_like=True, tag="used"):
@@ -100,7 +112,7 @@ class Exited(msgspec.Struct, frozen=True, array_like=True, tag="exited"):
     summary: str
 
 
-Order = Launch | Resume | RunnerInput | CancelInput | Stop | Kill
+Order = Launch | Resume | RunnerInput | CancelInput | Stop | Kill | Acknowledge
 Report = Resumed | State | Ready | Output | Line | Used | Exited
 
 

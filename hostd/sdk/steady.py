@@ -18,6 +18,7 @@ import threading
 import time
 from collections import deque
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING
 
 from hostd.errors import (
@@ -48,6 +49,7 @@ _OPEN, _MORE = b'{"t":"call","call":"', b'{"t":"inputs","call":"'
 _ID_BYTES = 29
 _NUMBERED = '{"t":"inputs","numbers":%s,"call":"'
 _LAST = b'"last":true'
+CONTAINERS_REMEMBERED = 10_000
 
 
 class _Call:
@@ -131,6 +133,8 @@ class SteadyStream:
         self.revive: Callable[[Stream], dict[str, str]] | None = None
         """Makes the app again on a new connection; old ids to new ones. None: it cannot be."""
         self._on_logs = on_logs
+        self._latest_us: dict[str, int] = {}
+        """Of each container, the time of its last line; that of the quietest comes first."""
         self._on_container = on_container
         self._lock = threading.RLock()
         self._calls: dict[str, _Call] = {}
@@ -214,13 +218,29 @@ class SteadyStream:
     # --- inside ---------------------------------------------------------------------------------
 
     def _open(self) -> Stream:
-        stream = Stream.open(self.client, on_logs=self._on_logs, on_container=self._on_container)
+        on_logs = partial(self._pass_on_new_lines, dict(self._latest_us))
+        stream = Stream.open(self.client, on_logs=on_logs, on_container=self._on_container)
         try:
             stream.add("", _Sentinel(lambda error: self._lost(stream, error)))
         except BaseException:
             stream.close()
             raise
         return stream
+
+    def _pass_on_new_lines(self, seen_us: dict[str, int], event: dict[str, Any]) -> None:
+        """Leave out lines that came before this connection: a new leader gets some again."""
+        lines = []
+        for line in event["lines"]:
+            container = line["container_id"]
+            if line["stream"] != "system":
+                if line["at_us"] <= seen_us.get(container, 0):
+                    continue
+                self._latest_us.pop(container, None)
+                self._latest_us[container] = line["at_us"]
+            lines.append(line)
+        while len(self._latest_us) > CONTAINERS_REMEMBERED:
+            del self._latest_us[next(iter(self._latest_us))]
+        self._on_logs({**event, "lines": lines})
 
     def _next_job(self) -> None:
         try:

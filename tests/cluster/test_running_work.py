@@ -307,3 +307,29 @@ def test_a_leader_that_stops_in_order_is_not_waited_for(lab):
     assert_untouched(lab, [other])
     for each in (work, other):
         each.finish(asked)
+
+
+COUNTS = (
+    "i=0; while [ ! -e /enough ]; do echo line $i; i=$((i + 1)); sleep 0.01; done; echo total $i"
+)
+
+
+def test_no_log_line_is_lost_or_doubled_by_faults_of_the_leader_and_the_network(lab):
+    host = lab.hosts[0]
+    with jobs.only_open(lab, host):
+        done = host.hostctl("submit", "-o", "id", "--no-files", "--", "sh", "-c", COUNTS)
+        work = Work(done.stdout.strip(), "", 0, host_id_of(host))
+        wait_for("it runs", lambda: work.is_followed(host))
+    container = work.shown(host)["container_id"]
+    for fault in (cut_off_for_7_s, kill_and_start, hang_up):
+        for victim in {lab.leader(), host}:
+            # The one moment between reading a line and writing it down is not covered.
+            if fault is not kill_and_start or victim is not host:
+                fault(lab, victim)
+                assert_untouched(lab, [])
+                wait_for("the leader follows it", lambda: work.is_followed(host))
+    (host.run_dir / "rootfs" / container / "enough").touch()
+    wait_for("its result", lambda: work.shown(host)["state"] == "succeeded")
+    *lines, last = host.hostctl("logs", "--tail", "1000000", work.id).stdout.splitlines()
+    assert len(lines) > 500
+    assert (lines, last) == ([f"line {n}" for n in range(len(lines))], f"total {len(lines)}")

@@ -51,7 +51,9 @@ async def one_host(
     store = await Store.open(
         data / "state.db", clock=SystemClock(), ballast_bytes=0, joins=bool(joined)
     )
-    config = Config(data_dir=data, peer=PeerConfig(listen=listen, advertise="127.0.0.1"), **settings)  # type: ignore[arg-type]
+    config = Config(
+        data_dir=data, peer=PeerConfig(listen=listen, advertise="127.0.0.1"), **settings
+    )  # type: ignore[arg-type]
     cluster = Cluster(config=config, store=store, host_id=host_id, clock=SystemClock())
     running = asyncio.get_running_loop().create_task(cluster.run())
     try:

@@ -44,13 +44,19 @@ class Heard:
     def __init__(self) -> None:
         self.outputs: list[tuple[int, list[bytes]]] = []
         self.exits: list[Any] = []
+        self.lines: list[str] = []
+        self.lines_before_output = 0
 
     def container_state(self, *_: object) -> None:
         """Not of interest here."""
 
-    container_ready = container_line = container_state
+    container_ready = container_state
+
+    def container_line(self, _id: str, _stream: str, text: bytes, _at_us: int) -> None:
+        self.lines.append(text.decode())
 
     def input_output(self, _id: str, token: int, _status: str, fields: Any, _: object) -> None:
+        self.lines_before_output = len(self.lines)
         self.outputs.append((token, list(fields)))
 
     def container_exited(self, _id: str, error: Any, _summary: str) -> None:
@@ -124,6 +130,43 @@ async def test_container_goes_on_while_its_host_is_cut_off(cluster: Cluster) -> 
     assert heard.outputs == [(5, [b"x"])]
     assert cluster.container.inputs == {6: b"y"}
     assert (cluster.container.kills, heard.exits) == (0, [])
+
+
+async def test_lines_that_were_on_their_way_arrive_once_and_in_order(cluster: Cluster) -> None:
+    handle, heard = await cluster.launch(function())
+    sent_s, entry = handle._inputs[5]
+    handle._inputs[5] = sent_s - 60, entry
+    written = [str(number) for number in range(3_000)]
+    for text in written[:10]:
+        cluster.container.line(text)
+    await until(lambda: len(heard.lines) == 10)
+    for text in written[10:500]:
+        cluster.container.line(text)
+    cluster.lose(0)
+    await asyncio.sleep(0)
+    for text in written[500:]:
+        cluster.container.line(text)
+    cluster.container.answer(token=5)
+    await until(lambda: heard.outputs)
+    assert (heard.lines, heard.lines_before_output) == (written, len(written))
+
+
+async def test_the_next_leader_gets_the_lines_that_were_not_acknowledged(
+    cluster: Cluster, tmp_path: Path
+) -> None:
+    await cluster.launch(function())
+    cluster.container.line("stored")
+    assert list((tmp_path / "backlog").iterdir())
+    await until(lambda: not list((tmp_path / "backlog").iterdir()))
+    cluster.container.line("on its way")
+    cluster.lose(0)
+    claimed = await cluster.leaders[1].request(cluster.worker.host_id, CLAIM, Claim(2), Claimed)
+    cluster.container.line("unheard")
+    resumed, heard = cluster.handle(1, claimed.containers[0].function), Heard()
+    resumed.resume()
+    cluster.tasks.create_task(resumed.follow(heard))
+    await until(lambda: "unheard" in heard.lines)
+    assert heard.lines == ["on its way", "unheard"]
 
 
 async def test_next_leader_gets_the_container_and_its_answers(cluster: Cluster) -> None:
