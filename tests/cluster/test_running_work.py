@@ -310,7 +310,7 @@ def test_a_leader_that_stops_in_order_is_not_waited_for(lab):
 
 
 COUNTS = (
-    "i=0; while [ ! -e /enough ]; do echo line $i; i=$((i + 1)); sleep 0.01; done; echo total $i"
+    "trap 'echo total $i; exit 0' USR1; i=0; while :; do echo line $((i += 1)); sleep 0.01; done"
 )
 
 
@@ -320,7 +320,6 @@ def test_no_log_line_is_lost_or_doubled_by_faults_of_the_leader_and_the_network(
         done = host.hostctl("submit", "-o", "id", "--no-files", "--", "sh", "-c", COUNTS)
         work = Work(done.stdout.strip(), "", 0, host_id_of(host))
         wait_for("it runs", lambda: work.is_followed(host))
-    container = work.shown(host)["container_id"]
     for fault in (cut_off_for_7_s, kill_and_start, hang_up):
         for victim in {lab.leader(), host}:
             # The one moment between reading a line and writing it down is not covered.
@@ -328,8 +327,11 @@ def test_no_log_line_is_lost_or_doubled_by_faults_of_the_leader_and_the_network(
                 fault(lab, victim)
                 assert_untouched(lab, [])
                 wait_for("the leader follows it", lambda: work.is_followed(host))
-    (host.run_dir / "rootfs" / container / "enough").touch()
+    shells = [
+        p for p in psutil.process_iter(["cmdline"]) if p.info["cmdline"] == ["sh", "-c", COUNTS]
+    ]
+    min(shells, key=psutil.Process.create_time).send_signal(signal.SIGUSR1)
     wait_for("its result", lambda: work.shown(host)["state"] == "succeeded")
     *lines, last = host.hostctl("logs", "--tail", "1000000", work.id).stdout.splitlines()
     assert len(lines) > 500
-    assert (lines, last) == ([f"line {n}" for n in range(len(lines))], f"total {len(lines)}")
+    assert (lines, last) == ([f"line {n + 1}" for n in range(len(lines))], f"total {len(lines)}")

@@ -4,6 +4,7 @@ import re
 from pathlib import Path
 
 import click
+import grimp
 import pytest
 
 from hostd.cli import ALIASES, COMMANDS
@@ -97,6 +98,18 @@ def test_architecture_and_decisions_stay_short():
         assert len(path.read_text().splitlines()) <= 40, path
     for path in ROOT.glob("hostd/*/DESIGN.md"):
         assert len(path.read_text().splitlines()) <= 150, path
+
+
+def test_the_architecture_s_table_of_imports_is_what_the_code_does():
+    graph = grimp.build_graph("hostd", cache_dir=None)
+    packages = {path.parent.name for path in ROOT.glob("hostd/*/__init__.py")} - {"model"}
+    real = {package: set() for package in packages}
+    for module in graph.modules - {"hostd"}:
+        if (package := module.split(".")[1]) in packages:
+            imported = graph.find_modules_directly_imported_by(module) - {"hostd"}
+            real[package] |= {each.split(".")[1] for each in imported} & packages - {package}
+    table = re.findall(r"^\| `(\w+)/` \|.*\|(.*)\|$", (ROOT / "ARCHITECTURE.md").read_text(), re.M)
+    assert {name: set(re.findall(r"\w+", imports)) for name, imports in table} == real
 
 
 def commands_of_the_web_ui():
