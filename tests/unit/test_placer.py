@@ -1,0 +1,99 @@
+"""Sandboxes, build steps and shells in the real allocator, on made-up hosts."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import AsyncExitStack
+from types import SimpleNamespace
+
+import pytest
+
+from hostd.clock import SystemClock
+from hostd.control.placer import Placer
+from hostd.errors import ResourceExhaustedError
+from hostd.model import HostMount, SandboxRequest, ShellRequest
+from hostd.runtime.placed import Requester
+from hostd.scheduler.ledger import Host
+from hostd.scheduler.loop import Allocator
+from hostd.scheduler.resources import Resources
+
+ALICE = Requester("alice")
+ONE_EACH = Resources(cpu=2, memory_mib=1024, sandboxes=1, build_steps=1, shells=1)
+
+
+def placer_of(**closed: str) -> Placer:
+    """Hosts by their ids, each with why it is closed; ``leader`` leads."""
+    clock = SystemClock()
+    allocator = Allocator(clock)
+    for name, why in closed.items():
+        allocator.set_host(
+            Host(id=name, name=name, capacity=ONE_EACH, closed=why, is_leader=name == "leader")
+        )
+    cluster = SimpleNamespace(host_id="leader", peers=None)
+    return Placer(allocator=allocator, cluster=cluster, clock=clock, web_listen="127.0.0.1:8000")
+
+
+def step(placer, *, needs_leader=False, avoid=()):
+    return placer.step(
+        ALICE, name="RUN", image="im", gpu=(), needs_leader=needs_leader, avoid=avoid, on_wait=print
+    )
+
+
+def sandbox(placer, requester=ALICE, origin=None, **fields):
+    return placer.sandbox(requester, SandboxRequest(image_id="im", **fields), "im", origin)
+
+
+async def host_of(placing):
+    async with placing as placed:
+        return placed.host_id
+
+
+@pytest.mark.parametrize(
+    ("leader", "other", "options", "expected"),
+    [
+        ("", "", {}, "leader"),
+        ("cordoned", "", {}, "another"),
+        ("cordoned", "not connected", {}, "leader"),
+        ("cordoned", "", {"needs_leader": True}, "leader"),
+        ("cordoned", "", {"avoid": ["another"]}, "leader"),
+    ],
+)
+async def test_where_a_step_runs(leader, other, options, expected):
+    assert await host_of(step(placer_of(leader=leader, another=other), **options)) == expected
+
+
+async def test_ports_and_directories_stay_with_the_leader_and_clones_with_their_snapshot():
+    placer = placer_of(leader="cordoned", a="", b="")
+    assert await host_of(sandbox(placer, ports=[80])) == "leader"
+    wanted = ShellRequest(image_id="im", mounts=[HostMount(path="/data", host_path="/data")])
+    assert await host_of(placer.shell(ALICE, wanted, "im", print)) == "leader"
+    assert [await host_of(sandbox(placer, origin="b")) for _ in range(2)] == ["b", "a"]
+
+
+async def test_a_full_host_takes_steps_and_shells_up_to_their_bounds(monkeypatch):
+    monkeypatch.setattr("hostd.control.placer.WAIT_S", 0.01)
+    placer = placer_of(leader="")
+    await host_of(sandbox(placer, cpu=2, memory_limit_mib=1024))
+
+    def shell():
+        return placer.shell(ALICE, ShellRequest(image_id="im"), "im", print)
+
+    async with AsyncExitStack() as stack:
+        for placing, bound in ((shell, "shells_max"), (lambda: step(placer), "build_steps_max")):
+            assert (await stack.enter_async_context(placing())).held.owner == "alice"
+            with pytest.raises(ResourceExhaustedError, match=f"1st in the queue.*{bound}"):
+                await host_of(placing())
+
+
+async def test_a_sandbox_of_code_in_a_container_goes_before_older_ones():
+    placer = placer_of(leader="")
+    await host_of(sandbox(placer))
+    (first,) = placer.allocator.ledger.allocations
+    older = asyncio.create_task(host_of(sandbox(placer)))
+    nested = asyncio.create_task(host_of(sandbox(placer, Requester("bob", is_nested=True))))
+    await asyncio.sleep(0)
+    placer.allocator.release(first)
+    await asyncio.wait_for(nested, 10)
+    assert not older.done()
+    older.cancel()
+    await asyncio.wait({older})
