@@ -13,6 +13,7 @@ import asyncio
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
+from dataclasses import replace
 from functools import partial
 
 import msgspec
@@ -290,11 +291,15 @@ class Sandboxes:
     def _keep(self, sandbox: Sandbox) -> None:
         assert sandbox.spec is not None, sandbox.id
         assert sandbox.mounts is not None, sandbox.id
+        spec, request = sandbox.spec, sandbox.request
+        if not self._store.all_hosts_know(3):  # The next daemon may be 0.1.0, which refuses these.
+            spec = replace(spec, pids_max=0)
+            request = msgspec.structs.replace(request, cpu=msgspec.UNSET)
         kept = KeptSandbox(
             host_id=self._host_id,
             container=self._runtime.keepsake(sandbox.running()),
-            spec=sandbox.spec,
-            request=sandbox.request,
+            spec=spec,
+            request=request,
             image=sandbox.image,
             config=sandbox.config,
             deadline_s=sandbox.deadline_s,
