@@ -1,6 +1,6 @@
 """Running work under faults of daemons and of the network, judged by its processes.
 
-The hosts' patience is short here, and still longer than the faults that work must survive.
+The hosts' least patience is short here, and still longer than the short faults.
 """
 
 from __future__ import annotations
@@ -27,6 +27,8 @@ pytestmark = [pytest.mark.cluster, pytest.mark.root, pytest.mark.long]
 PROGRAMS = Path(__file__).parent / "programs"
 sys.path.insert(0, str(PROGRAMS))
 PATIENCE_S = 40
+LONG_SILENCE_S = 160
+"""More than ``survivors.RESUME_S``."""
 
 
 @pytest.fixture(autouse=True)
@@ -100,6 +102,21 @@ def test_a_short_fault_restarts_nothing(lab, works, fault, victim):
     assert [[(a["host_id"], a["outcome"]) for a in each["attempts"]] for each in shown] == [
         [(each.host_id, "running")] for each in works
     ]
+
+
+def test_a_silence_of_minutes_restarts_nothing_that_is_older(lab, works):
+    leader = lab.leader()
+    asked = next(host for host in lab.hosts if host is not leader)
+    youngest_s = max(each.shown(asked)["attempts"][0]["started_at_us"] for each in works) / 1e6
+    time.sleep(max(youngest_s + LONG_SILENCE_S + 40 - time.time(), 0))
+    lab.cut(number_of(lab, leader))
+    try:
+        time.sleep(LONG_SILENCE_S)
+        said = [each.explained(asked)["sentence"] for each in works]
+    finally:
+        lab.heal()
+    assert sum("waits for host" in each for each in said) == 3, said
+    assert_untouched(lab, works)
 
 
 def test_a_new_version_of_the_app_and_a_new_leader_restart_nothing(lab, works, tmp_path):
