@@ -17,6 +17,8 @@ from hostd.model import HostMount, SandboxRequest, ShellRequest
 from hostd.model.allocations import AllocationKind
 from hostd.peer.people import is_beyond_loopback
 from hostd.runtime.placed import Placed, Requester
+from hostd.scheduler.feasible import matches
+from hostd.scheduler.gpus import choose_first
 from hostd.scheduler.ledger import Host
 from hostd.scheduler.loop import Allocator
 from hostd.scheduler.request import SLOTS, AllocationRequest, Constraints, Demand, Tier
@@ -62,12 +64,21 @@ class Placer:
             requester,
             name=wanted.name or "",
             image=image,
-            demand=Demand(
-                cpu=wanted.cpu_asked, memory_mib=wanted.memory_asked_mib, gpu=tuple(wanted.gpu)
-            ),
+            demand=self._sandbox_demand(wanted, constraints),
             constraints=constraints,
             time_limit_s=wanted.timeout_s,
         )
+
+    def _sandbox_demand(self, wanted: SandboxRequest, constraints: Constraints) -> Demand:
+        """What it asks for, and at most all of the largest host: 0.1.0 let it ask for more."""
+        cpu, memory_mib, gpu = wanted.cpu_asked, wanted.memory_asked_mib, tuple(wanted.gpu)
+        sizes = [
+            (min(memory_mib, host.capacity.memory_mib), min(cpu, host.capacity.cpu))
+            for host in self._hosts()
+            if matches(constraints, host) and (not gpu or choose_first(gpu, host.capacity.gpus))
+        ]
+        memory_mib, cpu = max(sizes, default=(memory_mib, cpu))
+        return Demand(cpu=cpu, memory_mib=memory_mib, gpu=gpu)
 
     def step(
         self,

@@ -361,9 +361,10 @@ class Calls:
         ]
 
     async def functions_waiting(self) -> list[tuple[FunctionId, AppId]]:
-        """Functions that have open calls, and their apps."""
+        """Functions that have open calls, and their apps; the oldest call's comes first."""
         rows = await self._reader.rows(
-            "SELECT DISTINCT function_id, app_id FROM calls WHERE ended_at_us = 0"
+            "SELECT function_id, app_id FROM calls WHERE ended_at_us = 0"
+            " GROUP BY function_id, app_id ORDER BY min(number)"
         )
         return [(FunctionId(row[0]), AppId(row[1])) for row in rows]
 

@@ -16,6 +16,7 @@ import pytest
 from playwright.sync_api import expect
 
 import hostd
+from hostd.sdk.logs import read_lines
 from tests.browser import Tab
 from tests.cluster import jobs
 from tests.cluster.jobs import Work, assert_untouched, host_id_of, pids_of
@@ -349,6 +350,7 @@ def test_no_log_line_is_lost_or_doubled_by_faults_of_the_leader_and_the_network(
     ]
     min(shells, key=psutil.Process.create_time).send_signal(signal.SIGUSR1)
     wait_for("its result", lambda: work.shown(host)["state"] == "succeeded")
-    *lines, last = host.hostctl("logs", "--tail", "1000000", work.id).stdout.splitlines()
+    stored = read_lines(host.client(), work.id, tail=1_000_000, follow=False)
+    *lines, last = [each["text"] for each in stored if each["stream"] == "stdout"]
     assert len(lines) > 500
     assert (lines, last) == ([f"line {n + 1}" for n in range(len(lines))], f"total {len(lines)}")

@@ -4,10 +4,7 @@ import os
 import pwd
 from concurrent.futures import ThreadPoolExecutor
 
-import pytest
-
 import hostd
-from hostd.errors import NoCapacityError
 from tests.cluster.lab import wait_for
 
 SETTINGS = {"limits.sandboxes_max": 3}
@@ -34,7 +31,12 @@ def test_cpu_of_a_sandbox_is_counted_and_builds_and_shells_start_all_the_same(da
     assert daemon.client().request("GET", f"/api/v1/sandboxes/{entry['id']}")["owner"] == me
 
 
-def test_a_sandbox_holds_the_memory_that_it_asks_for_and_not_its_limit(daemon):
-    with pytest.raises(NoCapacityError, match="memory=8000000 MiB"):
-        hostd.Sandbox.create(memory=8_000_000)
-    assert hostd.Sandbox.create("true", memory=(64, 8_000_000), isolation="runc").wait() == 0
+def test_a_sandbox_holds_what_it_asks_for_up_to_a_whole_host_and_not_its_limit(daemon):
+    with hostd.Sandbox.create(memory=(64, 8_000_000), isolation="runc"):
+        assert hostd.Sandbox.create("true", memory=64, isolation="runc").wait() == 0
+    with ThreadPoolExecutor(1) as pool:
+        with hostd.Sandbox.create(cpu=CORES + 1, memory=8_000_000, isolation="runc"):
+            small = pool.submit(hostd.Sandbox.create, "true", memory=64, isolation="runc")
+            (entry,) = wait_for("it waits", lambda: waiting(daemon))
+            assert "it needs 64 MiB of memory" in entry["reason"]
+        assert small.result().wait() == 0
