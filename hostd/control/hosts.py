@@ -79,7 +79,6 @@ async def change(services: Services, ref: str, wanted: HostChange) -> HostInfo:
     now_us = services.clock.wall_us()
     if wanted.labels:
         await services.store.propose(LabelHost(at_us=now_us, id=host.id, labels=wanted.labels))
-        await services.cluster.refresh()  # The next request may ask for them.
     if wanted.state is not None:
         if wanted.state == "leaving":
             _refuse_if_cut_off(services, host)
@@ -94,6 +93,7 @@ async def change(services: Services, ref: str, wanted: HostChange) -> HostInfo:
                 drain_until_us=until_us,
             )
         )
+    await services.cluster.refresh()  # The next request counts on the labels and the cordon.
     return info_of(services, await services.store.hosts.find(host.id))
 
 
