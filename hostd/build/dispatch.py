@@ -93,6 +93,8 @@ class Dispatcher:
     images: ImageStore
     fs: FileSystem
     store: Store
+    swept: asyncio.Event
+    """Set when what the steps of an earlier daemon left is gone."""
 
     async def run(
         self,
@@ -149,6 +151,7 @@ class Dispatcher:
 
     async def _serve(self, channel: Channel) -> None:
         order = msgspec.msgpack.decode(await channel.receive() or b"", type=StepOrder)
+        await self.swept.wait()
         answer: Done | Failed
         try:
             if order.volumes:

@@ -178,8 +178,15 @@ class Builder:
             scratch=self._scratch,
             caches=self._caches,
         )
+        self.begun = asyncio.Event()
+        """Set when builds can begin."""
         self.dispatcher = Dispatcher(
-            executor=self.executor, placer=placer, images=images, fs=fs, store=store
+            executor=self.executor,
+            placer=placer,
+            images=images,
+            fs=fs,
+            store=store,
+            swept=self.begun,
         )
         self._downloads = Downloads(cas)
         self._repositories = Repositories(cas, self._scratch / "repositories")
@@ -187,8 +194,6 @@ class Builder:
         self._group: asyncio.TaskGroup | None = None
         self._running: dict[str, Build] = {}
         self._finished: OrderedDict[BuildId, Build] = OrderedDict()
-        self.begun = asyncio.Event()
-        """Set when builds can begin."""
 
     async def run(self) -> None:
         """Carry builds for ever; when this is cancelled, they are too."""

@@ -5,16 +5,18 @@ The first host leads and has no GPU. The second has two, of which there are the 
 
 from __future__ import annotations
 
+import json
 import os
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 
 import psutil
 import pytest
 
 import hostd
+from hostd.cli.terminal import BINARY, TEXT
 from hostd.errors import ImageBuildError
 from tests.cluster.lab import Lab, wait_for
 from tests.fakes.nvidia_host import with_driver
@@ -142,6 +144,36 @@ def test_a_shell_waits_for_the_gpus_of_its_function_and_says_why(lab, tmp_path):
 
 
 @pytest.mark.long
+def test_a_terminal_on_another_host_is_resized_and_its_wait_ends_with_control_c(lab):
+    def shell(script):
+        socket = lab.hosts[0].client().websocket("/api/v1/shell")
+        request = {"image_id": image, "args": ["sh", "-c", script], "gpu": ["L4:2"], "tty": True}
+        socket.send([json.dumps(request).encode()], kind=TEXT)
+        return closing(socket)
+
+    def read(socket, end):
+        seen = b""
+        while end not in seen:
+            kind, data = socket.receive() or (None, b"")
+            seen += bytes(data) if kind in (TEXT, BINARY) else b""
+            assert kind != TEXT or end in seen, seen
+        return seen
+
+    hostd.Sandbox.create("true", isolation="runc").wait()
+    image = listed(lab.hosts[0], "images")[0]["id"]
+    with shell("echo begun; read line; stty size") as first:
+        read(first, b"begun")
+        with shell("true") as second:
+            assert read(second, b"\r\n").startswith(b"\2hostd: 1st in the queue")
+            second.send([b"\0\3"])
+            read(second, b'{"exit_code":130}')
+        assert listed(lab.hosts[0], "waiting") == []
+        first.send([b'{"resize":[31,99]}'], kind=TEXT)
+        first.send([b"\0\n"])
+        assert b"31 99" in read(first, b'{"exit_code":0}')
+
+
+@pytest.mark.long
 def test_a_step_waits_for_gpus_and_says_why_while_other_builds_go_on(lab, tmp_path):
     leader = lab.hosts[0]
 
@@ -163,7 +195,7 @@ def test_a_step_waits_for_gpus_and_says_why_while_other_builds_go_on(lab, tmp_pa
 @pytest.mark.long
 @pytest.mark.parametrize("kind", ["build", "shell"])
 def test_a_container_on_another_host_ends_when_its_client_goes(lab, tmp_path, kind):
-    seconds = f"9{os.getpid()}"
+    seconds = f"9{os.getpid()}{ord(kind[0])}"
     arguments = {
         "build": [context(tmp_path / "context", f"RUN sleep {seconds}")],
         "shell": ["-c", f"sleep {seconds}"],
