@@ -18,6 +18,7 @@ import pytest
 import hostd
 from hostd.cli.terminal import BINARY, TEXT
 from hostd.errors import ImageBuildError
+from tests.base_image import copy_base_image
 from tests.cluster.lab import Lab, wait_for
 from tests.fakes.nvidia_host import with_driver
 
@@ -32,6 +33,7 @@ GPUS = "echo /dev/nvidia[0-9]"
 def lab(tmp_path_factory):
     made = Lab(2)
     second = made.hosts[1]
+    copy_base_image(second.data_dir)  # Fetching it takes longer than the tests.
     plain = second.prefix
     second.prefix = [*plain, *with_driver(tmp_path_factory.mktemp("driver"), ["NVIDIA L4"] * 2)]
     with made:
