@@ -127,6 +127,7 @@ def test_a_cordoned_leader_leaves_steps_and_shells_to_another_host(lab, tmp_path
     assert other.run_dir.name in shell.stderr
 
 
+@pytest.mark.long
 def test_a_shell_waits_for_the_gpus_of_its_function_and_says_why(lab, tmp_path):
     program, output = tmp_path / "train.py", tmp_path / "output"
     program.write_text(
