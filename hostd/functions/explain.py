@@ -65,7 +65,8 @@ def attempt_line(attempt: AttemptInfo, *, is_map: bool) -> str:
     begun = f"attempt {attempt.number}{of_input} on host {attempt.host}"
     since = clock_time(attempt.started_at_us)
     if attempt.ended_at_us is None:
-        return f"{begun} since {since}: {attempt.reason or 'running'}"
+        state = "its host does not answer" if attempt.waits_until_us else "running"
+        return f"{begun} since {since}: {state}"
     took = span(attempt.ended_at_us - attempt.started_at_us)
     why = f", {attempt.reason}" if attempt.reason else ""
     return f"{begun} from {since} for {took}: {attempt.outcome.replace('_', ' ')}{why}"

@@ -28,6 +28,7 @@ from hostd.ids import ContainerId
 from hostd.log import get_logger
 from hostd.model import FunctionDefinition, HeldInput, InputTimings, OutputStatus
 from hostd.runtime.backlog import Backlog, Backlogs
+from hostd.peer.connection import SILENCE_S
 from hostd.runtime.launcher import Indifference, Launcher
 from hostd.runtime.patience import OF_RELEASE_0_1, Patience, boot_id
 from hostd.runtime.remote_wire import Claimed, LeftContainer, Output
@@ -79,7 +80,11 @@ class Custody:
     async def run(self) -> None:
         """Renew leases and end the survivors that nobody wants, until cancelled."""
         while True:
+            before_s = time.monotonic()
             await asyncio.sleep(POLL_INTERVAL_S)
+            if time.monotonic() - before_s > SILENCE_S:
+                # This daemon was stopped: followers that gave it up meanwhile must show first.
+                await asyncio.sleep(SILENCE_S + 2 * POLL_INTERVAL_S)
             self.reconcile(time.monotonic())
 
     def reconcile(self, now_s: float) -> None:

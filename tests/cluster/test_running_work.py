@@ -247,7 +247,8 @@ def test_an_exclusive_input_ends_before_it_starts_again_when_its_daemon_is_dead(
         return now - {work.pid}
 
     try:
-        second = wait_for("the second attempt", has_moved)
+        # An election on a busy machine begins the wait anew.
+        second = wait_for("the second attempt", has_moved, deadline_s=600)
     finally:
         dead.start()
     assert seen == [{work.pid}, set(), second]

@@ -4,7 +4,7 @@ import { duration } from "./fmt.js";
 
 /** Phase to [group, what happens in it]; the order is that of the API. */
 const PHASES = /** @type {Record<string, [string, string]>} */ ({
-  earlier_attempts: ["run", "attempts that did not succeed"],
+  earlier_attempts: ["wait", "earlier attempts"],
   queue: ["wait", "waiting for a container"], place: ["wait", "choosing where it runs"], cloud_launch: ["wait", "starting a machine"],
   image_index: ["start", "opening the image's index"], mount: ["start", "mounting the image"], overlay: ["start", "making a private root"],
   runc_create: ["start", "creating the container"], boot: ["start", "starting Python"], connect: ["start", "connecting to the host"],
