@@ -27,8 +27,8 @@ from hostd.errors import ConnectionError, Error
 from hostd.ids import ContainerId
 from hostd.log import get_logger
 from hostd.model import FunctionDefinition, HeldInput, InputTimings, OutputStatus
-from hostd.runtime.backlog import Backlog, Backlogs
 from hostd.peer.connection import SILENCE_S
+from hostd.runtime.backlog import Backlog, Backlogs
 from hostd.runtime.launcher import Indifference, Launcher
 from hostd.runtime.patience import OF_RELEASE_0_1, Patience, boot_id
 from hostd.runtime.remote_wire import Claimed, LeftContainer, Output
