@@ -35,12 +35,12 @@ SHAPES = [
 app = hostd.App("long-queue")
 
 
-@app.function(cpu=os.cpu_count(), timeout=3_600)
+@app.function(cpu=os.cpu_count(), timeout=3_600, serialized=True)
 def hold() -> None:
     time.sleep(3_600)
 
 
-@app.function(cpu=1)
+@app.function(cpu=1, serialized=True)
 def wait() -> None:
     pass
 
@@ -106,7 +106,7 @@ def idle_cost(requests: int, seconds: float) -> dict[str, object]:
         assert host.process is not None
         process, client = psutil.Process(host.process.pid), host.client()
         hold.spawn()
-        time.sleep(5)
+        time.sleep(10)
         empty = share_of_a_core(process, seconds)
         variants = (
             wait.with_options(memory=128 + number % len(SHAPES), timeout=60 + number)
@@ -116,8 +116,8 @@ def idle_cost(requests: int, seconds: float) -> dict[str, object]:
             list(threads.map(lambda each: each.spawn(), variants))
         time.sleep(5)
         full = share_of_a_core(process, seconds)
-        last = client.request("GET", "/api/v1/calls?limit=1")["items"][0]["why"]
-        assert f"({requests}" in last, last
+        work = client.request("GET", "/api/v1/metrics")["series"]
+        assert (work["inputs_queued"][-1], work["inputs_running"][-1]) == (requests, 1)
         return {
             "empty_pct": empty,
             "waiting_pct": full,
@@ -143,6 +143,4 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    from benchmarks import long_queue  # Containers import its functions by this name.
-
-    long_queue.main()
+    main()

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass
 from itertools import islice
+from operator import attrgetter
 from typing import TypeVar
 
 from hostd.clock import Clock
@@ -95,7 +96,7 @@ class Lookup:
     def statistics(self) -> SchedulerStatistics:
         """Counters since the daemon started, and what there is now."""
         engine = self._engine
-        pools = engine.apps.pools.values()
+        containers = engine.fleet.containers.values()
         return SchedulerStatistics(
             apps=len(engine.apps.running),
             containers=len(engine.fleet.containers),
@@ -104,8 +105,8 @@ class Lookup:
             containers_started=engine.fleet.started,
             calls_open=len(engine.answers.calls),
             calls_done=engine.answers.calls_done,
-            inputs_queued=sum(pool.queued for pool in pools),
-            inputs_running=sum(pool.busy for pool in pools),
+            inputs_queued=sum(map(attrgetter("line.count"), engine.apps.pools.values())),
+            inputs_running=sum(bool(each.in_flight) for each in containers),
             inputs_done=engine.answers.inputs_done,
             retries=engine.answers.retries,
             bytes_held=engine.answers.bytes_held,
