@@ -25,12 +25,16 @@ from hostd.scheduler.plan import plan
 from hostd.scheduler.queue import Queue
 from hostd.scheduler.request import AllocationRequest, Demand
 from hostd.scheduler.resources import Resources
+from hostd.sdk import job
 
 SHAPES = [
     Demand(cpu=cpu, memory_mib=8_192 * count, gpu=(f"{kind}:{count}",))
     for cpu in (2.0, 6.0)
     for kind, count in [(kind, count) for kind in ("A100", "ANY") for count in (1, 2, 3, 4, 8)]
 ]
+
+JOBS = 900
+"""Each is an app, and at most 1,000 of those run."""
 
 app = hostd.App("long-queue")
 
@@ -100,17 +104,29 @@ def share_of_a_core(process: psutil.Process, seconds: float) -> float:
     return round(100 * float(sum(process.cpu_times()[:2]) - before) / seconds, 2)
 
 
+def submit(number: int) -> None:
+    """What ``hostctl submit`` does."""
+    own = hostd.App(f"job-{number}")
+    function = own.function(name="job", cpu=1, include_source=False, single_use_containers=True)
+    started = function(job.run)
+    with own.run(detach=True):
+        started.spawn(["true"], "/root")
+
+
 def idle_cost(requests: int, seconds: float) -> dict[str, object]:
-    """Each request is a spawned call of a variant of its own, behind one that holds all cores."""
+    """Behind a call that holds all cores wait jobs, and spawned calls of a variant each."""
     with daemon() as host, app.run():
         assert host.process is not None
         process, client = psutil.Process(host.process.pid), host.client()
         hold.spawn()
         time.sleep(10)
         empty = share_of_a_core(process, seconds)
+        jobs = min(requests, JOBS)
+        for number in range(jobs):
+            submit(number)
         variants = (
             wait.with_options(memory=128 + number % len(SHAPES), timeout=60 + number)
-            for number in range(requests)
+            for number in range(requests - jobs)
         )
         with ThreadPoolExecutor(16) as threads:
             list(threads.map(lambda each: each.spawn(), variants))

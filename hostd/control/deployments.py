@@ -260,12 +260,16 @@ async def tend(services: Services) -> None:
     """End detached apps that have nothing left to do; try again what could not run. For ever."""
     idle_since: dict[AppId, int] = {}
     rounds = 0
+    rows: list[AppRow] = []
+    read_at = -1
     while True:
         await asyncio.sleep(TEND_S)
         rounds += 1
         now_us = services.clock.monotonic_us()
-        rows = await services.store.apps.live()
-        if rounds % round(RETRY_S / TEND_S) == 0:
+        # Not in every round: each job that waits is a row.
+        if (applied := services.store.statistics().applied) != read_at:
+            rows, read_at = await services.store.apps.live(), applied
+        if rounds % round(RETRY_S / TEND_S) == 0 and not all(_runs(services, row) for row in rows):
             await restore(services)
         for row in rows:
             if row.state != "detached":
