@@ -174,7 +174,8 @@ class Placer:
             submitted_at_us=self.clock.wall_us(),
             demand=demand,
             constraints=constraints,
-            tier=Tier.NESTED if requester.is_nested else Tier.FIRST,
+            tier=Tier.NESTED if requester.parent else Tier.FIRST,
+            parent=requester.parent,
             image=image,
             time_limit_s=time_limit_s,
         )

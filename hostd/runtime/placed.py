@@ -18,8 +18,8 @@ class Requester:
 
     owner: str = ""
     """A user's name; empty: everybody's."""
-    is_nested: bool = False
-    """Code in a container asks, and keeps its own allocation while it waits."""
+    parent: str = ""
+    """The container whose code asks, and keeps its own allocation while it waits."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

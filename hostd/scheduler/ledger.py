@@ -8,7 +8,7 @@ from functools import reduce
 
 from hostd.ids import HostId
 from hostd.model.allocations import HeldAllocation
-from hostd.scheduler.request import SLOTS
+from hostd.scheduler.request import SLOTS, AllocationRequest
 from hostd.scheduler.resources import NOTHING, Resources, one_container
 
 IMAGES_MAX = 1_000
@@ -66,6 +66,13 @@ class Account:
         self.lent = NOTHING
         self.images: dict[str, None] = {}
         """Used there before, so that most of their content is there."""
+
+    def lent_to(self, request: AllocationRequest) -> Resources:
+        """What a nested request may use here beyond what is free."""
+        parent = self.allocations.get(request.parent)
+        if parent is None or parent.is_lending:
+            return self.lent
+        return self.lent.plus(Resources(cpu=parent.held.cpu, memory_mib=parent.held.memory_mib))
 
     def add(self, allocation: Allocation) -> None:
         """Count an allocation."""

@@ -83,7 +83,7 @@ class HostMonitor:
         await self._ask_all(FIRST_REPORT_TIMEOUT_S)
 
     def refresh_here(self) -> None:
-        """Look at this host at once: work has ended that nobody on the leader waits for."""
+        """Take this host's own report."""
         self._note(self._cluster.host_id, self._report_here(), self._clock.monotonic_us())
 
     def refused(self, host_id: HostId) -> None:

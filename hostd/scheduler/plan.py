@@ -147,7 +147,7 @@ class _Pass:
                 and feasible.is_open(constraints, each.host)
             ]
         if request.tier is Tier.NESTED:
-            return [(each, free[each.host.id].plus(each.lent)) for each in accounts]
+            return [(each, free[each.host.id].plus(each.lent_to(request))) for each in accounts]
         reservation = self.plan.reservation
         if is_bound and reservation is not None and reservation.binds(request):
             free = free | {key: free[key].minus(part) for key, part in reservation.shares.items()}

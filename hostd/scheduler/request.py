@@ -65,6 +65,7 @@ class Shape(NamedTuple):
     constraints: Constraints
     members: int
     """``AllocationRequest.count``."""
+    parent: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -85,6 +86,8 @@ class AllocationRequest:
     demand: Demand = Demand()
     constraints: Constraints = Constraints()
     tier: Tier = Tier.FIRST
+    parent: str = ""
+    """Of a nested request: an allocation whose cores and memory it may use as well."""
     count: int = 1
     """Containers that start together or not at all."""
     copies: int = 1
@@ -105,7 +108,7 @@ class AllocationRequest:
             memory_mib=demand.memory_mib,
             is_starting=self.is_paced,
         )
-        return Shape(self.tier, need, demand.gpu, self.constraints, self.count)
+        return Shape(self.tier, need, demand.gpu, self.constraints, self.count, self.parent)
 
     @property
     def title(self) -> str:

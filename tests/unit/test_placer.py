@@ -90,7 +90,7 @@ async def test_a_sandbox_of_code_in_a_container_goes_before_older_ones():
     await host_of(sandbox(placer))
     (first,) = placer.allocator.ledger.allocations
     older = asyncio.create_task(host_of(sandbox(placer)))
-    nested = asyncio.create_task(host_of(sandbox(placer, Requester("bob", is_nested=True))))
+    nested = asyncio.create_task(host_of(sandbox(placer, Requester("bob", parent="ct-1"))))
     await asyncio.sleep(0)
     placer.allocator.release(first)
     await asyncio.wait_for(nested, 10)

@@ -27,7 +27,7 @@ async def build_image(request: web.Request) -> web.StreamResponse:
     wanted = await body_of(request, BuildRequest)
     if caller_of(request) is not None:
         wanted = msgspec.structs.replace(wanted, shares_packages=False)
-    requester = Requester(owner_of(request), is_nested=caller_of(request) is not None)
+    requester = Requester(owner_of(request), parent=caller_of(request) or "")
     build = services.builder.build(await with_secrets(services, wanted), requester)
     return await follow(request, build)
 

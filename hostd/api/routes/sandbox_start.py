@@ -71,7 +71,7 @@ async def _start(
 
     if HERE in request.headers:
         return await here(_allocation_in(request, wanted))
-    requester = Requester(owner_of(request), is_nested=caller_of(request) is not None)
+    requester = Requester(owner_of(request), parent=caller_of(request) or "")
     origin = snapshot.host_id if snapshot is not None else None
     async with services.placer.sandbox(requester, wanted, image, origin) as placed:
         if placed.peers is None:

@@ -135,6 +135,16 @@ def test_a_nested_request_passes_the_reservation_and_uses_what_its_parent_lends(
     assert lab.waiting == ["large"]
 
 
+def test_a_sandbox_may_share_the_cores_of_the_container_that_creates_it():
+    lab = UnlikeHosts(host("one"))
+    lab.submit("parent", cpu=8)
+    fields = {"kind": "sandbox", "cpu": 4, "tier": Tier.NESTED}
+    lab.submit("of-another", **fields, parent="ct-elsewhere")
+    for name in ("first", "second", "third"):
+        lab.submit(name, **fields, parent=lab.containers("parent")[0])
+    assert lab.waiting == ["of-another", "third"]
+
+
 def test_an_older_function_goes_on_growing_beside_a_reservation_and_a_younger_does_not():
     lab = UnlikeHosts(host("one"))
     lab.submit("first", cpu=1)
