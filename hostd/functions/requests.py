@@ -94,7 +94,8 @@ def reclaimable(containers: Iterable[Container]) -> list[Reclaimable]:
         if stage in (Stage.DRAINING, Stage.BUSY) and container.children:
             continue  # It may be waiting for the very request that would wait for its end.
         if pool not in holders:
-            first = next(iter(pool.line), None)
+            # A caller that sends one input after the other leaves the line empty.
+            first = next(iter(pool.line), None if pool.is_shared else container.head)
             holders[pool] = Holder(
                 request_id=pool.function.id,
                 ready=pool.ready,

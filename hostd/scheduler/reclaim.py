@@ -40,7 +40,7 @@ class Holder:
     kept: int
     """Its ``min_containers``."""
     next_input_at_us: int | None
-    """When its first waiting input came. Its last busy container yields to older requests only."""
+    """When its next input came, else the running one; its last container yields to older work."""
 
 
 class Reclaimable(NamedTuple):

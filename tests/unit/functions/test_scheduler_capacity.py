@@ -72,3 +72,21 @@ async def test_waiting_for_room_is_explained_with_numbers(small: ClusterOfOne) -
 async def test_what_could_never_run_is_refused_at_once(small: ClusterOfOne, fields) -> None:
     with pytest.raises(NoCapacityError, match="the largest has"):
         small.function(**fields)
+
+
+async def test_a_caller_that_never_pauses_does_not_starve_an_older_request(small) -> None:
+    loop = small.function("loop", cpu=1.0)
+    small.call(loop, b"x", kind="unary")
+    busy = small.launcher.last
+    busy.ready()
+    small.call(small.function("large", cpu=2.0), b"x", kind="unary")
+    small.advance(1.0)
+    assert small.state(busy) == "busy"
+    busy.answer()
+    small.call(loop, b"x", kind="unary")
+    small.advance(1.0)
+    busy.answer()
+    assert busy.is_told_to_end
+    small.call(loop, b"x", kind="unary")
+    busy.exit(None, "stopped on request")
+    assert small.launcher.last.function.spec.name == "large"
