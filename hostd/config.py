@@ -32,7 +32,7 @@ dotted name in upper case with ``_``; the flag is ``--`` and the dotted name wit
     subnet = "10.117.0.0/16"        addresses of containers, one /16 or smaller
     memory_default_mib = 0          limit of functions that name none; 0: no limit
     pids_max = 0                    processes and threads of a container; 0: by the host's cores
-    log_bytes_max = 104857600       of one container's log; what follows is counted and dropped
+    log_bytes_max = 104857600       of one container's log; of what follows, the end is kept
     stop_grace_s = 10.0             between SIGTERM and SIGKILL
     outlive_s = 1800                containers go on so long without a daemon; 0: they end with it
     patience_min_s = 60.0           work on this host is waited for as long as it has run when the
@@ -53,6 +53,7 @@ dotted name in upper case with ``_``; the flag is ``--`` and the dotted name wit
     sandboxes_max = 100             of this host
     build_steps_max = 8             of this host
     shells_max = 64                 of this host
+    job_hours_max = 0.0             the longest --time of a job; 0: any
     results_days = 7                how long results of spawned calls are kept
 
     [web]
@@ -156,6 +157,7 @@ class LimitsConfig:
     sandboxes_max: int = 100
     build_steps_max: int = 8
     shells_max: int = 64
+    job_hours_max: float = 0.0
     results_days: int = 7
 
 
@@ -263,7 +265,9 @@ def _from_file(path: Path | None) -> dict[str, Any]:
         return {}
     chosen = path or DEFAULT_PATH
     try:
-        document = tomllib.loads(chosen.read_text())
+        document = tomllib.loads(chosen.read_text(encoding="utf-8-sig"))
+    except UnicodeDecodeError as error:
+        raise ConfigError(f"{chosen} is not UTF-8", hint="save it as UTF-8") from error
     except OSError as error:
         raise ConfigError(f"{chosen} cannot be read: {error.strerror}") from error
     except tomllib.TOMLDecodeError as error:
@@ -375,6 +379,7 @@ _RANGES: Mapping[str, tuple[float, float]] = {
     "limits.sandboxes_max": (0, 10_000),
     "limits.build_steps_max": (0, 1_000),
     "limits.shells_max": (0, 10_000),
+    "limits.job_hours_max": (0, 876_000),
     "limits.results_days": (1, 3_650),
     "web.redirect_after_s": (0, 86_400),
     "peer.replicas": (1, 10),

@@ -44,7 +44,7 @@ def credentials(registry: str, environ: Mapping[str, str], home: str) -> Optiona
     """
     folder = environ.get("DOCKER_CONFIG") or os.path.join(home, ".docker")
     try:
-        with open(os.path.join(folder, "config.json"), encoding="utf-8") as file:
+        with open(os.path.join(folder, "config.json"), encoding="utf-8-sig") as file:
             config = json.load(file)
     except (OSError, ValueError):
         return None

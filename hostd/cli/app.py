@@ -11,8 +11,8 @@ import click
 from hostd.cli.group import CommandGroup
 from hostd.cli.output import Columns, print_list, print_record
 from hostd.cli.settings import Settings, environment_option
-from hostd.cli.units import age, moment
-from hostd.errors import NotFoundError
+from hostd.cli.units import age, moment, plain
+from hostd.errors import ConflictError, NotFoundError
 
 COLUMNS: Columns = (
     ("APP", lambda item: item["id"]),
@@ -54,7 +54,26 @@ def app_id(settings: Settings, ref: str, environment: str | None = None) -> str:
     if not apps:
         raise NotFoundError(f"app {ref} is not known", hint="hostctl app list shows all")
     newest = max(apps, key=_preference)
+    busy = [app for app in apps if app["state"] == "running" and not _is_finished_job(app)]
+    if newest.get("kind") != "deployed" and any(app.get("kind") == "detached" for app in busy):
+        if len(busy) > 1:
+            rows = [
+                f"\n  {app['id']}  {app.get('owner') or '-'}  {age(app['created_at_us'])} old"
+                f"  {plain(app.get('tags', {}).get('command', ''))}".rstrip()
+                for app in busy
+            ]
+            raise ConflictError(
+                f"{len(busy)} jobs have the name {ref}:{''.join(rows)}", hint="name one by its id"
+            )
+        newest = busy[0]
     return str(newest["id"])
+
+
+def _is_finished_job(app: Mapping[str, Any]) -> bool:
+    """A job's app outlasts its call by some seconds."""
+    counts = ("containers", "inputs_queued", "inputs_running")
+    is_idle = not any(function[count] for function in app["functions"] for count in counts)
+    return app.get("kind") == "detached" and is_idle
 
 
 def _preference(app: Mapping[str, Any]) -> tuple[bool, bool, str]:

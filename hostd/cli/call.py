@@ -5,7 +5,9 @@ from __future__ import annotations
 import json
 import sys
 from collections import deque
-from typing import IO, Any
+from collections.abc import Iterator
+from io import BufferedReader
+from typing import Any
 from urllib.parse import quote
 
 import click
@@ -14,6 +16,7 @@ from hostd.cli.group import Command
 from hostd.cli.settings import Settings, in_environment
 from hostd.cli.user_code import UserCodeError
 from hostd.errors import InvalidError, RemoteError, from_problem
+from hostd.sdk.text_files import decode, read_stdin, wide_encoding, with_lf
 
 WAIT_S = 50
 """Of one request; the host allows 55."""
@@ -25,7 +28,7 @@ AHEAD_MAX = 1_000
 @click.argument("function", metavar="APP.FUNCTION")
 @click.argument("arguments", metavar="[JSON]", required=False)
 @click.option("--spawn", is_flag=True, help="Print the id of the call and do not wait.")
-@click.option("--map", "lines", type=click.File(), help="One call for each JSON line of this file.")
+@click.option("--map", "lines", type=click.File("rb"), help="One call for each JSON line of it.")
 @click.option("--parameters", metavar="JSON", default="{}", help="Of the class of a method.")
 @click.option("--callback-url", metavar="URL", help="Gets a signed POST when the call has ended.")
 @in_environment
@@ -36,7 +39,7 @@ def command(
     arguments: str | None,
     *,
     spawn: bool,
-    lines: IO[str] | None,
+    lines: BufferedReader | None,
     parameters: str,
     callback_url: str | None,
 ) -> None:
@@ -50,13 +53,13 @@ def command(
 
     if lines is not None and arguments is not None:
         raise click.UsageError("arguments come from JSON or from --map, not from both")
-    given = sys.stdin.read() if arguments == "-" else arguments or "{}"
+    given = read_stdin() if arguments == "-" else arguments or "{}"
     common = {"parameters": _parsed(parameters), "wait_s": 0, "callback_url": callback_url}
     path = _path(settings, function)
     waiting: deque[str] = deque()
-    for text in [given] if lines is None else filter(str.strip, lines):
+    for value in [_parsed(given)] if lines is None else _values(lines):
         # The key makes a request that is repeated the same call.
-        body = {**common, **_arguments(_parsed(text)), "key": new_id("rq")}
+        body = {**common, **_arguments(value), "key": new_id("rq")}
         record = ask(settings.client(), "POST", path, body)
         if spawn:
             print(json.dumps(record) if "json" in settings.output else record["id"])
@@ -79,6 +82,25 @@ def _path(settings: Settings, ref: str) -> str:
         app = max((each for each in names if ref.startswith(f"{each}.")), key=len, default=app)
     parts = (environment_of(None), app, ref[len(app) + 1 :])
     return "/api/v1/call/" + "/".join(quote(part, safe="") for part in parts)
+
+
+def _values(file: BufferedReader) -> Iterator[Any]:
+    """The JSON lines of ``--map``: those of a file once all are good, of a pipe as they come."""
+    name = "standard input" if file is sys.stdin.buffer else str(file.name)
+    is_whole = file.seekable() or wide_encoding(file.peek(4)) is not None
+    if is_whole:
+        texts = iter(with_lf(decode(file.read(), name)).split("\n"))
+    else:
+        texts = (decode(line, name) for line in file)
+
+    def parsed(number: int, text: str) -> Any:
+        try:
+            return _parsed(text)
+        except InvalidError as error:
+            raise InvalidError(f"{name}, line {number}: {error.text}") from None
+
+    values = (parsed(number, text) for number, text in enumerate(texts, 1) if text.strip())
+    return iter(list(values)) if is_whole else values
 
 
 def _parsed(text: str) -> Any:

@@ -12,6 +12,7 @@ from hostd.cli.group import CommandGroup
 from hostd.cli.output import Columns, print_list, print_record
 from hostd.cli.settings import Settings
 from hostd.cli.units import age, duration, moment, size
+from hostd.errors import NotFoundError
 
 LIMIT_DEFAULT = 50
 STATES = ("queued", "running", "succeeded", "failed", "cancelled")
@@ -104,6 +105,8 @@ def show_call(settings: Settings, call: str) -> None:
         ("container", record.get("container_id") or "-"),
         ("why", record.get("why") or "-"),
     ]
+    if settings.output == "table" and (job := _job_command(settings, record)):
+        lines.insert(2, ("command", job))
     if callback := record.get("callback"):
         facts = (callback["state"], f"attempts: {callback['attempts']}", callback["failure"])
         lines.append(("callback", "; ".join(filter(None, facts))))
@@ -111,6 +114,15 @@ def show_call(settings: Settings, call: str) -> None:
     if error:
         lines.append(("error", error.get("detail") or error.get("code")))
     print_record(settings, record, lines)
+
+
+def _job_command(settings: Settings, call: Mapping[str, Any]) -> str | None:
+    """What a job runs: ``hostctl submit`` puts it into a tag of the job's app."""
+    try:
+        app = settings.request("GET", f"/api/v1/apps/{call['app_id']}")
+    except NotFoundError:
+        return None
+    return app.get("tags", {}).get("command") if app["name"] == call["function"] else None
 
 
 @command.command("graph")

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import sys
-
 import click
 
 from hostd.cli.group import CommandGroup
@@ -12,6 +10,7 @@ from hostd.cli.output import Columns, print_list, print_record
 from hostd.cli.settings import Settings
 from hostd.cli.units import age
 from hostd.errors import InvalidError
+from hostd.sdk.text_files import read_stdin
 
 COLUMNS: Columns = (
     ("NAME", lambda item: item["name"]),
@@ -66,7 +65,7 @@ def create(
         key, equals, value = pair.partition("=")
         if not equals:
             raise InvalidError(f"{key!r} has no value", hint=f"write {key}=VALUE or {key}=-")
-        env[key] = sys.stdin.read().rstrip("\n") if value == "-" else value
+        env[key] = read_stdin().rstrip("\r\n") if value == "-" else value
     if not env:
         raise InvalidError(
             "no variables were given", hint=f"hostctl secret create {name} KEY=VALUE"

@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from hostd.control.images import image_row
+from hostd.control.job_setup import job_layer, owner_of_files
 from hostd.control.services import Services
 from hostd.errors import InvalidError, NotFoundError
 from hostd.fs.image import SourceEntry
@@ -23,6 +24,7 @@ from hostd.model import (
     VolumeMount,
     WebSpec,
 )
+from hostd.model.apps import JOB_MODULE
 from hostd.runtime.bundle import INIT_TARGET
 from hostd.runtime.function_spec import API_TARGET, IO_TARGET, LIB_TARGET, OUTPUT_TARGET
 
@@ -59,15 +61,16 @@ async def define_functions(
             raise InvalidError(
                 f"function {name} is defined {names.count(name)} times in app {request.name}"
             )
-    layers: dict[tuple[ImageId, tuple[SourceFile, ...]], tuple[ImageId, ...]] = {}
+    layers: dict[tuple[ImageId, tuple[SourceFile, ...], bool], tuple[ImageId, ...]] = {}
     definitions = []
     for spec in request.functions:
         if spec.schedule is not None:
             calendar.check(spec.schedule)
         image = await known_image(services, spec.image_id)
-        key = (image, tuple(spec.source))
+        is_job = spec.module == JOB_MODULE
+        key = (image, tuple(spec.source), is_job)
         if key not in layers:
-            layers[key] = await layers_of(services, image, tuple(spec.source))
+            layers[key] = await layers_of(services, image, tuple(spec.source), is_job=is_job)
         addressed = _with_address(spec, request, is_deployed=is_deployed)
         definitions.append(
             await _define(services, app_id, request.environment, addressed, layers[key])
@@ -105,13 +108,13 @@ def mount_points(services: Services) -> list[SourceEntry]:
 
 
 async def layers_of(
-    services: Services, image: ImageId, files: tuple[SourceFile, ...]
+    services: Services, image: ImageId, files: tuple[SourceFile, ...], *, is_job: bool = False
 ) -> tuple[ImageId, ...]:
     """The layers of a root, top first: an index of the client's files, then the image."""
     # Before its index is read below: damage is healed here, or told as such. What it takes is
     # saved by the first container.
     await services.fs.prepare_image(image)
-    if not files:
+    if not files and not (is_job and (await asyncio.to_thread(owner_of_files, services, image))[0]):
         return (image,)
     rows = await asyncio.to_thread(mount_points, services)
     blobs = await digests_of(services, [file.digest for file in files if file.digest is not None])
@@ -123,6 +126,8 @@ async def layers_of(
             )
         digest = blobs.get(file.digest) if file.digest is not None else None
         rows.append((file.path, digest, file.mode, file.kind, file.target))
+    if is_job:
+        return (await asyncio.to_thread(job_layer, services, image, rows), image)
     return (await asyncio.to_thread(services.images.source_index, rows, base=image), image)
 
 

@@ -14,7 +14,7 @@ import re
 import stat
 import threading
 from collections import OrderedDict
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, Literal, TypeVar
@@ -253,7 +253,13 @@ class ImageStore:
             return small_file(self.cas.read(name), mode, mtime_ns=mtime_ns, uid=uid, gid=gid)
         return blob_file(name, size, mode, mtime_ns=mtime_ns, uid=uid, gid=gid)
 
-    def source_index(self, files: Sequence[SourceEntry], *, base: ImageId | None = None) -> ImageId:
+    def source_index(
+        self,
+        files: Sequence[SourceEntry],
+        *,
+        base: ImageId | None = None,
+        attributes: Callable[[str], dict[str, int]] | None = None,
+    ) -> ImageId:
         """An image with these files only, for an overlay's upper layers on top of an image.
 
         Args:
@@ -261,6 +267,7 @@ class ImageStore:
             base: the image below. Links in its directories are followed, and directories that it
                 has keep their attributes; without it they become 0755 and root's, which
                 would hide, say, the permissions of ``/tmp``.
+            attributes: gives the ``uid``, ``gid`` or ``mtime_ns`` of a path that has its own.
 
         Raises:
             BlobMissingError, BlobCorruptError: a file's blob.
@@ -273,7 +280,8 @@ class ImageStore:
                 raise InvalidError(f"path {path!r} of a source file is not absolute")
             above, _, last = os.fsencode(path).rstrip(b"/").rpartition(b"/")
             at = below.resolve(above or b"/").rstrip(b"/") + b"/" + last
-            place(root, at, self._source_node(digest, mode, kind, target))
+            node = self._source_node(digest, mode, kind, target)
+            place(root, at, node if attributes is None else node.replace(**attributes(path)))
         covered = None if base is None else below.root
         return self.save(Tree(_settled(root, covered)), ImageConfig())
 

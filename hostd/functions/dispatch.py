@@ -32,6 +32,7 @@ from hostd.functions.container import Container
 from hostd.functions.line import Line
 from hostd.ids import ContainerId
 from hostd.model import FunctionDefinition, FunctionSpec, InputTimings
+from hostd.model.apps import JOB_MODULE
 from hostd.runtime.survivors import is_exclusive
 
 if TYPE_CHECKING:
@@ -146,7 +147,8 @@ class Pool:
     @property
     def name(self) -> str:
         """As people know the function."""
-        return f"{self.app_name}.{self.function.spec.name}"
+        spec = self.function.spec
+        return self.app_name if spec.module == JOB_MODULE else f"{self.app_name}.{spec.name}"
 
     @property
     def startup_timeout_s(self) -> float:

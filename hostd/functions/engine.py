@@ -53,7 +53,9 @@ from hostd.model import (
     OutputStatus,
     RunnerInput,
 )
+from hostd.model.apps import JOB_MODULE
 from hostd.runtime.events import is_lost
+from hostd.runtime.job_spec import end_within_s, time_limit_error
 from hostd.scheduler.loop import Allocator
 from hostd.scheduler.timers import Timers
 from hostd.store import History
@@ -592,6 +594,8 @@ class Engine:
             hint="raise timeout= of the function, or make its inputs smaller",
             timeout_s=pool.timeout_us / 1e6,
         )
+        if pool.function.spec.module == JOB_MODULE:
+            error = time_limit_error(pool.function.spec)
         late = [entry]
         if pool.manner.batch_max:
             late = [each for _, each in container.wanted()]
@@ -659,7 +663,8 @@ class Engine:
             return
         # Its grace counts from when its turn began: before that it waited for its neighbour.
         begun_us = max(container.head_us, container.cancelled_us)
-        left_us = begun_us + round(CANCEL_GRACE_S * 1e6) - self._clock.monotonic_us()
+        grace_s = end_within_s(container.pool.function.spec) or CANCEL_GRACE_S
+        left_us = begun_us + round(grace_s * 1e6) - self._clock.monotonic_us()
         if container.pool.is_shared:
             if left_us <= 0 and len(abandoned) < len(container.in_flight):
                 # Its neighbours may finish; then it is alone and can be killed.
@@ -672,7 +677,7 @@ class Engine:
             self._watch_cancelled(container, left_us / 1e6)
             return
         self.take_back_waiting(container)
-        self.fleet.kill(container, f"a cancelled input went on for {CANCEL_GRACE_S:g} s")
+        self.fleet.kill(container, f"a cancelled input went on for {grace_s:g} s")
         self.pump(container.pool)
 
     # --- inputs that were sent ahead and wait --------------------------------------------------

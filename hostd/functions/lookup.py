@@ -28,6 +28,7 @@ from hostd.functions.views import (
 )
 from hostd.ids import AppId, CallId, ContainerId
 from hostd.model import AppInfo, CallInfo, CallInputs, ContainerInfo, Explanation
+from hostd.model.apps import JOB_MODULE
 from hostd.store import History
 
 PREFIX_CHARS_MIN = 7
@@ -259,6 +260,16 @@ class Lookup:
 
     def _explain_name(self, ref: str) -> Explanation:
         """The newest running app with this name, or its function ``APP.FUNCTION``."""
+        jobs = [
+            call.id
+            for call in self._engine.answers.calls.values()
+            if call.pool.function.spec.module == JOB_MODULE and call.pool.name == ref
+        ]
+        if len(jobs) > 1:
+            raise ConflictError(
+                f"{len(jobs)} jobs have the name {ref}: {', '.join(jobs)}",
+                hint="name one by its id",
+            )
         for app in reversed([each for each in self._engine.apps.all() if each.is_running]):
             if app.name == ref:
                 return self._explain_app(app.id)

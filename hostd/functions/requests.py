@@ -10,7 +10,7 @@ from hostd.functions.container import Container
 from hostd.functions.dispatch import Pool
 from hostd.model import FunctionDefinition, FunctionSpec
 from hostd.model.allocations import AllocationKind
-from hostd.runtime.function_spec import JOB_MODULE
+from hostd.model.apps import JOB_MODULE
 from hostd.scheduler.reclaim import Holder, Reclaimable, Stage
 from hostd.scheduler.request import AllocationRequest, Constraints, Demand, Tier
 

@@ -47,6 +47,7 @@ from hostd.runtime.attachments import Attached
 from hostd.runtime.ending import Stage, Tail, Verdict, exit_error, with_tail
 from hostd.runtime.events import LOST, ContainerEvents
 from hostd.runtime.function_spec import allow_source, container_spec, held_by, memory_limit_bytes
+from hostd.runtime.job_spec import end_within_s, in_job_terms
 from hostd.runtime.phases import PhaseTimer
 from hostd.runtime.runner_link import Hello, Load, Ready, RunnerLink, RunnerSocket
 from hostd.runtime.spec import ContainerExit, ContainerSpec, Usage
@@ -159,8 +160,8 @@ class FunctionContainer(Workload):
 
     def stop(self, *, grace_s: float | None = None) -> None:
         """End it: SIGTERM, then SIGKILL. ``container_exited`` follows."""
-        grace = self._shop.config.runtime.stop_grace_s if grace_s is None else grace_s
-        self._decide(Verdict(grace_s=grace))
+        usual_s = end_within_s(self._function.spec) or self._shop.config.runtime.stop_grace_s
+        self._decide(Verdict(grace_s=usual_s if grace_s is None else grace_s))
 
     def kill(self) -> None:
         """End it at once, also in the grace of a stop. ``container_exited`` follows."""
@@ -389,6 +390,7 @@ class FunctionContainer(Workload):
                 limit_bytes=self._memory_limit_bytes,
             )
         assert error is not None, self.id
+        error = in_job_terms(error, self._function.spec)
         is_bus_error = exited is not None and exited.signal == signal.SIGBUS
         error = self._absence(os.strerror(errno.EIO) if is_bus_error else error.text) or error
         return error, error.text.splitlines()[0] if error.text else error.code

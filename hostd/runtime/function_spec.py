@@ -11,7 +11,7 @@ from hostd.errors import ContainerStartError
 from hostd.ids import ContainerId
 from hostd.model import FunctionDefinition, ImageConfig
 from hostd.model.allocations import HeldAllocation
-from hostd.model.apps import PIDS_OF_HOST
+from hostd.model.apps import JOB_MODULE, PIDS_OF_HOST
 from hostd.runtime import rootfs, syscalls
 from hostd.runtime.attachments import Attached
 from hostd.runtime.spec import BindMount, ContainerSpec
@@ -35,8 +35,6 @@ MODAL_NAMES = {
 HUGE_PAGES = "glibc.malloc.hugetlb=1"
 """Large arguments and results are received and opened four times as fast (see hostd/memory.py)."""
 MIB = 2**20
-JOB_MODULE = "hostd.sdk.job"
-"""Of the function that ``hostctl submit`` runs."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

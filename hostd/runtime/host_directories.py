@@ -65,7 +65,7 @@ def bind_directory(
     if entry.is_read_only and not mount.read_only:
         raise PermissionDeniedError(
             f"host directory {wanted} may only be mounted for reading",
-            hint="HostDirectory(…, read_only=True)",
+            hint="HostDirectory(…, read_only=True), or :ro after --host-dir",
         )
     try:
         top = os.open(entry.path, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)

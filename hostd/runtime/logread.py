@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import heapq
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import BinaryIO
@@ -46,15 +46,16 @@ class Lines:
     """They contain this, in any case."""
 
 
-def last_lines(parts: Iterable[Part], wanted: Lines) -> list[LogLine]:
-    """The latest lines of all files together, by time."""
+def last_lines(parts: Iterable[Part], wanted: Lines, held: Sequence[bytes] = ()) -> list[LogLine]:
+    """The latest lines of all files together, and of those that are ``held`` for them, by time."""
     if wanted.count <= 0:
         return []
     latest: list[tuple[int, int, bytes]] = []
     order = 0
-    for part in parts:
+    newer = (found for raw in reversed(held) for found in _fitting([raw], wanted))
+    for lines in (newer, *(_matching(part, wanted) for part in parts)):
         # Backwards, so that a file stops being read when only older lines can follow.
-        for raw, line in _matching(part, wanted):
+        for raw, line in lines:
             order -= 1
             entry = (line.at_us, order, raw)
             if len(latest) < wanted.count:
@@ -85,10 +86,15 @@ def _matching(part: Part, wanted: Lines) -> Iterator[tuple[bytes, LogLine]]:
         part = replace(part, end=_end_at(part, wanted.until_us))
     if wanted.text:
         part = replace(part, start=max(part.start, part.end - SEARCHED_BYTES_MAX))
+    return _fitting(_backwards(part), wanted)
+
+
+def _fitting(lines: Iterable[bytes], wanted: Lines) -> Iterator[tuple[bytes, LogLine]]:
+    """Of lines that come the last first, those that are wanted."""
     needle = b'"' + wanted.call_id.encode() + b'"' if wanted.call_id is not None else b""
     text = wanted.text.lower()
     found = 0
-    for raw in _backwards(part):
+    for raw in lines:
         if needle and needle not in raw:
             continue
         line = _decoded(raw)

@@ -7,9 +7,10 @@ Lines gather in memory for ``GATHER_S`` and are written by one thread, so the ev
 for the disk; a read first waits for the lines before it. Nothing is synced: logs may lose their
 last moments in a power cut, never more. A disk that refuses lines loses them.
 
-Bounds: a container's file (``bytes_max``; what follows is counted and told in one ``system`` line),
-all files together, their age, the memory of waiting lines, and of each follower. Ids that come from
-users are only looked up, they never become part of a path.
+Bounds: a container's file (``bytes_max``), all files together, their age, the memory of waiting
+lines, and of each follower. Of the lines beyond a bound the latest are held in memory, and written
+when there is room or the container ends, after a ``system`` line that counts the others. Ids that
+come from users are only looked up, they never become part of a path.
 
 Everything but the writing thread runs on the event loop.
 """
@@ -40,6 +41,10 @@ GATHER_S = 0.05
 """How long lines wait for others before they are written; followers get them at once."""
 WAITING_BYTES_MAX = 64 * 2**20
 """Lines in memory when the disk is slower than the containers."""
+END_BYTES_MAX = 512 * 1024
+"""Of one container's latest lines beyond a bound."""
+NOTE_BYTES = 300
+"""Room for the line that counts the others."""
 FOLLOWER_LINES_MAX = 10_000
 """Of one follower that does not keep up; older ones are counted."""
 PAIRS_MAX = 200_000
@@ -65,7 +70,12 @@ class _Source:
     touched_us: int = 0
     is_live: bool = True
     dropped: int = 0
-    """Lines beyond the limits."""
+    """Lines beyond the limits, between the file and ``end``."""
+    dropped_us: int = 0
+    """Of the last of them."""
+    end: deque[tuple[int, bytes]] | None = None
+    """The latest lines beyond the limits, with their times; None: all are within them."""
+    end_bytes: int = 0
     waiting: list[bytes] = field(default_factory=list)
     last_us: int | None = None
     """Of the container's last own line; None: only the file knows."""
@@ -174,7 +184,7 @@ class LogStore:
         """No more lines of this app, container or call will come."""
         self._live.discard(ident)
         source = self._sources.get(ident)
-        if source is not None and source.is_live:
+        if source is not None and (source.is_live or source.end is not None):
             self._close_source(ident, source)
         elif source is None:
             self._remember_end(ident)
@@ -196,19 +206,50 @@ class LogStore:
 
     def _keep(self, source: _Source, line: LogLine) -> None:
         data = msgspec.json.encode(line) + b"\n"
-        is_full = source.size + len(data) > self._limit()
-        if is_full or self._waiting_bytes + len(data) > WAITING_BYTES_MAX:
-            source.dropped += 1
-            self._dropped += 1
-            return
         if source.function_id:
             self._note_call(source.function_id, line.container_id)
             self._calls.move_to_end(source.function_id)  # It outlives its calls.
         if line.call_id is not None and line.call_id != source.last_call:
             source.last_call = line.call_id
             self._note_call(line.call_id, line.container_id)
-        self._accept(source, data)
         source.touched_us = line.at_us
+        needed = len(data) + (0 if source.end is None else source.end_bytes + NOTE_BYTES)
+        if source.size + needed > self._limit() or self._waiting_bytes + needed > WAITING_BYTES_MAX:
+            self._hold(source, line.at_us, data)
+            return
+        if source.end is not None:
+            self._accept_end(line.container_id, source)
+        self._accept(source, data)
+
+    def _hold(self, source: _Source, at_us: int, data: bytes) -> None:
+        if source.end is None:
+            source.end = deque()
+        source.end.append((at_us, data))
+        source.end_bytes += len(data)
+        while source.end_bytes > min(END_BYTES_MAX, self._bytes_max // 4):
+            source.dropped_us, oldest = source.end.popleft()
+            source.end_bytes -= len(oldest)
+            source.dropped += 1
+            self._dropped += 1
+
+    def _accept_end(self, container_id: str, source: _Source) -> None:
+        self._accept(source, b"".join(self._end_of(container_id, source)))
+        source.end, source.end_bytes, source.dropped = None, 0, 0
+
+    def _end_of(self, container_id: str, source: _Source) -> list[bytes]:
+        """The lines that are held, after the one that counts those before them."""
+        held = [data for _, data in source.end or ()]
+        if not source.dropped:
+            return held
+        note = LogLine(
+            at_us=max(source.dropped_us, 1),
+            container_id=container_id,
+            stream="system",
+            text=f"truncated: {source.dropped} lines beyond {source.size} bytes were dropped here;"
+            " the log has the beginning and the end",
+            call_id=source.last_call,
+        )
+        return [msgspec.json.encode(note) + b"\n", *held]
 
     def _accept(self, source: _Source, data: bytes) -> None:
         source.waiting.append(data)
@@ -238,23 +279,15 @@ class LogStore:
 
     def _close_source(self, container_id: str, source: _Source) -> None:
         source.is_live = False
-        if not source.size and not source.dropped:
+        if source.end is not None:
+            self._accept_end(container_id, source)
+        if not source.size:
             del self._sources[container_id]
             self._remember_end(container_id)
             return
-        if source.dropped:
-            self._accept(source, msgspec.json.encode(self._truncated(container_id, source)) + b"\n")
         source.touched_us = source.touched_us or self._clock.wall_us()
         # Those that ended are in the order of their ends: the first is the first to go.
         self._sources.move_to_end(container_id)
-
-    def _truncated(self, container_id: str, source: _Source) -> LogLine:
-        return LogLine(
-            at_us=max(source.touched_us, 1),
-            container_id=container_id,
-            stream="system",
-            text=f"truncated: {source.dropped} lines beyond {source.size} bytes were dropped",
-        )
 
     # --- writing -------------------------------------------------------------------------------
 
@@ -304,7 +337,7 @@ class LogStore:
                 follower.is_over = True
                 follower.filled.set()
         for container_id, source in list(self._sources.items()):
-            if source.is_live:
+            if source.is_live or source.end is not None:
                 self._close_source(container_id, source)
         if self._timer is not None:
             self._timer.cancel()
@@ -380,20 +413,17 @@ class LogStore:
             # No await between the subscription and the sizes: no line is missed or read twice.
             names = self._sources_of(function_id or ident)
             parts = [Part(self._sources[each].path, self._sources[each].size) for each in names]
+            held = [data for each in names for data in self._end_of(each, self._sources[each])]
             await self._flushed()
             call_id = ident if ident in self._calls and not function_id else None
             wanted = Lines(
                 count=tail, call_id=call_id, since_us=since_us, until_us=until_us, text=text
             )
-            found = await asyncio.to_thread(last_lines, parts, wanted)
+            found = await asyncio.to_thread(last_lines, parts, wanted, held)
             if elsewhere:
                 found = await asyncio.to_thread(merged, tail, *elsewhere, found)
             for line in found:
                 yield line
-            for name in names:
-                source = self._sources.get(name)
-                if source is not None and source.is_live and source.dropped:
-                    yield self._truncated(name, source)
             if follow:
                 async for line in _followed(follower):
                     is_its = line.container_id in self._calls.get(function_id, ())

@@ -15,6 +15,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+from collections import deque
 from collections.abc import Callable
 from pathlib import Path
 
@@ -27,6 +28,13 @@ LINE_BYTES_MAX = 65_536
 READ_BYTES = 65_536
 """A Linux pipe's default capacity."""
 
+REDRAW_S = 2.0
+"""A line that is redrawn with CR and has no end yet is handed on this often, as it looks then."""
+
+END_BYTES_MAX = 128 * 1024
+END_EVERY_S = 5.0
+"""Beyond a container's limit, so much of its latest output is handed on so often."""
+
 SYSTEM = "system"
 
 
@@ -35,11 +43,16 @@ class LineSplitter:
 
     def __init__(self) -> None:
         self._partial = b""
+        self._is_redrawn = False
+        """An earlier state of the line that has no end yet was handed on."""
 
     def feed(self, data: bytes) -> list[bytes]:
         """Take more bytes; return the lines that are complete now."""
         parts = (self._partial + data).split(b"\n")
         self._partial = parts.pop()
+        if parts and self._is_redrawn:
+            self._is_redrawn = False
+            parts[:1] = _last_state(parts[0])
         lines = [piece for line in parts for piece in _pieces(line)]
         while len(self._partial) >= LINE_BYTES_MAX:
             lines.append(self._partial[:LINE_BYTES_MAX])
@@ -49,7 +62,26 @@ class LineSplitter:
     def flush(self) -> list[bytes]:
         """What came after the last newline, if anything did."""
         rest, self._partial = self._partial, b""
+        if self._is_redrawn:
+            self._is_redrawn = False
+            return _last_state(rest)
         return [rest] if rest else []
+
+    @property
+    def has_redraw(self) -> bool:
+        """Whether the text after the last newline returns to the start of its line."""
+        return b"\r" in self._partial
+
+    def take_redraw(self) -> list[bytes]:
+        """The latest state of a line that is being redrawn, if there is one."""
+        if not self.has_redraw:
+            return []
+        rest, self._partial, self._is_redrawn = self._partial, b"", True
+        return _last_state(rest)
+
+
+def _last_state(line: bytes) -> list[bytes]:
+    return [state for state in line.split(b"\r") if state.strip()][-1:]
 
 
 def _pieces(line: bytes) -> list[bytes]:
@@ -59,37 +91,65 @@ def _pieces(line: bytes) -> list[bytes]:
 
 
 class Budget:
-    """How many bytes of a container's output are still handed on; both streams share it."""
+    """Hands on the beginning of a container's output, and beyond the limit its latest lines.
 
-    def __init__(self, bytes_max: int) -> None:
-        self.bytes_max = bytes_max
+    Both streams share it.
+    """
+
+    def __init__(self, sink: OutputSink, bytes_max: int) -> None:
+        self._sink = sink
+        self._bytes_max = bytes_max
         self._left = bytes_max
-        self.dropped = 0
+        self._end: deque[tuple[str, bytes, int]] = deque()
+        self._end_bytes = 0
+        self._dropped = 0
+        self._dropped_us = 0
+        self._timer: asyncio.TimerHandle | None = None
 
-    def admit(self, line: bytes) -> bool:
-        """Whether there is room for this line; counts it either way."""
-        if self.dropped or len(line) + 1 > self._left:
-            self.dropped += len(line) + 1
-            return False
-        self._left -= len(line) + 1
-        return True
+    def line(self, stream: str, text: bytes, at_us: int) -> None:
+        """Hand on a line, or hold it until ``release``."""
+        self._left -= len(text) + 1
+        if self._left >= 0:
+            self._sink.line(stream, text, at_us)
+            return
+        self._end.append((stream, text, at_us))
+        self._end_bytes += len(text) + 1
+        while self._end_bytes > min(END_BYTES_MAX, self._bytes_max // 4):
+            _, oldest, self._dropped_us = self._end.popleft()
+            self._end_bytes -= len(oldest) + 1
+            self._dropped += len(oldest) + 1
+        if self._timer is None:
+            self._timer = asyncio.get_running_loop().call_later(END_EVERY_S, self.release)
+
+    def release(self) -> None:
+        """Hand on the lines that are held, after a note on those that were dropped before them."""
+        if self._timer is None:
+            return
+        self._timer.cancel()
+        end, dropped = self._end, self._dropped
+        self._timer, self._end, self._end_bytes, self._dropped = None, deque(), 0, 0
+        if dropped:
+            note = f"{dropped} bytes of output were dropped after {self._bytes_max}"
+            self._sink.line(SYSTEM, note.encode(), self._dropped_us)
+        for line in end:
+            self._sink.line(*line)
 
 
 class OutputPipe:
     """One stream of a container, from its pipe to the sink."""
 
     def __init__(
-        self, stream: str, sink: OutputSink, fds: tuple[int, int], *, clock: Clock, budget: Budget
+        self, stream: str, sink: OutputSink, fds: tuple[int, int], *, clock: Clock
     ) -> None:
         """``fds``: the end to read, without waiting, and the container's, -1 when it has it."""
         self._stream = stream
         self._sink = sink
         self._clock = clock
-        self._budget = budget
         self._splitter = LineSplitter()
         self._fd, self.write_fd = fds
         self._loop: asyncio.AbstractEventLoop | None = None
         self._at_eof: Callable[[], None] | None = None
+        self._redraw: asyncio.TimerHandle | None = None
 
     @property
     def is_open(self) -> bool:
@@ -144,15 +204,23 @@ class OutputPipe:
             self._end()
             return False
         self._emit(self._splitter.feed(data))
+        if self._redraw is not None and b"\n" in data:
+            self._redraw.cancel()  # It was for a line that has ended.
+            self._redraw = None
+        if self._redraw is None and self._loop is not None and self._splitter.has_redraw:
+            self._redraw = self._loop.call_later(REDRAW_S, self._show_redraw)
         return True
+
+    def _show_redraw(self) -> None:
+        self._redraw = None
+        self._emit(self._splitter.take_redraw())
 
     def _emit(self, lines: list[bytes]) -> None:
         if not lines:
             return
         now_us = self._clock.wall_us()
         for line in lines:
-            if self._budget.admit(line):
-                self._sink.line(self._stream, line, now_us)
+            self._sink.line(self._stream, line, now_us)
 
     def _end(self) -> None:
         if self._fd < 0:
@@ -215,9 +283,9 @@ class ContainerOutput:
         """
         self._sink = sink
         self._clock = clock
-        self._budget = Budget(bytes_max)
+        self._budget = Budget(sink, bytes_max)
         self._pipes = [
-            OutputPipe(name, sink, fds, clock=clock, budget=self._budget)
+            OutputPipe(name, self._budget, fds, clock=clock)
             for name, fds in _open_pipes(directory, is_adopted=is_adopted).items()
         ]
         self.ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -237,11 +305,13 @@ class ContainerOutput:
         """Read no more: the rest is the next daemon's."""
         for pipe in self._pipes:
             pipe.pause()
+        self._budget.release()
 
     def drain(self, *, flush: bool) -> None:
         """Hand on what is in both pipes now."""
         for pipe in self._pipes:
             pipe.drain(flush=flush)
+        self._budget.release()
 
     def close(self) -> None:
         """Read what is there and end, whoever still holds a pipe."""
@@ -261,7 +331,5 @@ class ContainerOutput:
     def _one_ended(self) -> None:
         if self.ended.done() or any(pipe.is_open for pipe in self._pipes):
             return
+        self._budget.release()
         self.ended.set_result(None)
-        if self._budget.dropped:
-            dropped, kept = self._budget.dropped, self._budget.bytes_max
-            self.note(f"{dropped} bytes of output were dropped after {kept}")

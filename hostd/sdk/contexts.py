@@ -14,7 +14,8 @@ import sys
 from functools import lru_cache
 from typing import Any, NamedTuple
 
-from hostd.errors import ConfigError
+from hostd.errors import ConfigError, InvalidError
+from hostd.sdk.text_files import read_text
 
 VARIABLES = ("HOSTD_URL", "HOSTD_SOCKET", "HOSTD_CONTEXT", "HOSTD_CONFIG", "XDG_CONFIG_HOME")
 """What the choice depends on."""
@@ -115,10 +116,9 @@ def _text(path: str) -> str:
     if not os.path.exists(path):
         return ""
     try:
-        with open(path, encoding="utf-8") as file:
-            return file.read()
-    except (OSError, UnicodeError) as error:
-        raise ConfigError(f"{path} cannot be read: {error}") from None
+        return read_text(path)
+    except InvalidError as error:
+        raise ConfigError(error.text, hint=error.hint) from None
 
 
 def _parsed(path: str, text: str) -> dict[str, Any]:

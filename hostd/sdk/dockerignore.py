@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Union
 
 from hostd.errors import InvalidError
 from hostd.sdk.arguments import checked_class
+from hostd.sdk.text_files import read_text
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -37,7 +38,7 @@ class FilePatternMatcher:
     @classmethod
     def from_file(cls, path: Union[str, Path]) -> FilePatternMatcher:
         """The patterns of a file, one on a line; ``#`` begins a comment."""
-        text = Path(path).read_text(encoding="utf-8-sig")
+        text = read_text(os.fspath(path))
         return cls(*(line for line in text.splitlines() if not line.startswith("#")))
 
     @property

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 
 from hostd.errors import InvalidError
+from hostd.sdk.text_files import read_text
 
 _ESCAPES = {"n": "\n", "r": "\r", "t": "\t", '"': '"', "\\": "\\", "$": "$"}
 
@@ -32,10 +33,9 @@ def read(path: str) -> dict[str, str]:
     """The variables of a file.
 
     Raises:
-        InvalidError: a line is no assignment, or a quotation has no end.
+        InvalidError: it is no text, a line is no assignment, or a quotation has no end.
     """
-    with open(path, encoding="utf-8") as file:
-        text = file.read().lstrip("\ufeff")
+    text = read_text(path)
     found = {}
     position, number = 0, 0
     while position < len(text):

@@ -229,7 +229,7 @@ class Image(Installers):
         options = pip_options(find_links, index_url, extra_index_url, pre=pre, extra=extra_options)
         command = [*_pip(), *options, "-r", REQUIREMENTS_PATH]
         return self._then(
-            LocalCopy.of_file(absolute(requirements_txt), REQUIREMENTS_PATH),
+            LocalCopy.of_requirements(absolute(requirements_txt), REQUIREMENTS_PATH),
             run_step(command, force=force_build, **own),
         )
 

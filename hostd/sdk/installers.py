@@ -116,7 +116,7 @@ class Installers:
         copies = []
         for number, path in enumerate(requirements or ()):
             remote = f"/.hostd/requirements-{number}.txt"
-            copies.append(LocalCopy.of_file(absolute(path), remote))
+            copies.append(LocalCopy.of_requirements(absolute(path), remote))
             names += ["-r", remote]
         if not names:
             return self
@@ -149,7 +149,7 @@ class Installers:
         own = step_fields("uv_sync", env, secrets, gpu=gpu)
         folder = absolute(uv_project_dir)
         names = ["pyproject.toml", *(["uv.lock"] if frozen else [])]
-        copies = [LocalCopy.of_file(os.path.join(folder, n), f"{PROJECT}/{n}") for n in names]
+        copies = [LocalCopy.of_text(os.path.join(folder, n), f"{PROJECT}/{n}") for n in names]
         arguments = ["sync", "--project", PROJECT, "--no-install-workspace", "--compile-bytecode"]
         arguments += ["--frozen"] if frozen else []
         arguments += [word for name in groups or () for word in ("--group", name)]
@@ -200,10 +200,10 @@ class Installers:
         from hostd.sdk.local_files import LocalCopy
 
         project = absolute(poetry_pyproject_toml)
-        copies = [LocalCopy.of_file(project, "/.poetry/pyproject.toml")]
+        copies = [LocalCopy.of_text(project, "/.poetry/pyproject.toml")]
         if not ignore_lockfile:
             lock = poetry_lockfile or os.path.join(os.path.dirname(project), "poetry.lock")
-            copies.append(LocalCopy.of_file(absolute(lock), "/.poetry/poetry.lock"))
+            copies.append(LocalCopy.of_text(absolute(lock), "/.poetry/poetry.lock"))
         wanted = "poetry" if poetry_version in (None, "latest") else f"poetry=={poetry_version}"
         options = [
             f"--{flag}={','.join(names)}"
@@ -246,7 +246,7 @@ class Installers:
         file = ""
         if spec_file is not None:
             file = "/.hostd/environment.yml"
-            copies.append(LocalCopy.of_file(absolute(spec_file), file))
+            copies.append(LocalCopy.of_text(absolute(spec_file), file))
         command = conda_command([CONDA, ",".join(channels), file, *names])
         steps = _conda_steps(command, f"CONDA_PREFIX={CONDA} ", force=force_build, **own)
         return self._then(*copies, *steps)

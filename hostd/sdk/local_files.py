@@ -32,6 +32,16 @@ class LocalCopy:
         return cls("file", local, remote, None)
 
     @classmethod
+    def of_text(cls, local: str, remote: str) -> LocalCopy:
+        """One text file to exactly this path, as UTF-8."""
+        return cls("text file", local, remote, None)
+
+    @classmethod
+    def of_requirements(cls, local: str, remote: str) -> LocalCopy:
+        """A requirements file to exactly this path, and beside it those that it includes."""
+        return cls("requirements file", local, remote, None)
+
+    @classmethod
     def of_directory(cls, local: str, remote: str, ignore: Ignore) -> LocalCopy:
         """The content of a directory below this path."""
         return cls("directory", local, remote, ignore)
@@ -55,6 +65,15 @@ class LocalCopy:
 
         if self._kind == "file":
             return [source.one_file(self._local, self._remote)]
+        if self._kind == "text file":
+            from hostd.sdk.text_files import read_text
+
+            entry = source.one_file(self._local, self._remote)
+            return [entry._replace(data=read_text(self._local).encode())]
+        if self._kind == "requirements file":
+            from hostd.sdk import requirements
+
+            return requirements.entries(self._local, self._remote)
         if self._kind == "directory":
             return source.directory(self._local, self._remote, self._ignore)
         return source.named_module(self._local, self._remote, self._ignore)
@@ -120,9 +139,9 @@ class LocalDockerfile:
         return step
 
     def _content(self) -> str:
-        from hostd.sdk import source
+        from hostd.sdk.text_files import read_text
 
-        return self._text if self._path is None else source.read_text(self._path)
+        return self._text if self._path is None else read_text(self._path)
 
 
 class ProjectDependencies:

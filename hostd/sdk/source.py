@@ -19,6 +19,7 @@ from hostd.sdk.context_names import EVERYTHING, is_named
 from hostd.sdk.dockerignore import FilePatternMatcher, matcher_of
 from hostd.sdk.entry_module import container_name, file_of
 from hostd.sdk.image import SOURCE_ROOT
+from hostd.sdk.text_files import read_text
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -39,6 +40,8 @@ class Entry(NamedTuple):
     kind: str = "file"
     mode: int = 0o644
     target: Optional[str] = None
+    data: Optional[bytes] = None
+    """What goes in place of the local file's content."""
 
 
 def one_file(local: str, remote: str) -> Entry:
@@ -148,14 +151,7 @@ def project_dependencies(path: str, extras: list[str]) -> list[str]:
     Raises:
         InvalidError: it cannot be read, or has no such extra.
     """
-    try:
-        import tomllib  # type: ignore[import-not-found,unused-ignore]  # since Python 3.11
-    except ImportError:
-        raise InvalidError("pip_install_from_pyproject needs Python 3.11 here") from None
-    try:
-        project = tomllib.loads(read_text(path)).get("project", {})
-    except tomllib.TOMLDecodeError as error:
-        raise InvalidError(f"{path} is not TOML: {error}") from None
+    project = read_toml(path).get("project", {})
     names = list(project.get("dependencies", []))
     optional = project.get("optional-dependencies", {})
     for extra in extras:
@@ -166,16 +162,20 @@ def project_dependencies(path: str, extras: list[str]) -> list[str]:
     return sorted(names)
 
 
-def read_text(path: str) -> str:
-    """The text of a Dockerfile.
+def read_toml(path: str) -> dict[str, Any]:
+    """The content of a TOML file.
 
     Raises:
         InvalidError: it cannot be read.
     """
+    if sys.version_info >= (3, 11):
+        import tomllib
+    else:
+        import tomli as tomllib
     try:
-        return Path(path).read_text(encoding="utf-8-sig")
-    except (OSError, UnicodeDecodeError) as error:
-        raise InvalidError(f"Dockerfile {path}: {error}") from error
+        return tomllib.loads(read_text(path))
+    except tomllib.TOMLDecodeError as error:
+        raise InvalidError(f"{path} is not TOML: {error}") from None
 
 
 def is_private(path: Path) -> bool:

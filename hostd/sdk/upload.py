@@ -90,7 +90,10 @@ class Contents:
 
     def _record(self, entry: Entry) -> dict[str, object]:
         record: dict[str, object] = {"path": entry.remote, "kind": entry.kind, "mode": entry.mode}
-        if entry.kind == "file":
+        if entry.data is not None:
+            self.files += [entry.local] if entry.local else []
+            record.update(digest=self.add_bytes(entry.data), size_bytes=len(entry.data))
+        elif entry.kind == "file":
             digest, size = file_digest(entry.local)
             self._sources[digest] = entry.local
             self.files.append(entry.local)

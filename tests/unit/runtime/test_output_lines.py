@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -40,13 +41,53 @@ def test_no_line_is_longer_than_the_limit_and_no_byte_is_lost(size, step, ends):
     assert all(len(line) <= LINE_BYTES_MAX for line in lines)
 
 
-def test_budget_counts_what_it_drops_and_never_opens_again():
-    budget = Budget(10)
+async def test_beyond_its_limit_the_budget_hands_on_the_latest_lines_after_a_note():
+    sink = Sink()
+    budget = Budget(sink, 40)
+    for number in range(100, 200):
+        budget.line("stdout", b"%d" % number, number)
+    assert [text for _, text in sink.lines] == [b"%d" % n for n in range(100, 110)]
 
-    admitted = [budget.admit(line) for line in (b"1234", b"12345", b"", b"1")]
+    budget.release()
+    budget.release()
 
-    assert admitted == [True, False, False, False]
-    assert budget.dropped == 6 + 1 + 2
+    note = ("system", b"352 bytes of output were dropped after 40")
+    assert sink.lines[10:] == [note, ("stdout", b"198"), ("stdout", b"199")]
+
+
+async def _until(sink, count):
+    async with asyncio.timeout(10):
+        while len(sink.lines) < count:  # noqa: ASYNC110 - the sink has no event
+            await asyncio.sleep(0.005)
+
+
+async def test_a_container_that_runs_beyond_its_limit_is_still_seen(monkeypatch):
+    monkeypatch.setattr("hostd.runtime.output.END_EVERY_S", 0.01)
+    sink = Sink()
+    budget = Budget(sink, 40)
+    for text in (b"x" * 39, b"epoch 9"):
+        budget.line("stdout", text, 1)
+    await _until(sink, 2)
+
+    assert sink.lines[1:] == [("stdout", b"epoch 9")]
+
+
+@pytest.mark.parametrize("form", [b"\rstep %d", b"step %d\r"])
+async def test_a_bar_is_seen_in_its_latest_state_before_its_line_ends(monkeypatch, form):
+    monkeypatch.setattr("hostd.runtime.output.REDRAW_S", 0.01)
+    sink = Sink()
+    output = ContainerOutput(sink, clock=SystemClock(), bytes_max=1000)
+    copy = os.dup(output.write_fds[0])
+    output.begin()
+    os.write(copy, form % 1 + form % 2)
+    await _until(sink, 1)
+    os.write(copy, form % 3)
+    await _until(sink, 2)
+    os.write(copy, b"\ndone\r\n")
+    os.close(copy)
+    await asyncio.wait_for(output.ended, 5)
+
+    assert [text for _, text in sink.lines] == [b"step 2", b"step 3", b"done\r"]
 
 
 async def test_output_ends_when_every_writer_has_gone():

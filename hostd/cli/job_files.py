@@ -1,0 +1,282 @@
+"""The files that go with a job: those of the current directory, with times, modes and links."""
+
+from __future__ import annotations
+
+import json
+import os
+import posixpath
+import stat
+from collections import Counter
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from hostd.cli import job_ignore
+from hostd.cli.job_ignore import IGNORE_FILE, Rule
+from hostd.cli.job_options import is_utf8
+from hostd.cli.job_script import (
+    SCRIPT_BYTES_MAX,
+    SHELL_SUFFIXES,
+    Script,
+    Warn,
+    converted_helper,
+    is_below,
+)
+from hostd.cli.units import plain, size
+from hostd.errors import InvalidError
+from hostd.sdk.local_files import LocalCopy
+from hostd.sdk.source import FILES_MAX, Entry
+
+DIRECTORY = "/root/job"
+"""Where the current directory's files lie in the container."""
+SCRIPT_DIRECTORY = "/root/.script"
+"""Where a script lies that is not among them."""
+TIMES_PATH = "/.hostd/job-times.json"
+"""A file with the times of the others; see ``hostd/control/job_setup.py``."""
+MUCH_BYTES, MUCH_FILES = 20 * 2**20, 1_000
+"""Of what git ignores: from here on a hint names ``--gitignore``."""
+_LEAVE_OUT = f"a line in {IGNORE_FILE} leaves it out; --no-files brings nothing"
+_RENAME = f"rename it, or leave it out with a line in {IGNORE_FILE}"
+
+
+class _Folder(NamedTuple):
+    """A directory that is yet to be read."""
+
+    prefix: str
+    """Its path from the top, with a slash at the end; empty for the top."""
+    rules: tuple[Rule, ...]
+    git_rules: tuple[Rule, ...] | None
+    """Those of ``.gitignore`` files, where git itself cannot be asked."""
+    above: tuple[str, ...]
+    """Its real path and those of the directories on the way to it."""
+
+
+class JobFiles(LocalCopy):
+    """What lies over a job's image. Paths are relative to the current directory."""
+
+    def __init__(self, mounts: Sequence[str], warn: Warn) -> None:
+        """``mounts``: the paths at which the job has volumes and directories of the host."""
+        super().__init__("directory", ".", DIRECTORY, None)
+        self.sizes: dict[str, int] = {}
+        """Of the regular files, by their paths in the container."""
+        self._entries: dict[str, Entry] = {}
+        self._times_ns: dict[str, int] = {}
+        self._mounts = mounts
+        self._warn = warn
+        self._git_ignored: frozenset[str] = frozenset()
+        self._links: list[tuple[str, str, _Folder]] = []
+        """Links to something in the directory: their paths, that of the target, their folders."""
+        self._folders: list[_Folder] = []
+        self._converted: list[str] = []
+
+    def entries(self) -> list[Entry]:
+        """All files, directories and links, and the file with their times."""
+        if not self._entries:
+            return []
+        times = json.dumps(self._times_ns, separators=(",", ":")).encode()
+        return [*self._entries.values(), Entry(TIMES_PATH, "", data=times)]
+
+    def is_mounted(self, remote: str) -> bool:
+        """Whether a path of the container lies in a mount."""
+        return any(f"{remote}/".startswith(f"{mount}/") for mount in self._mounts)
+
+    def add_directory(self, *, gitignore: bool) -> None:
+        """Take the current directory.
+
+        Raises:
+            InvalidError: something in it cannot be read or named, or it has too many files.
+        """
+        ignored = job_ignore.ignored_by_git(".") if gitignore else frozenset()
+        self._git_ignored = ignored or frozenset()
+        self._entries[DIRECTORY] = Entry(DIRECTORY, ".", "dir", 0o755)
+        self._folders = [_Folder("", (), () if ignored is None else None, (os.path.realpath("."),))]
+        try:
+            while self._folders or self._links:
+                if self._folders:
+                    self._read(self._folders.pop(), gitignore=gitignore)
+                else:
+                    self._add_inner_link(*self._links.pop())
+        except OSError as error:
+            raise InvalidError(
+                f"{plain(error.filename)} cannot be read: {error.strerror}", hint=_LEAVE_OUT
+            ) from None
+        if self._converted:
+            more = f" and {len(self._converted) - 1} more" if self._converted[1:] else ""
+            self._warn(f"saved for Windows, sent as UTF-8 with LF: {self._converted[0]}{more}")
+
+    def add_script(self, script: Script, *, is_program: bool) -> str:
+        """Take the job's script, wherever it is; how the job's command names it."""
+        path = script.path
+        if os.path.isabs(path) and self.is_mounted(path):
+            return path
+        is_inside = DIRECTORY in self._entries
+        if os.path.isabs(path) or ".." in path.split(os.sep):
+            is_inside = is_inside and is_below(path, ".")
+            parent = os.path.realpath(os.path.dirname(path))
+            path = os.path.join(
+                os.path.relpath(parent) if is_inside else parent, os.path.basename(path)
+            )
+        word = posixpath.normpath(path.replace(os.sep, "/"))
+        remote = f"{DIRECTORY}/{word}"
+        if not is_inside:
+            word = remote = f"{SCRIPT_DIRECTORY}/{os.path.basename(path)}"
+            if DIRECTORY in self._entries:
+                self._warn(f"{script.path} is outside of this directory: it goes alone")
+        elif os.path.realpath(path) != os.path.join(os.path.realpath("."), os.path.normpath(path)):
+            remote = self._behind_links(path) or remote
+            if self._has_link_above(remote):
+                return word  # Into a mount.
+        known = self._entries.get(remote)
+        if script.converted is not None and (known is None or known.data is None):
+            self._warn(f"saved for Windows, sent as UTF-8 with LF: {script.path}")
+        status = os.stat(path)
+        mode = stat.S_IMODE(status.st_mode) & 0o777 | (0o100 if is_program else 0)
+        self._put(Entry(remote, path, mode=mode, data=script.converted), status)
+        return f"./{word}" if word.startswith("-") or (is_program and "/" not in word) else word
+
+    def _behind_links(self, path: str) -> str | None:
+        """Where the container has the file that a path with links leads to, if that goes along."""
+        remote = f"{DIRECTORY}/{os.path.relpath(os.path.realpath(path)).replace(os.sep, '/')}"
+        return remote if remote in self._entries else None
+
+    def _has_link_above(self, remote: str) -> bool:
+        while (remote := posixpath.dirname(remote)) != "/":
+            if remote in self._entries and self._entries[remote].kind == "symlink":
+                return True
+        return False
+
+    def git_hint(self) -> str | None:
+        """A sentence on what goes along although git ignores it, if that is much."""
+        if sum(self.sizes.values()) < MUCH_BYTES and len(self.sizes) < MUCH_FILES:
+            return None  # Most directories: git is not started.
+        ignored = job_ignore.ignored_by_git(".") or frozenset()
+        sizes: Counter[str] = Counter()
+        count = 0
+        for remote, size_bytes in self.sizes.items():
+            path = remote.removeprefix(f"{DIRECTORY}/")
+            while path.strip("/") and path not in ignored:
+                path = posixpath.dirname(path)
+            if path in ignored:
+                sizes[path] += size_bytes
+                count += 1
+        if sum(sizes.values()) < MUCH_BYTES and count < MUCH_FILES:
+            return None
+        most = ", ".join(plain(path) for path, _ in sizes.most_common(3))
+        return (
+            f"{size(sum(sizes.values()))} in {count:,} files that git ignores go along ({most});"
+            " --gitignore leaves them out"
+        )
+
+    # --- reading the directory ----------------------------------------------------------------
+
+    def _read(self, folder: _Folder, *, gitignore: bool) -> None:
+        with os.scandir(folder.prefix or ".") as found:
+            items = {item.name: item for item in found}
+        prefix, rules, git_rules, _ = folder
+        if IGNORE_FILE in items:
+            rules += job_ignore.read_rules(prefix + IGNORE_FILE, prefix)
+        if gitignore and prefix and ".git" in items:
+            git_rules = ()  # A repository of its own, of which the outer one knows nothing.
+        if git_rules is not None and ".gitignore" in items:
+            git_rules += job_ignore.read_rules(f"{prefix}.gitignore", prefix)
+        folder = folder._replace(rules=rules, git_rules=git_rules)
+        for name in sorted(items):
+            path = prefix + name
+            if self._is_ignored(path, folder):
+                continue
+            if not is_utf8(name):
+                raise InvalidError(f"the name of {os.fsencode(path)!r} is not UTF-8", hint=_RENAME)
+            if items[name].is_symlink():
+                self._add_link(path, folder)
+            else:
+                self._add(path, folder)
+
+    def _is_ignored(self, path: str, folder: _Folder) -> bool:
+        is_directory = os.path.isdir(path)
+        own = job_ignore.verdict(folder.rules, path, is_directory=is_directory)
+        if own is not None:
+            return own
+        return (
+            os.path.basename(path) in job_ignore.NAMES
+            or path in job_ignore.TOP_NAMES
+            or path in self._git_ignored
+            or bool(job_ignore.verdict(folder.git_rules or (), path, is_directory=is_directory))
+            or (is_directory and job_ignore.is_environment(path))
+        )
+
+    def _add(self, path: str, folder: _Folder) -> None:
+        """Take a file or a directory, or what a link leads to."""
+        remote = f"{DIRECTORY}/{path}"
+        try:
+            status = os.stat(path)
+        except FileNotFoundError:
+            return  # Deleted since the directory was listed.
+        mode = stat.S_IMODE(status.st_mode) & 0o777
+        if stat.S_ISDIR(status.st_mode):
+            self._put(Entry(remote, path, "dir", mode), status)
+            above = (*folder.above, os.path.realpath(path))
+            self._folders.append(folder._replace(prefix=f"{path}/", above=above))
+        elif not stat.S_ISREG(status.st_mode):
+            self._warn(f"{plain(path)} is a socket, a pipe or a device: it does not go along")
+        elif not os.access(path, os.R_OK):
+            raise InvalidError(f"{plain(path)} cannot be read: Permission denied", hint=_LEAVE_OUT)
+        else:
+            may_run = mode & 0o111 or path.endswith(SHELL_SUFFIXES)
+            is_small = status.st_size <= SCRIPT_BYTES_MAX
+            data = converted_helper(path, path) if may_run and is_small else None
+            if data is not None:
+                self._converted.append(plain(path))
+            self._put(Entry(remote, path, mode=mode, data=data), status)
+
+    def _add_link(self, path: str, folder: _Folder) -> None:
+        target, real = os.readlink(path), os.path.realpath(path)
+        inside = os.path.join(real, "")
+        top = os.path.join(folder.above[0], "")
+        if os.path.isabs(target) and self.is_mounted(posixpath.normpath(target)):
+            self._put_link(path, target)
+        elif inside.startswith(top):
+            self._links.append((path, os.path.relpath(real).replace(os.sep, "/"), folder))
+        elif not os.path.exists(path):
+            self._put_link(path, target)
+            self._warn(
+                f"{plain(path)} is a link to {plain(target)}, which is not here;"
+                " --host-dir or --volume can put it there for the job"
+            )
+        elif any(os.path.join(each, "").startswith(inside) for each in folder.above):
+            self._put_link(path, target)
+            self._warn(f"{plain(path)} is a link to a directory above it: it goes as a link")
+        else:
+            self._add(path, folder)
+
+    def _add_inner_link(self, path: str, target: str, folder: _Folder) -> None:
+        """A link stays one, unless what it leads to is left out: then that takes its place."""
+        remote = posixpath.normpath(f"{DIRECTORY}/{target}")
+        is_loop = os.path.realpath(path) in folder.above
+        if remote not in self._entries and os.path.exists(path) and not is_loop:
+            self._add(path, folder)
+            return
+        written = os.readlink(path)
+        parent = posixpath.dirname(path)
+        goes_to = posixpath.normpath(posixpath.join(parent, written))
+        # Through another link it stays as it is written, so that the job may change that one.
+        is_kept = goes_to == target or os.path.islink(goes_to)
+        if not is_kept or goes_to.startswith(("/", "..")):
+            written = posixpath.relpath(remote, f"{DIRECTORY}/{parent}")
+        self._put_link(path, written)
+
+    def _put_link(self, path: str, target: str) -> None:
+        if not is_utf8(target):
+            raise InvalidError(f"the target of the link {plain(path)} is not UTF-8", hint=_RENAME)
+        self._put(Entry(f"{DIRECTORY}/{path}", path, "symlink", 0o777, target), os.lstat(path))
+
+    def _put(self, entry: Entry, status: os.stat_result) -> None:
+        self._entries[entry.remote] = entry
+        self._times_ns[entry.remote] = status.st_mtime_ns
+        if entry.kind == "file":
+            self.sizes[entry.remote] = status.st_size
+        if len(self._entries) >= FILES_MAX:
+            tops = Counter(remote.split("/")[3] for remote in list(self._entries)[1:])
+            raise InvalidError(
+                f"this directory has {FILES_MAX:,} files or more, most in"
+                f" {plain(tops.most_common(1)[0][0])}",
+                hint=f"{_LEAVE_OUT}; data belong in a --volume or --host-dir",
+            )

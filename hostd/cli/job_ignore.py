@@ -1,0 +1,109 @@
+"""What a job's directory leaves out: caches, ``.hostdignore``, and on request what git ignores."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from hostd.errors import InvalidError
+from hostd.sdk.text_files import read_text
+
+IGNORE_FILE = ".hostdignore"
+NAMES = frozenset(
+    [
+        ".git",
+        ".venv",
+        "__pycache__",
+        ".mypy_cache",
+        ".pytest_cache",
+        ".ruff_cache",
+        ".ipynb_checkpoints",
+        ".tox",
+        ".nox",
+        ".hostd",
+    ]
+)
+"""Left out at any depth."""
+TOP_NAMES = frozenset(("venv", "node_modules"))
+GIT_TIMEOUT_S = 60.0
+_ELEMENT = r"(?:^|(?<=/))\*\*/|(?<=/)\*\*$|\*+|\?|\[[!^]?.[^\]]*\]|\\.|."
+
+
+class Rule(NamedTuple):
+    """One line of an ignore file."""
+
+    regex: re.Pattern[str]
+    keeps: bool
+    is_for_directories: bool
+
+
+def read_rules(path: str, prefix: str) -> tuple[Rule, ...]:
+    """The rules of a file in the syntax of ``.gitignore``; ``prefix`` is its directory.
+
+    Raises:
+        InvalidError: it cannot be read, or a pattern is malformed.
+    """
+    rules = []
+    for number, line in enumerate(read_text(path).split("\n"), 1):
+        pattern = line if line.endswith("\\ ") else line.rstrip()
+        keeps = pattern.startswith("!")
+        pattern = pattern.removeprefix("!")
+        if not pattern.strip("/") or line.startswith("#"):
+            continue
+        anywhere = "" if "/" in pattern.rstrip("/") else "(?:.*/)?"
+        body = re.sub(_ELEMENT, _expression, pattern.removeprefix("./").strip("/"))
+        try:
+            regex = re.compile(re.escape(prefix) + anywhere + body, re.DOTALL)
+        except re.error as error:
+            raise InvalidError(f"{path}, line {number}: {pattern}: {error.msg}") from None
+        rules.append(Rule(regex, keeps, pattern.endswith("/")))
+    return tuple(rules)
+
+
+def _expression(element: re.Match[str]) -> str:
+    text = element[0]
+    if text == "**/":
+        return "(?:.*/)?"
+    if text == "**" and element.string.endswith("/**") and element.end() == len(element.string):
+        return ".+"
+    if text[0] in "*?":
+        return "[^/]*" if text[0] == "*" else "[^/]"
+    if text[0] == "[" and len(text) > 1:
+        return "[" + re.sub("^!", "^", text[1:-1]).replace("[", "\\[") + "]"
+    return re.escape(text[-1])
+
+
+def verdict(rules: Iterable[Rule], path: str, *, is_directory: bool) -> bool | None:
+    """Whether the last rule that is about a path leaves it out; None: no rule is."""
+    found = None
+    for rule in rules:
+        if (is_directory or not rule.is_for_directories) and rule.regex.fullmatch(path):
+            found = not rule.keeps
+    return found
+
+
+def is_environment(path: str) -> bool:
+    """Whether a directory is a virtual or conda environment, which runs only where it was made."""
+    return os.path.isfile(f"{path}/pyvenv.cfg") or os.path.isdir(f"{path}/conda-meta")
+
+
+def ignored_by_git(directory: str) -> frozenset[str] | None:
+    """The topmost paths below a directory that git ignores; None: git does not look after it."""
+    import subprocess
+
+    command = ["git", "ls-files", "-z", "--others", "--ignored", "--exclude-standard"]
+    try:
+        done = subprocess.run(
+            [*command, "--directory"],
+            cwd=directory,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            timeout=GIT_TIMEOUT_S,
+            check=True,
+        )
+    except (OSError, subprocess.SubprocessError):
+        return None
+    paths = frozenset(os.fsdecode(path).rstrip("/") for path in done.stdout.split(b"\0") if path)
+    return None if "." in paths else paths

@@ -1,0 +1,59 @@
+"""The image of a job: ``--image``, with what ``--requirements`` and ``--pip`` add."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+
+from hostd.errors import InvalidError
+from hostd.sdk.image import Image
+
+
+def job_image(ref: str | None, requirements: Sequence[str], packages: Sequence[str]) -> Image:
+    """The recipe; the files that it names are checked, and nothing is built.
+
+    Raises:
+        InvalidError: a file is missing or malformed.
+    """
+    if ref is None:
+        image = Image.debian_slim()
+    elif os.path.isfile(ref):
+        image = Image.from_dockerfile(ref)
+    else:
+        image = Image.from_id(ref) if ref.startswith("im-") else Image.from_name(ref)
+    for path in requirements:
+        image = _with_requirements(image, path)
+    if not all(map(str.strip, packages)):
+        raise InvalidError("--pip is empty, expected a package")
+    return image.pip_install(*packages)
+
+
+def _with_requirements(image: Image, path: str) -> Image:
+    from hostd.sdk.requirements import refuse_local_packages
+    from hostd.sdk.source import read_toml
+
+    if not os.path.isfile(path):
+        raise InvalidError(f"--requirements {path}: there is no such file")
+    folder, name = os.path.split(path)
+    if name.endswith((".yml", ".yaml")):
+        return image.micromamba_install(spec_file=path)
+    if name not in ("uv.lock", "poetry.lock") and not name.endswith(".toml"):
+        refuse_local_packages(path)
+        return image.pip_install_from_requirements(path)
+    pyproject = path if name.endswith(".toml") else os.path.join(folder, "pyproject.toml")
+    if not os.path.isfile(pyproject):
+        raise InvalidError(f"--requirements {path}: there is no pyproject.toml beside it")
+    document = read_toml(pyproject)
+    if name == "uv.lock":
+        return image.uv_sync(folder or ".")
+    project, tool = document.get("project"), document.get("tool")
+    is_listed = isinstance(project, dict) and "dependencies" in project
+    if name == "poetry.lock" or (not is_listed and isinstance(tool, dict) and "poetry" in tool):
+        has_lock = os.path.isfile(os.path.join(folder, "poetry.lock"))
+        return image.poetry_install_from_file(pyproject, ignore_lockfile=not has_lock)
+    if not is_listed:
+        raise InvalidError(
+            f"--requirements {path}: it has no dependencies in [project]",
+            hint="name the requirements file or the uv.lock that lists them",
+        )
+    return image.pip_install_from_pyproject(path)

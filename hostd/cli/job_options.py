@@ -1,0 +1,197 @@
+"""The values of ``hostctl submit``'s options. Each error names the option as it was typed."""
+
+from __future__ import annotations
+
+import os
+import posixpath
+import re
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from hostd.errors import InvalidError
+
+YEAR_S = 365 * 86_400
+_UNITS_S = {"d": 86_400, "h": 3_600, "m": 60, "s": 1}
+_NUMBER = r"\d{1,12}(?:\.\d+)?"
+_PART = rf"({_NUMBER})\s*(d(?:ays?)?|h(?:ours?|rs?)?|m(?:in(?:ute)?s?)?|s(?:ec(?:ond)?s?)?)\s*"
+_SLURM = r"(?:(\d{1,9})-)?(\d{1,9}(?::[0-5]?\d){0,2})"
+
+
+class Mount(NamedTuple):
+    """A volume or a directory of the hosts, and where the job has it."""
+
+    source: str
+    path: str
+    is_read_only: bool
+
+
+def time_limit_s(text: str | None) -> float:
+    """``--time``; a number alone is minutes."""
+    if text is None:
+        return 86_400.0
+    seconds = _duration_s(text, "m")
+    if seconds is None or seconds < 0.01:
+        raise InvalidError(
+            f"--time is {text!r}, expected a time such as 30m, 1h30m, 3d, 02:00:00 or 1-12:00:00"
+        )
+    return min(seconds, 100.0 * YEAR_S)
+
+
+def grace_s(text: str | None) -> float | None:
+    """``--grace``; a number alone is seconds."""
+    if text is None:
+        return None
+    from hostd.sdk.job import GRACE_S_MAX
+
+    seconds = _duration_s(text, "s")
+    if seconds is None or seconds > GRACE_S_MAX:
+        raise InvalidError(f"--grace is {text!r}, expected a time such as 30s or 5m, at most 1h")
+    return seconds
+
+
+def _duration_s(text: str, bare_unit: str) -> float | None:
+    text = text.strip().lower()
+    if re.fullmatch(_NUMBER, text):
+        return float(text) * _UNITS_S[bare_unit]
+    if re.fullmatch(f"(?:{_PART})+", text):
+        return sum(float(count) * _UNITS_S[unit[0]] for count, unit in re.findall(_PART, text))
+    found = re.fullmatch(_SLURM, text)
+    if found is None:
+        return None
+    parts = [int(part) for part in found[2].split(":")]
+    units = "ms" if found[1] is None and len(parts) == 2 else "hms"
+    days = int(found[1] or 0)
+    return float(days * 86_400 + sum(count * _UNITS_S[units[n]] for n, count in enumerate(parts)))
+
+
+def cores(count: float | None) -> float | None:
+    """``--cpu``."""
+    from hostd.sdk.options import CPU_MAX
+
+    if count is not None and not 0.001 <= count <= CPU_MAX:
+        raise InvalidError(f"--cpu is {count:g}, expected 0.001 to {CPU_MAX} cores")
+    return count
+
+
+def mebibytes(text: str | None) -> int | None:
+    """``--memory``."""
+    from hostd.sdk.options import MEMORY_MIB_MAX, MEMORY_MIB_MIN
+
+    if text is None:
+        return None
+    found = re.fullmatch(rf"({_NUMBER})\s*([KMGT]?)(?:i?B?)", text.strip(), re.IGNORECASE)
+    if found is None:
+        raise InvalidError(f"--memory is {text!r}, expected a size such as 512M or 16G")
+    factor = {"": 1.0, "K": 1 / 1024, "M": 1.0, "G": 1024.0, "T": 1024.0**2}[found[2].upper()]
+    count = round(float(found[1]) * factor)
+    if not MEMORY_MIB_MIN <= count <= MEMORY_MIB_MAX:
+        raise InvalidError(
+            f"--memory is {text!r}, expected 16M to 16T",
+            hint=None if found[2] else f"a number alone is MiB; gigabytes are {found[1]}G",
+        )
+    return count
+
+
+def gpus(text: str | None) -> str | None:
+    """``--gpus``: a number alone takes GPUs of any type; 0 none."""
+    from hostd.sdk.options import GPU_PATTERN
+
+    if not text or not text.strip("0"):
+        return None
+    wish = f"any:{text.lstrip('0')}" if text.isdecimal() else text
+    if not re.fullmatch(GPU_PATTERN, wish):
+        raise InvalidError(f"--gpus is {text!r}, expected 0 to 99, a type, or both: A100, H100:2")
+    return wish
+
+
+def name(text: str | None) -> str | None:
+    """``--name``."""
+    from hostd.sdk.options import check_name
+
+    return check_name("--name", text[:64].lstrip("-.") or "job") if text else None
+
+
+def hosts(names: Sequence[str]) -> list[str]:
+    """``--host``."""
+    for each in names:
+        if not (each.isprintable() and 0 < len(each) <= 253):
+            raise InvalidError(f"--host is {each!r:.80}, expected the name or id of a host")
+    return list(names)
+
+
+def labels(pairs: Sequence[str]) -> dict[str, str]:
+    """``--label``."""
+    for pair in pairs:
+        if not (pair.isprintable() and re.fullmatch(r"[^=]{1,63}=.{1,63}", pair)):
+            raise InvalidError(f"--label is {pair!r:.80}, expected KEY=VALUE")
+    return dict(pair.partition("=")[::2] for pair in pairs)
+
+
+def variables(pairs: Sequence[str]) -> dict[str, str]:
+    """``--env``."""
+    from hostd.sdk.options import check_env
+
+    found = {}
+    for pair in pairs:
+        key, equals, value = pair.partition("=")
+        if not equals and key not in os.environ:
+            raise InvalidError(f"--env {key}: it is not set here", hint=f"--env {key}=VALUE")
+        found[key] = value if equals else os.environ[key]
+        if not is_utf8(found[key]):
+            raise InvalidError(f"--env {key}: its value is not UTF-8")
+    return check_env("--env", found)
+
+
+def is_utf8(text: str) -> bool:
+    """Whether an argument or a file's name was valid UTF-8."""
+    return text.isascii() or not any("\ud800" <= char <= "\udfff" for char in text)
+
+
+def secrets(names: Sequence[str]) -> list[str]:
+    """``--secret``."""
+    from hostd.sdk.options import check_name
+
+    for each in names:
+        if "=" in each:  # The value stays out of the message.
+            raise InvalidError(
+                "--secret takes the name of a secret, not KEY=VALUE",
+                hint="hostctl secret create NAME KEY=VALUE makes one",
+            )
+    return [check_name("--secret", each) for each in dict.fromkeys(names)]
+
+
+def volumes(texts: Sequence[str]) -> list[Mount]:
+    """``--volume NAME[:PATH][:ro]``; without a path it is at ``/mnt/NAME``."""
+    from hostd.sdk.arguments import is_name
+
+    found = [_mount("--volume", "NAME:PATH[:ro]", text, "/mnt/") for text in dict.fromkeys(texts)]
+    for number, mount in enumerate(found):
+        if not is_name(mount.source):
+            raise InvalidError(
+                f"--volume {mount.source}: that is not the name of a volume",
+                hint="hostctl volume list shows them; --host-dir mounts a directory of the hosts",
+            )
+        if any(mount.source == other.source for other in found[:number]):
+            raise InvalidError(f"--volume {mount.source} is given twice")
+    return found
+
+
+def host_directories(texts: Sequence[str]) -> list[Mount]:
+    """``--host-dir DIR[:PATH][:ro]``; without a path it is where the hosts have it."""
+    return [_mount("--host-dir", "DIR[:PATH][:ro]", text, "") for text in dict.fromkeys(texts)]
+
+
+def _mount(option: str, form: str, text: str, default_prefix: str) -> Mount:
+    parts = text.split(":")
+    mode = parts.pop() if len(parts) > 1 and parts[-1] in ("ro", "rw") else "rw"
+    if len(parts) > 2 or not all(parts) or not is_utf8(text):
+        raise InvalidError(f"{option} is {text!r}, expected {form}")
+    if not default_prefix and not parts[0].startswith("/"):
+        raise InvalidError(f"{option} {text}: {parts[0]} is not an absolute path")
+    path = parts[1] if len(parts) == 2 else default_prefix + parts[0]
+    if not path.startswith("/") or ".." in path.split("/"):
+        raise InvalidError(f"{option} {text}: {path} is not an absolute path without ..")
+    path = posixpath.normpath("/" + path.lstrip("/"))
+    if path in ("/", "/root", "/root/job"):
+        raise InvalidError(f"{option} {text}: {path} would hide the job's working directory")
+    return Mount(parts[0], path, mode == "ro")
