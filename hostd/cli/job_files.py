@@ -14,8 +14,8 @@ from hostd.cli import job_ignore
 from hostd.cli.job_ignore import IGNORE_FILE, Rule
 from hostd.cli.job_options import is_utf8
 from hostd.cli.job_script import (
+    READ_BY_SHELLS,
     SCRIPT_BYTES_MAX,
-    SHELL_SUFFIXES,
     Script,
     Warn,
     converted_helper,
@@ -220,7 +220,7 @@ class JobFiles(LocalCopy):
         elif not os.access(path, os.R_OK):
             raise InvalidError(f"{plain(path)} cannot be read: Permission denied", hint=_LEAVE_OUT)
         else:
-            may_run = mode & 0o111 or path.endswith(SHELL_SUFFIXES)
+            may_run = mode & 0o111 or path.endswith(READ_BY_SHELLS)
             is_small = status.st_size <= SCRIPT_BYTES_MAX
             data = converted_helper(path, path) if may_run and is_small else None
             if data is not None:

@@ -13,6 +13,7 @@ from hostd.sdk.text_files import decode, read_bytes, wide_encoding, with_lf
 
 SHELL_SUFFIXES = (".sh", ".bash", ".sbatch", ".slurm")
 SUFFIXES = (".py", *SHELL_SUFFIXES)
+READ_BY_SHELLS = (*SHELL_SUFFIXES, ".env")
 SCRIPT_BYTES_MAX = 4 * 2**20
 """A larger one is an installer with an archive inside: only its beginning is text."""
 
@@ -20,12 +21,14 @@ _INTERPRETER = r"(?:python[\d.]*|bash|sh|zsh)"
 _PLAIN_FLAGS = r"-[uBOEIsexvl]+"
 """Of interpreters: they take no value, and leave the next word the script."""
 _DASHES = "\u2010\u2011\u2012\u2013\u2014\u2212"
-_DIRECTIVE = rf"\s*#\s*(?i:HOSTD)(?:[\s:]+(?=[-{_DASHES}]+\w)|(?=--\w))|#HOSTD(?:[\s:]+|$)"
-"""In any case and spacing when an option follows; ``##HOSTD`` is a line that is switched off."""
+_DIRECTIVE = rf"\s*#\s*(?i:HOSTD)(?:[\s:]+(?=[-{_DASHES}]+\w)|(?=--\w))"
+_DIRECTIVE += r"|#HOSTD(?:[\s:]+|$)|\s*#\s*HOSTD\s+(?=\w+=|\w+\s+\d)"
+"""In any case and spacing when an option follows; ``##HOSTD`` is a line that is switched off.
+The last two forms have no option, and are refused."""
 _OPTIONS = r"""(?:"(?:\\.|[^"\\])*"|'[^']*'|\\.|(?<=\S)\#|[^\#])*"""
 """What stands before a comment, which begins as in shells: with a word, outside of quotes."""
 _HEREDOC = r"""(?<!<)<<-?\s*["'\\]?([A-Za-z_]\w*)"""
-_CODING = rb"(?:[^\n]*\n)?[ \t]*#[^\n]*coding[:=]"
+_CODING = rb"(?:[^\n]*\n)?[ \t]*#[^\n]*coding[:=](?![ \t]*(?i:utf-?8))"
 
 Warn = Callable[[str], None]
 
@@ -64,7 +67,8 @@ def find_script(words: Sequence[str]) -> Script | None:
     if not is_known and os.path.isabs(path) and not is_below(path, "."):
         return None  # A program that the image has too.
     head = _head(path)
-    if not (is_known or has_shebang(head) or (position and not head.startswith(b"PK"))):
+    is_compiled = head.startswith(b"PK") or path.endswith(".pyc")
+    if not (is_known or has_shebang(head) or (position and not is_compiled)):
         return None
     if os.path.getsize(path) > SCRIPT_BYTES_MAX:
         return Script(position, path, "", None)
@@ -106,9 +110,9 @@ def _is_foreign(head: bytes) -> bool:
 
 
 def converted_helper(path: str, name: str) -> bytes | None:
-    """For Linux, a shell script or ``#!`` program that was saved for Windows; else None."""
+    """For Linux, a shell's file or a ``#!`` program that was saved for Windows; else None."""
     head = _head(path)
-    if not _is_foreign(head) or not (name.endswith(SHELL_SUFFIXES) or has_shebang(head)):
+    if not _is_foreign(head) or not (name.endswith(READ_BY_SHELLS) or has_shebang(head)):
         return None
     data = read_bytes(path)
     if name.endswith(".py") and re.match(_CODING, data):

@@ -274,16 +274,22 @@ async def test_close_ends_followers(opened: Opener, times: Iterator[int]) -> Non
 # --- bounds ---
 
 
-async def test_log_beyond_its_size_is_counted_and_told_once(
+async def test_log_beyond_its_size_keeps_its_beginning_and_its_end_and_says_so(
     opened: Opener, times: Iterator[int]
 ) -> None:
     store = opened(bytes_max=2_000)
     store.begin(ONE, APP)
-    for n in range(100):
-        store.append(line(f"{n} " + "x" * 100, next(times)), APP)
+    written = [f"{n} " + "x" * 100 for n in range(100)]
+    for text in written:
+        store.append(line(text, next(times), call=CALL), APP)
     live = await texts(store, ONE)
-    kept = len(live) - 1
-    assert live[-1].startswith(f"truncated: {100 - kept} lines beyond")
+    *beginning, note, before_last, last = live
+    assert len(beginning) > 5
+    assert beginning == written[: len(beginning)]
+    assert note.startswith(f"truncated: {98 - len(beginning)} lines beyond")
+    assert [before_last, last] == written[-2:]
+    assert await texts(store, CALL) == live
+    assert await texts(store, CALL, tail=1) == [last]
     store.end(ONE)
     ended = await texts(store, ONE)
     assert ended == live
@@ -344,13 +350,16 @@ async def test_memory_of_waiting_lines_is_bounded(
     opened: Opener, times: Iterator[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(logstore, "WAITING_BYTES_MAX", 5_000)
+    monkeypatch.setattr(logstore, "END_BYTES_MAX", 1_000)
     store = opened()
     store.begin(ONE, APP)
     for _ in range(200):
         store.append(line("x" * 100, next(times)), APP)
     found = await texts(store, ONE, tail=1_000)
-    assert found[-1].startswith("truncated: ")
+    assert sum(text.startswith("truncated: ") for text in found) == 1
     assert len(found) < 40
+    store.append(line("the disk has caught up", next(times)), APP)
+    assert await texts(store, ONE, tail=1_000) == [*found, "the disk has caught up"]
 
 
 async def test_lines_that_cannot_be_written_are_lost_and_later_ones_are_not(
