@@ -67,7 +67,8 @@ async def define_functions(
         if spec.schedule is not None:
             calendar.check(spec.schedule)
         image = await known_image(services, spec.image_id)
-        is_job = spec.module == JOB_MODULE
+        # A leader of 0.1.0 would not adopt a container with a job's own layer.
+        is_job = spec.module == JOB_MODULE and services.store.all_hosts_know(3)
         key = (image, tuple(spec.source), is_job)
         if key not in layers:
             layers[key] = await layers_of(services, image, tuple(spec.source), is_job=is_job)

@@ -316,8 +316,9 @@ async def test_oldest_ended_logs_go_when_all_are_too_large(
 
 
 async def test_live_logs_share_the_space_when_it_is_all_theirs(
-    opened: Opener, times: Iterator[int]
+    opened: Opener, times: Iterator[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr(logstore, "END_BYTES_MAX", 1_000)
     store = opened(total_bytes_max=20_000)
     for source in (ONE, TWO):
         store.begin(source, APP)

@@ -9,7 +9,8 @@ import pytest
 
 from hostd.cli import job_files
 from hostd.control import job_setup
-from hostd.model import FunctionSpec
+from hostd.functions.adoption import is_same
+from hostd.model import FunctionDefinition, FunctionSpec
 from hostd.runtime import job_spec
 from hostd.sdk import job
 
@@ -68,6 +69,17 @@ def test_client_and_daemon_agree():
     for name in ("TIME_VARIABLE", "GRACE_VARIABLE", "GRACE_S", "GRACE_S_MAX"):
         assert getattr(job, name) == getattr(job_spec, name)
     assert job_files.TIMES_PATH == job_setup.TIMES_PATH
+
+
+def test_a_job_is_adopted_whatever_layer_an_earlier_leader_made_of_its_files():
+    spec = FunctionSpec(name="job", image_id="i", module=job.__name__)
+    before, now = (
+        FunctionDefinition(
+            id="fu-1", app_id="ap-1", environment="main", spec=spec, layers=(top, "i")
+        )
+        for top in ("of root", "of the image's user")
+    )
+    assert is_same(before, now)
 
 
 def test_only_jobs_have_more_than_a_day_and_a_grace_of_their_own():
