@@ -158,6 +158,12 @@ def command(
         call_id = _submit(settings, job)
     except NoCapacityError as error:
         raise NoCapacityError(_as_typed(error.text, options), hint=error.hint) from None
+    except InvalidError as error:
+        if "timeout_s" not in error.text or job.values["time"] <= 86_400:
+            raise
+        raise InvalidError(
+            f"--time {options['time']} is more than 24h, which needs hostd 0.2.0 on the cluster"
+        ) from None
     if wait:
         from hostd.cli.attach import follow
 
