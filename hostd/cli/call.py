@@ -86,7 +86,7 @@ def _path(settings: Settings, ref: str) -> str:
 
 def _values(file: BufferedReader) -> Iterator[Any]:
     """The JSON lines of ``--map``: those of a file once all are good, of a pipe as they come."""
-    name = "standard input" if file is sys.stdin.buffer else str(file.name)
+    name = str(file.name)
     is_whole = file.seekable() or wide_encoding(file.peek(4)) is not None
     if is_whole:
         texts = iter(with_lf(decode(file.read(), name)).split("\n"))

@@ -12,7 +12,7 @@ from hostd.cli.group import CommandGroup
 from hostd.cli.output import Columns, print_list, print_record
 from hostd.cli.settings import Settings
 from hostd.cli.units import age, duration, moment, size
-from hostd.errors import NotFoundError
+from hostd.errors import Error
 
 LIMIT_DEFAULT = 50
 STATES = ("queued", "running", "succeeded", "failed", "cancelled")
@@ -120,8 +120,8 @@ def _job_command(settings: Settings, call: Mapping[str, Any]) -> str | None:
     """What a job runs: ``hostctl submit`` puts it into a tag of the job's app."""
     try:
         app = settings.request("GET", f"/api/v1/apps/{call['app_id']}")
-    except NotFoundError:
-        return None
+    except Error:
+        return None  # An app is forgotten before its calls.
     return app.get("tags", {}).get("command") if app["name"] == call["function"] else None
 
 
