@@ -6,6 +6,8 @@ Cheap to import, because images are defined in containers again. The reading is 
 
 from __future__ import annotations
 
+from hostd.errors import InvalidError
+
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Union
@@ -141,7 +143,10 @@ class LocalDockerfile:
     def _content(self) -> str:
         from hostd.sdk.text_files import read_text
 
-        return self._text if self._path is None else read_text(self._path)
+        try:
+            return self._text if self._path is None else read_text(self._path)
+        except InvalidError as error:
+            raise InvalidError(f"Dockerfile {error.text}", hint=error.hint) from None
 
 
 class ProjectDependencies:
