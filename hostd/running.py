@@ -257,8 +257,8 @@ async def run_daemon(config: Config, orders: Orders, ready: Callable[[], None]) 
                 await services.sandboxes.adopted.wait()
                 if services.cluster.is_alone:
                     await leads.wait()
-                await server.start()
                 await endpoints.start()
+                await server.start()  # Last: when the API answers, everything listens.
                 log.info("ready", socket=str(config.socket), fs=services.fs.mode)
                 ready()
                 await stop.wait()

@@ -318,11 +318,13 @@ def test_map_goes_on_when_the_leader_is_killed(lab, use):
     wait_for("the host is back", lambda: lab.is_whole(others[0]))
 
 
-def follow(stack, host, output, *arguments):
+def follow(stack, host, output, *arguments, stderr=None):
     """Run hostctl beside the test; it writes to a file."""
     command = [sys.executable, "-m", "hostd.cli", *arguments]
     with output.open("wb") as file:
-        process = stack.enter_context(subprocess.Popen(command, env=host.environ, stdout=file))
+        process = stack.enter_context(
+            subprocess.Popen(command, env=host.environ, stdout=file, stderr=stderr)
+        )
     stack.callback(process.kill)
     return process
 
@@ -427,7 +429,10 @@ def test_serve_outlives_the_leader_and_brings_changes_to_the_next(lab, tmp_path)
             assert serving.poll() is None
             return web.read("/web/served-dev/") == text
 
-        serving = follow(stack, asked, tmp_path / "out", "serve", str(file))
+        serving = follow(
+            stack, asked, tmp_path / "out", "serve", str(file), stderr=subprocess.STDOUT
+        )
+        wait_for("its address", lambda: "served-dev" in (tmp_path / "out").read_text())
         wait_for("the first version", lambda: shows(b"first"))
         leader.kill9()
         stack.callback(leader.start)

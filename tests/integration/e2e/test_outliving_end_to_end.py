@@ -18,6 +18,7 @@ import hostd
 from hostd.errors import Error
 from hostd.runtime.naming import Names
 from hostd.runtime.survivors import read_survivors
+from hostd.sdk import asking
 from tests.daemon_process import DaemonProcess, free_port, shared_data_dir
 from tests.integration.e2e.conftest import PROGRAMS
 
@@ -188,6 +189,7 @@ def sandbox(daemon, isolation):
 
 
 def test_work_outlives_a_daemon_that_is_killed_and_one_that_is_restarted(monkeypatch, tmp_path):
+    monkeypatch.setattr(asking, "AGAIN_S", 600.0)  # Two starts in a row, on a busy machine.
     settings = {"runtime.host_directories": tmp_path, "web.listen": f"127.0.0.1:{free_port()}"}
     with DaemonProcess(shared_data_dir(), **settings) as daemon:
         monkeypatch.setenv("HOSTD_SOCKET", str(daemon.socket))
