@@ -432,7 +432,7 @@ def test_serve_outlives_the_leader_and_brings_changes_to_the_next(lab, tmp_path)
         serving = follow(
             stack, asked, tmp_path / "out", "serve", str(file), stderr=subprocess.STDOUT
         )
-        wait_for("its address", lambda: "served-dev" in (tmp_path / "out").read_text())
+        wait_for("its address", lambda: (tmp_path / "out").read_text().partition("C ends\n")[2])
         wait_for("the first version", lambda: shows(b"first"))
         leader.kill9()
         stack.callback(leader.start)
