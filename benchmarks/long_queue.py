@@ -1,7 +1,7 @@
 """A queue of 10,000 requests: what it costs a real daemon while nothing happens, and one pass.
 
 The floor of the first figure is the same daemon with an empty queue. The pass is over 50 full
-hosts of 8 GPUs and requests of 20 shapes: once when nothing fits, once after a job has ended.
+hosts of 8 GPUs and requests of 10 users and 20 shapes: once when nothing fits, once after a job has ended.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from hostd.ids import HostId
 from hostd.model import GPU
 from hostd.model.allocations import HeldAllocation
 from hostd.scheduler.ledger import Allocation, Host, Ledger
-from hostd.scheduler.plan import plan
+from hostd.scheduler.plan import History, plan
 from hostd.scheduler.queue import Queue
 from hostd.scheduler.request import AllocationRequest, Demand
 from hostd.scheduler.resources import Resources
@@ -33,6 +33,7 @@ SHAPES = [
     for kind, count in [(kind, count) for kind in ("A100", "ANY") for count in (1, 2, 3, 4, 8)]
 ]
 
+USERS = 10
 JOBS = 900
 """Each is an app, and at most 1,000 of those run."""
 
@@ -70,14 +71,14 @@ def full_cluster(hosts: int) -> Ledger:
 
 def pass_seconds(hosts: int, requests: int) -> dict[str, object]:
     """Processor time of one pass."""
-    ledger, queue = full_cluster(hosts), Queue()
+    ledger, queue, now_us = full_cluster(hosts), Queue(), SystemClock().wall_us()
     for number in range(requests):
         request = AllocationRequest(
             id=f"fu-{number}",
             kind="job",
-            owner="",
+            owner=f"user{number // len(SHAPES) % USERS}",
             name="",
-            submitted_at_us=number,
+            submitted_at_us=now_us + number,
             demand=SHAPES[number % len(SHAPES)],
             is_paced=True,
         )
@@ -87,7 +88,7 @@ def pass_seconds(hosts: int, requests: int) -> dict[str, object]:
         times = []
         for _ in range(50):
             begin = time.process_time()
-            decided = plan(queue, ledger, tuple)
+            decided = plan(queue, ledger, History(), tuple, now_us=SystemClock().wall_us())
             times.append(time.process_time() - begin)
             assert len(decided.starts) == starts
         return summary(times)

@@ -330,7 +330,7 @@ class Assembly:
             self.allocations.held,
             config.limits,
         )
-        self.allocator = Allocator(clock)
+        self.allocator = Allocator(clock, preempt_after_s=config.limits.preempt_after_s)
         self.allocations.on_released = self._free_at_once
         self.placer = Placer(
             allocator=self.allocator,

@@ -53,6 +53,7 @@ dotted name in upper case with ``_``; the flag is ``--`` and the dotted name wit
     sandboxes_max = 100             of this host
     build_steps_max = 8             of this host
     shells_max = 64                 of this host
+    preempt_after_s = 0             then a job beyond its owner's share may make way; 0: never
     job_hours_max = 0.0             the longest --time of a job; 0: any
     results_days = 7                how long results of spawned calls are kept
 
@@ -157,6 +158,7 @@ class LimitsConfig:
     sandboxes_max: int = 100
     build_steps_max: int = 8
     shells_max: int = 64
+    preempt_after_s: int = 0
     job_hours_max: float = 0.0
     results_days: int = 7
 
@@ -379,6 +381,7 @@ _RANGES: Mapping[str, tuple[float, float]] = {
     "limits.sandboxes_max": (0, 10_000),
     "limits.build_steps_max": (0, 1_000),
     "limits.shells_max": (0, 10_000),
+    "limits.preempt_after_s": (0, 365 * 86_400),
     "limits.job_hours_max": (0, 876_000),
     "limits.results_days": (1, 3_650),
     "web.redirect_after_s": (0, 86_400),

@@ -38,6 +38,7 @@ from hostd.control.draining import drain_hosts
 from hostd.control.holdings import StateRoots
 from hostd.control.sandbox_places import keep_sandboxes
 from hostd.control.services import Services
+from hostd.control.usage import keep_usage, restore_usage
 from hostd.errors import Error
 from hostd.log import configure, get_logger
 from hostd.peer import program
@@ -156,6 +157,7 @@ async def lead(services: Services, ready: asyncio.Event) -> None:
 
 async def _work_as_leader(services: Services, ready: asyncio.Event) -> None:
     await asyncio.gather(services.monitor.rebuild(), services.attempts.begin())
+    await restore_usage(services.allocator, services.store, services.clock)
     await deployments.restore(services)
     services.restored.set()
     ready.set()
@@ -165,6 +167,7 @@ async def _work_as_leader(services: Services, ready: asyncio.Event) -> None:
             partial(services.copies.run, needed),
             partial(services.copies.fill_vault, needed),
             partial(drain_hosts, services.scheduler, services.cluster, services.clock),
+            partial(keep_usage, services.allocator, services.store),
             services.durable.run,
             services.attempts.run,
             partial(callbacks.deliver, services),

@@ -29,6 +29,7 @@ class Container:
         "children",
         "deadline_timer",
         "handle",
+        "has_succeeded",
         "head_us",
         "host_id",
         "id",
@@ -68,6 +69,8 @@ class Container:
         self.launch_phases_us: dict[str, int] = {}
         self.inputs_sent = 0
         self.inputs_done = 0
+        self.has_succeeded = False
+        """Its one input, of a single-use container: its age tells how long such work takes."""
         self.is_closed = False
         """Takes no more inputs: it ends, or shall."""
         self.children: dict[int, int] = {}

@@ -349,6 +349,8 @@ class Engine:
         container.inputs_done += 1
         if entry is not None and entry.index == 0:
             self._note_phases(entry, container, begun_us, now_us, timings)
+        if pool.limits.single_use:
+            container.has_succeeded = status == "ok"
         is_done = pool.limits.single_use or (container.is_closed and not container.in_flight)
         if is_recorded and is_done and entry is not None and entry.call.is_durable:
             self._stop_when_stored(container)

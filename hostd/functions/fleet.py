@@ -43,10 +43,9 @@ from hostd.functions.ports import ContainerLauncher, LogWriter, Survivor
 from hostd.ids import ContainerId, made_at_us, new_id
 from hostd.log import get_logger
 from hostd.model import FunctionDefinition
-from hostd.model.allocations import HeldAllocation
 from hostd.runtime.events import ContainerEvents
 from hostd.scheduler.loop import Allocator
-from hostd.scheduler.plan import Start
+from hostd.scheduler.plan import Placement, Reclaim, Start
 from hostd.scheduler.reclaim import Reclaimable
 from hostd.scheduler.timers import Timers
 
@@ -171,12 +170,17 @@ class Fleet:
 
     def reclaimable(self) -> Sequence[Reclaimable]:
         """The containers that may make way for other work."""
-        return requests.reclaimable(self.containers.values())
+        after_us = round(self.allocator.preempt_after_s * 1e6)
+        preemptible_before_us = self._clock.monotonic_us() - after_us if after_us else None
+        return requests.reclaimable(self.containers.values(), preemptible_before_us)
 
-    def reclaim(self, allocation_id: str, reason: str) -> None:
-        """End one of them, after the inputs that it has."""
-        container = self.containers.get(ContainerId(allocation_id))
-        if container is not None and container.in_flight:
+    def reclaim(self, order: Reclaim) -> None:
+        """End one of them: after its inputs, or for a job at once, which then starts again."""
+        container = self.containers.get(ContainerId(order.allocation_id))
+        reason = f"{order.request.title} needs its place"
+        if container is not None and order.is_preemption:
+            self.stop(container, f"preempted, as its owner holds more than a share: {reason}")
+        elif container is not None and container.in_flight:
             self.drain(container, reason)
         elif container is not None:
             self.stop(container, f"idle, and {reason}")
@@ -227,17 +231,12 @@ class Fleet:
             self._logs.begin(container_id, pool.function.app_id, pool.function.base_id)
         container.handle = self._launcher.resume(container_id, self._events)
         container.host_id = host_id = self._launcher.host_of(container_id)
-        self.allocator.adopt(self._held_by(pool, survivor), host_id)
+        request = requests.next_request(pool, 1, at_us=0)
+        age_us = now_us - survivor.inputs[0].sent_us if survivor.inputs else 0
+        placement = Placement(host_id, tuple(survivor.gpus))
+        self.allocator.adopt(container_id, request, placement, age_us=age_us)
         self._announce(container, container.state)
         return container
-
-    def _held_by(self, pool: Pool, survivor: Survivor) -> HeldAllocation:
-        request = requests.next_request(pool, 1, at_us=0)
-        ends_by_us = None
-        if request.time_limit_s is not None and survivor.inputs:
-            age_us = self._clock.monotonic_us() - survivor.inputs[0].sent_us
-            ends_by_us = self._clock.wall_us() - age_us + round(request.time_limit_s * 1e6)
-        return request.held(survivor.id, survivor.gpus, ends_by_us)
 
     def _start_timed_out(self, container: Container) -> None:
         limit_s = container.pool.startup_timeout_s
@@ -308,6 +307,8 @@ class Fleet:
             timer.cancel()
         del self.containers[container.id]
         self._launcher.gone(container.id)
+        if container.has_succeeded:
+            self.allocator.finished(container.id)
         self.allocator.release(container.id)
         if not self.containers:
             self._empty.set()

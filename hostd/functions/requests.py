@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from hostd.functions.allocation import Phase
-from hostd.functions.calls import Input
+from hostd.functions.calls import LOSSES_MAX, Input
 from hostd.functions.container import Container
 from hostd.functions.dispatch import Pool
 from hostd.model import FunctionDefinition, FunctionSpec
@@ -46,6 +46,7 @@ def request_of(
         copies=copies,
         image=function.layers[-1],
         time_limit_s=spec.timeout_s if spec.single_use else None,
+        yields_within_s=None if spec.min_containers or spec.inputs_max > 1 else spec.timeout_s,
         is_paced=True,
     )
 
@@ -71,8 +72,14 @@ def _came_at_us(entry: Input) -> int:
     return call.created_at_us + (entry.queued_us - call.begun_us if entry.index else 0)
 
 
-def reclaimable(containers: Iterable[Container]) -> list[Reclaimable]:
-    """Those that end already, idle ones, and busy ones that would take another input."""
+def reclaimable(
+    containers: Iterable[Container], preemptible_before_us: int | None
+) -> list[Reclaimable]:
+    """Those that end already, idle ones, busy ones that would take another input, and jobs.
+
+    Args:
+        preemptible_before_us: jobs count if they began before it (monotonic); None: they do not.
+    """
     holders: dict[Pool, Holder] = {}
     seen: dict[Pool, int] = {}
     found = []
@@ -87,11 +94,13 @@ def reclaimable(containers: Iterable[Container]) -> list[Reclaimable]:
         elif not container.in_flight:
             stage, order = Stage.IDLE, container.idle_us
         elif pool.limits.single_use:
-            continue
+            if not _is_preemptible(container, preemptible_before_us):
+                continue
+            stage, order = Stage.PREEMPTIBLE, -container.head_us
         else:  # The newest of the function that has most.
             seen[pool] = seen.get(pool, 0) + 1
             stage, order = Stage.BUSY, -seen[pool]
-        if stage in (Stage.DRAINING, Stage.BUSY) and container.children:
+        if stage > Stage.IDLE and container.children:
             continue  # It may be waiting for the very request that would wait for its end.
         if pool not in holders:
             # A caller that sends one input after the other leaves the line empty.
@@ -104,3 +113,11 @@ def reclaimable(containers: Iterable[Container]) -> list[Reclaimable]:
             )
         found.append(Reclaimable(stage, order, container.id, holders[pool]))
     return found
+
+
+def _is_preemptible(container: Container, before_us: int | None) -> bool:
+    """A job that has run long enough, and can afford to lose its container twice more."""
+    spec, entry = container.pool.function.spec, container.head
+    if before_us is None or entry is None or kind_of(spec) != "job" or spec.nonpreemptible:
+        return False
+    return container.head_us <= before_us and entry.losses < LOSSES_MAX - 1

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 from functools import reduce
 
 from hostd.ids import HostId
 from hostd.model.allocations import HeldAllocation
-from hostd.scheduler.request import SLOTS, AllocationRequest
+from hostd.scheduler.fair_share import cost
+from hostd.scheduler.request import SLOTS, AllocationRequest, Shape
 from hostd.scheduler.resources import NOTHING, Resources, one_container
 
 IMAGES_MAX = 1_000
@@ -41,6 +43,10 @@ class Allocation:
 
     held: HeldAllocation
     host_id: HostId
+    submitted_at_us: int = 0
+    started_at_us: int = 0
+    likeness: tuple[str, ...] = ()
+    """Of its request; empty when that is not known, or tells nothing of its duration."""
     is_starting: bool = False
     is_lending: bool = False
     """It only waits for calls that it made, which may use its cores, memory and slot."""
@@ -110,6 +116,33 @@ class Ledger:
     def __init__(self) -> None:
         self.accounts: dict[HostId, Account] = {}
         self.allocations: dict[str, Allocation] = {}
+        self.costs: dict[str, float] = {}
+        """Of each allocation; see ``fair_share``."""
+        self.held: dict[str, float] = {}
+        """Their sum for each owner who holds any."""
+        self._counts: Counter[str] = Counter()
+        self._lab = NOTHING
+        """All hosts together, also those that are away."""
+
+    def cost(self, shape: Shape) -> float:
+        """Of one container of a shape, if it gets its first wish."""
+        gpus = int(shape.gpu[0].partition(":")[2]) if shape.gpu else 0
+        return cost(shape.need, gpus, self._lab)
+
+    def _charge(self, allocation: Allocation) -> None:
+        held = allocation.held
+        share = self.accounts[allocation.host_id].shares[held.id]
+        self.costs[held.id] = amount = cost(share, len(held.gpus), self._lab)
+        self.held[held.owner] = self.held.get(held.owner, 0.0) + amount
+        self._counts[held.owner] += 1
+
+    def _charge_anew(self) -> None:
+        """The lab has another size."""
+        sizes = (each.host.capacity for each in self.accounts.values())
+        self._lab = reduce(Resources.plus, sizes, NOTHING)
+        self.costs, self.held, self._counts = {}, {}, Counter()
+        for allocation in self.allocations.values():
+            self._charge(allocation)
 
     def set_host(self, host: Host) -> None:
         """Add a host, or replace what is known of it; its allocations stay."""
@@ -122,11 +155,13 @@ class Ledger:
             recounted.images = account.images
             for allocation in account.allocations.values():
                 recounted.add(allocation)
+        self._charge_anew()
 
     def remove_host(self, host_id: HostId) -> None:
         """Forget a host and its allocations."""
         for allocation_id in self.accounts.pop(host_id).allocations:
             del self.allocations[allocation_id]
+        self._charge_anew()
 
     def note_images(self, host_id: HostId, images: Collection[str]) -> None:
         """The content of these is on the host, or is about to be."""
@@ -146,13 +181,20 @@ class Ledger:
             )
         self.accounts[host_id].add(allocation)
         self.allocations[allocation.id] = allocation
+        self._charge(allocation)
 
     def release(self, allocation_id: str) -> bool:
         """Free what an allocation holds; whether there was one."""
         allocation = self.allocations.pop(allocation_id, None)
-        if allocation is not None:
-            self.accounts[allocation.host_id].remove(allocation_id)
-        return allocation is not None
+        if allocation is None:
+            return False
+        self.accounts[allocation.host_id].remove(allocation_id)
+        owner = allocation.held.owner
+        self.held[owner] -= self.costs.pop(allocation_id)
+        self._counts[owner] -= 1
+        if not self._counts[owner]:
+            del self.held[owner], self._counts[owner]
+        return True
 
     def mark(self, allocation_id: str, *, is_lending: bool) -> None:
         """An allocation has started, and lends its share or does not; nothing if it is gone."""
@@ -182,6 +224,9 @@ class Ledger:
             for account in self.accounts.values()
             for key, each in account.allocations.items()
         }
+        for owner in {*self.held, *(each.held.owner for each in self.allocations.values())}:
+            own = (key for key, each in self.allocations.items() if each.held.owner == owner)
+            assert abs(self.held[owner] - sum(self.costs[key] for key in own)) < 1e-9, owner
         for account in self.accounts.values():
             held = reduce(Resources.plus, account.shares.values(), NOTHING)
             total, capacity = account.free.plus(held), account.host.capacity

@@ -1,7 +1,7 @@
 """The allocator: keeps the queue and the ledger, runs ``plan`` after events, and acts on it.
 
-It is used on the leader, from the event loop. Nothing polls: a pass follows a change of the queue,
-of the ledger, or of what can be reclaimed.
+It is used on the leader, from the event loop. A pass follows a change of the queue,
+of the ledger or of what can be reclaimed, and ``tick``.
 """
 
 from __future__ import annotations
@@ -19,9 +19,11 @@ from hostd.errors import ConnectionError, ResourceExhaustedError
 from hostd.ids import HostId
 from hostd.model.allocations import HeldAllocation, WaitingRequest
 from hostd.scheduler import feasible, reasons
+from hostd.scheduler.fair_share import Standings, Usage
 from hostd.scheduler.ledger import Allocation, Host, Ledger
-from hostd.scheduler.plan import Placement, Plan, Start, plan
+from hostd.scheduler.plan import History, Placement, Plan, Reclaim, Start, plan
 from hostd.scheduler.queue import Queue
+from hostd.scheduler.reasons import Cause
 from hostd.scheduler.reclaim import Reclaimable
 from hostd.scheduler.request import AllocationRequest, Tier
 from hostd.scheduler.timers import GuardedTimers, LoopTimers, Timer, Timers
@@ -44,8 +46,8 @@ class Reclaimer(Protocol):
     def reclaimable(self) -> Sequence[Reclaimable]:
         """Those that end already, or may be told to."""
 
-    def reclaim(self, allocation_id: str, reason: str) -> None:
-        """End one of them, after the inputs that it has."""
+    def reclaim(self, order: Reclaim) -> None:
+        """End one of them."""
 
 
 @dataclass(slots=True)
@@ -59,14 +61,21 @@ class _Waiter:
 class Allocator:
     """Gives out parts of hosts to all kinds of work."""
 
-    def __init__(self, clock: Clock, timers: Timers | None = None) -> None:
+    def __init__(
+        self, clock: Clock, timers: Timers | None = None, *, preempt_after_s: float = 0
+    ) -> None:
+        self.preempt_after_s = preempt_after_s
+        """For the ``reclaimer``: it offers the jobs that have run so long; 0: none."""
         self.queue = Queue()
         self.ledger = Ledger()
+        self.history = History()
         self.reclaimer: Reclaimer | None = None
         self.passes = 0
         self._clock = clock
         self._timers = GuardedTimers(timers or LoopTimers())
         self._plan = Plan()
+        self._places: dict[str, int] | None = None
+        """Of the requests, in their order; None: to be worked out when somebody asks."""
         self._on_start: dict[str, Callable[[Start], None]] = {}
         self._waiters: dict[str, _Waiter] = {}
         self._reported: dict[str, int] = {}
@@ -85,6 +94,7 @@ class Allocator:
     def reset(self) -> None:
         """Forget requests and allocations: another host leads. Waiters get ConnectionError."""
         self.queue, self._plan = Queue(), Plan()
+        self.history.usage, self._places = Usage(), None
         self._on_start.clear()
         self._reported.clear()
         self._released.clear()
@@ -107,19 +117,22 @@ class Allocator:
             on_start: called for each copy that may start, when that has left the queue. It calls
                 ``take`` for each container, unless it wants none any more.
         """
-        if self.queue.get(request.id) != request:
-            is_new = self.queue.get(request.id) is None
+        earlier = self.queue.get(request.id)
+        if earlier is not None and earlier.tier is Tier.HEIR and request.tier is Tier.FIRST:
+            request = replace(request, tier=Tier.HEIR)
+        if earlier != request:
             self.queue.put(request)
-            if not (is_new and self._waits_behind_its_like(request)):
+            self._places = None
+            if earlier is not None or not self._waits_behind_its_like(request):
                 self._changed()
         self._on_start[request.id] = on_start
 
     def _waits_behind_its_like(self, request: AllocationRequest) -> bool:
-        """Whether a pass is needless: an older request of its shape had to wait in the last one."""
-        shape = request.shape
-        first = self.queue.by_shape[shape][0].request
-        told = self._plan.reasons
-        return first.id != request.id and shape in told and first.id not in told
+        """Whether a pass is needless: an older request of its line has found no room."""
+        first = self.queue.lines[request.owner, request.shape][0].request
+        reason = self._plan.reason(first)
+        is_full = reason is not None and reason.cause in (Cause.ROOM, Cause.HOST)
+        return first.id != request.id and is_full
 
     def withdraw(self, request_id: str) -> None:
         """Take a request out of the queue; nothing if it does not wait."""
@@ -131,10 +144,8 @@ class Allocator:
         self, allocation_id: str, request: AllocationRequest, placement: Placement
     ) -> Allocation:
         """Enter a container of a ``Start`` into the ledger; it holds its part until ``release``."""
-        limit_s = request.time_limit_s
-        ends_by_us = None if limit_s is None else self._clock.wall_us() + round(limit_s * 1e6)
-        held = request.held(allocation_id, placement.gpus, ends_by_us)
-        allocation = Allocation(held=held, host_id=placement.host_id, is_starting=request.is_paced)
+        allocation = _allocation(allocation_id, request, placement, self._clock.wall_us())
+        allocation = replace(allocation, is_starting=request.is_paced)
         self.ledger.put(allocation)
         if request.image:
             self.ledger.note_images(placement.host_id, [request.image])
@@ -220,7 +231,7 @@ class Allocator:
             owner=request.owner,
             name=request.name,
             submitted_at_us=request.submitted_at_us,
-            place=self.queue.place(request_id),
+            place=self._in_order()[request_id],
             reason=self._sentence(request, now_us=self._clock.wall_us()),
             is_further=request.tier is Tier.FURTHER,
             app_id=request.app_id,
@@ -228,18 +239,36 @@ class Allocator:
 
     def first_waiting(self, limit: int, *, app_id: str = "") -> list[WaitingRequest]:
         """The head of the queue, or of one app's part of it."""
-        wanted = (each for each in self.queue if app_id in ("", each.app_id))
+        requests = (self.queue.get(key) for key in self._in_order())
+        wanted = (each for each in requests if each is not None and app_id in ("", each.app_id))
         return [found for each in islice(wanted, limit) if (found := self.waiting(each.id))]
+
+    def _in_order(self) -> dict[str, int]:
+        if self._places is None:
+            standings = Standings(self.history.usage, self.ledger.held, ())
+            order = self.queue.in_order(standings, self.ledger.cost, now_us=self._clock.wall_us())
+            self._places = {each.id: place for place, each in enumerate(order, 1)}
+        return self._places
 
     def _sentence(self, request: AllocationRequest, *, now_us: int) -> str:
         return reasons.sentence(request, self._plan.reason(request), now_us=now_us)
 
     # --- allocations -----------------------------------------------------------------------------
 
-    def adopt(self, held: HeldAllocation, host_id: HostId) -> None:
+    def adopt(
+        self, allocation_id: str, request: AllocationRequest, placement: Placement, *, age_us: int
+    ) -> None:
         """Take over a container of an earlier leader; it holds its part until ``release``."""
-        self._reported.pop(held.id, None)
-        self.ledger.put(Allocation(held=held, host_id=host_id))
+        self._reported.pop(allocation_id, None)
+        self._count_usage()
+        started_at_us = self._clock.wall_us() - age_us
+        self.ledger.put(_allocation(allocation_id, request, placement, started_at_us))
+
+    def finished(self, allocation_id: str) -> None:
+        """The work of an allocation has come to its own end: learn how long such work takes."""
+        if (allocation := self.ledger.allocations.get(allocation_id)) is not None:
+            took_us = self._clock.wall_us() - allocation.started_at_us
+            self.history.durations.learn(allocation.likeness, max(took_us, 0))
 
     def started(self, allocation_id: str) -> None:
         """A paced container is ready, or will never be: its host may start another."""
@@ -258,6 +287,7 @@ class Allocator:
     def release(self, allocation_id: str) -> None:
         """Free what an allocation holds; nothing if it is gone."""
         self._reported.pop(allocation_id, None)
+        self._count_usage()
         if not self.ledger.release(allocation_id):
             return
         now_us = self._clock.monotonic_us()
@@ -282,7 +312,7 @@ class Allocator:
         if replace(before, cpu_used=host.cpu_used, disk_free_mib=host.disk_free_mib) != host:
             return True
         least, most = sorted((before.disk_free_mib, host.disk_free_mib))
-        return any(least < shape.constraints.disk_mib <= most for shape in self.queue.by_shape)
+        return any(least < shape.constraints.disk_mib <= most for _, shape in self.queue.lines)
 
     def remove_host(self, host_id: HostId) -> None:
         """Forget a host that has left the cluster."""
@@ -312,6 +342,14 @@ class Allocator:
 
     # --- passes ----------------------------------------------------------------------------------
 
+    def tick(self) -> None:
+        """Time has passed, and with it usage, estimates and waits. To be called now and then."""
+        self._count_usage()
+        self._changed()
+
+    def _count_usage(self) -> None:
+        self.history.usage.advance(self._clock.wall_us(), self.ledger.held)
+
     def reclaimable_changed(self) -> None:
         """A container may make way that could not before."""
         if self.queue:
@@ -320,9 +358,10 @@ class Allocator:
     def flush(self) -> None:
         """Run the pass that is due at once, unless the queue is long. It calls requesters back."""
         if self._is_due and not self._is_passing and len(self.queue) <= SHORT_QUEUE_MAX:
-            self._pass()
+            self.run_pass()
 
     def _changed(self) -> None:
+        self._places = None
         if self.queue:
             self._is_due = True
             self._pass_later(GATHER_S)
@@ -333,25 +372,34 @@ class Allocator:
             if self._timer_due_us <= due_us:
                 return
             self._timer.cancel()
-        self._timer, self._timer_due_us = self._timers.call_later(delay_s, self._pass), due_us
+        self._timer, self._timer_due_us = self._timers.call_later(delay_s, self.run_pass), due_us
 
-    def _pass(self) -> None:
+    def run_pass(self) -> None:
+        """Plan, and act on the plan. It calls requesters back."""
         if self._timer is not None:
             self._timer.cancel()
         self._timer, self._is_due, self._is_passing = None, False, True
         self.passes += 1
+        self._count_usage()
         reclaimer = self.reclaimer
         try:
             self._plan = plan(
-                self.queue, self.ledger, reclaimer.reclaimable if reclaimer else tuple
+                self.queue,
+                self.ledger,
+                self.history,
+                reclaimer.reclaimable if reclaimer else tuple,
+                now_us=self._clock.wall_us(),
             )
             for start in self._plan.starts:
                 self._start(start)
             for each in self._plan.reclaims:
                 assert reclaimer is not None
-                reclaimer.reclaim(each.allocation_id, f"{each.request.title} needs its place")
+                heir = self.queue.get(each.request.id)
+                if each.is_preemption and heir is not None and heir.tier is Tier.FIRST:
+                    self.queue.put(replace(heir, tier=Tier.HEIR))
+                reclaimer.reclaim(each)
         finally:
-            self._is_passing = False
+            self._is_passing, self._places = False, None
 
     def _start(self, start: Start) -> None:
         request, before = self.queue.get(start.request.id), len(self.ledger.allocations)
@@ -362,6 +410,7 @@ class Allocator:
                 del self._on_start[request.id]
             else:
                 self.queue.put(remainder)
+            self._places = None
             on_start(start)
         if len(self.ledger.allocations) <= before:
             self._changed()  # Its room is free for others.
@@ -373,3 +422,17 @@ class Allocator:
         self.ledger.check()
         assert self._on_start.keys() == {each.id for each in self.queue}
         assert self._reported.keys() <= self.ledger.allocations.keys()
+
+
+def _allocation(
+    allocation_id: str, request: AllocationRequest, placement: Placement, started_at_us: int
+) -> Allocation:
+    limit_s = request.time_limit_s
+    ends_by_us = None if limit_s is None else started_at_us + round(limit_s * 1e6)
+    return Allocation(
+        held=request.held(allocation_id, placement.gpus, ends_by_us),
+        host_id=placement.host_id,
+        submitted_at_us=request.submitted_at_us,
+        started_at_us=started_at_us,
+        likeness=request.likeness,
+    )

@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from enum import StrEnum
-from typing import assert_never
+from typing import NamedTuple, assert_never
 
 from hostd.scheduler import feasible
 from hostd.scheduler.gpus import is_kind
@@ -26,15 +25,14 @@ class Cause(StrEnum):
     ROOM = "room"
     """Other work holds what it needs."""
     RESERVED = "reserved"
-    """It would fit, but for the reservation of an older request."""
+    """It would fit, but for the reservation of a request ahead of it."""
     RECLAIM = "reclaim"
     """Containers are ending to make way for it."""
     STARTS = "starts"
     """Its host is starting as many containers as it may at a time."""
 
 
-@dataclass(frozen=True, slots=True)
-class Reason:
+class Reason(NamedTuple):
     """Why a request waits, with what the sentence needs."""
 
     cause: Cause
@@ -45,6 +43,7 @@ class Reason:
     closed: Sequence[Host] = ()
     """That could hold it and take no work, or lack the disk."""
     reservation: Reservation | None = None
+    """That keeps it out, or its own."""
 
 
 def reason_without_room(
@@ -52,13 +51,14 @@ def reason_without_room(
     candidates: Sequence[Candidate],
     unreserved: Sequence[Candidate],
     ledger: Ledger,
-    reservation: Reservation | None,
+    bound: Sequence[Reservation],
 ) -> Reason:
     """The reason of a request that neither fits nor can reclaim.
 
     Args:
         candidates: the hosts that take it, with what it may use of each.
         unreserved: the same, were there no reservation.
+        bound: the reservations that it must leave alone.
     """
     shape, constraints = request.shape, request.constraints
     closed = [
@@ -69,15 +69,14 @@ def reason_without_room(
         and (host.capacity == NOTHING or feasible.fits(shape, host.capacity))
     ]
     for (account, free), (_, whole) in zip(candidates, unreserved, strict=True):
-        if free is not whole and feasible.fits(shape, whole) and not feasible.fits(shape, free):
+        if free != whole and feasible.fits(shape, whole) and not feasible.fits(shape, free):
+            reservation = next(each for each in bound if account.host.id in each.shares)
             return Reason(Cause.RESERVED, account.host, whole, closed, reservation)
     large = [each for each in unreserved if feasible.fits(shape, each[0].host.capacity)]
     if not large:
         return Reason(Cause.HOST, closed=closed)
-    if reservation is not None and reservation.request.id == request.id:
-        large = [each for each in large if each[0].host.id in reservation.shares]
     account, free = max(large, key=lambda each: (_nearness(shape, each[1]), each[0].host.id))
-    return Reason(Cause.ROOM, account.host, free, closed, reservation)
+    return Reason(Cause.ROOM, account.host, free, closed)
 
 
 def _nearness(shape: Shape, free: Resources) -> tuple[int, float, int]:
@@ -105,7 +104,7 @@ def sentence(request: AllocationRequest, reason: Reason | None, *, now_us: int) 
                 f" for {reason.reservation.request.title}, which is ahead in the queue{also}"
             )
         case Cause.ROOM:
-            return f"{_lack(request, reason)}{_next(request, reason.reservation, now_us)}{also}"
+            return f"{_lack(request, reason)}{_next(reason.reservation, now_us)}{also}"
         case Cause.RECLAIM:
             needs = _needs(request, reason.host)
             return f"it needs {needs}; containers on {where} are ending to make room"
@@ -167,15 +166,18 @@ def _lack(request: AllocationRequest, reason: Reason) -> str:
     return f"it needs {_needs(request)}; {host.name} has {' and '.join(short)} free"
 
 
-def _next(request: AllocationRequest, reservation: Reservation | None, now_us: int) -> str:
-    """For the request that has the reservation: whose end it waits for."""
-    if reservation is None or reservation.request.id != request.id or reservation.last is None:
+def _next(reservation: Reservation | None, now_us: int) -> str:
+    """For a request that has a reservation: whose end it waits for."""
+    if reservation is None or (last := reservation.last) is None:
         return ""
-    last = reservation.last
     text = f". It is next there, after {title(last.owner, last.kind, last.name)}"
     if last.ends_by_us is None:
         return text
-    return f"{text}, whose time limit ends in {_about(max(last.ends_by_us - now_us, 0) / 1e6)}"
+    limit = _about(max(last.ends_by_us - now_us, 0) / 1e6)
+    if 0 < reservation.due_at_us < last.ends_by_us:
+        usual = _about(max(reservation.due_at_us - now_us, 0) / 1e6)
+        return f"{text}, which may end in about {usual}, and by its time limit in {limit}"
+    return f"{text}, whose time limit ends in {limit}"
 
 
 def _about(seconds: float) -> str:

@@ -1,7 +1,8 @@
 """Which containers make way for a waiting request. Pure.
 
-Only what loses no work is reclaimed: idle containers of functions, and busy ones after their
-inputs. Nobody is ended unless the whole request fits then.
+First those that lose no work: idle containers of functions, and busy ones after their inputs. Then,
+for a request within its owner's share, jobs whose owners keep their share without them. Nobody is
+ended unless the whole request fits then.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from functools import reduce
 from typing import NamedTuple
 
 from hostd.ids import HostId
+from hostd.scheduler.fair_share import Standings
 from hostd.scheduler.feasible import fits, helps
 from hostd.scheduler.ledger import Account, Ledger
 from hostd.scheduler.request import AllocationRequest, Shape, Tier
@@ -27,11 +29,13 @@ class Stage(IntEnum):
     IDLE = 1
     DRAINING = 2
     BUSY = 3
+    PREEMPTIBLE = 4
+    """A job, which loses what it has not saved."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True, eq=False)
 class Holder:
-    """A function whose containers may make way."""
+    """A function or job whose containers may make way."""
 
     request_id: str
     """Under which it asks for containers itself."""
@@ -39,6 +43,8 @@ class Holder:
     """Its containers that take inputs."""
     kept: int
     """Its ``min_containers``."""
+    together: int = 1
+    """Its containers that end if one of them is preempted."""
     next_input_at_us: int | None
     """When its next input came, else the running one; its last container yields to older work."""
 
@@ -55,7 +61,7 @@ class Reclaimable(NamedTuple):
     @property
     def is_new(self) -> bool:
         """Whether it must still be told to end."""
-        return self.stage in (Stage.IDLE, Stage.BUSY)
+        return self.stage not in (Stage.STOPPING, Stage.DRAINING)
 
     @property
     def is_permanent(self) -> bool:
@@ -66,7 +72,12 @@ class Reclaimable(NamedTuple):
 class Victims:
     """The reclaimable containers of each host, as one pass uses them up."""
 
-    def __init__(self, reclaimable: Iterable[Reclaimable], ledger: Ledger) -> None:
+    def __init__(
+        self, reclaimable: Iterable[Reclaimable], ledger: Ledger, standings: Standings
+    ) -> None:
+        self._ledger = ledger
+        self._standings = standings
+        self._may_suffice: dict[Shape, bool] = {}
         self._by_host: dict[HostId, list[Reclaimable]] = {}
         for each in sorted(reclaimable):
             if not each.is_permanent and (allocation := ledger.allocations.get(each.id)):
@@ -74,6 +85,15 @@ class Victims:
         self._sums: dict[tuple[HostId, Stage], Resources] = {}
         self._used: set[str] = set()
         self._taken: Counter[Holder] = Counter()
+
+    def may_suffice(self, shape: Shape) -> bool:
+        """Whether a container of the shape would fit some host without all of them."""
+        if shape not in self._may_suffice:
+            accounts = (self._ledger.accounts[host_id] for host_id in self._by_host)
+            self._may_suffice[shape] = shape.tier is Tier.NESTED or any(
+                fits(shape, each.free.plus(self._sum(each, Stage.PREEMPTIBLE))) for each in accounts
+            )
+        return self._may_suffice[shape]
 
     def needed(
         self,
@@ -89,16 +109,21 @@ class Victims:
             free: there, without any more of them.
             chosen: for other containers of the same request.
         """
-        last = Stage.IDLE if request.tier is Tier.FURTHER else Stage.BUSY
         there = self._by_host.get(account.host.id, ())
-        if not fits(shape, free.plus(self._sum(account, last)) if there else free):
+        if not there:
+            return ([], free) if fits(shape, free) else None
+        wanted = self._ledger.cost(shape) * request.count
+        is_within_share = self._standings.surplus(request.owner, wanted) <= 0
+        may_preempt = is_within_share and request.tier is not Tier.FURTHER
+        last = Stage.PREEMPTIBLE if may_preempt else Stage.BUSY
+        if not fits(shape, free.plus(self._sum(account, last))):
             return None
         found: list[Reclaimable] = []
         for each in there:
             if each.stage > last or fits(shape, free):
                 break
             part = account.shares[each.id]
-            if helps(shape, free, part) and self._yields(each, request, [*chosen, *found]):
+            if helps(shape, free, part) and self._yields(each, request, wanted, [*chosen, *found]):
                 found.append(each)
                 free = part.plus(free)  # Its GPUs come first: those that are free stay so.
         if not fits(shape, free):
@@ -114,6 +139,10 @@ class Victims:
         for each in chosen:
             self._used.add(each.id)
             self._taken[each.holder] += each.is_new
+            self._standings.add(self._owner(each), -self._ledger.costs[each.id])
+
+    def _owner(self, each: Reclaimable) -> str:
+        return self._ledger.allocations[each.id].held.owner
 
     def _sum(self, account: Account, last: Stage) -> Resources:
         """The most that reclaiming could free on a host."""
@@ -125,8 +154,13 @@ class Victims:
         return self._sums[key]
 
     def _yields(
-        self, each: Reclaimable, request: AllocationRequest, chosen: Sequence[Reclaimable]
+        self,
+        each: Reclaimable,
+        request: AllocationRequest,
+        wanted: float,
+        chosen: Sequence[Reclaimable],
     ) -> bool:
+        """Whether a container makes way for a request that costs ``wanted``, besides ``chosen``."""
         holder = each.holder
         if each.id in self._used or each in chosen:
             return False
@@ -134,8 +168,32 @@ class Victims:
             return True
         if holder.request_id == request.id:
             return False
+        if each.stage is not Stage.IDLE and not self._is_fair(each, request, wanted, chosen):
+            return False
         next_at_us = holder.next_input_at_us
         is_overtaken = next_at_us is not None and request.submitted_at_us < next_at_us
-        kept = holder.kept if each.stage is Stage.IDLE or is_overtaken else max(holder.kept, 1)
+        keeps_one = each.stage is Stage.BUSY and not (is_overtaken and request.tier < Tier.FURTHER)
         taken = self._taken[holder] + sum(one.holder is holder and one.is_new for one in chosen)
-        return holder.ready - taken > kept
+        return holder.ready - taken > max(holder.kept, keeps_one)
+
+    def _is_fair(
+        self,
+        each: Reclaimable,
+        request: AllocationRequest,
+        wanted: float,
+        chosen: Sequence[Reclaimable],
+    ) -> bool:
+        """Whether the owner of a container that works would not be entitled to take it back."""
+        owner, standings, costs = self._owner(each), self._standings, self._ledger.costs
+        lost = costs[each.id] + sum(costs[one.id] for one in chosen if self._owner(one) == owner)
+        if each.stage is Stage.PREEMPTIBLE:
+            # A gang ends as a whole.
+            jobs = {one.holder: one for one in (*chosen, each) if self._owner(one) == owner}
+            lost = sum(costs[one.id] * holder.together for holder, one in jobs.items())
+            return standings.surplus(owner, -lost) >= 0
+        if owner == request.owner or request.tier is Tier.NESTED:
+            return request.tier is not Tier.FURTHER
+        is_newcomer = not standings.rank(request.owner)[0]
+        return standings.rank(request.owner, 0 if is_newcomer else wanted) <= standings.rank(
+            owner, -lost
+        )

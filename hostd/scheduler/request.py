@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from enum import IntEnum
@@ -22,13 +23,15 @@ SLOTS: Final[Mapping[AllocationKind, Slot]] = {
 
 
 class Tier(IntEnum):
-    """Requests are served tier by tier, and by age within a tier."""
+    """An owner's requests are served tier by tier, and by age within a tier."""
 
     NESTED = 0
     """Running work waits for it, and keeps its own allocation until then."""
-    FIRST = 1
+    HEIR = 1
+    """Jobs were preempted for it: nobody else may have their room. Only the allocator says so."""
+    FIRST = 2
     """Its work has nothing that runs."""
-    FURTHER = 2
+    FURTHER = 3
     """One more container for a function whose inputs are being served."""
 
 
@@ -56,7 +59,7 @@ class Constraints:
 
 
 class Shape(NamedTuple):
-    """Requests of one shape are alike to ``plan``: when the oldest must wait, all of them must."""
+    """Requests of one shape fit in the same places."""
 
     tier: Tier
     need: Resources
@@ -95,6 +98,8 @@ class AllocationRequest:
     image: str = ""
     """Hosts that have it are preferred."""
     time_limit_s: float | None = None
+    yields_within_s: float | None = None
+    """Without a limit: the longest that its container stays when others need the room."""
     is_paced: bool = False
     """Its containers count against their host's bound on simultaneous starts until ready."""
 
@@ -109,6 +114,20 @@ class AllocationRequest:
             is_starting=self.is_paced,
         )
         return Shape(self.tier, need, demand.gpu, self.constraints, self.count, self.parent)
+
+    @property
+    def stay_us(self) -> float:
+        """The longest that it keeps others waiting once it has started."""
+        return (self.time_limit_s or self.yields_within_s or math.inf) * 1e6
+
+    @property
+    def likeness(self) -> tuple[str, ...]:
+        """Work whose durations tell its own, the closest first: of its name, then of its size."""
+        if self.time_limit_s is None:
+            return ()
+        demand = self.demand
+        size = f"{self.kind} {self.count} {demand.cpu} {demand.memory_mib} {demand.gpu}"
+        return f"{size} {self.owner}/{self.name}", size
 
     @property
     def title(self) -> str:

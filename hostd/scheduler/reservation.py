@@ -3,35 +3,45 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass
 
 from hostd.ids import HostId
 from hostd.model.allocations import HeldAllocation
+from hostd.scheduler.durations import Durations
 from hostd.scheduler.feasible import fits, helps, share
-from hostd.scheduler.ledger import Account
+from hostd.scheduler.ledger import Account, Allocation
 from hostd.scheduler.rank import Candidate
-from hostd.scheduler.reclaim import Reclaimable
+from hostd.scheduler.reclaim import Reclaimable, Stage
 from hostd.scheduler.request import AllocationRequest, Shape, Tier
 from hostd.scheduler.resources import NOTHING, Resources
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Reservation:
-    """Parts of hosts that younger requests leave alone."""
+    """Parts of hosts that later requests leave alone, unless they end in time."""
 
+    number: int
+    """Among those of its pass."""
     request: AllocationRequest
     shares: Mapping[HostId, Resources]
     last: HeldAllocation | None
-    """The work whose end it waits for longest, going by time limits."""
+    """The work whose end it waits for longest."""
+    due_at_us: float
+    """When that is expected to end; infinite: nobody knows."""
+    allows_backfill: bool
+    """Not while it waits for younger work that has outlived its estimate: so wrong estimates delay
+    it once, and not again and again."""
 
-    def binds(self, request: AllocationRequest) -> bool:
-        """Whether a request that is served later must leave the reserved room alone.
+    def binds(self, request: AllocationRequest, ends_at_us: float) -> bool:
+        """Whether a later request, expected to end at this time, must leave the room alone.
 
         A nested one need not: the work that the reservation waits for may be waiting for it.
         """
+        if self.allows_backfill and ends_at_us <= self.due_at_us and ends_at_us < math.inf:
+            return False
         is_younger = request.submitted_at_us >= self.request.submitted_at_us
-        return request.tier is not Tier.NESTED and (is_younger or request.tier is Tier.FIRST)
+        return request.tier is not Tier.NESTED and (is_younger or request.tier < Tier.FURTHER)
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,62 +49,80 @@ class _Outlook:
     """A host at the time when enough has ended for one more container."""
 
     at_us: float
-    ends: int
     host_id: HostId
     free: Resources
-    last: HeldAllocation | None
+    ended: list[Allocation]
 
 
 def reserve(
     request: AllocationRequest,
     candidates: Iterable[Candidate],
     reclaimable: Collection[Reclaimable],
+    durations: Durations,
+    *,
+    number: int,
+    now_us: int,
 ) -> Reservation | None:
     """Reserve the hosts where the request fits soonest; None: no end of any work would help."""
     shape = request.shape
-    soon = {each.id: not each.is_permanent for each in reclaimable}
+    known = {each.id: each for each in reclaimable if each.stage is not Stage.PREEMPTIBLE}
+
+    def ends_at_us(allocation: Allocation) -> float | None:
+        if (found := known.get(allocation.id)) is None:
+            return durations.expected_end_us(allocation, now_us)
+        return None if found.is_permanent else 0
+
     hosts = {account.host.id: (account, free) for account, free in candidates}
-    outlooks = {key: _outlook(shape, account, free, soon) for key, (account, free) in hosts.items()}
+    outlooks = {key: _outlook(shape, *each, ends_at_us) for key, each in hosts.items()}
     shares: dict[HostId, Resources] = {}
-    last = None
+    chosen: list[_Outlook] = []
     for _ in range(request.count):
         possible = (each for each in outlooks.values() if each is not None)
-        found = min(possible, key=lambda each: (each.at_us, each.ends, each.host_id), default=None)
+        found = min(possible, key=lambda o: (o.at_us, len(o.ended), o.host_id), default=None)
         if found is None:
             return None
-        host_id, last = found.host_id, found.last
+        chosen.append(found)
+        host_id = found.host_id
         shares[host_id] = shares.get(host_id, NOTHING).plus(share(shape, found.free))
         if request.count > 1:
-            outlooks[host_id] = _outlook(shape, *hosts[host_id], soon, taken=shares[host_id])
-    kept = {host_id: each._replace(starts=0) for host_id, each in shares.items()}
-    return Reservation(request=request, shares=kept, last=last)
+            outlooks[host_id] = _outlook(shape, *hosts[host_id], ends_at_us, shares[host_id])
+    awaited = [allocation for each in chosen for allocation in each.ended]
+    return Reservation(
+        number=number,
+        request=request,
+        shares={host_id: each._replace(starts=0) for host_id, each in shares.items()},
+        last=awaited[-1].held if awaited else None,
+        due_at_us=chosen[-1].at_us,
+        allows_backfill=not any(
+            each.submitted_at_us > request.submitted_at_us and durations.is_overdue(each, now_us)
+            for each in awaited
+        ),
+    )
 
 
 def _outlook(
     shape: Shape,
     account: Account,
     free: Resources,
-    soon: Mapping[str, bool],
+    ends_at_us: Callable[[Allocation], float | None],
     taken: Resources = NOTHING,
 ) -> _Outlook | None:
-    """Let a host's allocations end in the order of their time limits until the shape fits.
+    """Let a host's allocations end in the expected order until the shape fits.
 
     Args:
-        soon: of reclaimable containers, whether each can be had; the others never end.
+        ends_at_us: None for one that never ends.
         taken: for other containers of the same request.
     """
     if not fits(shape, account.host.capacity):
         return None
-    ends = sorted(
-        (0 if key in soon else each.held.ends_by_us or math.inf, key)
-        for key, each in account.allocations.items()
-        if soon.get(key, True)
-    )
-    at_us, count, last, left = 0.0, 0, None, free.minus(taken)
-    for ends_at_us, key in () if fits(shape, left) else ends:
-        if helps(shape, left, part := account.shares[key]):
-            at_us, count, last = ends_at_us, count + 1, account.allocations[key].held
-            free = free.plus(part)
-            if fits(shape, left := free.minus(taken)):
-                break
-    return _Outlook(at_us, count, account.host.id, left, last) if fits(shape, left) else None
+    at_us, left, ended = 0.0, free.minus(taken), list[Allocation]()
+    if not fits(shape, left):
+        useful = (key for key, part in account.shares.items() if helps(shape, left, part))
+        times = ((ends_at_us(account.allocations[key]), key) for key in useful)
+        for end_us, key in sorted((end_us, key) for end_us, key in times if end_us is not None):
+            if helps(shape, left, part := account.shares[key]):
+                at_us, free = end_us, free.plus(part)
+                ended.append(account.allocations[key])
+                if fits(shape, left := free.minus(taken)):
+                    break
+    return _Outlook(at_us, account.host.id, left, ended) if fits(shape, left) else None

@@ -31,6 +31,7 @@ from hostd.store import (
     schedules,
     secrets,
     traces,
+    usage,
     users,
     versions,
     volumes,
@@ -60,6 +61,7 @@ DOMAINS: tuple[Domain, ...] = (
     versions.DOMAIN,
     owners.DOMAIN,
     attempts.DOMAIN,
+    usage.DOMAIN,
     once.domain(lambda db, index, data: apply(db, index, decode(data))),
 )
 

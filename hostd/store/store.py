@@ -62,6 +62,7 @@ from hostd.store.schema import SCHEMA_VERSION
 from hostd.store.secrets import Secrets
 from hostd.store.traces import Traces
 from hostd.store.transport import Transport
+from hostd.store.usage import UsageRecords
 from hostd.store.users import Users
 from hostd.store.volumes import Volumes
 
@@ -107,6 +108,7 @@ class Store:
         self.apps = Apps(reader)
         self.calls = Calls(reader)
         self.attempts = AttemptRecords(reader)
+        self.usage = UsageRecords(reader)
         self.callbacks = Callbacks(reader)
         self.artifacts = Artifacts(reader)
         self.schedules = Schedules(reader)

@@ -92,7 +92,7 @@ class UnlikeHosts:
 
     @property
     def waiting(self):
-        return [each.id for each in self.allocator.queue]
+        return [each.id for each in self.allocator.first_waiting(10_000)]
 
     def reclaimable(self):
         names = {key: key.rpartition(".")[0] for key in self.stages}
@@ -100,7 +100,7 @@ class UnlikeHosts:
             name: Holder(
                 request_id=name,
                 ready=sum(
-                    self.stages.get(key) in (Stage.IDLE, Stage.BUSY)
+                    self.stages.get(key) in (Stage.IDLE, Stage.BUSY, Stage.PREEMPTIBLE)
                     for key in self.containers(name)
                 ),
                 kept=self.kept.get(name, 0),
@@ -112,7 +112,9 @@ class UnlikeHosts:
             Reclaimable(stage, 0, key, holders[names[key]]) for key, stage in self.stages.items()
         ]
 
-    def reclaim(self, allocation_id, reason):
-        after = {Stage.IDLE: Stage.STOPPING, Stage.BUSY: Stage.DRAINING}
-        self.stages[allocation_id] = after[self.stages[allocation_id]]
+    def reclaim(self, order):
+        allocation_id = order.allocation_id
+        assert order.is_preemption == (self.stages[allocation_id] is Stage.PREEMPTIBLE)
+        was_busy = self.stages[allocation_id] is Stage.BUSY
+        self.stages[allocation_id] = Stage.DRAINING if was_busy else Stage.STOPPING
         self.reclaimed.append(allocation_id)

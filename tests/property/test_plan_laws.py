@@ -47,6 +47,7 @@ wishes = st.fixed_dictionaries(
         "constraints": st.sampled_from(
             [Constraints()] * 3 + [Constraints(hosts=("h0",)), Constraints(labels=(("rack", "a"),))]
         ),
+        "owner": st.sampled_from(["ada", "bo", "cy"]),
         "count": st.sampled_from([1, 1, 1, 2, 3]),
         "time_limit_s": st.sampled_from([None, 60, 86_400]),
     }
@@ -88,7 +89,11 @@ class PlanLaws(RuleBasedStateMachine):
         among = list(among)
         return among[number % len(among)] if among else None
 
-    @rule(fields=wishes, copies=st.sampled_from([1, 1, 3]), tier=st.sampled_from(Tier))
+    @rule(
+        fields=wishes,
+        copies=st.sampled_from([1, 1, 3]),
+        tier=st.sampled_from([Tier.NESTED, Tier.FIRST, Tier.FURTHER]),
+    )
     def work_arrives(self, fields, copies, tier):
         name = next(self.names)
         if submit_if_possible(self.lab, name, **fields, copies=copies, tier=tier):
@@ -99,7 +104,7 @@ class PlanLaws(RuleBasedStateMachine):
         if key := self.pick(number, self.lab.ledger.allocations):
             self.lab.end(key)
 
-    @rule(number=any_number, stage=st.sampled_from([Stage.IDLE, Stage.BUSY]))
+    @rule(number=any_number, stage=st.sampled_from([Stage.IDLE, Stage.BUSY, Stage.PREEMPTIBLE]))
     def container_may_make_way(self, number, stage):
         lab = self.lab
         key = self.pick(number, lab.ledger.allocations)
@@ -141,7 +146,16 @@ class PlanLaws(RuleBasedStateMachine):
     def the_same_state_gives_the_same_plan_and_no_wake_up_is_missed(self):
         lab = self.lab
         before = {key: each.free for key, each in lab.ledger.accounts.items()}, lab.waiting
-        first, second = (plan(lab.allocator.queue, lab.ledger, lab.reclaimable) for _ in range(2))
+        first, second = (
+            plan(
+                lab.allocator.queue,
+                lab.ledger,
+                lab.allocator.history,
+                lab.reclaimable,
+                now_us=lab.clock.wall_us(),
+            )
+            for _ in range(2)
+        )
         assert first == second
         assert before == (
             {key: each.free for key, each in lab.ledger.accounts.items()},

@@ -1,0 +1,222 @@
+"""A lab's jobs replayed through the real allocator and ``plan()``, under a virtual clock.
+
+LAB.csv has a header and the columns id, submit_s, duration_s, gpus, user, sweep and limit_s. A job
+of up to 8 GPUs needs one host, a larger one whole hosts. Starts cost nothing. A preempted job goes
+on from its last checkpoint and loses another minute. A job's wait is all its time that was no useful
+work; a *first* job is one of up to 8 GPUs whose user had nothing running or queued.
+"""
+
+from __future__ import annotations
+
+import argparse
+import csv
+import json
+import statistics
+from collections import Counter
+from dataclasses import dataclass
+from pathlib import Path
+
+from hostd.ids import HostId
+from hostd.model import GPU
+from hostd.scheduler.ledger import Host
+from hostd.scheduler.loop import Allocator
+from hostd.scheduler.plan import Reclaim, Start
+from hostd.scheduler.reclaim import Holder, Reclaimable, Stage
+from hostd.scheduler.request import AllocationRequest, Demand
+from hostd.scheduler.resources import Resources
+from tests.fakes.virtual_clock import VirtualClock, VirtualTimers
+
+HOUR_S = 3_600
+GPUS_PER_HOST = 8
+PROTECTED_S = 600
+"""``limits.preempt_after_s``."""
+RESTART_S = 60
+SLOWDOWN_FLOOR_S = 600
+
+
+@dataclass(frozen=True, slots=True)
+class Job:
+    """A row of the file."""
+
+    id: int
+    submit_s: int
+    duration_s: int
+    gpus: int
+    user: int
+    sweep: int
+    limit_s: int
+
+    @property
+    def hosts(self) -> int:
+        """How many it needs."""
+        return -(-self.gpus // GPUS_PER_HOST)
+
+
+class Replay:
+    """One run; also the allocator's clock and its ``Reclaimer``."""
+
+    def __init__(self, jobs: list[Job], hosts: int, checkpoint_s: float) -> None:
+        self.jobs = {str(job.id): job for job in jobs}
+        self.total = hosts * GPUS_PER_HOST
+        self.checkpoint_s = checkpoint_s
+        self.now_s = 0
+        self.allocator = Allocator(self, VirtualTimers(VirtualClock()))
+        self.allocator.reclaimer = self
+        for name in (f"host{number}" for number in range(hosts)):
+            gpus = (GPU(id=f"{name}/{n}", model="GPU", minor=n) for n in range(GPUS_PER_HOST))
+            capacity = Resources(cpu=64, memory_mib=512_000, gpus=tuple(gpus), containers=500)
+            self.allocator.set_host(Host(id=HostId(name), name=name, capacity=capacity))
+        self.begun: dict[str, int] = {}
+        self.left = {key: job.duration_s for key, job in self.jobs.items()}
+        self.waits: dict[Job, int] = {}
+        self.firsts: list[Job] = []
+        self.present: Counter[int] = Counter()
+        self.preempted: list[str] = []
+        self.preemptions = self.lost = self.busy = self.busy_contended = self.contended = 0
+
+    def wall_us(self) -> int:
+        """The virtual time; it begins above zero."""
+        return (self.now_s + 1) * 1_000_000
+
+    monotonic_us = wall_us
+
+    def submit(self, job: Job) -> None:
+        """Queue a job, again after a preemption."""
+        request = AllocationRequest(
+            id=str(job.id),
+            kind="job",
+            owner=str(job.user),
+            name=f"sweep {job.sweep}",
+            submitted_at_us=(job.submit_s + 1) * 1_000_000,
+            demand=Demand(gpu=(f"ANY:{min(job.gpus, GPUS_PER_HOST)}",)),
+            count=job.hosts,
+            time_limit_s=job.limit_s,
+        )
+        self.allocator.submit(request, self.start)
+
+    def start(self, start: Start) -> None:
+        """A job gets its hosts."""
+        self.begun[start.request.id] = self.now_s
+        for rank, placement in enumerate(start.placements):
+            self.allocator.take(f"{start.request.id}.{rank}", start.request, placement)
+
+    def stop(self, key: str) -> int:
+        """Free a job's hosts; how long it ran."""
+        for rank in range(self.jobs[key].hosts):
+            self.allocator.release(f"{key}.{rank}")
+        return self.now_s - self.begun.pop(key)
+
+    def reclaimable(self) -> list[Reclaimable]:
+        """The containers of jobs that have run long enough, the newest first."""
+        found = []
+        for key, begun_s in self.begun.items():
+            if self.checkpoint_s and self.now_s - begun_s >= PROTECTED_S:
+                count = self.jobs[key].hosts
+                holder = Holder(
+                    request_id=key, ready=count, kept=0, together=count, next_input_at_us=None
+                )
+                ranks = (f"{key}.{rank}" for rank in range(count))
+                found += [Reclaimable(Stage.PREEMPTIBLE, -begun_s, each, holder) for each in ranks]
+        return found
+
+    def reclaim(self, order: Reclaim) -> None:
+        """Note a preemption; it takes effect after the pass."""
+        self.preempted.append(order.allocation_id.partition(".")[0])
+
+    def settle(self) -> None:
+        """Run passes until nothing more happens at this time."""
+        self.allocator.run_pass()
+        while self.preempted:
+            for key in dict.fromkeys(self.preempted):
+                ran_s = self.stop(key)
+                saved_s = max(0, int(ran_s - ran_s % self.checkpoint_s) - RESTART_S)
+                self.left[key] -= saved_s
+                self.lost += (ran_s - saved_s) * self.jobs[key].gpus
+                self.preemptions += 1
+                self.submit(self.jobs[key])
+            self.preempted = []
+            self.allocator.run_pass()
+
+    def run(self) -> dict[str, float]:
+        """From the first submission to the last end."""
+        coming = sorted(self.jobs.values(), key=lambda job: (job.submit_s, job.id), reverse=True)
+        last_submit_s = coming[0].submit_s
+        while len(self.waits) < len(self.jobs):
+            ends = {key: begun_s + self.left[key] for key, begun_s in self.begun.items()}
+            times = [*ends.values(), *(job.submit_s for job in coming[-1:])]
+            if self.allocator.queue:  # What the leader's tick would find.
+                times += [t for b in self.begun.values() if (t := b + PROTECTED_S) > self.now_s]
+            self.advance(min(times), last_submit_s)
+            for key in (key for key, end_s in ends.items() if end_s <= self.now_s):
+                job = self.jobs[key]
+                self.allocator.finished(f"{key}.0")
+                self.stop(key)
+                self.waits[job] = self.now_s - job.submit_s - job.duration_s
+                self.present[job.user] -= 1
+            while coming and coming[-1].submit_s <= self.now_s:
+                job = coming.pop()
+                if not self.present[job.user] and job.hosts == 1:
+                    self.firsts.append(job)
+                self.present[job.user] += 1
+                self.submit(job)
+            self.settle()
+        return self.figures(last_submit_s)
+
+    def advance(self, to_s: int, last_submit_s: int) -> None:
+        """Let time pass, and count how busy the GPUs were."""
+        in_use = sum(len(each.held.gpus) for each in self.allocator.ledger.allocations.values())
+        self.busy += in_use * max(0, min(to_s, last_submit_s) - self.now_s)
+        if self.allocator.queue:
+            self.busy_contended += in_use * (to_s - self.now_s)
+            self.contended += self.total * (to_s - self.now_s)
+        self.now_s = to_s
+
+    def figures(self, last_submit_s: int) -> dict[str, float]:
+        """Waits in hours, and shares in percent."""
+        waits, firsts = list(self.waits.values()), [self.waits[job] for job in self.firsts]
+        gangs = [wait_s for job, wait_s in self.waits.items() if job.hosts > 1]
+        slowdowns = (
+            max(1, (wait_s + job.duration_s) / max(job.duration_s, SLOWDOWN_FLOOR_S))
+            for job, wait_s in self.waits.items()
+        )
+        return {
+            "mean_h": statistics.fmean(waits) / HOUR_S,
+            "p95_h": p95(waits) / HOUR_S,
+            "slowdown": statistics.fmean(slowdowns),
+            "first_h": statistics.fmean(firsts or [0]) / HOUR_S,
+            "first_p95_h": p95(firsts or [0]) / HOUR_S,
+            "gang_h": statistics.fmean(gangs or [0]) / HOUR_S,
+            "max_h": max(waits) / HOUR_S,
+            "use_%": 100 * self.busy / (self.total * last_submit_s or 1),
+            "contended_%": 100 * self.busy_contended / (self.contended or 1),
+            "lost_%": 100 * self.lost / (sum(j.gpus * j.duration_s for j in self.waits) or 1),
+            "preempted_%": 100 * self.preemptions / len(waits),
+        }
+
+
+def p95(values: list[int]) -> int:
+    """The 95th percentile."""
+    return sorted(values)[int(0.95 * (len(values) - 1))]
+
+
+def main() -> None:
+    """Replay a file and print its figures."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("lab", type=Path, metavar="LAB.csv")
+    parser.add_argument("--hosts", type=int, default=8)
+    parser.add_argument("--checkpoint-s", type=float, default=1_800, help="0: no preemption")
+    options = parser.parse_args()
+    try:
+        with options.lab.open(newline="", encoding="utf-8-sig") as file:
+            rows = list(csv.DictReader(file))
+        jobs = [Job(**{name: int(value) for name, value in row.items()}) for row in rows]
+    except (OSError, TypeError, ValueError) as error:
+        parser.error(f"{options.lab} cannot be read as a list of jobs: {error}")
+    if not jobs or not all(1 <= job.hosts <= options.hosts for job in jobs):
+        parser.error(f"{options.lab} needs jobs, each of 1 to {options.hosts * GPUS_PER_HOST} GPUs")
+    figures = Replay(jobs, options.hosts, options.checkpoint_s).run()
+    print(json.dumps({name: round(value, 3) for name, value in figures.items()}))
+
+
+if __name__ == "__main__":
+    main()
