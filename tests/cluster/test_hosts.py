@@ -204,7 +204,7 @@ def test_sandboxes_run_on_several_hosts_and_outlive_a_leader(lab, use, tmp_path)
     wait_for("the cluster", lambda: lab.is_whole(asked))
 
 
-@pytest.mark.parametrize("end", [DaemonProcess.kill9, DaemonProcess.stop])
+@pytest.mark.parametrize("end", ENDS)
 def test_inputs_of_a_lost_host_run_elsewhere_without_a_retry(lab, use, end):
     import spread
 
@@ -233,7 +233,7 @@ def test_inputs_of_a_lost_host_run_elsewhere_without_a_retry(lab, use, end):
     wait_for("the host is back", lambda: lab.is_whole(leader))
 
 
-@pytest.mark.parametrize("restarted", ["reader", "holder"])
+@pytest.mark.parametrize("restarted", ["reader", pytest.param("holder", marks=pytest.mark.long)])
 def test_reader_of_absent_content_only_waits_while_a_daemon_restarts(lab, use, restarted):
     lab.wait_safe()
     use(lab.leader())
@@ -416,6 +416,7 @@ def site():
 """
 
 
+@pytest.mark.long
 def test_serve_outlives_the_leader_and_brings_changes_to_the_next(lab, tmp_path):
     lab.wait_safe()
     leader = lab.leader()
@@ -505,6 +506,7 @@ def test_a_follower_shows_every_page_and_what_is_on_other_hosts(lab, tmp_path):
         running.wait(60)
 
 
+@pytest.mark.long
 def test_the_page_of_a_follower_outlives_the_leader(lab, tmp_path):
     """What was shown stays while nobody leads; then the page is live again and can change things."""
     leader = lab.leader()
@@ -620,6 +622,7 @@ def test_the_leader_leaves_and_joins_again(lab, use):
     assert known_as not in ids_of_hosts(leader)
 
 
+@pytest.mark.long
 def test_a_removed_host_says_so_and_may_join_again(lab, tmp_path):
     """The leader hands over and is removed, both in the web UI of another host."""
     lab.wait_safe()

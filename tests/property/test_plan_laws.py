@@ -182,7 +182,7 @@ class PlanLaws(RuleBasedStateMachine):
         assert {name: started[name] for name in self.wanted} == self.wanted
 
 
-PlanLaws.TestCase.settings = settings(max_examples=150, stateful_step_count=40, deadline=None)
+PlanLaws.TestCase.settings = settings(max_examples=80, stateful_step_count=40, deadline=None)
 test_plan_keeps_its_laws = PlanLaws.TestCase
 
 

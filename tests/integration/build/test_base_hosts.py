@@ -127,6 +127,7 @@ def make_archive(archive):
 
 
 @pytest.mark.anyio
+@pytest.mark.long
 async def test_package_of_the_sites_file_of_mirrors_installs_without_an_update(
     tmp_path, monkeypatch
 ):

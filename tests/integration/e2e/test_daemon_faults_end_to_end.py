@@ -103,6 +103,7 @@ def test_a_map_goes_on_when_its_daemon_was_killed(own_daemon, program):
     assert "sum 1770" in out
 
 
+@pytest.mark.long
 def test_a_daemon_with_other_data_sweeps_what_a_killed_one_left(own_daemon, program, tmp_path):
     run = start(own_daemon, "run", str(program(SLEEPER)))
     rows = wait_for(lambda: busy(own_daemon), "no container became busy")
@@ -162,7 +163,7 @@ def mounts_below(*folders):
     }
 
 
-@pytest.mark.parametrize("mode", ["erofs", "fuse"])
+@pytest.mark.parametrize("mode", ["erofs", pytest.param("fuse", marks=pytest.mark.long)])
 def test_hostd_fs_killed_under_a_running_container_is_replaced(mode, program):
     with DaemonProcess(shared_data_dir(), **{"fs.mode": mode}) as daemon:
         run = start(daemon, "run", str(program(SLEEPER)))
@@ -220,7 +221,7 @@ def flip_bit(path):
     path.chmod(mode)
 
 
-@pytest.mark.parametrize("mode", ["erofs", "fuse"])
+@pytest.mark.parametrize("mode", [pytest.param("erofs", marks=pytest.mark.long), "fuse"])
 def test_a_flipped_bit_in_a_blob_is_never_served(mode, program):
     data_dir = shared_data_dir().parent / f"damaged-{os.getpid()}"
     shutil.rmtree(data_dir, ignore_errors=True)

@@ -48,7 +48,10 @@ def check(done, patterns):
         assert any(re.fullmatch(pattern, line) for line in lines), (pattern, done.stdout)
 
 
-@pytest.mark.parametrize("name", PRINTS)
+# The sweep installs scikit-learn, and is what `make demo` runs.
+@pytest.mark.parametrize(
+    "name", [pytest.param(n, marks=pytest.mark.long) if n == "sweep.py" else n for n in PRINTS]
+)
 def test_it_prints_what_it_says(daemon, name):
     check(daemon.hostctl("run", f"examples/{name}", cwd=ROOT, timeout_s=DEADLINE_S), PRINTS[name])
 
@@ -75,6 +78,7 @@ def test_a_plain_script_is_a_batch_job(daemon):
     assert "collatz" in daemon.hostctl("app", "list").stdout
 
 
+@pytest.mark.long
 def test_the_service_answers_until_ctrl_c(daemon):
     command = [sys.executable, "-m", "hostd.cli", "run", "examples/fastapi_service.py::service"]
     with subprocess.Popen(

@@ -34,6 +34,7 @@ def on_laptop(home, script, **environ):
     )
 
 
+@pytest.mark.long
 def test_line_installs_the_client_and_logs_in_also_after_a_restart_of_the_host(tmp_path):
     port = free_port()
     settings = {"api.listen": f"0.0.0.0:{port}", "peer.advertise": "127.0.0.1"}
