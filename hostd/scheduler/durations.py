@@ -11,6 +11,7 @@ from hostd.scheduler.ledger import Allocation
 
 SAMPLES_MAX: Final = 20
 PERCENTILE: Final = 0.8
+OVERDUE_FACTOR: Final = 10
 KEYS_MAX: Final = 10_000
 
 
@@ -47,5 +48,6 @@ class Durations:
         return min(end_us if end_us > now_us else 2 * now_us - allocation.started_at_us, limit_us)
 
     def is_overdue(self, allocation: Allocation, now_us: int) -> bool:
-        """Whether work has outlived its estimate."""
-        return allocation.started_at_us + self.estimate_us(allocation.likeness, math.inf) <= now_us
+        """Whether work has run so much longer than its estimate that this was plainly wrong."""
+        estimate_us = self.estimate_us(allocation.likeness, math.inf)
+        return allocation.started_at_us + OVERDUE_FACTOR * estimate_us <= now_us

@@ -30,8 +30,8 @@ class Reservation:
     due_at_us: float
     """When that is expected to end; infinite: nobody knows."""
     allows_backfill: bool
-    """Not while it waits for younger work that has outlived its estimate: so wrong estimates delay
-    it once, and not again and again."""
+    """Not for one container while it waits for younger work that is overdue: wrong estimates would
+    delay it again and again. A gang waits for so many hosts that one of them nearly always is."""
 
     def binds(self, request: AllocationRequest, ends_at_us: float) -> bool:
         """Whether a later request, expected to end at this time, must leave the room alone.
@@ -93,7 +93,8 @@ def reserve(
         shares={host_id: each._replace(starts=0) for host_id, each in shares.items()},
         last=awaited[-1].held if awaited else None,
         due_at_us=chosen[-1].at_us,
-        allows_backfill=not any(
+        allows_backfill=request.count > 1
+        or not any(
             each.submitted_at_us > request.submitted_at_us and durations.is_overdue(each, now_us)
             for each in awaited
         ),

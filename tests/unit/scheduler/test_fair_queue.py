@@ -111,7 +111,7 @@ def test_learned_durations_let_work_in_until_one_proves_wrong():
     lab.submit("large", gpu=["ANY:3"])
     lab.submit("like-seen", time_limit_s=24 * HOUR, **GPU)
     assert lab.waiting == ["large"]
-    wait(lab, 120)
+    wait(lab, 700)
     lab.submit("another", time_limit_s=24 * HOUR, **GPU)
     assert lab.waiting == ["large", "another"]
 
