@@ -52,6 +52,7 @@ class Standings:
     def __init__(self, usage: Usage, held: Mapping[str, float], waiting: Iterable[str]) -> None:
         self._usage = usage.by_owner
         self._held = dict(held)
+        self._ranks: dict[str, tuple[bool, float]] = {}
         self._share = 1 / max(len({*held, *waiting}), 1)
         """Of the lab: equal among all who hold or want something."""
 
@@ -63,9 +64,16 @@ class Standings:
         held = self._held.get(owner, 0.0) + more
         return held > NEGLIGIBLE, round(self._usage.get(owner, 0.0) + held, 9)
 
+    def present_rank(self, owner: str) -> tuple[bool, float]:
+        """``rank`` as things stand; it is asked for at every turn."""
+        if owner not in self._ranks:
+            self._ranks[owner] = self.rank(owner)
+        return self._ranks[owner]
+
     def add(self, owner: str, amount: float) -> None:
         """An owner holds so much more, or less."""
         self._held[owner] = self._held.get(owner, 0.0) + amount
+        self._ranks.pop(owner, None)
 
     def surplus(self, owner: str, more: float = 0.0) -> float:
         """What an owner would hold beyond the share with so much more; below zero: within it."""

@@ -31,6 +31,8 @@ def is_open(constraints: Constraints, host: Host) -> bool:
 
 def fits(shape: Shape, free: Resources) -> bool:
     """Whether one container of this shape has room there."""
+    if shape.gpu and not free.gpus:
+        return False
     return shape.need.fits(free) and (not shape.gpu or bool(choose_first(shape.gpu, free.gpus)))
 
 

@@ -248,14 +248,15 @@ class _Pass:
 
     def _reclaim(self, request: AllocationRequest, shape: Shape, bound: _Bound) -> Reason | None:
         """Keep room for the request that is free soon, if there is any for the whole of it."""
-        soon = self._free_soon
+        soon, may_suffice = self._free_soon, self._victims.may_suffice(shape)
         victims: list[Reclaimable] = []
         hosts: list[Account] = []
         for _ in range(request.count):
             options = [
                 (_price(found[0]), account.host.id, found)
                 for account, free in self._candidates(request, soon, bound)
-                if (found := self._victims.needed(request, shape, account, free, victims))
+                if (may_suffice or feasible.fits(shape, free))
+                and (found := self._victims.needed(request, shape, account, free, victims))
             ]
             if not options:
                 return None

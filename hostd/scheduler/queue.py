@@ -159,7 +159,7 @@ class Turns:
             return senior
         if not self._heads:
             return None
-        rank, heads = self._standings.rank, self._heads
+        rank, heads = self._standings.present_rank, self._heads
         owner = min(heads, key=lambda each: (rank(each), heads[each][0][0]))
         head = heapq.heappop(heads[owner])
         if not heads[owner]:

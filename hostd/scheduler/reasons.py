@@ -64,18 +64,20 @@ def reason_without_room(
     closed = [
         host
         for account in ledger.accounts.values()
-        if not feasible.is_open(constraints, host := account.host)
+        if ((host := account.host).closed or constraints.disk_mib)
+        and not feasible.is_open(constraints, host)
         and feasible.matches(constraints, host)
         and (host.capacity == NOTHING or feasible.fits(shape, host.capacity))
     ]
     for (account, free), (_, whole) in zip(candidates, unreserved, strict=True):
-        if free != whole and feasible.fits(shape, whole) and not feasible.fits(shape, free):
+        if free is not whole and feasible.fits(shape, whole) and not feasible.fits(shape, free):
             reservation = next(each for each in bound if account.host.id in each.shares)
             return Reason(Cause.RESERVED, account.host, whole, closed, reservation)
-    large = [each for each in unreserved if feasible.fits(shape, each[0].host.capacity)]
-    if not large:
+    nearest = sorted(unreserved, key=lambda each: _nearness(shape, each[1]), reverse=True)
+    large = next((each for each in nearest if feasible.fits(shape, each[0].host.capacity)), None)
+    if large is None:
         return Reason(Cause.HOST, closed=closed)
-    account, free = max(large, key=lambda each: (_nearness(shape, each[1]), each[0].host.id))
+    account, free = large
     return Reason(Cause.ROOM, account.host, free, closed)
 
 
