@@ -1,4 +1,4 @@
-"""Warm call, map and cold start of this checkout beside those of the released version.
+"""Warm call, map and cold start of this checkout beside those of the release, or of another commit.
 
 Each side runs its own ``warm_call`` and ``cold_start``, in turns, so that both meet the same load.
 """
