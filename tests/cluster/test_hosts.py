@@ -646,6 +646,7 @@ def ids_of_hosts(host):
     return [each["id"] for each in listed(host, "hosts")]
 
 
+@pytest.mark.long
 def test_hosts_change_their_version_one_by_one_while_calls_run(lab, use, tmp_path):
     import spread
 

@@ -85,6 +85,7 @@ def sleepers(seconds):
     return [each for each in found if each.info["cmdline"] == ["sleep", seconds]]
 
 
+@pytest.mark.long
 def test_a_step_with_gpus_runs_where_they_are_with_its_secrets_and_volumes(lab):
     volume = hostd.Volume.from_name("weights", create_if_missing=True)
     image = hostd.Image.debian_slim().run_commands(

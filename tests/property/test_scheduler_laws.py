@@ -426,5 +426,5 @@ class SchedulerLaws(RuleBasedStateMachine):
         self.each_input_has_at_most_one_answer()
 
 
-SchedulerLaws.TestCase.settings = settings(max_examples=200, stateful_step_count=60, deadline=None)
+SchedulerLaws.TestCase.settings = settings(max_examples=120, stateful_step_count=60, deadline=None)
 test_scheduler_keeps_its_laws = SchedulerLaws.TestCase

@@ -10,10 +10,10 @@ from pathlib import Path
 
 import boto3
 import pytest
-from moto.server import ThreadedMotoServer
 
 from hostd.cloud.bucket_mounts import BucketMounts
 from hostd.errors import ContainerStartError
+from tests.fakes.s3 import empty_s3
 
 pytestmark = pytest.mark.root
 KEYS = {"AWS_ACCESS_KEY_ID": "user", "AWS_SECRET_ACCESS_KEY": "secret"}
@@ -21,11 +21,8 @@ KEYS = {"AWS_ACCESS_KEY_ID": "user", "AWS_SECRET_ACCESS_KEY": "secret"}
 
 @pytest.fixture(scope="module")
 def endpoint():
-    server = ThreadedMotoServer(ip_address="127.0.0.1", port=0, verbose=False)
-    server.start()
-    host, port = server.get_host_and_port()
-    yield f"http://{host}:{port}"
-    server.stop()
+    with empty_s3() as address:
+        yield address
 
 
 @pytest.fixture(scope="module")

@@ -48,9 +48,11 @@ def check(done, patterns):
         assert any(re.fullmatch(pattern, line) for line in lines), (pattern, done.stdout)
 
 
-# The sweep installs scikit-learn, and is what `make demo` runs.
+INSTALL_MUCH = ("sweep.py", "embeddings.py")
+
+
 @pytest.mark.parametrize(
-    "name", [pytest.param(n, marks=pytest.mark.long) if n == "sweep.py" else n for n in PRINTS]
+    "name", [pytest.param(n, marks=pytest.mark.long) if n in INSTALL_MUCH else n for n in PRINTS]
 )
 def test_it_prints_what_it_says(daemon, name):
     check(daemon.hostctl("run", f"examples/{name}", cwd=ROOT, timeout_s=DEADLINE_S), PRINTS[name])

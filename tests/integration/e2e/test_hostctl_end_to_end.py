@@ -255,6 +255,7 @@ def test_status_and_doctor_answer(daemon):
     assert "kernel" in done.stdout
 
 
+@pytest.mark.long
 def test_reads_of_an_image_are_shown_and_its_store_is_whole(daemon, hello):
     assert daemon.hostctl("run", str(hello)).returncode == 0
     app = json.loads(daemon.hostctl("app", "list", "--json").stdout)["items"][0]

@@ -5,12 +5,12 @@ import pwd
 
 import jwt
 import pytest
-from moto.server import ThreadedMotoServer
 from moto.sts.models import sts_backends
 
 import hostd
 from hostd.errors import NotFoundError, PermissionDeniedError
 from tests.daemon_process import DaemonProcess, shared_data_dir
+from tests.fakes.s3 import empty_s3
 
 ISSUER = "https://lab.example.org/hostd"
 ROLE = "arn:aws:iam::123456789012:role/lab"
@@ -18,11 +18,15 @@ NOBODY = pwd.getpwnam("nobody").pw_uid
 
 
 @pytest.fixture
-def lab(tmp_path, monkeypatch):
+def s3():
+    with empty_s3() as address:
+        yield address
+
+
+@pytest.fixture
+def lab(s3, tmp_path, monkeypatch):
     """What the administrator and a cloud offer."""
-    server = ThreadedMotoServer(ip_address="127.0.0.1", port=0, verbose=False)
-    server.start()
-    monkeypatch.setenv("LAB_BUCKETS", "http://{}:{}".format(*server.get_host_and_port()))
+    monkeypatch.setenv("LAB_BUCKETS", s3)
     directory = tmp_path / "lab"
     directory.mkdir()
     (directory / "link").symlink_to("/etc")
@@ -35,7 +39,6 @@ def lab(tmp_path, monkeypatch):
     with DaemonProcess(shared_data_dir(), **settings) as daemon:
         monkeypatch.setenv("HOSTD_SOCKET", str(daemon.socket))
         yield directory, daemon
-    server.stop()
 
 
 def test_allowed_directories_and_buckets_are_mounted_and_others_refused(lab, monkeypatch):

@@ -71,7 +71,9 @@ def test_a_large_job_is_not_overtaken_and_everybody_sees_why(daemon, jobs, progr
     assert "(2nd in the queue): it needs 0.25 cores" in jobs.why(small)
     assert 'reserved for root\'s job "large"' in jobs.why(small)
 
-    path = program("import hostd\napp = hostd.App('late')\n@app.function(cpu=1)\ndef f(): return 7")
+    path = program(
+        "import hostd\napp = hostd.App('late')\n@app.function(cpu=1, timeout=86_400)\ndef f(): return 7"
+    )
     with subprocess.Popen(
         [sys.executable, "-m", "hostd.cli", "run", path],
         env=daemon.environ,

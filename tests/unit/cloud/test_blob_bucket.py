@@ -10,7 +10,6 @@ from typing import Any
 
 import boto3
 import pytest
-from moto.server import ThreadedMotoServer
 
 from hostd.cloud.blob_bucket import BlobBucket, options_of
 from hostd.errors import BlobMissingError, StorageFullError
@@ -19,6 +18,7 @@ from hostd.fs.arrival import have_index
 from hostd.fs.garbage import Needed
 from hostd.ids import Digest, ImageId
 from hostd.peer.copies import Copies
+from tests.fakes.s3 import empty_s3
 
 KEYS = {"AWS_ACCESS_KEY_ID": "user", "AWS_SECRET_ACCESS_KEY": "secret", "HOME": "/"}
 LARGE = bytes(range(256)) * 20_000
@@ -26,10 +26,12 @@ LARGE = bytes(range(256)) * 20_000
 
 @pytest.fixture(scope="module")
 def endpoint() -> Iterator[str]:
-    server = ThreadedMotoServer(ip_address="127.0.0.1", port=0, verbose=False)
-    server.start()
-    host, port = server.get_host_and_port()
-    url = f"http://{host}:{port}"
+    with empty_s3() as url:
+        make_bucket(url)
+        yield url
+
+
+def make_bucket(url: str) -> None:
     client = boto3.client(
         "s3",
         endpoint_url=url,
@@ -39,8 +41,6 @@ def endpoint() -> Iterator[str]:
     )
     client.create_bucket(Bucket="lab")
     client.close()
-    yield url
-    server.stop()
 
 
 class Host:
