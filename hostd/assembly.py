@@ -35,6 +35,7 @@ from hostd.functions.cluster_launcher import ClusterLauncher
 from hostd.functions.durable import DurableCalls
 from hostd.functions.schedules import Schedules
 from hostd.ids import HostId, ImageId, new_id
+from hostd.jobs.wakeups import Wakeups
 from hostd.log import get_logger
 from hostd.model import EventInfo
 from hostd.model.allocations import HeldAllocation
@@ -194,6 +195,7 @@ class Assembly:
         self.stack.push_async_callback(self.cluster.close)
         # What follows takes seconds on a busy machine, and the others may need this host's vote.
         self.cluster.begin()
+        self.job_wakeups = Wakeups(self.cluster, self.store)
         self.history = History(data / "history.db", clock=clock)
         self.stack.callback(self.history.close)
         self.logs = LogStore(data / "logs", bytes_max=self.config.runtime.log_bytes_max)
@@ -428,6 +430,7 @@ class Assembly:
             RemoteWeb(self.launcher.web, self.cluster).offer,
             self.builder.dispatcher.offer,
             self.shells.offer,
+            self.job_wakeups.offer,
             self.reporter.offer,
             self.monitor.offer,
             self.upgrades.offer,
@@ -503,6 +506,7 @@ class Assembly:
             attempts=self.attempts,
             custody=self.custody,
             container_service=self.container_service,
+            job_wakeups=self.job_wakeups,
             placer=self.placer,
             shells=self.shells,
             sandboxes=sandboxes,

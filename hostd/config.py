@@ -55,6 +55,8 @@ dotted name in upper case with ``_``; the flag is ``--`` and the dotted name wit
     shells_max = 64                 of this host
     preempt_after_s = 0             then a job beyond its owner's share may make way; 0: never
     job_hours_max = 0.0             the longest --time of a job; 0: any
+    jobs_per_user_max = 100000      jobs of one user that wait or run; an array is one
+    job_days = 30                   how long ended jobs and their files are kept
     results_days = 7                how long results of spawned calls are kept
 
     [web]
@@ -160,6 +162,8 @@ class LimitsConfig:
     shells_max: int = 64
     preempt_after_s: int = 0
     job_hours_max: float = 0.0
+    jobs_per_user_max: int = 100_000
+    job_days: int = 30
     results_days: int = 7
 
 
@@ -383,6 +387,8 @@ _RANGES: Mapping[str, tuple[float, float]] = {
     "limits.shells_max": (0, 10_000),
     "limits.preempt_after_s": (0, 365 * 86_400),
     "limits.job_hours_max": (0, 876_000),
+    "limits.jobs_per_user_max": (1, 1_000_000),
+    "limits.job_days": (1, 3_650),
     "limits.results_days": (1, 3_650),
     "web.redirect_after_s": (0, 86_400),
     "peer.replicas": (1, 10),

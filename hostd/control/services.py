@@ -18,6 +18,7 @@ from hostd.functions.cluster_launcher import ClusterLauncher
 from hostd.functions.durable import DurableCalls
 from hostd.functions.schedules import Schedules
 from hostd.ids import HostId
+from hostd.jobs.wakeups import Wakeups
 from hostd.peer import Cluster, Upgrades
 from hostd.peer.certificates import DomainCertificates
 from hostd.peer.copies import Copies
@@ -76,6 +77,7 @@ class Services:
     custody: Custody
     container_service: ContainerService
     """Calls that outlive their client: ``spawn`` makes one."""
+    job_wakeups: Wakeups
     placer: Placer
     shells: Shells
     sandboxes: Sandboxes

@@ -7,6 +7,18 @@ from typing import Literal
 from hostd.model.base import Reply
 
 AllocationKind = Literal["function", "job", "sandbox", "build", "shell"]
+WorkClass = Literal["normal", "nonpreemptible", "scavenger", "urgent"]
+"""How work stands in the queue, and whether it gives way; see docs/queue.md."""
+
+
+class StartRange(Reply, frozen=True, kw_only=True):
+    """When a waiting request is expected to start; wall clock."""
+
+    earliest_us: int
+    latest_us: int | None
+    """None: no bound can be told."""
+    cause: str = ""
+    """What it follows: ``after ada's job "resnet", 2 ahead of you``."""
 
 
 class HeldAllocation(Reply, frozen=True, kw_only=True):

@@ -9,7 +9,7 @@ from enum import IntEnum
 from typing import Final, NamedTuple
 
 from hostd.ids import HostId
-from hostd.model.allocations import AllocationKind, HeldAllocation
+from hostd.model.allocations import AllocationKind, HeldAllocation, WorkClass
 from hostd.scheduler.resources import Resources, Slot, one_container
 
 SLOTS: Final[Mapping[AllocationKind, Slot]] = {
@@ -89,12 +89,15 @@ class AllocationRequest:
     demand: Demand = Demand()
     constraints: Constraints = Constraints()
     tier: Tier = Tier.FIRST
+    priority: int = 0
+    """Among its owner's requests of a tier: higher goes first."""
+    work_class: WorkClass = "normal"
     parent: str = ""
     """Of a nested request: an allocation whose cores and memory it may use as well."""
     count: int = 1
     """Containers that start together or not at all."""
     copies: int = 1
-    """How often it is wanted. Copies after the first have the tier FURTHER, unless NESTED."""
+    """How often it is wanted. A function's copies after the first are FURTHER, unless NESTED."""
     image: str = ""
     """Hosts that have it are preferred."""
     time_limit_s: float | None = None
@@ -153,7 +156,8 @@ class AllocationRequest:
         """What is still wanted when one copy has started; None: nothing."""
         if self.copies == 1:
             return None
-        tier = Tier.NESTED if self.tier is Tier.NESTED else Tier.FURTHER
+        further = Tier.FIRST if self.kind == "job" else Tier.FURTHER
+        tier = Tier.NESTED if self.tier is Tier.NESTED else further
         return replace(self, copies=self.copies - 1, tier=tier)
 
 

@@ -20,6 +20,7 @@ from hostd.store import (
     dicts,
     hosts,
     images,
+    jobs,
     memory_snapshots,
     objects,
     once,
@@ -62,6 +63,7 @@ DOMAINS: tuple[Domain, ...] = (
     owners.DOMAIN,
     attempts.DOMAIN,
     usage.DOMAIN,
+    jobs.DOMAIN,
     once.domain(lambda db, index, data: apply(db, index, decode(data))),
 )
 

@@ -66,13 +66,15 @@ class Mentions:
         return [row[0] for row in rows]
 
     async def _names_in(self, table: str) -> set[str]:
-        columns = await self._reader.rows("SELECT name FROM pragma_table_info(?)", (table,))
+        columns = await self._reader.rows(
+            "SELECT name FROM pragma_table_info(?) WHERE type NOT IN ('INTEGER', 'REAL')", (table,)
+        )
         found: set[str] = set()
         for (column,) in columns:
             # Names of tables and columns are the schema's own.
             text = f'CAST("{column}" AS TEXT)'
             rows = await self._reader.rows(
-                f'SELECT CAST({text} AS BLOB) FROM "{table}"'  # noqa: S608
+                f'SELECT DISTINCT CAST({text} AS BLOB) FROM "{table}"'  # noqa: S608
                 f" WHERE {text} LIKE '%blake3:%' OR {text} LIKE '%sha256:%'"
                 f" OR {text} LIKE '%im-%'"
             )

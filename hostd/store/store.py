@@ -47,6 +47,7 @@ from hostd.store.dicts import Dicts
 from hostd.store.disk import BALLAST_BYTES, Disk, Outcome
 from hostd.store.hosts import Hosts
 from hostd.store.images import Images
+from hostd.store.job_records import JobRecords
 from hostd.store.memory_snapshots import MemorySnapshots
 from hostd.store.mentions import Mentions
 from hostd.store.objects import Objects
@@ -108,6 +109,7 @@ class Store:
         self.apps = Apps(reader)
         self.calls = Calls(reader)
         self.attempts = AttemptRecords(reader)
+        self.jobs = JobRecords(reader)
         self.usage = UsageRecords(reader)
         self.callbacks = Callbacks(reader)
         self.artifacts = Artifacts(reader)

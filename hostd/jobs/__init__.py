@@ -1,0 +1,1 @@
+"""Batch jobs: the leader decides on them, hosts run their attempts. See DESIGN.md."""

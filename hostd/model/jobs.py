@@ -1,0 +1,242 @@
+"""Batch jobs as they are submitted, stored and shown.
+
+A *job* has one *task*, or one for each index of its array. Each time that a task runs is an
+*attempt*, in a container of its own.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal
+
+from msgspec import Meta, Struct
+
+from hostd.model.allocations import StartRange, WorkClass
+from hostd.model.apps import GPUWish
+from hostd.model.base import AbsolutePath, EnvMap, Name, Record, Reply
+from hostd.model.files import SourceFile
+from hostd.model.hosts import LabelMap
+from hostd.model.objects import Mount
+
+GRACE_S, GRACE_S_MAX = 30.0, 3_600.0
+TIME_S, TIME_S_MAX = 86_400.0, 100 * 365 * 86_400.0
+Priority = Annotated[int, Meta(ge=-1_000_000, le=1_000_000)]
+_Short = Annotated[str, Meta(max_length=4_096)]
+
+JobState = Literal["queued", "held", "running", "succeeded", "failed", "cancelled"]
+"""Of a job or a task. An array runs while one of its tasks does, and fails if one has failed."""
+StopCause = Literal["cancelled", "preempted", "interrupted"]
+"""Why the leader tells a host to end an attempt."""
+JobOutcome = Literal[
+    "running",
+    "succeeded",
+    "failed",
+    "out_of_memory",
+    "timed_out",
+    "cancelled",
+    "preempted",
+    "interrupted",
+    "lost",
+]
+"""Of an attempt. interrupted: hostd ended it. lost: with its host. The last three use no retry."""
+JobEvent = Literal["succeeded", "failed", "cancelled", "preempted"]
+"""What an owner can be notified of."""
+
+
+class NewJob(Record, frozen=True, kw_only=True):
+    """Queue a command. Texts are those of the options of ``hostctl submit``."""
+
+    id: Annotated[str, Meta(pattern=r"^(fc-[0-9a-z]{26})?$")] = ""
+    """Chosen by the client, so that it may repeat a request that got no answer."""
+    name: Name
+    environment: Name = "main"
+    image_id: str
+    source: list[SourceFile] = []
+    """Files that lie over the image; they belong to the image's user."""
+    times_ns: dict[str, int] = {}
+    """When they were changed, by path."""
+    command: Annotated[list[str], Meta(min_length=1, max_length=100_000)]
+    directory: AbsolutePath = "/root"
+    """Its working directory. What changes there is kept."""
+    env: EnvMap = {}
+    secrets: Annotated[list[str], Meta(max_length=100)] = []
+    mounts: Annotated[list[Mount], Meta(max_length=100)] = []
+    cpu: Annotated[float, Meta(gt=0, le=1024)] | None = None
+    """None: it counts as one core."""
+    memory_mib: Annotated[int, Meta(ge=16, le=1 << 24)] | None = None
+    gpu: Annotated[list[GPUWish], Meta(max_length=20)] = []
+    hosts: Annotated[list[Annotated[str, Meta(max_length=253)]], Meta(max_length=100)] = []
+    labels: LabelMap = {}
+    time_s: Annotated[float, Meta(ge=0.01, le=TIME_S_MAX)] | None = None
+    """Of each attempt. None: a day, or the administrator's ceiling if that is lower."""
+    time_text: Annotated[str, Meta(max_length=64)] = ""
+    """The same as the user wrote it, for messages."""
+    grace_s: Annotated[float, Meta(ge=0, le=GRACE_S_MAX)] = GRACE_S
+    signal: _Short = ""
+    """``USR1@120``: so many seconds before the time limit, and at a preemption."""
+    retries: Annotated[int, Meta(ge=0, le=100)] = 0
+    array: _Short = ""
+    """``0-99%8``, ``0,6,16-32``, ``0-15:4``."""
+    dependency: _Short = ""
+    """``afterok:ID:ID,afterany:ID``."""
+    priority: Priority = 0
+    """Among its owner's work: higher goes first."""
+    work_class: WorkClass = "normal"
+    notify: Annotated[list[_Short], Meta(max_length=20)] = []
+    is_held: bool = False
+
+
+class JobTerms(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """What the leader must know of a job. Jobs with equal terms share one object."""
+
+    cpu: float | None = None
+    memory_mib: int | None = None
+    gpu: tuple[str, ...] = ()
+    hosts: tuple[str, ...] = ()
+    labels: tuple[tuple[str, str], ...] = ()
+    image_id: str = ""
+    time_s: float = TIME_S
+    retries: int = 0
+    array: str = ""
+    work_class: WorkClass = "normal"
+    function_id: str = ""
+    """Of a job that a client of hostd 0.1.0 submitted: it runs as a call of this function."""
+
+    @property
+    def cores(self) -> float:
+        """What it holds."""
+        return self.cpu or 1.0
+
+
+class JobSignal(Struct, frozen=True, kw_only=True):
+    """The signal that tells a job to save its work."""
+
+    name: str
+    """``SIGUSR1``."""
+    before_s: float
+    """Before its time limit."""
+    is_for_script: bool = False
+    """Slurm's ``B:``: it goes to the command's own process alone."""
+
+
+class JobProgram(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """What only the host that runs a job must know of it."""
+
+    command: tuple[str, ...] = ()
+    directory: str = "/root"
+    env: dict[str, str] = {}
+    secrets: tuple[str, ...] = ()
+    mounts: tuple[Mount, ...] = ()
+    time_text: str = ""
+    grace_s: float = GRACE_S
+    signal: JobSignal | None = None
+    notify: tuple[str, ...] = ()
+
+
+class JobAttemptInfo(Reply, frozen=True, kw_only=True):
+    """One time that a task ran."""
+
+    index: int | None
+    """In the array."""
+    number: int
+    """Among the attempts of its task, from 1."""
+    container_id: str
+    host_id: str
+    host: str
+    gpus: list[str]
+    started_at_us: int
+    ended_at_us: int | None
+    outcome: JobOutcome
+    reason: str
+    """Why it ended so; of one that runs, that it is being stopped or its host is waited for."""
+    exit_status: int | None
+    peak_bytes: int
+    cpu_s: float
+    waits_until_us: int | None = None
+    """When it is given up, unless its host is back."""
+
+
+class JobInfo(Reply, frozen=True, kw_only=True):
+    """A job, or one task of an array, whose id is the job's, ``_`` and its index."""
+
+    id: str
+    name: str
+    owner: str
+    environment: str
+    command: list[str]
+    state: JobState
+    reason: str
+    """One sentence: why it waits, or how it ended."""
+    cpu: float
+    memory_mib: int | None
+    gpu: list[str]
+    priority: int
+    work_class: WorkClass
+    submitted_at_us: int
+    started_at_us: int | None
+    """Of its first attempt."""
+    ended_at_us: int | None
+    time_s: float
+    run_s: float | None = None
+    """Of the attempt that runs, of an array the oldest; of an ended job from start to end."""
+    left_s: float | None = None
+    """Until that attempt's time limit."""
+    hosts: list[str] = []
+    """Names of those on which it runs."""
+    place: int | None = None
+    """In the whole queue, from 1. None: it does not wait for room."""
+    start: StartRange | None = None
+    """When it is expected to start; None: it does not wait for room, or nothing can be told."""
+    outcome: JobOutcome | None = None
+    """Of the attempt that decided its end."""
+    exit_status: int | None = None
+    """As a shell gives it; of an array the highest."""
+    array: str = ""
+    tasks: dict[JobState, int] = {}
+    """How many are in each state."""
+    dependency: str = ""
+
+
+class JobDetails(JobInfo, frozen=True, kw_only=True):
+    """A job with all that it was submitted with, but for the values of its variables."""
+
+    image_id: str
+    directory: str
+    env: list[str]
+    grace_s: float
+    signal: str
+    retries: int
+    attempts: list[JobAttemptInfo]
+    """Oldest first; of a large array those that run or had trouble, and the first others."""
+    task_states: list[tuple[JobState, str]] = []
+    """Of an array: each state with its indexes, as ``0-3,7``."""
+    notes: list[str] = []
+    """In the answer to a submission: what its owner should know."""
+
+
+class JobList(Reply, frozen=True, kw_only=True):
+    """Running jobs, then waiting ones in their order, then ended ones, the latest first."""
+
+    items: list[JobInfo]
+    total: int
+    """How many match; more than the items if the list is cut."""
+    next_cursor: str | None = None
+
+
+class JobSelection(Record, frozen=True, kw_only=True):
+    """Open jobs: those that match all that is given."""
+
+    mine: bool = False
+    owner: str | None = None
+    name: str | None = None
+
+
+class JobsCancelled(Reply, frozen=True, kw_only=True):
+    """The jobs of a selection."""
+
+    ids: list[str]
+
+
+class JobPriority(Record, frozen=True, kw_only=True):
+    """A waiting job's new priority."""
+
+    priority: Priority

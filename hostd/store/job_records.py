@@ -1,0 +1,230 @@
+"""Queries on the tables of ``jobs.py``."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from functools import lru_cache
+from typing import Any, NamedTuple
+
+import msgspec
+
+from hostd.errors import ConflictError, NotFoundError
+from hostd.ids import ContainerId, HostId, ImageId
+from hostd.model.jobs import JobOutcome, JobProgram, JobTerms, StopCause
+from hostd.store.jobs import JobStatus, TaskStatus
+from hostd.store.reading import Reader
+
+PREFIX_CHARS_MIN = 7
+
+
+class JobRow(NamedTuple):
+    """A job; fields as the columns of its table."""
+
+    number: int
+    id: str
+    name: str
+    owner: str
+    environment: str
+    submitted_at_us: int
+    terms: JobTerms
+    program: JobProgram
+    layers: tuple[ImageId, ...]
+    dependency: str
+    status: JobStatus
+
+    @property
+    def app_id(self) -> str:
+        """The id by which the routes of apps, and the log store, know it."""
+        return app_id_of(self.id)
+
+    def task_id(self, position: int) -> str:
+        """The id of one of its tasks: its own, unless it is an array."""
+        return f"{self.id}_{position}" if self.terms.array else self.id
+
+
+class TaskRow(NamedTuple):
+    """A task that has started or was cancelled singly."""
+
+    job_id: str
+    position: int
+    status: TaskStatus
+    files: ImageId | None
+
+
+class JobAttemptRow(msgspec.Struct, frozen=True, array_like=True):
+    """An attempt; fields as the columns of its table."""
+
+    container_id: ContainerId
+    job_id: str
+    position: int
+    number: int
+    host_id: HostId
+    gpus: tuple[str, ...]
+    started_at_us: int
+    began_at_us: int = 0
+    saved_at_us: int = 0
+    stop: StopCause | None = None
+    stop_reason: str = ""
+    ended_at_us: int = 0
+    outcome: JobOutcome = "running"
+    reason: str = ""
+    exit_status: int | None = None
+    peak_bytes: int = 0
+    cpu_s: float = 0.0
+    is_settled: bool = False
+
+
+def app_id_of(job_id: str) -> str:
+    """See ``JobRow.app_id``."""
+    return "ap" + job_id.removeprefix("fc")
+
+
+@lru_cache(4_096)
+def _terms(text: str) -> JobTerms:
+    return msgspec.json.decode(text, type=JobTerms)
+
+
+_program = msgspec.json.Decoder(JobProgram).decode
+_layers = msgspec.json.Decoder(tuple[ImageId, ...]).decode
+_OUTLINE = ", ".join(
+    (*JobRow._fields[:7], "'{}'", "'[]'", "dependency", *JobStatus.__struct_fields__)
+)
+
+
+def _job(row: Sequence[Any]) -> JobRow:
+    changing = *row[10:12], *map(bool, row[12:15]), *row[15:-1], msgspec.json.decode(row[-1])
+    decoded = _terms(row[6]), _program(row[7]), _layers(row[8])
+    return JobRow._make((*row[:6], *decoded, row[9], JobStatus(*changing)))
+
+
+def _json(values: Collection[object]) -> str:
+    return msgspec.json.encode(list(values)).decode()
+
+
+_AMONG = "IN (SELECT value FROM json_each(?))"
+
+
+class JobRecords:
+    """What the state knows about jobs."""
+
+    def __init__(self, reader: Reader) -> None:
+        self._reader = reader
+
+    async def get(self, job_id: str) -> JobRow | None:
+        """A job by its whole id."""
+        return next(iter(await self._jobs("id = ?", job_id)), None)
+
+    async def find(self, ref: str) -> tuple[JobRow, int | None]:
+        """A job by its id or a beginning of that, and the index that follows after ``_``.
+
+        Raises:
+            NotFoundError: there is no such job.
+            ConflictError: several ids begin so.
+        """
+        start, mark, index = ref.partition("_")
+        is_plain = not mark or (index.isascii() and index.isdigit() and len(index) < 10)
+        found = []
+        if is_plain and start.startswith("fc-") and len(start) >= PREFIX_CHARS_MIN:
+            found = await self._jobs("id >= ?1 AND id < ?1 || '~' ORDER BY id LIMIT 2", start)
+        if len(found) > 1:
+            raise ConflictError(f"{start} begins several ids: {found[0].id}, {found[1].id}, …")
+        if not found:
+            raise NotFoundError(f"job {ref[:80]} does not exist", hint="hostctl job list --all")
+        return found[0], int(index) if mark else None
+
+    async def by_ids(self, ids: Collection[str]) -> list[JobRow]:
+        """Those of the jobs that exist, in no particular order."""
+        return await self._jobs(f"id {_AMONG}", _json(ids)) if ids else []
+
+    async def open_after(self, number: int, *, limit: int) -> list[JobRow]:
+        """Open jobs in the order in which they came, without their programs and layers."""
+        rows = await self._reader.rows(
+            f"SELECT {_OUTLINE} FROM jobs WHERE ended_at_us = 0 AND number > ?"  # noqa: S608
+            " ORDER BY number LIMIT ?",
+            (number, limit),
+        )
+        return [_job(row) for row in rows]
+
+    async def named(self, name: str, *, limit: int) -> list[JobRow]:
+        """The open jobs of a name; without any the ended ones. The latest first."""
+        sql = "name = ? AND ended_at_us {} 0 ORDER BY ended_at_us DESC, number DESC LIMIT ?"
+        found = await self._jobs(sql.format("="), name, limit)
+        return found or await self._jobs(sql.format(">"), name, limit)
+
+    async def ended(
+        self, *, owner: str | None, name: str | None, text: str, state: str, limit: int
+    ) -> tuple[list[JobRow], int]:
+        """Ended jobs, the latest first, and how many match. ``text`` is part of name or owner."""
+        terms: dict[str, object] = {"owner = ?": owner, "name = ?": name}
+        terms["instr(lower(name || ' ' || owner || ' ' || id), ?)"] = text.lower() or None
+        terms["state = ?"] = state or None
+        given = {term: value for term, value in terms.items() if value is not None}
+        where = " AND ".join(["ended_at_us > 0", *given])
+        count = await self._reader.rows(f"SELECT count(*) FROM jobs WHERE {where}", given.values())  # noqa: S608
+        found = await self._jobs(
+            f"{where} ORDER BY ended_at_us DESC LIMIT ?", *given.values(), limit
+        )
+        return found, count[0][0]
+
+    async def latest(
+        self, *, states: Collection[str], text: str, before_us: int, limit: int
+    ) -> list[JobRow]:
+        """The jobs that were submitted last before a time. ``text`` is part of the name."""
+        return await self._jobs(
+            f"state {_AMONG} AND instr(lower(name), ?) AND submitted_at_us < ?"
+            " ORDER BY number DESC LIMIT ?",
+            _json(states),
+            text.lower(),
+            before_us,
+            limit,
+        )
+
+    async def tasks(self, job_ids: Collection[str]) -> list[TaskRow]:
+        """The rows of these jobs' tasks, by position."""
+        return await self._tasks(f"job_id {_AMONG} ORDER BY job_id, position", _json(job_ids))
+
+    async def task(self, job_id: str, position: int) -> TaskRow | None:
+        """One task; None: it has not started."""
+        return next(iter(await self._tasks("job_id = ? AND position = ?", job_id, position)), None)
+
+    async def attempt(self, container_id: str) -> JobAttemptRow | None:
+        """The attempt that a container is or was."""
+        return next(iter(await self._attempts("container_id = ?", container_id)), None)
+
+    async def attempts(
+        self, job_id: str, position: int | None = None, *, limit: int = 200
+    ) -> list[JobAttemptRow]:
+        """Of a job or one task, oldest first; beyond the limit first those without success."""
+        found = await self._attempts(
+            "job_id = ?1 AND position BETWEEN coalesce(?2, 0) AND coalesce(?2, 1e18)"
+            " ORDER BY ended_at_us > 0, outcome = 'succeeded', position, number DESC LIMIT ?3",
+            job_id,
+            position,
+            limit,
+        )
+        return sorted(found, key=lambda each: (each.position, each.number))
+
+    async def unsettled(self) -> list[JobAttemptRow]:
+        """The attempts that run, and those whose end the leader has not dealt with."""
+        return await self._attempts("NOT is_settled")
+
+    async def just_ended(self) -> list[JobAttemptRow]:
+        """The attempts whose end the leader has not dealt with."""
+        return await self._attempts("NOT is_settled AND ended_at_us > 0")
+
+    async def open_on(self, host_id: str) -> list[JobAttemptRow]:
+        """The attempts that a host shall run."""
+        return await self._attempts("NOT is_settled AND host_id = ? AND ended_at_us = 0", host_id)
+
+    async def _jobs(self, where: str, *parameters: object) -> list[JobRow]:
+        rows = await self._reader.rows(f"SELECT * FROM jobs WHERE {where}", parameters)  # noqa: S608
+        return [_job(row) for row in rows]
+
+    async def _tasks(self, where: str, *parameters: object) -> list[TaskRow]:
+        rows = await self._reader.rows(f"SELECT * FROM job_tasks WHERE {where}", parameters)  # noqa: S608
+        return [TaskRow(row[0], row[1], TaskStatus(*row[2:-1]), row[-1] or None) for row in rows]
+
+    async def _attempts(self, where: str, *parameters: object) -> list[JobAttemptRow]:
+        rows = await self._reader.rows(f"SELECT * FROM job_attempts WHERE {where}", parameters)  # noqa: S608
+        values = [(*row[:5], msgspec.json.decode(row[5]), *row[6:]) for row in rows]
+        return msgspec.convert(values, list[JobAttemptRow], strict=False)
