@@ -170,17 +170,13 @@ class Fleet:
 
     def reclaimable(self) -> Sequence[Reclaimable]:
         """The containers that may make way for other work."""
-        after_us = round(self.allocator.preempt_after_s * 1e6)
-        preemptible_before_us = self._clock.monotonic_us() - after_us if after_us else None
-        return requests.reclaimable(self.containers.values(), preemptible_before_us)
+        return requests.reclaimable(self.containers.values())
 
     def reclaim(self, order: Reclaim) -> None:
-        """End one of them: after its inputs, or for a job at once, which then starts again."""
+        """End one of them: at once if it is idle, else after its inputs."""
         container = self.containers.get(ContainerId(order.allocation_id))
         reason = f"{order.request.title} needs its place"
-        if container is not None and order.is_preemption:
-            self.stop(container, f"preempted, as its owner holds more than a share: {reason}")
-        elif container is not None and container.in_flight:
+        if container is not None and container.in_flight:
             self.drain(container, reason)
         elif container is not None:
             self.stop(container, f"idle, and {reason}")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from hostd.functions.allocation import Phase
-from hostd.functions.calls import LOSSES_MAX, Input
+from hostd.functions.calls import Input
 from hostd.functions.container import Container
 from hostd.functions.dispatch import Pool
 from hostd.model import FunctionDefinition, FunctionSpec
@@ -72,14 +72,8 @@ def _came_at_us(entry: Input) -> int:
     return call.created_at_us + (entry.queued_us - call.begun_us if entry.index else 0)
 
 
-def reclaimable(
-    containers: Iterable[Container], preemptible_before_us: int | None
-) -> list[Reclaimable]:
-    """Those that end already, idle ones, busy ones that would take another input, and jobs.
-
-    Args:
-        preemptible_before_us: jobs count if they began before it (monotonic); None: they do not.
-    """
+def reclaimable(containers: Iterable[Container]) -> list[Reclaimable]:
+    """Those that end already, idle ones, and busy ones that would take another input."""
     holders: dict[Pool, Holder] = {}
     seen: dict[Pool, int] = {}
     found = []
@@ -94,9 +88,7 @@ def reclaimable(
         elif not container.in_flight:
             stage, order = Stage.IDLE, container.idle_us
         elif pool.limits.single_use:
-            if not _is_preemptible(container, preemptible_before_us):
-                continue
-            stage, order = Stage.PREEMPTIBLE, -container.head_us
+            continue
         else:  # The newest of the function that has most.
             seen[pool] = seen.get(pool, 0) + 1
             stage, order = Stage.BUSY, -seen[pool]
@@ -113,11 +105,3 @@ def reclaimable(
             )
         found.append(Reclaimable(stage, order, container.id, holders[pool]))
     return found
-
-
-def _is_preemptible(container: Container, before_us: int | None) -> bool:
-    """A job that has run long enough, and can afford to lose its container twice more."""
-    spec, entry = container.pool.function.spec, container.head
-    if before_us is None or entry is None or kind_of(spec) != "job" or spec.nonpreemptible:
-        return False
-    return container.head_us <= before_us and entry.losses < LOSSES_MAX - 1

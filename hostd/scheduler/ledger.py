@@ -47,6 +47,11 @@ class Allocation:
     started_at_us: int = 0
     likeness: tuple[str, ...] = ()
     """Of its request; empty when that is not known, or tells nothing of its duration."""
+    request: AllocationRequest | None = None
+    """None: it was found in a host's report."""
+    saved_at_us: int = 0
+    """When it last saved its files."""
+    is_stopping: bool = False
     is_starting: bool = False
     is_lending: bool = False
     """It only waits for calls that it made, which may use its cores, memory and slot."""
@@ -200,6 +205,11 @@ class Ledger:
         """An allocation has started, and lends its share or does not; nothing if it is gone."""
         if (allocation := self.allocations.get(allocation_id)) is not None:
             self.put(replace(allocation, is_starting=False, is_lending=is_lending))
+
+    def amend(self, allocation: Allocation) -> None:
+        """Replace an allocation by one that holds the same."""
+        self.allocations[allocation.id] = allocation
+        self.accounts[allocation.host_id].allocations[allocation.id] = allocation
 
     @property
     def capacity(self) -> Resources:

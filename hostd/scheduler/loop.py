@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import OrderedDict
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
 from itertools import islice
@@ -17,14 +17,14 @@ from typing import Protocol
 from hostd.clock import Clock, scaled
 from hostd.errors import ConnectionError, ResourceExhaustedError
 from hostd.ids import HostId
-from hostd.model.allocations import HeldAllocation, WaitingRequest
+from hostd.model.allocations import HeldAllocation, StartRange, WaitingRequest
 from hostd.scheduler import feasible, reasons
 from hostd.scheduler.fair_share import Standings, Usage
 from hostd.scheduler.ledger import Allocation, Host, Ledger
 from hostd.scheduler.plan import History, Placement, Plan, Reclaim, Start, plan
 from hostd.scheduler.queue import Queue
 from hostd.scheduler.reasons import Cause
-from hostd.scheduler.reclaim import Reclaimable
+from hostd.scheduler.reclaim import Reclaimable, jobs_that_may_end
 from hostd.scheduler.request import AllocationRequest, Tier
 from hostd.scheduler.timers import GuardedTimers, LoopTimers, Timer, Timers
 
@@ -38,6 +38,7 @@ TELL_EVERY_S = scaled(1.0)
 """How often a waiter with ``on_wait`` is told, if its reason or place has changed."""
 RELEASED_KEPT_US = 30_000_000
 """Longer than a report can be under way."""
+ENDED_KEPT = 10_000
 
 
 class Reclaimer(Protocol):
@@ -65,7 +66,9 @@ class Allocator:
         self, clock: Clock, timers: Timers | None = None, *, preempt_after_s: float = 0
     ) -> None:
         self.preempt_after_s = preempt_after_s
-        """For the ``reclaimer``: it offers the jobs that have run so long; 0: none."""
+        """Jobs that have run so long may be preempted; 0: none."""
+        self.on_preempt: Callable[[str, AllocationRequest], None] = lambda _id, _taker: None
+        """Ends a container of a request with ``is_preemptible``, for the request that follows."""
         self.queue = Queue()
         self.ledger = Ledger()
         self.history = History()
@@ -82,6 +85,8 @@ class Allocator:
         """Allocations that last while their host reports them, and since when (monotonic)."""
         self._released: OrderedDict[str, int] = OrderedDict()
         """When each was released lately: a report from before still lists it."""
+        self._ended: OrderedDict[str, tuple[tuple[str, ...], int]] = OrderedDict()
+        """Likeness and duration of what was released lately: ``finished`` may come after that."""
         self._is_due = False
         self._is_passing = False
         self._timer: Timer | None = None
@@ -109,6 +114,19 @@ class Allocator:
     def check_possible(self, request: AllocationRequest) -> None:
         """Refuse what no host could ever run: NoCapacityError, ResourceExhaustedError."""
         feasible.check_possible(request, [each.host for each in self.ledger.accounts.values()])
+
+    def queued_max(self, owner: str) -> int | None:
+        """The cap on an owner's waiting jobs; None: there is none."""
+        return None
+
+    def submission_notes(self, request: AllocationRequest) -> list[str]:
+        """What the owner of a new request should know."""
+        return []
+
+    async def forecast(self, request_ids: Collection[str]) -> dict[str, StartRange]:
+        """When those of the requests that wait are expected to start."""
+        soonest = StartRange(earliest_us=self._clock.wall_us(), latest_us=None)
+        return {key: soonest for key in request_ids if self.queue.get(key) is not None}
 
     def submit(self, request: AllocationRequest, on_start: Callable[[Start], None]) -> None:
         """Queue a request, or replace the one with its id.
@@ -231,7 +249,7 @@ class Allocator:
             owner=request.owner,
             name=request.name,
             submitted_at_us=request.submitted_at_us,
-            place=self._in_order()[request_id],
+            place=self.places()[request_id],
             reason=self._sentence(request, now_us=self._clock.wall_us()),
             is_further=request.tier is Tier.FURTHER,
             app_id=request.app_id,
@@ -239,11 +257,12 @@ class Allocator:
 
     def first_waiting(self, limit: int, *, app_id: str = "") -> list[WaitingRequest]:
         """The head of the queue, or of one app's part of it."""
-        requests = (self.queue.get(key) for key in self._in_order())
+        requests = (self.queue.get(key) for key in self.places())
         wanted = (each for each in requests if each is not None and app_id in ("", each.app_id))
         return [found for each in islice(wanted, limit) if (found := self.waiting(each.id))]
 
-    def _in_order(self) -> dict[str, int]:
+    def places(self) -> Mapping[str, int]:
+        """The place of each request, from 1, in their order."""
         if self._places is None:
             standings = Standings(self.history.usage, self.ledger.held, ())
             order = self.queue.in_order(standings, self.ledger.cost, now_us=self._clock.wall_us())
@@ -266,9 +285,29 @@ class Allocator:
 
     def finished(self, allocation_id: str) -> None:
         """The work of an allocation has come to its own end: learn how long such work takes."""
-        if (allocation := self.ledger.allocations.get(allocation_id)) is not None:
+        self._note_end(allocation_id)
+        if (ended := self._ended.pop(allocation_id, None)) is not None:
+            self.history.durations.learn(*ended)
+
+    def _note_end(self, allocation_id: str) -> None:
+        allocation = self.ledger.allocations.get(allocation_id)
+        if allocation is not None and allocation.likeness:
             took_us = self._clock.wall_us() - allocation.started_at_us
-            self.history.durations.learn(allocation.likeness, max(took_us, 0))
+            self._ended[allocation_id] = allocation.likeness, max(took_us, 0)
+            if len(self._ended) > ENDED_KEPT:
+                self._ended.popitem(last=False)
+
+    def mark_stopping(self, allocation_id: str) -> None:
+        """A job's container is ending, so that nobody else need end for its room."""
+        allocation = self.ledger.allocations.get(allocation_id)
+        if allocation is not None and not allocation.is_stopping:
+            self.ledger.amend(replace(allocation, is_stopping=True))
+            self._changed()
+
+    def note_saved(self, allocation_id: str, at_us: int) -> None:
+        """A job has saved its files: a preemption would lose only what it has done since."""
+        if (allocation := self.ledger.allocations.get(allocation_id)) is not None:
+            self.ledger.amend(replace(allocation, saved_at_us=at_us))
 
     def started(self, allocation_id: str) -> None:
         """A paced container is ready, or will never be: its host may start another."""
@@ -288,6 +327,7 @@ class Allocator:
         """Free what an allocation holds; nothing if it is gone."""
         self._reported.pop(allocation_id, None)
         self._count_usage()
+        self._note_end(allocation_id)
         if not self.ledger.release(allocation_id):
             return
         now_us = self._clock.monotonic_us()
@@ -381,25 +421,33 @@ class Allocator:
         self._timer, self._is_due, self._is_passing = None, False, True
         self.passes += 1
         self._count_usage()
-        reclaimer = self.reclaimer
         try:
             self._plan = plan(
                 self.queue,
                 self.ledger,
                 self.history,
-                reclaimer.reclaimable if reclaimer else tuple,
+                self._reclaimable,
                 now_us=self._clock.wall_us(),
             )
             for start in self._plan.starts:
                 self._start(start)
             for each in self._plan.reclaims:
-                assert reclaimer is not None
                 heir = self.queue.get(each.request.id)
                 if each.is_preemption and heir is not None and heir.tier is Tier.FIRST:
                     self.queue.put(replace(heir, tier=Tier.HEIR))
-                reclaimer.reclaim(each)
+                if each.is_preemption:
+                    self.mark_stopping(each.allocation_id)
+                    self.on_preempt(each.allocation_id, each.request)
+                elif self.reclaimer is not None:
+                    self.reclaimer.reclaim(each)
         finally:
             self._is_passing, self._places = False, None
+
+    def _reclaimable(self) -> list[Reclaimable]:
+        after_us = round(self.preempt_after_s * 1e6)
+        before_us = self._clock.wall_us() - after_us if after_us else -1
+        jobs = jobs_that_may_end(self.ledger, begun_before_us=before_us)
+        return [*jobs, *(self.reclaimer.reclaimable() if self.reclaimer else ())]
 
     def _start(self, start: Start) -> None:
         request, before = self.queue.get(start.request.id), len(self.ledger.allocations)
@@ -435,4 +483,5 @@ def _allocation(
         submitted_at_us=request.submitted_at_us,
         started_at_us=started_at_us,
         likeness=request.likeness,
+        request=request,
     )

@@ -69,6 +69,24 @@ class Reclaimable(NamedTuple):
         return self.is_new and self.holder.ready <= self.holder.kept
 
 
+def jobs_that_may_end(ledger: Ledger, *, begun_before_us: int) -> list[Reclaimable]:
+    """The jobs that end already, and those that may be preempted: least unsaved work first."""
+    found, holders = [], dict[str, Holder]()
+    for key, each in ledger.allocations.items():
+        if (request := each.request) is None or not request.is_preemptible:
+            continue
+        may_yield = request.work_class in ("normal", "scavenger")
+        if each.is_stopping or (may_yield and each.started_at_us <= begun_before_us):
+            count = request.count
+            new = Holder(request_id=key, ready=count, kept=0, together=count, next_input_at_us=None)
+            holder = holders.setdefault(request.id, new) if count > 1 else new
+            stage = Stage.STOPPING if each.is_stopping else Stage.PREEMPTIBLE
+            found.append(
+                Reclaimable(stage, -max(each.started_at_us, each.saved_at_us), key, holder)
+            )
+    return found
+
+
 class Victims:
     """The reclaimable containers of each host, as one pass uses them up."""
 

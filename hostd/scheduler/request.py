@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from enum import IntEnum
@@ -20,6 +21,8 @@ SLOTS: Final[Mapping[AllocationKind, Slot]] = {
     "shell": "shells",
 }
 """What an allocation of each kind counts as on its host."""
+_RANDOM_END: Final = re.compile(r"-[0-9a-z]{4}$")
+"""Of a job's default name."""
 
 
 class Tier(IntEnum):
@@ -105,6 +108,8 @@ class AllocationRequest:
     """Without a limit: the longest that its container stays when others need the room."""
     is_paced: bool = False
     """Its containers count against their host's bound on simultaneous starts until ready."""
+    is_preemptible: bool = False
+    """Its requester ends a container when ``Allocator.on_preempt`` asks; its class says when."""
 
     @property
     def shape(self) -> Shape:
@@ -125,12 +130,13 @@ class AllocationRequest:
 
     @property
     def likeness(self) -> tuple[str, ...]:
-        """Work whose durations tell its own, the closest first: of its name, then of its size."""
+        """Work whose durations tell its own, the closest first: its array, its name, its size."""
         if self.time_limit_s is None:
             return ()
         demand = self.demand
         size = f"{self.kind} {self.count} {demand.cpu} {demand.memory_mib} {demand.gpu}"
-        return f"{size} {self.owner}/{self.name}", size
+        named = f"{size} {self.owner}/{_RANDOM_END.sub('', self.name)}"
+        return (self.id, named, size) if self.is_preemptible else (named, size)
 
     @property
     def title(self) -> str:

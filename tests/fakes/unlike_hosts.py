@@ -32,6 +32,7 @@ class UnlikeHosts:
         self.timers = VirtualTimers(self.clock)
         self.allocator = Allocator(self.clock, self.timers)
         self.allocator.reclaimer = self
+        self.allocator.on_preempt = self.preempt
         self.ledger = self.allocator.ledger
         self.starts = []
         self.stages = {}
@@ -112,9 +113,12 @@ class UnlikeHosts:
             Reclaimable(stage, 0, key, holders[names[key]]) for key, stage in self.stages.items()
         ]
 
+    def preempt(self, allocation_id, _taker):
+        self.stages[allocation_id] = Stage.STOPPING
+        self.reclaimed.append(allocation_id)
+
     def reclaim(self, order):
         allocation_id = order.allocation_id
-        assert order.is_preemption == (self.stages[allocation_id] is Stage.PREEMPTIBLE)
         was_busy = self.stages[allocation_id] is Stage.BUSY
         self.stages[allocation_id] = Stage.DRAINING if was_busy else Stage.STOPPING
         self.reclaimed.append(allocation_id)
