@@ -56,6 +56,7 @@ from hostd.runtime.custody import Custody
 from hostd.runtime.gpus import HostGPUs
 from hostd.runtime.launcher import Launcher
 from hostd.runtime.logstore import LogStore
+from hostd.runtime.meter import Meter
 from hostd.runtime.nvml import GPUMeter
 from hostd.runtime.patience import Patience
 from hostd.runtime.remote_service import ContainerService
@@ -305,8 +306,15 @@ class Assembly:
             HostGPUs, Path("/"), ids_file=self.data / "gpu-ids.json", held=held
         )
         self.stack.callback(self.gpus.watch())
+        self.gpu_meter = GPUMeter(self.gpus.devices)
+        self.stack.callback(self.gpu_meter.close)
+        self.meter = Meter(self.store, clock, lambda: self.gpu_meter.latest)
         self.allocations = Allocations(
-            fs=self.fs, runtime=self.runtime, gpus=self.gpus, attachments=self.attachments
+            fs=self.fs,
+            runtime=self.runtime,
+            gpus=self.gpus,
+            attachments=self.attachments,
+            meter=self.meter,
         )
         self.launcher = Launcher(
             allocations=self.allocations,
@@ -322,12 +330,10 @@ class Assembly:
     def _schedule(self) -> None:
         """What decides: on the leader for all hosts, elsewhere it waits."""
         config, clock = self.config, self.clock
-        meter = GPUMeter(self.gpus.devices)
-        self.stack.callback(meter.close)
         self.reporter = Reporter(
             self.data,
             self.gpus.devices,
-            lambda: meter.latest,
+            lambda: self.gpu_meter.latest,
             self.fs.mounted_images,
             self.allocations.held,
             config.limits,
@@ -432,6 +438,7 @@ class Assembly:
             self.shells.offer,
             self.job_wakeups.offer,
             self.reporter.offer,
+            self.meter.offer,
             self.monitor.offer,
             self.upgrades.offer,
         ):
@@ -523,6 +530,7 @@ class Assembly:
                 self.config.web, store=self.store, sealer=self.sealer, clock=self.clock
             ),
             metrics=metrics,
+            meter=self.meter,
             upgrades=self.upgrades,
             restart=self.restart,
         )

@@ -116,6 +116,7 @@ async def leave(services: Services, orders: Orders) -> None:
     services.runtime.pause_output()
     services.container_service.close()
     await asyncio.sleep(SETTLE_S)
+    await services.meter.record()
     await hand_over(services)
     services.launcher.note_inputs()
     services.logs.close()
@@ -244,6 +245,7 @@ async def run_daemon(config: Config, orders: Orders, ready: Callable[[], None]) 
                 services.scheduler.run,
                 services.allocator.run,
                 services.monitor.run,
+                services.meter.run,
                 services.everywhere.run,
                 services.attachments.run,
                 services.sandboxes.run,
@@ -273,6 +275,7 @@ async def run_daemon(config: Config, orders: Orders, ready: Callable[[], None]) 
                     ends.create_task(services.launcher.drain())
                     ends.create_task(services.sandboxes.drain())
                 await services.attempts.note_stopped()
+                await services.meter.record()
             finally:
                 await endpoints.close()
                 await server.close()

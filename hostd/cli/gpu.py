@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import time
+
 import click
 
 from hostd.cli.group import Command
@@ -15,13 +17,28 @@ def _memory(item: Item) -> str:
     return f"{used / 2**30:.1f} of {total / 2**30:.0f} GiB"
 
 
+def _holder(item: Item) -> str:
+    if not (item["container_id"] or item["function"]):
+        return f"- (host is {item['closed']})" if item.get("closed") else "-"
+    kind = item.get("kind")
+    name = item["function"] if kind in ("function", None) else item["name"]
+    return f"{kind or ''} {name}".strip()
+
+
+def _when(at_us: int | None) -> str:
+    return time.strftime("%b %d %H:%M", time.localtime(at_us / 1e6)) if at_us else "-"
+
+
 COLUMNS: Columns = (
     ("HOST", lambda item: item["host"]),
     ("MODEL", lambda item: item["model"]),
     ("BUSY", lambda item: f"{item['use']['busy_pct']:.0f} %" if item.get("use") else "-"),
     ("MEMORY", lambda item: _memory(item) if item.get("use") else "-"),
-    ("USED BY", lambda item: item["function"] or "-"),
-    ("CONTAINER", lambda item: item["container_id"] or "-"),
+    ("OWNER", lambda item: item.get("owner") or "-"),
+    ("USED BY", _holder),
+    ("SINCE", lambda item: _when(item.get("since_us"))),
+    ("UNTIL", lambda item: _when(item.get("until_us"))),
+    ("JOB OR CONTAINER", lambda item: item.get("job_id") or item["container_id"] or "-"),
     ("GPU", lambda item: item["id"]),
 )
 

@@ -10,12 +10,9 @@ from hostd.control.sandbox_places import TERMINATED
 from hostd.control.services import Services
 from hostd.errors import ConflictError
 from hostd.ids import HostId
-from hostd.model import GPUInfo, HostChange, HostInfo, JoinOrder, JoinOutcome
+from hostd.model import HostChange, HostInfo, JoinOrder, JoinOutcome
 from hostd.peer import JoinToken, mark_leaving, request_join, save_pending
 from hostd.store import EMPTIED, DropToken, EndSandbox, HostRow, LabelHost, SetHostState
-
-HOLDERS = {"sandbox": "sandbox", "build": "build step", "shell": "shell"}
-"""Who has GPUs besides functions, by the kind of its allocation."""
 
 
 def info_of(services: Services, row: HostRow) -> HostInfo:
@@ -43,34 +40,6 @@ def info_of(services: Services, row: HostRow) -> HostInfo:
         usage=services.metrics.usage(row.id),
         version=services.cluster.versions().get(row.id, ""),
     )
-
-
-async def gpus(services: Services) -> list[GPUInfo]:
-    """All GPUs of the cluster and who has them, host by host."""
-    holders = services.allocator.ledger.gpu_holders()
-    containers = {each.id: each for each in services.scheduler.containers(False)}
-    found = []
-    for row in await services.store.hosts.all():
-        usage = services.metrics.usage(row.id)
-        for gpu in usage.gpus if usage is not None else ():
-            held = holders.get((row.id, gpu.id))
-            holder_id = held.id if held is not None else ""
-            holder = containers.get(holder_id)
-            found.append(
-                GPUInfo(
-                    id=gpu.id,
-                    model=gpu.model,
-                    minor=gpu.minor,
-                    host_id=row.id,
-                    host=row.name,
-                    container_id=holder_id,
-                    function=f"{holder.app}.{holder.function}"
-                    if holder
-                    else HOLDERS.get(held.kind if held is not None else "", ""),
-                    use=usage.gpu_use.get(gpu.id) if usage is not None else None,
-                )
-            )
-    return found
 
 
 async def change(services: Services, ref: str, wanted: HostChange) -> HostInfo:

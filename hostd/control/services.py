@@ -29,6 +29,7 @@ from hostd.runtime.credentials import ContainerCredentials
 from hostd.runtime.custody import Custody
 from hostd.runtime.launcher import Launcher
 from hostd.runtime.logstore import LogStore
+from hostd.runtime.meter import Meter
 from hostd.runtime.remote_service import ContainerService
 from hostd.runtime.shells import Shells
 from hostd.runtime.tunnels import Tunnels
@@ -95,6 +96,8 @@ class Services:
     """Of the ports for people."""
     certificates: DomainCertificates
     metrics: Metrics
+    meter: Meter
+    """Of what the containers on this host hold and use."""
     upgrades: Upgrades
     """Of this host to other versions of hostd."""
     restart: Callable[[], None]

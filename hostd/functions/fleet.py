@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Collection, Sequence
+from dataclasses import replace
 from functools import partial
 from typing import assert_never
 
@@ -210,7 +211,7 @@ class Fleet:
             self._logs.begin(container_id, pool.function.app_id, pool.function.base_id)
         self._announce(container, container.state)
         container.handle = self._launcher.launch(
-            container_id, pool.function, self._events, placement
+            container_id, replace(pool.function, owner=start.request.owner), self._events, placement
         )
 
     def adopt(self, pool: Pool, survivor: Survivor) -> Container:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Annotated, Literal
 
 from msgspec import Meta
@@ -332,6 +332,8 @@ class FunctionDefinition:
     variant_of: FunctionId | None = None
     difference: str = ""
     """Of a variant: what it was made with; see ``hostd/functions/variants.py``."""
+    owner: str = field(default="", compare=False)
+    """Set for one container: of the call for which it is started."""
 
     @property
     def base_id(self) -> FunctionId:

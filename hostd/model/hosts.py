@@ -6,6 +6,7 @@ from typing import Annotated, Literal
 
 from msgspec import Meta
 
+from hostd.model.allocations import AllocationKind
 from hostd.model.base import Record, Reply
 
 LabelMap = dict[
@@ -97,6 +98,17 @@ class GPUInfo(GPU, frozen=True, kw_only=True):
     """``app.function`` of that container."""
     use: GPUUse | None = None
     """None: the driver does not tell."""
+    owner: str = ""
+    kind: AllocationKind | None = None
+    name: str = ""
+    """Of the work that holds it, as its owner knows it."""
+    job_id: str = ""
+    """Of the job or task that holds it."""
+    since_us: int | None = None
+    until_us: int | None = None
+    """When the holder's time limit ends it; None: it has none."""
+    closed: str = ""
+    """Why its host takes no work: ``cordoned (fan swap)``; empty: it does."""
 
 
 class HostUsage(Reply, frozen=True, kw_only=True):

@@ -39,6 +39,7 @@ from hostd.runtime.spec import ContainerExit, ContainerSpec, OutputSink, Silence
 
 if TYPE_CHECKING:
     from hostd.fs import FileSystem, RootFS
+    from hostd.runtime.meter import Meter
     from hostd.runtime.runtime import Runtime
 
 log = get_logger(__name__)
@@ -104,6 +105,8 @@ class Allocations:
     gpus: HostGPUs = field(default_factory=HostGPUs)
     attachments: Attachments | None = None
     """None: containers have no secrets and volumes."""
+    meter: Meter | None = None
+    """Counts what each entry holds and uses."""
     on_released: Callable[[HeldAllocation], None] = lambda _: None
     """Called when an entry has left the table."""
     _table: dict[str, HeldAllocation] = field(default_factory=dict)
@@ -117,12 +120,17 @@ class Allocations:
     def hold(self, held: HeldAllocation) -> Allocation:
         """Enter an allocation in the table; ``Allocation.close`` must follow."""
         self._table[held.id] = held
-        return Allocation(self, held)
+        allocation = Allocation(self, held)
+        if self.meter is not None:
+            self.meter.begin(allocation)
+        return allocation
 
     def release(self, allocation_id: str) -> None:
         """Take an entry out of the table; may be repeated."""
         if (held := self._table.pop(allocation_id, None)) is not None:
             self._changed.set()
+            if self.meter is not None:
+                self.meter.end(allocation_id)
             self.on_released(held)
 
     async def wait_gpus(self, held: HeldAllocation, timeout_s: float | None) -> None:

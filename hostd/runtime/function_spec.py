@@ -56,11 +56,12 @@ class Shares:
 def held_by(
     container_id: ContainerId, function: FunctionDefinition, gpus: Sequence[str]
 ) -> HeldAllocation:
-    """What a function's container holds of its host. The leader knows the owner."""
+    """What a function's container holds of its host."""
     spec = function.spec
     return HeldAllocation(
         id=container_id,
         kind="job" if spec.module == JOB_MODULE else "function",
+        owner=function.owner,
         name=spec.name,
         cpu=spec.cpu or 0.0,
         memory_mib=spec.memory_mib or 0,

@@ -11,6 +11,7 @@ from typing import Any, Union
 import msgspec
 
 from hostd.store import (
+    accounting,
     apps,
     artifacts,
     attempts,
@@ -64,6 +65,7 @@ DOMAINS: tuple[Domain, ...] = (
     attempts.DOMAIN,
     usage.DOMAIN,
     jobs.DOMAIN,
+    accounting.DOMAIN,
     once.domain(lambda db, index, data: apply(db, index, decode(data))),
 )
 

@@ -36,6 +36,7 @@ from hostd.errors import (
 )
 from hostd.log import get_logger
 from hostd.store import domains, snapshot
+from hostd.store.accounting import Accounting
 from hostd.store.apps import Apps
 from hostd.store.artifacts import Artifacts
 from hostd.store.attempts import AttemptRecords
@@ -111,6 +112,7 @@ class Store:
         self.attempts = AttemptRecords(reader)
         self.jobs = JobRecords(reader)
         self.usage = UsageRecords(reader)
+        self.accounting = Accounting(reader)
         self.callbacks = Callbacks(reader)
         self.artifacts = Artifacts(reader)
         self.schedules = Schedules(reader)

@@ -10,6 +10,7 @@ from hostd.api.auth.admission import request_id_of
 from hostd.api.route import LINES, V1, Route, body_of, line_of, reply, reply_list, start_lines
 from hostd.api.services import services_of
 from hostd.control import hosts
+from hostd.control.gpus import gpus
 from hostd.errors import Error, to_problem
 from hostd.model import (
     GPUInfo,
@@ -33,7 +34,7 @@ async def list_hosts(request: web.Request) -> web.Response:
 
 async def list_gpus(request: web.Request) -> web.Response:
     """GET /api/v1/gpus: all GPUs of the cluster, host by host."""
-    return reply_list(await hosts.gpus(services_of(request)))
+    return reply_list(await gpus(services_of(request)))
 
 
 async def show_host(request: web.Request) -> web.Response:

@@ -1,4 +1,4 @@
-"""The route for how busy the hosts are and were."""
+"""Routes for how busy the hosts are and were."""
 
 from __future__ import annotations
 
@@ -20,7 +20,16 @@ async def show_history(request: web.Request) -> web.Response:
     return reply(services_of(request).metrics.history(span))
 
 
+async def scrape(request: web.Request) -> web.Response:
+    """GET /metrics."""
+    from hostd.control import prometheus  # noqa: PLC0415 - most clusters are never scraped
+
+    body = await prometheus.exposition(services_of(request))
+    return web.Response(body=body, headers={"Content-Type": prometheus.MEDIA_TYPE})
+
+
 ROUTES = (
+    Route("GET", "/metrics", scrape, "The cluster's figures, for Prometheus", media="text/plain"),
     Route(
         "GET",
         V1 + "/metrics",

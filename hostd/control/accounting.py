@@ -1,0 +1,91 @@
+"""Reports of GPU-hours and core-hours, held against used; as records and as CSV."""
+
+from __future__ import annotations
+
+import csv
+import io
+import re
+from collections.abc import Sequence
+from datetime import date, timedelta
+from decimal import Decimal
+from typing import TYPE_CHECKING
+
+from hostd.errors import InvalidError
+from hostd.model.usage import UsageReport, UsageRow
+from hostd.store.accounting import DAY_US, KEYS
+
+if TYPE_CHECKING:
+    from hostd.control.services import Services
+
+EPOCH = date(1970, 1, 1)
+SINCE_DEFAULT = "4w"
+HOURS = ("gpu_hours_held", "gpu_hours_used", "core_hours_held", "core_hours_used")
+_FORMULA = re.compile(r"\s*[=+\-@＝＋－＠]|[\t\r\n]")  # noqa: RUF001 - spreadsheets take the wide ones too
+
+
+async def report(
+    services: Services, *, by: str, since: str, until: str, owner: str | None, group: str | None
+) -> UsageReport:
+    """Usage summed by the keys in ``by``, which commas separate. Empty texts are the defaults.
+
+    Raises:
+        InvalidError: a key or a day is none, or the period ends before it begins.
+    """
+    keys = list(dict.fromkeys(key.strip() for key in (by or "user").split(",")))
+    if unknown := [key for key in keys if key not in KEYS]:
+        raise InvalidError(
+            f"usage cannot be summed by {unknown[0][:40]!r}",
+            hint=f"--by takes {', '.join(KEYS)}, or several: --by week,user",
+        )
+    today = EPOCH + timedelta(services.clock.wall_us() // DAY_US)
+    last = _day("until", until) if until else today
+    first = _first_day(since or SINCE_DEFAULT, last)
+    if first > last:
+        raise InvalidError(f"the period begins on {first}, after its end on {last}")
+    await services.meter.record()
+    days = range((first - EPOCH).days, (last - EPOCH).days + 1)
+    sums = await services.store.accounting.sums(keys, days=days, owner=owner, group=group)
+    rows = [_row(dict(zip(keys, each, strict=False)), each[-4:]) for each in sums]
+    rows.sort(key=lambda row: (row.week, row.gpu_hours_held, row.core_hours_held), reverse=True)
+    total = _row({}, [sum(each[column] for each in sums) for column in range(-4, 0)])
+    return UsageReport(since=str(first), until=str(last), by=keys, items=rows, total=total)
+
+
+def _row(keys: dict[str, str], seconds: Sequence[float]) -> UsageRow:
+    return UsageRow(
+        id="/".join(keys.values()),
+        **keys,
+        **{name: round(each / 3600, 6) for name, each in zip(HOURS, seconds, strict=True)},  # type: ignore[arg-type]
+    )
+
+
+def _first_day(text: str, last: date) -> date:
+    """``7d`` are the last seven days; ``4w`` this week and the three before, from Monday on."""
+    if (found := re.fullmatch(r"([1-9][0-9]{0,3})([dw])", text)) is None:
+        return _day("since", text)
+    before = int(found[1]) - 1
+    days = before if found[2] == "d" else 7 * before + last.weekday()
+    return last - timedelta(min(days, max((last - EPOCH).days, 0)))
+
+
+def _day(name: str, text: str) -> date:
+    try:
+        return date.fromisoformat(text)
+    except ValueError:
+        raise InvalidError(
+            f"{name} is {text[:40]!r}, which is no day",
+            hint="write it as 2026-03-02; --since also takes days or weeks: 7d, 4w",
+        ) from None
+
+
+def as_csv(usage: UsageReport) -> str:
+    """RFC 4180. A name that a spreadsheet would take for a formula gets a ``'`` before it."""
+    text = io.StringIO()
+    # All text is in quotes: some spreadsheets separate cells at semicolons and tabs too.
+    writer = csv.writer(text, quoting=csv.QUOTE_NONNUMERIC)
+    writer.writerow([*usage.by, *HOURS])
+    for row in usage.items:
+        names = (getattr(row, key) for key in usage.by)
+        safe = ("'" + name if _FORMULA.match(name) else name for name in names)
+        writer.writerow([*safe, *(Decimal(f"{getattr(row, name):.6f}") for name in HOURS)])
+    return text.getvalue()
