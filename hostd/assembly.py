@@ -23,8 +23,10 @@ from hostd.clock import Clock
 from hostd.cloud.bucket_mounts import BucketMounts
 from hostd.config import Config
 from hostd.control.holdings import AppRoots, StateRoots, StoredTraces
+from hostd.control.host_directories import offer_directories
 from hostd.control.metrics import Metrics
 from hostd.control.placer import Placer
+from hostd.control.policy import begin_policy
 from hostd.control.services import Services
 from hostd.errors import ConflictError
 from hostd.fs import CAS, BlobSource, DirectorySource, Fetcher, FileSystem, ImageStore, StoreKeeper
@@ -190,6 +192,8 @@ class Assembly:
         joins = (data / "hosts.json").exists()
         self.store = await Store.open(data / "state.db", clock=clock, joins=joins)
         self.stack.push_async_callback(self.store.close)
+        if not joins:
+            await begin_policy(self.store, clock)
         self.cluster = Cluster(
             config=self.config, store=self.store, host_id=self.host_id, clock=clock
         )
@@ -441,6 +445,7 @@ class Assembly:
             self.meter.offer,
             self.monitor.offer,
             self.upgrades.offer,
+            partial(offer_directories, self.config),
         ):
             self.cluster.offer(register)
 

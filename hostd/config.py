@@ -68,6 +68,14 @@ dotted name in upper case with ``_``; the flag is ``--`` and the dotted name wit
     acme_listen = "0.0.0.0:80"      host:port where its challenges are answered
     acme_ca_bundle = ""             CA file to check its server with; "": the public CAs
 
+    [mail]
+    server = ""                     host:port of the site's SMTP server; "": no mail is sent
+    sender = ""                     the address that notifications come from
+    security = "starttls"           starttls | tls | none
+    user = ""                       to log in with; "": no login
+    password_file = ""              holds that user's password
+    ca_bundle = ""                  CA file to check the server with; "": the system's CAs
+
 Unknown keys are errors that name the nearest known one.
 """
 
@@ -186,6 +194,18 @@ class WebConfig:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class MailConfig:
+    """Section ``mail``."""
+
+    server: str = ""
+    sender: str = ""
+    security: str = "starttls"
+    user: str = ""
+    password_file: str = ""
+    ca_bundle: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Config:
     """All settings of one daemon, validated."""
 
@@ -199,6 +219,7 @@ class Config:
     build: BuildConfig = field(default_factory=BuildConfig)
     limits: LimitsConfig = field(default_factory=LimitsConfig)
     web: WebConfig = field(default_factory=WebConfig)
+    mail: MailConfig = field(default_factory=MailConfig)
 
     @property
     def socket(self) -> Path:
@@ -224,6 +245,7 @@ SECTIONS: Mapping[str, type] = {
     "build": BuildConfig,
     "limits": LimitsConfig,
     "web": WebConfig,
+    "mail": MailConfig,
 }
 
 
@@ -372,6 +394,7 @@ def _convert_table(value: Any, problem: ConfigError) -> dict[str, str]:
 _CHOICES: Mapping[str, tuple[str, ...]] = {
     "fs.mode": ("erofs", "tmpfs", "fuse", "auto"),
     "log_level": ("debug", "info", "warning", "error"),
+    "mail.security": ("starttls", "tls", "none"),
 }
 _RANGES: Mapping[str, tuple[float, float]] = {
     "fs.fetch_timeout_s": (0.001, 60),
@@ -442,6 +465,15 @@ def _check_web(web: WebConfig) -> None:
         raise ConfigError(f"web.acme_directory is {web.acme_directory!r}, expected an https:// URL")
 
 
+def _check_mail(mail: MailConfig) -> None:
+    if mail.server and not re.fullmatch(r"[\w.%+-]+@[A-Za-z0-9.-]+", mail.sender, re.ASCII):
+        raise ConfigError(f"mail.sender is {mail.sender!r}, expected a mail address")
+    if bool(mail.user) != bool(mail.password_file):
+        raise ConfigError("mail.user and mail.password_file are set together, or neither is")
+    if mail.user and mail.security == "none":
+        raise ConfigError("mail.user needs mail.security starttls or tls, to protect the password")
+
+
 def _check(config: Config) -> None:
     value = operator.attrgetter
     for key, choices in _CHOICES.items():
@@ -470,7 +502,8 @@ def _check(config: Config) -> None:
     _check_bucket(config.peer.bucket)
     _check_registries(config.build)
     _check_web(config.web)
-    for key in ("api.listen", "web.listen", "web.acme_listen", "peer.listen"):
+    _check_mail(config.mail)
+    for key in ("api.listen", "web.listen", "web.acme_listen", "peer.listen", "mail.server"):
         listen = value(key)(config)
         host, _, port = listen.rpartition(":")
         is_address = host and port.isdigit() and int(port) <= PORT_MAX

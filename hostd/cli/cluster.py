@@ -1,4 +1,4 @@
-"""hostctl cluster: members, leader, transfer-leader, check."""
+"""hostctl cluster: members, leader, transfer-leader, policy, set, check."""
 
 from __future__ import annotations
 
@@ -12,6 +12,8 @@ from hostd.cli.output import Columns, print_list, print_record
 from hostd.cli.settings import Settings
 
 MEMBERS = "/api/v1/cluster/members"
+POLICY = "/api/v1/cluster/policy"
+SWITCHES = ("ownership", "preemption")
 LEADER = "/api/v1/cluster/leader"
 COLUMNS: Columns = (
     ("MEMBER", lambda item: item["id"]),
@@ -52,6 +54,31 @@ def transfer_leader(settings: Settings, member: str) -> None:
 def _print_leader(settings: Settings, record: dict[str, object]) -> None:
     lines = [("leader", record["member"] or "nobody"), ("term", record["term"])]
     print_record(settings, {"id": record["member"], **record}, lines)
+
+
+@command.command("policy")
+@click.pass_obj
+def show_policy(settings: Settings) -> None:
+    """Show whether ownership and preemption are on."""
+    _print_policy(settings, settings.request("GET", POLICY))
+
+
+@command.command("set")
+@click.argument("switch", type=click.Choice(SWITCHES))
+@click.argument("value", type=click.Choice(("on", "off")))
+@click.pass_obj
+def set_policy(settings: Settings, switch: str, value: str) -> None:
+    """Turn ownership or preemption on or off, for the whole cluster.
+
+    Without ownership all is shared: every user may stop, enter and delete the work of others, and
+    use their secrets. Without preemption the queue stops no running job to make room.
+    """
+    _print_policy(settings, settings.request("PATCH", POLICY, {switch: value == "on"}))
+
+
+def _print_policy(settings: Settings, record: dict[str, object]) -> None:
+    lines = [(name, "on" if record[name] else "off") for name in SWITCHES]
+    print_record(settings, {"id": "policy", **record}, lines)
 
 
 @command.command("check")

@@ -1,4 +1,4 @@
-"""One signed POST to an address that a user chose.
+"""One POST to an address that a user chose.
 
 The daemon reaches what containers cannot, so it connects to public IPv4 addresses of other machines
 only, and to ``api.callback_networks``. The address is checked where the socket is made, after every
@@ -67,15 +67,13 @@ def _socket(services: Services, address: str) -> socket.socket:
     return socket.socket(socket.AF_INET, socket.SOCK_STREAM)
 
 
-async def post(services: Services, url: str, body: bytes, key: bytes) -> str:
+async def post(services: Services, url: str, body: bytes, key: bytes | None) -> str:
     """Why the receiver has not taken it; empty when it has. Without the URL, a secret at times."""
     at_s = str(services.clock.wall_us() // 1_000_000)
-    signature = hmac.digest(key, f"{at_s}.".encode() + body, "sha256").hex()
-    headers = {
-        "Content-Type": "application/json",
-        "Hostd-Timestamp": at_s,
-        "Hostd-Signature": f"sha256={signature}",
-    }
+    headers = {"Content-Type": "application/json", "Hostd-Timestamp": at_s}
+    if key is not None:
+        signature = hmac.digest(key, f"{at_s}.".encode() + body, "sha256").hex()
+        headers["Hostd-Signature"] = f"sha256={signature}"
     connector = aiohttp.TCPConnector(
         family=socket.AF_INET, socket_factory=lambda info: _socket(services, str(info[4][0]))
     )

@@ -268,6 +268,13 @@ class Scheduler:
                 return entry.call.owner
         return container.pool.owner if container.head is None else container.head.call.owner
 
+    def owners_of(self, container_id: ContainerId) -> set[str]:
+        """The owners of a function container's app and of its inputs; of other containers none."""
+        container = self._engine.fleet.containers.get(container_id)
+        if container is None:
+            return set()
+        return {container.pool.owner, *(each.call.owner for each in container.in_flight.values())}
+
     def places_of(
         self, container_id: ContainerId, input_ids: Sequence[str]
     ) -> list[tuple[CallId, int | None]]:

@@ -102,6 +102,8 @@ class _Held:
     is_adopted: bool = False
     is_whole: bool = True
     """False: a mount was lost while no daemon was there."""
+    owner: str = ""
+    """Whose directories of the host it may have; empty: everybody's."""
 
 
 class Attachments:
@@ -170,6 +172,7 @@ class Attachments:
         secrets: Sequence[str] = (),
         mounts: Sequence[Mount] = (),
         is_shifted: bool = False,
+        owner: str = "",
     ) -> Attached:
         """What a container that is about to start gets; ``detach`` must follow its end.
 
@@ -179,6 +182,7 @@ class Attachments:
             secrets: ids, or sealed variables; later ones win.
             mounts: volumes and host directories.
             is_shifted: the container has a user namespace.
+            owner: who has named the mounts.
 
         Raises:
             NotFoundError: a secret, volume or directory is not there.
@@ -191,7 +195,7 @@ class Attachments:
         env: dict[str, str] = {}
         for secret in secrets:
             env |= await self.variables(secret)
-        held = self._held[container_id] = _Held()
+        held = self._held[container_id] = _Held(owner=owner if self._store.policy.ownership else "")
         try:
             binds = [
                 await self._bind(container_id, held, mount, is_shifted, environment)
@@ -311,7 +315,7 @@ class Attachments:
         if isinstance(mount, HostMount):
             place = self._places / f"{container_id}-h{len(held.directories)}"
             held.directories.append(place)
-            return await asyncio.to_thread(bind_directory, mount, self._allowed, place)
+            return await asyncio.to_thread(bind_directory, mount, self._allowed, place, held.owner)
         if isinstance(mount, BucketMount):
             return await self._mount_bucket(held, mount, environment)
         return await self._add_volume(container_id, held, mount, is_shifted).open()

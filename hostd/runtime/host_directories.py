@@ -6,6 +6,7 @@ only root can change: nobody who can write there can make it lead elsewhere.
 
 With an owner, containers see that person's files as root's and write files that are theirs: the
 kernel exchanges the two ids (``fs/shifted.py``), where the directory's file system can do it.
+Under owners' rules nobody else mounts it, a part of it, or a directory that contains it.
 """
 
 from __future__ import annotations
@@ -22,6 +23,9 @@ from hostd.fs.shifted import Shift, exchanged
 from hostd.model import HostMount
 from hostd.runtime import syscalls
 from hostd.runtime.spec import BindMount
+
+UNBOUND = ("", "root", "api-token")
+"""Owners of work that may mount everybody's directories: nobody, and a host's administrator."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,17 +48,10 @@ def allowed_directories(setting: str) -> tuple[AllowedDirectory, ...]:
     return tuple(found)
 
 
-def bind_directory(
-    mount: HostMount, allowed: tuple[AllowedDirectory, ...], place: Path
-) -> BindMount:
-    """Bind a directory to a new place on this host, from where the container gets it.
-
-    Blocking: it may lie on a network.
-
-    Raises:
-        PermissionDeniedError: it is not allowed.
-        NotFoundError: it is not there, or a link leads to it.
-    """
+def entry_for(
+    mount: HostMount, allowed: tuple[AllowedDirectory, ...], owner: str = ""
+) -> AllowedDirectory:
+    """The entry that allows a mount to the work of this owner; PermissionDeniedError."""
     wanted = PurePosixPath(os.path.normpath(mount.host_path))
     entry = next((each for each in allowed if wanted.is_relative_to(each.path)), None)
     if entry is None:
@@ -67,6 +64,37 @@ def bind_directory(
             f"host directory {wanted} may only be mounted for reading",
             hint="HostDirectory(…, read_only=True), or :ro after --host-dir",
         )
+    for each in allowed:
+        if not each.owner or owner in UNBOUND or owner == _name_of(each.owner):
+            continue
+        if wanted.is_relative_to(each.path) or each.path.is_relative_to(wanted):
+            raise PermissionDeniedError(
+                f"host directory {each.path} belongs to {_name_of(each.owner)}, not to {owner}",
+                hint=f"nobody else may mount it, or a directory around it; {wanted} was asked for",
+            )
+    return entry
+
+
+def _name_of(owner: str) -> str:
+    try:
+        return pwd.getpwuid(int(owner)).pw_name if owner.isdigit() else owner
+    except KeyError:
+        return owner
+
+
+def bind_directory(
+    mount: HostMount, allowed: tuple[AllowedDirectory, ...], place: Path, owner: str = ""
+) -> BindMount:
+    """Bind a directory to a new place on this host, from where the container gets it.
+
+    Blocking: it may lie on a network.
+
+    Raises:
+        PermissionDeniedError: it is not allowed, or not to this owner.
+        NotFoundError: it is not there, or a link leads to it.
+    """
+    entry = entry_for(mount, allowed, owner)
+    wanted = PurePosixPath(os.path.normpath(mount.host_path))
     try:
         top = os.open(entry.path, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
         try:

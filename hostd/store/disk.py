@@ -32,8 +32,10 @@ import msgspec
 
 from hostd.errors import Error, InternalError, StorageFullError, VersionMismatchError
 from hostd.log import get_logger
+from hostd.model.policy import Policy
 from hostd.store import domains, schema, snapshot
 from hostd.store.change import Change, Reject
+from hostd.store.policy import policy_of
 from hostd.store.raft import Entry, Kind, Membership, Ready
 from hostd.store.versions import version_of
 
@@ -96,6 +98,8 @@ class Disk:
         self.epoch = 0
         self.schema = 0
         """Schema version of the state as of ``applied``."""
+        self.policy = Policy()
+        """As of ``applied``."""
         self._joins = joins
         self._chain = bytes(16)  # of the last log row
         self._is_synced = True
@@ -153,6 +157,7 @@ class Disk:
             "SELECT applied, identity, term, vote, epoch FROM meta"
         ).fetchone()
         self.schema = version_of(db)
+        self.policy = policy_of(db)
         self._check_log()
         self._check_tail()
         self._applied_fd = os.open(self._applied_path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
@@ -284,6 +289,7 @@ class Disk:
         row = self._open_db().execute("SELECT applied, epoch FROM meta").fetchone()
         self.applied, self.epoch = row
         self.schema = version_of(self._open_db())
+        self.policy = policy_of(self._open_db())
         self._check_log()
         self._note_applied()
         self._checkpoint()
@@ -427,6 +433,7 @@ class Disk:
         self._note_applied()
         if self.schema < schema.SCHEMA_VERSION:
             self.schema = version_of(self._open_db())
+        self.policy = policy_of(self._open_db())
         self._commits += 1
         self._bytes += size
         if self._commits >= CHECKPOINT_COMMITS or self._bytes >= CHECKPOINT_BYTES:

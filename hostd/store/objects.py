@@ -18,6 +18,7 @@ import msgspec
 from hostd.errors import AlreadyExistsError, NotFoundError
 from hostd.model import ObjectKind
 from hostd.store.change import Change, Domain, Reject
+from hostd.store.owners import set_sharing
 from hostd.store.reading import Reader
 
 TABLES = """
@@ -48,6 +49,9 @@ class CreateObject(Change, frozen=True, kw_only=True):
     owner: str = ""
     must_be_new: bool = False
     """Rejected when another object has the name."""
+    owner_name: str = ""
+    """As in ``owners``; ``owner`` is whose quota a volume counts against."""
+    is_private: bool = False
 
 
 class RenameObject(Change, frozen=True, kw_only=True):
@@ -128,6 +132,7 @@ def create_object(db: sqlite3.Connection, _index: int, command: CreateObject) ->
             command.at_us,
         ),
     )
+    set_sharing(db, command.id, command.owner_name, is_private=command.is_private)
     return command.id
 
 
@@ -180,7 +185,14 @@ DOMAIN = Domain(
 
 # --- queries --------------------------------------------------------------------------------------
 
-_SELECT = "SELECT id, kind, environment, name, expires_at_us, created_at_us, owner FROM objects "
+# A volume that hostd 0.1.0 made has no row in owners.
+_SELECT = """
+SELECT id, kind, environment, name, expires_at_us, created_at_us, owner, coalesce(
+    (SELECT owner FROM owners WHERE subject = o.id),
+    (SELECT name FROM users WHERE users.id = o.owner AND o.kind = 'volume'),
+    ''
+), id IN private_objects FROM objects o
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -194,6 +206,9 @@ class ObjectRow:
     expires_at_us: int
     created_at_us: int
     owner: str
+    owner_name: str
+    """Of a secret or volume; empty: it is everybody's."""
+    is_private: bool
 
 
 class Objects:
@@ -214,9 +229,7 @@ class Objects:
     async def all(self, kind: ObjectKind, environment: str | None = None) -> list[ObjectRow]:
         """All objects of a kind, ephemeral ones as well, by name."""
         where = "WHERE kind = ?1 AND (?2 IS NULL OR environment = ?2) ORDER BY environment, name"
-        return [
-            ObjectRow(*row) for row in await self._reader.rows(_SELECT + where, (kind, environment))
-        ]
+        return list(map(_row, await self._reader.rows(_SELECT + where, (kind, environment))))
 
     async def has_expired(self, now_us: int) -> bool:
         """Whether ``DropExpiredObjects`` would delete something."""
@@ -224,5 +237,10 @@ class Objects:
         return bool(await self._reader.rows(sql, (now_us,)))
 
 
+def _row(row: Any) -> ObjectRow:
+    values: tuple[Any, ...] = (*row[:-1], bool(row[-1]))
+    return ObjectRow(*values)
+
+
 def _one(rows: Iterable[Any]) -> ObjectRow | None:
-    return next((ObjectRow(*row) for row in rows), None)
+    return next(map(_row, rows), None)

@@ -42,6 +42,9 @@ class WriteSecret(Change, frozen=True, kw_only=True):
     must_be_new: bool = False
     based_on: str | None = None
     """The revision that the variables were made from; None: whatever is there is replaced."""
+    owner: str = ""
+    is_private: bool = False
+    """Both count for a new one only."""
 
 
 def _write(db: sqlite3.Connection, index: int, command: WriteSecret) -> str:
@@ -70,6 +73,8 @@ def _write(db: sqlite3.Connection, index: int, command: WriteSecret) -> str:
             object_kind="secret",
             environment=command.environment,
             name=command.name,
+            owner_name=command.owner,
+            is_private=command.is_private,
         ),
     )
     keys = msgspec.json.encode(command.keys).decode()

@@ -35,6 +35,7 @@ from hostd.errors import (
     VersionMismatchError,
 )
 from hostd.log import get_logger
+from hostd.model.policy import Policy
 from hostd.store import domains, snapshot
 from hostd.store.accounting import Accounting
 from hostd.store.apps import Apps
@@ -51,11 +52,12 @@ from hostd.store.images import Images
 from hostd.store.job_records import JobRecords
 from hostd.store.memory_snapshots import MemorySnapshots
 from hostd.store.mentions import Mentions
+from hostd.store.notifications import Notifications
 from hostd.store.objects import Objects
 from hostd.store.once import Answers, Once
 from hostd.store.proxy_tokens import ProxyTokens
 from hostd.store.queues import Queues
-from hostd.store.raft import Membership, RefusedError
+from hostd.store.raft import Kind, Membership, RefusedError
 from hostd.store.reading import Reader
 from hostd.store.replica import ClusterView, MemberState, Proposal, Replica
 from hostd.store.sandboxes import SandboxRecords
@@ -111,6 +113,7 @@ class Store:
         self.calls = Calls(reader)
         self.attempts = AttemptRecords(reader)
         self.jobs = JobRecords(reader)
+        self.notifications = Notifications(reader)
         self.usage = UsageRecords(reader)
         self.accounting = Accounting(reader)
         self.callbacks = Callbacks(reader)
@@ -197,6 +200,16 @@ class Store:
     def schema(self) -> int:
         """Schema version of the state: an older hostd than that cannot open it."""
         return self._disk.schema
+
+    @property
+    def policy(self) -> Policy:
+        """The cluster's policy as of the last command that was applied here; without I/O."""
+        return self._disk.policy
+
+    async def is_new(self) -> bool:
+        """Whether no command was ever logged."""
+        sql = "SELECT 1 FROM log WHERE kind = ? LIMIT 1"
+        return self._disk.log_first == 1 and not await self._reader.rows(sql, (Kind.COMMAND,))
 
     def all_hosts_know(self, version: int) -> bool:
         """Whether commands and fields that are new in this schema version may be proposed."""

@@ -1,4 +1,4 @@
-"""Routes for the replicated state: its members, its leader, its backups."""
+"""Routes for the replicated state: its members, its leader, its policy, its backups."""
 
 from __future__ import annotations
 
@@ -17,7 +17,9 @@ from hostd.control import cluster_check
 from hostd.control.services import Services
 from hostd.errors import ConflictError, InternalError, InvalidError
 from hostd.model import BackupInfo, DoctorCheck, LeaderChange, LeaderInfo, MemberInfo
+from hostd.model.policy import Policy, PolicyChange
 from hostd.store import StateCopy, recovery, snapshot
+from hostd.store.policy import SetPolicy
 
 CHUNK_BYTES = 2**20
 ELECTION_S = 5.0
@@ -78,6 +80,22 @@ async def check_cluster(request: web.Request) -> web.StreamResponse:
     if not services.store.cluster.is_leader:
         return await forward(services, request, await services.cluster.wait_leader())
     return reply_list(await cluster_check.findings(services.store))
+
+
+async def show_policy(request: web.Request) -> web.Response:
+    """GET /api/v1/cluster/policy."""
+    return reply(services_of(request).store.policy)
+
+
+async def change_policy(request: web.Request) -> web.Response:
+    """PATCH /api/v1/cluster/policy."""
+    services, wanted = services_of(request), await body_of(request, PolicyChange)
+    await services.store.propose(
+        SetPolicy(
+            at_us=services.clock.wall_us(), ownership=wanted.ownership, preemption=wanted.preemption
+        )
+    )
+    return await show_policy(request)
 
 
 # --- backups --------------------------------------------------------------------------------------
@@ -181,6 +199,16 @@ ROUTES = (
         reply=DoctorCheck,
         many=True,
         here=True,
+    ),
+    Route("GET", V1 + "/cluster/policy", show_policy, "Show the cluster's policy", reply=Policy),
+    Route(
+        "PATCH",
+        V1 + "/cluster/policy",
+        change_policy,
+        "Turn ownership or preemption on or off",
+        request=PolicyChange,
+        reply=Policy,
+        role="admin",
     ),
     Route(
         "GET",

@@ -12,6 +12,7 @@ from aiohttp import web
 from hostd import __version__
 from hostd.api.route import V1, Route, reply, reply_list
 from hostd.api.services import services_of
+from hostd.control import policy
 from hostd.control.doctor import all_checks
 from hostd.model import PROTOCOL_VERSION, DoctorCheck, HostStatus
 from hostd.peer.people import url_at
@@ -55,7 +56,9 @@ async def show_status(request: web.Request) -> web.Response:
 
 async def doctor(request: web.Request) -> web.Response:
     """GET /api/v1/doctor: what this host can and lacks, with fixes."""
-    return reply_list(await asyncio.to_thread(all_checks, services_of(request).config))
+    services = services_of(request)
+    checks = await asyncio.to_thread(all_checks, services.config)
+    return reply_list([*checks, *policy.findings(services.store.policy)])
 
 
 ADDRESSES: web.AppKey[list[str]] = web.AppKey("addresses", list)

@@ -1,0 +1,92 @@
+"""Owners' rules: who may change a thing, and who may use a private one (docs/access.md).
+
+They hold while the cluster's policy says so. What has no owner is everybody's, and operators and
+admins may do what owners may. Code in a container has the rights of its app's owner and of those
+whose inputs it works on, and never an operator's. ``owner_rules`` applies this to the routes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+from aiohttp import web
+
+from hostd.api.auth.admission import caller_of, identity_of, is_from_host, owner_of
+from hostd.api.services import services_of
+from hostd.control.host_client import HERE
+from hostd.control.host_directories import check_directories
+from hostd.errors import PermissionDeniedError
+from hostd.model import BucketMount, HostMount, Mount, VolumeMount, may
+from hostd.store import ObjectRow
+from hostd.store.sealing import PREFIX as SEALED
+
+
+def is_exempt(request: web.Request) -> bool:
+    """Whether owners' rules do not bind who asks."""
+    if not services_of(request).store.policy.ownership:
+        return True
+    if caller_of(request) is not None:  # Only the leader knows containers; it has checked.
+        return HERE in request.headers and is_from_host(request)
+    return may(identity_of(request).role, "operator")
+
+
+def acts_for(request: web.Request, owner: str) -> bool:
+    """Whether who asks may do what this owner may."""
+    if not owner or is_exempt(request) or owner_of(request) == owner:
+        return True
+    caller = caller_of(request)
+    return caller is not None and owner in services_of(request).scheduler.owners_of(caller)
+
+
+def check_owner(request: web.Request, owner: str, what: str) -> None:
+    """Refuse to stop, enter, replace or delete another user's thing, such as ``job resnet``.
+
+    Raises:
+        PermissionDeniedError: names the thing and its owner.
+    """
+    if not acts_for(request, owner):
+        raise PermissionDeniedError(
+            f"{what} belongs to {owner}", hint=f"only {owner} and operators may do this"
+        )
+
+
+def check_use(request: web.Request, row: ObjectRow) -> None:
+    """Refuse another user's private secret or volume; PermissionDeniedError."""
+    if row.is_private and not acts_for(request, row.owner_name):
+        raise PermissionDeniedError(
+            f"{row.kind} {row.name} belongs to {row.owner_name} and is private",
+            hint=f"{row.owner_name} can share it: hostctl {row.kind} share {row.name};"
+            " one of your own needs another name",
+        )
+
+
+def objects_in(secrets: Iterable[str], mounts: Iterable[Mount]) -> set[str]:
+    """The ids of the secrets and volumes that a container would get."""
+    ids = set(secrets)
+    for mount in mounts:
+        if isinstance(mount, VolumeMount):
+            ids.add(mount.volume_id)
+        elif isinstance(mount, BucketMount) and mount.secret is not None:
+            ids.add(mount.secret)
+    return {each for each in ids if not each.startswith(SEALED)}
+
+
+async def check_objects(request: web.Request, ids: Iterable[str]) -> None:
+    """``check_use`` for those of the objects that exist."""
+    if not is_exempt(request):
+        for object_id in sorted(ids):
+            if (row := await services_of(request).store.objects.find(object_id)) is not None:
+                check_use(request, row)
+
+
+async def check_attachments(
+    request: web.Request, secrets: Iterable[str], mounts: Sequence[Mount]
+) -> None:
+    """Refuse others' private secrets and volumes, and directories that no host gives who asks.
+
+    Raises:
+        PermissionDeniedError: names the first one.
+    """
+    await check_objects(request, objects_in(secrets, mounts))
+    directories = [mount for mount in mounts if isinstance(mount, HostMount)]
+    await check_directories(services_of(request), directories, owner_of(request))

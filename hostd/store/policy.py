@@ -1,0 +1,41 @@
+"""The cluster's policy. A state without the row is one that hostd 0.1.0 made: all is off."""
+
+from __future__ import annotations
+
+import sqlite3
+
+from hostd.model.policy import Policy
+from hostd.store.change import Change, Domain
+
+TABLES = """
+CREATE TABLE policy (
+    one         INTEGER PRIMARY KEY CHECK (one = 1),
+    ownership   INTEGER NOT NULL,      -- as in model.Policy
+    preemption  INTEGER NOT NULL
+) STRICT;
+"""
+
+
+class SetPolicy(Change, frozen=True, kw_only=True):
+    """What is None stays."""
+
+    ownership: bool | None = None
+    preemption: bool | None = None
+
+
+def policy_of(db: sqlite3.Connection) -> Policy:
+    """The policy of an open state database."""
+    row = db.execute("SELECT ownership, preemption FROM policy").fetchone()
+    return Policy() if row is None else Policy(ownership=bool(row[0]), preemption=bool(row[1]))
+
+
+def _set(db: sqlite3.Connection, _index: int, command: SetPolicy) -> None:
+    db.execute("INSERT OR IGNORE INTO policy VALUES (1, 0, 0)")
+    db.execute(
+        "UPDATE policy SET ownership = coalesce(?, ownership),"
+        " preemption = coalesce(?, preemption)",
+        (command.ownership, command.preemption),
+    )
+
+
+DOMAIN = Domain(tables=TABLES, commands={SetPolicy: _set}, since=3)
