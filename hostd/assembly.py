@@ -37,6 +37,10 @@ from hostd.functions.cluster_launcher import ClusterLauncher
 from hostd.functions.durable import DurableCalls
 from hostd.functions.schedules import Schedules
 from hostd.ids import HostId, ImageId, new_id
+from hostd.jobs.agent import JobAgent
+from hostd.jobs.attempt import HostParts
+from hostd.jobs.kept import find_attempts
+from hostd.jobs.reports import Reports
 from hostd.jobs.wakeups import Wakeups
 from hostd.log import get_logger
 from hostd.model import EventInfo
@@ -175,6 +179,7 @@ class Assembly:
         self._join_hosts()
         await self._prepare_containers()
         self._schedule()
+        self._prepare_job_agent()
         self._prepare_images()
         self._offer()
         return self._services()
@@ -219,8 +224,12 @@ class Assembly:
         found = await asyncio.to_thread(read_survivors, self.run, self.host_id)
         self.mounts = await asyncio.to_thread(read_mounts, self.run)
         sandboxes = await asyncio.to_thread(find_sandboxes, self.runtime, self.host_id)
+        self.kept_attempts = await asyncio.to_thread(find_attempts, self.run, self.runtime.shim)
         containers = [each.container for each in found] + [each.container for each in sandboxes]
-        self.live = live = await self.runtime.start(containers)
+        of_jobs = [each.container for each in self.kept_attempts]
+        live = await self.runtime.start(containers + of_jobs)
+        # What a job has written is saved also when its container is gone.
+        self.live = live = live.union(each.id for each in of_jobs)
         self.sandboxes = [each for each in sandboxes if each.container.id in live]
         self.survivors = [each for each in found if each.id in live]
         self.stack.push_async_callback(self.runtime.close)
@@ -306,6 +315,7 @@ class Assembly:
         await self.attachments.adopt(self.mounts, self.live)
         held = [gpu for each in self.survivors for gpu in each.gpus]
         held += [gpu for each in self.sandboxes for gpu in each.gpus]
+        held += [gpu for each in self.kept_attempts for gpu in each.held.gpus]
         self.gpus = await asyncio.to_thread(
             HostGPUs, Path("/"), ids_file=self.data / "gpu-ids.json", held=held
         )
@@ -330,6 +340,7 @@ class Assembly:
             credentials=self.credentials,
             survivors=self.survivors,
         )
+        self.launcher.libs_in_use = [each.lib for each in self.kept_attempts]
 
     def _schedule(self) -> None:
         """What decides: on the leader for all hosts, elsewhere it waits."""
@@ -397,8 +408,25 @@ class Assembly:
             patience=Patience.of(config.runtime),
         )
 
+    def _prepare_job_agent(self) -> None:
+        wakeups = self.job_wakeups
+        parts = HostParts(
+            config=self.config,
+            clock=self.clock,
+            store=self.store,
+            allocations=self.allocations,
+            images=self.images,
+            logs=self.logs,
+            credentials=self.credentials,
+            reports=Reports(self.store, self.clock, self.data / "job-ends", wakeups.wake_leader),
+            wait_lib=self.launcher.wait_lib,
+            secure=self._secure,
+            on_ended=self.allocator.release,
+        )
+        self.job_agent = JobAgent(parts, self.host_id, wakeups, self.kept_attempts)
+
     def _free_at_once(self, ended: HeldAllocation) -> None:
-        """Tell this host's ledger before the next report does; functions tell it themselves."""
+        """Tell this host's ledger before the next report does; calls and jobs do it alone."""
         if ended.kind not in ("function", "job"):
             self.allocator.release(ended.id)
 
@@ -420,7 +448,12 @@ class Assembly:
         self.keeper = StoreKeeper(
             self.images,
             self.fetcher,
-            roots=[StateRoots(self.store, clock), AppRoots(self.scheduler), self.fs],
+            roots=[
+                StateRoots(self.store, clock),
+                AppRoots(self.scheduler),
+                self.fs,
+                self.job_agent,
+            ],
             budget_bytes=config.fs.cas_bytes_max,
             deleted=self.fs.expect_deletions,
         )
@@ -519,6 +552,7 @@ class Assembly:
             custody=self.custody,
             container_service=self.container_service,
             job_wakeups=self.job_wakeups,
+            job_agent=self.job_agent,
             placer=self.placer,
             shells=self.shells,
             sandboxes=sandboxes,

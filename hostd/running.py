@@ -249,6 +249,7 @@ async def run_daemon(config: Config, orders: Orders, ready: Callable[[], None]) 
                 services.everywhere.run,
                 services.attachments.run,
                 services.sandboxes.run,
+                services.job_agent.run,
                 services.cluster.run,
                 services.tls.run,
                 services.upgrades.run,
@@ -274,6 +275,7 @@ async def run_daemon(config: Config, orders: Orders, ready: Callable[[], None]) 
                     ends.create_task(services.scheduler.drain())
                     ends.create_task(services.launcher.drain())
                     ends.create_task(services.sandboxes.drain())
+                    ends.create_task(services.job_agent.drain())
                 await services.attempts.note_stopped()
                 await services.meter.record()
             finally:

@@ -168,8 +168,10 @@ def _uses(services: Services, host: HostRow) -> list[str]:
     """What the cluster still has of this host."""
     containers = services.launcher.statistics().containers
     sandboxes = services.sandboxes.count
+    jobs = services.job_agent.count
     return [
         *([f"{containers} containers"] if containers else ()),
+        *([f"{jobs} jobs"] if jobs else ()),
         *([f"{sandboxes} sandboxes"] if sandboxes else ()),
         *(["a vote"] if host.member in services.store.cluster.membership.voters else ()),
     ]

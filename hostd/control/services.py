@@ -18,6 +18,7 @@ from hostd.functions.cluster_launcher import ClusterLauncher
 from hostd.functions.durable import DurableCalls
 from hostd.functions.schedules import Schedules
 from hostd.ids import HostId
+from hostd.jobs.agent import JobAgent
 from hostd.jobs.wakeups import Wakeups
 from hostd.peer import Cluster, Upgrades
 from hostd.peer.certificates import DomainCertificates
@@ -79,6 +80,8 @@ class Services:
     container_service: ContainerService
     """Calls that outlive their client: ``spawn`` makes one."""
     job_wakeups: Wakeups
+    job_agent: JobAgent
+    """Runs the attempts of jobs on this host."""
     placer: Placer
     shells: Shells
     sandboxes: Sandboxes

@@ -6,6 +6,7 @@ zombie or the pidfd (``spawn``). Output comes through the named pipes that it ha
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Callable
 from ipaddress import IPv4Address
 from pathlib import Path
@@ -32,6 +33,8 @@ class KeptContainer(msgspec.Struct, frozen=True, kw_only=True):
     netns: str
     address: str | None
     interface: str | None
+    is_held: bool = False
+    """The shim has its PID 1, running or as a zombie."""
 
 
 def namespace_of(kept: KeptContainer) -> NetworkNamespace:
@@ -59,13 +62,18 @@ def made_before(
     """
     process = Process(kept.pid)
     try:
-        environ = Path(f"/proc/{kept.pid}/environ").read_bytes()
+        environ = b""
+        with contextlib.suppress(ProcessLookupError):  # A zombie has none.
+            environ = Path(f"/proc/{kept.pid}/environ").read_bytes()
         items = environ.decode(errors="surrogateescape").split("\0")
-        if not is_alive(kept, places):
+        cgroup = places.tree.of_process(kept.pid, places.names.cgroup)
+        if kept.is_held and (not environ or not cgroup):  # A zombie has left its groups.
+            cgroup = places.tree.named(places.names.cgroup, kept.id)
+        elif not is_alive(kept, places):
             raise ProcessLookupError(kept.pid)
         made = Made(
             process=process,
-            cgroup=places.tree.of_process(kept.pid, places.names.cgroup),
+            cgroup=cgroup,
             user=kept.user,
             address=kept.address,
             output=open_output(places.bundles / kept.id),
@@ -82,5 +90,6 @@ def made_before(
         cwd=kept.cwd,
         profile=kept.profile,
         outlives=True,
+        is_held=kept.is_held,
     )
     return spec, made

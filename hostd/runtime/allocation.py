@@ -239,11 +239,7 @@ class Allocation:
             ConnectionError: the container, its root or a mount was lost meanwhile.
         """
         host, attachments = self._host, self._host.attachments
-        root = self.root = host.fs.adopt_rootfs(self.id)
-        if root is not None:
-            self.stack.push_async_callback(host.fs.unmount_rootfs, root)
-        if attachments is not None:
-            self.stack.push_async_callback(attachments.detach, self.id)
+        root = self.adopt_files()
         try:
             container = await host.runtime.adopt(kept, workload.output, spec)
         except ConflictError as error:
@@ -256,6 +252,24 @@ class Allocation:
         if has_mounts and attachments is not None and not attachments.is_whole(self.id):
             raise ConnectionError(f"a mount of {self.id} was lost while hostd was away")
         return container
+
+    def adopt_files(self) -> RootFS | None:
+        """Take over the root and the mounts alone: of a container that is gone."""
+        host, attachments = self._host, self._host.attachments
+        root = self.root = host.fs.adopt_rootfs(self.id)
+        if root is not None:
+            self.stack.push_async_callback(host.fs.unmount_rootfs, root)
+        if attachments is not None:
+            self.stack.push_async_callback(attachments.detach, self.id)
+        return root
+
+    async def discard(self, kept: KeptContainer) -> None:
+        """Take over whatever is left of an earlier daemon's container, for ``close`` to remove."""
+        self.adopt_files()
+        if self._host.runtime.has(self.id):
+            with contextlib.suppress(ConflictError):
+                container = await self._host.runtime.adopt(kept, Silence())
+                self.stack.push_async_callback(container.delete)
 
     def _own(self, container: Container, workload: Workload) -> None:
         self.container = container

@@ -233,13 +233,15 @@ class AttachedVolume:
         await overlay.renew_note()
         return done.version
 
-    async def close(self) -> None:
-        """After the container's end: the last commit, then everything goes."""
+    async def close(self) -> list[str]:
+        """After the container's end: the last commit, then all goes but what it failed to save."""
         async with self._lock:
             is_saved = await self._commit_at_last()
+            left = [] if is_saved else [str(overlay.root.upper) for overlay in self._overlays]
             while self._overlays:
                 root = self._overlays.pop().root
                 await self._parts.fs.unmount_rootfs(root, keep_upper=not is_saved)
+            return left
 
     async def _commit_at_last(self) -> bool:
         for overlay in self._overlays:

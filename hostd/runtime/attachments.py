@@ -227,19 +227,23 @@ class Attachments:
                     hint="name the volume where the function is defined",
                 )
 
-    async def detach(self, container_id: str) -> None:
-        """After the container's end: commit its volumes, let go of everything. May be repeated."""
+    async def detach(self, container_id: str) -> list[str]:
+        """After the container's end: commit its volumes, let go of everything. May be repeated.
+
+        Returns:
+            The directories with changes that could not be committed.
+        """
         held = self._held.pop(container_id, None)
         if held is None:
-            return
+            return []
         for place in held.directories:
             await asyncio.to_thread(unbind_directory, place)
-        for volume in held.volumes:
-            await volume.close()
+        left = [path for volume in held.volumes for path in await volume.close()]
         for path in held.buckets:
             assert self._buckets is not None
             await self._buckets.release(path)
         (self._notes / container_id).unlink(missing_ok=True)
+        return left
 
     async def run(self) -> None:
         """Commit volumes of running containers every few seconds, for ever."""

@@ -231,6 +231,14 @@ class Container:
         """How it ended; done when PID 1 has ended and all its output was handed on."""
         return await asyncio.shield(self._ended)
 
+    def when_ended(self, callback: Callable[[], None]) -> None:
+        """Call this when PID 1 has ended."""
+        self._process.exited().add_done_callback(lambda _: callback())
+
+    def others(self) -> set[int]:
+        """The host's pids of all its processes but PID 1."""
+        return self._cgroup.processes() - {self.pid}
+
     def signal(self, number: int) -> None:
         """Send a signal to PID 1; an init forwards it to the program."""
         self._process.signal(number)

@@ -84,6 +84,8 @@ class Launcher:
         credentials: ContainerCredentials | None = None,
         survivors: Sequence[Survivor] = (),
     ) -> None:
+        self.libs_in_use: Sequence[str] = ()
+        """Of other containers of an earlier daemon; set before ``run``."""
         self.web = WebHub()
         """Where containers take up web requests."""
         self.memory = SharedMemory(run_dir)
@@ -203,7 +205,7 @@ class Launcher:
 
     def _prepare(self, survivors: Sequence[Survivor]) -> None:
         remove_others(self._shop.run_dir, survivors)
-        stage(self._shop.lib, in_use=[each.lib for each in survivors])
+        stage(self._shop.lib, in_use=[*self.libs_in_use, *(each.lib for each in survivors)])
 
     async def _live(self, container: FunctionContainer) -> None:
         try:

@@ -196,12 +196,18 @@ class OCIRuntime:
             self._thread.shutdown()
 
     async def create(
-        self, container_id: str, bundle: Path, *, stdio: Stdio, console: Path | None
+        self,
+        container_id: str,
+        bundle: Path,
+        *,
+        stdio: Stdio,
+        console: Path | None,
+        parent: Parent | None = None,
     ) -> int:
         """Create a container that waits for ``start``.
 
         Returns:
-            The host pid of its PID 1, which is a child of this process now.
+            The host pid of its PID 1, which is a child of this process now, or of ``parent``.
 
         Raises:
             ContainerStartError: with the runtime's own words; what it left is the caller's to
@@ -213,7 +219,8 @@ class OCIRuntime:
             args.append("--no-new-keyring")
         if console is not None:
             args += ["--console-socket", str(console)]
-        await self._run([*args, container_id], log_path=bundle / "log.json", stdio=stdio)
+        log_path = bundle / "log.json"
+        await self._run([*args, container_id], log_path=log_path, stdio=stdio, parent=parent)
         return int((bundle / "pid").read_text())
 
     async def start(self, container_id: str, bundle: Path, *, exited: asyncio.Future[int]) -> None:

@@ -156,6 +156,11 @@ class OutputPipe:
         """Whether more may come."""
         return self._fd >= 0
 
+    @property
+    def read_fd(self) -> int:
+        """Our end."""
+        return self._fd
+
     def close_write_end(self) -> None:
         """The container has its copy; ours would keep the pipe open for ever."""
         if self.write_fd >= 0:
@@ -294,6 +299,11 @@ class ContainerOutput:
     def write_fds(self) -> tuple[int, int]:
         """What becomes descriptors 1 and 2 of the container."""
         return self._pipes[0].write_fd, self._pipes[1].write_fd
+
+    @property
+    def read_fds(self) -> tuple[int, int]:
+        """Our ends. While somebody has copies, what is in the pipes stays there."""
+        return self._pipes[0].read_fd, self._pipes[1].read_fd
 
     def begin(self) -> None:
         """The container holds the other ends now: close ours and read."""

@@ -52,7 +52,7 @@ from hostd.runtime.oci import (
 from hostd.runtime.orphans import OrphanReaper
 from hostd.runtime.output import ContainerOutput
 from hostd.runtime.pty import console_socket
-from hostd.runtime.shim import Shim
+from hostd.runtime.shim import HELD_CONTAINERS, Shim
 from hostd.runtime.spawn import Process, Stdio, adopt_orphans
 from hostd.runtime.spec import BindMount, ContainerSpec, Isolation, OutputSink, Silence
 
@@ -136,6 +136,10 @@ class Runtime:
         except KeyError:
             raise ConflictError(f"container {name} does not run") from None
 
+    def has(self, name: str) -> bool:
+        """Whether a container exists, be it one of an earlier daemon that is not adopted yet."""
+        return name in self._ids
+
     def statistics(self) -> RuntimeStatistics:
         """Counts for status pages."""
         return RuntimeStatistics(len(self._containers), self._created, self._failed)
@@ -177,7 +181,7 @@ class Runtime:
     def _prepare_host(self, kept: Sequence[KeptContainer]) -> tuple[Host, Sequence[KeptContainer]]:
         tree = CgroupTree.read()
         places = sweep.Places(self._names, tree, self._run_dir)
-        live = [each for each in kept if is_alive(each, places)]
+        live = [each for each in kept if each.is_held or is_alive(each, places)]
         spared = {each.id for each in live} | {Path(each.netns).name for each in live}
         swept = sweep.remove_everything(places, spared=spared)
         if swept != sweep.Swept():
@@ -451,7 +455,12 @@ class Runtime:
                 host.places.bundles / spec.id,
                 stdio=spec.stdio or Stdio(stdin, *output.write_fds),
                 console=None,
+                parent=partial(self.shim.spawn, HELD_CONTAINERS + spec.id)
+                if spec.is_held
+                else None,
             )
+            if spec.is_held:
+                self._hold(spec.id, pid, output)
             return self._adopt(spec, user, pid, namespace, host, output=output, master=None)
         except BaseException:
             output.discard()
@@ -459,6 +468,14 @@ class Runtime:
         finally:
             if stdin >= 0:
                 os.close(stdin)
+
+    def _hold(self, container_id: str, pid: int, output: ContainerOutput) -> None:
+        """By the pidfd the shim kills the container when no daemon comes back."""
+        pidfd = compat.pidfd_open(pid)
+        try:
+            self.shim.hold(HELD_CONTAINERS + container_id, [pidfd, *output.read_fds], pid=pid)
+        finally:
+            os.close(pidfd)
 
     async def _create_with_terminal(
         self, spec: ContainerSpec, host: Host, user: rootfs.User, namespace: NetworkNamespace
@@ -546,6 +563,7 @@ class Runtime:
         return user
 
     async def _abandon(self, container_id: str, host: Host, namespace: NetworkNamespace) -> None:
+        self.shim.drop(HELD_CONTAINERS + container_id)
         loop = asyncio.get_running_loop()
         gone = await loop.run_in_executor(
             self._executor, sweep.remove_unfinished, host.places, container_id
@@ -555,6 +573,8 @@ class Runtime:
         self._network.release(namespace)
 
     def _forget(self, container: Container) -> None:
+        if container.spec.is_held:
+            self.shim.drop(HELD_CONTAINERS + container.id)
         self._containers.pop(container.id, None)
         self._ids.discard(container.id)
         namespace = self._namespaces.pop(container.id, None)

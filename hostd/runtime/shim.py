@@ -29,6 +29,8 @@ TIMEOUT_S = 20.0
 """For the shim to answer or to end; it waits for nothing."""
 SEND_TIMEOUT_S = 2.0
 """The event loop waits so long, once, for a shim that is hundreds of messages behind."""
+HELD_CONTAINERS = "container/"
+"""With its id, the name of a container that has ``ContainerSpec.is_held``."""
 
 
 class Held(NamedTuple):

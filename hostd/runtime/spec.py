@@ -84,6 +84,8 @@ class ContainerSpec:
         stdio: descriptors for its streams, in place of ``stdin`` and the output sink.
         follows: what the host mounts below the rootfs later appears in it (``live_mount``).
         outlives: it goes on when the daemon is gone, and the next one finds it (``Runtime.adopt``).
+        is_held: with ``outlives``: the shim keeps its exit status and its last output, so that it
+            may also end meanwhile.
     """
 
     id: str
@@ -112,6 +114,7 @@ class ContainerSpec:
     stdin: bytes | None = None
     stdio: Stdio | None = None
     outlives: bool = False
+    is_held: bool = False
     follows: bool = False
 
     @property

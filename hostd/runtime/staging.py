@@ -29,6 +29,16 @@ MODULES = ("__init__.py", "dockerconfig.py", "errors.py", "exception.py", "ids.p
 PACKAGES = ("sdk", "runner")
 LIBRARIES = ("cloudpickle",)
 """For values that the standard pickler refuses, also in images that do not have it."""
+IMPORT_DIRECTORY = "path"
+"""For PYTHONPATH, which comes before an image's packages: it has one module, which moves the search
+for ``hostd`` and its libraries behind them."""
+_IMPORTER = """\
+import os, sys
+here = os.path.dirname(__file__)
+sys.path[:] = [path for path in sys.path if path != here] + [os.path.dirname(here)]
+del sys.modules["hostd"]
+import hostd
+"""
 
 COMPILE_TIMEOUT_S = 30.0
 """Some thirty files; a fraction of a second when the machine is idle."""
@@ -62,6 +72,8 @@ def stage(directory: Path, *, in_use: Collection[str] = ()) -> None:
     origins = {"hostd": source, **{name: _library(name) for name in LIBRARIES}}
     for name, origin in origins.items():
         _copy_bytecode(origin, temporary / name)
+    (temporary / IMPORT_DIRECTORY).mkdir()
+    (temporary / IMPORT_DIRECTORY / "hostd.py").write_text(_IMPORTER)
     _make_readable(temporary)
     if python := _other_interpreter():
         _compile(python, temporary)

@@ -23,7 +23,7 @@ from hostd.model.allocations import HeldAllocation
 from hostd.runtime import Container, ContainerSpec, Runtime
 from hostd.runtime.adoption import KeptContainer
 from hostd.runtime.container import LastingProcess
-from hostd.runtime.shim import Shim
+from hostd.runtime.shim import HELD_CONTAINERS, Shim
 from hostd.sandbox.journal import Journal, content, memory_file
 from hostd.sandbox.mounts import KeptPlaces
 from hostd.sandbox.policy import KeptPolicy
@@ -85,7 +85,8 @@ def find_sandboxes(runtime: Runtime, host_id: HostId) -> list[KeptSandbox]:
             if kept.container.address and kept.policy and (limit := kept.policy.limit):
                 runtime.network.keep_limit(kept.container.address, limit)
     for name in [name for name in shim.found if name.partition("/")[0] not in found]:
-        shim.forget(name)
+        if not name.startswith(HELD_CONTAINERS):
+            shim.forget(name)
     return list(found.values())
 
 

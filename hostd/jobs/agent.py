@@ -1,0 +1,138 @@
+"""The agent of a host: makes its containers what the state says of its attempts.
+
+It starts what is new, stops what has a ``stop``, and kills what the state has ended. It needs no
+leader to go on with what runs.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Sequence
+
+from hostd.errors import Error
+from hostd.fs.garbage import Needed
+from hostd.ids import HostId
+from hostd.jobs.attempt import Attempt, HostParts
+from hostd.jobs.kept import NOTES, KeptAttempt
+from hostd.jobs.wakeups import Wakeups
+from hostd.log import get_logger
+from hostd.store.job_records import JobAttemptRow
+
+log = get_logger(__name__)
+
+DRAIN_GRACE_S = 40.0
+"""The longest grace when the daemon stops: systemd waits 60 s, and files must be saved."""
+DRAIN_TIMEOUT_S = 600.0
+BARRIER_TIMEOUT_S = 1.0
+STOPPED = "was interrupted: hostd was stopped on its host"
+
+
+class JobAgent:
+    """Runs this host's attempts; on the event loop."""
+
+    def __init__(
+        self, parts: HostParts, host_id: HostId, wakeups: Wakeups, found: Sequence[KeptAttempt]
+    ) -> None:
+        """``found``: the attempts of an earlier daemon."""
+        self._parts = parts
+        self._host_id = host_id
+        self._wakeups = wakeups
+        self._found = found
+        self._attempts: dict[str, Attempt] = {}
+        self._taken: set[str] = set(parts.reports.ended)
+        """Attempts that this daemon has had, until it reads that they have ended."""
+        self._is_current = False
+        """The state here has caught up since the daemon's start."""
+        self._is_draining = False
+        self._none_left = asyncio.Event()
+        self._none_left.set()
+        for kept in found:
+            parts.allocations.hold(kept.held)
+
+    @property
+    def count(self) -> int:
+        """Attempts that run, or whose files are being saved."""
+        return len(self._attempts)
+
+    async def needed(self) -> Needed:
+        """Files that the state does not name yet (``fs.garbage.GarbageRoots``)."""
+        return Needed(images=self._parts.reports.layers)
+
+    async def run(self) -> None:
+        """Follow the state until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._parts.reports.run())
+            for kept in self._found:
+                await self._adopt(tasks, kept)
+            while True:
+                try:
+                    await self._look(tasks)
+                except Error as error:
+                    log.warning("the attempts of jobs cannot be read", why=str(error))
+                await self._wakeups.wait("agent")
+
+    async def drain(self) -> None:
+        """Interrupt all attempts, and wait until their files are saved: this host stops."""
+        self._is_draining = True
+        for attempt in self._attempts.values():
+            attempt.stop("interrupted", STOPPED, within_s=DRAIN_GRACE_S)
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(DRAIN_TIMEOUT_S):
+                await self._none_left.wait()
+
+    async def _adopt(self, tasks: asyncio.TaskGroup, kept: KeptAttempt) -> None:
+        parts, container_id = self._parts, kept.container.id
+        row = await parts.store.jobs.attempt(container_id)
+        job = await parts.store.jobs.get(row.job_id) if row is not None else None
+        if row is not None and job is not None and container_id not in self._taken:
+            self._begin(tasks, Attempt(parts, job, row, kept))
+            return
+        async with parts.allocations.hold(kept.held) as allocation:  # Nobody asks for it any more.
+            await allocation.discard(kept.container)
+        (parts.config.run_dir / NOTES / container_id).unlink(missing_ok=True)
+
+    async def _look(self, tasks: asyncio.TaskGroup) -> None:
+        store = self._parts.store
+        if store.schema < 3:
+            return
+        rows = {row.container_id: row for row in await store.jobs.open_on(self._host_id)}
+        self._taken.intersection_update(rows)
+        for container_id, attempt in self._attempts.items():
+            if (row := rows.get(container_id)) is None:
+                attempt.give_up()
+            else:
+                _obey(attempt, row)
+        new = [row for row in rows.values() if row.container_id not in self._taken]
+        if new and not self._is_current:
+            await store.barrier(timeout_s=BARRIER_TIMEOUT_S)
+            self._is_current = True
+            await self._look(tasks)
+            return
+        jobs = {job.id: job for job in await store.jobs.by_ids({row.job_id for row in new})}
+        for row in new:
+            if row.job_id in jobs:
+                attempt = Attempt(self._parts, jobs[row.job_id], row)
+                _obey(attempt, row)
+                if self._is_draining:
+                    attempt.stop("interrupted", STOPPED)
+                self._begin(tasks, attempt)
+
+    def _begin(self, tasks: asyncio.TaskGroup, attempt: Attempt) -> None:
+        self._attempts[attempt.id] = attempt
+        self._taken.add(attempt.id)
+        self._none_left.clear()
+        tasks.create_task(self._live(attempt))
+
+    async def _live(self, attempt: Attempt) -> None:
+        try:
+            await attempt.live()
+        finally:
+            del self._attempts[attempt.id]
+            if not self._attempts:
+                self._none_left.set()
+
+
+def _obey(attempt: Attempt, row: JobAttemptRow) -> None:
+    if row.stop is not None:
+        attempt.stop(row.stop, row.stop_reason or f"was {row.stop}")

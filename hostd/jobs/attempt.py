@@ -1,0 +1,454 @@
+"""One attempt of a job on its host, from the start of its container until nothing of it is left.
+
+    start or adopt -> watch the time and obey a stop -> name the end -> save -> report -> clean up
+
+While signalled processes save their work, the init is held with SIGSTOP: its end, which follows
+that of the command's own process, would kill them all.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import dataclasses
+import os
+import shutil
+import signal
+import time
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from hostd.clock import Clock, scaled
+from hostd.config import Config
+from hostd.errors import (
+    ContainerStartError,
+    Error,
+    InvalidError,
+    NotFoundError,
+    PermissionDeniedError,
+)
+from hostd.ids import ContainerId, ImageId
+from hostd.jobs import ends
+from hostd.jobs.container_spec import container_spec, prepare_root
+from hostd.jobs.kept import NOTES, KeptAttempt, SavedPaths, Stop
+from hostd.jobs.reports import Reports
+from hostd.jobs.saving import Saver
+from hostd.log import get_logger
+from hostd.model import LogLine
+from hostd.model.allocations import HeldAllocation
+from hostd.model.jobs import JobOutcome
+from hostd.runtime.allocation import Allocations, Setup, Workload, finish_in_thread
+from hostd.runtime.attachments import Attached
+from hostd.runtime.container import Container
+from hostd.runtime.credentials import ContainerCredentials
+from hostd.runtime.function_spec import MIB
+from hostd.runtime.logstore import LogStore
+from hostd.runtime.notes import write_note
+from hostd.runtime.patience import boot_id
+from hostd.runtime.spec import ContainerSpec
+from hostd.store import Store
+from hostd.store.job_records import JobAttemptRow, JobRow
+from hostd.store.jobs import AttemptEnd
+
+if TYPE_CHECKING:
+    from hostd.fs import ImageStore, RootFS
+
+log = get_logger(__name__)
+
+POLL_S, WARNED_POLL_S = 0.05, 0.25
+"""Between looks at the processes of a job that is being stopped, and of one that had its signal."""
+SAVE_TRIES = 3
+SAVE_PAUSE_S = scaled(2.0)
+UNSAVED = "unsaved"
+"""In the data directory: writable layers that could not be saved."""
+_JOBS_FAULTS = (ContainerStartError, InvalidError, NotFoundError, PermissionDeniedError)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class HostParts:
+    """What all attempts of a host share."""
+
+    config: Config
+    clock: Clock
+    store: Store
+    allocations: Allocations
+    images: ImageStore
+    logs: LogStore
+    credentials: ContainerCredentials
+    reports: Reports
+    wait_lib: Callable[[], Awaitable[Path]]
+    secure: Callable[[ImageId], Awaitable[None]]
+    """Waits until enough hosts have an image."""
+    on_ended: Callable[[str], None]
+    """The processes of this container have ended."""
+
+
+class Attempt(Workload):
+    """Methods run on the event loop."""
+
+    def __init__(
+        self, parts: HostParts, job: JobRow, row: JobAttemptRow, kept: KeptAttempt | None = None
+    ) -> None:
+        """``kept``: an earlier daemon started it."""
+        self.id = ContainerId(row.container_id)
+        self.output = self
+        self._parts = parts
+        self._job = job
+        self._row = row
+        self._kept = kept
+        self._is_adopted = kept is not None
+        self._allocation = parts.allocations.hold(kept.held if kept else self._held())
+        self._note = parts.config.run_dir / NOTES / self.id
+        self._stop = kept.stop if kept is not None else None
+        self._wake = asyncio.Event()
+        self._starting: asyncio.Timeout | None = None
+        self._is_preparing = False
+        """What fails now is the job's fault."""
+        self._paths: SavedPaths | None = None
+        self._earlier: ImageId | None = None
+        self._lib = Path()
+        self._last_us = max(row.started_at_us, parts.logs.last_at_us(self.id))
+        self._has_written = False
+        self._not_executed = ""
+        self._is_given_up = False
+
+    def _held(self) -> HeldAllocation:
+        job = self._job
+        return HeldAllocation(
+            id=self.id,
+            kind="job",
+            owner=job.owner,
+            name=job.name,
+            cpu=job.terms.cores,
+            memory_mib=job.terms.memory_mib or 0,
+            gpus=self._row.gpus,
+            ends_by_us=self._parts.clock.wall_us() + round(job.terms.time_s * 1e6),
+        )
+
+    # --- orders ----------------------------------------------------------------------------------
+
+    def stop(self, outcome: JobOutcome, reason: str, *, within_s: float | None = None) -> None:
+        """Signal it, and kill it after its grace. The first order counts; later ones hasten it."""
+        program = self._job.program
+        grace_s = program.grace_s if within_s is None else min(program.grace_s, within_s)
+        kill_at_s = time.monotonic() + grace_s
+        if self._stop is None:
+            own = program.signal if outcome == "preempted" else None
+            name, is_for_script = (own.name, own.is_for_script) if own else ("SIGTERM", False)
+            self._stop = Stop(outcome, reason, name, kill_at_s, grace_s, is_for_script)
+            if self._starting is not None:
+                self._starting.reschedule(0)
+        elif kill_at_s < self._stop.kill_at_s:
+            self._stop = replace(self._stop, kill_at_s=kill_at_s, grace_s=grace_s)
+        else:
+            return
+        self._wake.set()
+
+    def give_up(self) -> None:
+        """Kill it: the state has its end, and its task may run elsewhere."""
+        if not self._is_given_up:
+            self._is_given_up = True
+            self.stop("lost", "was given up while its host was out of reach", within_s=0)
+
+    # --- its life --------------------------------------------------------------------------------
+
+    async def live(self) -> None:
+        """Run it from beginning to end; whatever happens to it, its end is reported."""
+        parts = self._parts
+        parts.logs.begin(self.id, self._job.app_id)
+        try:
+            try:
+                end = await self._run()
+            except Exception as error:  # the root of an attempt's task: other jobs must go on
+                log.exception("an attempt's task failed", container=self.id)
+                end = self._ended("interrupted", f"was ended by a fault of its host: {error}")
+            parts.logs.end(self.id)
+            await parts.reports.end(end)
+            self._note.unlink(missing_ok=True)
+        finally:
+            await self._allocation.close()
+
+    async def _run(self) -> AttemptEnd:
+        end = await (self._adopt() if self._is_adopted else self._start())
+        kept, root = self._kept, self._allocation.root
+        if kept is None or root is None:
+            assert end is not None, self.id
+            self._release()
+            return end
+        saver = Saver(self._parts.images, root, kept, self._job.layers, is_adopted=self._is_adopted)
+        async with asyncio.TaskGroup() as tasks:
+            has_ended = asyncio.Event()
+            tasks.create_task(self._save_while_running(saver, has_ended))
+            kept.end = end = end or await self._watch(kept)
+            has_ended.set()
+            self._keep()
+            await self._allocation.stop()
+            self._release()
+        problems = [await self._save_at_last(saver, root), await self._commit_volumes()]
+        if problem := "; ".join(filter(None, problems)):
+            self._say(problem)
+            outcome = "failed" if end.outcome == "succeeded" else end.outcome
+            return replace(end, outcome=outcome, reason=f"{end.reason}; {problem}")
+        return end
+
+    def _release(self) -> None:
+        self._allocation.release()
+        self._parts.on_ended(self.id)
+
+    def _ended(self, outcome: JobOutcome, reason: str) -> AttemptEnd:
+        if not ends.is_plain(reason):
+            self._say(f"the job {reason}")
+        return AttemptEnd(self.id, self._parts.clock.wall_us(), outcome, reason)
+
+    def _keep(self) -> None:
+        """Write down what the next daemon must know."""
+        try:
+            write_note(self._note, self._kept)
+        except OSError as error:
+            log.warning("a job will not outlive hostd", container=self.id, why=str(error))
+
+    # --- its start -------------------------------------------------------------------------------
+
+    async def _start(self) -> AttemptEnd | None:
+        """Its end, if it does not come to run."""
+        parts, job, row = self._parts, self._job, self._row
+        if row.began_at_us:
+            return self._ended("lost", "was lost when its host was restarted")
+        try:
+            async with asyncio.timeout(0 if self._stop else None) as self._starting:
+                task = await parts.store.jobs.task(job.id, row.position)
+                self._earlier = task.files if task is not None else None
+                self._lib = Path(os.path.realpath(await parts.wait_lib()))
+                setup = Setup(
+                    layers=[self._earlier, *job.layers] if self._earlier else job.layers,
+                    environment=job.environment,
+                    secrets=job.program.secrets,
+                    mounts=job.program.mounts,
+                    gpu_wait_s=None,
+                )
+                await self._allocation.start(setup, self)
+        except (Error, OSError) as error:
+            if self._stop is not None:
+                return self._ended(self._stop.outcome, self._stop.reason)
+            why = str(error)
+            if isinstance(error, Error):
+                why = "; ".join(filter(None, (error.text, error.hint)))
+            if self._is_preparing and isinstance(error, _JOBS_FAULTS):
+                return self._ended("failed", f"could not be started: {why}")
+            return self._ended("interrupted", f"could not be started by its host: {why}")
+        finally:
+            self._starting = None
+        return None
+
+    @property
+    def _memory_limit_mib(self) -> int:
+        return self._job.terms.memory_mib or self._parts.config.runtime.memory_default_mib
+
+    def on_mounted(self, root: RootFS) -> None:
+        """Secrets, volumes and the image's directories are the job's choice."""
+        self._is_preparing = True
+
+    async def make_spec(self, root: RootFS, attached: Attached) -> ContainerSpec:
+        """The container that runs the command."""
+        parts = self._parts
+        spec = container_spec(
+            self._job,
+            self._row,
+            parts.images.manifest(self._job.layers[-1]).config,
+            root=root.path,
+            attached=attached,
+            lib=self._lib,
+            api=parts.config.container_socket.parent,
+            credential=parts.credentials.issue(self.id),
+        )
+        spec = dataclasses.replace(spec, memory_limit_bytes=self._memory_limit_mib * MIB or None)
+        self._paths = await finish_in_thread(lambda: prepare_root(spec))
+        self._is_preparing = False
+        return spec
+
+    async def run(self, container: Container) -> None:
+        """Let the command run, and the next daemon find it."""
+        parts, allocation = self._parts, self._allocation
+        assert self._paths is not None, self.id
+        assert allocation.spec is not None, self.id
+        assert self._starting is not None, self.id
+        self._starting.reschedule(None)  # From here on a stop is a signal.
+        self._starting = None
+        runtime = parts.allocations.runtime
+        paths = self._paths
+        if paths.directory == "/":  # All that the runtime has made lies in it.
+            made = set(runtime.mount_targets(allocation.spec)) - {os.path.dirname(paths.output)}
+            paths = replace(paths, dropped=(*paths.dropped, *made))
+        self._kept = kept = KeptAttempt(
+            boot_id=boot_id(),
+            container=runtime.keepsake(container),
+            held=allocation.held,
+            lib=str(self._lib),
+            paths=paths,
+            earlier=self._earlier,
+            memory_limit_mib=self._memory_limit_mib,
+            deadline_s=time.monotonic() + self._job.terms.time_s,
+        )
+        self._keep()
+        await container.start()
+        kept.began_at_us = parts.clock.wall_us()
+        self._keep()
+        parts.reports.begun(self.id, kept.began_at_us)
+
+    async def _adopt(self) -> AttemptEnd | None:
+        """Go on with what an earlier daemon left; its end, if that is known or it cannot go on."""
+        kept, allocation = self._kept, self._allocation
+        assert kept is not None, self.id
+        if kept.began_at_us and not self._row.began_at_us:
+            self._parts.reports.begun(self.id, kept.began_at_us)
+        if not self._parts.allocations.runtime.has(self.id):
+            allocation.adopt_files()
+            return kept.end or self._ended("lost", "ended while hostd was away; it is unknown how")
+        try:
+            await allocation.adopt(kept.container, self, has_mounts=bool(self._job.program.mounts))
+        except Error as error:
+            return kept.end or self._ended("interrupted", f"was interrupted: {error.text}")
+        if not kept.began_at_us:
+            return self._ended("interrupted", "was interrupted by a restart of hostd at its start")
+        return kept.end
+
+    # --- while it runs ---------------------------------------------------------------------------
+
+    async def _watch(self, kept: KeptAttempt) -> AttemptEnd:
+        container = self._allocation.container
+        assert container is not None, self.id
+        container.when_ended(self._wake.set)
+        while container.is_running:
+            self._wake.clear()
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(self._act(container, kept)):
+                    await self._wake.wait()
+        container.drain_output()  # A pipe that was opened after its end does not signal that.
+        exited = await container.wait()
+        if (stop := kept.stop) is not None and kept.is_killed and kept.is_signalled:
+            grace = "--grace " if stop.grace_s == self._job.program.grace_s else ""
+            text = f"it still ran after {stop.signal} and {grace}{stop.grace_s:g}s"
+            self._say(f"the job was killed: {text}")
+        outcome, reason, status = ends.name_end(self._job, kept, exited, self._not_executed)
+        end = self._ended(outcome, reason)
+        return replace(end, exit_status=status, peak_bytes=exited.peak_bytes, cpu_s=exited.cpu_s)
+
+    def _act(self, container: Container, kept: KeptAttempt) -> float:
+        """Do what is due; the seconds until the next look."""
+        now_s, warning = time.monotonic(), self._job.program.signal
+        if now_s >= kept.deadline_s:
+            self.stop("timed_out", ends.time_limit_reason(self._job))
+            self._wake.clear()
+        stop = self._stop
+        if warning is not None and warning.before_s >= self._job.terms.time_s:
+            warning = None  # It would come before the job can handle it.
+        due_s = kept.deadline_s - (warning.before_s if warning and not kept.is_warned else 0)
+        is_signalled = kept.is_signalled or kept.is_warned
+        if stop is None and now_s < due_s and not is_signalled:
+            return due_s - now_s
+        before = replace(kept)
+        kept.stop, others = stop, container.others()
+        if not others:  # The init ends, unless it has yet to start the command.
+            container.signal(signal.SIGCONT)
+        if stop is None:
+            if others and warning is not None and now_s >= due_s:
+                kept.is_warned = True
+                _signal(container, warning.name, is_for_script=warning.is_for_script)
+        elif others and not kept.is_signalled and (stop.grace_s or stop.outcome != "lost"):
+            kept.is_signalled = True
+            _signal(container, stop.signal, is_for_script=stop.is_for_script)
+        elif others and now_s >= stop.kill_at_s:
+            kept.is_killed = True
+            container.kill()
+        if kept != before:
+            self._keep()
+        return POLL_S if stop is not None else WARNED_POLL_S
+
+    # --- its files -------------------------------------------------------------------------------
+
+    async def _save(self, saver: Saver, *, is_last: bool) -> None:
+        layer = await finish_in_thread(lambda: saver.save(is_last=is_last))
+        if layer is not None:
+            await self._parts.secure(layer)
+            self._parts.reports.files(self.id, layer)
+
+    async def _save_while_running(self, saver: Saver, has_ended: asyncio.Event) -> None:
+        said = ""
+        while True:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(saver.pause_s):
+                    await has_ended.wait()
+                return
+            try:
+                await self._save(saver, is_last=False)
+            except (Error, OSError) as error:
+                if said != str(error):
+                    self._say(f"the job's files cannot be saved at present: {error}")
+                said = str(error)
+
+    async def _save_at_last(self, saver: Saver, root: RootFS) -> str:
+        """What went wrong, if anything did."""
+        if self._is_given_up:
+            return ""  # Its task goes on from the files that the state has.
+        for tries_left in reversed(range(SAVE_TRIES)):
+            try:
+                await self._save(saver, is_last=True)
+            except (Error, OSError) as error:
+                why = error.text if isinstance(error, Error) else str(error)
+                await asyncio.sleep(SAVE_PAUSE_S if tries_left else 0)
+            else:
+                return ""
+        await self._parts.allocations.fs.unmount_rootfs(root, keep_upper=True)
+        place = self._parts.config.data_dir / UNSAVED / self.id
+        await asyncio.to_thread(_move, root.upper, place)
+        return f"its last files could not be saved ({why}); its host keeps them in {place}"
+
+    async def _commit_volumes(self) -> str:
+        attachments = self._parts.allocations.attachments
+        left = await attachments.detach(self.id) if attachments is not None else []
+        if not left:
+            return ""
+        return f"its last changes of a volume could not be committed; they are in {', '.join(left)}"
+
+    # --- its log ---------------------------------------------------------------------------------
+
+    def line(self, stream: str, text: bytes, at_us: int) -> None:
+        """A line of its output."""
+        if not self._has_written and stream == "stderr":
+            self._not_executed = ends.why_not_executed(text)
+            if self._not_executed:
+                return
+        self._has_written = True
+        self._last_us = max(at_us, self._last_us + 1)
+        line = LogLine(
+            at_us=self._last_us,
+            container_id=self.id,
+            stream=stream,  # type: ignore[arg-type]
+            text=text.decode(errors="replace"),
+            call_id=self._job.id,
+            input=self._row.position if self._job.terms.array else None,
+        )
+        self._parts.logs.append(line, self._job.app_id)
+
+    def _say(self, text: str) -> None:
+        self.line("system", text.encode(errors="replace"), self._parts.clock.wall_us())
+
+
+def _signal(container: Container, name: str, *, is_for_script: bool) -> None:
+    number = signal.Signals[name]
+    if is_for_script:  # The init hands it on.
+        container.signal(number)
+        return
+    container.signal(signal.SIGSTOP)
+    for pid in container.others():
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(pid, number)
+
+
+def _move(directory: Path, place: Path) -> None:
+    place.parent.mkdir(mode=0o700, exist_ok=True)
+    shutil.move(directory, place)

@@ -1,0 +1,100 @@
+"""From a job to the specification of an attempt's container."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from pathlib import Path
+
+from hostd.jobs.kept import SavedPaths
+from hostd.model import ImageConfig
+from hostd.runtime import rootfs, syscalls
+from hostd.runtime.attachments import Attached
+from hostd.runtime.function_spec import API_TARGET, LIB_TARGET, OUTPUT_TARGET, allow_source
+from hostd.runtime.spec import BindMount, ContainerSpec
+from hostd.runtime.staging import IMPORT_DIRECTORY
+from hostd.runtime.threads import with_thread_counts
+from hostd.store.job_records import JobAttemptRow, JobRow
+
+
+def container_spec(
+    job: JobRow,
+    attempt: JobAttemptRow,
+    image: ImageConfig,
+    *,
+    root: Path,
+    attached: Attached,
+    lib: Path,
+    api: Path,
+    credential: str,
+) -> ContainerSpec:
+    """The container that runs the job's command under the init, without a limit of memory.
+
+    Args:
+        lib, api: the host's directories with the SDK and with the socket for containers.
+    """
+    own = {
+        "HOSTD_IS_REMOTE": "1",
+        "HOSTD_CONTAINER_ID": attempt.container_id,
+        "HOSTD_IMAGE_ID": job.layers[-1],
+        "HOSTD_APP_ID": job.app_id,
+        "HOSTD_ENVIRONMENT": job.environment,
+        "HOSTD_FUNCTION": job.name,
+        "HOSTD_OUTPUT": OUTPUT_TARGET,
+        "HOSTD_SOCKET": f"{API_TARGET}/hostd.sock",
+        "HOSTD_TOKEN": credential,
+        "HOSTD_JOB_ID": job.id,
+        "HOSTD_JOB_NAME": job.name,
+        "HOSTD_ATTEMPT": str(attempt.number),
+        **({"HOSTD_ARRAY_INDEX": str(attempt.position)} if job.terms.array else {}),
+    }
+    env = {"PYTHONUNBUFFERED": "1", **image.env, **attached.env, **job.program.env, **own}
+    return ContainerSpec(
+        id=attempt.container_id,
+        rootfs=root,
+        args=job.program.command,
+        env=with_thread_counts(_with_sdk(env), job.terms.cpu),
+        cwd=job.program.directory,
+        user=image.user,
+        mounts=[
+            BindMount(source=lib, target=LIB_TARGET),
+            BindMount(source=api, target=API_TARGET),
+            *attached.mounts,
+        ],
+        cpu=job.terms.cpu,
+        outlives=True,
+        is_held=True,
+    )
+
+
+def _with_sdk(env: Mapping[str, str]) -> dict[str, str]:
+    paths = filter(None, (env.get("PYTHONPATH"), f"{LIB_TARGET}/{IMPORT_DIRECTORY}"))
+    return {**env, "PYTHONPATH": ":".join(paths)}
+
+
+def prepare_root(spec: ContainerSpec) -> SavedPaths:
+    """Make the directories that are saved, and the mount points; blocking.
+
+    Raises:
+        ContainerStartError: the image has no such user, or something else in their places.
+    """
+    rootfs.check_cwd(spec.cwd)
+    with rootfs.opened(spec.rootfs) as root_fd:
+        user = rootfs.resolve_user(root_fd, spec.user)
+        if user.uid:
+            allow_source(spec.rootfs, spec.user)
+        rootfs.make_directory(root_fd, OUTPUT_TARGET)
+        rootfs.make_directory(root_fd, spec.cwd, owner=user.uid)
+        for mount in spec.mounts:
+            rootfs.ensure_mount_point(root_fd, mount.target, directory=mount.source.is_dir())
+        dropped = tuple(_resolved(root_fd, mount.target) for mount in spec.mounts)
+        return SavedPaths(_resolved(root_fd, spec.cwd), _resolved(root_fd, OUTPUT_TARGET), dropped)
+
+
+def _resolved(root_fd: int, path: str) -> str:
+    fd = syscalls.open_in_root(root_fd, path, os.O_PATH)
+    try:
+        top, found = (os.readlink(f"/proc/self/fd/{each}") for each in (root_fd, fd))
+    finally:
+        os.close(fd)
+    return found.removeprefix(top) or "/"

@@ -1,0 +1,58 @@
+"""Names the end of a job's attempt in its owner's terms. Pure."""
+
+from __future__ import annotations
+
+import re
+import signal
+
+from hostd.jobs.kept import KeptAttempt
+from hostd.model.jobs import JobOutcome
+from hostd.runtime.job_spec import short_time
+from hostd.runtime.spec import ContainerExit
+from hostd.store.job_records import JobRow
+
+_NOT_EXECUTED = re.compile(rb"ERROR \(catatonit:\d+\): failed to exec pid1: (.+)")
+_PLAIN = re.compile(r"ended with exit status \d+")
+
+
+def why_not_executed(line: bytes) -> str:
+    """The cause, if this is the init's line on a command that it cannot execute."""
+    found = _NOT_EXECUTED.fullmatch(line)
+    return found[1].decode(errors="replace") if found else ""
+
+
+def time_limit_reason(job: JobRow) -> str:
+    """Of an attempt that has used up its time."""
+    return f"reached its time limit, --time {job.program.time_text or short_time(job.terms.time_s)}"
+
+
+def is_plain(reason: str) -> bool:
+    """Whether the exit status says it all, so that the log needs no line."""
+    return _PLAIN.fullmatch(reason) is not None
+
+
+def name_end(
+    job: JobRow, kept: KeptAttempt, exited: ContainerExit, not_executed: str
+) -> tuple[JobOutcome, str, int]:
+    """Outcome, reason and exit status of an attempt whose processes have ended."""
+    status = exited.status
+    if kept.stop is not None and (kept.is_signalled or kept.is_killed):
+        return kept.stop.outcome, kept.stop.reason, status
+    if exited.oom:
+        text = f"ran out of memory at a peak of {exited.peak_bytes / 2**20:.0f} MiB"
+        if job.terms.memory_mib:
+            text += f", with --memory {job.terms.memory_mib}M; submit it with more"
+        elif kept.memory_limit_mib:
+            text += f", with its host's default of {kept.memory_limit_mib}M; --memory gives more"
+        else:
+            text += ": its host had no more; --memory reserves some"
+        return "out_of_memory", text, status
+    if not_executed and status == 1:
+        status = 127 if not_executed.startswith("No such file") else 126
+        text = f"ended with exit status {status}: {job.program.command[0][:200]}: {not_executed}"
+        return "failed", text, status
+    text = f"ended with exit status {status}"
+    if status - 128 in set(signal.Signals):
+        number = signal.Signals(status - 128)
+        text += f": killed by {number.name} ({signal.strsignal(number)})"
+    return "failed" if status else "succeeded", text, status

@@ -1,0 +1,134 @@
+"""Brings a host's reports on its attempts into the state: many in one command, until it is stored.
+
+Ends that cannot be stored, because there is no leader, wait in a file of the data directory: they
+survive a restart of the machine.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from pathlib import Path
+
+import msgspec
+
+from hostd.clock import Clock
+from hostd.errors import Error
+from hostd.ids import ContainerId, ImageId
+from hostd.log import get_logger
+from hostd.peer.trust import write_secret
+from hostd.store import Store
+from hostd.store.jobs import AttemptEnd, ReportJobAttempts
+
+log = get_logger(__name__)
+
+RETRY_S = 0.5
+PROPOSE_TIMEOUT_S = 5.0
+BEGUN_WAIT_S = 0.05
+"""A beginning waits so long for other news: a short attempt needs one command."""
+
+
+class _Pending(msgspec.Struct):
+    begun: dict[ContainerId, int] = {}
+    files: dict[ContainerId, ImageId] = {}
+    ends: dict[ContainerId, AttemptEnd] = {}
+
+
+class Reports:
+    """What this host has yet to tell; on the event loop."""
+
+    def __init__(self, store: Store, clock: Clock, path: Path, stored: Callable[[], None]) -> None:
+        """``stored`` is called after each command."""
+        self._store = store
+        self._clock = clock
+        self._path = path
+        self._stored = stored
+        self._written = _Pending()
+        if path.exists():
+            try:
+                self._written = msgspec.json.decode(path.read_bytes(), type=_Pending)
+            except msgspec.DecodeError as error:
+                log.warning("reports on jobs are damaged", path=str(path), why=str(error))
+        self._pending = _copy(self._written)
+        self._due = asyncio.Event()
+        self._due.set()
+        self._told = asyncio.Event()
+
+    @property
+    def layers(self) -> frozenset[ImageId]:
+        """Files that the state does not name yet."""
+        return frozenset(self._pending.files.values())
+
+    @property
+    def ended(self) -> frozenset[str]:
+        """The attempts whose ends wait here."""
+        return frozenset(self._pending.ends)
+
+    def begun(self, container_id: ContainerId, at_us: int) -> None:
+        """An attempt's command has started."""
+        self._pending.begun[container_id] = at_us
+        asyncio.get_running_loop().call_later(BEGUN_WAIT_S, self._due.set)
+
+    def files(self, container_id: ContainerId, layer: ImageId) -> None:
+        """An attempt has new files."""
+        self._pending.files[container_id] = layer
+        self._due.set()
+
+    async def end(self, end: AttemptEnd) -> None:
+        """An attempt has ended; returns when that is in the state or on this host's disk."""
+        self._pending.ends[end.container_id] = end
+        self._due.set()
+        while end.container_id in self._pending.ends and end.container_id not in self._written.ends:
+            self._told.clear()
+            await self._told.wait()
+
+    async def run(self) -> None:
+        """Report for ever."""
+        while True:
+            await self._due.wait()
+            self._due.clear()
+            is_stored = await self._propose()
+            if not is_stored or self._written.ends:
+                await self._write()
+            self._told.set()
+            if not is_stored:
+                await asyncio.sleep(RETRY_S)
+                self._due.set()
+
+    async def _propose(self) -> bool:
+        pending, sent = self._pending, _copy(self._pending)
+        if not (sent.begun or sent.files or sent.ends):
+            return True
+        command = ReportJobAttempts(
+            at_us=self._clock.wall_us(),
+            begun=tuple(sent.begun.items()),
+            files=tuple(sent.files.items()),
+            ends=tuple(sent.ends.values()),
+        )
+        try:
+            await self._store.propose(command, timeout_s=PROPOSE_TIMEOUT_S)
+        except Error as error:
+            log.warning("attempts of jobs are not reported yet", why=str(error))
+            return False
+        self._pending = _Pending(
+            {key: at for key, at in pending.begun.items() if key not in sent.begun},
+            {key: layer for key, layer in pending.files.items() if sent.files.get(key) != layer},
+            {key: end for key, end in pending.ends.items() if key not in sent.ends},
+        )
+        self._stored()
+        return True
+
+    async def _write(self) -> None:
+        pending = _copy(self._pending)
+        if pending.ends == self._written.ends:
+            return
+        try:
+            await asyncio.to_thread(write_secret, self._path, msgspec.json.encode(pending).decode())
+        except OSError as error:
+            log.warning("reports on jobs are not written down", why=str(error))
+        else:
+            self._written = pending
+
+
+def _copy(pending: _Pending) -> _Pending:
+    return _Pending(dict(pending.begun), dict(pending.files), dict(pending.ends))
