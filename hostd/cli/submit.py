@@ -15,9 +15,11 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from hostd.cli import job_options
 from hostd.cli.group import Command
-from hostd.cli.job_script import (
+from hostd.cli.settings import Settings, environment_option
+from hostd.errors import InvalidError, NoCapacityError, NotFoundError
+from hostd.sdk import job_options
+from hostd.sdk.job_script import (
     SHELL_SUFFIXES,
     SUFFIXES,
     Script,
@@ -25,12 +27,10 @@ from hostd.cli.job_script import (
     find_script,
     script_position,
 )
-from hostd.cli.settings import Settings, environment_option
-from hostd.errors import InvalidError, NoCapacityError, NotFoundError
 
 if TYPE_CHECKING:
-    from hostd.cli.job_files import JobFiles
     from hostd.sdk.image import Image
+    from hostd.sdk.job_directory import JobFiles
 
 _SCRIPT, _PLACES = "hostd.submit.script", "hostd.submit.places"
 """In the context's ``meta``: the script, and the line of it that each option is from."""
@@ -185,8 +185,8 @@ class _Job:
         options: dict[str, Any],
         places: dict[str, str],
     ) -> None:
-        from hostd.cli.job_files import DIRECTORY, JobFiles
-        from hostd.cli.job_image import job_image
+        from hostd.sdk.job_directory import DIRECTORY, JobFiles
+        from hostd.sdk.job_image import job_image
 
         self.options = options
         """As they were typed."""

@@ -4,18 +4,8 @@ from __future__ import annotations
 
 import time
 
-_UNITS = ("B", "KiB", "MiB", "GiB", "TiB")
-
-
-def size(count: float | None) -> str:
-    """Bytes with three digits and a binary unit."""
-    if count is None:
-        return "-"
-    unit = 0
-    while count >= 1000 and unit < len(_UNITS) - 1:
-        count /= 1024
-        unit += 1
-    return f"{count:.0f} {_UNITS[unit]}" if unit == 0 else f"{count:.3g} {_UNITS[unit]}"
+from hostd.sdk.units import plain as plain
+from hostd.sdk.units import size as size
 
 
 def duration(length_us: float) -> str:
@@ -53,8 +43,3 @@ def moment(at_us: int) -> str:
     """A point in time in the local zone, with milliseconds."""
     second = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(at_us // 1_000_000))
     return f"{second}.{at_us // 1000 % 1000:03}"
-
-
-def plain(text: object) -> str:
-    """Text on one line, with control characters made visible: names come from users."""
-    return "".join(c if c.isprintable() else repr(c)[1:-1] for c in str(text))

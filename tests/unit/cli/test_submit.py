@@ -7,11 +7,11 @@ import subprocess
 
 import pytest
 
-from hostd.cli import job_files
 from hostd.cli.group import run_command_line
-from hostd.cli.job_files import DIRECTORY, TIMES_PATH, JobFiles
-from hostd.cli.job_image import job_image
-from hostd.cli.job_script import find_script
+from hostd.sdk import job_directory
+from hostd.sdk.job_directory import DIRECTORY, TIMES_PATH, JobFiles
+from hostd.sdk.job_image import job_image
+from hostd.sdk.job_script import find_script
 from hostd.sdk.recipe import recipe_of
 from hostd.sdk.upload import Contents
 
@@ -219,7 +219,7 @@ def test_gitignore_and_its_hint(job, monkeypatch):
     for words in (["init", "-q"], ["add", "-f", "tracked.bin"]):
         subprocess.run(["git", *words], check=True)
     assert job("true")["said"] == ""
-    monkeypatch.setattr(job_files, "MUCH_FILES", 2)
+    monkeypatch.setattr(job_directory, "MUCH_FILES", 2)
     assert "2 files that git ignores go along (runs); --gitignore" in job("true")["said"]
     found = job("--gitignore", "true")
     assert (set(found["files"]), found["said"]) == ({".gitignore", "tracked.bin"}, "")
@@ -260,7 +260,7 @@ def test_what_cannot_go_is_named(job, refusal, monkeypatch, here):
     assert r"caf\xe9' is not UTF-8" in refusal("true")
     write(".hostdignore", data="caf?")
     write("data/1", "data/2", "data/3")
-    monkeypatch.setattr(job_files, "FILES_MAX", 5)
+    monkeypatch.setattr(job_directory, "FILES_MAX", 5)
     assert "most in data" in refusal("true")
     shutil.rmtree(here)
     assert "the current directory is gone" in refusal("true")

@@ -10,10 +10,11 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from hostd.cli import job_ignore
-from hostd.cli.job_ignore import IGNORE_FILE, Rule
-from hostd.cli.job_options import is_utf8
-from hostd.cli.job_script import (
+from hostd.errors import InvalidError
+from hostd.sdk import job_ignore
+from hostd.sdk.job_ignore import IGNORE_FILE, Rule
+from hostd.sdk.job_options import is_utf8
+from hostd.sdk.job_script import (
     READ_BY_SHELLS,
     SCRIPT_BYTES_MAX,
     Script,
@@ -21,10 +22,9 @@ from hostd.cli.job_script import (
     converted_helper,
     is_below,
 )
-from hostd.cli.units import plain, size
-from hostd.errors import InvalidError
 from hostd.sdk.local_files import LocalCopy
 from hostd.sdk.source import FILES_MAX, Entry
+from hostd.sdk.units import plain, size
 
 DIRECTORY = "/root/job"
 """Where the current directory's files lie in the container."""
