@@ -112,15 +112,23 @@ class Placer:
         image: ImageId,
         on_wait: Callable[[str], None],
     ) -> AbstractAsyncContextManager[Placed]:
-        """For a shell. Without GPUs, directories of the host are the leader's."""
+        """For a shell. Without GPUs, hosts or labels, directories of the host are the leader's."""
         needs_leader = not wanted.gpu and any(isinstance(m, HostMount) for m in wanted.mounts)
+        constraints = Constraints(
+            hosts=tuple(wanted.hosts), labels=tuple(sorted(wanted.labels.items()))
+        )
+        if not (wanted.hosts or wanted.labels):
+            constraints = self._anywhere("shell", wanted.gpu, needs_leader=needs_leader)
         return self._allocate(
             "shell",
             requester,
             name="",
             image=image,
-            demand=Demand(gpu=tuple(wanted.gpu)),
-            constraints=self._anywhere("shell", wanted.gpu, needs_leader=needs_leader),
+            demand=Demand(
+                cpu=wanted.cpu or 0.0, memory_mib=wanted.memory_mib or 0, gpu=tuple(wanted.gpu)
+            ),
+            constraints=constraints,
+            time_limit_s=wanted.time_s,
             on_wait=on_wait,
         )
 

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
+import builtins
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 
 from hostd.control.registration import known_image, layers_of
 from hostd.control.services import Services
+from hostd.errors import InvalidError, TimeoutError
 from hostd.model import ShellRequest
+from hostd.runtime.job_spec import short_time
 from hostd.runtime.placed import Requester
 from hostd.runtime.shells import Session, ShellOrder
 
@@ -16,11 +20,29 @@ from hostd.runtime.shells import Session, ShellOrder
 async def shell_session(
     services: Services, wanted: ShellRequest, requester: Requester, on_wait: Callable[[str], None]
 ) -> AsyncIterator[Session]:
-    """The shell's command; its container ends with the block."""
+    """The shell's command; its container ends with the block.
+
+    Raises:
+        TimeoutError: it has reached its time limit.
+    """
+    ceiling_s = services.config.limits.job_hours_max * 3_600
+    if ceiling_s and (wanted.time_s or 0) > ceiling_s:
+        raise InvalidError(
+            f"--time is more than this cluster allows, {short_time(ceiling_s)}",
+            hint="the administrator sets limits.job_hours_max",
+        )
     image = await known_image(services, wanted.image_id)
     layers = await layers_of(services, image, tuple(wanted.source))
     config = services.images.manifest(image).config
     async with services.placer.shell(requester, wanted, image, on_wait) as placed:
         order = ShellOrder(held=placed.held, request=wanted, layers=layers, config=config)
         async with services.shells.open(order, placed) as session:
-            yield session
+            limit = asyncio.timeout(wanted.time_s)
+            try:
+                async with limit:
+                    yield session
+            except builtins.TimeoutError:
+                if not limit.expired():
+                    raise
+                text = f"the shell reached its time limit, --time {short_time(wanted.time_s or 0)}"
+                raise TimeoutError(text) from None

@@ -10,6 +10,8 @@ from msgspec import Meta
 from hostd.model.apps import GPUWish
 from hostd.model.base import EnvMap, Name, Record, Reply
 from hostd.model.files import SourceFile
+from hostd.model.hosts import LabelMap
+from hostd.model.jobs import TIME_S_MAX
 from hostd.model.objects import Mount
 
 
@@ -91,6 +93,12 @@ class ShellRequest(Record, frozen=True, kw_only=True):
     source: list[SourceFile] = []
     gpu: Annotated[list[GPUWish], Meta(max_length=20)] = []
     """As in FunctionSpec."""
+    cpu: Annotated[float, Meta(gt=0, le=1024)] | None = None
+    memory_mib: Annotated[int, Meta(ge=16, le=1 << 24)] | None = None
+    hosts: Annotated[list[Annotated[str, Meta(max_length=253)]], Meta(max_length=100)] = []
+    labels: LabelMap = {}
+    time_s: Annotated[float, Meta(ge=0.01, le=TIME_S_MAX)] | None = None
+    """From its start; None: it lasts until its command ends."""
     tty: bool = True
     rows: int = 24
     columns: int = 80

@@ -25,6 +25,7 @@ from hostd.runtime.bundle import INIT_TARGET
 from hostd.runtime.function_spec import LIB_TARGET
 from hostd.runtime.placed import Placed
 from hostd.runtime.spec import BindMount, ContainerSpec
+from hostd.runtime.threads import with_thread_counts
 
 if TYPE_CHECKING:
     from hostd.fs import RootFS
@@ -95,15 +96,17 @@ class _Shell(Workload):
     lib: Path
 
     async def make_spec(self, root: RootFS, attached: Attached) -> ContainerSpec:
-        config = self.order.config
+        config, request = self.order.config, self.order.request
         return ContainerSpec(
             id=self.order.held.id,
             rootfs=root.path,
             args=(INIT_TARGET, "-P"),
-            env={**config.env, **attached.env, **self.order.request.env},
+            env=with_thread_counts({**config.env, **attached.env, **request.env}, request.cpu),
             mounts=[BindMount(source=self.lib, target=LIB_TARGET), *attached.mounts],
             cwd=config.workdir or "/",
             user=config.user,
+            cpu=request.cpu,
+            memory_limit_bytes=request.memory_mib and request.memory_mib * 2**20,
             profile="shell",
         )
 
