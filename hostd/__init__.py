@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from hostd.sdk.function_call import FunctionCall as FunctionCall
     from hostd.sdk.image import Image as Image
     from hostd.sdk.joblib_backend import register_joblib as register_joblib
+    from hostd.sdk.jobs import Job as Job
     from hostd.sdk.magic import load_ipython_extension as load_ipython_extension
     from hostd.sdk.marks import batched as batched
     from hostd.sdk.marks import concurrent as concurrent
@@ -65,6 +66,7 @@ _HOMES = {
     "Function": "hostd.sdk.function",
     "FunctionCall": "hostd.sdk.function_call",
     "Image": "hostd.sdk.image",
+    "Job": "hostd.sdk.jobs",
     "LocalEntrypoint": "hostd.sdk.entrypoint",
     "Probe": "hostd.sdk.probes",
     "Proxy": "hostd.sdk.proxy",

@@ -11,7 +11,7 @@ import click
 from hostd.cli.group import CommandGroup
 from hostd.cli.output import Columns, print_list, print_record
 from hostd.cli.settings import Settings, environment_option
-from hostd.cli.units import age, moment, plain
+from hostd.cli.units import age, moment
 from hostd.errors import ConflictError, NotFoundError
 
 COLUMNS: Columns = (
@@ -43,7 +43,15 @@ VERSIONS: Columns = (
 
 
 def app_id(settings: Settings, ref: str, environment: str | None = None) -> str:
-    """The id of an app that is named by id, prefix of an id, or name; running ones come first."""
+    """The id of an app that is named by id, prefix of an id, or name; a job's name will do."""
+    found = app_or_job_id(settings, ref, environment)
+    return f"ap-{found[3:]}" if found.startswith("fc-") else found
+
+
+def app_or_job_id(settings: Settings, ref: str, environment: str | None = None) -> str:
+    """The id that a name means: of an app that runs, else of a job, else of an app that ran."""
+    from hostd.cli.job_refs import find_job
+
     if ref.startswith("ap-"):
         return ref
     apps = [
@@ -51,15 +59,19 @@ def app_id(settings: Settings, ref: str, environment: str | None = None) -> str:
         for app in settings.request("GET", "/api/v1/apps")["items"]
         if app["name"] == ref and (environment or app.get("environment")) == app.get("environment")
     ]
-    if not apps:
-        raise NotFoundError(f"app {ref} is not known", hint="hostctl app list shows all")
-    newest = max(apps, key=_preference)
     busy = [app for app in apps if app["state"] == "running" and not _is_finished_job(app)]
+    if all(app.get("kind") == "detached" for app in busy):
+        job = find_job(settings, ref)
+        if job and environment in (None, job["environment"]) and not (busy and job["ended_at_us"]):
+            return str(job["id"])
+    if not apps:
+        hint = "hostctl app list shows all, and hostctl job list --all the jobs"
+        raise NotFoundError(f"app {ref} is not known", hint=hint)
+    newest = max(apps, key=_preference)
     if newest.get("kind") != "deployed" and any(app.get("kind") == "detached" for app in busy):
         if len(busy) > 1:
             rows = [
                 f"\n  {app['id']}  {app.get('owner') or '-'}  {age(app['created_at_us'])} old"
-                f"  {plain(app.get('tags', {}).get('command', ''))}".rstrip()
                 for app in busy
             ]
             raise ConflictError(

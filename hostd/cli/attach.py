@@ -1,10 +1,12 @@
-"""hostctl attach: take up a spawned call again, with its logs and its result."""
+"""hostctl attach: follow a job or a spawned call, with its log, to its end."""
 
 from __future__ import annotations
 
 import json
 import sys
 import threading
+import time
+from contextlib import suppress
 from functools import partial
 from typing import Any
 from urllib.parse import quote
@@ -12,34 +14,98 @@ from urllib.parse import quote
 import click
 
 from hostd.cli.group import Command
+from hostd.cli.job_refs import find_job, is_whole_array
+from hostd.cli.logs import task_prefix
 from hostd.cli.settings import Settings
+from hostd.cli.units import plain
 from hostd.cli.user_code import UserCodeError, text_of
-from hostd.cli.waiting import QueueWatcher
-from hostd.errors import Error
+from hostd.cli.waiting import POLL_INTERVAL_S, REPEAT_AFTER_S, QueueWatcher
+from hostd.errors import CancelledError, Error, ExecutionError, FunctionTimeoutError, NotFoundError
+from hostd.sdk.job_routes import ENDED, details
 
 LOGS_JOIN_S = 2.0
-"""After the result: for the last lines, which were written before it."""
+"""After the result: for each of the last lines, which were written before it."""
 
 
 @click.command(cls=Command)
-@click.argument("call", metavar="CALL")
+@click.argument("call", metavar="JOB|CALL")
 @click.option("--tail", type=click.IntRange(0), default=1_000, help="Earlier lines shown (1000).")
 @click.pass_obj
 def command(settings: Settings, call: str, tail: int) -> int | None:
-    """Follow a spawned call and print its result.
+    """Follow a job or a spawned call to its end.
 
-    Ctrl-C leaves it running. A job of hostctl submit ends this command with its own exit status.
+    A job ends this command with its own exit status; a call's result is printed. Ctrl-C leaves
+    them running.
     """
     return follow(settings, call, tail=tail)
 
 
 def follow(settings: Settings, call: str, *, tail: int) -> int | None:
-    """Show the log of a call to its end, then its results; the exit status of a job."""
+    """Show the log of a job or call to its end, then a call's results; a job's exit status."""
+    job = find_job(settings, call)
+    if job is not None:
+        return _follow_job(settings, job, tail)
+    if not call.startswith("fc-"):
+        raise NotFoundError(
+            f"no job has the name or id {plain(call)}", hint="hostctl job list --all shows them"
+        )
+    return _follow_call(settings, call, tail)
+
+
+def _follow_job(settings: Settings, job: dict[str, Any], tail: int) -> int:
+    shown = _Log(settings, job["id"], tail, is_array=is_whole_array(job))
+    said, said_at = "", 0.0
+    try:
+        while job["state"] not in ENDED:
+            wait_s = REPEAT_AFTER_S if said or job["state"] == "running" else POLL_INTERVAL_S
+            job = details(settings.client(), job["id"], wait_s)
+            if job["state"] not in ("queued", "held"):
+                said = ""
+            elif (news := f"{job['place']} {job['reason']}") != said and (
+                not said or time.monotonic() - said_at >= REPEAT_AFTER_S
+            ):
+                said, said_at = news, time.monotonic()
+                _say(settings, _waiting_text(job))
+    except KeyboardInterrupt:
+        _say(settings, f"job {job['id']} goes on: hostctl attach follows it, hostctl stop ends it")
+        raise
+    shown.finish()
+    return _exit_status(settings, job)
+
+
+def _waiting_text(job: dict[str, Any]) -> str:
+    from hostd.cli.job_view import why
+
+    place = f" at place {job['place']} of the queue" if job["place"] else ""
+    return f"{job['name']} waits{place}: {why(job)}"
+
+
+def _exit_status(settings: Settings, job: dict[str, Any]) -> int:
+    """That of the job's command; an error if the job has ended for another cause."""
+    if job["state"] == "succeeded":
+        return 0
+    text = plain(f"job {job['name']}: {job['reason'] or job['state']}")
+    if job["state"] == "cancelled":
+        raise CancelledError(text)
+    if job["outcome"] == "timed_out":
+        raise FunctionTimeoutError(
+            text, hint=f"hostctl job rerun {job['id']} goes on from its files"
+        )
+    if not job["exit_status"]:
+        raise ExecutionError(text)
+    if job["outcome"] != "failed" or not settings.quiet:
+        print(text, file=sys.stderr)
+    return int(job["exit_status"])
+
+
+def _say(settings: Settings, text: str) -> None:
+    if not settings.quiet:
+        print(plain(text), file=sys.stderr, flush=True)
+
+
+def _follow_call(settings: Settings, call: str, tail: int) -> int | None:
     record = settings.request("GET", f"/api/v1/calls/{quote(call, safe='')}")
-    shown = threading.Thread(
-        target=_show_logs, args=(settings, record["id"], tail), name="hostctl-logs", daemon=True
-    )
-    shown.start()
+    shown = _Log(settings, record["id"], tail)
     if record["state"] == "queued":
         QueueWatcher(settings, record["app_id"], partial(print, file=sys.stderr, flush=True))
     from hostd.sdk.function_call import FunctionCall
@@ -49,29 +115,49 @@ def follow(settings: Settings, call: str, *, tail: int) -> int | None:
     status = None
     try:
         for value in found.iter():
-            shown.join(LOGS_JOIN_S)
+            shown.finish()
             status = _print(settings, record, value)
     except Error:
-        shown.join(LOGS_JOIN_S)
+        shown.finish()
         raise
     except CommandFailed as failed:
-        shown.join(LOGS_JOIN_S)
+        shown.finish()
         return failed.status
     except Exception as error:
-        shown.join(LOGS_JOIN_S)
+        shown.finish()
         raise UserCodeError(text_of(error), 10) from error
     return status
 
 
-def _show_logs(settings: Settings, call_id: str, tail: int) -> None:
-    from hostd.sdk.logs import read_lines
+class _Log:
+    """Prints a log in a thread of its own; lines of an array begin with their task's index."""
 
-    try:
-        for line in read_lines(settings.client(), call_id, tail=tail, follow=True):
-            target = sys.stdout if line["stream"] == "stdout" else sys.stderr
-            print(line["text"], file=target, flush=True)
-    except Error:
-        pass  # The result says more, and logs are not kept as long.
+    def __init__(self, settings: Settings, ref: str, tail: int, *, is_array: bool = False) -> None:
+        self._is_array = is_array
+        self._steps = 0
+        """Odd while a line is being written, which a pager may delay."""
+        self._thread = threading.Thread(
+            target=self._show, args=(settings, ref, tail), name="hostctl-logs", daemon=True
+        )
+        self._thread.start()
+
+    def finish(self) -> None:
+        """Wait for the log's end, for as long as lines come."""
+        seen = -1
+        while self._thread.is_alive() and (seen != self._steps or seen % 2):
+            seen = self._steps
+            self._thread.join(LOGS_JOIN_S)
+
+    def _show(self, settings: Settings, ref: str, tail: int) -> None:
+        from hostd.sdk.logs import read_lines
+
+        # The result says more than an error here, and logs are not kept as long.
+        with suppress(Error, BrokenPipeError):
+            for line in read_lines(settings.client(), ref, tail=tail, follow=True):
+                self._steps += 1
+                target = sys.stdout if line["stream"] == "stdout" else sys.stderr
+                print(task_prefix(line) * self._is_array + line["text"], file=target, flush=True)
+                self._steps += 1
 
 
 def _print(settings: Settings, record: dict[str, Any], value: object) -> int | None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator, Mapping
 from typing import Any
 from urllib.parse import quote, urlencode
@@ -12,7 +13,6 @@ from hostd.cli.group import CommandGroup
 from hostd.cli.output import Columns, print_list, print_record
 from hostd.cli.settings import Settings
 from hostd.cli.units import age, duration, moment, size
-from hostd.errors import Error
 
 LIMIT_DEFAULT = 50
 STATES = ("queued", "running", "succeeded", "failed", "cancelled")
@@ -91,6 +91,10 @@ def show_inputs(settings: Settings, call: str) -> None:
 @click.pass_obj
 def show_call(settings: Settings, call: str) -> None:
     """Show a call; hostctl explain says where its time went."""
+    from hostd.cli.job_refs import find_job
+
+    job = find_job(settings, call)
+    call = call if job is None else job["id"]
     record = settings.request("GET", f"/api/v1/calls/{quote(call, safe='')}")
     lines = [
         ("id", record["id"]),
@@ -105,8 +109,8 @@ def show_call(settings: Settings, call: str) -> None:
         ("container", record.get("container_id") or "-"),
         ("why", record.get("why") or "-"),
     ]
-    if settings.output == "table" and (job := _job_command(settings, record)):
-        lines.insert(2, ("command", job))
+    if job is not None:
+        lines.insert(2, ("command", shlex.join(job["command"])))
     if callback := record.get("callback"):
         facts = (callback["state"], f"attempts: {callback['attempts']}", callback["failure"])
         lines.append(("callback", "; ".join(filter(None, facts))))
@@ -114,15 +118,6 @@ def show_call(settings: Settings, call: str) -> None:
     if error:
         lines.append(("error", error.get("detail") or error.get("code")))
     print_record(settings, record, lines)
-
-
-def _job_command(settings: Settings, call: Mapping[str, Any]) -> str | None:
-    """What a job runs: ``hostctl submit`` puts it into a tag of the job's app."""
-    try:
-        app = settings.request("GET", f"/api/v1/apps/{call['app_id']}")
-    except Error:
-        return None  # An app is forgotten before its calls.
-    return app.get("tags", {}).get("command") if app["name"] == call["function"] else None
 
 
 @command.command("graph")

@@ -18,9 +18,12 @@ from hostd.cli.terminal import run_session, terminal_request
 def command(settings: Settings, id: str, workdir: str | None, words: tuple[str, ...]) -> int:
     """Run a command in a running container.
 
-    Its exit code becomes that of hostctl; 125 says that hostctl or hostd failed.
+    ID may be that of a job. The command's exit code becomes that of hostctl; 125 says that hostctl
+    or hostd failed.
     """
     from urllib.parse import quote
+
+    from hostd.cli.job_refs import container_id
 
     args = list(words[1:] if words[0] == "--" else words)
     if not args:
@@ -29,5 +32,6 @@ def command(settings: Settings, id: str, workdir: str | None, words: tuple[str, 
         request: dict[str, object] = {"args": args, **terminal_request({})}
         if workdir is not None:
             request["workdir"] = workdir
-        socket = settings.client().websocket(f"/api/v1/containers/{quote(id, safe='')}/exec")
+        target = quote(container_id(settings, id), safe="")
+        socket = settings.client().websocket(f"/api/v1/containers/{target}/exec")
         return run_session(socket, request)

@@ -14,6 +14,7 @@ from urllib.parse import quote
 import click
 
 from hostd.cli.group import Command
+from hostd.cli.job_refs import container_id
 from hostd.cli.settings import Settings
 from hostd.errors import ConflictError, ConnectionError, Error
 
@@ -43,7 +44,7 @@ def command(settings: Settings, id: str, port: int, local_port: int | None) -> N
     The address is on this machine's loopback. The server must listen on 0.0.0.0.
     """
     client = settings.client()
-    path = f"/api/v1/containers/{quote(id, safe='')}/ports/{port}"
+    path = f"/api/v1/containers/{quote(container_id(settings, id), safe='')}/ports/{port}"
     states = client.lines("GET", path, timeout=SILENT_S)
     if not next(states, {}).get("is_running"):
         raise ConflictError(f"container {id} does not run")

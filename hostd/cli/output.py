@@ -33,6 +33,13 @@ def _id_of(item: Item) -> object:
 
 def print_table(columns: Columns, items: Sequence[Item]) -> None:
     """Print aligned columns; a list without items prints its titles only."""
+    for line in table_lines(columns, items):
+        print(line)
+
+
+def table_lines(columns: Columns, items: Sequence[Item], gap: str = "  ") -> list[str]:
+    """The titles and a line for each item, in aligned columns."""
+    lines = []
     rows = [[title.lstrip(">") for title, _ in columns]]
     rows += [[plain(text_of(item)) for _, text_of in columns] for item in items]
     widths = [max(len(row[i]) for row in rows) for i in range(len(columns))]
@@ -41,7 +48,8 @@ def print_table(columns: Columns, items: Sequence[Item]) -> None:
             row[i].rjust(widths[i]) if title.startswith(">") else row[i].ljust(widths[i])
             for i, (title, _) in enumerate(columns)
         ]
-        print("  ".join(cells).rstrip())
+        lines.append(gap.join(cells).rstrip())
+    return lines
 
 
 def print_record(settings: Settings, record: Item, lines: Sequence[tuple[str, object]]) -> None:

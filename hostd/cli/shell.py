@@ -14,7 +14,9 @@ from hostd.cli.progress import progress
 from hostd.cli.settings import Settings, in_environment
 from hostd.cli.terminal import run_session, terminal_request
 from hostd.errors import InvalidError
+from hostd.sdk import job_options
 from hostd.sdk.image import SOURCE_ROOT, Image
+from hostd.sdk.job_image import job_image
 from hostd.sdk.options import gpu_wishes
 
 LIB_ROOT = "/run/hostd/lib"
@@ -27,28 +29,30 @@ SHELL = "if command -v bash >/dev/null; then exec bash; fi; exec sh"
 @in_environment
 @click.argument("place", metavar="[IMAGE|FILE::NAME]", default="")
 @click.option("-c", "--command", "text", metavar="COMMAND", help="Run this and leave.")
-@click.option("--volume", "volumes", metavar="NAME", multiple=True, help="Mount it at /mnt/NAME.")
-@click.option("--secret", "secrets", metavar="NAME", multiple=True, help="Set its variables.")
-@click.option("--gpu", metavar="KIND[:COUNT]", help="any, H100:2, none. Default: the function's.")
+@click.option("--cpu", type=float, metavar="CORES", help="Cores asked for.")
+@click.option("--memory", metavar="SIZE", help="Memory asked for: 512M, 16G; MiB without a unit.")
+@click.option("--gpus", "--gpu", metavar="N|TYPE[:N]", help="2, H100:2, none; else the function's.")
+@click.option("--host", multiple=True, metavar="HOST", help="Run on one of these; repeatable.")
+@click.option("--label", multiple=True, metavar="KEY=VALUE", help="Of its host; repeatable.")
+@click.option("--time", metavar="TIME", help="End it after this long: 1h30m, 02:00:00.")
+@click.option("--volume", multiple=True, metavar="NAME[:PATH][:ro]", help="Mount it (/mnt/NAME).")
+@click.option("--host-dir", multiple=True, metavar="DIR[:PATH][:ro]", help="Mount the host's.")
+@click.option("--secret", multiple=True, metavar="NAME", help="Set its variables.")
+@click.option("--requirements", multiple=True, metavar="FILE", help="Install what it lists.")
+@click.option("--pip", multiple=True, metavar="PACKAGE", help="Install it in the image.")
 @click.pass_obj
-def command(
-    settings: Settings,
-    place: str,
-    text: str | None,
-    volumes: tuple[str, ...],
-    secrets: tuple[str, ...],
-    gpu: str | None,
-) -> int:
+def command(settings: Settings, /, place: str, text: str | None, **options: Any) -> int:
     """Open a shell in an image or in a function's environment.
 
-    IMAGE is an id or a name; without it, Debian with Python. The container is removed when the
-    shell ends, whose exit code becomes that of hostctl; 125 says that hostctl or hostd failed.
+    IMAGE is an id or a name; without it, Debian with Python. It waits in the queue like a job.
+    The container is removed when the shell ends, whose exit code becomes that of hostctl; 125 says
+    that hostctl or hostd failed.
     """
     with pass_through(settings):
-        image_id, source, fields = _environment(settings, place)
-        _add_named(settings, fields, volumes, secrets)
-        if gpu is not None:
-            fields["gpu"] = [] if gpu == "none" else gpu_wishes("--gpu", gpu)
+        asked, named = _resources(options), _named(settings, options)
+        image_id, source, fields = _environment(settings, place, options)
+        fields.update(asked)
+        fields.update({key: [*fields.get(key, []), *more] for key, more in named.items() if more})
         if not fields.get("gpu"):
             fields.pop("gpu", None)  # An older hostd refuses the field.
         request: dict[str, object] = {
@@ -66,33 +70,44 @@ Place = tuple[str, list[dict[str, object]], dict[str, Any]]
 """An image, the files that lie over it, and a function's secrets, mounts and GPUs."""
 
 
-def _add_named(
-    settings: Settings, fields: dict[str, Any], volumes: tuple[str, ...], secrets: tuple[str, ...]
-) -> None:
-    """What the options name, besides what the function has."""
-    from hostd.sdk.attached import attached_fields, resolved
-    from hostd.sdk.secrets import Secret
-    from hostd.sdk.volumes import Volume
-
-    client = settings.client()
-    named = attached_fields(
-        "hostctl shell",
-        [Secret.from_name(name, client=client) for name in secrets],
-        {f"/mnt/{name}": Volume.from_name(name, client=client) for name in volumes},
-    )
-    for field, found in resolved(named, client).items():
-        fields[field] = [*fields.get(field, []), *found]  # type: ignore[misc]  # both are lists
+def _resources(options: dict[str, Any]) -> dict[str, Any]:
+    """The request's fields for the options that were given: an older hostd refuses the others."""
+    given = {
+        "cpu": job_options.cores(options["cpu"]),
+        "memory_mib": job_options.mebibytes(options["memory"]),
+        "hosts": job_options.hosts(options["host"]),
+        "labels": job_options.labels(options["label"]),
+        "time_s": options["time"] is not None and job_options.time_limit_s(options["time"]),
+    }
+    fields: dict[str, Any] = {key: value for key, value in given.items() if value}
+    if options["gpus"] is not None:
+        wish = None if options["gpus"] == "none" else job_options.gpus(options["gpus"])
+        fields["gpu"] = gpu_wishes("--gpus", wish) if wish else []
+    return fields
 
 
-def _environment(settings: Settings, place: str) -> Place:
+def _named(settings: Settings, options: dict[str, Any]) -> dict[str, Any]:
+    """The secrets and mounts that the options name."""
+    from hostd.sdk.attached import resolved
+    from hostd.sdk.job_submit import named_objects
+
+    volumes = job_options.volumes(options["volume"])
+    directories = job_options.host_directories(options["host_dir"])
+    job_options.mount_paths([each.path for each in (*volumes, *directories)])
+    client, secrets = settings.client(), job_options.secrets(options["secret"])
+    return resolved(named_objects(client, None, secrets, volumes, directories), client)
+
+
+def _environment(settings: Settings, place: str, options: dict[str, Any]) -> Place:
     if "::" in place or place.endswith(".py"):
-        return _of_function(settings, place)
-    if place:
-        return str(settings.request("GET", image_path(place))["id"]), [], {}
-    return _built(settings, Image.debian_slim()), [], {}
+        return _of_function(settings, place, options)
+    image_id = str(settings.request("GET", image_path(place))["id"]) if place else None
+    if image_id is None or options["requirements"] or options["pip"]:
+        image_id = _built(settings, image_id, options)
+    return image_id, [], {}
 
 
-def _of_function(settings: Settings, place: str) -> Place:
+def _of_function(settings: Settings, place: str, options: dict[str, Any]) -> Place:
     from hostd.cli.loading import find, load
     from hostd.sdk.attached import resolved
     from hostd.sdk.context import environment_of
@@ -105,7 +120,7 @@ def _of_function(settings: Settings, place: str) -> Place:
     target = find(module, name)
     if not isinstance(target, Function):
         raise InvalidError(f"{target.name} is a local entrypoint: it has no container")
-    image_id = _built(settings, target.image or Image.debian_slim())
+    image_id = _built(settings, target.image, options)
     contents = Contents()
     source = contents.describe(of_function(target))
     contents.upload(settings.client(), PlainOutput())
@@ -114,7 +129,8 @@ def _of_function(settings: Settings, place: str) -> Place:
     return image_id, source, {**resolved(given, settings.client()), **more}
 
 
-def _built(settings: Settings, image: Image) -> str:
+def _built(settings: Settings, base: Image | str | None, options: dict[str, Any]) -> str:
+    image = job_image(base, options["requirements"], options["pip"])
     shown = progress(settings)
     with shown.shown():
         return build_image(settings, shown, image)

@@ -6,7 +6,7 @@ from urllib.parse import quote
 
 import click
 
-from hostd.cli.app import stop_app
+from hostd.cli.app import app_or_job_id, stop_app
 from hostd.cli.calls import cancel_call
 from hostd.cli.group import Command
 from hostd.cli.output import print_record
@@ -17,11 +17,12 @@ from hostd.cli.settings import Settings
 @click.argument("ids", nargs=-1, required=True, metavar="ID...")
 @click.pass_obj
 def command(settings: Settings, ids: tuple[str, ...]) -> None:
-    """Stop apps and containers, cancel calls.
+    """Stop apps and containers, cancel jobs and calls.
 
-    Apps go by id or name; a container's input is run again elsewhere.
+    Jobs and apps go by id or name; a container's input is run again elsewhere.
     """
-    for ref in ids:
+    for given in ids:
+        ref = given if given.startswith(("ct-", "fc-")) else app_or_job_id(settings, given)
         if ref.startswith("ct-"):
             path = f"/api/v1/containers/{quote(ref, safe='')}/stop"
             record = settings.request("POST", path)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import posixpath
 import stat
@@ -30,8 +29,6 @@ DIRECTORY = "/root/job"
 """Where the current directory's files lie in the container."""
 SCRIPT_DIRECTORY = "/root/.script"
 """Where a script lies that is not among them."""
-TIMES_PATH = "/.hostd/job-times.json"
-"""A file with the times of the others; see ``hostd/control/job_setup.py``."""
 MUCH_BYTES, MUCH_FILES = 20 * 2**20, 1_000
 """Of what git ignores: from here on a hint names ``--gitignore``."""
 _LEAVE_OUT = f"a line in {IGNORE_FILE} leaves it out; --no-files brings nothing"
@@ -58,8 +55,9 @@ class JobFiles(LocalCopy):
         super().__init__("directory", ".", DIRECTORY, None)
         self.sizes: dict[str, int] = {}
         """Of the regular files, by their paths in the container."""
+        self.times_ns: dict[str, int] = {}
+        """When each entry was changed, by the same paths."""
         self._entries: dict[str, Entry] = {}
-        self._times_ns: dict[str, int] = {}
         self._mounts = mounts
         self._warn = warn
         self._git_ignored: frozenset[str] = frozenset()
@@ -69,11 +67,8 @@ class JobFiles(LocalCopy):
         self._converted: list[str] = []
 
     def entries(self) -> list[Entry]:
-        """All files, directories and links, and the file with their times."""
-        if not self._entries:
-            return []
-        times = json.dumps(self._times_ns, separators=(",", ":")).encode()
-        return [*self._entries.values(), Entry(TIMES_PATH, "", data=times)]
+        """All files, directories and links."""
+        return list(self._entries.values())
 
     def is_mounted(self, remote: str) -> bool:
         """Whether a path of the container lies in a mount."""
@@ -270,7 +265,7 @@ class JobFiles(LocalCopy):
 
     def _put(self, entry: Entry, status: os.stat_result) -> None:
         self._entries[entry.remote] = entry
-        self._times_ns[entry.remote] = status.st_mtime_ns
+        self.times_ns[entry.remote] = status.st_mtime_ns
         if entry.kind == "file":
             self.sizes[entry.remote] = status.st_size
         if len(self._entries) >= FILES_MAX:

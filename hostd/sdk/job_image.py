@@ -9,7 +9,9 @@ from hostd.errors import InvalidError
 from hostd.sdk.image import Image
 
 
-def job_image(ref: str | None, requirements: Sequence[str], packages: Sequence[str]) -> Image:
+def job_image(
+    ref: Image | str | None, requirements: Sequence[str], packages: Sequence[str]
+) -> Image:
     """The recipe; the files that it names are checked, and nothing is built.
 
     Raises:
@@ -17,15 +19,18 @@ def job_image(ref: str | None, requirements: Sequence[str], packages: Sequence[s
     """
     if ref is None:
         image = Image.debian_slim()
+    elif isinstance(ref, Image):
+        image = ref
     elif os.path.isfile(ref):
         image = Image.from_dockerfile(ref)
     else:
         image = Image.from_id(ref) if ref.startswith("im-") else Image.from_name(ref)
+    attached, image = image.attached, Image(image.steps, force_all=image.force_all)
     for path in requirements:
         image = _with_requirements(image, path)
     if not all(map(str.strip, packages)):
         raise InvalidError("--pip is empty, expected a package")
-    return image.pip_install(*packages)
+    return Image(image.pip_install(*packages).steps, attached, force_all=image.force_all)
 
 
 def _with_requirements(image: Image, path: str) -> Image:

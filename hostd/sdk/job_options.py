@@ -11,6 +11,9 @@ from typing import NamedTuple
 from hostd.errors import InvalidError
 
 YEAR_S = 365 * 86_400
+GRACE_S, GRACE_S_MAX = 30.0, 3_600.0
+CLASSES = ("normal", "nonpreemptible", "scavenger", "urgent")
+PRIORITY_MAX, RETRIES_MAX = 1_000_000, 100
 _UNITS_S = {"d": 86_400, "h": 3_600, "m": 60, "s": 1}
 _NUMBER = r"\d{1,12}(?:\.\d+)?"
 _PART = rf"({_NUMBER})\s*(d(?:ays?)?|h(?:ours?|rs?)?|m(?:in(?:ute)?s?)?|s(?:ec(?:ond)?s?)?)\s*"
@@ -41,8 +44,6 @@ def grace_s(text: str | None) -> float | None:
     """``--grace``; a number alone is seconds."""
     if text is None:
         return None
-    from hostd.sdk.job import GRACE_S_MAX
-
     seconds = _duration_s(text, "s")
     if seconds is None or seconds > GRACE_S_MAX:
         raise InvalidError(f"--grace is {text!r}, expected a time such as 30s or 5m, at most 1h")
@@ -102,6 +103,27 @@ def gpus(text: str | None) -> str | None:
     if not re.fullmatch(GPU_PATTERN, wish):
         raise InvalidError(f"--gpus is {text!r}, expected 0 to 99, a type, or both: A100, H100:2")
     return wish
+
+
+def retries(count: int | None) -> int:
+    """``--retries``."""
+    from hostd.sdk.options import whole_number
+
+    return whole_number("--retries", count or 0, 0, RETRIES_MAX)
+
+
+def priority(value: int | None) -> int:
+    """``--priority``."""
+    from hostd.sdk.options import whole_number
+
+    return whole_number("--priority", value or 0, -PRIORITY_MAX, PRIORITY_MAX)
+
+
+def work_class(text: str | None) -> str:
+    """``--class``."""
+    if text is not None and text not in CLASSES:
+        raise InvalidError(f"--class is {text!r:.80}, expected one of {', '.join(CLASSES)}")
+    return text or "normal"
 
 
 def name(text: str | None) -> str | None:
@@ -179,6 +201,13 @@ def volumes(texts: Sequence[str]) -> list[Mount]:
 def host_directories(texts: Sequence[str]) -> list[Mount]:
     """``--host-dir DIR[:PATH][:ro]``; without a path it is where the hosts have it."""
     return [_mount("--host-dir", "DIR[:PATH][:ro]", text, "") for text in dict.fromkeys(texts)]
+
+
+def mount_paths(paths: list[str]) -> list[str]:
+    """The paths of ``--volume`` and ``--host-dir``, of which none may be there twice."""
+    if twice := [path for path in paths if paths.count(path) > 1]:
+        raise InvalidError(f"--volume and --host-dir name {twice[0]} more than once")
+    return paths
 
 
 def _mount(option: str, form: str, text: str, default_prefix: str) -> Mount:

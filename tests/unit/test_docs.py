@@ -15,7 +15,7 @@ from hostd.errors import BY_CODE
 ROOT = Path(__file__).resolve().parents[2]
 CONFIGURATION = (ROOT / "docs/configuration.md").read_text()
 ERRORS = (ROOT / "docs/errors.md").read_text()
-CLI = (ROOT / "docs/cli.md").read_text()
+CLI = (ROOT / "docs/jobs.md").read_text() + (ROOT / "docs/cli.md").read_text()
 
 
 def rows(text):

@@ -9,7 +9,7 @@ import pytest
 
 from hostd.cli.group import run_command_line
 from hostd.sdk import job_directory
-from hostd.sdk.job_directory import DIRECTORY, TIMES_PATH, JobFiles
+from hostd.sdk.job_directory import DIRECTORY, JobFiles
 from hostd.sdk.job_image import job_image
 from hostd.sdk.job_script import find_script
 from hostd.sdk.recipe import recipe_of
@@ -18,6 +18,8 @@ from hostd.sdk.upload import Contents
 
 @pytest.fixture(autouse=True)
 def here(tmp_path, monkeypatch):
+    monkeypatch.delenv("HOSTD_URL", raising=False)
+    monkeypatch.setenv("HOSTD_SOCKET", str(tmp_path / "nobody.sock"))
     (tmp_path / "project").mkdir()
     monkeypatch.chdir(tmp_path / "project")
     return tmp_path / "project"
@@ -29,7 +31,9 @@ def job(capsys):
         status = run_command_line(["submit", "--dry-run", "--json", *words])
         out, err = capsys.readouterr()
         assert status == 0, err
-        return {**json.loads(out), "said": err}
+        said, _, unchecked = err.partition("note: the cluster has not checked this job")
+        assert "nobody.sock" in unchecked
+        return {**json.loads(out), "said": said}
 
     return dry_run
 
@@ -250,7 +254,9 @@ def test_times_modes_and_empty_directories():
     os.utime("tool", ns=(0, 1_700_000_000_000_000_123))
     found = entries()
     assert (found["tool"].mode, found["empty"].mode, found["empty"].kind) == (0o750, 0o700, "dir")
-    assert json.loads(found[TIMES_PATH].data)[f"{DIRECTORY}/tool"] == 1_700_000_000_000_000_123
+    files = JobFiles((), lambda text: None)
+    files.add_directory(gitignore=False)
+    assert files.times_ns[f"{DIRECTORY}/tool"] == 1_700_000_000_000_000_123
 
 
 def test_what_cannot_go_is_named(job, refusal, monkeypatch, here):

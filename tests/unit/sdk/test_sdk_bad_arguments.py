@@ -133,6 +133,15 @@ TABLE: dict[str, list[Call]] = {
         lambda: hostd.App("a").local_entrypoint(plain),
         lambda: hostd.App("a").local_entrypoint()(7),  # type: ignore[arg-type]  # on purpose
     ],
+    "Job": [
+        hostd.Job.submit,
+        lambda: hostd.Job.submit("nul\0", no_files=True),
+        *each(hostd.Job.from_id, BAD_IDS),
+        *keyword(partial(hostd.Job.submit, "true"), "time", 0, "soon"),
+        *keyword(partial(hostd.Job.submit, "true"), "priority", 10**9),
+        *keyword(partial(hostd.Job.submit, "true"), "work_class", "first"),
+        *keyword(partial(hostd.Job.submit, "true"), "secrets", ["name"]),
+    ],
     "HostPath": each(hostd.HostPath, ["relative", 7]),
     "Function": [
         *definitions(app.function),

@@ -1,0 +1,200 @@
+"""hostctl job: list, show, cancel, hold, release, rerun, priority; ``get`` is in job_get.py."""
+
+from __future__ import annotations
+
+import shlex
+import sys
+from collections.abc import Callable, Sequence
+from typing import Any
+
+import click
+
+from hostd.cli import job_view
+from hostd.cli.failures import report
+from hostd.cli.group import CommandGroup
+from hostd.cli.output import print_list, print_record
+from hostd.cli.settings import Settings
+from hostd.cli.units import plain
+from hostd.errors import ConflictError, ConnectionError, Error, NotFoundError, VersionMismatchError
+from hostd.sdk.job_options import PRIORITY_MAX
+from hostd.sdk.job_routes import JOBS, has_no_jobs, job_path, list_path
+
+LIMIT_DEFAULT, LIMIT_MAX = 100, 1_000
+STATES = ("queued", "held", "running", "succeeded", "failed", "cancelled")
+NAMED_MAX = 20
+"""Jobs that the refusal of a name lists."""
+_JOBS = click.argument("jobs", nargs=-1, required=True, metavar="JOB...")
+
+
+def _ask(
+    ask: Callable[[str, str, object], Any], method: str, path: str, body: object = None
+) -> Any:
+    try:
+        return ask(method, path, body)
+    except Error as error:
+        if not has_no_jobs(error):
+            raise
+    raise VersionMismatchError(
+        "hostctl job needs hostd 0.2.0 on all hosts",
+        hint="until hostctl upgrade apply has run, hostctl calls list shows jobs",
+    )
+
+
+@click.group(cls=CommandGroup)
+def command() -> None:
+    """Look at the queue of batch jobs; cancel them, fetch their files.
+
+    JOB is an id, its beginning, ID_INDEX for one task of an array, or a name.
+    """
+
+
+@command.command("list")
+@click.option("--mine", is_flag=True, help="Only your own.")
+@click.option("--user", metavar="NAME", help="Only those of this user.")
+@click.option("--name", help="Only those with this name.")
+@click.option("--state", type=click.Choice(STATES), help="Only those that are so.")
+@click.option("-a", "--all", "is_all", is_flag=True, help="Also those that have ended.")
+@click.option(
+    "--limit",
+    type=click.IntRange(1, LIMIT_MAX),
+    default=LIMIT_DEFAULT,
+    metavar="N",
+    help=f"How many at most ({LIMIT_DEFAULT}).",
+)
+@click.pass_obj
+def list_jobs(
+    settings: Settings, /, user: str | None, is_all: bool, mine: bool, **more: Any
+) -> None:
+    """List running jobs, then waiting ones in their order."""
+    has_ended = is_all or more["state"] in STATES[3:]
+    query = {"mine": int(mine), "owner": user, "all": int(has_ended), **more}
+    found = _ask(settings.request, "GET", list_path(query))
+    if settings.output == "table":
+        job_view.print_queue(found["items"])
+    else:
+        print_list(settings, found, ())
+    if found["total"] > len(found["items"]):
+        sys.stdout.flush()
+        print(
+            f"the list is cut: {len(found['items']):,} of {found['total']:,} jobs;"
+            " --limit shows more, --mine, --user, --name and --state fewer",
+            file=sys.stderr,
+        )
+
+
+@command.command("show")
+@click.argument("job")
+@click.pass_obj
+def show_job(settings: Settings, job: str) -> None:
+    """Show a job with its options and attempts."""
+    record = _ask(settings.request, "GET", job_path(job))
+    print_record(settings, record, job_view.facts(record))
+
+
+@command.command("cancel")
+@click.argument("jobs", nargs=-1, metavar="[JOB]...")
+@click.option("--mine", is_flag=True, help="All your unfinished jobs; with --name, those so named.")
+@click.option("--user", metavar="NAME", help="The same for the jobs of this user.")
+@click.option("--name", help="The job with this name.")
+@click.option("--all", "is_all", is_flag=True, help="With --name: all, if several jobs have it.")
+@click.pass_obj
+def cancel(
+    settings: Settings,
+    jobs: tuple[str, ...],
+    mine: bool,
+    user: str | None,
+    name: str | None,
+    is_all: bool,
+) -> int:
+    """Cancel jobs. What runs gets SIGTERM and its grace; its files are kept."""
+    if bool(jobs) == bool(mine or user or name) or "" in (user, name):
+        raise click.UsageError("name jobs, or choose them by --mine, --user or --name")
+    if name and not (mine or user or is_all):
+        jobs = (_only_one(settings, name),)
+    if jobs:
+        return _change(settings, jobs, "cancel", "cancelled")
+    selection = {"mine": mine, "owner": user, "name": name}
+    ids = _ask(settings.change, "POST", f"{JOBS}/cancel", selection)["ids"]
+    if not ids and name:
+        raise _none_named(name)
+    if settings.output != "table":
+        print_list(settings, {"items": [{"id": each} for each in ids]}, ())
+    else:
+        print("\n".join(f"cancelled  {each}" for each in ids) or "no job is left to cancel")
+    return 0
+
+
+def _none_named(name: str) -> NotFoundError:
+    return NotFoundError(
+        f"no such unfinished job has the name {plain(name)}", hint="hostctl job list shows them"
+    )
+
+
+def _only_one(settings: Settings, name: str) -> str:
+    found = _ask(settings.request, "GET", list_path({"name": name, "limit": NAMED_MAX}))
+    if not found["items"]:
+        raise _none_named(name)
+    if found["total"] > 1:
+        rows = "".join(
+            "\n  " + plain(f"{job['id']}  {job['owner']}  {job['state']}  ")
+            + plain(shlex.join(job["command"]))[:80]
+            for job in found["items"]
+        )  # fmt: skip
+        raise ConflictError(
+            f"{found['total']:,} jobs have the name {name}:{rows}",
+            hint="name one by its id; with --mine all of yours are cancelled, with --all all",
+        )
+    return str(found["items"][0]["id"])
+
+
+def _change(
+    settings: Settings, jobs: Sequence[str], action: str, done: str, body: object = None
+) -> int:
+    """Do it to each job, also after one was refused; the exit status."""
+    status = 0
+    for job in jobs:
+        try:
+            record = _ask(settings.change, "POST", f"{job_path(job)}/{action}", body)
+        except (ConnectionError, VersionMismatchError):
+            raise
+        except Error as error:
+            status = report(error, settings)
+            continue
+        is_late = action == "cancel" and record["state"] in ("succeeded", "failed")
+        print_record(
+            settings, record, [(f"had {record['state']}" if is_late else done, record["id"])]
+        )
+    return status
+
+
+@command.command("hold")
+@_JOBS
+@click.pass_obj
+def hold(settings: Settings, jobs: tuple[str, ...]) -> int:
+    """Keep waiting jobs from starting."""
+    return _change(settings, jobs, "hold", "held")
+
+
+@command.command("release")
+@_JOBS
+@click.pass_obj
+def release(settings: Settings, jobs: tuple[str, ...]) -> int:
+    """Let held jobs start."""
+    return _change(settings, jobs, "release", "released")
+
+
+@command.command("rerun")
+@_JOBS
+@click.pass_obj
+def rerun(settings: Settings, jobs: tuple[str, ...]) -> int:
+    """Queue ended jobs again with the files that they wrote; of an array, what did not succeed."""
+    return _change(settings, jobs, "rerun", "queued")
+
+
+@command.command("priority", context_settings={"ignore_unknown_options": True})
+@_JOBS
+@click.argument("priority", type=click.IntRange(-PRIORITY_MAX, PRIORITY_MAX))
+@click.pass_obj
+def set_priority(settings: Settings, jobs: tuple[str, ...], priority: int) -> int:
+    """Move jobs among their owner's waiting ones: higher goes first."""
+    return _change(settings, jobs, "priority", f"priority {priority}", {"priority": priority})

@@ -1,0 +1,48 @@
+"""Whether an id or a name that a command was given means a job."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from hostd.cli.settings import Settings
+from hostd.errors import ConflictError, Error, NotFoundError
+from hostd.sdk.job_routes import has_no_jobs, job_path
+
+
+def find_job(settings: Settings, ref: str) -> dict[str, Any] | None:
+    """The JobDetails of an id, its beginning, ``ID_INDEX`` or a name; None: no job has it.
+
+    Raises:
+        ConflictError: several jobs have it.
+    """
+    try:
+        return dict(settings.request("GET", job_path(ref)))
+    except Error as error:
+        if isinstance(error, NotFoundError) or has_no_jobs(error):
+            return None
+        raise
+
+
+def is_whole_array(job: dict[str, Any]) -> bool:
+    """Whether a JobInfo is of an array, and not of one of its tasks."""
+    return bool(job["array"]) and "_" not in job["id"]
+
+
+def container_id(settings: Settings, ref: str) -> str:
+    """The container in which a job runs; any other id as it is.
+
+    Raises:
+        ConflictError: the job does not run, or runs in several.
+    """
+    job = None if ref.startswith(("ct-", "sb-")) else find_job(settings, ref)
+    if job is None:
+        return ref
+    running = [each for each in job["attempts"] if each["outcome"] == "running"]
+    if not running:
+        raise ConflictError(f"job {job['id']} does not run: it is {job['state']}")
+    if len(running) > 1:
+        raise ConflictError(
+            f"{len(running)} tasks of job {job['id']} run",
+            hint=f"name one: {job['id']}_{running[0]['index']}",
+        )
+    return str(running[0]["container_id"])

@@ -1,0 +1,182 @@
+"""Jobs as people read them: the table of the queue, one job in full, why one waits."""
+
+from __future__ import annotations
+
+import shlex
+import shutil
+import sys
+import textwrap
+import time
+from collections.abc import Iterator, Sequence
+
+from hostd.cli.output import Columns, Item, print_table, table_lines
+from hostd.cli.progress import clipped
+from hostd.cli.settings import is_terminal
+from hostd.cli.units import moment, plain, size
+
+ID_LENGTH_MIN = 13
+"""Of a shortened id: its prefix and the millisecond in which it was made."""
+COMMAND_WIDTH_MIN, COMMAND_WIDTH_MAX = 20, 200
+NAME_WIDTH_MIN = 12
+
+
+def span(seconds: float | None) -> str:
+    """A length of time as ``--time`` takes it, in its two largest units."""
+    if seconds is None:
+        return "-"
+    whole = max(0, round(seconds))
+    for (large, length), (small, part) in (
+        (("d", 86_400), ("h", 3_600)),
+        (("h", 3_600), ("m", 60)),
+        (("m", 60), ("s", 1)),
+    ):
+        if whole >= length:
+            rest = whole % length // part
+            return f"{whole // length}{large}" + (f"{rest}{small}" if rest else "")
+    return f"{whole}s"
+
+
+def resources(job: Item) -> str:
+    """What each of its tasks holds: ``2gpu,8cpu,16G``."""
+    parts = []
+    if job["gpu"]:
+        kind, _, count = job["gpu"][0].rpartition(":")
+        parts.append(f"{count}gpu" if kind == "ANY" else f"{count}x{kind}")
+    parts.append(f"{job['cpu']:g}cpu")
+    if mib := job["memory_mib"]:
+        parts.append(f"{mib / 1024:.4g}G" if mib >= 1024 else f"{mib}M")
+    return ",".join(parts)
+
+
+def expected_start(job: Item) -> str:
+    """The range in which a waiting job is expected to start; empty: nothing can be told."""
+    if not (start := job["start"]):
+        return ""
+    early, late = (
+        None if at_us is None else at_us / 1e6 - time.time_ns() / 1e9
+        for at_us in (start["earliest_us"], start["latest_us"])
+    )
+    first, last = (span(each if each < 60 else each // 60 * 60) for each in (early or 0, late or 0))
+    if late is None:
+        return f"starts in {first} or later" if first != "0s" else "no start can be told"
+    if first == last:
+        return "starts now" if last == "0s" else f"starts in about {last}"
+    return f"starts within {last}" if first == "0s" else f"starts in {first} to {last}"
+
+
+def tasks(job: Item) -> str:
+    """How many tasks of an array are in each state; empty for other jobs."""
+    counts = job["tasks"].items() if job["array"] else ()
+    return ", ".join(f"{count:,} {state}" for state, count in counts if count)
+
+
+def why(job: Item) -> str:
+    """Why it waits and until when, or how it ended."""
+    reason = "" if job["state"] == "succeeded" else job["reason"]
+    return "; ".join(filter(None, (tasks(job), reason, expected_start(job))))
+
+
+def _where(job: Item) -> str:
+    hosts = job["hosts"]
+    if hosts:
+        return hosts[0] if len(hosts) == 1 else f"{len(hosts)} hosts"
+    return f"place {job['place']}" if job["place"] else "-"
+
+
+def _command(job: Item, width: int) -> str:
+    return clipped(plain(shlex.join(job["command"])), width)
+
+
+def _columns(id_length: int | None = None, name_width: int = 64) -> Columns:
+    return (
+        ("JOB", lambda job: job["id"][:id_length]),
+        ("OWNER", lambda job: clipped(job["owner"] or "-", name_width)),
+        ("NAME", lambda job: _squeezed(job["name"], name_width)),
+        ("STATE", lambda job: job["state"]),
+        ("WHERE", lambda job: clipped(_where(job), max(name_width, 12))),
+        ("RESOURCES", resources),
+        (">RUN", lambda job: span(job["run_s"])),
+        (">LEFT", lambda job: span(job["left_s"])),
+    )
+
+
+def _squeezed(name: str, width: int) -> str:
+    """Its end stays: that tells the jobs of one script apart."""
+    return name if len(name) <= width else f"{name[: width - 5]}…{name[-4:]}"
+
+
+def print_queue(jobs: Sequence[Item]) -> None:
+    """A line for each job; on a terminal, what does not fit stands below it."""
+    if not is_terminal(sys.stdout):
+        more: Columns = (
+            ("COMMAND", lambda job: _command(job, COMMAND_WIDTH_MAX)),
+            ("REASON", why),
+        )
+        print_table((*_columns(), *more), jobs)
+        return
+    width = shutil.get_terminal_size().columns
+    id_length = ID_LENGTH_MIN
+    while len({job["id"][:id_length] for job in jobs}) < len({job["id"] for job in jobs}):
+        id_length += 1
+    name_width = 32
+    while True:
+        lines = table_lines(_columns(id_length, name_width), jobs)
+        used = max(map(len, lines))
+        if used <= width or name_width <= NAME_WIDTH_MIN:
+            break
+        name_width -= 4
+    if used > width:
+        lines = table_lines(_columns(id_length, NAME_WIDTH_MIN), jobs, gap=" ")
+    room = width - used - 2
+    has_room = room >= COMMAND_WIDTH_MIN
+    print(f"{lines[0]}  COMMAND" if has_room else lines[0])
+    for number, job in enumerate(jobs, 1):
+        line = lines[number]
+        print(f"{line:{used}}  {_command(job, room)}" if has_room else line)
+        if not has_room:
+            print(f"  $ {_command(job, width - 4)}")
+        for part in textwrap.wrap(plain(why(job)), max(width - 4, 20)):
+            print(f"    {part}")
+
+
+def facts(job: Item) -> list[tuple[str, object]]:
+    """The lines of ``hostctl job show``."""
+    start = job["start"] or {}
+    left = "" if job["left_s"] is None else f", {span(job['left_s'])} left"
+    ran = "" if job["run_s"] is None else f"; ran {span(job['run_s'])}{left}"
+    times = ("submitted", "started", "ended")
+    lines = [
+        *((key, job[key]) for key in ("id", "name", "owner")),
+        ("command", shlex.join(job["command"])),
+        *((key, job[key]) for key in ("state", "reason", "place")),
+        ("start", "; ".join(filter(None, (expected_start(job), start.get("cause"))))),
+        ("exit status", None if job["exit_status"] is None else str(job["exit_status"])),
+        ("hosts", ", ".join(job["hosts"])),
+        ("resources", resources(job)),
+        ("time", f"limit {span(job['time_s'])}, grace {span(job['grace_s'])}{ran}"),
+        *((key, (at_us := job[f"{key}_at_us"]) and moment(at_us)) for key in times),
+        *((key, job[key]) for key in ("array", "dependency", "signal", "retries", "priority")),
+        *job["task_states"],
+        ("class", job["work_class"]),
+        ("environment", job["environment"]),
+        ("image", job["image_id"]),
+        ("directory", job["directory"]),
+        ("variables", ", ".join(job["env"])),
+        *_attempts(job),
+    ]
+    return [(key, value) for key, value in lines if value]
+
+
+def _attempts(job: Item) -> Iterator[tuple[str, str]]:
+    for each in job["attempts"]:
+        length_s = (each["ended_at_us"] or time.time_ns() / 1e3) / 1e6 - each["started_at_us"] / 1e6
+        parts = (
+            f"{each['outcome'].replace('_', ' ')} on {each['host']}",
+            each["gpus"] and f"GPUs {' '.join(each['gpus'])}",
+            span(length_s),
+            each["peak_bytes"] and f"peak {size(each['peak_bytes'])}",
+            each["container_id"],
+        )
+        task = "" if each["index"] is None else f"task {each['index']}, "
+        yield f"{task}attempt {each['number']}", ", ".join(filter(None, parts))
+        yield "", each["reason"]

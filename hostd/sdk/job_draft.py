@@ -1,0 +1,117 @@
+"""A job before it is submitted: its options checked, its command and its files gathered."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any
+
+from hostd.errors import InvalidError
+from hostd.sdk import job_options
+from hostd.sdk.job_script import SHELL_SUFFIXES, SUFFIXES, Script, Warn, script_position
+
+VALUES: dict[str, Callable[[Any], Any]] = {
+    "name": job_options.name,
+    "cpu": job_options.cores,
+    "memory": job_options.mebibytes,
+    "gpus": job_options.gpus,
+    "host": job_options.hosts,
+    "label": job_options.labels,
+    "time": job_options.time_limit_s,
+    "grace": job_options.grace_s,
+    "env": job_options.variables,
+    "secret": job_options.secrets,
+    "volume": job_options.volumes,
+    "host_dir": job_options.host_directories,
+    "retries": job_options.retries,
+    "priority": job_options.priority,
+    "work_class": job_options.work_class,
+}
+"""What reads each option that the client checks. The cluster checks ``TEXTS``."""
+TEXTS = ("array", "dependency", "signal", "notify")
+
+
+class JobDraft:
+    """All that is known of a job without the cluster. Making one raises InvalidError."""
+
+    def __init__(
+        self,
+        words: Sequence[str],
+        script: Script | None,
+        options: Mapping[str, Any],
+        places: Mapping[str, str],
+        warn: Warn,
+    ) -> None:
+        """``options``: those of ``hostctl submit``; ``places``: the script's lines that gave some.
+
+        The SDK adds ``secrets`` and ``mounts``, with its objects.
+        """
+        from hostd.sdk.job_directory import DIRECTORY, JobFiles
+        from hostd.sdk.job_image import job_image
+
+        for word in words:
+            if "\0" in word or not job_options.is_utf8(word):
+                raise InvalidError(f"the command has {word!r:.80}, which is not UTF-8 text")
+        self.options = options
+        """As they were typed."""
+        self.places = places
+        self.values = {key: _value(key, options[key], places.get(key)) for key in VALUES}
+        self.name: str = self.values["name"] or _default_name(words)
+        self.image = job_image(options["image"], options["requirements"], options["pip"])
+        self.directory = "/root" if options["no_files"] else DIRECTORY
+        paths = [each.path for each in (*self.values["volume"], *self.values["host_dir"])]
+        paths += [str(path).rstrip("/") for path in options.get("mounts", ())]
+        self.files = JobFiles(job_options.mount_paths(paths), warn)
+        if not options["no_files"]:
+            self.files.add_directory(gitignore=options["gitignore"])
+        self.command = list(words)
+        if script is not None:
+            self._run_script(script)
+        elif not options["no_files"]:
+            self._refuse_missing_script()
+
+    def _run_script(self, script: Script) -> None:
+        interpreter: tuple[str, ...] = ()
+        if script.position == 0 and script.path.lower().endswith(SUFFIXES):
+            is_shell = script.path.lower().endswith(SHELL_SUFFIXES)
+            interpreter = ("bash",) if is_shell else ("python3", "-u")
+        is_program = script.position == 0 and not interpreter
+        self.command[script.position] = self.files.add_script(script, is_program=is_program)
+        self.command[:0] = interpreter
+
+    def _refuse_missing_script(self) -> None:
+        """A mistyped script would fail only after its wait in the queue."""
+        position = script_position(self.command)
+        path = "" if position is None else self.command[position]
+        if not path.endswith(SUFFIXES) or os.path.isabs(path) or path.startswith(".."):
+            return
+        adds_programs = any(self.options[key] for key in ("image", "pip", "requirements", "env"))
+        may_be_on_path = position == 0 and "/" not in path and adds_programs
+        parts = os.path.normpath(path).split(os.sep)
+        has_link = any(os.path.islink(os.path.join(*parts[: n + 1])) for n in range(len(parts)))
+        is_mounted = self.files.is_mounted("/".join([self.directory, *parts]))
+        if not (may_be_on_path or has_link or is_mounted):
+            raise InvalidError(f"{path} is not a file in {os.getcwd()}")
+
+
+def _value(key: str, typed: object, where: str | None) -> Any:
+    try:
+        return VALUES[key](typed)
+    except InvalidError as error:
+        if where is None:
+            raise
+        raise InvalidError(f"{where}: {error.text}", hint=error.hint) from None
+
+
+def _default_name(words: Sequence[str]) -> str:
+    """The script, module or program, and some characters that tell two jobs of it apart."""
+    scripts = [word for word in words if word.endswith(SUFFIXES) and " " not in word]
+    if "-m" in words[1:-1][:2]:
+        word = words[words.index("-m") + 1]
+    elif scripts:
+        word = os.path.splitext(scripts[0])[0]
+    else:
+        word = words[script_position(words) or 0]
+    stem = re.sub(r"[^A-Za-z0-9_.]+", "-", os.path.basename(word))[:59].strip("-.") or "job"
+    return f"{stem}-{''.join('0123456789abcdefghjkmnpqrstvwxyz'[n % 32] for n in os.urandom(4))}"

@@ -1,0 +1,173 @@
+"""Submits a job: the cluster checks it, then its image is built, its files go up, it is queued."""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING, Any
+
+from hostd.errors import Error, InvalidError, NoCapacityError, NotFoundError
+from hostd.ids import new_id
+from hostd.sdk.asking import ask
+from hostd.sdk.attached import resolved
+from hostd.sdk.client import REQUEST_TIMEOUT_S
+from hostd.sdk.context import environment_of
+from hostd.sdk.job_draft import TEXTS
+from hostd.sdk.job_routes import JOBS, has_no_jobs
+from hostd.sdk.options import gpu_wishes
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from hostd.sdk.client import Client
+    from hostd.sdk.job_draft import JobDraft
+    from hostd.sdk.job_options import Mount
+    from hostd.sdk.output import Observer
+
+FILES_PER_S = 1_000
+"""The least that a host indexes; a submission with many files may take that much longer."""
+
+
+def check(client: Client, job: JobDraft, *, timeout_s: float = REQUEST_TIMEOUT_S) -> list[str]:
+    """Raise what the cluster would refuse the job with; otherwise its notes."""
+    request = _request(job, resolved(_attached(client, job), client, job.options["environment"]))
+    answer = _post(client, job, "?dry_run=1", request, timeout_s)
+    return [] if answer is None else list(answer["notes"])
+
+
+def submit(
+    client: Client, job: JobDraft, observer: Observer, *, timeout_s: float = REQUEST_TIMEOUT_S
+) -> dict[str, Any]:
+    """Queue a job; a record with at least its ``id`` and ``notes``.
+
+    Raises:
+        Error: the cluster refuses it, or its image cannot be built.
+    """
+    from hostd.sdk.building import build
+    from hostd.sdk.recipe import build_request
+    from hostd.sdk.upload import Contents
+
+    attached = _attached(client, job)
+    request = _request(job, resolved(attached, client, job.options["environment"]))
+    if _post(client, job, "?dry_run=1", request, timeout_s) is not None:
+        contents = Contents()
+        recipe = build_request(job.image, contents, client, job.options["environment"])
+        contents.upload(client, observer)
+        request["image_id"] = build(client, recipe, observer, job.image)
+        added = [entry for each in (*job.image.attached, job.files) for entry in each.entries()]
+        request["source"] = contents.describe({each.remote: each for each in added}.values())
+        contents.upload(client, observer)
+        request.update(id=new_id("fc"), times_ns=job.files.times_ns)
+        if answer := _post(client, job, "", request, timeout_s + len(added) / FILES_PER_S):
+            return answer
+    from hostd.sdk.job_as_call import spawn
+
+    try:
+        return {"id": spawn(client, job, attached, observer), "notes": []}
+    except NoCapacityError as error:
+        raise _as_typed(error, job) from None
+
+
+def _post(
+    client: Client, job: JobDraft, query: str, request: dict[str, Any], timeout_s: float
+) -> dict[str, Any] | None:
+    """The JobDetails; None: the cluster can run this job only as a call."""
+    try:
+        return dict(ask(client, "POST", JOBS + query, request, timeout_s=timeout_s))
+    except Error as error:
+        if not has_no_jobs(error):
+            raise _as_typed(error, job) from None
+    from hostd.sdk.job_as_call import refuse_newer_options
+
+    refuse_newer_options(job)
+    return None
+
+
+def _request(job: JobDraft, attached: dict[str, object]) -> dict[str, Any]:
+    """A NewJob record, but for its image and its files."""
+    options, values = job.options, job.values
+    given = {
+        **{key: options[key] for key in TEXTS},
+        **{key: values[key] for key in ("cpu", "env", "retries", "priority", "work_class")},
+        "name": job.name,
+        "environment": environment_of(options["environment"]),
+        "image_id": "",
+        "command": job.command,
+        "directory": job.directory,
+        "memory_mib": values["memory"],
+        "gpu": values["gpus"] and gpu_wishes("--gpus", values["gpus"]),
+        "hosts": values["host"],
+        "labels": values["label"],
+        "time_s": options["time"] and values["time"],
+        "time_text": options["time"] and options["time"].strip()[:64],
+        "grace_s": values["grace"],
+        "is_held": options["hold"],
+    }
+    for key in ("array", "dependency", "signal"):
+        if given[key] == "":  # An unset variable of a shell, as a rule.
+            raise _as_typed(InvalidError(f"--{key} is empty"), job)
+    return {**attached, **{key: value for key, value in given.items() if value is not None}}
+
+
+def _as_typed(error: Error, job: JobDraft) -> Error:
+    """A refusal of the cluster, with the job's options and the script's line that has them."""
+    options = job.options
+    typed = {
+        "cpu": f"--cpu {options['cpu'] or 1:g}",
+        "memory": f"--memory {options['memory']}",
+        "gpu": f"--gpus {options['gpus']}",
+    }
+    keyword = r"(?<=has )(cpu|gpu|memory)=[\w.:-]+(?: MiB)?"
+    text = re.sub(keyword, lambda found: typed[found[1]], error.text)
+    if (option := re.match(r"--(\w+)", text)) and option[1] in job.places:
+        text = f"{job.places[option[1]]}: {text}"
+    return type(error)(text, hint=error.hint, **error.fields)
+
+
+def _attached(client: Client, job: JobDraft) -> dict[str, Any]:
+    options, values = job.options, job.values
+    found = named_objects(
+        client, options["environment"], values["secret"], values["volume"], values["host_dir"]
+    )
+    return {
+        "secrets": [*found["secrets"], *options.get("secrets", ())],
+        "mounts": {**found["mounts"], **options.get("mounts", {})},
+    }
+
+
+def named_objects(
+    client: Client,
+    environment: str | None,
+    secrets: Sequence[str],
+    volumes: Sequence[Mount],
+    directories: Sequence[Mount],
+) -> dict[str, Any]:
+    """The ``secrets`` and ``mounts`` that options name, as the SDK's objects.
+
+    Raises:
+        NotFoundError: one does not exist.
+    """
+    if not (secrets or volumes or directories):
+        return {"secrets": [], "mounts": {}}
+    from hostd.sdk.secrets import Secret
+    from hostd.sdk.volumes import HostDirectory, Volume
+
+    def found(kind: Any, option: str, name: str, create: str) -> Any:
+        named = kind.from_name(name, client=client)
+        try:
+            named.id_in(environment_of(environment))
+        except NotFoundError as error:
+            raise NotFoundError(f"{option} {name}: {error.text}", hint=create) from None
+        return named
+
+    mounts: dict[str, object] = {
+        path: HostDirectory(source, read_only=is_read_only)
+        for source, path, is_read_only in directories
+    }
+    for name, path, is_read_only in volumes:
+        volume = found(Volume, "--volume", name, f"hostctl volume create {name}")
+        mounts[path] = volume.with_mount_options(read_only=is_read_only)
+    keys = [
+        found(Secret, "--secret", name, f"hostctl secret create {name} KEY=VALUE")
+        for name in secrets
+    ]
+    return {"secrets": keys, "mounts": mounts}

@@ -1,0 +1,236 @@
+"""Job: a command in the cluster's queue, as ``hostctl submit`` and ``hostctl job`` know it."""
+
+from __future__ import annotations
+
+import builtins
+import os
+import time as clock
+import warnings
+from typing import TYPE_CHECKING, Any
+
+from hostd.errors import InvalidError, TimeoutError
+from hostd.sdk.arguments import checked_class
+from hostd.sdk.asking import ask
+from hostd.sdk.client import Client
+from hostd.sdk.job_routes import ENDED, details, job_path, list_path
+from hostd.sdk.twin import both, both_static
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+    from os import PathLike
+
+    from hostd.sdk.image import Image
+    from hostd.sdk.job_files import Downloaded, JobFile
+    from hostd.sdk.logs import Logs
+    from hostd.sdk.secrets import Secret
+
+WAIT_S = 50.0
+"""Of one request; the host allows 55."""
+
+
+@checked_class
+class Job:
+    """A batch job, or one task of an array. It goes on without this process."""
+
+    def __init__(self, object_id: str, *, client: Client | None = None) -> None:
+        self.object_id = object_id
+        """Give it to ``Job.from_id`` in any process."""
+        self._client = client
+
+    @property
+    def client(self) -> Client:
+        """Of the cluster that it runs on."""
+        return self._client or Client.shared()
+
+    @property
+    def logs(self) -> Logs:
+        """What it wrote, in all attempts."""
+        from hostd.sdk.logs import Logs
+
+        return Logs(self.object_id, self.client)
+
+    @both_static
+    def submit(  # noqa: PLR0913 - the options of hostctl submit
+        *command: str,
+        name: str | None = None,
+        image: Image | str | None = None,
+        pip: Sequence[str] = (),
+        requirements: Sequence[PathLike[str] | str] = (),
+        cpu: float | None = None,
+        memory: int | str | None = None,
+        gpu: int | str | None = None,
+        hosts: Sequence[str] = (),
+        labels: Mapping[str, str] | None = None,
+        time: float | str | None = None,
+        grace: float | str | None = None,
+        signal: str | None = None,
+        retries: int | None = None,
+        array: str | None = None,
+        dependency: str | None = None,
+        priority: int | None = None,
+        work_class: str | None = None,
+        hold: bool | None = None,
+        notify: Sequence[str] = (),
+        env: Mapping[str, str] | None = None,
+        secrets: Sequence[Secret] = (),
+        volumes: Mapping[Any, Any] | None = None,
+        gitignore: bool | None = None,
+        no_files: bool | None = None,
+        environment_name: str | None = None,
+        client: Client | None = None,
+    ) -> Job:
+        """Queue a command with the files of the current directory, like ``hostctl submit``.
+
+        Keywords take the texts of that command's options, and win over the script's ``#HOSTD``
+        lines. As numbers, ``time`` and ``grace`` are seconds and ``memory`` is MiB. ``image``,
+        ``secrets`` and ``volumes`` are as for functions.
+
+        Raises:
+            InvalidError: an option is wrong, or a file cannot go along.
+            Error: the cluster refuses the job, or its image cannot be built.
+        """
+        from hostd.sdk.attached import attached_fields
+        from hostd.sdk.job_draft import JobDraft
+        from hostd.sdk.job_keywords import options_of
+        from hostd.sdk.job_script import find_script
+        from hostd.sdk.job_submit import submit
+        from hostd.sdk.options import check_env
+        from hostd.sdk.output import default_observer
+
+        if not command:
+            raise InvalidError("Job.submit has no command", hint='Job.submit("python", "train.py")')
+        given = {
+            **attached_fields("Job.submit", secrets, volumes or {}),
+            "name": name,
+            "image": image,
+            "pip": [*pip],
+            "requirements": [os.fspath(each) for each in requirements],
+            "cpu": cpu,
+            "memory": _text(memory),
+            "gpus": _text(gpu),
+            "host": [*hosts],
+            "label": [f"{key}={value}" for key, value in (labels or {}).items()],
+            "time": _text(time, "s"),
+            "grace": _text(grace, "s"),
+            "signal": signal,
+            "retries": retries,
+            "array": array,
+            "dependency": dependency,
+            "priority": priority,
+            "work_class": work_class,
+            "hold": hold,
+            "notify": [*notify],
+            "env": [f"{key}={value}" for key, value in check_env("env", env).items()],
+            "gitignore": gitignore,
+            "no_files": no_files,
+            "environment": environment_name or None,
+        }
+        script = find_script(command)
+        draft = JobDraft(command, script, *options_of(given, script, _warn), _warn)
+        record = submit(client or Client.shared(), draft, default_observer())
+        return Job(record["id"], client=client)
+
+    @classmethod
+    def from_id(cls, object_id: str, client: Client | None = None) -> Job:
+        """The job with this id, or the task ``ID_INDEX`` of an array; asks nothing yet."""
+        return cls(object_id, client=client)
+
+    @both_static
+    def list(
+        *,
+        mine: bool = False,
+        user: str | None = None,
+        name: str | None = None,
+        ended: bool = False,
+        limit: int = 1_000,
+        client: Client | None = None,
+    ) -> builtins.list[Job]:
+        """Running jobs, then waiting ones in their order, then with ``ended`` the latest others.
+
+        Warns if there are more than ``limit``.
+        """
+        query = {"mine": int(mine), "owner": user, "name": name, "all": int(ended), "limit": limit}
+        found = ask(client or Client.shared(), "GET", list_path(query))
+        if found["total"] > len(found["items"]):
+            _warn(f"Job.list gives {len(found['items']):,} of {found['total']:,} jobs")
+        return [Job(each["id"], client=client) for each in found["items"]]
+
+    @both
+    def info(self) -> dict[str, Any]:
+        """All that ``hostctl job show --json`` prints."""
+        return details(self.client, self.object_id)
+
+    @both
+    def state(self) -> str:
+        """``queued``, ``held``, ``running``, ``succeeded``, ``failed`` or ``cancelled``."""
+        return str(details(self.client, self.object_id)["state"])
+
+    @both
+    def wait(self, timeout: float | None = None) -> dict[str, Any]:
+        """Its ``info`` once it has ended, in whatever way: see ``state`` and ``exit_status``.
+
+        Raises:
+            TimeoutError: it has not ended after so many seconds; it goes on.
+        """
+        until = clock.monotonic() + (float("inf") if timeout is None else timeout)
+        while True:
+            found = details(self.client, self.object_id, min(WAIT_S, until - clock.monotonic()))
+            if found["state"] in ENDED:
+                return found
+            if clock.monotonic() >= until:
+                raise TimeoutError(f"job {found['id']} is {found['state']} after {timeout:g} s")
+
+    @both
+    def cancel(self) -> None:
+        """End it. What runs gets SIGTERM and its grace; its files are kept."""
+        self._change("cancel")
+
+    @both
+    def hold(self) -> None:
+        """Keep it from starting."""
+        self._change("hold")
+
+    @both
+    def release(self) -> None:
+        """Let it start after ``hold``."""
+        self._change("release")
+
+    @both
+    def rerun(self) -> None:
+        """Queue an ended job again with the files that it wrote; of an array, what failed."""
+        self._change("rerun")
+
+    @both
+    def set_priority(self, priority: int) -> None:
+        """Move it among its owner's waiting jobs: higher goes first."""
+        self._change("priority", {"priority": priority})
+
+    @both
+    def files(self, path: str | None = None) -> builtins.list[JobFile]:
+        """What it has written so far, or what of that lies at or below a path."""
+        from hostd.sdk.job_files import list_files
+
+        return list_files(self.client, self.object_id, path or "")
+
+    @both
+    def download(
+        self, to: PathLike[str] | str = ".", path: str | None = None, *, force: bool = False
+    ) -> Downloaded:
+        """Bring those files into a directory, as ``hostctl job get`` does: only what is missing."""
+        from hostd.sdk.job_files import download
+
+        return download(self.client, self.object_id, os.fspath(to), path or "", force=force)
+
+    def _change(self, action: str, body: object = None) -> None:
+        ask(self.client, "POST", f"{job_path(self.object_id)}/{action}", body)
+
+    def __repr__(self) -> str:
+        return f"<hostd.Job {self.object_id}>"
+
+
+def _text(value: float | str | None, unit: str = "") -> str | None:
+    return value if value is None or isinstance(value, str) else f"{value:.12g}{unit}"
+
+
+def _warn(text: str) -> None:
+    warnings.warn(text, stacklevel=2)
