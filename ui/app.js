@@ -14,6 +14,7 @@ import { applyTheme, Top } from "./lib/top.js";
 /** What the navigation lists: text, address, key after "g". */
 export const PLACES = /** @type {[string, string, string][]} */ ([
   ["Overview", "/", "o"],
+  ["Queue", "/queue", "j"],
   ["Apps", "/apps", "a"],
   ["Calls", "/calls", "c"],
   ["Containers", "/containers", "t"],
@@ -26,15 +27,20 @@ export const PLACES = /** @type {[string, string, string][]} */ ([
   ["Secrets", "/secrets", "e"],
   ["Hosts", "/hosts", "h"],
   ["GPUs", "/gpus", "u"],
+  ["Usage", "/usage", "r"],
   ["Events", "/events", "n"],
   ["Admin", "/admin", "m"],
 ]);
 
 /** Address of the first place of a group to the group's name. */
-const GROUPS = /** @type {Record<string, string>} */ ({ "/apps": "Work", "/images": "Data", "/hosts": "Cluster" });
+const GROUPS = /** @type {Record<string, string>} */ ({ "/queue": "Work", "/images": "Data", "/hosts": "Cluster" });
 
 const ROUTES = /** @type {[string, Load][]} */ ([
   ["/", () => import("./pages/overview.js")],
+  ["/queue", () => import("./pages/queue.js")],
+  ["/jobs", () => import("./pages/queue.js")],
+  ["/jobs/:id", () => import("./pages/job.js")],
+  ["/usage", () => import("./pages/usage.js")],
   ["/apps", () => import("./pages/apps.js")],
   ["/apps/:id", () => import("./pages/app.js")],
   ["/apps/:id/:name", () => import("./pages/function.js")],
@@ -81,7 +87,7 @@ function CurrentPage() {
 }
 
 function Navigation() {
-  const path = address.value.pathname;
+  const path = address.value.pathname.replace(/^\/jobs/, "/queue");
   const here = (/** @type {string} */ to) => (to === "/" ? path === "/" : path === to || path.startsWith(to + "/"));
   const bar = useRef(/** @type {HTMLElement | null} */ (null));
   useEffect(() => {

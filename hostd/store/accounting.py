@@ -107,7 +107,10 @@ def _count(db: sqlite3.Connection, reading: Reading, now_us: int) -> None:
         "INSERT OR REPLACE INTO usage_marks VALUES (?, ?, ?, ?)",
         (reading.id, until_us, cpu_s, now_us + kept_us),
     )
-    group = ""
+    member = db.execute(
+        "SELECT group_name FROM shares WHERE kind = 'user' AND name = ?", (reading.owner,)
+    )
+    (group,) = member.fetchone() or ("",)
     # The bound is for a clock that was set from 1970.
     since_us = max(since_us, until_us - OPEN_KEPT_US)
     cpu_used = (cpu_s - cpu_before_s) * 1e6 / (until_us - since_us)

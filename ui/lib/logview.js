@@ -17,7 +17,7 @@ const CONTROLS = /\x1b\[[0-?]*[ -/]*[@-~]|\x1b\][^\x07\x1b]*(?:\x07|\x1b\\)?|\x1
 /** What a terminal would show in the end: progress bars write over their line. @param {string} text */
 export const plain = (text) => text.slice(text.replace(/\r+$/, "").lastIndexOf("\r") + 1).replace(CONTROLS, "");
 
-/** @typedef {{at_us: number, container_id: string, stream: string, text: string}} Line */
+/** @typedef {{at_us: number, container_id: string, stream: string, text: string, input?: number}} Line */
 
 /** Lines in blocks; a block that did not change is not drawn again. */
 export class Lines {
@@ -53,8 +53,8 @@ export class Lines {
   }
 }
 
-/** @param {{of: string}} props of: id of an app, call, container or build */
-export function LogView({ of }) {
+/** @param {{of: string, ofTasks?: boolean}} props of: id of an app, call, job, container or build; ofTasks: lines name their task */
+export function LogView({ of, ofTasks }) {
   const lines = useRef(new Lines());
   const frame = useRef(/** @type {HTMLElement | null} */ (null));
   const [, redraw] = useState(0);
@@ -119,7 +119,7 @@ export function LogView({ of }) {
     <div class="lines" ref=${frame} onScroll=${onScroll} tabindex="0" role="log">
       ${problem ? html`<p class="muted">${problem}</p>` : !shown.count ? html`<p class="muted">No lines ${text ? "with this" : "yet"}</p>` : null}
       ${older === "busy" ? html`<p class="muted">Reading earlier lines</p>` : null}
-      ${shown.blocks.filter((block) => !later.has(block)).map((block) => (block.drawn ??= html`<div key=${block.id} class="block">${block.lines.map((line) => html`<div class=${line.stream}><time>${moment(line.at_us).slice(11)}</time>${named ? html`<i>${line.container_id.slice(-4)}</i>` : null}<span>${plain(line.text)}</span></div>`)}</div>`))}
+      ${shown.blocks.filter((block) => !later.has(block)).map((block) => (block.drawn ??= html`<div key=${block.id} class="block">${block.lines.map((line) => html`<div class=${line.stream}><time>${moment(line.at_us).slice(11)}</time>${named ? html`<i>${line.container_id.slice(-4)}</i>` : ofTasks && line.input != null ? html`<i>${line.input}</i>` : null}<span>${plain(line.text)}</span></div>`)}</div>`))}
     </div>
   </section>`;
 }

@@ -15,9 +15,11 @@ const actions = () => [...document.querySelectorAll(".page-head .actions button:
 
 /** @returns {Promise<Target[]>} */
 async function targets() {
-  const lists = await Promise.all(["/apps", "/containers", "/images", "/calls?limit=200", "/sandboxes", "/objects?kind=volume", "/hosts"].map((path) => request("GET", path).then((reply) => reply.items, () => [])));
-  const [apps, containers, images, calls, sandboxes, volumes, hosts] = lists;
+  const lists = await Promise.all(["/jobs?all=1&limit=200", "/apps", "/containers", "/images", "/calls?limit=200", "/sandboxes", "/objects?kind=volume", "/hosts"].map((path) => request("GET", path).then((reply) => reply.items, () => [])));
+  const [jobs, apps, containers, images, calls, sandboxes, volumes, hosts] = lists;
+  const ofJobs = new Set(jobs.map((/** @type {any} */ each) => each.id));
   return [
+    ...jobs.map((/** @type {any} */ each) => ({ text: `${each.name}  ${each.owner}  ${each.id}`, kind: "job", to: `/jobs/${each.id}` })),
     ...apps.map((/** @type {any} */ each) => ({ text: `${each.name}  ${each.id}`, kind: "app", to: `/apps/${each.id}` })),
     ...apps.flatMap((/** @type {any} */ app) => (app.state === "stopped" ? [] : app.functions.map((/** @type {any} */ each) => ({ text: `${app.name}.${each.name}`, kind: "function", to: `/apps/${app.id}/${each.name}` })))),
     ...hosts.map((/** @type {any} */ each) => ({ text: `${each.name}  ${each.id}`, kind: "host", to: `/hosts/${each.id}` })),
@@ -25,7 +27,7 @@ async function targets() {
     ...sandboxes.map((/** @type {any} */ each) => ({ text: `${each.name ?? ""}  ${each.id}`, kind: "sandbox", to: `/sandboxes/${each.id}` })),
     ...containers.map((/** @type {any} */ each) => ({ text: `${each.app}.${each.function}  ${each.id}`, kind: "container", to: `/containers/${each.id}` })),
     ...images.map((/** @type {any} */ each) => ({ text: `${each.names.join(", ")}  ${each.id}`, kind: "image", to: `/images/${each.id}` })),
-    ...calls.map((/** @type {any} */ each) => ({ text: `${each.function}  ${each.id}`, kind: "call", to: `/calls/${each.id}` })),
+    ...calls.filter((/** @type {any} */ each) => !ofJobs.has(each.id)).map((/** @type {any} */ each) => ({ text: `${each.function}  ${each.id}`, kind: "call", to: `/calls/${each.id}` })),
   ];
 }
 

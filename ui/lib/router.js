@@ -25,6 +25,7 @@ const KINDS = /** @type {Record<string, string>} */ ({ ap: "apps", fc: "calls", 
 
 /** The page of an id, or of its beginning; empty: it has none. @param {string} id */
 export function pageOf(id) {
+  if (/^fc-[0-9a-z]{4,}_\d+$/.test(id)) return `/jobs/${id}`;
   const kind = KINDS[/^([a-z]{2})-[0-9a-z]{4,}$/.exec(id)?.[1] ?? ""];
   return kind ? `/${kind}/${id}` : "";
 }

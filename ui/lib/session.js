@@ -8,6 +8,9 @@ export const ROLES = ["viewer", "user", "operator", "admin"];
 /** The person, or null when nobody is signed in. */
 export const who = signal(/** @type {{name: string, role: string, user_id: string} | null} */ (null));
 
+/** Whether only owners and operators change things; false: all is shared. As of when the page was loaded. */
+export const hasOwnership = signal(false);
+
 /** Why this needs somebody else; empty: it does not. @param {string} role the least that may do it */
 export function refusal(role) {
   const own = who.value?.role ?? "viewer";
@@ -18,6 +21,7 @@ export function refusal(role) {
 export async function recall() {
   try {
     who.value = await request("GET", "/session");
+    recallPolicy();
   } catch (/** @type {any} */ error) {
     if (error.status !== 401) throw error;
     who.value = null;
@@ -28,7 +32,11 @@ export async function recall() {
 /** @param {string} code of a one-time link, or a token */
 export async function signIn(code) {
   who.value = await request("POST", "/session", { code });
+  recallPolicy();
 }
+
+/** Nothing waits for it: without an answer buttons stay enabled, and the host refuses what it must. */
+const recallPolicy = () => request("GET", "/cluster/policy").then((policy) => (hasOwnership.value = policy.ownership), () => {});
 
 export async function signOut() {
   await request("DELETE", "/session");

@@ -1,6 +1,7 @@
 // Tables: sorted by their headers, filtered by words, drawn only where they are seen.
 import { html, useEffect, useMemo, useRef, useState } from "../vendor/preact.js";
 import { query, setQuery } from "./router.js";
+import { ofOwner, OwnerFilter } from "./owners.js";
 import { Empty, Loaded } from "./page.js";
 
 const ROW_PX = 41;
@@ -14,7 +15,7 @@ const MARGIN = 20;
  * of: what the cell shows; by: what it is sorted and searched by (none: neither); silent: its name is for screen readers; wide: left out on narrow screens
  */
 
-/** The column of apps, calls, containers and sandboxes; those without an owner are everybody's. @type {Column<any>} */
+/** The column of all that has owners; what has none is everybody's. A list with it can be searched by user. @type {Column<any>} */
 export const OWNER = { name: "Owner", wide: true, by: (row) => row.owner ?? "", of: (row) => row.owner || "–" };
 
 /**
@@ -30,12 +31,13 @@ export function List({ resource, columns, name, empty, filters, key = (row) => r
     const all = rows(data);
     if (!all.length) return empty;
     const isLong = all.length > FEW || search;
-    return html`${isLong || filters ? html`<div class="toolbar">
+    const hasOwners = columns.includes(OWNER);
+    return html`${isLong || filters || hasOwners ? html`<div class="toolbar">
         ${isLong ? html`<input type="search" placeholder=${`Filter ${name}`} aria-label=${`Filter ${name}`} value=${search}
           onInput=${(/** @type {any} */ e) => setQuery({ [`${name}.q`]: e.target.value })} />` : null}
-        ${filters}
+        ${hasOwners ? html`<${OwnerFilter} />` : null}${filters}
       </div>` : null}
-      <${Table} rows=${all} columns=${columns} name=${name} id=${key} search=${search} />`;
+      <${Table} rows=${hasOwners ? ofOwner(all) : all} columns=${columns} name=${name} id=${key} search=${search} />`;
   }}<//>`;
 }
 

@@ -3,6 +3,7 @@ import { html, useState } from "../vendor/preact.js";
 import { Action } from "../lib/action.js";
 import { digits, moment } from "../lib/fmt.js";
 import { useResource } from "../lib/live.js";
+import { whose } from "../lib/owners.js";
 import { Ago, Empty, Loaded, Page, Secret, State, Tabs } from "../lib/page.js";
 import { query, setQuery } from "../lib/router.js";
 import { ROLES } from "../lib/session.js";
@@ -93,7 +94,7 @@ const TOKENS = [
   { name: "User", grow: true, by: (/** @type {any} */ each) => each.user, of: (/** @type {any} */ each) => each.user },
   { name: "Ends", right: true, by: (/** @type {any} */ each) => each.expires_at_us || Infinity, of: (/** @type {any} */ each) => (each.expires_at_us ? moment(each.expires_at_us).slice(0, 10) : "never") },
   { name: "Made", right: true, by: (/** @type {any} */ each) => each.created_at_us, of: (/** @type {any} */ each) => html`<${Ago} at=${each.created_at_us} />` },
-  { name: "Actions", silent: true, right: true, of: (/** @type {any} */ each) => html`<${Action} text="Revoke" danger needs="viewer" method="DELETE" path=${`/tokens/${each.id}`} what=${`Revoke ${each.name || each.id}?`} done="The token is useless now"
+  { name: "Actions", silent: true, right: true, of: (/** @type {any} */ each) => html`<${Action} text="Revoke" danger needs="viewer" method="DELETE" path=${`/tokens/${each.id}`} what=${`Revoke ${whose(each.user, `token ${each.name || each.id}`)}?`} done="The token is useless now"
     consequence="Programs that use it are refused, and browsers that signed in with it are signed out." command=${`hostctl token revoke ${each.id}`} />` },
 ];
 const JOINS = [

@@ -1,7 +1,9 @@
 import { html } from "../vendor/preact.js";
 import { Action } from "../lib/action.js";
+import { isJob, useJobPage } from "../lib/jobs.js";
 import { useResource } from "../lib/live.js";
 import { LogView } from "../lib/logview.js";
+import { notYours, whose } from "../lib/owners.js";
 import { Ago, Facts, Loaded, Page, State, Tabs } from "../lib/page.js";
 import { query, setQuery } from "../lib/router.js";
 import { Table } from "../lib/table.js";
@@ -24,7 +26,7 @@ function Versions({ app }) {
     { name: "What", grow: true, of: (/** @type {any} */ each) => [each.tag, each.commit_info].filter(Boolean).join(" · ") || "–" },
     { name: "Deployed", right: true, of: (/** @type {any} */ each) => html`<${Ago} at=${each.at_us} />` },
     { name: "Actions", silent: true, right: true, of: (/** @type {any} */ each) => each.is_current ? "" : html`<${Action} text="Go back" path=${`/apps/${app.id}/rollback`} body=${() => ({ version: each.version })}
-      what=${`Run version ${each.version} of ${app.name} again?`} consequence="New inputs run in it; what runs now is finished first." done=${`Version ${each.version} runs again`} command=${`hostctl app rollback ${app.name} ${each.version}`} />` },
+      what=${`Run version ${each.version} of ${whose(app.owner, `app ${app.name}`)} again?`} disabled=${notYours(app.owner)} consequence="New inputs run in it; what runs now is finished first." done=${`Version ${each.version} runs again`} command=${`hostctl app rollback ${app.name} ${each.version}`} />` },
   ];
   return html`<${Loaded} of=${shown}>${(/** @type {any} */ data) => html`<${Table} rows=${data.items} columns=${columns} name="versions" id=${(/** @type {any} */ each) => each.id} />`}<//>`;
 }
@@ -33,9 +35,10 @@ function Versions({ app }) {
 export default function App({ id }) {
   const shown = useResource(`/apps/${id}`, "work", "state");
   const app = shown.data;
+  useJobPage(app && isJob(app.id, app.functions[0]?.id) && `fc${app.id.slice(2)}`);
   const tab = query("tab", "functions");
   const busy = (app?.functions ?? []).reduce((/** @type {number} */ sum, /** @type {any} */ each) => sum + each.inputs_running + each.inputs_queued, 0);
-  const stop = app && app.state !== "stopped" && html`<${Action} text="Stop" danger path=${`/apps/${id}/stop`} what=${`Stop ${app.name}?`} done=${`${app.name} is stopped`} command=${`hostctl stop ${id}`}
+  const stop = app && app.state !== "stopped" && html`<${Action} text="Stop" danger path=${`/apps/${id}/stop`} what=${`Stop ${whose(app.owner, `app ${app.name}`)}?`} disabled=${notYours(app.owner)} done=${`${app.name} is stopped`} command=${`hostctl stop ${id}`}
     consequence=${busy ? `Its containers end, and ${busy} inputs are cancelled.` : "Its containers end. No input is waiting or running."} />`;
   return html`<${Page} title=${app?.name ?? id} badge=${app && html`<${State} state=${stateOf(app)} />`} crumbs=${[["Apps", "/apps"]]} actions=${stop} command=${`hostctl app show ${id}`}>
     <${Loaded} of=${shown}>${() => html`

@@ -3,7 +3,9 @@ import { Action } from "../lib/action.js";
 import { bytes, duration, moment } from "../lib/fmt.js";
 import { useResource } from "../lib/live.js";
 import { Inputs } from "../lib/inputs.js";
+import { isJob, useJobPage } from "../lib/jobs.js";
 import { LogView } from "../lib/logview.js";
+import { notYours, whose } from "../lib/owners.js";
 import { Ago, Empty, Facts, Loaded, Page, Secret, State, Tabs } from "../lib/page.js";
 import { query, setQuery } from "../lib/router.js";
 import { refusal } from "../lib/session.js";
@@ -17,10 +19,11 @@ export default function Call({ id }) {
   const shown = useResource(`/calls/${id}`, "work", "state");
   const why = useResource(`/explain/${id}`, "work").data;
   const call = shown.data;
+  useJobPage(call && isJob(call.id, call.function_id) && call.id);
   const app = useResource(call ? `/apps/${call.app_id}` : null).data;
   const tab = query("tab", "time");
   const open = call && !call.finished_at_us;
-  const cancel = open && html`<${Action} text="Cancel" danger path=${`/calls/${id}/cancel`} what="Cancel this call?" done="The call is cancelled" command=${`hostctl calls cancel ${id}`}
+  const cancel = open && html`<${Action} text="Cancel" danger path=${`/calls/${id}/cancel`} what=${`Cancel ${whose(call.owner, `call of ${call.function}`)}?`} disabled=${notYours(app?.owner) && notYours(call.owner)} done="The call is cancelled" command=${`hostctl calls cancel ${id}`}
     consequence="Inputs that wait are dropped; those that run are interrupted." />`;
   return html`<${Page} title=${call?.function ?? id} badge=${call && html`<${State} state=${call.state} />`} crumbs=${[["Calls", "/calls"]]} actions=${cancel} command=${["inputs", "graph", "artifacts"].includes(tab) ? `hostctl calls ${tab} ${id}` : tab === "logs" ? `hostctl logs ${id}` : `hostctl explain ${id}`}>
     <${Loaded} of=${shown}>${() => html`

@@ -2,7 +2,9 @@
 import { html, useEffect, useMemo, useRef, useState } from "../vendor/preact.js";
 import { request } from "../lib/api.js";
 import { digits, duration } from "../lib/fmt.js";
+import { pageOfCall } from "../lib/jobs.js";
 import { useResource } from "../lib/live.js";
+import { ofOwner, OwnerFilter } from "../lib/owners.js";
 import { Ago, Empty, Loaded, Page, State, Tabs } from "../lib/page.js";
 import { query, setQuery } from "../lib/router.js";
 import { Table, OWNER } from "../lib/table.js";
@@ -17,7 +19,7 @@ const OLDER = 1_000;
 const took = (call) => (call.finished_at_us ? call.finished_at_us - call.created_at_us : undefined);
 
 const COLUMNS = [
-  { name: "Call", by: (/** @type {any} */ call) => call.function, of: (/** @type {any} */ call) => html`<a href=${`/calls/${call.id}`}>${call.function}</a>` },
+  { name: "Call", by: (/** @type {any} */ call) => call.function, of: (/** @type {any} */ call) => html`<a href=${pageOfCall(call)}>${call.function}</a>` },
   { name: "Id", wide: true, by: (/** @type {any} */ call) => call.id, of: (/** @type {any} */ call) => html`<span class="mono">${call.id}</span>` },
   OWNER,
   { name: "State", by: (/** @type {any} */ call) => call.state, of: (/** @type {any} */ call) => html`<${State} state=${call.state} />` },
@@ -38,6 +40,7 @@ export default function Calls() {
       <select aria-label="State" value=${state} onChange=${(/** @type {any} */ event) => setQuery({ state: event.target.value })}>
         <option value="">Any state</option>${STATES.map((each) => html`<option selected=${each === state}>${each}</option>`)}
       </select>
+      <${OwnerFilter} />
     </div>
     <${Tabs} tabs=${[["list", "List"], ["timeline", "Timeline"]]} chosen=${tab} choose=${(/** @type {string} */ to) => setQuery({ tab: to })} />
     <${Found} key=${asked} asked=${asked} tab=${tab} />
@@ -61,10 +64,11 @@ function Found({ asked, tab }) {
     const begun = older.cursor === undefined ? fresh.data.items.filter((/** @type {any} */ each) => each.finished_at_us) : older.items;
     setOlder({ items: [...begun, ...reply.items], cursor: reply.next_cursor, busy: false });
   };
+  const wanted = ofOwner(calls);
   const empty = asked ? html`<${Empty} title="No call is like that" />` : html`<${Empty} title="No calls yet" command="hostctl run examples/hello.py">Each call of a function is listed here, with where its time went.<//>`;
   return html`<${Loaded} of=${fresh}>${() => !calls.length ? empty : html`
-    ${tab === "timeline" ? html`<${Timeline} bars=${calls.map(bar)} />` : html`<${Table} rows=${calls} columns=${COLUMNS} name="calls" id=${(/** @type {any} */ call) => call.id} />`}
-    ${next ? html`<${More} load=${more} busy=${older.busy} count=${calls.length} auto=${tab === "list"} />` : null}`}<//>`;
+    ${tab === "timeline" ? html`<${Timeline} bars=${wanted.map(bar)} />` : html`<${Table} rows=${wanted} columns=${COLUMNS} name="calls" id=${(/** @type {any} */ call) => call.id} />`}
+    ${next ? html`<${More} load=${more} busy=${older.busy} count=${wanted.length} auto=${tab === "list"} />` : null}`}<//>`;
 }
 
 /** @param {any} call */

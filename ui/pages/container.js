@@ -2,8 +2,10 @@ import { html } from "../vendor/preact.js";
 import { Action } from "../lib/action.js";
 import { Files } from "../lib/files.js";
 import { bytes } from "../lib/fmt.js";
+import { pageOfCall } from "../lib/jobs.js";
 import { useResource } from "../lib/live.js";
 import { LogView } from "../lib/logview.js";
+import { notYours, whose } from "../lib/owners.js";
 import { Ago, Facts, Loaded, Page, State, Tabs } from "../lib/page.js";
 import { query, setQuery } from "../lib/router.js";
 import { refusal } from "../lib/session.js";
@@ -16,7 +18,9 @@ export default function Container({ id }) {
   const one = shown.data;
   const ended = one?.state === "exited";
   const tab = query("tab", "logs");
-  const stop = one && !ended && html`<${Action} text="Stop" danger path=${`/containers/${id}/stop`} what="Stop this container?" done="The container is stopping" command=${`hostctl stop ${id}`}
+  const app = useResource(one ? `/apps/${one.app_id}` : null).data;
+  const refused = refusal("user") || (notYours(app?.owner) && notYours(one?.owner));
+  const stop = one && !ended && html`<${Action} text="Stop" danger path=${`/containers/${id}/stop`} what=${`Stop ${whose(one.owner, `container of ${one.app}.${one.function}`)}?`} disabled=${refused} done="The container is stopping" command=${`hostctl stop ${id}`}
     consequence="What it works on runs again elsewhere." />`;
   const tabs = [["logs", "Logs"], ...(ended ? [] : [["terminal", "Terminal"], ["files", "Files"], ["processes", "Processes"]])];
   const commands = /** @type {Record<string, string>} */ ({ terminal: `hostctl exec ${id} -- sh`, files: `hostctl container ls ${id} ${query("path", "/")}`, processes: `hostctl container processes ${id}` });
@@ -25,11 +29,11 @@ export default function Container({ id }) {
     <${Loaded} of=${shown}>${() => html`
       <${Facts} rows=${[
         ["Id", html`<code>${one.id}</code>`], ["App", html`<a href=${`/apps/${one.app_id}`}>${one.app}</a>`], ["Owner", one.owner], ["Image", html`<a href=${`/images/${one.image_id}`}>${one.image_id.slice(0, 16)}</a>`],
-        ["Works on", one.call_id && html`<a href=${`/calls/${one.call_id}`}>${one.call_id}</a>`], ["Memory", bytes(one.memory_bytes)], ["CPU time", one.cpu_s == null ? null : `${one.cpu_s.toFixed(2)} s`],
+        ["Works on", one.call_id && html`<a href=${pageOfCall({ id: one.call_id, function_id: one.function_id })}>${one.call_id}</a>`], ["Memory", bytes(one.memory_bytes)], ["CPU time", one.cpu_s == null ? null : `${one.cpu_s.toFixed(2)} s`],
         ["Inputs done", one.inputs_done], ["Begun", html`<${Ago} at=${one.started_at_us} />`], ["Why it ended", one.reason],
       ]} />
       <${Tabs} tabs=${tabs} chosen=${ended ? "logs" : tab} choose=${(/** @type {string} */ to) => setQuery({ tab: to })} />
-      ${ended || tab === "logs" ? html`<${LogView} of=${id} />` : tab === "files" ? html`<${Files} base=${`/containers/${id}`} />` : tab === "processes" ? html`<${Processes} id=${id} />` : refusal("user") ? html`<p class="muted">Terminals: ${refusal("user")}.</p>` : html`<${Terminal} path=${`/containers/${id}/exec`} />`}`}<//>
+      ${ended || tab === "logs" ? html`<${LogView} of=${id} />` : tab === "files" ? html`<${Files} base=${`/containers/${id}`} />` : tab === "processes" ? html`<${Processes} id=${id} />` : refused ? html`<p class="muted">Terminals: ${refused}.</p>` : html`<${Terminal} path=${`/containers/${id}/exec`} />`}`}<//>
   <//>`;
 }
 

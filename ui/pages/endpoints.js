@@ -1,6 +1,7 @@
 import { html, useState } from "../vendor/preact.js";
 import { Action } from "../lib/action.js";
 import { useResource } from "../lib/live.js";
+import { whose } from "../lib/owners.js";
 import { Ago, Empty, Page, Secret, State, Tabs } from "../lib/page.js";
 import { query, setQuery } from "../lib/router.js";
 import { List } from "../lib/table.js";
@@ -29,7 +30,7 @@ function Addresses() {
 }
 
 /** @param {any} token */
-const revoke = (token) => html`<${Action} text="Revoke" danger method="DELETE" path=${`/proxy-tokens/${token.id}`} what=${`Revoke ${token.name || token.id}?`}
+const revoke = (token) => html`<${Action} text="Revoke" danger method="DELETE" path=${`/proxy-tokens/${token.id}`} what=${`Revoke ${whose("", `proxy token ${token.name || token.id}`)}?`}
   consequence="Requests that bring it are refused." done="The token is revoked" command=${`hostctl endpoint token revoke ${token.id}`} />`;
 
 const TOKENS = [

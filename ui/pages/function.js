@@ -3,6 +3,7 @@ import { html, useState } from "../vendor/preact.js";
 import { Action } from "../lib/action.js";
 import { duration } from "../lib/fmt.js";
 import { useResource } from "../lib/live.js";
+import { notYours, whose } from "../lib/owners.js";
 import { Ago, Empty, Facts, Loaded, Page, State, Tabs } from "../lib/page.js";
 import { query, setQuery } from "../lib/router.js";
 import { Strip } from "../lib/strip.js";
@@ -20,7 +21,7 @@ export default function Function({ id, name }) {
   const signatures = (app?.kind === "deployed" && shown.data?.signatures) || {};
   const canTry = Object.keys(signatures).length > 0;
   const isIts = (/** @type {any} */ call) => call.function.split(".")[0] === name;
-  return html`<${Page} title=${ref} crumbs=${[["Apps", "/apps"], [app?.name ?? id, `/apps/${id}`]]} command=${tab === "try" && canTry ? `hostctl call ${ref}${signatures[""] ? "" : ".METHOD"} JSON -e ${app.environment}` : `hostctl function show ${ref}`} actions=${shown.data && html`<${Scale} of=${shown.data} name=${ref} />`}>
+  return html`<${Page} title=${ref} crumbs=${[["Apps", "/apps"], [app?.name ?? id, `/apps/${id}`]]} command=${tab === "try" && canTry ? `hostctl call ${ref}${signatures[""] ? "" : ".METHOD"} JSON -e ${app.environment}` : `hostctl function show ${ref}`} actions=${shown.data && html`<${Scale} of=${shown.data} name=${ref} owner=${app.owner} />`}>
     ${app && !shown.data && !shown.error ? html`<p class="muted">Its app has stopped.</p>` : html`<${Loaded} of=${shown}>${(/** @type {any} */ now) => html`<${About} of=${now} />`}<//>`}
     <${Strip} calls=${(calls.data?.items ?? []).filter(isIts)} />
     <${Tabs} tabs=${[["calls", "Latest calls"], ["errors", "Errors"], ...(canTry ? [["try", "Try it"]] : [])]} chosen=${tab} choose=${(/** @type {string} */ to) => setQuery({ tab: to })} />
@@ -38,11 +39,11 @@ const About = ({ of }) => html`<${Facts} rows=${[
   ["Timeout", duration(of.timeout_s * 1e6)], ["Retries", String(of.max_retries)], ["Idle containers end after", duration(of.scaledown_window_s * 1e6)], ["Image", html`<a href=${`/images/${of.image_id}`}>${of.image_id.slice(0, 16)}</a>`],
 ]} />`;
 
-/** @param {{of: any, name: string}} props */
-function Scale({ of, name }) {
+/** @param {{of: any, name: string, owner: string}} props */
+function Scale({ of, name, owner }) {
   const [least, setLeast] = useState(String(of.min_containers));
   const [most, setMost] = useState(String(of.max_containers ?? ""));
-  return html`<${Action} text="Scale" what=${`How many containers may ${name} have?`} method="PATCH" path=${`/functions/${of.id}/autoscaler`} body=${() => ({ min_containers: Number(least), ...(most && { max_containers: Number(most) }) })}
+  return html`<${Action} text="Scale" what=${`How many containers may ${whose(owner, `function ${name}`)} have?`} disabled=${notYours(owner)} method="PATCH" path=${`/functions/${of.id}/autoscaler`} body=${() => ({ min_containers: Number(least), ...(most && { max_containers: Number(most) }) })}
     done="It has new limits" command=${`hostctl function scale ${name} --min ${least || 0}${most && ` --max ${most}`}`} consequence="This holds until the app is deployed again.">
     <label>At least <input type="number" min="0" required value=${least} onInput=${(/** @type {any} */ e) => setLeast(e.target.value)} /></label>
     <label>At most <input type="number" min="1" placeholder="any number" value=${most} onInput=${(/** @type {any} */ e) => setMost(e.target.value)} /></label>

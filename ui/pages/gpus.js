@@ -1,18 +1,20 @@
 import { html, useRef } from "../vendor/preact.js";
-import { bytes, count } from "../lib/fmt.js";
+import { bytes, count, moment } from "../lib/fmt.js";
+import { span } from "../lib/jobs.js";
 import { useResource } from "../lib/live.js";
+import { ofOwner, OwnerFilter } from "../lib/owners.js";
 import { Empty, Loaded, Meter, Page, useSight } from "../lib/page.js";
 
-const EXAMPLE = `@app.function(gpu="any")
-def train(): ...`;
+/** Build steps and shells have no page of their own. @param {any} gpu */
+const holderPage = ({ job_id, kind, container_id: id }) => (job_id ? `/jobs/${job_id}` : kind === "build" ? "/images" : kind === "shell" ? "" : `/${id.startsWith("sb-") ? "sandboxes" : "containers"}/${id}`);
 
-/** A build step has no page of its own. @param {string} id */
-const holderPage = (id) => (id.startsWith("bs-") ? "/images" : `/${id.startsWith("sb-") ? "sandboxes" : "containers"}/${id}`);
+/** Work could start on it now. @param {any} gpu */
+export const isFree = (gpu) => !gpu.container_id && !gpu.closed;
 
 export default function GPUs() {
   const gpus = useResource("/gpus", "work", "metrics");
   return html`<${Page} title="GPUs" command="hostctl gpu"><${Loaded} of=${gpus}>${(/** @type {any} */ data) => (data.items.length ? html`<${Grid} gpus=${data.items} />`
-    : html`<${Empty} title="No host has a GPU" command=${EXAMPLE}>When one has, functions ask for it by the keyword gpu.<//>`)}<//><//>`;
+    : html`<${Empty} title="No host has a GPU" command="hostctl submit --gpus 1 python train.py">When one has, jobs ask for it with --gpus, and functions by the keyword gpu.<//>`)}<//><//>`;
 }
 
 /** Without the maker's name. @param {any} gpu */
@@ -24,10 +26,11 @@ const isIdle = (gpu) => gpu.container_id && gpu.use && gpu.use.busy_pct < 5;
 /** One row for each host, one tile for each GPU. @param {{gpus: any[]}} props */
 function Grid({ gpus }) {
   const hosts = /** @type {Map<string, any[]>} */ (new Map());
-  for (const gpu of gpus) hosts.set(gpu.host, [...(hosts.get(gpu.host) ?? []), gpu]);
-  const free = gpus.filter((gpu) => !gpu.container_id).length;
+  for (const gpu of ofOwner(gpus)) hosts.set(gpu.host, [...(hosts.get(gpu.host) ?? []), gpu]);
+  const free = gpus.filter(isFree).length;
   const idle = gpus.filter(isIdle).length;
   return html`<p>${count(free, "GPU is", "GPUs are")} free of ${gpus.length}.${idle ? ` ${count(idle, "is", "are")} taken, but computing nothing.` : ""}</p>
+    <div class="toolbar"><${OwnerFilter} /></div>${hosts.size ? null : html`<${Empty} title="Nothing fits this filter" />`}
     ${[...hosts].map(([host, its]) => html`<${Machine} key=${host} host=${host} gpus=${its} />`)}`;
 }
 
@@ -35,15 +38,25 @@ function Grid({ gpus }) {
 function Machine({ host, gpus }) {
   const place = useRef(/** @type {Element | null} */ (null));
   const models = [...new Set(gpus.map(modelOf))];
-  return useSight(place, () => html`<section ref=${place}><h2><a href=${`/hosts/${host}`}>${host}</a> <span class="muted">${gpus.length} × ${models.join(", ")}</span></h2>
+  return useSight(place, () => html`<section ref=${place}><h2><a href=${`/hosts/${host}`}>${host}</a> <span class="muted">${gpus.length} × ${models.join(", ")}${gpus[0].closed ? `; ${gpus[0].closed}` : ""}</span></h2>
     <div class="gpus">${gpus.map(tile)}</div></section>`, 50);
 }
+
+/** The time of day, with the date unless it is today's. @param {number} us since the epoch */
+const brief = (us) => moment(us).slice(moment(us).slice(0, 10) === moment(Date.now() * 1e3).slice(0, 10) ? 11 : 5, 16);
 
 /** @param {any} gpu */
 function tile(gpu) {
   const { use } = gpu;
+  const name = (gpu.kind !== "function" && gpu.name) || gpu.function;
+  const now = Date.now() * 1e3;
+  // To the minute after the first: else every tile would change at every tick.
+  const length = (/** @type {number} */ us) => span(us < 60e6 ? us / 1e6 : Math.round(us / 60e6) * 60);
   return html`<div key=${gpu.id} class=${`tile ${isIdle(gpu) ? "idle" : gpu.container_id ? "used" : ""}`}>
-    <header>${gpu.container_id ? html`<a href=${holderPage(gpu.container_id)}>${gpu.function}</a>` : html`<span class="muted">free</span>`}<small>${gpu.minor}</small></header>
+    <header>${!gpu.container_id ? html`<span class="muted">${gpu.closed ? "not available" : "free"}</span>` : holderPage(gpu) ? html`<a href=${holderPage(gpu)} title=${name}>${name}</a>` : html`<span>${name}</span>`}<small>${gpu.minor}</small></header>
+    ${gpu.since_us ? html`<div><b>${gpu.owner || "everybody"}</b>${`'s ${gpu.kind}`}</div>
+      <div class="muted" title=${moment(gpu.since_us).slice(0, 19)}>${`since ${brief(gpu.since_us)}, ${length(now - gpu.since_us)}`}</div>
+      <div class="muted" title=${gpu.until_us && `${length(gpu.until_us - now)} left at most`}>${gpu.until_us ? `until ${brief(gpu.until_us)} at most` : "no time limit"}</div>` : null}
     ${use ? html`<${Meter} share=${use.busy_pct / 100} calm />
       <div title=${`busy, and used of ${bytes(use.memory_bytes)}`}>${`${Math.round(use.busy_pct)} %, ${bytes(use.memory_used_bytes)}`}</div>
       <div class="muted">${`${Math.round(use.temperature_c)} °C${use.power_w ? `, ${Math.round(use.power_w)} W` : ""}`}</div>` : null}

@@ -61,7 +61,7 @@ function Store({ host }) {
   const shown = useResource(`/hosts/${host.id}/cas`, "metrics");
   return html`<${Loaded} of=${shown}>${(/** @type {any} */ now) => html`<${Facts} rows=${[["Blobs", digits(now.blobs)], ["Bytes", bytes(now.bytes)], ["Limit", now.budget_bytes ? bytes(now.budget_bytes) : "none"],
       ["Images", digits(now.images)], ["Incomplete", now.partial || null], ["Damaged and set aside", now.quarantined || null]]} />
-    <p><${Action} text="Collect garbage" needs="operator" path=${`/hosts/${host.id}/cas/gc`} body=${() => ({})} what="Collect garbage?" command="hostctl cas gc" after=${(/** @type {any} */ done) => toast(`${bytes(done.bytes)} freed`)}
+    <p><${Action} text="Collect garbage" needs="operator" path=${`/hosts/${host.id}/cas/gc`} body=${() => ({})} what=${`Collect garbage on ${host.name}?`} command="hostctl cas gc" after=${(/** @type {any} */ done) => toast(`${bytes(done.bytes)} freed`)}
       consequence="Content that nothing names and that is older than a day is deleted. The host does this every hour by itself." /></p>`}<//>`;
 }
 

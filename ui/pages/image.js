@@ -3,6 +3,7 @@ import { Action } from "../lib/action.js";
 import { Folders } from "../lib/files.js";
 import { bytes, count, digits, stepText } from "../lib/fmt.js";
 import { useResource } from "../lib/live.js";
+import { whose } from "../lib/owners.js";
 import { Ago, Empty, Facts, Loaded, Meter, Page, Tabs } from "../lib/page.js";
 import { go, query, setQuery } from "../lib/router.js";
 import { Table } from "../lib/table.js";
@@ -14,7 +15,7 @@ export default function Image({ id }) {
   const shown = useResource(`/images/${id}`, "state");
   const image = shown.data;
   const tab = query("tab", "made");
-  const remove = image && html`<${Action} text="Delete" danger method="DELETE" path=${`/images/${id}`} what="Delete this image?" done="The image is deleted" command=${`hostctl image delete ${id}`}
+  const remove = image && html`<${Action} text="Delete" danger method="DELETE" path=${`/images/${id}`} what=${`Delete ${whose("", `image ${image.names[0] ?? image.id}`)}?`} done="The image is deleted" command=${`hostctl image delete ${id}`}
     consequence="Functions that use it build it again when they run." after=${() => go("/images")} />`;
   const commands = /** @type {Record<string, string>} */ ({ tree: `hostctl image tree ${id} ${query("path", "/")}`, reads: `hostctl image reads ${id}` });
   return html`<${Page} title=${image ? (image.names[0] ?? stepText(image.history.at(-1) ?? "").slice(0, 80)) || id : id} crumbs=${[["Images", "/images"]]} actions=${html`<a class="button" href=${`/images/overlap?images=${id}`}>Compare</a>${remove}`} command=${commands[tab] ?? `hostctl image show ${id}`}>

@@ -2,6 +2,7 @@
 import { html } from "../vendor/preact.js";
 import { Action } from "../lib/action.js";
 import { useResource } from "../lib/live.js";
+import { whose } from "../lib/owners.js";
 import { Ago, Empty, Page, Tabs } from "../lib/page.js";
 import { query, setQuery } from "../lib/router.js";
 import { List } from "../lib/table.js";
@@ -17,7 +18,7 @@ export default function Objects() {
     { name: "Environment", wide: true, by: (/** @type {any} */ each) => each.environment, of: (/** @type {any} */ each) => each.environment },
     { name: "Holds", right: true, of: (/** @type {any} */ each) => html`<${Count} kind=${kind} id=${each.id} />` },
     { name: "Made", right: true, by: (/** @type {any} */ each) => each.created_at_us, of: (/** @type {any} */ each) => html`<${Ago} at=${each.created_at_us} />` },
-    { name: "Actions", silent: true, right: true, of: (/** @type {any} */ each) => html`<${Action} text="Delete" danger method="DELETE" path=${`/objects/${each.id}`} what=${`Delete ${each.name || each.id}?`} typed=${each.name} done="It is deleted"
+    { name: "Actions", silent: true, right: true, of: (/** @type {any} */ each) => html`<${Action} text="Delete" danger method="DELETE" path=${`/objects/${each.id}`} what=${`Delete ${whose(each.owner, `${kind} ${each.name || each.id}`)}?`} typed=${each.name} done="It is deleted"
       consequence="All it holds is lost." command=${`hostctl ${kind} delete ${each.name || each.id}`} />` },
   ];
   const empty = html`<${Empty} title=${`No ${kind}s yet`} command=${`hostctl ${kind} create NAME`}>${kind === "dict" ? "Dictionaries that all containers share." : "Lines of items between containers."}<//>`;

@@ -2,11 +2,14 @@
 import { html, useRef } from "../vendor/preact.js";
 import { Chart } from "../lib/chart.js";
 import { bytes, count, digits, duration } from "../lib/fmt.js";
+import { pageOfCall } from "../lib/jobs.js";
 import { useResource } from "../lib/live.js";
 import { Ago, Empty, Loaded, Meter, Page, State, useSight } from "../lib/page.js";
 import { query, setQuery } from "../lib/router.js";
 import { Table } from "../lib/table.js";
+import { isFree } from "./gpus.js";
 import { stateOf } from "./hosts.js";
+import { WAITING } from "./queue.js";
 
 const DISK_FULL = 0.85;
 /** So much of what needs attention is seen at once. */
@@ -24,12 +27,14 @@ const sum = (items, value) => items.reduce((total, item) => total + value(item),
 function Now() {
   const hosts = useResource("/hosts", "metrics", "state");
   const work = useResource("/metrics", "metrics").data?.series;
+  const gpus = useResource(hosts.data?.items.some((/** @type {any} */ host) => host.usage?.gpus.length) ? "/gpus" : null, "work", "metrics").data?.items;
   const now = (/** @type {string} */ name) => digits(work?.[name].at(-1) ?? 0);
   return html`<${Loaded} of=${hosts}>${(/** @type {any} */ { items }) => {
     const use = items.map((/** @type {any} */ host) => host.usage).filter(Boolean);
     const up = items.filter((/** @type {any} */ host) => host.is_connected).length;
     const memory = sum(use, (each) => each.memory_bytes);
     const tiles = [
+      ...(gpus ? [[digits(gpus.filter(isFree).length), `of ${count(gpus.length, "GPU")} free`, "/gpus"]] : []),
       [now("inputs_running"), "inputs running", "/calls?state=running"],
       [now("inputs_queued"), "inputs waiting", "/calls?state=queued"],
       [now("containers"), "containers", "/containers"],
@@ -74,19 +79,11 @@ export function failures(calls) {
 /** So many requests are shown, from the head of the queue. */
 const HEAD = 10;
 
-const WAITING = [
-  { name: "Place", right: true, of: (/** @type {any} */ each) => each.place },
-  { name: "Work", of: (/** @type {any} */ each) => (each.app_id ? html`${each.kind} <a href=${`/apps/${each.app_id}`}>${each.name}</a>` : `${each.kind} ${each.name}`) },
-  { name: "Owner", of: (/** @type {any} */ each) => each.owner },
-  { name: "Why", wide: true, grow: true, of: (/** @type {any} */ each) => html`<span title=${each.reason}>${each.reason}</span>` },
-  { name: "Since", right: true, of: (/** @type {any} */ each) => html`<${Ago} at=${each.submitted_at_us} />` },
-];
-
 /** Who waits for a container; nothing is drawn while nobody does. */
 function Waiting() {
   const items = useResource(`/waiting?limit=${HEAD + 1}`, "metrics").data?.items ?? [];
   return items.length ? html`<h2>Waiting</h2><${Table} rows=${items.slice(0, HEAD)} columns=${WAITING} name="waiting" id=${(/** @type {any} */ each) => each.id} />
-    ${items.length > HEAD ? html`<p class="muted">More wait behind these. <a href="/calls?state=queued">All waiting calls</a></p>` : null}` : null;
+    ${items.length > HEAD ? html`<p class="muted">More wait behind these. <a href="/queue">The whole queue</a></p>` : null}` : null;
 }
 
 const SPANS = [["15m", "15 minutes"], ["24h", "A day"]];
@@ -126,7 +123,7 @@ function Machines() {
 }
 
 const COLUMNS = [
-  { name: "Call", of: (/** @type {any} */ each) => html`<a href=${`/calls/${each.id}`}>${each.function}</a>` },
+  { name: "Call", of: (/** @type {any} */ each) => html`<a href=${pageOfCall(each)}>${each.function}</a>` },
   { name: "State", of: (/** @type {any} */ each) => html`<${State} state=${each.state} />` },
   { name: "Why", wide: true, grow: true, of: (/** @type {any} */ each) => html`<span title=${each.why}>${each.error?.detail ?? each.why}</span>` },
   { name: "Took", right: true, of: (/** @type {any} */ each) => duration(each.finished_at_us && each.finished_at_us - each.created_at_us) },

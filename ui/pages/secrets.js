@@ -1,19 +1,23 @@
 import { html, useState } from "../vendor/preact.js";
 import { Action } from "../lib/action.js";
 import { useResource } from "../lib/live.js";
+import { notYours, whose } from "../lib/owners.js";
 import { Ago, Empty, Page } from "../lib/page.js";
-import { List } from "../lib/table.js";
+import { SHARING, Sharing } from "../lib/sharing.js";
+import { List, OWNER } from "../lib/table.js";
 
 /** @param {any} secret */
-const remove = (secret) => html`<${Action} text="Delete" danger method="DELETE" path=${`/objects/${secret.id}`} what=${`Delete the secret ${secret.name}?`} typed=${secret.name} done=${`${secret.name} is deleted`}
+const remove = (secret) => html`<${Action} text="Delete" danger method="DELETE" path=${`/objects/${secret.id}`} what=${`Delete ${whose(secret.owner, `secret ${secret.name}`)}?`} disabled=${notYours(secret.owner)} typed=${secret.name} done=${`${secret.name} is deleted`}
   consequence="Functions that need it cannot start any more." command=${`hostctl secret delete ${secret.name}`} />`;
 
 const COLUMNS = [
   { name: "Secret", by: (/** @type {any} */ each) => each.name, of: (/** @type {any} */ each) => each.name },
   { name: "Variables", grow: true, by: (/** @type {any} */ each) => each.keys.join(" "), of: (/** @type {any} */ each) => html`<code>${each.keys.join(", ")}</code>` },
+  OWNER,
+  SHARING,
   { name: "Environment", wide: true, by: (/** @type {any} */ each) => each.environment, of: (/** @type {any} */ each) => each.environment },
   { name: "Changed", right: true, by: (/** @type {any} */ each) => each.changed_at_us, of: (/** @type {any} */ each) => html`<${Ago} at=${each.changed_at_us} />` },
-  { name: "Actions", silent: true, right: true, of: remove },
+  { name: "Actions", silent: true, right: true, of: (/** @type {any} */ each) => html`<${Sharing} kind="secret" of=${each} />${remove(each)}` },
 ];
 
 /** NAME=VALUE by line; "#" begins a comment. @param {string} text */

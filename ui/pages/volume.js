@@ -5,9 +5,11 @@ import { APIError, problemOf, request } from "../lib/api.js";
 import { Folders, Preview } from "../lib/files.js";
 import { bytes, digits } from "../lib/fmt.js";
 import { changed, useResource } from "../lib/live.js";
+import { notYours, whose } from "../lib/owners.js";
 import { Ago, Empty, Facts, Loaded, Page, State, Tabs } from "../lib/page.js";
 import { go, query, setQuery } from "../lib/router.js";
 import { refusal } from "../lib/session.js";
+import { Sharing } from "../lib/sharing.js";
 import { Table } from "../lib/table.js";
 import { toast } from "../lib/toast.js";
 
@@ -19,17 +21,19 @@ export default function Volume({ id }) {
   const volume = shown.data;
   const tab = query("tab", "files");
   const name = volume?.name || id;
-  const remove = volume && html`<${Action} text="Delete" danger method="DELETE" path=${`/objects/${id}`} what=${`Delete ${name}?`} typed=${name} done="The volume is deleted" after=${() => go("/volumes")}
+  const thing = whose(volume?.owner, `volume ${name}`);
+  const remove = volume && html`<${Action} text="Delete" danger method="DELETE" path=${`/objects/${id}`} what=${`Delete ${thing}?`} disabled=${notYours(volume.owner)} typed=${name} done="The volume is deleted" after=${() => go("/volumes")}
     consequence="All its files and versions are lost." command=${`hostctl volume delete ${name}`} />`;
-  return html`<${Page} title=${name} crumbs=${[["Volumes", "/volumes"]]} actions=${remove} command=${`hostctl volume ls ${name} /${query("path")}`}>
+  return html`<${Page} title=${name} crumbs=${[["Volumes", "/volumes"]]} actions=${volume && html`<${Sharing} kind="volume" of=${volume} />${remove}`} command=${`hostctl volume ls ${name} /${query("path")}`}>
     <${Loaded} of=${shown}>${() => html`
+      <${Facts} rows=${[["Owner", volume.owner || "everybody"], ["Use", volume.is_private ? "private" : "shared"]]} />
       <${Tabs} tabs=${[["files", "Files"], ["versions", "Versions"]]} chosen=${tab} choose=${(/** @type {string} */ to) => setQuery({ tab: to })} />
-      ${tab === "versions" ? html`<${Usage} id=${id} /><${Versions} id=${id} />` : html`<${Files} id=${id} name=${name} />`}`}<//>
+      ${tab === "versions" ? html`<${Usage} id=${id} /><${Versions} id=${id} thing=${thing} />` : html`<${Files} id=${id} name=${name} thing=${thing} />`}`}<//>
   <//>`;
 }
 
-/** @param {{id: string, name: string}} props */
-function Files({ id, name }) {
+/** @param {{id: string, name: string, thing: string}} props */
+function Files({ id, name, thing }) {
   const path = query("path");
   const shown = useResource(`/volumes/${id}/files?path=/${encodeURIComponent(path)}`, "state");
   const [busy, setBusy] = useState("");
@@ -52,7 +56,7 @@ function Files({ id, name }) {
       : html`<button class="link-like" onClick=${() => setQuery({ file: file.path })}>${last(file)}</button>` },
     { name: "Size", right: true, by: (/** @type {any} */ file) => file.size_bytes, of: (/** @type {any} */ file) => (file.type === "file" ? bytes(file.size_bytes) : "–") },
     { name: "Changed", right: true, by: (/** @type {any} */ file) => file.mtime_ns, of: (/** @type {any} */ file) => html`<${Ago} at=${file.mtime_ns / 1000} />` },
-    { name: "Actions", silent: true, right: true, of: (/** @type {any} */ file) => html`<${Action} text="Remove" danger path=${`/volumes/${id}/remove`} body=${() => ({ path: file.path, recursive: true })} what=${`Remove ${last(file)}?`} done="It is removed"
+    { name: "Actions", silent: true, right: true, of: (/** @type {any} */ file) => html`<${Action} text="Remove" danger path=${`/volumes/${id}/remove`} body=${() => ({ path: file.path, recursive: true })} what=${`Remove ${last(file)} from ${thing}?`} done="It is removed"
       consequence="Earlier versions of the volume keep it." command=${`hostctl volume rm ${name} ${file.path}`} />` },
   ];
   const open = query("file");
@@ -79,8 +83,8 @@ async function put(id, folder, file) {
   await request("POST", `/volumes/${id}/upload`, { files: [{ path, digest, size_bytes: file.size }], force: true });
 }
 
-/** @param {{id: string}} props */
-function Versions({ id }) {
+/** @param {{id: string, thing: string}} props */
+function Versions({ id, thing }) {
   const shown = useResource(`/volumes/${id}/versions`, "state");
   const columns = [
     { name: "Version", of: (/** @type {any} */ each) => each.version },
@@ -90,7 +94,7 @@ function Versions({ id }) {
     { name: "Written by", grow: true, of: (/** @type {any} */ each) => (each.writer ? html`<a class="mono" href=${`/containers/${each.writer}`}>${each.writer}</a>` : "a client") },
     { name: "When", right: true, of: (/** @type {any} */ each) => html`<${Ago} at=${each.at_us} />` },
     { name: "Actions", silent: true, right: true, of: (/** @type {any} */ each) => each.version === shown.data.items[0].version ? "" : html`<${Action} text="Restore" path=${`/volumes/${id}/restore`} body=${() => ({ version: each.version })}
-      what=${`Restore version ${each.version}?`} consequence="It becomes the newest version; nothing is lost." done=${`Version ${each.version} is back`} command=${`hostctl volume restore ${id} ${each.version}`} />` },
+      what=${`Restore version ${each.version} of ${thing}?`} consequence="It becomes the newest version; nothing is lost." done=${`Version ${each.version} is back`} command=${`hostctl volume restore ${id} ${each.version}`} />` },
   ];
   return html`<${Loaded} of=${shown}>${(/** @type {any} */ data) => html`<${Table} rows=${data.items} columns=${columns} name="versions" id=${(/** @type {any} */ each) => String(each.version)} />`}<//>`;
 }

@@ -2,10 +2,13 @@ import { html, useState } from "../vendor/preact.js";
 import { Action } from "../lib/action.js";
 import { useResource } from "../lib/live.js";
 import { Ago, Empty, Page } from "../lib/page.js";
-import { List } from "../lib/table.js";
+import { SHARING } from "../lib/sharing.js";
+import { List, OWNER } from "../lib/table.js";
 
 const COLUMNS = [
   { name: "Volume", grow: true, by: (/** @type {any} */ each) => each.name, of: (/** @type {any} */ each) => html`<a href=${`/volumes/${each.id}`}>${each.name || each.id}</a>` },
+  OWNER,
+  SHARING,
   { name: "Environment", wide: true, by: (/** @type {any} */ each) => each.environment, of: (/** @type {any} */ each) => each.environment },
   { name: "Made", right: true, by: (/** @type {any} */ each) => each.created_at_us, of: (/** @type {any} */ each) => html`<${Ago} at=${each.created_at_us} />` },
 ];

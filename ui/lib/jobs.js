@@ -1,0 +1,63 @@
+// What the queue and a job's page both say of a job, and what can be done to it.
+import { html, useEffect, useState } from "../vendor/preact.js";
+import { Action } from "./action.js";
+import { bytes, count, duration } from "./fmt.js";
+import { notYours, whose } from "./owners.js";
+import { go } from "./router.js";
+
+/** Whether a call, or the app of one, is a job: its function's id has the same digits. @param {string} id @param {string} [functionId] */
+export const isJob = (id, functionId = "") => id.split("_")[0].slice(2) === functionId.slice(2);
+
+/** @param {any} call */
+export const pageOfCall = (call) => `/${isJob(call.id, call.function_id) ? "jobs" : "calls"}/${call.id}`;
+
+/** Leaves a page for that of a job, once it is known to be one. @param {string | false | undefined} id */
+export const useJobPage = (id) => useEffect(() => void (id && go(`/jobs/${id}`, { replace: true })), [id]);
+
+/** As it would be typed. @param {string[]} words */
+export const commandLine = (words) => words.map((word) => (/^[\w@%+=:,./-]+$/.test(word) ? word : `'${word.replaceAll("'", `'\\''`)}'`)).join(" ");
+
+/** "2 GPUs", "1 × H100 or 2 × A100"; empty: none. @param {any} job */
+export const gpusOf = (job) => job.gpu.map((/** @type {string} */ wish) => {
+  const [kind, number = "1"] = wish.split(":");
+  return kind.toUpperCase() === "ANY" ? count(Number(number), "GPU") : `${number} × ${kind}`;
+}).join(" or ");
+
+/** @param {any} job */
+export const coresOf = (job) => [`${job.cpu} ${job.cpu === 1 ? "core" : "cores"}`, job.memory_mib && bytes(job.memory_mib * 2 ** 20)].filter(Boolean).join(", ");
+
+/** Whole seconds, and without a last unit that is zero. @param {number} seconds */
+export const span = (seconds) => (seconds < 60 ? `${Math.max(0, Math.round(seconds))} s` : duration(Math.round(seconds) * 1e6).replace(/ 0 \w+$/, ""));
+
+/** When it is expected to start, to the minute; empty: nothing can be told. @param {any} start */
+export function startOf(start) {
+  if (!start) return "";
+  const minutes = (/** @type {number} */ us, /** @type {(value: number) => number} */ round) => Math.max(0, round((us / 1e3 - Date.now()) / 60_000)) * 60;
+  const [first, last] = [minutes(start.earliest_us, Math.floor), start.latest_us && minutes(start.latest_us, Math.ceil)];
+  if (start.latest_us == null) return first ? `in ${span(first)} or later` : "";
+  return first && first !== last ? `in ${span(first)} to ${span(last)}` : `within ${span(last || 60)}`;
+}
+
+/** "2 running, 98 queued" of an array. @param {any} job */
+export const tasksOf = (job) => Object.entries(job.tasks).filter(([, number]) => number).map(([state, number]) => `${number} ${state}`).join(", ");
+
+/** @param {{job: any}} props */
+export function JobActions({ job }) {
+  const [priority, setPriority] = useState(String(job.priority));
+  const isTask = job.id.includes("_");
+  const thing = whose(job.owner, isTask ? `task ${job.id.split("_")[1]} of ${job.name}` : `job ${job.name}`);
+  const action = (/** @type {string} */ verb) => ({ key: verb, path: `/jobs/${job.id}/${verb}`, command: `hostctl job ${verb} ${job.id}`, disabled: notYours(job.owner) });
+  const has = (/** @type {string} */ state) => !isTask && (job.state === state || job.tasks[state] > 0);
+  if (job.ended_at_us) {
+    return job.array && job.state === "succeeded" ? null : html`<${Action} text="Rerun" ...${action("rerun")} what=${`Run ${thing} again?`} done=${`${job.name} is queued`}
+      consequence=${job.array && !isTask ? "The tasks that did not succeed run again, with the files that they have written." : "It keeps its id, and begins with the files that it has written."} />`;
+  }
+  return html`${has("held") ? html`<${Action} text="Release" ...${action("release")} what=${`Release ${thing}?`} done=${`${job.name} is queued`} consequence="It starts when its turn comes." />`
+    : has("queued") ? html`<${Action} text="Hold" ...${action("hold")} what=${`Hold ${thing}?`} done=${`${job.name} is held`} consequence="Nothing of it starts until it is released. What runs goes on." />` : null}
+    ${has("held") || has("queued") ? html`<${Action} text="Priority" ...${action("priority")} what=${`Change the priority of ${thing}?`} body=${() => ({ priority: Number(priority) })} done=${`${job.name} has priority ${priority}`}
+      command=${`hostctl job priority ${job.id} ${priority}`} consequence="Higher goes first among its owner's jobs. It never passes those of another user.">
+      <label>Priority <input type="number" required min="-1000000" max="1000000" value=${priority} onInput=${(/** @type {any} */ e) => setPriority(e.target.value)} /></label>
+    <//>` : null}
+    <${Action} text="Cancel" danger ...${action("cancel")} what=${`Cancel ${thing}?`} done=${`${job.name} is cancelled`}
+      consequence=${job.state === "running" ? "What runs gets a signal and its grace to end. The files that it has written are kept." : "It leaves the queue."} />`;
+}

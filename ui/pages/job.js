@@ -1,0 +1,142 @@
+// A job, or one task of an array: its log first, then curves, attempts, tasks and files.
+import { html, useRef } from "../vendor/preact.js";
+import { Chart } from "../lib/chart.js";
+import { Preview } from "../lib/files.js";
+import { bytes, count, digits, moment } from "../lib/fmt.js";
+import { commandLine, coresOf, gpusOf, JobActions, span, startOf, tasksOf } from "../lib/jobs.js";
+import { useResource } from "../lib/live.js";
+import { LogView } from "../lib/logview.js";
+import { notYours } from "../lib/owners.js";
+import { Ago, Empty, Facts, Loaded, Page, State, Tabs } from "../lib/page.js";
+import { query, setQuery } from "../lib/router.js";
+import { refusal } from "../lib/session.js";
+import { List, Table } from "../lib/table.js";
+
+const FILES_MAX = 2_000;
+const TASK_LINKS_MAX = 200;
+
+/** @param {{id: string}} props */
+export default function Job({ id }) {
+  const shown = useResource(`/jobs/${encodeURIComponent(id)}`, "state", "metrics");
+  const job = shown.data;
+  const [whole, index] = (job?.id ?? "").split("_");
+  const isArray = job?.array && !index;
+  const tabs = [["log", "Log"], ["curves", "Curves"], ["attempts", "Attempts"], ...(isArray ? [["tasks", "Tasks"]] : []), ["files", "Files"], ["about", "About"]];
+  const tab = tabs.find(([name]) => name === query("tab"))?.[0] ?? "log";
+  // A log is followed until its job ends: after a rerun it is asked for anew.
+  const run = useRef({ number: 0, hasEnded: false });
+  if (job) run.current = { number: run.current.number + Number(run.current.hasEnded && !job.ended_at_us), hasEnded: !!job.ended_at_us };
+  const commands = /** @type {Record<string, string>} */ ({ log: `hostctl logs -f ${id}`, files: `hostctl job get ${id} --to .` });
+  const parts = /** @type {Record<string, any>} */ ({ curves: Curves, attempts: Attempts, tasks: Tasks, files: Files, about: About });
+  return html`<${Page} title=${job ? (index ? `${job.name}, task ${index}` : job.name) : id} badge=${job && html`<${State} state=${job.state} />`} crumbs=${[["Queue", "/queue"], ...(index ? [[job.name, `/jobs/${whole}?tab=tasks`]] : [])]}
+    actions=${job && html`<${JobActions} job=${job} />`} command=${commands[tab] ?? `hostctl job show ${id}`}>
+    <${Loaded} of=${shown}>${() => html`
+      ${job.reason && job.state !== "succeeded" ? html`<div class=${`explain ${job.state}`}><strong class="as-typed">${job.reason}</strong></div>` : null}
+      <p class="command" title=${commandLine(job.command).slice(0, 1_000)}><code>${commandLine(job.command).slice(0, 1_000)}</code></p>
+      <${Facts} rows=${[
+        ["Owner", job.owner || "everybody"], ["Needs", [gpusOf(job), coresOf(job)].filter(Boolean).join(", ")], ["Place in the queue", job.place],
+        ["Starts", [startOf(job.start), job.start?.cause].filter(Boolean).join(", ")], ["Runs on", job.hosts.join(", ")], ["Tasks", isArray ? tasksOf(job) : ""],
+        ["Time", job.run_s == null ? `at most ${span(job.time_s)}` : `${span(job.run_s)}${job.left_s == null ? "" : `, ${span(job.left_s)} left`}`], ["Ended", job.ended_at_us && html`<${Ago} at=${job.ended_at_us} />`],
+      ]} />
+      <${Tabs} tabs=${tabs} chosen=${tab} choose=${(/** @type {string} */ to) => setQuery({ tab: to })} />
+      ${tab === "log" ? html`<${LogView} key=${run.current.number} of=${job.id} ofTasks=${isArray} />` : html`<${parts[tab]} job=${job} />`}`}<//>
+  <//>`;
+}
+
+/** @param {{job: any}} props */
+const About = ({ job }) => html`<${Facts} rows=${[
+  ["Id", html`<code>${job.id}</code>`], ["Submitted", html`<${Ago} at=${job.submitted_at_us} />`], ["Started", job.started_at_us && html`<${Ago} at=${job.started_at_us} />`], ["Exit status", job.exit_status],
+  ["Image", job.image_id && html`<a href=${`/images/${job.image_id}`}>${job.image_id.slice(0, 16)}</a>`], ["Environment", job.environment], ["Working directory", job.directory], ["Variables", job.env.join(", ")],
+  ["Time limit", span(job.time_s)], ["Grace", span(job.grace_s)], ["Signal", job.signal], ["Retries", job.retries], ["Priority", job.priority], ["Class", job.work_class], ["Array", job.array], ["Depends on", job.dependency],
+]} /><h2>Command</h2><pre class="text whole">${commandLine(job.command)}</pre>`;
+
+/** @param {any} attempt */
+const nameOf = (attempt) => (attempt.index == null ? `attempt ${attempt.number}` : `task ${attempt.index}, attempt ${attempt.number}`);
+
+/** @param {{job: any}} props */
+function Curves({ job }) {
+  const shown = useResource(`/jobs/${job.id}/curves`, job.ended_at_us ? "state" : "metrics");
+  return html`<${Loaded} of=${shown}>${(/** @type {any} */ { items }) => {
+    const one = items.find((/** @type {any} */ each) => each.container_id === query("attempt")) ?? items.at(-1);
+    if (!one) return html`<${Empty} title="No curves">A job is measured every two seconds while it runs. Attempts has the CPU time and the most memory of shorter ones.<//>`;
+    return html`${items.length > 1 ? html`<div class="toolbar"><select aria-label="Attempt" onChange=${(/** @type {any} */ e) => setQuery({ attempt: e.target.value })}>
+        ${items.map((/** @type {any} */ each) => html`<option value=${each.container_id} selected=${each === one}>${nameOf(each)}</option>`)}</select></div>` : null}
+      <div class="charts" key=${one.container_id}>
+        <${Busy} title="CPU" at=${one.at_us} values=${one.cpu} unit=" cores" top=${job.cpu} color="--phase-start" /><${Memory} title="Memory" at=${one.at_us} values=${one.memory_bytes} />
+        ${one.gpu_pct.some((/** @type {any} */ value) => value != null) ? html`<${Busy} title="GPU" at=${one.at_us} values=${one.gpu_pct} unit=" %" top=${100} color="--phase-run" /><${Memory} title="GPU memory" at=${one.at_us} values=${one.gpu_memory_bytes} />`
+          : job.gpu.length ? html`<p class="muted">The driver did not tell how busy its GPUs were.</p>` : null}
+      </div>`;
+  }}<//>`;
+}
+
+/** @param {{title: string, at: number[], values: number[], unit: string, top: number, color: string}} props */
+function Busy({ title, at, values, unit, top, color }) {
+  const known = values.filter((value) => value != null);
+  const mean = known.reduce((sum, value) => sum + value, 0) / known.length;
+  return html`<${Chart} title=${title} at=${at} top=${top} format=${digits} lines=${[{ name: "mean", values, color, figure: `${digits(mean)}${unit}` }]} />`;
+}
+
+/** @param {{title: string, at: number[], values: number[]}} props */
+function Memory({ title, at, values }) {
+  const most = Math.max(...values);
+  const [unit, size] = most >= 2 ** 31 ? ["GiB", 2 ** 30] : ["MiB", 2 ** 20];
+  return html`<${Chart} key=${unit} title=${`${title}, ${unit}`} at=${at} format=${digits} lines=${[{ name: "at most", values: values.map((value) => value && value / size), color: "--phase-code", figure: bytes(most) }]} />`;
+}
+
+/** @param {{job: any}} props */
+function Attempts({ job }) {
+  const whole = job.id.split("_")[0];
+  const ran = (/** @type {any} */ each) => ((each.ended_at_us ?? Date.now() * 1e3) - each.started_at_us) / 1e6;
+  const columns = [
+    ...(job.array ? [{ name: "Task", by: (/** @type {any} */ each) => each.index, of: (/** @type {any} */ each) => html`<a href=${`/jobs/${whole}_${each.index}`}>task ${each.index}</a>` }] : []),
+    { name: "Attempt", right: true, of: (/** @type {any} */ each) => each.number },
+    { name: "Outcome", by: (/** @type {any} */ each) => each.outcome, of: (/** @type {any} */ each) => html`<${State} state=${each.waits_until_us ? "unreachable" : each.outcome.replaceAll("_", "-")} />` },
+    { name: "Why", grow: true, of: (/** @type {any} */ each) => html`<span title=${each.reason}>${each.reason}</span>` },
+    { name: "Host", wide: true, by: (/** @type {any} */ each) => each.host, of: (/** @type {any} */ each) => html`<a href=${`/hosts/${each.host_id}`}>${each.host}</a>` },
+    { name: "Started", wide: true, by: (/** @type {any} */ each) => each.started_at_us, of: (/** @type {any} */ each) => moment(each.started_at_us).slice(5, 19) },
+    { name: "Ran", right: true, by: ran, of: (/** @type {any} */ each) => span(ran(each)) },
+    { name: "CPU time", wide: true, right: true, by: (/** @type {any} */ each) => each.cpu_s, of: (/** @type {any} */ each) => (!each.cpu_s ? "–" : each.cpu_s < 60 ? `${digits(each.cpu_s)} s` : span(each.cpu_s)) },
+    { name: "Memory", wide: true, right: true, by: (/** @type {any} */ each) => each.peak_bytes, of: (/** @type {any} */ each) => bytes(each.peak_bytes || null) },
+  ];
+  if (!job.attempts.length) return html`<${Empty} title="It has not started" />`;
+  const begun = (job.tasks.running ?? 0) + (job.tasks.succeeded ?? 0) + (job.tasks.failed ?? 0);
+  return html`${begun > job.attempts.length ? html`<p class="muted">Those that run or had trouble, and the first others. The page of a task has all of its own.</p>` : null}
+    <${Table} rows=${job.attempts} columns=${columns} name="attempts" id=${(/** @type {any} */ each) => each.container_id} />`;
+}
+
+/** The first indexes of "0-3,7,10-20:5". @param {string} text @param {number} most */
+export function indexes(text, most) {
+  const found = [];
+  for (const part of text.split(",")) {
+    const [first, last = first, step = 1] = part.split(/[-:]/).map(Number);
+    for (let index = first; index <= last && found.length < most; index += step) found.push(index);
+  }
+  return found;
+}
+
+/** @param {{job: any}} props */
+const Tasks = ({ job }) => job.task_states.map((/** @type {string[]} */ [state, text]) => html`<section key=${state}>
+  <h2><${State} state=${state} /> <span class="muted">${count(job.tasks[state] ?? 0, "task")}</span></h2>
+  <p class="tasks">${indexes(text, TASK_LINKS_MAX).map((index) => html`<a href=${`/jobs/${job.id}_${index}`} aria-label=${`task ${index}`}>${index}</a>`)}</p>
+  ${job.tasks[state] > TASK_LINKS_MAX ? html`<p class="muted whole">These are the first ${TASK_LINKS_MAX} of ${text}.</p>` : null}
+</section>`);
+
+/** @param {{job: any}} props */
+function Files({ job }) {
+  const refused = refusal("user") || notYours(job.owner);
+  const shown = useResource(refused ? null : `/jobs/${job.id}/files?limit=${FILES_MAX}`, job.ended_at_us ? "state" : "metrics");
+  if (refused) return html`<p class="muted">Files: ${refused}.</p>`;
+  const content = (/** @type {string} */ path) => `/jobs/${job.id}/files/content?path=${encodeURIComponent(path)}`;
+  const columns = [
+    { name: "File", grow: true, by: (/** @type {any} */ file) => file.path, of: (/** @type {any} */ file) => (file.type === "file" ? html`<button class="link-like" title=${file.path} onClick=${() => setQuery({ file: file.path })}>${file.path}</button>` : `${file.path} → ${file.target}`) },
+    { name: "Size", right: true, by: (/** @type {any} */ file) => file.size_bytes, of: (/** @type {any} */ file) => (file.type === "file" ? bytes(file.size_bytes) : "–") },
+    { name: "Changed", wide: true, right: true, by: (/** @type {any} */ file) => file.mtime_ns, of: (/** @type {any} */ file) => html`<${Ago} at=${file.mtime_ns / 1000} />` },
+    { name: "Download", silent: true, right: true, of: (/** @type {any} */ file) => (file.type === "file" ? html`<a download=${file.path.split("/").at(-1)} href=${`/api/v1${content(file.path)}`} aria-label=${`Download ${file.path}`}>Download</a>` : "") },
+  ];
+  const [open, data] = [query("file"), shown.data];
+  const empty = html`<${Empty} title=${job.ended_at_us ? "It has left no files" : "No files are saved yet"}>What a job writes to its working directory and to <code>$HOSTD_OUTPUT</code> is kept, now and then while it runs, and when it ends.<//>`;
+  return html`${open ? html`<${Preview} name=${open} path=${content(open)} close=${() => setQuery({ file: null })} />` : null}
+    ${data?.total > data?.items.length ? html`<p class="muted">The first ${digits(data.items.length)} of ${digits(data.total)} are listed; the command below brings all.</p>` : null}
+    ${data?.saved_at_us && !job.ended_at_us ? html`<p class="muted">As they were saved <${Ago} at=${data.saved_at_us} />.</p>` : null}
+    <${List} resource=${shown} columns=${columns} name="files" empty=${empty} rows=${(/** @type {any} */ { items }) => items.filter((/** @type {any} */ file) => file.type !== "directory").map((/** @type {any} */ file) => ({ ...file, id: file.path }))} />`;
+}
