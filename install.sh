@@ -280,7 +280,7 @@ wanted_packages() {
 test_packages() {
     [ "$packager" = apt ] || return 0
     echo systemd systemd-container dbus chromium-headless-shell fonts-dejavu-core docker-registry skopeo umoci buildah podman runc runsc openssh-client pebble curl procps iptables
-    [ "$for_tests" != slow ] || echo ufw firewalld qemu-system-x86 qemu-utils e2fsprogs
+    [ "$for_tests" != slow ] || echo ufw firewalld qemu-system-x86 qemu-utils e2fsprogs prometheus
 }
 
 is_installed() {
@@ -312,6 +312,11 @@ install_packages() {
     case " $missing" in *" firewalld "*)
         # For tests in namespaces of their own: it must not take over this machine's firewall.
         [ "$has_systemd" = 0 ] || run_as_root systemctl mask --quiet firewalld.service
+        ;;
+    esac
+    case " $missing" in *" prometheus "*)
+        # The tests need its promtool, and no server.
+        [ "$has_systemd" = 0 ] || run_as_root systemctl mask --quiet prometheus.service
         ;;
     esac
     # shellcheck disable=SC2086  # a list of names on purpose

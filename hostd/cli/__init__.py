@@ -34,6 +34,7 @@ COMMANDS: dict[str, tuple[str, str, str]] = {
     "logs": ("logs", "Show or follow logs of a job, app, call, container or build.", "Look"),
     "explain": ("explain", "Say why something is waiting, slow or failed.", "Look"),
     "gpu": ("gpu", "Show GPUs and who uses them.", "Look"),
+    "usage": ("usage", "Show GPU-hours and core-hours, held and used.", "Look"),
     "events": ("events", "Show who changed what.", "Look"),
     "open": ("open", "Open the web UI, signed in, at an object.", "Look"),
     "app": ("app", "Look at apps and their versions, go back, stop them.", "Things"),

@@ -27,6 +27,7 @@ from hostd.runtime.meter import Meter
 from hostd.runtime.spec import Usage
 from hostd.store import Store
 from hostd.store.jobs import AddJob, ChangeJobs, ExpireJobs, JobStatus, LeadJobs, NewAttempt
+from hostd.store.shares import ChangeShare
 
 UNUSED: Any = None
 HOUR_S = 3600
@@ -97,6 +98,20 @@ async def test_held_and_used_are_summed_by_user_kind_and_week(lab):
     assert await lab.hours(since="1w") == await lab.hours(since="1d") == {"ada": (12, 6, 24, 6)}
     assert (await lab.report(until="2026-03-01")).total.core_hours_held == 25
     assert (await lab.report()).since == "2026-02-09"
+
+
+async def test_hours_stay_with_the_group_that_their_user_was_in(lab):
+    lab.hold("ct-1", "ada")
+    lab.hold("ct-2", "bob", cpu=1)
+    for group in ("vision", "speech"):
+        await lab.store.propose(ChangeShare(at_us=1, subject="group", name=group, fields={}))
+        member = ChangeShare(at_us=1, subject="user", name="ada", fields={"group": group})
+        await lab.store.propose(member)
+        await lab.wait(HOUR_S)
+        await lab.meter.record()
+    each = (0, 0, 2, 0.5)
+    assert await lab.hours("group") == {"vision": each, "speech": each, "": (0, 0, 2, 1)}
+    assert await lab.hours(group="vision") == {"ada": each}
 
 
 async def test_work_that_ends_between_two_samples_counts(lab):
