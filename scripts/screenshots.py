@@ -1,5 +1,7 @@
 """Pictures of the web UI for the documentation, from a real host that did real work.
 
+Its GPUs are simulated.
+
 python -m scripts.screenshots [--to docs/ui] [--width 1200]
 """
 
@@ -21,10 +23,11 @@ from playwright.sync_api import Browser, Page
 from tests.browser import Tab, open_browser
 from tests.cluster.lab import give_base_image
 from tests.daemon_process import CACHE, DaemonProcess, free_port
+from tests.gpu_lab import Users, give_gpus
 
 ROOT = Path(__file__).resolve().parent.parent
 BYTES_MAX = 60_000
-IN_DARK = 4
+IN_DARK = 6
 WORK_S = 20
 """The charts of the overview show the last minutes: something must have happened in them."""
 
@@ -76,8 +79,13 @@ def pages(host: DaemonProcess) -> dict[str, str]:
     a_map = next(each for each in calls if each["inputs_total"] > 1)
     container = client.request("GET", f"/api/v1/containers/{call['container_id']}")
     image, images = container["image_id"], client.request("GET", "/api/v1/images")["items"]
+    containers = client.request("GET", "/api/v1/containers")["items"]
+    running = next(each["id"] for each in containers if each["function"] == "fit")
+    job = first("jobs?name=resnet")
     return {
         "overview": "/",
+        "queue": "/queue?all=1",
+        "job": f"/jobs/{job}",
         "call": f"/calls/{call['id']}",
         "image": f"/images/{image}?tab=tree&path=/usr/lib",
         "hosts": "/hosts",
@@ -87,7 +95,7 @@ def pages(host: DaemonProcess) -> dict[str, str]:
         "timeline": "/calls?tab=timeline",
         "inputs": f"/calls/{a_map['id']}?tab=inputs",
         "logs": f"/calls/{a_map['id']}?tab=logs",
-        "container": f"/containers/{first('containers')}?tab=processes",
+        "container": f"/containers/{running}?tab=processes",
         "sandbox": f"/sandboxes/{first('sandboxes')}?tab=files&path=/etc",
         "schedules": "/schedules",
         "endpoints": "/endpoints",
@@ -97,6 +105,8 @@ def pages(host: DaemonProcess) -> dict[str, str]:
         "secrets": "/secrets",
         "host": f"/hosts/{first('hosts')}?tab=containers",
         "gpus": "/gpus",
+        "curves": f"/jobs/{job}?tab=curves",
+        "usage": "/usage",
         "events": "/events",
         "admin": "/admin",
     }
@@ -111,6 +121,7 @@ def work(host: DaemonProcess, seconds: float) -> Iterator[None]:
         first = host.hostctl("run", f"{program}::fit", "1", timeout_s=600)
         assert first.returncode == 0, first.stderr
         host.hostctl("run", f"{program}::report", "results.csv")
+        Users(host, Path(directory) / "lab").fill_queue()
         site = Path(directory) / "pages.py"
         site.write_text(PAGES)
         (Path(directory) / "table.csv").write_text("seed,loss\n1,0.31\n2,0.29\n")
@@ -121,7 +132,6 @@ def work(host: DaemonProcess, seconds: float) -> Iterator[None]:
             ("volume", "create", "results"),
             ("volume", "put", "results", f"{directory}/table.csv"),
             ("user", "add", "alice", "--role", "admin"),
-            ("user", "add", "bob"),
             ("token", "create", "--user", "bob", "--for", "laptop"),
             ("sandbox", "create", "--name", "play", "--timeout-s", "3600"),
         ):
@@ -133,7 +143,7 @@ def work(host: DaemonProcess, seconds: float) -> Iterator[None]:
             assert done.returncode == 0, done.stderr
         running = host.begin("run", str(program), "--count", "5000")
         try:
-            while not host.client().request("GET", "/api/v1/containers")["items"]:
+            while "fit" not in host.hostctl("ps").stdout:
                 time.sleep(0.1)
             time.sleep(6)  # Three points of the charts.
             yield
@@ -220,10 +230,15 @@ def main() -> None:
     options = parser.parse_args()
     options.to.mkdir(parents=True, exist_ok=True)
     listen = {name: f"127.0.0.1:{free_port()}" for name in ("api.listen", "web.listen")}
-    with tempfile.TemporaryDirectory(dir=CACHE) as directory:
+    with (
+        tempfile.TemporaryDirectory(dir=CACHE) as directory,
+        tempfile.TemporaryDirectory() as driver,
+    ):
         asyncio.run(give_base_image(Path(directory)))
+        host = DaemonProcess(Path(directory), **listen)
+        give_gpus(host, Path(driver))
         with (
-            DaemonProcess(Path(directory), **listen) as host,
+            host,
             work(host, options.work_s),
             open_browser() as browser,
         ):

@@ -6,6 +6,7 @@ import os
 import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager
+from importlib.resources import files
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
@@ -16,6 +17,7 @@ from tests.daemon_process import DaemonProcess
 
 TIMEOUT_MS = 90_000
 """Slow machines are no failures."""
+AXE = (files("axe_playwright_python") / "axe.min.js").read_text()
 
 
 def chromium() -> str:
@@ -43,7 +45,13 @@ class Tab:
     """One signed-in page; notes errors and requests to anywhere else."""
 
     def __init__(
-        self, browser: Browser, host: DaemonProcess, *, role: str = "admin", **options: Any
+        self,
+        browser: Browser,
+        host: DaemonProcess,
+        *,
+        role: str = "admin",
+        user: str = "",
+        **options: Any,
     ) -> None:
         status = host.client().request("GET", "/api/v1/status")
         scheme, port = status["url"].partition(":")[0], status["listen"].rpartition(":")[2]
@@ -55,7 +63,8 @@ class Tab:
         self.page.on("pageerror", lambda error: self.wrong.append(str(error)))
         self.page.on("console", self._note)
         self.page.on("request", self._check)
-        link = host.client().request("POST", "/api/v1/session/links", {"role": role})
+        who = {"user": user} if user else {"role": role}
+        link = host.client().request("POST", "/api/v1/session/links", who)
         self.page.goto(self.base + link["path"])
         self.page.wait_for_selector("nav.places")
 
@@ -73,6 +82,24 @@ class Tab:
         self.page.goto(self.base + path)
         self.page.wait_for_selector("main h1")
         return self.page
+
+
+def violations(page: Page, name: str, looks: list[tuple[int, Any]]) -> dict[str, list[str]]:
+    """What axe finds in each width and colour scheme; the page must fit the width."""
+    expect(page.locator(".waiting")).to_have_count(0)
+    page.evaluate(AXE)
+    found = {}
+    for width, scheme in looks:
+        page.set_viewport_size({"width": width, "height": 900})
+        page.emulate_media(color_scheme=scheme)
+        result = page.evaluate("axe.run({resultTypes: ['violations']})")
+        found |= {
+            f"{name}, {width}, {scheme}: {each['id']}": [n["target"] for n in each["nodes"]]
+            for each in result["violations"]
+        }
+        fits = page.evaluate("document.documentElement.scrollWidth <= innerWidth")
+        assert fits, f"{name} is wider than {width}"
+    return found
 
 
 def act(page, name, *, typed="", row="", **fields):

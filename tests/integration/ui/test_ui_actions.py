@@ -2,6 +2,7 @@
 
 import pytest
 from playwright.sync_api import expect
+from prometheus_client.parser import text_string_to_metric_families
 
 from tests.browser import act
 from tests.cluster.lab import wait_for
@@ -72,6 +73,35 @@ def test_work_is_stopped_and_scaled(tab, host, api, tmp_path):
     finally:
         running.terminate()
         running.wait(60)
+
+
+def test_a_job_is_found_followed_cancelled_and_counted(tab, host, api, tmp_path):
+    script = "echo '<img src=x> begun'; echo 42 > 'a b.txt'; sleep 600"
+    job = host.hostctl("submit", "--name", "fit", "sh", "-c", script, cwd=tmp_path).stdout.strip()
+    one = tab()
+    page = one.open("/queue")
+    expect(page.get_by_role("row").filter(has_text="running")).to_contain_text("<img src=x>")
+    expect(one.open(f"/calls/{job}")).to_have_url(f"{one.base}/jobs/{job}")
+    expect(page.locator(".lines")).to_contain_text("<img src=x> begun")
+    page.get_by_role("tab", name="Curves").click()
+    expect(page.locator(".chart canvas")).to_have_count(2)
+    page.get_by_role("button", name="Cancel").click()
+    expect(page.locator("dialog h2")).to_have_text("Cancel root's job fit?")
+    page.locator("dialog").get_by_role("button", name="Cancel").click()
+    page.get_by_role("tab", name="Files").click()
+    with page.expect_download() as download:
+        page.get_by_role("link", name="Download a b.txt").click()
+    assert download.value.path().read_text() == "42\n"
+    expect(page.get_by_role("button", name="Rerun")).to_be_enabled()
+
+    used = {row["id"]: row["core_hours_used"] for row in api("usage?by=user,kind")["items"]}
+    assert {"root/job", "root/sandbox"} <= used.keys()
+    assert used["root/function"] > 0
+    families = text_string_to_metric_families(host.client().read("/metrics").decode())
+    jobs = next(each.samples for each in families if each.name == "hostd_jobs")
+    assert [(each.labels, each.value) for each in jobs] == [
+        ({"owner": "root", "state": "cancelled"}, 1)
+    ]
 
 
 def test_schedules_run_by_hand_and_apps_stop(tab, host, api, tmp_path):

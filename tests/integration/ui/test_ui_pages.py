@@ -3,17 +3,14 @@
 import json
 import re
 import threading
-from importlib.resources import files
 
 import pytest
 from playwright.sync_api import expect
 
-from tests.browser import Tab
+from tests.browser import Tab, violations
 from tests.cluster.lab import wait_for
 from tests.daemon_process import DaemonProcess
 from tests.fakes.nvidia_host import add_gpus, build_nvml
-
-AXE = (files("axe_playwright_python") / "axe.min.js").read_text()
 
 
 def pages(host):
@@ -28,6 +25,8 @@ def pages(host):
     return {
         "overview": "/",
         "welcome": "/welcome",
+        "queue": "/queue",
+        "usage": "/usage",
         "apps": "/apps",
         "app": f"/apps/{call['app_id']}",
         "calls": "/calls",
@@ -87,17 +86,7 @@ def test_pages_can_be_read_by_all(tab, host, looks):
         # What users wrote (names, logs, errors) is text, or the title would be "owned".
         assert page.title().endswith("hostd"), name
         assert page.locator("main img").count() == 0, name
-        page.evaluate(AXE)
-        for width, scheme in looks:
-            page.set_viewport_size({"width": width, "height": 900})
-            page.emulate_media(color_scheme=scheme)
-            result = page.evaluate("axe.run({resultTypes: ['violations']})")
-            found |= {
-                f"{name}, {width}, {scheme}: {each['id']}": [n["target"] for n in each["nodes"]]
-                for each in result["violations"]
-            }
-            fits = page.evaluate("document.documentElement.scrollWidth <= innerWidth")
-            assert fits, f"{name} is wider than {width}"
+        found |= violations(page, name, looks)
     assert found == {}, json.dumps(found, indent=1)
 
 
@@ -137,6 +126,8 @@ def test_lists_and_pages_of_work_name_its_owner(tab, host):
         page = browser.open(addresses[name])
         expect(page.get_by_role("columnheader", name="Owner")).to_be_visible()
         expect(page.get_by_role("cell", name="root", exact=True).first).to_be_visible()
+        page.get_by_label("User").fill("ada")
+        expect(page.locator(".empty")).to_contain_text("Nothing fits")
     for name in ("app", "call", "container", "sandbox"):
         page = browser.open(addresses[name] + ("?tab=about" if name == "sandbox" else ""))
         expect(page.locator(".facts div", has_text="Owner").locator("dd")).to_have_text("root")

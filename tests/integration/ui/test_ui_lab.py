@@ -1,0 +1,157 @@
+"""A lab as its users see it: simulated GPUs, three users, an array, a queue; and Prometheus."""
+
+import csv
+import json
+import shutil
+import subprocess
+import urllib.error
+import urllib.request
+
+import pytest
+from playwright.sync_api import expect
+from prometheus_client.parser import text_string_to_metric_families
+
+from tests.browser import act, violations
+from tests.cluster.lab import wait_for
+from tests.daemon_process import DaemonProcess, shared_data_dir
+from tests.gpu_lab import LONG_COMMAND, Users, give_gpus
+
+pytestmark = pytest.mark.long
+
+
+@pytest.fixture(scope="module")
+def host(tmp_path_factory, _own_network):
+    made = DaemonProcess(shared_data_dir(), **{"api.listen": "127.0.0.1:0"})
+    give_gpus(made, tmp_path_factory.mktemp("gpus"))
+    with made:
+        yield made
+
+
+@pytest.fixture(scope="module")
+def users(host, tmp_path_factory):
+    made = Users(host, tmp_path_factory.mktemp("work"))
+    made.api("PATCH", "cluster/policy", {"ownership": True})
+    return made
+
+
+@pytest.fixture(scope="module")
+def jobs(users):
+    ids = users.fill_queue()
+    wait_for("a curve", lambda: users.api("GET", f"jobs/{ids['resnet']}/curves")["items"])
+    return ids
+
+
+def test_the_pages_of_a_busy_lab_can_be_read_by_all(tab, jobs):
+    one, found = tab(bypass_csp=True), {}
+    resnet, seeds = f"/jobs/{jobs['resnet']}", f"/jobs/{jobs['seeds']}"
+    tabs = [f"{seeds}?tab={name}" for name in ("attempts", "tasks", "files", "about")]
+    for path in ("/queue?all=1", "/gpus", "/usage", resnet, f"{resnet}?tab=curves", *tabs):
+        found |= violations(one.open(path), path, [(1400, "light"), (390, "dark")])
+    assert found == {}, json.dumps(found, indent=1)
+
+
+def test_a_user_sees_the_whole_queue_and_changes_only_their_own(tab, users, jobs):
+    page = tab(user="bob").open("/queue")
+    rows = page.locator(".queue tbody tr")
+    expect(rows).to_have_count(5)
+    adas = rows.filter(has=page.get_by_role("link", name="resnet"))
+    expect(adas).to_contain_text("2 GPUs")
+    expect(adas).to_contain_text("2 d 23 h left")
+    expect(adas.get_by_role("button", name="Cancel")).to_be_disabled()
+    expect(rows.filter(has=page.get_by_role("link", name="diffusion"))).to_contain_text("place")
+    page.get_by_label("User, name or id").fill("cleo")
+    expect(rows).to_have_count(1)
+    page.get_by_label("also ended ones").check()
+    expect(rows).to_have_count(2)
+    page.get_by_label("User, name or id").fill("")
+    page.get_by_label("mine").check()
+    expect(rows).to_contain_text(["vit-large", "ablation"])
+    act(page, "Priority", row="ablation", Priority="7")
+    act(page, "Hold", row="ablation")
+    shown = users.api("GET", f"jobs/{jobs['ablation']}")
+    assert (shown["state"], shown["priority"]) == ("held", 7)
+    act(page, "Release", row="ablation")
+    users.wait(jobs["ablation"], "queued")
+    page.get_by_role("link", name="vit-large").click()
+    page.get_by_role("tab", name="About").click()
+    expect(page.locator("pre")).to_have_text(LONG_COMMAND)
+
+
+def test_a_list_that_is_cut_says_so(tab, jobs):
+    one = tab()
+    one.page.route(
+        "**/api/v1/jobs?limit=200",
+        lambda route: route.continue_(url=route.request.url.removesuffix("00")),
+    )
+    expect(one.open("/queue").locator("main")).to_contain_text("The first 2 of 5 jobs are shown")
+
+
+def test_gpus_name_their_holders_and_lead_to_the_job_s_curves(tab, users, jobs):
+    one = tab()
+    expect(one.open("/").get_by_role("link", name="GPUs free")).to_have_text("1of 4 GPUs free")
+    page = one.open("/gpus?user=ada")
+    expect(page.locator(".gpus .tile")).to_contain_text(["ada's job"] * 2)
+    page.get_by_role("link", name="resnet").first.click()
+    expect(page.locator(".lines")).to_contain_text("epoch 1: loss")
+    page.get_by_role("tab", name="Curves").click()
+    expect(page.locator(".chart canvas")).to_have_count(4)
+    expect(page.locator("figcaption").nth(2)).to_contain_text("mean 50 %")
+    gpu = next(each for each in users.api("GET", "gpus")["items"] if each["owner"] == "bob")
+    assert (gpu["kind"], gpu["name"], gpu["job_id"]) == ("job", "vit-large", jobs["vit-large"])
+    assert (gpu["until_us"] - gpu["since_us"]) / 3.6e9 == pytest.approx(8, abs=0.1)
+    assert "bob    job vit-large" in users.hostctl("ada", "gpu")
+
+
+def test_an_array_has_tasks_with_logs_and_files(tab, jobs):
+    page = tab(user="cleo").open(f"/jobs/{jobs['seeds']}?tab=tasks")
+    page.locator("section", has_text="failed").get_by_role("link", name="task 2").click()
+    expect(page.locator("h1")).to_contain_text("seeds, task 2")
+    expect(page.locator(".lines")).to_contain_text("diverged")
+    page.get_by_role("tab", name="Files").click()
+    page.get_by_role("button", name="loss.csv").click()
+    expect(page.locator(".preview td").first).to_have_text("2")
+    other = tab(user="ada").open(f"/jobs/{jobs['seeds']}?tab=files")
+    expect(other.locator("main")).to_contain_text("only cleo and operators")
+
+
+def test_usage_is_the_same_in_the_page_its_csv_and_hostctl(tab, users, jobs):
+    page = tab(user="ada").open("/usage")
+    expect(page.locator("tbody tr").first).to_contain_text("ada")
+    with page.expect_download() as download:
+        page.get_by_role("link", name="Download CSV").click()
+    rows = {row["user"]: row for row in csv.DictReader(download.value.path().open())}
+    assert float(rows["ada"]["gpu_hours_held"]) > float(rows["ada"]["gpu_hours_used"]) > 0
+    assert float(rows["cleo"]["core_hours_used"]) > 0, "tasks of a moment count"
+    assert ",".join(rows["cleo"].values()) in users.hostctl("bob", "usage", "--csv").replace(
+        '"', ""
+    )
+    mine = users.hostctl("bob", "usage", "--mine", "--by", "group,user").splitlines()
+    assert [line.split()[:2] for line in mine] == [["GROUP", "USER"], ["vision", "bob"]]
+
+
+def test_promtool_accepts_the_metrics_that_a_viewer_s_token_gets(users, jobs):
+    assert shutil.which("promtool"), "sh install.sh --slow-test-packages"
+    users.api("POST", "users", {"name": "prometheus", "role": "viewer"})
+    token = users.api("POST", "tokens", {"user": "prometheus"})["token"]
+    with pytest.raises(urllib.error.HTTPError, match="401") as refused:
+        urllib.request.urlopen(f"{users.url}/metrics")
+    refused.value.close()
+    asked = urllib.request.Request(
+        f"{users.url}/metrics", None, {"Authorization": f"Bearer {token}"}
+    )
+    with urllib.request.urlopen(asked) as answer:
+        text = answer.read().decode()
+    done = subprocess.run(
+        ["promtool", "check", "metrics"], input=text, text=True, capture_output=True, timeout=60
+    )
+    assert (done.returncode, done.stdout + done.stderr) == (0, "")
+    samples = [each for family in text_string_to_metric_families(text) for each in family.samples]
+
+    def total(name, **labels):
+        alike = (each for each in samples if labels.items() <= each.labels.items())
+        return sum(each.value for each in alike if each.name == f"hostd_{name}")
+
+    assert (total("gpu_held"), total("gpu_held", owner="ada"), total("gpu_busy_ratio")) == (3, 2, 2)
+    assert total("job_tasks", owner="bob", state="queued") == 100
+    assert total("queue_requests", owner="cleo", state="waiting") == 1
+    assert total("jobs", state="failed") == total("host_up") == 1
