@@ -10,11 +10,12 @@ from hostd.store.policy import SetPolicy
 
 
 async def begin_policy(store: Store, clock: Clock) -> None:
-    """Turn everything on if the state is that of a new cluster; before any other command.
+    """Turn everything on if the state is that of a new cluster; before its host is recorded.
 
     It goes through the log, so that hosts which join later learn it.
     """
-    if await store.is_new():
+    # Every daemon records its host as soon as it runs.
+    if not (await store.hosts.all(removed=True) or await store.users.all()):
         await store.propose(SetPolicy(at_us=clock.wall_us(), ownership=True, preemption=True))
 
 
