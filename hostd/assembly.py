@@ -39,6 +39,7 @@ from hostd.functions.schedules import Schedules
 from hostd.ids import HostId, ImageId, new_id
 from hostd.jobs.agent import JobAgent
 from hostd.jobs.attempt import HostParts
+from hostd.jobs.controller import JobController
 from hostd.jobs.kept import find_attempts
 from hostd.jobs.reports import Reports
 from hostd.jobs.wakeups import Wakeups
@@ -407,6 +408,16 @@ class Assembly:
             clock=clock,
             patience=Patience.of(config.runtime),
         )
+        self.jobs = JobController(
+            store=self.store,
+            allocator=self.allocator,
+            cluster=self.cluster,
+            wakeups=self.job_wakeups,
+            clock=clock,
+            patience_of=self.attempts.patience_of,
+            refused=self.monitor.refused,
+            kept_days=config.limits.job_days,
+        )
 
     def _prepare_job_agent(self) -> None:
         wakeups = self.job_wakeups
@@ -551,6 +562,7 @@ class Assembly:
             attempts=self.attempts,
             custody=self.custody,
             container_service=self.container_service,
+            jobs=self.jobs,
             job_wakeups=self.job_wakeups,
             job_agent=self.job_agent,
             placer=self.placer,
@@ -563,6 +575,7 @@ class Assembly:
             everywhere=self.everywhere,
             allocator=self.allocator,
             monitor=self.monitor,
+            reporter=self.reporter,
             copies=self.copies,
             tls=tls,
             certificates=DomainCertificates(

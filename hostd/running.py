@@ -33,6 +33,7 @@ from hostd.assembly import Assembly
 from hostd.clock import SystemClock
 from hostd.config import Config
 from hostd.control import callbacks, deployments, past
+from hostd.control.calls_as_jobs import carry_over_jobs
 from hostd.control.custom_domains import keep_certificates
 from hostd.control.draining import drain_hosts
 from hostd.control.holdings import StateRoots
@@ -171,6 +172,8 @@ async def _work_as_leader(services: Services, ready: asyncio.Event) -> None:
             partial(keep_usage, services.allocator, services.store),
             services.durable.run,
             services.attempts.run,
+            services.jobs.run,
+            partial(carry_over_jobs, services),
             partial(callbacks.deliver, services),
             partial(
                 keep_sandboxes,
@@ -198,6 +201,7 @@ def step_down(services: Services) -> None:
     services.cluster.leads = False
     services.restored.clear()
     services.attempts.forget()
+    services.jobs.forget()
     services.scheduler.forget()
     services.custody.lose_leader()
     services.allocator.reset()
@@ -270,6 +274,8 @@ async def run_daemon(config: Config, orders: Orders, ready: Callable[[], None]) 
                 await stop.wait()
                 log.info("stopping")
                 services.stopping.set()
+                services.reporter.is_stopping = True
+                services.monitor.refresh_here()
                 await hand_over(services)
                 async with asyncio.TaskGroup() as ends:
                     ends.create_task(services.scheduler.drain())

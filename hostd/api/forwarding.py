@@ -20,9 +20,10 @@ from aiohttp import WSCloseCode, WSMsgType, web
 
 from hostd.api.auth.admission import FORWARDED, identity_header
 from hostd.api.services import services_of
+from hostd.control.containers import container_info
 from hostd.control.host_client import HERE
 from hostd.errors import ConnectionError
-from hostd.ids import ContainerId, HostId
+from hostd.ids import HostId
 from hostd.log import get_logger
 
 if TYPE_CHECKING:
@@ -106,7 +107,7 @@ async def ask_its_host(request: web.Request, ref: str) -> web.StreamResponse | N
         row = await services.store.sandboxes.find(ref)
         found, host_id = (row.id, row.host_id) if row is not None else (ref, "")
     else:
-        container = services.scheduler.container(ContainerId(ref))
+        container = await container_info(services, ref)
         found, host_id = container.id, container.host_id
     if host_id in ("", services.host_id):
         return None

@@ -6,10 +6,11 @@ from dataclasses import replace
 
 import msgspec
 
+from hostd.control import jobs_as_calls
 from hostd.control.registration import define_functions
 from hostd.control.services import Services
 from hostd.control.webhook import check_keys
-from hostd.errors import ConflictError
+from hostd.errors import ConflictError, NotFoundError
 from hostd.ids import AppId, FunctionId, new_id
 from hostd.model import AppInfo, ClientAppRequest
 from hostd.store.apps import AppRow, TagApp
@@ -35,7 +36,12 @@ async def describe(services: Services, info: AppInfo) -> AppInfo:
 
 async def find_app(services: Services, ref: str) -> AppInfo:
     """An app by id or unique prefix; NotFoundError, ConflictError."""
-    return await describe(services, services.scheduler.app(AppId(ref)))
+    try:
+        return await describe(services, services.scheduler.app(AppId(ref)))
+    except NotFoundError:
+        if (job := await jobs_as_calls.find(services, ref)) is None:
+            raise
+        return jobs_as_calls.app_of(job.row)
 
 
 async def tag(services: Services, app_id: AppId, tags: dict[str, str]) -> None:
@@ -47,10 +53,13 @@ async def tag(services: Services, app_id: AppId, tags: dict[str, str]) -> None:
         await services.store.propose(TagApp(at_us=services.clock.wall_us(), id=app_id, tags=tags))
 
 
-async def list_all(services: Services) -> list[AppInfo]:
+async def list_all(services: Services, *, with_jobs: bool = True) -> list[AppInfo]:
     """The apps that run, and those that stopped lately."""
     rows = {row.id: row for row in await services.store.apps.live()}
-    return [_with_row(info, rows.get(AppId(info.id))) for info in services.scheduler.apps()]
+    found = [_with_row(info, rows.get(AppId(info.id))) for info in services.scheduler.apps()]
+    if with_jobs and (jobs := await jobs_as_calls.apps(services)):
+        return sorted([*found, *jobs], key=lambda app: (app.state != "running", -app.created_at_us))
+    return found
 
 
 async def create(services: Services, wanted: ClientAppRequest, owner: str) -> tuple[AppInfo, bool]:

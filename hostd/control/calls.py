@@ -7,8 +7,11 @@ from typing import Literal
 
 from msgspec.structs import asdict, replace
 
+from hostd.control import jobs, jobs_as_calls
+from hostd.control.job_views import find_job
 from hostd.control.services import Services
 from hostd.errors import CancelledError, NotFoundError
+from hostd.functions import CallFilter
 from hostd.functions.explain import attempt_line, past_call
 from hostd.functions.variants import Reference
 from hostd.ids import CallId
@@ -31,6 +34,8 @@ async def find_call(services: Services, ref: str) -> CallInfo:
         NotFoundError: there is none.
         ConflictError: several ids begin so.
     """
+    if (job := await jobs_as_calls.find(services, ref)) is not None:
+        return await jobs_as_calls.call_details(services, job)
     try:
         return await services.scheduler.call(CallId(ref))
     except NotFoundError as error:
@@ -41,14 +46,34 @@ async def find_call(services: Services, ref: str) -> CallInfo:
         return stored_info(row)
 
 
+async def list_calls(services: Services, wanted: CallFilter, *, limit: int) -> list[CallInfo]:
+    """Open calls and jobs, then ended ones; newest first."""
+    found = await services.scheduler.calls(wanted, limit=limit)
+    # A host that follows is asked only for its own history (``past.py``).
+    if services.cluster.leads and (
+        of_jobs := await jobs_as_calls.calls(services, wanted, limit=limit)
+    ):
+        found = sorted(
+            [*found, *of_jobs],
+            key=lambda each: (each.finished_at_us is None, each.created_at_us, each.id),
+            reverse=True,
+        )
+    return found[:limit]
+
+
 async def explanation_of(services: Services, ref: str) -> Explanation:
     """Why something is where it is; of a call also its attempts.
 
     Raises:
         NotFoundError: nothing has this id or name.
     """
+    if (job := await jobs_as_calls.find(services, ref)) is not None:
+        return await jobs_as_calls.explanation(services, job)
     if not ref.startswith("fc-"):
-        return await services.scheduler.explain(ref)
+        try:
+            return await services.scheduler.explain(ref)
+        except NotFoundError as error:
+            return await explanation_of(services, await _job_meant(services, ref, error))
     call = await find_call(services, ref)
     try:
         found = await services.scheduler.explain(call.id)
@@ -57,6 +82,17 @@ async def explanation_of(services: Services, ref: str) -> Explanation:
     attempts = await services.attempts.of_work(call.origin or call.id)
     lines = [attempt_line(each, is_map=call.kind == "map") for each in attempts]
     return replace(found, lines=[*found.lines, *lines], attempts=attempts)
+
+
+async def _job_meant(services: Services, ref: str, otherwise: NotFoundError) -> str:
+    """The id of the job with this name or container."""
+    for attempt in await services.store.jobs.attempts_like(ref):
+        if (row := await services.store.jobs.get(attempt.job_id)) is not None:
+            return row.task_id(attempt.position)
+    try:
+        return (await find_job(services, ref)).id
+    except NotFoundError:
+        raise otherwise from None
 
 
 def state_of(row: CallRow) -> Literal["open", "succeeded", "failed", "cancelled"]:
@@ -134,6 +170,8 @@ def _node(call: CallInfo) -> CallNode:
 async def details_of(services: Services, ref: str) -> CallDetails:
     """A call with what only the store knows of it."""
     call = await find_call(services, ref)
+    if isinstance(call, CallDetails):
+        return call
     fields = asdict(call)
     fields["attempts"] = await services.attempts.of_work(call.origin or call.id)
     with suppress(NotFoundError):  # The scheduler does not know who spawned a call.
@@ -147,6 +185,8 @@ async def details_of(services: Services, ref: str) -> CallDetails:
 
 async def inputs_of(services: Services, ref: str) -> CallInputs:
     """The state of each input of a call."""
+    if (job := await jobs_as_calls.find(services, ref)) is not None:
+        return await jobs_as_calls.inputs(services, job)
     call = await find_call(services, ref)
     known = services.scheduler.call_inputs(CallId(call.id))
     if known is None:
@@ -156,8 +196,11 @@ async def inputs_of(services: Services, ref: str) -> CallInputs:
     return known
 
 
-async def cancel(services: Services, ref: str) -> CallInfo:
-    """Cancel a call, durable or not."""
+async def cancel(services: Services, ref: str, who: str) -> CallInfo:
+    """Cancel a call, durable or not, or a job."""
+    if (job := await jobs_as_calls.find(services, ref)) is not None:
+        await jobs.cancel(services, job, who)
+        return await jobs_as_calls.call_details(services, job)
     call = await find_call(services, ref)
     try:
         await services.durable.cancel(CallId(call.id), "cancelled by request")

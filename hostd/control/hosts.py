@@ -97,6 +97,9 @@ async def declare_lost(services: Services, ref: str, reason: str) -> HostInfo:
         )
     why = "its host was declared lost" + (f" ({reason})" if reason else "")
     await services.attempts.declare_lost(HostId(host.id), why)
+    if await services.store.jobs.open_on(host.id):
+        (await services.jobs.ready()).lose_host(HostId(host.id), why)
+        await services.jobs.written()
     for row in await services.store.sandboxes.all(ended=False):
         if row.host_id == host.id:
             at_us = services.clock.wall_us()

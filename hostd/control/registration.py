@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 from msgspec.structs import replace
 
@@ -108,15 +108,8 @@ def mount_points(services: Services) -> list[SourceEntry]:
     return [*rows, (INIT_TARGET, empty, 0o755, "file", None)]
 
 
-async def layers_of(
-    services: Services, image: ImageId, files: tuple[SourceFile, ...], *, is_job: bool = False
-) -> tuple[ImageId, ...]:
-    """The layers of a root, top first: an index of the client's files, then the image."""
-    # Before its index is read below: damage is healed here, or told as such. What it takes is
-    # saved by the first container.
-    await services.fs.prepare_image(image)
-    if not files and not (is_job and (await asyncio.to_thread(owner_of_files, services, image))[0]):
-        return (image,)
+async def source_rows(services: Services, files: Sequence[SourceFile]) -> list[SourceEntry]:
+    """What a layer with a client's files has; NotFoundError."""
     rows = await asyncio.to_thread(mount_points, services)
     blobs = await digests_of(services, [file.digest for file in files if file.digest is not None])
     for file in files:
@@ -127,6 +120,19 @@ async def layers_of(
             )
         digest = blobs.get(file.digest) if file.digest is not None else None
         rows.append((file.path, digest, file.mode, file.kind, file.target))
+    return rows
+
+
+async def layers_of(
+    services: Services, image: ImageId, files: tuple[SourceFile, ...], *, is_job: bool = False
+) -> tuple[ImageId, ...]:
+    """The layers of a root, top first: an index of the client's files, then the image."""
+    # Before its index is read below: damage is healed here, or told as such. What it takes is
+    # saved by the first container.
+    await services.fs.prepare_image(image)
+    if not files and not (is_job and (await asyncio.to_thread(owner_of_files, services, image))[0]):
+        return (image,)
+    rows = await source_rows(services, files)
     if is_job:
         return (await asyncio.to_thread(job_layer, services, image, rows), image)
     return (await asyncio.to_thread(services.images.source_index, rows, base=image), image)

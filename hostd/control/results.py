@@ -6,7 +6,10 @@ import asyncio
 from collections.abc import Sequence
 from contextlib import ExitStack
 
+from hostd.control import jobs_as_calls
+from hostd.control.job_views import Found
 from hostd.control.services import Services
+from hostd.errors import NotFoundError
 from hostd.ids import CallId, ContainerId
 from hostd.model import DurableCall, ResultsHeader, ResultsRequest, WantedResults
 from hostd.store.calls import CallRow
@@ -15,6 +18,44 @@ REPLY_BYTES_MAX = 32 * 2**20
 """A reply with more ends there, after one result at least; the client asks again."""
 ITEMS_MAX = 10_000
 GATHER_S = 0.05
+JOBS_POLL_S = 0.25
+
+
+async def _sources(services: Services, wanted: ResultsRequest) -> list[CallRow | Found]:
+    """The call or job of each that is wanted; NotFoundError."""
+    ids = [each.call for each in wanted.wanted]
+    try:
+        return [*await services.store.calls.find_all(ids)]
+    except NotFoundError:
+        calls = services.store.calls
+        return [await jobs_as_calls.find(services, each) or await calls.find(each) for each in ids]
+
+
+async def apps_of(services: Services, wanted: ResultsRequest) -> list[str]:
+    """The ids of the apps whose results are wanted."""
+    found = await _sources(services, wanted)
+    return [each.row.app_id if isinstance(each, Found) else each.app_id for each in found]
+
+
+async def _of_jobs(
+    services: Services, wanted: ResultsRequest, sources: Sequence[CallRow | Found]
+) -> tuple[ResultsHeader, list[bytes]]:
+    """As ``_collect``, where some are jobs."""
+    header = ResultsHeader(calls=[], items=[])
+    fields: list[bytes] = []
+    for place, (want, source) in enumerate(zip(wanted.wanted, sources, strict=True)):
+        if isinstance(source, Found):
+            call, found = await jobs_as_calls.results(services, source, want.first, want.end)
+            header.calls.append(call)
+            for position, status, parts in found[:ITEMS_MAX]:
+                header.items.append((place, position, status, tuple(map(len, parts))))
+                fields += parts
+        else:
+            own, data = await _collect(services, [want], [source])
+            header.calls.extend(own.calls)
+            header.items.extend((place, *item[1:]) for item in own.items)
+            fields += data
+    return header, fields
 
 
 async def wait_for(
@@ -28,17 +69,23 @@ async def wait_for(
         while True:
             # Registered before the read, so that a result between both is not missed.
             async with services.durable.watch(call_ids) as changed:
-                rows = await services.store.calls.find_all(call_ids)
-                header, fields = await _collect(services, wanted.wanted, rows)
+                sources = await _sources(services, wanted)
+                rows = [each for each in sources if not isinstance(each, Found)]
+                if has_jobs := len(rows) < len(sources):
+                    header, fields = await _of_jobs(services, wanted, sources)
+                else:
+                    header, fields = await _collect(services, wanted.wanted, rows)
                 left_s = (deadline_us - clock.monotonic_us()) / 1e6
                 if left_s <= 0 or _is_enough(header, wanted.least):
                     break
-                if caller is not None:  # Once: its code leaves its place until it has the answer.
+                if (
+                    caller is not None and not has_jobs
+                ):  # Once: its code leaves its place until it has the answer.
                     await services.durable.hurry(call_ids)
                     waits = services.scheduler.waiting(caller, wanted.parent, call_ids)
                     waiting.enter_context(waits)
                     caller = None
-                await changed(left_s)
+                await changed(min(left_s, JOBS_POLL_S) if has_jobs else left_s)
             if wanted.least > 1:
                 await asyncio.sleep(GATHER_S)  # One look for many results, not one for each.
     return header, fields

@@ -19,11 +19,13 @@ from hostd.functions.durable import DurableCalls
 from hostd.functions.schedules import Schedules
 from hostd.ids import HostId
 from hostd.jobs.agent import JobAgent
+from hostd.jobs.controller import JobController
 from hostd.jobs.wakeups import Wakeups
 from hostd.peer import Cluster, Upgrades
 from hostd.peer.certificates import DomainCertificates
 from hostd.peer.copies import Copies
 from hostd.peer.people import PeopleTLS
+from hostd.peer.reports import Reporter
 from hostd.runtime import Runtime
 from hostd.runtime.attachments import Attachments
 from hostd.runtime.credentials import ContainerCredentials
@@ -79,6 +81,7 @@ class Services:
     custody: Custody
     container_service: ContainerService
     """Calls that outlive their client: ``spawn`` makes one."""
+    jobs: JobController
     job_wakeups: Wakeups
     job_agent: JobAgent
     """Runs the attempts of jobs on this host."""
@@ -93,6 +96,7 @@ class Services:
     allocator: Allocator
     """The one queue and ledger of all work."""
     monitor: HostMonitor
+    reporter: Reporter
     copies: Copies
     """Sees that accepted content is on enough hosts."""
     tls: PeopleTLS

@@ -35,6 +35,7 @@ from hostd.functions.dispatch import Pool
 from hostd.functions.endpoints import Endpoints
 from hostd.functions.engine import Engine
 from hostd.functions.lookup import ALL_CALLS, CallFilter, Lookup
+from hostd.functions.nesting import Parent
 from hostd.functions.ports import AppSink, CallSink, ContainerLauncher, LogWriter
 from hostd.functions.replacing import replace_pools
 from hostd.functions.variants import Variants, renewed
@@ -107,6 +108,8 @@ class Scheduler:
         self.attempts: Attempts = self._engine.attempts
         self.endpoints = Endpoints(self._engine.apps)
         self._variants = Variants(self._engine)
+        self.job_containers: dict[ContainerId, tuple[FunctionDefinition, str]] = {}
+        """Those of jobs whose code uses the API: what they count as, and their owners."""
         self._lookup = Lookup(self._engine, clock=self._clock, history=self._history)
 
     async def run(self) -> None:
@@ -249,6 +252,8 @@ class Scheduler:
             ConnectionError: it is not known here. If it lives, it began under an earlier scheduler
                 and its app is not back yet: its code asks again.
         """
+        if container_id in self.job_containers:
+            return self.job_containers[container_id][0]
         container = self._engine.fleet.containers.get(container_id)
         if container is None:
             raise ConnectionError(f"container {container_id} has ended, or is not taken over yet")
@@ -262,6 +267,8 @@ class Scheduler:
         Raises:
             NotFoundError: it does not exist or has ended.
         """
+        if container_id in self.job_containers:
+            return self.job_containers[container_id][1]
         container = self._lookup.live_container(container_id)
         for entry in container.in_flight.values():
             if entry.call.id == call_id:
@@ -396,7 +403,7 @@ class Scheduler:
         now_us, at_us = self._clock.monotonic_us(), self._clock.wall_us()
         if stored_at_us is not None:
             now_us, at_us = now_us - max(at_us - stored_at_us, 0), stored_at_us
-        made_by = engine.nesting.parent(caller, parent) if caller is not None else None
+        made_by = self._parent(caller, parent)
         call = Call(
             call_id, kind, pool, sink, at_us=at_us, now_us=now_us, parent=made_by, method=method
         )
@@ -419,13 +426,18 @@ class Scheduler:
             ResourceExhaustedError: the calls are nested too deep.
         """
         engine = self._engine
-        parent = engine.nesting.parent(caller, input_id)
+        parent = self._parent(caller, input_id)
         if parent is None:
             yield  # Code outside of any input: it holds no place.
             return
         known = engine.answers.calls
         with engine.nesting.waiting(parent, [known[each] for each in call_ids if each in known]):
             yield
+
+    def _parent(self, caller: ContainerId | None, input_id: str) -> Parent | None:
+        if caller is None or caller in self.job_containers:
+            return None
+        return self._engine.nesting.parent(caller, input_id)
 
     def add_inputs(
         self,
@@ -513,7 +525,7 @@ class Scheduler:
 
     def has_container(self, container_id: ContainerId) -> bool:
         """Whether this is a container that has not ended."""
-        return container_id in self._engine.fleet.containers
+        return container_id in self._engine.fleet.containers or container_id in self.job_containers
 
     def stop_container(self, container_id: ContainerId, reason: str = "stopped by request") -> None:
         """End a container; its input, if it has one, runs again elsewhere.

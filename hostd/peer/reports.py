@@ -53,6 +53,8 @@ class HostReport(msgspec.Struct, frozen=True, array_like=True):
     """How many containers, sandboxes, build_steps and shells it takes."""
     allocations: list[HeldAllocation] | None = None
     """All that it runs; None: they were not asked for, or the host is of version 0.1.0."""
+    is_stopping: bool = False
+    """Its daemon ends its containers, and starts no more."""
 
 
 class Reporter:
@@ -67,6 +69,7 @@ class Reporter:
         allocations: Callable[[], Sequence[HeldAllocation]] = tuple,
         limits: LimitsConfig | None = None,
     ) -> None:
+        self.is_stopping = False
         self._allocations = allocations
         limits = limits or LimitsConfig()
         self._limits = {
@@ -105,6 +108,7 @@ class Reporter:
             sandbox_gpus={gpu: each.id for each in others for gpu in each.gpus},
             limits=self._limits,
             allocations=held if with_allocations else None,
+            is_stopping=self.is_stopping,
         )
 
     def offer(self, peers: Peers) -> None:

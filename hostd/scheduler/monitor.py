@@ -132,6 +132,8 @@ class HostMonitor:
         """``asked_us`` is None when its allocations were not asked for."""
         self._reports[host_id] = report
         self._stopping.discard(host_id)
+        if report.is_stopping:
+            self._stopping.add(host_id)
         if asked_us is not None:
             self._counted.add(host_id)
         self._set(host_id)
@@ -163,7 +165,8 @@ class HostMonitor:
     def _absence(self, host_id: HostId) -> str:
         """Why a host cannot start containers, whatever its state; empty: it can."""
         if host_id == self._cluster.host_id:
-            return ""
+            report = self._reports.get(host_id)
+            return "stopping" if report is not None and report.is_stopping else ""
         if host_id not in self._connected():
             return "not connected"
         if host_id in self._stopping:

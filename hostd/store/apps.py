@@ -192,6 +192,10 @@ def _delete_environment(db: sqlite3.Connection, _index: int, command: DeleteEnvi
                 f"environment {command.name} has {live} apps", hint="stop them: hostctl app stop"
             )
         )
+    sql = "SELECT count(*) FROM jobs WHERE ended_at_us = 0 AND environment = ?"
+    if jobs := db.execute(sql, (command.name,)).fetchone()[0]:
+        text = f"environment {command.name} has {jobs} jobs"
+        raise Reject(ConflictError(text, hint="end them: hostctl job cancel"))
     held = db.execute(
         "SELECT kind, name FROM objects WHERE environment = ? ORDER BY kind, name LIMIT 1",
         (command.name,),

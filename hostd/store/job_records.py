@@ -92,7 +92,12 @@ _OUTLINE = ", ".join(
 
 
 def _job(row: Sequence[Any]) -> JobRow:
-    changing = *row[10:12], *map(bool, row[12:15]), *row[15:-1], msgspec.json.decode(row[-1])
+    changing: tuple[Any, ...] = (
+        *row[10:12],
+        *map(bool, row[12:15]),
+        *row[15:-1],
+        msgspec.json.decode(row[-1]),
+    )
     decoded = _terms(row[6]), _program(row[7]), _layers(row[8])
     return JobRow._make((*row[:6], *decoded, row[9], JobStatus(*changing)))
 
@@ -167,17 +172,22 @@ class JobRecords:
         return found, count[0][0]
 
     async def latest(
-        self, *, states: Collection[str], text: str, before_us: int, limit: int
+        self, *, has_ended: bool, states: Collection[str], text: str, before_us: int, limit: int
     ) -> list[JobRow]:
-        """The jobs that were submitted last before a time. ``text`` is part of the name."""
+        """The open or ended jobs that came last before a time. ``text`` is part of the name."""
         return await self._jobs(
-            f"state {_AMONG} AND instr(lower(name), ?) AND submitted_at_us < ?"
-            " ORDER BY number DESC LIMIT ?",
+            f"ended_at_us {'>' if has_ended else '='} 0 AND state {_AMONG}"
+            " AND instr(lower(name), ?) AND submitted_at_us < ? ORDER BY number DESC LIMIT ?",
             _json(states),
             text.lower(),
             before_us,
             limit,
         )
+
+    async def has_ended_before(self, at_us: int) -> bool:
+        """Whether any job has."""
+        sql = "SELECT 1 FROM jobs WHERE ended_at_us BETWEEN 1 AND ? LIMIT 1"
+        return bool(await self._reader.rows(sql, (at_us,)))
 
     async def tasks(self, job_ids: Collection[str]) -> list[TaskRow]:
         """The rows of these jobs' tasks, by position."""
@@ -190,6 +200,19 @@ class JobRecords:
     async def attempt(self, container_id: str) -> JobAttemptRow | None:
         """The attempt that a container is or was."""
         return next(iter(await self._attempts("container_id = ?", container_id)), None)
+
+    async def attempts_like(self, ref: str) -> list[JobAttemptRow]:
+        """The attempt whose container's id begins so, if there is one; ConflictError."""
+        where = "container_id >= ?1 AND container_id < ?1 || '~' LIMIT 2"
+        found = await self._attempts(where, ref) if len(ref) >= PREFIX_CHARS_MIN else []
+        if len(found) > 1:
+            first, second = (each.container_id for each in found)
+            raise ConflictError(f"{ref} begins several container ids: {first}, {second}, …")
+        return found
+
+    async def last_ended(self, limit: int) -> list[JobAttemptRow]:
+        """Of the attempts that have ended, those that began last."""
+        return await self._attempts("ended_at_us > 0 ORDER BY container_id DESC LIMIT ?", limit)
 
     async def attempts(
         self, job_id: str, position: int | None = None, *, limit: int = 200

@@ -35,6 +35,7 @@ CREATE TABLE jobs (
     is_held          INTEGER NOT NULL,
     is_released      INTEGER NOT NULL,      -- 1: its dependency is met
     is_cancelled     INTEGER NOT NULL,      -- 1: so are all tasks without a row
+    queued_at_us     INTEGER NOT NULL,      -- its age counts from here; 0: from its submission
     started_at_us    INTEGER NOT NULL,      -- 0: not yet
     ended_at_us      INTEGER NOT NULL,      -- 0: it is open
     reason           TEXT NOT NULL,         -- of its end, or who cancelled or holds it
@@ -43,6 +44,7 @@ CREATE TABLE jobs (
     counts           TEXT NOT NULL          -- JSON; its tasks by state
 ) STRICT;
 CREATE INDEX jobs_by_end ON jobs (ended_at_us);
+CREATE INDEX jobs_ended ON jobs (number) WHERE ended_at_us > 0;
 CREATE INDEX jobs_by_name ON jobs (name, ended_at_us);
 CREATE INDEX jobs_by_owner ON jobs (owner, ended_at_us);
 
@@ -106,6 +108,7 @@ class JobStatus(msgspec.Struct, frozen=True, array_like=True):
     is_held: bool = False
     is_released: bool = False
     is_cancelled: bool = False
+    queued_at_us: int = 0
     started_at_us: int = 0
     ended_at_us: int = 0
     reason: str = ""

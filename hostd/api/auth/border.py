@@ -20,10 +20,13 @@ from aiohttp import web
 from hostd.api.auth.admission import FOR_CONTAINERS, caller_of, is_from_host
 from hostd.api.problems import Handler
 from hostd.api.services import services_of
+from hostd.control import jobs_as_calls
+from hostd.control.calls import find_call
 from hostd.control.host_client import HERE
+from hostd.control.job_views import find_job
 from hostd.control.services import Services
 from hostd.errors import NotFoundError, PermissionDeniedError
-from hostd.ids import AppId, CallId, ContainerId
+from hostd.ids import AppId, ContainerId
 
 ADOPTION_S: Final = 45.0
 """Less than clients wait for an answer."""
@@ -39,6 +42,7 @@ async def keep_border(request: web.Request, handler: Handler) -> web.StreamRespo
     # What the leader asks another host on a container's behalf has passed the guard there.
     if caller is not None and not (HERE in request.headers and is_from_host(request)):
         await _wait_adopted(services_of(request), caller)
+        await jobs_as_calls.admit(services_of(request), caller)
         await request.app[FOR_CONTAINERS][request.match_info.handler](request, caller)
     return await handler(request)
 
@@ -93,11 +97,16 @@ async def own_app(request: web.Request, caller: ContainerId) -> None:
 async def own_call(request: web.Request, caller: ContainerId) -> None:
     """The call of the path is of the container's environment."""
     services, call_id = services_of(request), request.match_info["id"]
-    try:
-        app_id = (await services.scheduler.call(CallId(call_id))).app_id
-    except NotFoundError:
-        app_id = (await services.store.calls.find(call_id)).app_id
-    await check_apps(services, caller, app_id)
+    await check_apps(services, caller, (await find_call(services, call_id)).app_id)
+
+
+async def own_job(request: web.Request, caller: ContainerId) -> None:
+    """The job of the path is of the container's environment."""
+    services = services_of(request)
+    job = await find_job(services, request.match_info["id"])
+    own = services.scheduler.function_of(caller).environment
+    if job.row.environment != own:
+        raise _beyond(job.title, job.row.environment, own)
 
 
 async def own_sandbox(request: web.Request, caller: ContainerId) -> None:
@@ -119,7 +128,8 @@ async def check_apps(services: Services, caller: ContainerId | None, *app_ids: s
     for app_id in set(app_ids):
         environment = services.scheduler.environment_of(AppId(app_id))
         if environment is None:
-            row = await services.store.apps.get(app_id)
+            job = await jobs_as_calls.find(services, app_id)
+            row = await services.store.apps.get(app_id) if job is None else job.row
             if row is None:
                 raise NotFoundError(f"app {app_id} does not exist")
             environment = row.environment

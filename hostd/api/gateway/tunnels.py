@@ -13,11 +13,11 @@ from hostd.api.auth.border import unguarded
 from hostd.api.forwarding import ask_its_host
 from hostd.api.route import V1, Route, line_of, start_lines
 from hostd.api.services import services_of
+from hostd.control.containers import container_info
 from hostd.control.host_client import HERE
 from hostd.control.sandboxes import find_running
 from hostd.control.services import Services
 from hostd.errors import ConflictError, InvalidError
-from hostd.ids import ContainerId
 from hostd.model import Tunnel, TunnelKind
 from hostd.runtime import Container
 from hostd.runtime.tunnels import CHUNK_BYTES, CONNECT_TIMEOUT_S, reachable
@@ -40,7 +40,7 @@ async def find_container(services: Services, ref: str, *, is_here: bool = False)
         return sandbox.running()
     if is_here:
         return services.runtime.container(ref)
-    return services.runtime.container(services.scheduler.container(ContainerId(ref)).id)
+    return services.runtime.container((await container_info(services, ref)).id)
 
 
 def _port(text: str) -> int:

@@ -23,7 +23,8 @@ async def create_app(request: web.Request) -> web.Response:
 
 async def list_apps(request: web.Request) -> web.Response:
     """GET /api/v1/apps."""
-    return reply_list(await apps.list_all(services_of(request)))
+    with_jobs = request.query.get("jobs") != "0"
+    return reply_list(await apps.list_all(services_of(request), with_jobs=with_jobs))
 
 
 async def show_app(request: web.Request) -> web.Response:
@@ -48,7 +49,15 @@ ROUTES = (
         request=ClientAppRequest,
         reply=AppInfo,
     ),
-    Route("GET", V1 + "/apps", list_apps, "List apps", reply=AppInfo, many=True),
+    Route(
+        "GET",
+        V1 + "/apps",
+        list_apps,
+        "List apps",
+        reply=AppInfo,
+        many=True,
+        query=(("jobs", "0: without the latest jobs, which are listed as detached apps"),),
+    ),
     Route("GET", V1 + "/apps/{id}", show_app, "Show an app", reply=AppInfo, containers=own_app),
     Route(
         "PUT",

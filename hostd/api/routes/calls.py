@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from aiohttp import web
 
+from hostd.api.auth.admission import owner_of
 from hostd.api.auth.border import own_call
 from hostd.api.route import V1, Route, reply, reply_list
 from hostd.api.services import services_of
@@ -35,8 +36,8 @@ async def list_calls(request: web.Request) -> web.Response:
         function=query.get("function", ""),
         before=_place_of(query["cursor"]) if query.get("cursor") else None,
     )
-    found = await services_of(request).scheduler.calls(wanted, limit=limit)
-    is_whole = len(found) < limit or found[-1].finished_at_us is None
+    found = await calls.list_calls(services_of(request), wanted, limit=limit)
+    is_whole = len(found) < max(limit, 1) or found[-1].finished_at_us is None
     last = None if is_whole else f"{found[-1].created_at_us}.{found[-1].id}"
     return reply_list(found, last)
 
@@ -65,7 +66,8 @@ async def show_graph(request: web.Request) -> web.Response:
 
 async def cancel_call(request: web.Request) -> web.Response:
     """POST /api/v1/calls/{id}/cancel."""
-    return reply(await calls.cancel(services_of(request), request.match_info["id"]))
+    services, ref = services_of(request), request.match_info["id"]
+    return reply(await calls.cancel(services, ref, owner_of(request)))
 
 
 async def explain(request: web.Request) -> web.Response:

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from aiohttp import web
 
+from hostd.api.auth.admission import owner_of
 from hostd.api.route import V1, Route, reply, reply_list
 from hostd.api.routes.calls import LIMIT_DEFAULT, LIMIT_MAX, number_of
 from hostd.api.services import services_of
-from hostd.ids import ContainerId
+from hostd.control import containers
 from hostd.model import ContainerInfo
 from hostd.model.allocations import WaitingRequest
 
@@ -15,21 +16,18 @@ from hostd.model.allocations import WaitingRequest
 async def list_containers(request: web.Request) -> web.Response:
     """GET /api/v1/containers: live ones; ``all=1`` adds those that ended lately."""
     everything = request.query.get("all") == "1"
-    return reply_list(services_of(request).scheduler.containers(everything))
+    return reply_list(await containers.list_containers(services_of(request), everything=everything))
 
 
 async def show_container(request: web.Request) -> web.Response:
     """GET /api/v1/containers/{id}."""
-    scheduler = services_of(request).scheduler
-    return reply(scheduler.container(ContainerId(request.match_info["id"])))
+    return reply(await containers.container_info(services_of(request), request.match_info["id"]))
 
 
 async def stop_container(request: web.Request) -> web.Response:
     """POST /api/v1/containers/{id}/stop: its input, if it has one, is run again elsewhere."""
-    scheduler = services_of(request).scheduler
-    container = scheduler.container(ContainerId(request.match_info["id"]))
-    scheduler.stop_container(ContainerId(container.id))
-    return reply(scheduler.container(ContainerId(container.id)))
+    services, ref = services_of(request), request.match_info["id"]
+    return reply(await containers.stop_container(services, ref, owner_of(request)))
 
 
 async def list_waiting(request: web.Request) -> web.Response:

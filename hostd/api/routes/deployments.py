@@ -9,7 +9,7 @@ from hostd.api.auth.admission import owner_of, request_id_of
 from hostd.api.auth.border import check_environment, unguarded
 from hostd.api.route import V1, Route, body_of, reply, reply_list
 from hostd.api.services import services_of
-from hostd.control import deployments
+from hostd.control import deployments, jobs, jobs_as_calls
 from hostd.control.apps import find_app
 from hostd.control.pinned import with_version
 from hostd.errors import InvalidError
@@ -73,7 +73,10 @@ async def stop_app(request: web.Request) -> web.Response:
     services = services_of(request)
     app = await find_app(services, request.match_info["id"])
     end = await body_of(request, AppEnd) if await request.read() else AppEnd()
-    await deployments.stop(services, AppId(app.id), end.reason)
+    if (job := await jobs_as_calls.find(services, app.id)) is not None:
+        await jobs.cancel(services, job, owner_of(request))
+    else:
+        await deployments.stop(services, AppId(app.id), end.reason)
     return reply(await find_app(services, app.id))
 
 

@@ -20,8 +20,7 @@ async def read_results(request: web.Request) -> web.Response:
     services, caller = services_of(request), caller_of(request)
     wanted = await body_of(request, ResultsRequest)
     if caller is not None:
-        rows = await services.store.calls.find_all([each.call for each in wanted.wanted])
-        await check_apps(services, caller, *(row.app_id for row in rows))
+        await check_apps(services, caller, *await results.apps_of(services, wanted))
     header, fields = await results.wait_for(services, wanted, caller)
     text = msgspec.json.encode(header)
     body = b"".join((struct.pack(">I", len(text)), text, *fields))

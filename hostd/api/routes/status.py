@@ -13,6 +13,7 @@ from hostd import __version__
 from hostd.api.route import V1, Route, reply, reply_list
 from hostd.api.services import services_of
 from hostd.control import policy
+from hostd.control.containers import list_containers
 from hostd.control.doctor import all_checks
 from hostd.model import PROTOCOL_VERSION, DoctorCheck, HostStatus
 from hostd.peer.people import url_at
@@ -45,7 +46,7 @@ async def show_status(request: web.Request) -> web.Response:
             oci_runtime=services.runtime.program.name,
             listen=addresses[0] if addresses else "",
             url=url_at(addresses[0]) if addresses else "",
-            containers=len(services.scheduler.containers(False)),
+            containers=len(await list_containers(services, everything=False)),
             cpu_count=os.cpu_count() or 1,
             memory_bytes=os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES"),
             disk_free_bytes=shutil.disk_usage(config.data_dir).free,

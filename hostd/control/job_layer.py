@@ -1,0 +1,51 @@
+"""The layer with a job's files, which keep their times and belong to the image's user."""
+
+from __future__ import annotations
+
+import asyncio
+
+from hostd.build.placing import owner_ids
+from hostd.control.registration import source_rows
+from hostd.control.services import Services
+from hostd.errors import Error
+from hostd.fs.image import SourceEntry
+from hostd.ids import ImageId
+from hostd.model.jobs import NewJob
+from hostd.runtime.function_spec import HOME
+
+_MTIME_NS_MAX = (2**32 - 1) * 10**9
+
+
+async def job_layers(services: Services, image: ImageId, job: NewJob) -> tuple[ImageId, ...]:
+    """The layers of a job's root, top first.
+
+    Raises:
+        NotFoundError: a file was not uploaded.
+    """
+    await services.fs.prepare_image(image)
+    rows = await source_rows(services, job.source)
+    return await asyncio.to_thread(_layer, services, image, job, rows), image
+
+
+def _layer(services: Services, image: ImageId, job: NewJob, rows: list[SourceEntry]) -> ImageId:
+    uid, gid = _owner_of_files(services, image)
+    if uid:
+        rows.insert(0, (HOME, None, 0o755, "dir", None))  # The working directory without files.
+    own = f"{HOME}/", f"{job.directory}/"
+
+    def attributes(path: str) -> dict[str, int]:
+        found = {"uid": uid, "gid": gid} if f"{path}/".startswith(own) else {}
+        if path in job.times_ns:
+            found["mtime_ns"] = min(max(job.times_ns[path], 0), _MTIME_NS_MAX)
+        return found
+
+    return services.images.source_index(rows, base=image, attributes=attributes)
+
+
+def _owner_of_files(services: Services, image: ImageId) -> tuple[int, int]:
+    """The ids of the image's user. Root's if it has no such user: the start says so."""
+    user = services.images.manifest(image).config.user
+    try:
+        return owner_ids(services.images.tree(image), user, services.images) if user else (0, 0)
+    except Error:
+        return 0, 0

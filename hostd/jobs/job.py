@@ -1,0 +1,258 @@
+"""The state machine of one job and its tasks. Pure: times are arguments.
+
+    held (for its dependency) ─▶ queued ─▶ running ─▶ succeeded │ failed │ cancelled
+                                    ▲─────────┘ a retry, a preemption, a loss, a rerun
+
+A task has a row only once something has happened to it, so an array costs nothing until it runs.
+Without a row it is *pending*, as it is with the state ``held``: it may start once the job's
+dependency is met.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Iterable, Iterator
+from sys import intern
+
+from msgspec.structs import replace
+
+from hostd.jobs.options import Array, parse_array
+from hostd.model.jobs import JobState
+from hostd.store.job_records import JobAttemptRow, JobRow, TaskRow
+from hostd.store.jobs import JobStatus, TaskStatus
+
+ENDED: frozenset[JobState] = frozenset(("succeeded", "failed", "cancelled"))
+LOSSES_MAX = 8
+"""Attempts in a row that hostd or a host ends early, before their task fails."""
+STEADY_US = 600 * 1_000_000
+"""The loss of an attempt that has run so long begins a new row."""
+_PENDING = TaskStatus(state="held")
+
+
+class Job:
+    """A job in the leader's memory. ``changed`` has the tasks that the store must still hear of."""
+
+    __slots__ = (
+        "_counts", "_cursor", "_ready", "changed", "dependency", "id", "name", "number", "owner",
+        "status", "submitted_at_us", "tasks", "terms",
+    )  # fmt: skip
+
+    def __init__(self, row: JobRow, tasks: Iterable[TaskRow] = ()) -> None:
+        self.number, self.id, self.name = row.number, row.id, row.name
+        self.owner, self.submitted_at_us = intern(row.owner), row.submitted_at_us
+        self.terms, self.dependency, self.status = row.terms, row.dependency, row.status
+        self.tasks: dict[int, TaskStatus] = {}
+        self.changed: list[int] = []
+        self._counts: dict[JobState, int] = {}
+        """Of the rows."""
+        self._ready: list[int] = []
+        """A heap with the tasks that are queued, and some that are so no more."""
+        self._cursor = 0
+        """No task before this place in the array is pending."""
+        for task in tasks:
+            self._put(task.position, task.status)
+        self.changed.clear()
+
+    # --- what it is ------------------------------------------------------------------------------
+
+    @property
+    def array(self) -> Array:
+        """Its tasks."""
+        return parse_array(self.terms.array)
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether all its tasks have."""
+        return self.status.ended_at_us > 0
+
+    @property
+    def queued_at_us(self) -> int:
+        """Its age in the queue counts from here."""
+        return self.status.queued_at_us or self.submitted_at_us
+
+    @property
+    def pending(self) -> int:
+        """How many tasks have neither started nor been released singly."""
+        return len(self.array.indexes) - len(self.tasks) + self.count("held")
+
+    def count(self, state: JobState) -> int:
+        """How many rows are in this state."""
+        return self._counts.get(state, 0)
+
+    def task(self, index: int) -> TaskStatus:
+        """One task; a pending one has the state ``held``, or ``cancelled`` with its job."""
+        found = self.tasks.get(index, _PENDING)
+        if found.state == "held" and self.status.is_cancelled:
+            return TaskStatus(state="cancelled", reason=self.status.reason)
+        return found
+
+    def pending_indexes(self) -> Iterator[int]:
+        """Those of ``pending``."""
+        return (each for each in self.array.indexes if self.task(each).state == "held")
+
+    @property
+    def wanted(self) -> int:
+        """How many tasks would start if there were room."""
+        status = self.status
+        if status.is_held or status.is_cancelled or self.terms.function_id:
+            return 0
+        startable = self.count("queued") + (self.pending if status.is_released else 0)
+        return max(min(startable, self.array.at_once - self.count("running")), 0)
+
+    # --- events; ``conclude`` follows each -------------------------------------------------------
+
+    def start(self, now_us: int) -> tuple[int, int]:
+        """Begin an attempt of one of the ``wanted`` tasks; its index and the attempt's number."""
+        while self._ready and self.tasks[self._ready[0]].state != "queued":
+            heapq.heappop(self._ready)
+        if self._ready:
+            index = heapq.heappop(self._ready)
+        else:
+            while self.task(index := self.array.indexes[self._cursor]).state != "held":
+                self._cursor += 1
+        task = self.task(index)
+        self._put(index, replace(task, state="running", attempts=task.attempts + 1))
+        self.status = replace(self.status, started_at_us=self.status.started_at_us or now_us)
+        return index, task.attempts + 1
+
+    def settle(self, attempt: JobAttemptRow) -> None:
+        """An attempt has ended: its task ends too, or goes back to the queue."""
+        task = self.task(attempt.position)
+        if task.state != "running" or task.attempts != attempt.number:
+            return
+        outcome, reason, failures, losses = attempt.outcome, attempt.reason, task.failures, 0
+        state: JobState = "queued"
+        if outcome == "succeeded":
+            state = "succeeded"
+        elif self.status.is_cancelled or "cancelled" in (outcome, attempt.stop):
+            state = "cancelled"
+            if outcome != "cancelled":
+                outcome, reason = "cancelled", attempt.stop_reason or self.status.reason
+        elif outcome in ("failed", "timed_out", "out_of_memory"):
+            failures += 1
+            state = "failed" if failures > self.terms.retries else "queued"
+        elif outcome != "preempted" and attempt.stop is None:
+            is_steady = attempt.ended_at_us - attempt.started_at_us >= STEADY_US
+            losses = 1 if is_steady else task.losses + 1
+            if losses >= LOSSES_MAX:
+                state, reason = "failed", f"{reason}; that makes {losses} such attempts in a row"
+        after = TaskStatus(
+            state, task.attempts, failures, losses, reason, outcome, attempt.exit_status
+        )
+        self._put(attempt.position, after)
+
+    def requeue_without_attempt(self, running: Iterable[int]) -> None:
+        """Queue the tasks that count as running besides these: their attempt was never stored."""
+        lost = {index for index, task in self.tasks.items() if task.state == "running"}
+        state: JobState = "cancelled" if self.status.is_cancelled else "queued"
+        for index in lost.difference(running):
+            self._put(index, replace(self.tasks[index], state=state))
+
+    def release(self, index: int | None, now_us: int) -> None:
+        """The dependency is met, of one task or of all."""
+        if index is None:
+            self.status = replace(self.status, is_released=True, queued_at_us=now_us)
+        else:
+            self._put(index, replace(self.task(index), state="queued"))
+
+    def hold(self, reason: str) -> None:
+        """Start no more tasks."""
+        self.status = replace(self.status, is_held=True, reason=reason)
+
+    def unhold(self, now_us: int) -> None:
+        """Undo ``hold``; the time on hold gives it no age."""
+        if self.status.is_held:
+            self.status = replace(self.status, is_held=False, reason="", queued_at_us=now_us)
+
+    def set_priority(self, priority: int) -> None:
+        """Move it among its owner's work."""
+        self.status = replace(self.status, priority=priority)
+
+    def cancel(self, index: int | None, reason: str) -> None:
+        """Cancel what waits of one task or of all; those that run end when they are settled."""
+        if index is None and not self.status.is_cancelled:
+            self.status = replace(self.status, is_cancelled=True, reason=reason)
+        for each in tuple(self.tasks) if index is None else (index,):
+            if (task := self.task(each)).state in ("held", "queued"):
+                self._put(
+                    each, replace(task, state="cancelled", reason=reason, outcome="cancelled")
+                )
+
+    def rerun(self, index: int | None, now_us: int) -> None:
+        """Queue one ended task again, or those that did not succeed; all, if all did."""
+        is_all = self.count("succeeded") == len(self.array.indexes)
+        if index is not None and self.status.is_cancelled:
+            for each in self.array.indexes:  # The others stay cancelled without the job's mark.
+                self._put(each, self.task(each))
+        self.status = JobStatus(
+            priority=self.status.priority,
+            is_released=self.status.is_released,
+            started_at_us=0 if self.has_ended and index is None else self.status.started_at_us,
+            queued_at_us=now_us if self.has_ended else self.status.queued_at_us,
+        )
+        for each in tuple(self.tasks) if index is None else (index,):
+            task = self.task(each)
+            if task.state in ENDED and (is_all or index is not None or task.state != "succeeded"):
+                state: JobState = "queued" if task.attempts else "held"
+                self._put(each, TaskStatus(state, task.attempts))
+        self._cursor = 0
+
+    def follow(self, task: TaskStatus, started_at_us: int) -> None:
+        """Take the state of the call as which it runs (``JobTerms.function_id``)."""
+        self._put(0, task)
+        self.status = replace(self.status, started_at_us=self.status.started_at_us or started_at_us)
+
+    def conclude(self, now_us: int) -> bool:
+        """Work out the job's state from its tasks; whether it has ended just now."""
+        status, counts = self.status, {**self._counts, "held": 0}
+        waiting = self.count("queued") + self.pending
+        rest: JobState = (
+            "cancelled" if status.is_cancelled else "held" if status.is_held else "queued"
+        )
+        counts["queued"] = 0
+        counts[rest] = counts.get(rest, 0) + waiting
+        status = replace(status, counts={state: n for state, n in counts.items() if n})
+        if self.count("running") or (waiting and not status.is_cancelled):
+            self.status = replace(status, state="running" if self.count("running") else rest)
+            return False
+        self.status = status if self.has_ended else self._ended(status, now_us)
+        return not status.ended_at_us
+
+    def _ended(self, status: JobStatus, now_us: int) -> JobStatus:
+        total = len(self.array.indexes)
+        state: JobState = "cancelled"
+        if self.count("succeeded") == total:
+            state = "succeeded"
+        elif self.count("failed") and not status.is_cancelled:
+            state = "failed"
+        index = next((each for each in self.array.indexes if self.task(each).state == state), 0)
+        task = self.task(index)
+        reason = status.reason if status.is_cancelled and state == "cancelled" else task.reason
+        if not self.terms.array:
+            reason = task.reason or reason
+        elif state == "succeeded":
+            reason = f"succeeded in all {total:,} tasks"
+        elif not status.is_cancelled:
+            verb = "failed" if state == "failed" else "was cancelled"
+            reason = f"{verb} in {self.count(state):,} of {total:,} tasks; task {index} {reason}"
+        statuses = [
+            each.exit_status for each in self.tasks.values() if each.exit_status is not None
+        ]
+        return replace(
+            status,
+            state=state,
+            is_held=False,
+            ended_at_us=now_us,
+            reason=reason,
+            outcome="cancelled" if state == "cancelled" else task.outcome,
+            exit_status=max(statuses, default=None),
+        )
+
+    def _put(self, index: int, task: TaskStatus) -> None:
+        if (before := self.tasks.get(index)) is not None:
+            self._counts[before.state] -= 1
+        self._counts[task.state] = self.count(task.state) + 1
+        self.tasks[index] = task
+        self.changed.append(index)
+        if task.state == "queued":
+            heapq.heappush(self._ready, index)

@@ -1,0 +1,325 @@
+"""All open jobs on the leader: starts their tasks, settles attempts, follows dependencies.
+
+No I/O and no waiting: each method changes the jobs and the scheduler's queue, and leaves in
+``decisions`` what the store must hear. ``controller.py`` reads and writes the store around it.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, deque
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from msgspec.structs import astuple, replace
+
+from hostd.clock import Clock, scaled
+from hostd.ids import ContainerId, HostId, new_id
+from hostd.jobs.decisions import Decisions
+from hostd.jobs.dependencies import Dependencies
+from hostd.jobs.job import Job
+from hostd.jobs.options import parse_dependency
+from hostd.jobs.waiting import WaitingJobs, request_for
+from hostd.model.jobs import JobEvent, StopCause
+from hostd.scheduler.loop import Allocator
+from hostd.scheduler.plan import Placement, Start
+from hostd.scheduler.request import AllocationRequest
+from hostd.store.job_records import JobAttemptRow
+from hostd.store.jobs import AttemptEnd, NewAttempt
+
+PAUSE_S = scaled(1.0)
+"""Before a task runs again after a failure or loss; doubles with each loss in a row."""
+_EVENTS: Mapping[str, JobEvent] = {name: name for name in ("succeeded", "failed", "cancelled")}
+
+
+class HostState(NamedTuple):
+    """What the attempts on a host must know of it."""
+
+    name: str
+    is_connected: bool
+    is_removed: bool
+    is_drained: bool
+    """The deadline of its drain is over."""
+    patience_s: Callable[[float], float]
+    """How long work of an age is waited for."""
+
+
+@dataclass(slots=True, eq=False)
+class Running:
+    """An attempt that is not settled."""
+
+    job: Job
+    row: JobAttemptRow
+    waits_until_us: int | None = None
+    """Its host is away: from then on it runs elsewhere as soon as there is room."""
+
+
+class OpenJobs:
+    """The jobs that have not ended, or whose end is not stored yet."""
+
+    def __init__(
+        self,
+        allocator: Allocator,
+        clock: Clock,
+        host: Callable[[HostId], HostState],
+        on_decision: Callable[[], None],
+    ) -> None:
+        self.jobs: dict[str, Job] = {}
+        self.running: dict[ContainerId, Running] = {}
+        self.counts: Counter[str] = Counter()
+        """Of open jobs, by owner."""
+        self.is_closed = False
+        self.decisions = Decisions()
+        self.dependencies = Dependencies(self.jobs)
+        self.waiting = WaitingJobs(allocator, self._copies, self._on_start)
+        self._allocator = allocator
+        self._clock = clock
+        self._host = host
+        self._on_decision = on_decision
+        self._overdue: dict[Job, list[Running]] = {}
+        self._paused: dict[Job, int] = {}
+        """Until when."""
+        self._timed: dict[Job, int] = {}
+        """When their dependency may be met."""
+
+    def close(self) -> None:
+        """Leave the scheduler's queue; what runs stays in its ledger as the hosts report it."""
+        if self.is_closed:
+            return
+        self.is_closed = True
+        self.waiting.clear()
+        for container_id in self.running:
+            self._allocator.hand_over(container_id)
+
+    # --- what the store tells --------------------------------------------------------------------
+
+    def add(
+        self, job: Job, targets: Mapping[str, Job], attempts: Sequence[JobAttemptRow] = ()
+    ) -> None:
+        """Take a job that is new, was left by an earlier leader, or runs again.
+
+        Args:
+            targets: see ``Dependencies.add``.
+            attempts: those that are not settled.
+        """
+        self.jobs[job.id] = job
+        self.counts[job.owner] += 1
+        self.dependencies.add(job, targets)
+        now_us = self._clock.wall_us()
+        for row in attempts:
+            self.running[row.container_id] = Running(job, row)
+            if row.host_id in self._allocator.ledger.accounts and not row.ended_at_us:
+                placement, age_us = Placement(row.host_id, row.gpus), now_us - row.started_at_us
+                self._allocator.adopt(row.container_id, request_for(job), placement, age_us=age_us)
+                if row.stop is not None:
+                    self._allocator.mark_stopping(row.container_id)
+        if job.tasks and not job.terms.function_id:
+            job.requeue_without_attempt(row.position for row in attempts)
+        if job.tasks or not job.status.is_released:
+            self._evaluate(job, None)
+            self.changed(job)
+        else:
+            self.waiting.update(job)
+
+    def settle(self, row: JobAttemptRow) -> None:
+        """An attempt has ended; nothing if it was settled before."""
+        if (running := self.running.get(row.container_id)) is None:
+            return
+        job, told = running.job, running.row
+        self._settle(running, replace(row, stop=told.stop, stop_reason=told.stop_reason))
+        task = job.task(row.position)
+        is_worth_a_pause = task.losses or (row.outcome != "preempted" and not job.terms.array)
+        if task.state == "queued" and told.stop is None and is_worth_a_pause:
+            pause_us = round(PAUSE_S * 2 ** max(task.losses - 1, 0) * 1e6)
+            self._paused[job] = self._clock.wall_us() + pause_us
+        self.changed(job)
+
+    def _settle(self, running: Running, row: JobAttemptRow) -> None:
+        job = running.job
+        del self.running[row.container_id]
+        self._set_overdue(running, is_overdue=False)
+        if row.outcome == "succeeded":
+            self._allocator.finished(row.container_id)
+        self._allocator.release(row.container_id)
+        job.settle(row)
+        self.decisions.settled.append(row.container_id)
+        if row.outcome == "preempted" and job.task(row.position).state == "queued":
+            task = f"task {row.position} " if job.terms.array else ""
+            self.decisions.notices.append((job.id, "preempted", task + row.reason))
+
+    def note_saved(self, row: JobAttemptRow) -> None:
+        """Take what the host of a running attempt has reported."""
+        running = self.running.get(row.container_id)
+        if running is not None and row.saved_at_us > running.row.saved_at_us:
+            running.row = replace(running.row, saved_at_us=row.saved_at_us)
+            self._allocator.note_saved(row.container_id, row.saved_at_us)
+
+    def stored(self, decisions: Decisions) -> None:
+        """Forget the jobs whose end the store has."""
+        for job in decisions.jobs:
+            if job.has_ended and job not in self.decisions.jobs and self.jobs.get(job.id) is job:
+                del self.jobs[job.id]
+
+    # --- what people and the scheduler ask for ---------------------------------------------------
+
+    def attempts_of(self, job: Job, index: int | None = None) -> Iterator[Running]:
+        """Those that run, of a job or of one task."""
+        for each in tuple(self.running.values()) if job.count("running") else ():
+            if each.job is job and index in (None, each.row.position):
+                yield each
+
+    def cancel(self, job: Job, index: int | None, reason: str) -> None:
+        """End a job or one task; what runs gets its grace."""
+        job.cancel(index, reason)
+        for each in self.attempts_of(job, index):
+            self.stop(each.row.container_id, "cancelled", reason)
+        self.changed(job)
+
+    def rerun(self, job: Job, index: int | None, targets: Mapping[str, Job]) -> None:
+        """See ``Job.rerun``; the job may have ended long ago."""
+        had_ended = job.has_ended
+        job.rerun(index, self._clock.wall_us())
+        if had_ended:
+            self.add(job, targets)
+        else:
+            self._evaluate(job, None)
+        self.changed(job)
+
+    def stop(self, container_id: ContainerId, cause: StopCause, reason: str) -> None:
+        """Tell the host of an attempt to end it. Only a cancellation replaces an earlier cause."""
+        running = self.running.get(container_id)
+        if running is None or running.row.stop == "cancelled":
+            return
+        if running.row.stop is None or cause == "cancelled":
+            running.row = replace(running.row, stop=cause, stop_reason=reason)
+            self.decisions.stops.append((container_id, cause, reason))
+            self.decisions.hosts.add(running.row.host_id)
+            self._allocator.mark_stopping(container_id)
+            self._on_decision()
+
+    def preempt(self, allocation_id: str, taker: AllocationRequest) -> None:
+        """``Allocator.on_preempt``."""
+        self.stop(ContainerId(allocation_id), "preempted", f"was preempted for {taker.title}")
+
+    def lose_host(self, host_id: HostId, reason: str) -> None:
+        """Wait no longer for the attempts of a host."""
+        for each in [each for each in self.running.values() if each.row.host_id == host_id]:
+            self._lose(each, reason)
+            self.changed(each.job)
+
+    def _copies(self, job: Job) -> int:
+        return (0 if job in self._paused else job.wanted) + len(self._overdue.get(job, ()))
+
+    def _on_start(self, start: Start) -> None:
+        job, now_us = self.jobs[start.request.id], self._clock.wall_us()
+        for absent in self._overdue.get(job, [])[:1]:
+            host = self._host(absent.row.host_id)
+            if host.is_connected:
+                self._set_overdue(absent, is_overdue=False)
+            else:
+                self._lose(absent, f"its host {host.name} stayed away")
+        if job.wanted:
+            (placement,), container_id = start.placements, ContainerId(new_id("ct"))
+            self._allocator.take(container_id, start.request, placement)
+            where = placement.host_id, tuple(placement.gpus)
+            attempt = NewAttempt(container_id, job.id, *job.start(now_us), *where, now_us)
+            self.running[container_id] = Running(job, JobAttemptRow(*astuple(attempt)))
+            self.decisions.attempts.append(attempt)
+            self.decisions.hosts.add(placement.host_id)
+        self.changed(job)
+
+    # --- time ------------------------------------------------------------------------------------
+
+    def tick(self) -> None:
+        """See to pauses, delays of dependencies, and hosts that are away or drained."""
+        now_us = self._clock.wall_us()
+        for due in (self._paused, self._timed):
+            for job in [job for job, due_us in due.items() if due_us <= now_us]:
+                del due[job]
+                self._evaluate(job, None)
+                self.changed(job)
+        hosts = {key: self._host(key) for key in {e.row.host_id for e in self.running.values()}}
+        for each in tuple(self.running.values()):
+            self._watch(each, hosts[each.row.host_id], now_us)
+
+    def _watch(self, running: Running, host: HostState, now_us: int) -> None:
+        row, job = running.row, running.job
+        if host.is_connected:
+            running.waits_until_us = None
+            if host.is_drained:
+                reason = f"was interrupted: its host {host.name} is being drained"
+                self.stop(row.container_id, "interrupted", reason)
+        elif running.waits_until_us is None:
+            patience_s = host.patience_s((now_us - row.started_at_us) / 1e6)
+            running.waits_until_us = now_us + round(patience_s * 1e6)
+        is_overdue = running.waits_until_us is not None and running.waits_until_us <= now_us
+        if host.is_removed:
+            self._lose(running, "its host was removed from the cluster")
+        elif is_overdue and (row.stop is not None or job.status.is_held):
+            self._lose(running, f"its host {host.name} stayed away")
+        elif not self._set_overdue(running, is_overdue=is_overdue):
+            return
+        self.changed(job)
+
+    def _set_overdue(self, running: Running, *, is_overdue: bool) -> bool:
+        """Whether that is a change."""
+        overdue = self._overdue.pop(running.job, [])
+        others = [each for each in overdue if each is not running]
+        if others or is_overdue:
+            self._overdue[running.job] = [*others, running] if is_overdue else others
+        return is_overdue != (running in overdue)
+
+    def _lose(self, running: Running, cause: str) -> None:
+        row, reason = running.row, f"was lost: {cause}"
+        end = AttemptEnd(row.container_id, self._clock.wall_us(), "lost", reason)
+        self.decisions.ends.append(end)
+        self.decisions.hosts.add(row.host_id)
+        ended = replace(row, ended_at_us=end.ended_at_us, outcome="lost", reason=reason)
+        self._settle(running, ended)
+
+    # --- after each change -----------------------------------------------------------------------
+
+    def changed(self, first: Job) -> None:
+        """Draw the consequences of a change: for the job, the queue, and those that wait for it."""
+        now_us, due = self._clock.wall_us(), deque((first,))
+        while due:
+            job = due.popleft()
+            indexes, job.changed = job.changed, []
+            self.decisions.jobs[job] = None
+            self.decisions.tasks.update(((job.id, each), job.tasks[each]) for each in indexes)
+            if job.conclude(now_us):
+                self.counts[job.owner] -= 1
+                self.decisions.notices.append(
+                    (job.id, _EVENTS[job.status.state], job.status.reason)
+                )
+                self._paused.pop(job, None)
+                self._timed.pop(job, None)
+            self.waiting.update(job)
+            concerned = self.dependencies.changed(job, indexes)
+            is_whole = job.status.is_cancelled  # Its pending tasks have no rows that changed.
+            due += (
+                other for other, at in concerned if self._evaluate(other, None if is_whole else at)
+            )
+        self._on_decision()
+
+    def _evaluate(self, job: Job, indexes: Collection[int] | None) -> bool:
+        """Release or cancel what waits for a dependency; whether anything was."""
+        if job.status.is_released or job.status.is_cancelled or job.has_ended:
+            return False
+        now_us, is_changed = self._clock.wall_us(), False
+        tasks: list[int | None] = [None]
+        if parse_dependency(job.dependency).has("aftercorr"):
+            looked_at = job.pending_indexes() if indexes is None else indexes
+            tasks = [n for n in looked_at if job.array.has(n) and job.task(n).state == "held"]
+        for index in dict.fromkeys(tasks):
+            verdict = self.dependencies.verdict(job, index or 0, now_us)
+            if verdict.is_met:
+                job.release(index, now_us)
+            elif verdict.is_met is False:
+                job.cancel(
+                    index, f"was cancelled: its --dependency cannot be met, {verdict.reason}"
+                )
+            elif verdict.due_us:
+                self._timed[job] = verdict.due_us
+            is_changed |= verdict.is_met is not None
+        return is_changed
