@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import get_args
 
 from aiohttp import web
@@ -64,7 +65,9 @@ async def show_queue(request: web.Request) -> web.Response:
 
 async def show_job(request: web.Request) -> web.Response:
     """GET /api/v1/jobs/{id}."""
-    services, wait_s = services_of(request), number_of(request, "wait_s", 0, WAIT_S_MAX)
+    services, text = services_of(request), request.query.get("wait_s", "0")
+    if not re.fullmatch(r"[0-9]{1,2}(\.[0-9]*)?", text) or (wait_s := float(text)) > WAIT_S_MAX:
+        raise InvalidError(f"wait_s is {text[:40]!r}, expected 0 to {WAIT_S_MAX}")
     found = await find_job(services, request.match_info["id"])
     if not found.row.status.ended_at_us:
         await services.jobs.ready()
