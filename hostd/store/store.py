@@ -64,6 +64,7 @@ from hostd.store.sandboxes import SandboxRecords
 from hostd.store.schedules import Schedules
 from hostd.store.schema import SCHEMA_VERSION
 from hostd.store.secrets import Secrets
+from hostd.store.shares import Shares
 from hostd.store.traces import Traces
 from hostd.store.transport import Transport
 from hostd.store.usage import UsageRecords
@@ -115,6 +116,7 @@ class Store:
         self.jobs = JobRecords(reader)
         self.notifications = Notifications(reader)
         self.usage = UsageRecords(reader)
+        self.shares = Shares(reader)
         self.accounting = Accounting(reader)
         self.callbacks = Callbacks(reader)
         self.artifacts = Artifacts(reader)
