@@ -230,13 +230,10 @@ def main() -> None:
     options = parser.parse_args()
     options.to.mkdir(parents=True, exist_ok=True)
     listen = {name: f"127.0.0.1:{free_port()}" for name in ("api.listen", "web.listen")}
-    with (
-        tempfile.TemporaryDirectory(dir=CACHE) as directory,
-        tempfile.TemporaryDirectory() as driver,
-    ):
+    with tempfile.TemporaryDirectory(dir=CACHE) as directory:
         asyncio.run(give_base_image(Path(directory)))
         host = DaemonProcess(Path(directory), **listen)
-        give_gpus(host, Path(driver))
+        give_gpus(host, Path(directory) / "simulated")
         with (
             host,
             work(host, options.work_s),

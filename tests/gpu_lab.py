@@ -37,6 +37,7 @@ LONG_COMMAND = (
 
 def give_gpus(host: DaemonProcess, directory: Path) -> None:
     """Let a daemon that has not started find GPUs, which NVML says are half busy."""
+    directory.mkdir(exist_ok=True)
     library = build_nvml(directory).parent
     driver = with_driver(directory / "driver", ["NVIDIA H100 80GB HBM3"] * GPUS)
     host.prefix = [*driver, "env", f"LD_LIBRARY_PATH={library}"]

@@ -10,6 +10,8 @@ from datetime import date, timedelta
 from decimal import Decimal
 from typing import TYPE_CHECKING
 
+import msgspec
+
 from hostd.errors import InvalidError
 from hostd.model.usage import UsageReport, UsageRow
 from hostd.store.accounting import DAY_US, KEYS
@@ -52,11 +54,8 @@ async def report(
 
 
 def _row(keys: dict[str, str], seconds: Sequence[float]) -> UsageRow:
-    return UsageRow(
-        id="/".join(keys.values()),
-        **keys,
-        **{name: round(each / 3600, 6) for name, each in zip(HOURS, seconds, strict=True)},  # type: ignore[arg-type]
-    )
+    hours = {name: round(each / 3600, 6) for name, each in zip(HOURS, seconds, strict=True)}
+    return msgspec.convert({"id": "/".join(keys.values()), **keys, **hours}, UsageRow)
 
 
 def _first_day(text: str, last: date) -> date:

@@ -8,7 +8,6 @@ killed loses what ended in its last seconds; what still runs is counted on by th
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import os
 import time
 from collections import deque
@@ -195,7 +194,7 @@ class Meter:
         """Write down what is not yet; what the state does not take now is left for later."""
         if not (self._ended or self._open) or not self._store.all_hosts_know(SCHEMA):
             return
-        with contextlib.suppress(Error, TimeoutError):
+        try:
             async with asyncio.timeout(RECORD_TIMEOUT_S), self._recording:
                 while batch := list(islice(self._ended, BATCH)):
                     await self._propose(batch)
@@ -204,6 +203,8 @@ class Meter:
                 keys = [] if only_ended else list(self._open)
                 for first in range(0, len(keys), BATCH):
                     await self._record_open(keys[first : first + BATCH])
+        except (Error, TimeoutError) as error:
+            log.info("usage is recorded later", why=str(error) or "the state did not answer")
 
     async def _record_open(self, keys: Sequence[str]) -> None:
         entries = [self._open[key] for key in keys if key in self._open]

@@ -14,6 +14,6 @@ int nvmlDeviceGetHandleByPciBusId_v2(const char *address, void **device) {
     return strchr(address, ':') ? 0 : 2; /* NVML_ERROR_INVALID_ARGUMENT */
 }
 int nvmlDeviceGetUtilizationRates(void *device, struct utilization *to) { *to = (struct utilization){50, 10}; return 0; }
-int nvmlDeviceGetMemoryInfo(void *device, struct memory *to) { *to = (struct memory){1024, 24, 1000}; return 0; }
+int nvmlDeviceGetMemoryInfo(void *device, struct memory *to) { *to = (struct memory){80ULL << 30, 48ULL << 30, 32ULL << 30}; return 0; }
 int nvmlDeviceGetTemperature(void *device, int sensor, unsigned *to) { *to = 61; return 0; }
 int nvmlDeviceGetPowerUsage(void *device, unsigned *to) { return 3; /* NVML_ERROR_NOT_SUPPORTED */ }

@@ -34,6 +34,11 @@ async def list_waiting(request: web.Request) -> web.Response:
     """GET /api/v1/waiting: the queue of requests for containers, from its head."""
     limit = number_of(request, "limit", LIMIT_DEFAULT, LIMIT_MAX)
     allocator = services_of(request).allocator
+    if request.query.get("jobs") == "0":
+        app_id = request.query.get("app", "")
+        others = (each for each in allocator.queue if each.kind != "job")
+        found = (allocator.waiting(each.id) for each in others if app_id in ("", each.app_id))
+        return reply_list(sorted(filter(None, found), key=lambda each: each.place)[:limit])
     return reply_list(allocator.first_waiting(limit, app_id=request.query.get("app", "")))
 
 
@@ -45,7 +50,11 @@ ROUTES = (
         "List the work that waits for a container, with its place and reason",
         reply=WaitingRequest,
         many=True,
-        query=(("limit", "how many, from the head"), ("app", "only those of the app with this id")),
+        query=(
+            ("limit", "how many, from the head"),
+            ("app", "only those of the app with this id"),
+            ("jobs", "0: all work but jobs"),
+        ),
     ),
     Route(
         "GET",

@@ -10,7 +10,7 @@ from hostd.runtime.nvml import GPUMeter
 from tests.cluster.lab import wait_for
 from tests.fakes.nvidia_host import build_nvml
 
-HALF = GPUUse(busy_pct=50, memory_bytes=1024, memory_used_bytes=1000, temperature_c=61)
+HALF = GPUUse(busy_pct=50, memory_bytes=80 << 30, memory_used_bytes=32 << 30, temperature_c=61)
 
 
 def test_the_use_of_gpus_is_known_but_of_those_that_are_gone(tmp_path: Path) -> None:
