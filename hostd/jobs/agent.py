@@ -94,8 +94,6 @@ class JobAgent:
 
     async def _look(self, tasks: asyncio.TaskGroup) -> None:
         store = self._parts.store
-        if store.schema < 3:
-            return
         rows = {row.container_id: row for row in await store.jobs.open_on(self._host_id)}
         self._taken.intersection_update(rows)
         for container_id, attempt in self._attempts.items():

@@ -52,7 +52,7 @@ from hostd.runtime.patience import boot_id
 from hostd.runtime.spec import ContainerSpec
 from hostd.store import Store
 from hostd.store.job_records import JobAttemptRow, JobRow
-from hostd.store.jobs import AttemptEnd
+from hostd.store.jobs import CAME_BACK, AttemptEnd
 
 if TYPE_CHECKING:
     from hostd.fs import ImageStore, RootFS
@@ -80,6 +80,7 @@ class HostParts:
     logs: LogStore
     credentials: ContainerCredentials
     reports: Reports
+    host_name: Callable[[], str]
     wait_lib: Callable[[], Awaitable[Path]]
     secure: Callable[[ImageId], Awaitable[None]]
     """Waits until enough hosts have an image."""
@@ -152,7 +153,7 @@ class Attempt(Workload):
         """Kill it: the state has its end, and its task may run elsewhere."""
         if not self._is_given_up:
             self._is_given_up = True
-            self.stop("lost", "was given up while its host was out of reach", within_s=0)
+            self.stop("lost", CAME_BACK, within_s=0)
 
     # --- its life --------------------------------------------------------------------------------
 
@@ -200,7 +201,10 @@ class Attempt(Workload):
         self._parts.on_ended(self.id)
 
     def _ended(self, outcome: JobOutcome, reason: str) -> AttemptEnd:
-        if not ends.is_plain(reason):
+        if reason == CAME_BACK:
+            host = self._parts.host_name()
+            self._say(f"host {host} came back with an earlier attempt, which is ended now")
+        elif not ends.is_plain(reason):
             self._say(f"the job {reason}")
         return AttemptEnd(self.id, self._parts.clock.wall_us(), outcome, reason)
 
@@ -217,7 +221,9 @@ class Attempt(Workload):
         """Its end, if it does not come to run."""
         parts, job, row = self._parts, self._job, self._row
         if row.began_at_us:
-            return self._ended("lost", "was lost when its host was restarted")
+            return self._ended("lost", "was lost: its host was rebooted")
+        if row.number > 1:
+            self._say(f"attempt {row.number} starts on host {parts.host_name()}")
         try:
             async with asyncio.timeout(0 if self._stop else None) as self._starting:
                 task = await parts.store.jobs.task(job.id, row.position)
@@ -422,7 +428,7 @@ class Attempt(Workload):
             self._not_executed = ends.why_not_executed(text)
             if self._not_executed:
                 return
-        self._has_written = True
+        self._has_written |= stream != "system"
         self._last_us = max(at_us, self._last_us + 1)
         line = LogLine(
             at_us=self._last_us,

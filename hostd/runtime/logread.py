@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import BinaryIO
+from typing import BinaryIO, NamedTuple
 
 import msgspec
 
@@ -16,6 +16,8 @@ from hostd.model import LogLine
 BLOCK_BYTES = 256 * 1024
 SEARCHED_BYTES_MAX = 256 * 2**20
 """Of one file, from its end, for a text: two million lines, or some seconds."""
+PAGE_BYTES = 2**20
+"""Of a file, that are read forwards at a time; more than the longest line."""
 
 _decoder = msgspec.json.Decoder(LogLine)
 
@@ -44,6 +46,30 @@ class Lines:
     """Written until then; lines of that very moment are among them."""
     text: str = ""
     """They contain this, in any case."""
+
+
+class Cursor(NamedTuple):
+    """How far the log of a container whose lines have rising times was read."""
+
+    offset: int = 0
+    """In its file."""
+    at_us: int = 0
+    """Lines until then are passed over."""
+
+
+def next_lines(part: Part, held: Sequence[bytes], cursor: Cursor) -> tuple[list[LogLine], Cursor]:
+    """A page of the lines after a cursor; those that are ``held`` follow the file's."""
+    size = min(PAGE_BYTES, max(part.end - cursor.offset, 0))
+    try:
+        with part.path.open("rb") as file:
+            file.seek(cursor.offset)
+            data = file.read(size)
+    except (FileNotFoundError, NotADirectoryError):
+        data = b""
+    offset = cursor.offset + (data.rfind(b"\n") + 1 or size)
+    raw = [*data.split(b"\n")[:-1], *(held if offset >= part.end else ())]
+    lines = [line for line in map(_decoded, raw) if line is not None and line.at_us > cursor.at_us]
+    return lines, Cursor(offset, max((line.at_us for line in lines), default=cursor.at_us))
 
 
 def last_lines(parts: Iterable[Part], wanted: Lines, held: Sequence[bytes] = ()) -> list[LogLine]:

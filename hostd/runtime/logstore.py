@@ -1,6 +1,7 @@
 """The logs of this host on its disk: one append-only file per container, JSON lines.
 
     <directory>/<app id>/<container id>.jsonl      model.LogLine
+    <directory>/<app id>/<container id>.end        the same: those that are held beyond a bound
     <directory>/calls.index                        "<call or function id> <container id>"
 
 Lines gather in memory for ``GATHER_S`` and are written by one thread, so the event loop never waits
@@ -9,8 +10,9 @@ last moments in a power cut, never more. A disk that refuses lines loses them.
 
 Bounds: a container's file (``bytes_max``), all files together, their age, the memory of waiting
 lines, and of each follower. Of the lines beyond a bound the latest are held in memory, and written
-when there is room or the container ends, after a ``system`` line that counts the others. Ids that
-come from users are only looked up, they never become part of a path.
+when there is room or the container ends, after a ``system`` line that counts the others; until
+then they are written to a file of their own every few seconds, for a daemon that is killed. Ids
+that come from users are only looked up, they never become part of a path.
 
 Everything but the writing thread runs on the event loop.
 """
@@ -18,6 +20,7 @@ Everything but the writing thread runs on the event loop.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import re
 from collections import OrderedDict, deque
 from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Sequence
@@ -31,7 +34,7 @@ from hostd.clock import Clock, SystemClock
 from hostd.errors import ConflictError, NotFoundError
 from hostd.log import get_logger
 from hostd.model import LogLine
-from hostd.runtime.logread import Lines, Part, last_lines, merged
+from hostd.runtime.logread import Cursor, Lines, Part, last_lines, merged, next_lines
 
 log = get_logger(__name__)
 
@@ -43,6 +46,8 @@ WAITING_BYTES_MAX = 64 * 2**20
 """Lines in memory when the disk is slower than the containers."""
 END_BYTES_MAX = 512 * 1024
 """Of one container's latest lines beyond a bound."""
+END_EVERY_S = 2.0
+"""How often they are written down."""
 NOTE_BYTES = 300
 """Room for the line that counts the others."""
 FOLLOWER_LINES_MAX = 10_000
@@ -76,6 +81,7 @@ class _Source:
     end: deque[tuple[int, bytes]] | None = None
     """The latest lines beyond the limits, with their times; None: all are within them."""
     end_bytes: int = 0
+    has_end_file: bool = False
     waiting: list[bytes] = field(default_factory=list)
     last_us: int | None = None
     """Of the container's last own line; None: only the file knows."""
@@ -142,6 +148,8 @@ class LogStore:
         self._is_closed = False
         self._timer: asyncio.TimerHandle | None = None
         self._writing: Future[int] | None = None
+        self._new_ends: set[str] = set()
+        """Containers whose held lines have changed since they were written down."""
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="log-writer")
         directory.mkdir(parents=True, exist_ok=True, mode=0o700)
         self._load()
@@ -153,6 +161,7 @@ class LogStore:
         self._live.add(ident)
         if ident.startswith("ct-") and (source := self._source(ident, app_id)) is not None:
             source.function_id = function_id
+            source.is_live = True
 
     def append(self, line: LogLine, app_id: str) -> None:
         """Keep a line and hand it to those who follow. Never raises, never waits."""
@@ -216,6 +225,9 @@ class LogStore:
         needed = len(data) + (0 if source.end is None else source.end_bytes + NOTE_BYTES)
         if source.size + needed > self._limit() or self._waiting_bytes + needed > WAITING_BYTES_MAX:
             self._hold(source, line.at_us, data)
+            if not self._new_ends:
+                asyncio.get_running_loop().call_later(END_EVERY_S, self._write_ends)
+            self._new_ends.add(line.container_id)
             return
         if source.end is not None:
             self._accept_end(line.container_id, source)
@@ -235,6 +247,18 @@ class LogStore:
     def _accept_end(self, container_id: str, source: _Source) -> None:
         self._accept(source, b"".join(self._end_of(container_id, source)))
         source.end, source.end_bytes, source.dropped = None, 0, 0
+        if source.has_end_file:
+            source.has_end_file = False
+            self._doomed.append(source.path.with_suffix(".end"))
+
+    def _write_ends(self) -> None:
+        names, self._new_ends = self._new_ends, set()
+        for container_id in () if self._is_closed else names:
+            source = self._sources.get(container_id)
+            if source is not None and source.end is not None:
+                source.has_end_file = True
+                data = b"".join(self._end_of(container_id, source))
+                self._thread.submit(_replace, source.path.with_suffix(".end"), data)
 
     def _end_of(self, container_id: str, source: _Source) -> list[bytes]:
         """The lines that are held, after the one that counts those before them."""
@@ -350,6 +374,9 @@ class LogStore:
 
     def _load(self) -> None:
         found = []
+        for path in self._directory.glob("*/*.end"):
+            with contextlib.suppress(OSError):
+                _write({path.with_suffix(".jsonl"): path.read_bytes()}, [path])
         for path in self._directory.glob("*/*.jsonl"):
             if _ID.fullmatch(path.stem) and _ID.fullmatch(path.parent.name):
                 status = path.stat()
@@ -433,6 +460,50 @@ class LogStore:
             if follow:
                 self._forget(follower)
 
+    def containers_of(self, call_id: str) -> list[str]:
+        """Those that have written lines for a call or a job."""
+        return [each for each in self._calls.get(call_id, ()) if each in self._sources]
+
+    async def last_of(self, containers: Iterable[str], wanted: Lines) -> list[LogLine]:
+        """The last lines of these containers, as far as they have any here."""
+        sources = {each: self._sources[each] for each in containers if each in self._sources}
+        parts = [Part(source.path, source.size) for source in sources.values()]
+        held = [data for each, source in sources.items() for data in self._end_of(each, source)]
+        await self._flushed()
+        return await asyncio.to_thread(last_lines, parts, wanted, held)
+
+    def cursor_at_end(self, container_id: str) -> Cursor:
+        """After the last line that a container has here."""
+        source = self._sources.get(container_id)
+        if source is None:
+            return Cursor()
+        return Cursor(source.size, source.end[-1][0] if source.end else 0)
+
+    def has_more(self, container_id: str, cursor: Cursor) -> bool:
+        """Whether ``read_on`` would move the cursor."""
+        end = self.cursor_at_end(container_id)
+        return end.offset > cursor.offset or end.at_us > cursor.at_us
+
+    async def read_on(self, container_id: str, cursor: Cursor) -> tuple[list[LogLine], Cursor]:
+        """Some of a container's next lines. Unlike a follower, a slow reader misses none."""
+        source = self._sources.get(container_id)
+        if source is None:
+            return [], cursor
+        part, held = Part(source.path, source.size), self._end_of(container_id, source)
+        await self._flushed()
+        return await asyncio.to_thread(next_lines, part, held, cursor)
+
+    async def wait_line(self, ident: str, *, timeout_s: float) -> None:
+        """Wait for the next line of an app, container or call, or for so long."""
+        follower = _Follower(ident)
+        self._followers.setdefault(ident, []).append(follower)
+        try:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(timeout_s):
+                    await follower.filled.wait()
+        finally:
+            self._forget(follower)
+
     def is_live(self, ref: str) -> bool:
         """Whether more lines can come for the id that begins so."""
         return ref in self._live or any(each.startswith(ref) for each in self._live)
@@ -496,6 +567,13 @@ async def _followed(follower: _Follower) -> AsyncIterator[LogLine]:
             return
         follower.filled.clear()
         await follower.filled.wait()
+
+
+def _replace(path: Path, data: bytes) -> None:
+    """In the thread. Should it fail, the lines are still in memory."""
+    with contextlib.suppress(OSError):
+        path.with_suffix(".new").write_bytes(data)
+        path.with_suffix(".new").replace(path)
 
 
 def _write(batch: dict[Path, bytes], doomed: list[Path]) -> int:

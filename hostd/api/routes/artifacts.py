@@ -3,19 +3,23 @@
 from __future__ import annotations
 
 import hmac
-from urllib.parse import quote, urlencode
+from urllib.parse import urlencode
 
 from aiohttp import web
 
 from hostd.api.auth.admission import caller_of
 from hostd.api.auth.border import own_call, unguarded
 from hostd.api.route import V1, Route, body_of, reply, reply_list
-from hostd.api.routes.blobs import send_blob
+from hostd.api.routes.job_files import send_file
 from hostd.api.services import services_of
-from hostd.control import artifacts
+from hostd.control import artifacts, job_files
 from hostd.control.calls import find_call
-from hostd.errors import PermissionDeniedError
+from hostd.control.services import Services
+from hostd.errors import NotFoundError, PermissionDeniedError
+from hostd.fs import Node
+from hostd.fs.tree import blob_file
 from hostd.model import ArtifactInfo, ArtifactLink, ArtifactLinkRequest, NewArtifacts
+from hostd.store.job_records import JobRow
 
 
 async def add_artifacts(request: web.Request) -> web.Response:
@@ -26,17 +30,46 @@ async def add_artifacts(request: web.Request) -> web.Response:
     return web.Response(status=204)
 
 
+async def _job(services: Services, ref: str) -> tuple[JobRow, int | None] | None:
+    """The job and index that an id names. What it wrote to ``$HOSTD_OUTPUT`` are its artifacts."""
+    try:
+        return await services.store.jobs.find(ref)
+    except NotFoundError:
+        return None
+
+
+async def _file(services: Services, call_id: str, path: str) -> Node:
+    found = await _job(services, call_id)
+    if found is not None and not found[0].terms.function_id:
+        return await job_files.one_file(services, *found, path, outputs=True)
+    return blob_file(await services.store.artifacts.blob(call_id, path), 0)
+
+
 async def _call_id(request: web.Request) -> str:
     """The whole one. Files outlast the history of their call, which a lost leader takes along."""
     services, ref = services_of(request), request.match_info["id"]
     if await services.store.artifacts.has_call(ref):
         return ref
+    if (found := await _job(services, ref)) is not None:
+        job, index = found
+        return job.id if index is None else job.task_id(index)
     return (await find_call(services, ref)).id
 
 
 async def list_artifacts(request: web.Request) -> web.Response:
     """GET /api/v1/calls/{id}/artifacts."""
-    return reply_list(await services_of(request).store.artifacts.of_call(await _call_id(request)))
+    services, call_id = services_of(request), await _call_id(request)
+    found = await _job(services, call_id)
+    if found is None or found[0].terms.function_id:
+        return reply_list(await services.store.artifacts.of_call(call_id))
+    return reply_list(
+        [
+            ArtifactInfo(path=path, size_bytes=node.size, created_at_us=node.mtime_ns // 1_000)
+            for path, node, _ in filter(
+                lambda each: each.is_file, await job_files.entries(services, *found, outputs=True)
+            )
+        ]
+    )
 
 
 async def read_artifact(request: web.Request) -> web.StreamResponse:
@@ -48,7 +81,7 @@ async def link_artifact(request: web.Request) -> web.Response:
     """POST /api/v1/calls/{id}/artifacts/links."""
     services, call_id = services_of(request), await _call_id(request)
     wanted = await body_of(request, ArtifactLinkRequest)
-    await services.store.artifacts.blob(call_id, wanted.path)
+    await _file(services, call_id, wanted.path)
     until_us = services.clock.wall_us() + wanted.expires_s * 1_000_000
     signature = services.sealer.sign("artifact", call_id, wanted.path, str(until_us))
     query = urlencode({"path": wanted.path, "until_us": until_us, "signature": signature})
@@ -69,14 +102,7 @@ async def read_linked_artifact(request: web.Request) -> web.StreamResponse:
 
 
 async def _send(request: web.Request, call_id: str, path: str) -> web.StreamResponse:
-    """Always as a download: a page of a user's would run in the origin of the web UI."""
-    headers = {
-        "Content-Disposition": f"attachment; filename*=UTF-8''{quote(path.rpartition('/')[2])}",
-        "X-Content-Type-Options": "nosniff",
-        "Cache-Control": "no-store",
-    }
-    blob = await services_of(request).store.artifacts.blob(call_id, path)
-    return await send_blob(request, blob, headers)
+    return await send_file(request, path, await _file(services_of(request), call_id, path))
 
 
 _PATH = ("path", "as the list has it")

@@ -1,4 +1,4 @@
-"""Routes for logs: of a container, a call, a function, an app or a build, as JSON lines."""
+"""Routes for logs: of a container, a call, a job, a function, an app or a build, as JSON lines."""
 
 from __future__ import annotations
 
@@ -13,16 +13,19 @@ from aiohttp import web
 from hostd.api.route import LINES, V1, Route, line_of, start_lines
 from hostd.api.routes.calls import number_of
 from hostd.api.services import services_of
+from hostd.control import job_logs
 from hostd.control.host_client import HERE, session_with
 from hostd.control.services import Services
 from hostd.errors import NotFoundError
 from hostd.functions.variants import Reference
 from hostd.ids import BuildId, HostId
 from hostd.model import LogLine
+from hostd.runtime.logread import Lines
 
 TAIL_DEFAULT = 100
 TAIL_MAX = 1_000_000
 BUILD_PREFIX = "bd-"
+LINES_AT_ONCE = 1_000
 COMEBACK_S = 10.0
 """For a client to make its app again after a break; it tries at least once a second."""
 LOOK_S = 0.2
@@ -107,9 +110,34 @@ async def _of_earlier_leaders(request: web.Request) -> list[list[LogLine]]:
     return [each for each in await asyncio.gather(*map(ask, peers.connected)) if each is not None]
 
 
+async def _send_job_log(request: web.Request, log: job_logs.JobLog) -> web.StreamResponse:
+    services = services_of(request)
+    wanted = Lines(
+        count=number_of(request, "tail", TAIL_DEFAULT, TAIL_MAX),
+        since_us=number_of(request, "since_us", 0, 2**62),
+        until_us=number_of(request, "until_us", 0, 2**62) or None,
+        text=request.query.get("text", ""),
+    )
+    follow = request.query.get("follow") == "1" and wanted.until_us is None
+    pages = job_logs.read(
+        services, log, wanted, follow=follow, elsewhere=await _of_earlier_leaders(request)
+    )
+    async with aclosing(pages):
+        lines: list[LogLine] | None = await anext(pages)
+        response = await start_lines(request)
+        while lines is not None:
+            for start in range(0, len(lines), LINES_AT_ONCE):
+                await response.write(b"".join(map(line_of, lines[start : start + LINES_AT_ONCE])))
+            lines = await anext(pages, None)
+    await response.write_eof()
+    return response
+
+
 async def read_logs(request: web.Request) -> web.StreamResponse:
     """GET /api/v1/logs/{id}: the last ``tail`` lines, then new ones while ``follow`` is 1."""
     ident = request.match_info["id"]
+    if (log := await job_logs.find_log(services_of(request), ident)) is not None:
+        return await _send_job_log(request, log)
     if ident.startswith(BUILD_PREFIX):
         lines = _build_lines(services_of(request), ident)
     else:

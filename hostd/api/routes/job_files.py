@@ -1,0 +1,129 @@
+"""Routes for what jobs have written."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Sequence
+from urllib.parse import quote
+
+from aiohttp import web
+
+from hostd.api.auth.border import own_call
+from hostd.api.route import V1, Route, body_of, line_of, reply
+from hostd.api.routes.blobs import READ_BYTES, send_blob
+from hostd.api.routes.calls import number_of
+from hostd.api.services import services_of
+from hostd.control import job_files
+from hostd.control.job_files import Entry
+from hostd.control.job_views import find_job
+from hostd.control.services import Services
+from hostd.fs import Node
+from hostd.model.job_files import JobFileList, JobFileSelection
+
+LIMIT_MAX = 10**9
+GROUP_FILES = 64
+"""Small files that are fetched and read together."""
+
+
+async def list_job_files(request: web.Request) -> web.Response:
+    """GET /api/v1/jobs/{id}/files."""
+    services, path = services_of(request), request.query.get("path", "")
+    limit = number_of(request, "limit", LIMIT_MAX, LIMIT_MAX)
+    job, index = await find_job(services, request.match_info["id"])
+    found = await job_files.entries(services, job, index, path)
+    if not found and path.strip("./"):
+        raise job_files.no_such_file(job, path)
+    items = await asyncio.to_thread(lambda: [each.shown() for each in found[:limit]])
+    attempts = await services.store.jobs.attempts(job.id, index)
+    saved_at_us = max((each.saved_at_us for each in attempts), default=0) or None
+    return reply(JobFileList(items=items, total=len(found), saved_at_us=saved_at_us))
+
+
+async def read_job_file(request: web.Request) -> web.StreamResponse:
+    """GET /api/v1/jobs/{id}/files/content."""
+    services, path = services_of(request), request.query.get("path", "")
+    job, index = await find_job(services, request.match_info["id"])
+    return await send_file(request, path, await job_files.one_file(services, job, index, path))
+
+
+async def send_file(request: web.Request, path: str, node: Node) -> web.StreamResponse:
+    """Always as a download: a page of a user's would run in the origin of the web UI."""
+    headers = {
+        "Content-Disposition": f"attachment; filename*=UTF-8''{quote(path.rpartition('/')[2])}",
+        "X-Content-Type-Options": "nosniff",
+        "Cache-Control": "no-store",
+    }
+    if node.digest is not None:
+        return await send_blob(request, node.digest, headers)
+    return web.Response(body=node.inline, headers=headers, content_type="application/octet-stream")
+
+
+async def read_job_files(request: web.Request) -> web.StreamResponse:
+    """POST /api/v1/jobs/{id}/files/batch: of each that exists its line of JSON, then its bytes."""
+    services = services_of(request)
+    wanted = set((await body_of(request, JobFileSelection)).paths)
+    job, index = await find_job(services, request.match_info["id"])
+    found = await job_files.entries(services, job, index)
+    files = [each for each in found if each.is_file and each.path in wanted]
+    small = [each for each in files if each.node.size <= READ_BYTES]
+    response = web.StreamResponse(headers={"Content-Type": "application/octet-stream"})
+    await response.prepare(request)
+    for start in range(0, len(small), GROUP_FILES):
+        group = small[start : start + GROUP_FILES]
+        blobs = {blob for each in group if (blob := each.node.digest)}
+        await asyncio.gather(*(services.fs.have_blob(b) for b in blobs if not services.cas.has(b)))
+        await response.write(await asyncio.to_thread(_packed, services, group))
+    for each in files:
+        if each.node.digest is not None and each.node.size > READ_BYTES:
+            await services.fs.have_blob(each.node.digest)
+            descriptor = await asyncio.to_thread(services.cas.open, each.node.digest)
+            try:
+                await response.write(line_of(each.shown()))
+                while chunk := await asyncio.to_thread(os.read, descriptor, READ_BYTES):
+                    await response.write(chunk)
+            finally:
+                os.close(descriptor)
+    await response.write_eof()
+    return response
+
+
+def _packed(services: Services, files: Sequence[Entry]) -> bytes:
+    parts = []
+    for each in files:
+        blob = each.node.digest
+        parts += line_of(each.shown()), services.cas.read(blob) if blob else each.node.inline or b""
+    return b"".join(parts)
+
+
+FILES = V1 + "/jobs/{id}/files"
+ROUTES = (
+    Route(
+        "GET",
+        FILES,
+        list_job_files,
+        "List what a job has written",
+        reply=JobFileList,
+        query=(("path", "only this file or directory"), ("limit", "at most so many")),
+        containers=own_call,
+    ),
+    Route(
+        "GET",
+        FILES + "/content",
+        read_job_file,
+        "Download a file of a job",
+        media="application/octet-stream",
+        query=(("path", "as the list has it"),),
+        role="user",
+        containers=own_call,
+    ),
+    Route(
+        "POST",
+        FILES + "/batch",
+        read_job_files,
+        "Download files of a job: of each its record as a line of JSON, then its bytes",
+        request=JobFileSelection,
+        media="application/octet-stream",
+        containers=own_call,
+    ),
+)

@@ -1,0 +1,156 @@
+"""The files of a job as its owner sees them: from the layers that ``jobs/saving.py`` makes.
+
+The changes of the working directory and ``$HOSTD_OUTPUT`` both lie at the top. An output whose name
+the working directory has too lies in ``hostd-output``. A job that runs as a call has artifacts.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import stat
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+from hostd.control.services import Services
+from hostd.errors import NotFoundError
+from hostd.fs import Node
+from hostd.fs.tree import directory
+from hostd.ids import Digest, ImageId
+from hostd.model.job_files import JobFile
+from hostd.store.job_records import JobRow
+
+CLASHING = b"hostd-output"
+
+
+class Entry(NamedTuple):
+    """A name among a job's files."""
+
+    path: str
+    node: Node
+    is_output: bool
+
+    @property
+    def is_file(self) -> bool:
+        """Whether it is a regular file."""
+        return stat.S_ISREG(self.node.mode)
+
+    def shown(self) -> JobFile:
+        """As the API gives it."""
+        node = self.node
+        return JobFile(
+            path=self.path,
+            type="file" if self.is_file else "directory" if node.is_dir else "symlink",
+            size_bytes=node.size,
+            mtime_ns=node.mtime_ns,
+            mode=stat.S_IMODE(node.mode),
+            target=_text(node.target),
+            is_output=self.is_output,
+        )
+
+
+def _text(name: bytes) -> str:
+    """Bytes that are no UTF-8 appear as ``\\xff``."""
+    return name.decode(errors="backslashreplace")
+
+
+async def entries(
+    services: Services, job: JobRow, index: int | None, path: str = "", *, outputs: bool = False
+) -> list[Entry]:
+    """What lies at and below a path; with ``outputs`` of ``$HOSTD_OUTPUT`` alone."""
+    names = [name for name in path.split("/") if name not in ("", ".")]
+    is_whole = index is None and bool(job.terms.array)
+    if is_whole and names and names[0].isascii() and names[0].isdigit() and len(names[0]) < 10:
+        index = int(names[0])
+    if index is None:
+        tasks = await services.store.jobs.tasks([job.id])
+    else:
+        tasks = [task] if (task := await services.store.jobs.task(job.id, index)) else []
+    layers = {task.position: task.files for task in tasks if task.files is not None}
+    if not layers and job.terms.function_id:
+        return await _artifacts(services, job, "/".join(names))
+    found: list[Entry] = []
+    for position, layer in layers.items():
+        await services.fs.have_index(layer)
+        folder = str(position) if is_whole else ""
+        found += await asyncio.to_thread(_of_layer, services, layer, folder, names, outputs)
+    return found
+
+
+def _of_layer(
+    services: Services, layer: ImageId, folder: str, names: Sequence[str], outputs: bool
+) -> list[Entry]:
+    tree, config = services.images.tree(layer), services.images.manifest(layer).config
+    work, output = (
+        tree.lookup(os.fsencode(path)) or directory()
+        for path in (config.workdir, config.env["HOSTD_OUTPUT"])
+    )
+    top = {} if outputs else _children(work)
+    own = dict(top)
+    clashing = {name: node for name, node in _children(output).items() if name in own}
+    top = _children(output) | own
+    if clashing:
+        name = CLASHING
+        while name in top:
+            name += b"_"
+        top[name] = output.replace(children=clashing)
+    found: list[Entry] = []
+    if folder:
+        if names and names[0] != folder:
+            return []
+        names = names[1:]
+    for name, node in _chosen(top, names):
+        found += _walk(os.path.join(folder, _text(name)), node, names[1:], name not in own)
+    return found
+
+
+def _children(node: Node) -> dict[bytes, Node]:
+    return {name: child for name, child in node.children.items() if not child.is_whiteout}
+
+
+def _chosen(children: dict[bytes, Node], names: Sequence[str]) -> list[tuple[bytes, Node]]:
+    if not names:
+        return sorted(children.items())
+    if (wanted := names[0].encode(errors="replace")) in children:
+        return [(wanted, children[wanted])]
+    return [(name, node) for name, node in children.items() if _text(name) == names[0]]
+
+
+def _walk(path: str, node: Node, names: Sequence[str], is_output: bool) -> Iterator[Entry]:
+    if not names and not node.is_whiteout:
+        yield Entry(path, node, is_output)
+    for name, child in _chosen(node.children, names):
+        yield from _walk(f"{path}/{_text(name)}", child, names[1:], is_output)
+
+
+async def _artifacts(services: Services, job: JobRow, path: str) -> list[Entry]:
+    found = []
+    for each in await services.store.artifacts.of_call(job.id):
+        if not path or f"{each.path}/".startswith(f"{path}/"):
+            blob: Digest = await services.store.artifacts.blob(job.id, each.path)
+            mode, mtime_ns = stat.S_IFREG | 0o644, each.created_at_us * 1_000
+            node = Node(mode=mode, mtime_ns=mtime_ns, digest=blob, size=each.size_bytes)
+            found.append(Entry(each.path, node, is_output=True))
+    return found
+
+
+async def one_file(
+    services: Services, job: JobRow, index: int | None, path: str, *, outputs: bool = False
+) -> Node:
+    """The regular file at a path.
+
+    Raises:
+        NotFoundError: there is none.
+    """
+    found = await entries(services, job, index, path, outputs=outputs) if path else []
+    if not found or not found[0].is_file or found[0].path != path:
+        raise no_such_file(job, path)
+    return found[0].node
+
+
+def no_such_file(job: JobRow, path: str) -> NotFoundError:
+    """The error for a path at which a job has written nothing."""
+    hint = f"hostctl job get {job.id} --list shows what it wrote"
+    if not job.status.ended_at_us:
+        hint += "; while it runs, that is saved about once a minute"
+    return NotFoundError(f"job {job.id} has written no file {path[:200]!r}", hint=hint)

@@ -1,0 +1,127 @@
+"""The log of a job, of one task of an array, or of one attempt.
+
+A container's lines have rising times, so its id and a time name a line on every host.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import AsyncGenerator, Iterable, Sequence
+from typing import NamedTuple
+
+from hostd.control.job_views import find_job
+from hostd.control.services import Services
+from hostd.errors import NotFoundError
+from hostd.model import LogLine
+from hostd.runtime.logread import Cursor, Lines
+from hostd.store.job_records import JobRow
+
+LOOK_S_MIN, LOOK_S_MAX = 0.02, 1.0
+"""Between looks at whether a silent job has ended: a tenth of its silence, within these."""
+ATTEMPTS_MAX = 100_000
+
+
+class JobLog(NamedTuple):
+    """Whose lines are wanted."""
+
+    job: JobRow
+    index: int | None = None
+    container_id: str = ""
+
+
+async def find_log(services: Services, ref: str) -> JobLog | None:
+    """What an id or its beginning names; None: no job that has attempts of its own.
+
+    Raises:
+        ConflictError: it begins the ids of several jobs.
+        NotFoundError: the array has no such task.
+    """
+    jobs = services.store.jobs
+    if not ref.startswith(("fc-", "ap-", "ct-")):
+        return None
+    attempt = await jobs.attempt(ref) if ref.startswith("ct-") else None
+    if ref.startswith("ct-") and attempt is None:
+        return None
+    try:
+        job, index = await jobs.find(attempt.job_id if attempt else "fc" + ref[2:])
+    except NotFoundError:
+        return None
+    if index is not None:
+        await find_job(services, f"{job.id}_{index}")  # It refuses a task that is none.
+    return None if job.terms.function_id else JobLog(job, index, ref if attempt else "")
+
+
+async def read(
+    services: Services,
+    log: JobLog,
+    wanted: Lines,
+    *,
+    follow: bool,
+    elsewhere: Sequence[Sequence[LogLine]],
+) -> AsyncGenerator[list[LogLine], None]:
+    """The last lines of all hosts; with ``follow`` then new ones, until the job has ended.
+
+    Args:
+        elsewhere: what other hosts answered to the same question.
+    """
+    names = await _containers(services, log)
+    cursors = {name: services.logs.cursor_at_end(name) for name in names}
+    own = await services.logs.last_of(names, wanted)
+    history = await asyncio.to_thread(_merged, log, wanted.count, [*elsewhere, own])
+    yield history
+    if not follow:
+        return
+    for line in history:
+        cursor = cursors.get(line.container_id, Cursor())
+        cursors[line.container_id] = cursor._replace(at_us=max(cursor.at_us, line.at_us))
+    text, heard_s, is_over = wanted.text.lower(), time.monotonic(), False
+    while True:
+        names = await _containers(services, log)
+        fresh = [n for n in names if services.logs.has_more(n, cursors.get(n, Cursor()))]
+        is_in_turn = log.index is not None or not log.job.terms.array
+        for name in fresh[:1] if is_in_turn else fresh:
+            lines, cursors[name] = await services.logs.read_on(name, cursors.get(name, Cursor()))
+            yield [e for e in lines if e.at_us >= wanted.since_us and text in e.text.lower()]
+            heard_s = time.monotonic()
+        if fresh:
+            continue
+        if is_over:
+            return
+        is_over = await _has_ended(services, log)
+        if is_over:
+            await services.job_log_copies.catch_up(log.job.id)
+        else:
+            pause_s = min(max((time.monotonic() - heard_s) / 10, LOOK_S_MIN), LOOK_S_MAX)
+            await services.logs.wait_line(log.job.id, timeout_s=pause_s)
+
+
+async def _containers(services: Services, log: JobLog) -> list[str]:
+    """Those that may have lines on this host, oldest first."""
+    if log.container_id:
+        return [log.container_id]
+    if log.index is None and log.job.terms.array:
+        return sorted(services.logs.containers_of(log.job.id))
+    attempts = await services.store.jobs.attempts(log.job.id, log.index, limit=ATTEMPTS_MAX)
+    return [each.container_id for each in attempts]
+
+
+def _merged(log: JobLog, count: int, parts: Iterable[Iterable[LogLine]]) -> list[LogLine]:
+    """A task's attempts follow each other, whatever the clocks of their hosts say."""
+    lines = {(line.container_id, line.at_us): line for part in parts for line in part}
+    found = [lines[key] for key in sorted(lines)]
+    if log.index is None and log.job.terms.array:
+        found.sort(key=lambda line: line.at_us)
+    return found[max(len(found) - count, 0) :]
+
+
+async def _has_ended(services: Services, log: JobLog) -> bool:
+    jobs = services.store.jobs
+    if log.container_id:
+        attempt = await jobs.attempt(log.container_id)
+        return attempt is None or attempt.ended_at_us > 0
+    task = await jobs.task(log.job.id, log.index) if log.index is not None else None
+    if task is not None and task.status.state in ("succeeded", "failed", "cancelled"):
+        return True
+    job = await jobs.get(log.job.id)
+    return job is None or job.status.ended_at_us > 0

@@ -1,0 +1,163 @@
+"""The leader copies the log lines of other hosts' attempts into its own store.
+
+So they outlive their host, and followers read one store. It finds the attempts in the state, and
+asks each host for the lines after those that it has.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from dataclasses import dataclass
+
+import msgspec
+
+from hostd.errors import Error
+from hostd.ids import HostId
+from hostd.model import LogLine
+from hostd.peer import Cluster, Peers
+from hostd.runtime.logread import PAGE_BYTES, Cursor
+from hostd.runtime.logstore import LogStore
+from hostd.store import Store
+from hostd.store.job_records import JobAttemptRow, app_id_of
+
+SERVICE = "jobs.lines"
+BUSY_S, IDLE_S = 0.2, 1.0
+"""Between rounds, with and without attempts on other hosts."""
+ASK_TIMEOUT_S = 10.0
+ANSWER_LINES = 10_000
+"""An answer takes no further container when it has so many."""
+CATCH_UP_S = 30.0
+
+
+class _Wanted(msgspec.Struct, frozen=True):
+    cursors: dict[str, Cursor]
+
+
+class _Lines(msgspec.Struct, frozen=True):
+    lines: list[LogLine]
+    cursors: dict[str, Cursor]
+    """Of the containers that have more, or had some."""
+
+
+@dataclass(slots=True)
+class _Copy:
+    job_id: str
+    cursor: Cursor
+
+
+class LogCopies:
+    """Both sides; on the event loop."""
+
+    def __init__(self, cluster: Cluster, store: Store, logs: LogStore) -> None:
+        self._cluster = cluster
+        self._store = store
+        self._logs = logs
+        self._copies: dict[HostId, dict[str, _Copy]] = {}
+        self._serial = -1
+        """Of the last attempt that was looked at."""
+        self._wake = asyncio.Event()
+        self._looked = asyncio.Event()
+
+    def offer(self, peers: Peers) -> None:
+        """Let the leader ask for this host's lines."""
+        peers.answer(SERVICE, _Wanted, self._answer)
+
+    async def _answer(self, _: HostId, wanted: _Wanted) -> _Lines:
+        answer = _Lines([], {})
+        for container_id, cursor in wanted.cursors.items():
+            if self._logs.has_more(container_id, cursor):
+                answer.cursors[container_id] = cursor
+                if len(answer.lines) < ANSWER_LINES:
+                    lines, after = await self._logs.read_on(container_id, cursor)
+                    answer.lines.extend(lines)
+                    answer.cursors[container_id] = after
+        return answer
+
+    async def catch_up(self, job_id: str) -> None:
+        """Wait until the lines of a job's ended attempts are here, from hosts that answer."""
+        if (peers := self._cluster.peers) is None or not peers.connected:
+            return
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(CATCH_UP_S):
+                serial = await self._store.jobs.last_serial()
+                running = {each.container_id for each in await self._running()}
+                while self._serial < serial or any(
+                    copy.job_id == job_id and name not in running
+                    for host_id in peers.connected
+                    for name, copy in self._copies.get(host_id, {}).items()
+                ):
+                    self._looked.clear()
+                    self._wake.set()
+                    await self._looked.wait()
+
+    async def _running(self) -> list[JobAttemptRow]:
+        return [each for each in await self._store.jobs.unsettled() if not each.ended_at_us]
+
+    async def run(self) -> None:
+        """Copy until cancelled; on the leader."""
+        asking: dict[HostId, asyncio.Task[None]] = {}
+        self._serial = -1
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                while True:
+                    self._wake.clear()
+                    peers = self._cluster.peers
+                    if peers is not None:
+                        running = await self._look()
+                        for host_id in peers.connected:
+                            is_free = host_id not in asking or asking[host_id].done()
+                            if is_free and self._copies.get(host_id):
+                                ask = self._copy_from(peers, host_id, running)
+                                asking[host_id] = tasks.create_task(ask)
+                    if peers is None or not any(map(self._copies.get, peers.connected)):
+                        self._looked.set()
+                    with contextlib.suppress(TimeoutError):
+                        async with asyncio.timeout(BUSY_S if self._copies else IDLE_S):
+                            await self._wake.wait()
+        finally:
+            for copies in self._copies.values():
+                for container_id in copies:
+                    self._logs.end(container_id)
+            self._copies = {}
+
+    async def _look(self) -> set[str]:
+        """Take up new attempts; the containers that run."""
+        jobs = self._store.jobs
+        serial = await jobs.last_serial()
+        new: list[JobAttemptRow] = []
+        if self._serial < 0:
+            new = await jobs.unsettled()
+        elif serial != self._serial:
+            new = await jobs.attempts_after(self._serial, until=serial)
+        for each in new:
+            if each.host_id != self._cluster.host_id:
+                self._logs.begin(each.container_id, app_id_of(each.job_id))
+                copy = _Copy(each.job_id, Cursor(0, self._logs.last_at_us(each.container_id)))
+                self._copies.setdefault(each.host_id, {}).setdefault(each.container_id, copy)
+        self._serial = serial
+        self._copies = {host_id: copies for host_id, copies in self._copies.items() if copies}
+        return {each.container_id for each in await self._running()} if self._copies else set()
+
+    async def _copy_from(self, peers: Peers, host_id: HostId, running: set[str]) -> None:
+        copies = self._copies[host_id]
+        wanted = _Wanted({name: copy.cursor for name, copy in copies.items()})
+        try:
+            answer = await peers.request(host_id, SERVICE, wanted, _Lines, timeout_s=ASK_TIMEOUT_S)
+        except Error:
+            return  # The next round asks again.
+        for line in answer.lines:
+            self._logs.append(line, app_id_of(copies[line.container_id].job_id))
+        for container_id in wanted.cursors:
+            if container_id in answer.cursors:
+                copies[container_id].cursor = answer.cursors[container_id]
+            elif container_id not in running:
+                self._logs.end(container_id)
+                del copies[container_id]
+        is_behind = any(
+            cursor.offset - wanted.cursors[name].offset > PAGE_BYTES // 2
+            for name, cursor in answer.cursors.items()
+        )
+        if is_behind or len(answer.lines) >= ANSWER_LINES:
+            self._wake.set()
+        self._looked.set()

@@ -1,0 +1,41 @@
+"""What a job has written, as it is listed and downloaded."""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal
+
+from msgspec import Meta
+
+from hostd.model.base import Record, Reply
+
+
+class JobFile(Reply, frozen=True, kw_only=True):
+    """A file, directory or link that a job has made or changed."""
+
+    path: str
+    """Below its working directory or ``$HOSTD_OUTPUT``; in a whole array after the task's index."""
+    type: Literal["file", "directory", "symlink"]
+    size_bytes: int
+    mtime_ns: int
+    mode: int
+    target: str = ""
+    """Of a link."""
+    is_output: bool = False
+    """It lies in ``$HOSTD_OUTPUT``."""
+
+
+class JobFileList(Reply, frozen=True, kw_only=True):
+    """Directories before what they hold, by name."""
+
+    items: list[JobFile]
+    total: int
+    """More than the items if the list is cut."""
+    saved_at_us: int | None
+    """When the job last had new files."""
+    next_cursor: str | None = None
+
+
+class JobFileSelection(Record, frozen=True, kw_only=True):
+    """Files to download at once."""
+
+    paths: Annotated[list[str], Meta(max_length=100_000)]

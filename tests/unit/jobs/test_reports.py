@@ -1,0 +1,43 @@
+"""A host's reports on its attempts, with and without a leader."""
+
+import asyncio
+
+import pytest
+
+from hostd.errors import TimeoutError
+from hostd.jobs.reports import Reports
+from hostd.store.jobs import AttemptEnd
+from tests.fakes.virtual_clock import VirtualClock
+
+pytestmark = pytest.mark.anyio
+
+
+class Store:
+    def __init__(self, *, has_leader):
+        self.has_leader, self.commands = has_leader, []
+
+    async def propose(self, command, *, timeout_s):
+        if not self.has_leader:
+            raise TimeoutError("no leader")
+        self.commands.append(command)
+
+
+async def test_an_end_that_no_leader_took_is_reported_by_the_next_daemon(tmp_path):
+    path, end = tmp_path / "job-ends", AttemptEnd("ct-1", 9, "succeeded", exit_status=0)
+    first = Reports(Store(has_leader=False), VirtualClock(), path, lambda: None)
+    running = asyncio.ensure_future(first.run())
+    first.begun("ct-1", 5)
+    first.files("ct-1", "im-1")
+    await first.end(end)
+    running.cancel()
+
+    store = Store(has_leader=True)
+    second = Reports(store, VirtualClock(), path, lambda: None)
+    assert (second.ended, second.layers) == ({"ct-1"}, {"im-1"})
+    running = asyncio.ensure_future(second.run())
+    await second.end(AttemptEnd("ct-2", 9, "failed"))
+    running.cancel()
+    [command] = store.commands
+    assert (command.begun, command.files) == ((("ct-1", 5),), (("ct-1", "im-1"),))
+    assert (command.ends[0], len(command.ends)) == (end, 2)
+    assert not Reports(store, VirtualClock(), path, lambda: None).ended

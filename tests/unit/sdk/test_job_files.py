@@ -1,0 +1,78 @@
+"""Downloads of a job's files: what is written, and what is left alone."""
+
+import json
+import os
+
+import pytest
+
+from hostd.errors import ConnectionError
+from hostd.sdk.job_files import download
+
+THEN_NS = 1_600_000_000_123_456_789
+
+
+class Host:
+    """Has these files; an answer comes in pieces of seven bytes, and may break off once."""
+
+    where, was_answered, is_of_container = "a host", True, False
+
+    def __init__(self, files, *, links=None, breaks=None):
+        self.files, self.links, self.breaks = files, links or {}, breaks
+        self.asked = []
+
+    def record(self, path):
+        return {
+            "path": path, "type": "symlink" if path in self.links else "file",
+            "size_bytes": len(self.files.get(path, "")), "mtime_ns": THEN_NS, "mode": 0o4750,
+            "target": self.links.get(path, ""), "is_output": False,
+        }  # fmt: skip
+
+    def request(self, *_, **__):
+        return {"items": [self.record(path) for path in (*self.links, *self.files)]}
+
+    def chunks(self, method, route, body):
+        self.asked.append(paths := json.loads(body)["paths"])
+        data = b"".join(json.dumps(self.record(p)).encode() + b"\n" + self.files[p] for p in paths)
+        for start in range(0, len(data), 7):
+            if self.breaks and start > len(data) - 20:
+                error, self.breaks = self.breaks, None
+                raise error
+            yield data[start : start + 7]
+
+
+def test_only_what_is_missing_or_older_is_fetched(tmp_path):
+    host = Host({"same": b"1\n", "d/old": b"2", "new": b"3", "empty": b"", "missing": b"4"})
+    download(host, "fc-1", tmp_path)
+    (tmp_path / "missing").unlink()
+    (tmp_path / "new").write_text("mine")
+    os.utime(tmp_path / "d/old", (0, 0))
+    done = download(host, "fc-1", tmp_path)
+    assert (done.written, done.unchanged) == (["d/old", "missing"], ["same", "empty"])
+    assert done.skipped == {"new": "the local file is newer"}
+    assert (tmp_path / "new").read_text() == "mine"
+    assert download(host, "fc-1", tmp_path, force=True).written == ["new"]
+    status = (tmp_path / "new").stat()
+    assert (status.st_mtime_ns, status.st_mode & 0o7777) == (THEN_NS, 0o750)
+
+
+def test_nothing_is_written_outside_the_directory(tmp_path):
+    to, outside = tmp_path / "to", tmp_path / "outside"
+    for each in (to, outside):
+        each.mkdir()
+    (to / "mine").symlink_to(outside)
+    (to / "file").symlink_to(outside / "file")
+    paths = ("../up", f"{outside}/absolute", "mine/through", "a/../../up", "its/through", "file")
+    host = Host(dict.fromkeys(paths, b"x"), links={"link": str(outside)})
+    done = download(host, "fc-1", to, force=True)
+    assert (sorted(done.written), len(done.skipped)) == (["file", "its/through", "link"], 4)
+    assert (os.listdir(outside), sorted(os.listdir(tmp_path))) == ([], ["outside", "to"])
+
+
+def test_an_interrupt_leaves_no_half_file_and_a_broken_connection_is_taken_up(tmp_path):
+    host = Host({"a": b"1", "b": b"2" * 99}, breaks=KeyboardInterrupt())
+    with pytest.raises(KeyboardInterrupt):
+        download(host, "fc-1", tmp_path)
+    assert os.listdir(tmp_path) == ["a"]
+    host.breaks = ConnectionError("lost")
+    assert download(host, "fc-1", tmp_path).written == ["b"]
+    assert ((tmp_path / "b").read_bytes(), host.asked[1:]) == (b"2" * 99, [["b"], ["b"]])
