@@ -19,6 +19,8 @@ from hostd.store.job_records import JobRow
 
 LOOK_S_MIN, LOOK_S_MAX = 0.02, 1.0
 """Between looks at whether a silent job has ended: a tenth of its silence, within these."""
+PAGE_LINES = 100
+"""A follower that got fewer at once lets more gather."""
 ATTEMPTS_MAX = 100_000
 
 
@@ -85,6 +87,8 @@ async def read(
             yield [e for e in lines if e.at_us >= wanted.since_us and text in e.text.lower()]
             heard_s = time.monotonic()
         if fresh:
+            is_behind = any(services.logs.has_more(n, cursors.get(n, Cursor())) for n in fresh)
+            await asyncio.sleep(0 if is_behind and len(lines) > PAGE_LINES else LOOK_S_MIN)
             continue
         if is_over:
             return

@@ -113,6 +113,7 @@ def test_a_job_that_cannot_start_by_its_own_fault_fails(submit):
 def test_a_job_knows_itself_and_imports_hostd_behind_its_own_packages(submit):
     code = "import hostd, cloudpickle, os, json; print(json.dumps([cloudpickle.OWN, {**os.environ}]))"
     script = f"mkdir lib; echo OWN = 1 > lib/cloudpickle.py; python3 -c '{code}'"
+    script += "; PYTHONPATH=other python3 -c 'import hostd'"
     job = submit(script, env={"PYTHONPATH": "/root/lib"}, array="7", cpu=None)
     [line] = job.log(follow=True)
     own, env = json.loads(line)
