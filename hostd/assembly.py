@@ -41,6 +41,7 @@ from hostd.jobs.agent import JobAgent
 from hostd.jobs.attempt import HostParts
 from hostd.jobs.controller import JobController
 from hostd.jobs.kept import find_attempts
+from hostd.jobs.log_copies import LogCopies
 from hostd.jobs.reports import Reports
 from hostd.jobs.wakeups import Wakeups
 from hostd.log import get_logger
@@ -430,11 +431,17 @@ class Assembly:
             logs=self.logs,
             credentials=self.credentials,
             reports=Reports(self.store, self.clock, self.data / "job-ends", wakeups.wake_leader),
+            host_name=self._host_name,
             wait_lib=self.launcher.wait_lib,
             secure=self._secure,
             on_ended=self.allocator.release,
         )
         self.job_agent = JobAgent(parts, self.host_id, wakeups, self.kept_attempts)
+        self.job_log_copies = LogCopies(self.cluster, self.store, self.logs)
+
+    def _host_name(self) -> str:
+        row = self.cluster.hosts.get(self.host_id)
+        return row.name if row is not None else socket.gethostname()
 
     def _free_at_once(self, ended: HeldAllocation) -> None:
         """Tell this host's ledger before the next report does; calls and jobs do it alone."""
@@ -485,6 +492,7 @@ class Assembly:
             self.builder.dispatcher.offer,
             self.shells.offer,
             self.job_wakeups.offer,
+            self.job_log_copies.offer,
             self.reporter.offer,
             self.meter.offer,
             self.monitor.offer,
@@ -565,6 +573,7 @@ class Assembly:
             jobs=self.jobs,
             job_wakeups=self.job_wakeups,
             job_agent=self.job_agent,
+            job_log_copies=self.job_log_copies,
             placer=self.placer,
             shells=self.shells,
             sandboxes=sandboxes,

@@ -172,6 +172,7 @@ async def _work_as_leader(services: Services, ready: asyncio.Event) -> None:
             partial(keep_usage, services.allocator, services.store),
             services.durable.run,
             services.attempts.run,
+            services.job_log_copies.run,
             services.jobs.run,
             partial(carry_over_jobs, services),
             partial(callbacks.deliver, services),

@@ -12,6 +12,7 @@ import click
 from hostd.cli import job_view
 from hostd.cli.failures import report
 from hostd.cli.group import CommandGroup
+from hostd.cli.job_get import get
 from hostd.cli.output import print_list, print_record
 from hostd.cli.settings import Settings
 from hostd.cli.units import plain
@@ -198,3 +199,6 @@ def rerun(settings: Settings, jobs: tuple[str, ...]) -> int:
 def set_priority(settings: Settings, jobs: tuple[str, ...], priority: int) -> int:
     """Move jobs among their owner's waiting ones: higher goes first."""
     return _change(settings, jobs, "priority", f"priority {priority}", {"priority": priority})
+
+
+command.add_command(get)

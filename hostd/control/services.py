@@ -20,6 +20,7 @@ from hostd.functions.schedules import Schedules
 from hostd.ids import HostId
 from hostd.jobs.agent import JobAgent
 from hostd.jobs.controller import JobController
+from hostd.jobs.log_copies import LogCopies
 from hostd.jobs.wakeups import Wakeups
 from hostd.peer import Cluster, Upgrades
 from hostd.peer.certificates import DomainCertificates
@@ -85,6 +86,7 @@ class Services:
     job_wakeups: Wakeups
     job_agent: JobAgent
     """Runs the attempts of jobs on this host."""
+    job_log_copies: LogCopies
     placer: Placer
     shells: Shells
     sandboxes: Sandboxes

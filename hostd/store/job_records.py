@@ -235,6 +235,14 @@ class JobRecords:
         """The attempts whose end the leader has not dealt with."""
         return await self._attempts("NOT is_settled AND ended_at_us > 0")
 
+    async def last_serial(self) -> int:
+        """Of the newest attempt, in the order in which they were made; 0: there is none."""
+        return (await self._reader.rows("SELECT max(rowid) FROM job_attempts"))[0][0] or 0
+
+    async def attempts_after(self, serial: int, *, until: int) -> list[JobAttemptRow]:
+        """Those that were made between two values of ``last_serial``."""
+        return await self._attempts("rowid > ? AND rowid <= ?", serial, until)
+
     async def open_on(self, host_id: str) -> list[JobAttemptRow]:
         """The attempts that a host shall run."""
         return await self._attempts("NOT is_settled AND host_id = ? AND ended_at_us = 0", host_id)

@@ -18,6 +18,9 @@ from hostd.ids import ContainerId, HostId, ImageId
 from hostd.model.jobs import JobEvent, JobOutcome, JobProgram, JobState, JobTerms, StopCause
 from hostd.store.change import Change, Domain, Reject
 
+CAME_BACK = "the host came back with this attempt still there, which was ended then"
+"""The reason of an end that is added to that of an attempt which the leader has given up."""
+
 TABLES = """
 CREATE TABLE jobs (
     number           INTEGER PRIMARY KEY AUTOINCREMENT,  -- order in which they came
@@ -280,6 +283,11 @@ def _report(db: sqlite3.Connection, _index: int, command: ReportJobAttempts) -> 
     db.executemany(
         f"UPDATE job_attempts SET saved_at_us = ?2 WHERE {_OPEN}",  # noqa: S608
         ((container_id, command.at_us) for container_id, _ in command.files),
+    )
+    db.executemany(
+        "UPDATE job_attempts SET reason = reason || '; ' || ?2"
+        " WHERE container_id = ?1 AND ended_at_us > 0 AND NOT instr(reason, ?2)",
+        ((each.container_id, CAME_BACK) for each in command.ends if each.reason == CAME_BACK),
     )
     _end(db, command.ends)
 

@@ -111,7 +111,9 @@ def test_a_job_that_cannot_start_by_its_own_fault_fails(submit):
 
 
 def test_a_job_knows_itself_and_imports_hostd_behind_its_own_packages(submit):
-    code = "import hostd, cloudpickle, os, json; print(json.dumps([cloudpickle.OWN, {**os.environ}]))"
+    code = (
+        "import hostd, cloudpickle, os, json; print(json.dumps([cloudpickle.OWN, {**os.environ}]))"
+    )
     script = f"mkdir lib; echo OWN = 1 > lib/cloudpickle.py; python3 -c '{code}'"
     script += "; PYTHONPATH=other python3 -c 'import hostd'"
     job = submit(script, env={"PYTHONPATH": "/root/lib"}, array="7", cpu=None)
@@ -179,7 +181,9 @@ def test_an_array_has_a_log_and_files_for_each_task(submit, daemon):
     assert {(e["input"], e["text"]) for e in following} == {(3, "task 3"), (5, "task 5")}
     container = job.ended()["attempts"][0]["container_id"]
     assert (job.log(f"{job.id}_5"), job.log(container, follow=True)) == (["task 5"], ["task 3"])
-    assert sorted(job.log("ap" + job.id[2:])) == sorted(job.log(job.id[:-2])) == ["task 3", "task 5"]
+    assert (
+        sorted(job.log("ap" + job.id[2:])) == sorted(job.log(job.id[:-2])) == ["task 3", "task 5"]
+    )
     assert (job.files(), Job(daemon, f"{job.id}_5").files()) == ({"3/said", "5/said"}, {"said"})
     assert job.client.read(f"/api/v1/jobs/{job.id}/files/content?path=5/said") == b"task 5\n"
     with pytest.raises(NotFoundError, match="has no task 4"):
@@ -243,7 +247,9 @@ def test_files_are_saved_while_it_runs_and_when_its_container_is_gone(submit, da
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("option, told", [("USR1@4", {"script", "child"}), ("B:USR1@4", {"script"})])
+@pytest.mark.parametrize(
+    ("option", "told"), [("USR1@4", {"script", "child"}), ("B:USR1@4", {"script"})]
+)
 def test_its_signal_comes_before_the_time_limit(submit, option, told):
     waits = "while :; do sleep 0.1 & wait $!; done"
     script = f"(trap 'echo child' USR1; {waits}) & trap 'echo script' USR1; {waits}"
