@@ -15,10 +15,12 @@ from hostd.clock import Clock
 from hostd.errors import InvalidError
 from hostd.model import HostUsage, MetricsHistory
 from hostd.peer.reports import EVERY_S, HostReport, Reporter
+from hostd.scheduler.request import SLOTS
 
 if TYPE_CHECKING:
     from hostd.functions import Scheduler
     from hostd.ids import HostId
+    from hostd.scheduler.ledger import Ledger
     from hostd.scheduler.monitor import HostMonitor
 
 RECENT = 15 * 60 // 2
@@ -53,12 +55,14 @@ class Metrics:
         *,
         clock: Clock,
         scheduler: Scheduler,
+        ledger: Ledger,
         monitor: HostMonitor,
         reporter: Reporter,
         host_id: HostId,
     ) -> None:
         self._clock = clock
         self._scheduler = scheduler
+        self._ledger = ledger
         self._monitor = monitor
         self._reporter = reporter
         self._here = host_id
@@ -77,12 +81,13 @@ class Metrics:
         """Take one now."""
         self._hosts = {**self._monitor.reports, self._here: self._reporter.report()}
         reports, work = self._hosts.values(), self._scheduler.statistics()
+        allocations = self._ledger.allocations.values()
         now = Sample(
             cpu_used=sum(each.cpu_used for each in reports),
             memory_used_bytes=sum(each.memory_bytes - each.memory_free_bytes for each in reports),
             inputs_running=work.inputs_running,
             inputs_queued=work.inputs_queued,
-            containers=work.containers,
+            containers=sum(SLOTS[each.held.kind] == "containers" for each in allocations),
             gpus_busy=sum(use.busy_pct for each in reports for use in each.gpu_use.values()) / 100,
         )
         at_us = self._clock.wall_us()

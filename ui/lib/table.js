@@ -41,8 +41,8 @@ export function List({ resource, columns, name, empty, filters, key = (row) => r
   }}<//>`;
 }
 
-/** @param {{rows: any[], columns: Column<any>[], name: string, id: (row: any) => string, search?: string}} props */
-export function Table({ rows, columns, name, id, search = "" }) {
+/** @param {{rows: any[], columns: Column<any>[], name: string, id: (row: any) => string, search?: string, rowPx?: number}} props rowPx: what the style sheet makes the height of a row */
+export function Table({ rows, columns, name, id, search = "", rowPx = ROW_PX }) {
   const [by, direction] = query(`${name}.sort`).split(":");
   const shown = useMemo(() => {
     const words = search.toLowerCase().split(/\s+/).filter(Boolean);
@@ -55,7 +55,7 @@ export function Table({ rows, columns, name, id, search = "" }) {
     return [...left].sort((a, b) => (value(a) < value(b) ? -sign : value(a) > value(b) ? sign : 0));
   }, [rows, search, by, direction]);
   const body = useRef(/** @type {HTMLElement | null} */ (null));
-  const [first, last] = useWindow(body, shown.length);
+  const [first, last] = useWindow(body, shown.length, rowPx);
   /** @param {string} column */
   const sort = (column) => setQuery({ [`${name}.sort`]: by !== column ? `${column}:up` : direction === "up" ? `${column}:down` : null });
   if (!shown.length) return html`<${Empty} title="Nothing fits this filter" />`;
@@ -64,9 +64,9 @@ export function Table({ rows, columns, name, id, search = "" }) {
       ${each.silent ? html`<span class="unseen">${each.name}</span>` : each.by ? html`<button onClick=${() => sort(each.name)}>${each.name}${each.name === by ? (direction === "up" ? " ↑" : " ↓") : ""}</button>` : each.name}
     </th>`)}</tr></thead>
     <tbody ref=${body}>
-      ${first ? html`<tr aria-hidden="true" style=${{ height: `${first * ROW_PX}px` }}></tr>` : null}
+      ${first ? html`<tr aria-hidden="true" style=${{ height: `${first * rowPx}px` }}></tr>` : null}
       ${shown.slice(first, last).map((row, at) => html`<tr key=${id(row)} aria-rowindex=${first + at + 2}>${cellsOf(row, columns)}</tr>`)}
-      ${last < shown.length ? html`<tr aria-hidden="true" style=${{ height: `${(shown.length - last) * ROW_PX}px` }}></tr>` : null}
+      ${last < shown.length ? html`<tr aria-hidden="true" style=${{ height: `${(shown.length - last) * rowPx}px` }}></tr>` : null}
     </tbody>
   </table></div>`;
 }
@@ -84,14 +84,14 @@ function cellsOf(row, columns) {
 /** @param {Column<any>} column */
 const cell = (column) => `${column.right ? "right" : ""} ${column.grow ? "grow" : ""} ${column.wide ? "wide" : ""}`;
 
-/** Which rows can be seen, with some around them. @param {{current: HTMLElement | null}} body @param {number} count */
-function useWindow(body, count) {
+/** Which rows can be seen, with some around them. @param {{current: HTMLElement | null}} body @param {number} count @param {number} rowPx */
+function useWindow(body, count, rowPx) {
   const [range, setRange] = useState([0, Math.min(count, 80)]);
   useEffect(() => {
     const look = () => {
       const top = body.current?.getBoundingClientRect().top ?? 0;
-      const first = Math.max(0, Math.floor(-top / ROW_PX) - MARGIN);
-      const last = Math.min(count, Math.ceil((innerHeight - top) / ROW_PX) + MARGIN);
+      const first = Math.max(0, Math.floor(-top / rowPx) - MARGIN);
+      const last = Math.min(count, Math.ceil((innerHeight - top) / rowPx) + MARGIN);
       setRange((old) => (old[0] === first && old[1] === last ? old : [first, Math.max(first, last)]));
     };
     look();

@@ -2,10 +2,11 @@
 import { html, useRef } from "../vendor/preact.js";
 import { Chart } from "../lib/chart.js";
 import { bytes, count, digits, duration } from "../lib/fmt.js";
-import { pageOfCall } from "../lib/jobs.js";
+import { isJob, pageOfCall } from "../lib/jobs.js";
 import { useResource } from "../lib/live.js";
 import { Ago, Empty, Loaded, Meter, Page, State, useSight } from "../lib/page.js";
 import { query, setQuery } from "../lib/router.js";
+import { who } from "../lib/session.js";
 import { Table } from "../lib/table.js";
 import { isFree } from "./gpus.js";
 import { stateOf } from "./hosts.js";
@@ -28,6 +29,7 @@ function Now() {
   const hosts = useResource("/hosts", "metrics", "state");
   const work = useResource("/metrics", "metrics").data?.series;
   const gpus = useResource(hosts.data?.items.some((/** @type {any} */ host) => host.usage?.gpus.length) ? "/gpus" : null, "work", "metrics").data?.items;
+  const [running, queued] = ["running", "queued"].map((state) => useResource(`/jobs?state=${state}&limit=1`, "metrics").data?.total ?? 0);
   const now = (/** @type {string} */ name) => digits(work?.[name].at(-1) ?? 0);
   return html`<${Loaded} of=${hosts}>${(/** @type {any} */ { items }) => {
     const use = items.map((/** @type {any} */ host) => host.usage).filter(Boolean);
@@ -35,6 +37,7 @@ function Now() {
     const memory = sum(use, (each) => each.memory_bytes);
     const tiles = [
       ...(gpus ? [[digits(gpus.filter(isFree).length), `of ${count(gpus.length, "GPU")} free`, "/gpus"]] : []),
+      [digits(running), `${running === 1 ? "job" : "jobs"} running, ${digits(queued)} waiting`, "/queue"],
       [now("inputs_running"), "inputs running", "/calls?state=running"],
       [now("inputs_queued"), "inputs waiting", "/calls?state=queued"],
       [now("containers"), "containers", "/containers"],
@@ -56,7 +59,8 @@ function Attention() {
     ...hosts.filter((/** @type {any} */ { usage }) => usage && usage.disk_free_bytes < (1 - DISK_FULL) * usage.disk_bytes).map((/** @type {any} */ host) => ["wait", `/hosts/${host.id}?tab=store`, host.name, `has ${bytes(host.usage.disk_free_bytes)} of disk left`]),
     // One host alone cannot be safe: that is a first step, no news.
     ...checks.filter((/** @type {any} */ check) => check.status === "fail" || (check.status === "warn" && hosts.length > 1)).map((/** @type {any} */ check) => [check.status === "fail" ? "bad" : "wait", "/admin?tab=members", "The cluster", `${check.id}: ${check.found}`]),
-    ...failures(calls),
+    // A job that fails is its owner's business.
+    ...failures(calls.filter((/** @type {any} */ call) => !isJob(call.id, call.function_id) || call.owner === who.value?.name)),
   ];
   const line = (/** @type {string[]} */ [tone, to, name, text]) => html`<p><span class=${`state ${tone}`} aria-hidden="true">${tone === "bad" ? "✕" : "!"}</span> <a href=${to}>${name}</a> <span>${text}</span></p>`;
   const lines = found.sort(([a], [b]) => (a < b ? -1 : a > b ? 1 : 0)).map(line);
@@ -72,6 +76,7 @@ export function failures(calls) {
   return [...ended.values()].filter(([last]) => last.state === "failed").slice(0, 5).map((its) => {
     const since = its.findIndex((call) => call.state !== "failed");
     const times = since < 0 ? its.length : since;
+    if (isJob(its[0].id, its[0].function_id)) return ["bad", pageOfCall(its[0]), its[0].function, its[0].why];
     return ["bad", `/calls/${its[0].id}`, its[0].function, `failed${times > 1 ? ` ${times} times in a row` : ""}: ${its[0].error?.detail ?? its[0].why}`];
   });
 }

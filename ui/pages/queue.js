@@ -15,10 +15,11 @@ const lines = (first, second, title) => html`<div class="two" title=${title}><di
 
 /** @param {any} job */
 function why(job) {
-  const first = job.reason || (job.hosts.length ? `on ${job.hosts.join(", ")}` : "");
+  // What it needs has a column of its own.
+  const first = job.reason.replace(/^it needs [^;]*; /, "");
   const start = startOf(job.start);
   const second = [start && `starts ${start}`, job.array && tasksOf(job)].filter(Boolean).join("; ");
-  return lines(first, second, [first, second, job.start?.cause].filter(Boolean).join("\n"));
+  return lines(first, second, [job.reason, second, job.start?.cause].filter(Boolean).join("\n"));
 }
 
 /** @param {any} job */
@@ -35,7 +36,7 @@ const COLUMNS = [
   { name: "Needs", wide: true, by: gpusOf, of: (/** @type {any} */ job) => (job.gpu.length ? lines(gpusOf(job), coresOf(job), gpusOf(job)) : coresOf(job)) },
   { name: "Why", wide: true, grow: true, of: why },
   { name: "Time", wide: true, right: true, by: (/** @type {any} */ job) => job.run_s ?? 0, of: time },
-  { name: "Actions", wide: true, silent: true, right: true, of: (/** @type {any} */ job) => html`<${JobActions} job=${job} />` },
+  { name: "Actions", wide: true, silent: true, right: true, of: (/** @type {any} */ job) => html`<div class="buttons"><${JobActions} job=${job} /></div>` },
 ];
 
 export default function Queue() {
@@ -54,7 +55,7 @@ export default function Queue() {
     <${Loaded} of=${jobs}>${(/** @type {any} */ { items, total }) => (!items.length ? empty : html`
       ${total > items.length ? html`<p class="muted" role="status">The first ${digits(items.length)} of ${digits(total)} jobs are shown; search to find others.
         ${limit === SHOWN ? html` <button class="quiet" onClick=${() => setQuery({ more: "1" })}>Show more</button>` : null}</p>` : null}
-      <div class="queue"><${Table} rows=${items} columns=${COLUMNS} name="jobs" id=${(/** @type {any} */ job) => job.id} /></div>`)}<//>
+      <div class="queue"><${Table} rows=${items} columns=${COLUMNS} name="jobs" rowPx=${62} id=${(/** @type {any} */ job) => job.id} /></div>`)}<//>
     <${OtherWork} text=${text.trim().toLowerCase()} />
   <//>`;
 }
