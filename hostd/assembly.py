@@ -540,6 +540,7 @@ class Assembly:
         sandboxes, tunnels = self._make_sandboxes(tls)
         metrics = Metrics(
             clock=self.clock,
+            ledger=self.allocator.ledger,
             scheduler=self.scheduler,
             monitor=self.monitor,
             reporter=self.reporter,
