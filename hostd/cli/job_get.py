@@ -36,10 +36,10 @@ def get(settings: Settings, job: str, path: str, to: str, force: bool, only_list
     modes and links are kept. Of a running job you get what was saved last.
     """
     if only_list:
-        items = [each._asdict() for each in list_files(settings.client, job, path)]
+        items = [each._asdict() for each in list_files(settings.client(), job, path)]
         print_list(settings, {"items": items}, COLUMNS)
         return
-    done = download(settings.client, job, to, path, force=force)
+    done = download(settings.client(), job, to, path, force=force)
     if settings.output == "id":
         print(*done.written, sep="\n", end="\n" if done.written else "")
     elif settings.output != "table":

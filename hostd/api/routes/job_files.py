@@ -9,7 +9,7 @@ from urllib.parse import quote
 
 from aiohttp import web
 
-from hostd.api.auth.border import own_call
+from hostd.api.auth.border import own_job
 from hostd.api.route import V1, Route, body_of, line_of, reply
 from hostd.api.routes.blobs import READ_BYTES, send_blob
 from hostd.api.routes.calls import number_of
@@ -105,7 +105,7 @@ ROUTES = (
         "List what a job has written",
         reply=JobFileList,
         query=(("path", "only this file or directory"), ("limit", "at most so many")),
-        containers=own_call,
+        containers=own_job,
     ),
     Route(
         "GET",
@@ -115,7 +115,7 @@ ROUTES = (
         media="application/octet-stream",
         query=(("path", "as the list has it"),),
         role="user",
-        containers=own_call,
+        containers=own_job,
     ),
     Route(
         "POST",
@@ -124,6 +124,6 @@ ROUTES = (
         "Download files of a job: of each its record as a line of JSON, then its bytes",
         request=JobFileSelection,
         media="application/octet-stream",
-        containers=own_call,
+        containers=own_job,
     ),
 )

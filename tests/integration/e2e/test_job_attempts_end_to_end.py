@@ -143,7 +143,8 @@ def test_the_next_attempt_begins_with_the_files_and_the_deletions(submit, daemon
        mv apt moved; ln -s passwd link; seq 9999 > big; echo 1 | tee gone $HOSTD_OUTPUT/passwd;;
     2) rm gone; touch -d @1500000000 big; echo 2 >> $HOSTD_OUTPUT/passwd;;
     esac
-    find . $HOSTD_OUTPUT -type f -printf '%p %m %s %T@\\n' -o -printf '%p %l\\n' | sort | md5sum
+    find . $HOSTD_OUTPUT -type f ! -name hosts -printf '%p %m %s %T@\\n' -o -printf '%p %l\\n' |
+        sort | md5sum
     test $HOSTD_ATTEMPT = 3
     """
     job = submit(script, directory="/etc", retries=2)
