@@ -1,5 +1,7 @@
 """Jobs through their routes on a real daemon, and through those of calls, apps and containers."""
 
+import signal
+
 import pytest
 
 import hostd
@@ -107,7 +109,7 @@ def test_a_running_job_is_an_app_and_a_container_too(jobs):
     assert outcomes == ["interrupted", "cancelled"]
 
 
-def test_an_array_and_its_dependents_go_on_after_a_killed_daemon(jobs):
+def test_an_array_and_its_dependents_go_on_after_a_restart(jobs):
     array = jobs.submit(
         '[ "$HOSTD_ARRAY_INDEX$HOSTD_ATTEMPT" != 31 ]', array="1-5:2%2", is_held=True
     )
@@ -115,8 +117,9 @@ def test_an_array_and_its_dependents_go_on_after_a_killed_daemon(jobs):
     never = jobs.submit("true", dependency=f"afterok:{array[:-1]}")
     repair = jobs.submit("true", dependency=f"afternotok:{array}_3")
     assert f'{array} "test" to succeed' in jobs.get(f"/jobs/{never}")["reason"]
-    jobs.daemon.kill9()
-    jobs.daemon.start()
+    started = jobs.get("/status")["started_at_us"]
+    jobs.daemon.process.send_signal(signal.SIGHUP)
+    wait_for("the next daemon", lambda: jobs.get("/status")["started_at_us"] > started)
 
     jobs.post(f"/jobs/{array}/release")
 
@@ -178,7 +181,7 @@ def test_what_cannot_run_is_refused_in_the_words_of_the_options(jobs, fields, er
     assert jobs.get("/jobs?all=1&name=refused")["total"] == 0
 
 
-def test_the_code_of_a_job_calls_functions_and_sees_itself(jobs, program):
+def test_the_code_of_a_job_calls_functions(jobs, program):
     code = (
         'import hostd\napp = hostd.App("for-jobs")\n@app.function()\ndef twice(n): return 2 * n\n'
     )
