@@ -25,7 +25,6 @@ from hostd.scheduler.plan import History, plan
 from hostd.scheduler.queue import Queue
 from hostd.scheduler.request import AllocationRequest, Demand
 from hostd.scheduler.resources import Resources
-from hostd.sdk import job
 
 SHAPES = [
     Demand(cpu=cpu, memory_mib=8_192 * count, gpu=(f"{kind}:{count}",))
@@ -35,7 +34,6 @@ SHAPES = [
 
 USERS = 10
 JOBS = 900
-"""Each is an app, and at most 1,000 of those run."""
 
 app = hostd.App("long-queue")
 
@@ -105,15 +103,6 @@ def share_of_a_core(process: psutil.Process, seconds: float) -> float:
     return round(100 * float(sum(process.cpu_times()[:2]) - before) / seconds, 2)
 
 
-def submit(number: int) -> None:
-    """What ``hostctl submit`` does."""
-    own = hostd.App(f"job-{number}")
-    function = own.function(name="job", cpu=1, include_source=False, single_use_containers=True)
-    started = function(job.run)
-    with own.run(detach=True):
-        started.spawn(["true"], "/root")
-
-
 def idle_cost(requests: int, seconds: float) -> dict[str, object]:
     """Behind a call that holds all cores wait jobs, and spawned calls of a variant each."""
     with daemon() as host, app.run():
@@ -124,7 +113,7 @@ def idle_cost(requests: int, seconds: float) -> dict[str, object]:
         empty = share_of_a_core(process, seconds)
         jobs = min(requests, JOBS)
         for number in range(jobs):
-            submit(number)
+            hostd.Job.submit(["true"], name=f"job-{number}", files=False)
         variants = (
             wait.with_options(memory=128 + number % len(SHAPES), timeout=60 + number)
             for number in range(requests - jobs)
@@ -134,7 +123,8 @@ def idle_cost(requests: int, seconds: float) -> dict[str, object]:
         time.sleep(5)
         full = share_of_a_core(process, seconds)
         work = client.request("GET", "/api/v1/metrics")["series"]
-        assert (work["inputs_queued"][-1], work["inputs_running"][-1]) == (requests, 1)
+        assert (work["inputs_queued"][-1], work["inputs_running"][-1]) == (requests - jobs, 1)
+        assert len(client.request("POST", "/api/v1/jobs/cancel", {"mine": True})["ids"]) == jobs
         return {
             "empty_pct": empty,
             "waiting_pct": full,

@@ -88,7 +88,10 @@ def _sentence(job: JobInfo, now_us: int) -> str:
         took = f", after {span(round(job.run_s * 1e6))}" if job.run_s else ""
         return f"{job.reason or job.state}{took}"
     if job.state == "running":
-        return f"is running for {span(round((job.run_s or 0) * 1e6))}: {job.reason}"
+        where = (
+            job.reason[len("it runs") :] if job.reason.startswith("it runs") else f"; {job.reason}"
+        )
+        return f"runs for {span(round((job.run_s or 0) * 1e6))}{where}"
     place = f" ({ordinal(job.place)} in the queue)" if job.place else ""
     return f"is {job.state} for {span(now_us - job.submitted_at_us)}{place}: {job.reason}"
 
