@@ -113,7 +113,7 @@ def idle_cost(requests: int, seconds: float) -> dict[str, object]:
         empty = share_of_a_core(process, seconds)
         jobs = min(requests, JOBS)
         for number in range(jobs):
-            hostd.Job.submit(["true"], name=f"job-{number}", files=False)
+            hostd.Job.submit("true", name=f"job-{number}", no_files=True)
         variants = (
             wait.with_options(memory=128 + number % len(SHAPES), timeout=60 + number)
             for number in range(requests - jobs)
