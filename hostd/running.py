@@ -37,6 +37,7 @@ from hostd.control.calls_as_jobs import carry_over_jobs
 from hostd.control.custom_domains import keep_certificates
 from hostd.control.draining import drain_hosts
 from hostd.control.holdings import StateRoots
+from hostd.control.notifier import notify_owners
 from hostd.control.sandbox_places import keep_sandboxes
 from hostd.control.services import Services
 from hostd.control.usage import keep_usage, restore_usage
@@ -176,6 +177,7 @@ async def _work_as_leader(services: Services, ready: asyncio.Event) -> None:
             services.jobs.run,
             partial(carry_over_jobs, services),
             partial(callbacks.deliver, services),
+            partial(notify_owners, services),
             partial(
                 keep_sandboxes,
                 services.store,

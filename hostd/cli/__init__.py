@@ -62,6 +62,7 @@ COMMANDS: dict[str, tuple[str, str, str]] = {
     "logout": ("logout", "Forget the token of the context in use.", "Access"),
     "context": ("context", "Choose among the clusters that you have logged in to.", "Access"),
     "whoami": ("whoami", "Say who you are to the host, and your role.", "Access"),
+    "notify": ("notify", "Say where you are told that your jobs have ended.", "Tools"),
     "cluster": ("cluster", "Look at the replicated state: members, leader, safety.", "Tools"),
     "upgrade": (
         "upgrade",

@@ -163,6 +163,7 @@ def facts(job: Item) -> list[tuple[str, object]]:
         ("directory", job["directory"]),
         ("variables", ", ".join(job["env"])),
         *_attempts(job),
+        *(("note", note) for note in job["notes"]),
     ]
     return [(key, value) for key, value in lines if value]
 

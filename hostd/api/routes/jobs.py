@@ -6,6 +6,7 @@ import re
 from typing import get_args
 
 from aiohttp import web
+from msgspec.structs import replace
 
 from hostd.api.auth.admission import check_may, owner_of
 from hostd.api.auth.border import own_job
@@ -15,6 +16,7 @@ from hostd.api.routes.calls import number_of
 from hostd.api.services import services_of
 from hostd.control import jobs
 from hostd.control.job_views import Found, JobFilter, details_of, find_job, list_jobs
+from hostd.control.notifier import notes_on
 from hostd.control.notify_targets import check_notify
 from hostd.errors import InvalidError, PermissionDeniedError
 from hostd.model.jobs import (
@@ -73,7 +75,10 @@ async def show_job(request: web.Request) -> web.Response:
         await services.jobs.ready()
         if wait_s:
             await jobs.wait_end(services, found, wait_s)
-    return reply(await details_of(services, found))
+    details = await details_of(services, found)
+    if not wait_s and details.owner == owner_of(request):
+        details = replace(details, notes=await notes_on(services, found.row))
+    return reply(details)
 
 
 async def _own(request: web.Request) -> Found:

@@ -1,0 +1,84 @@
+"""Routes for the notifications of the user who asks: their default, failures, and a test."""
+
+from __future__ import annotations
+
+import asyncio
+
+from aiohttp import web
+
+from hostd.api.auth.admission import owner_of
+from hostd.api.route import V1, Route, body_of, reply, reply_list
+from hostd.api.services import services_of
+from hostd.control.notifier import undelivered
+from hostd.control.notify_messages import send, trial_for
+from hostd.control.notify_targets import HINT, check_notify, targets_of
+from hostd.errors import InvalidError
+from hostd.model.notifications import NotifySettings, NotifyTargets, NotifyTrial
+from hostd.store.notifications import SetNotifyDefault
+
+
+async def show_notifications(request: web.Request) -> web.Response:
+    """GET /api/v1/notifications."""
+    services, owner = services_of(request), owner_of(request)
+    targets = await services.store.notifications.default_of(owner)
+    return reply(NotifySettings(targets=targets, failures=await undelivered(services, owner)))
+
+
+async def _texts_in(request: web.Request) -> list[str]:
+    texts = (await body_of(request, NotifyTargets)).targets
+    check_notify(services_of(request), texts)
+    for text in texts:
+        if not targets_of([text]):
+            raise InvalidError(f"{text!r} names no address", hint=HINT)
+    return texts
+
+
+async def set_notifications(request: web.Request) -> web.Response:
+    """PUT /api/v1/notifications."""
+    services, texts = services_of(request), await _texts_in(request)
+    now_us = services.clock.wall_us()
+    await services.store.propose(
+        SetNotifyDefault(at_us=now_us, owner=owner_of(request), targets=tuple(texts))
+    )
+    return await show_notifications(request)
+
+
+async def try_notifications(request: web.Request) -> web.Response:
+    """POST /api/v1/notifications/test: to the targets of the body, else to the default."""
+    services, owner = services_of(request), owner_of(request)
+    texts = await _texts_in(request) or await services.store.notifications.default_of(owner)
+    if not (targets := targets_of(texts)):
+        raise InvalidError(f"{owner} has no default target", hint="hostctl notify set ADDRESS")
+    failures = await asyncio.gather(*(send(services, each, trial_for(owner)) for each in targets))
+    pairs = zip(targets, failures, strict=True)
+    return reply_list([NotifyTrial(target=each.shown, failure=why) for each, why in pairs])
+
+
+OWN = V1 + "/notifications"
+ROUTES = (
+    Route(
+        "GET",
+        OWN,
+        show_notifications,
+        "Show your default targets, and what has not reached you",
+        reply=NotifySettings,
+        role="user",
+    ),
+    Route(
+        "PUT",
+        OWN,
+        set_notifications,
+        "Set where your jobs notify by default",
+        request=NotifyTargets,
+        reply=NotifySettings,
+    ),
+    Route(
+        "POST",
+        OWN + "/test",
+        try_notifications,
+        "Send a test notification",
+        request=NotifyTargets,
+        reply=NotifyTrial,
+        many=True,
+    ),
+)

@@ -1,0 +1,71 @@
+"""What a notification says, in the form of each kind of target."""
+
+from __future__ import annotations
+
+import html
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+
+import msgspec
+
+from hostd.control.mail import send_mail
+from hostd.control.notify_targets import Target
+from hostd.control.services import Services
+from hostd.control.webhook import post
+from hostd.store.notifications import Event
+
+VERBS = {
+    "succeeded": "succeeded",
+    "failed": "failed",
+    "cancelled": "was cancelled",
+    "preempted": "was preempted",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Message:
+    """One notification."""
+
+    subject: str
+    text: str
+    fields: Mapping[str, object]
+    """What a webhook gets besides the text."""
+
+
+def _line(event: Event) -> str:
+    reason = " ".join(event.reason.split())
+    return f"Job {event.name} ({event.job_id}) {VERBS[event.event]}" + (reason and f": {reason}")
+
+
+def message_of(event: Event) -> Message:
+    """The message about one event."""
+    return Message(
+        f"Job {event.name} {VERBS[event.event]}",
+        f"{_line(event)}\nhostctl job show {event.job_id}",
+        msgspec.structs.asdict(event),
+    )
+
+
+def digest_of(first: Sequence[Event], counts: Mapping[str, int]) -> Message:
+    """One message about many events, which names the first ones."""
+    subject = "Jobs: " + ", ".join(f"{counts[name]:,} {name}" for name in VERBS if name in counts)
+    rest = sum(counts.values()) - len(first)
+    more = [f"and {rest:,} more: hostctl job list --mine --all"] if rest > 0 else []
+    return Message(subject, "\n".join([subject, *(f"{_line(e):.300}" for e in first), *more]), {})
+
+
+def trial_for(owner: str) -> Message:
+    """The message of ``hostctl notify test``."""
+    text = f"Notifications about the jobs of {owner} arrive here."
+    return Message("Test of notifications", text, {"event": "test", "owner": owner})
+
+
+async def send(services: Services, target: Target, message: Message) -> str:
+    """Why the target has not taken the message; empty when it has."""
+    if target.kind == "mail":
+        subject = f"[hostd] {message.subject}"
+        return await send_mail(services.config.mail, target.address, subject, message.text)
+    # Slack reads <…> as mentions and links, and its own marks unless it is told not to.
+    text = html.escape(message.text, quote=False)
+    fields = {"mrkdwn": False} if target.kind == "slack" else message.fields
+    return await post(services, target.address, msgspec.json.encode({**fields, "text": text}), None)
