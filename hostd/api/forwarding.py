@@ -19,6 +19,7 @@ import aiohttp
 from aiohttp import WSCloseCode, WSMsgType, web
 
 from hostd.api.auth.admission import FORWARDED, identity_header
+from hostd.api.problems import PROBLEM
 from hostd.api.services import services_of
 from hostd.control.containers import container_info
 from hostd.control.host_client import HERE
@@ -231,7 +232,9 @@ async def _forward_socket(
             url, headers=kept, protocols=protocols, max_msg_size=bytes_max, compress=0
         )
     except aiohttp.WSServerHandshakeError as refused:
-        return web.Response(status=refused.status)
+        problem = refused.headers.get(PROBLEM) if refused.headers else None
+        media = None if problem is None else "application/problem+json"
+        return web.Response(status=refused.status, text=problem, content_type=media)
     async with there:
         chosen = (there.protocol,) if there.protocol else ()
         here = web.WebSocketResponse(protocols=chosen, max_msg_size=bytes_max, compress=False)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Awaitable, Callable
 
 import msgspec
@@ -20,6 +21,10 @@ from hostd.ids import new_id
 from hostd.log import get_logger
 
 log = get_logger(__name__)
+
+PROBLEM = "Hostd-Problem"
+"""The document again, with a refused WebSocket: a host that passes it on gets no body."""
+PROBLEM_CHARS_MAX = 4_000
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
@@ -66,4 +71,9 @@ async def answer_problems(request: web.Request, handler: Handler) -> web.StreamR
         if request.writer.output_size and request.transport is not None:
             # Too late for a problem document: it would pass for the answer to the next request.
             request.transport.close()
-        return problem_response(problem_of(error))
+        response = problem_response(problem := problem_of(error))
+        if "Upgrade" in request.headers:
+            text = json.dumps(msgspec.to_builtins(to_problem(problem)))
+            if len(text) <= PROBLEM_CHARS_MAX:
+                response.headers[PROBLEM] = text
+        return response

@@ -9,7 +9,7 @@ from pathlib import Path
 from aiohttp import web
 
 from hostd.api import openapi, webui
-from hostd.api.auth import proxy_auth, sessions
+from hostd.api.auth import owner_rules, proxy_auth, sessions
 from hostd.api.auth.admission import FOR_CONTAINERS, NEEDS, admit, needs
 from hostd.api.auth.border import keep_border
 from hostd.api.forwarding import HANDLERS_HERE, HANDLERS_OF_STATE, pass_on
@@ -44,6 +44,7 @@ from hostd.api.routes import (
     login,
     logs,
     metrics,
+    notifications,
     objects,
     queues,
     results,
@@ -123,6 +124,7 @@ ROUTES: tuple[Route, ...] = (
     *live.ROUTES,
     *login.ROUTES,
     *users.ROUTES,
+    *notifications.ROUTES,
     *identity.ROUTES,
 )
 
@@ -130,7 +132,14 @@ ROUTES: tuple[Route, ...] = (
 def application(services: Services) -> web.Application:
     """The aiohttp application of one daemon."""
     app = web.Application(
-        middlewares=[answer_problems, admit, pass_on, keep_border, events.note_changes],
+        middlewares=[
+            answer_problems,
+            admit,
+            pass_on,
+            keep_border,
+            events.note_changes,
+            owner_rules.keep_owners,
+        ],
         client_max_size=JSON_BODY_BYTES_MAX,
     )
     app[SERVICES] = services
@@ -150,6 +159,7 @@ def application(services: Services) -> web.Application:
         )
     )
     app[NEEDS] = needs(ROUTES)
+    owner_rules.install(app, ROUTES)
     app[sessions.SESSIONS] = sessions.Sessions(services.token)
     app[status.ADDRESSES] = []
     app[events.SUMMARIES] = events.summaries(ROUTES)

@@ -20,6 +20,11 @@ COLUMNS: Columns = (
     ("ENVIRONMENT", lambda item: item["environment"]),
     (">AGE", lambda item: age(item["created_at_us"])),
 )
+OWNER_COLUMNS: Columns = (
+    ("OWNER", lambda item: item.get("owner") or "-"),
+    ("ACCESS", lambda item: "private" if item.get("is_private") else "shared"),
+)
+OWNED = ("secret", "volume")
 C = TypeVar("C", bound=Callable[..., Any])
 
 
@@ -52,7 +57,8 @@ def add_shared_commands(group: CommandGroup, kind: str, *, can_create: bool = Tr
     @click.pass_obj
     def list_all(settings: Settings, environment: str) -> None:
         path = f"/api/v1/objects?kind={kind}&environment={environment}"
-        print_list(settings, settings.request("GET", path), COLUMNS)
+        columns = (*COLUMNS, *OWNER_COLUMNS) if kind in OWNED else COLUMNS
+        print_list(settings, settings.request("GET", path), columns)
 
     @group.command("delete", help=f"Delete {kind}s and all they hold.")
     @click.argument("names", nargs=-1, required=True, metavar="NAME...")
@@ -72,6 +78,8 @@ def add_shared_commands(group: CommandGroup, kind: str, *, can_create: bool = Tr
         record = settings.change("POST", path, {"name": new_name})
         print_record(settings, record, [("name", record["name"]), ("id", record["id"])])
 
+    if kind in OWNED:
+        _add_sharing(group, kind)
     if not can_create:
         return
 
@@ -79,7 +87,40 @@ def add_shared_commands(group: CommandGroup, kind: str, *, can_create: bool = Tr
     @click.argument("name")
     @environment_option
     @click.pass_obj
-    def create(settings: Settings, name: str, environment: str) -> None:
+    def create(settings: Settings, name: str, environment: str, private: bool = False) -> None:
         wanted = {"kind": kind, "name": name, "environment": environment, "create": "new"}
-        record = settings.change("POST", "/api/v1/objects", wanted)
+        more = {"is_private": True} if private else {}
+        record = settings.change("POST", "/api/v1/objects", {**wanted, **more})
         print_record(settings, record, [("name", record["name"]), ("id", record["id"])])
+        _warn_if_all_is_shared(settings, record)
+
+    if kind in OWNED:
+        click.option("--private", is_flag=True, help="Only you may use it.")(create)
+
+
+def _add_sharing(group: CommandGroup, kind: str) -> None:
+    def add(verb: str, text: str) -> None:
+        @group.command(verb, help=text)
+        @click.argument("name")
+        @click.option("--owner", metavar="USER", help="Give it to this user; for operators.")
+        @environment_option
+        @click.pass_obj
+        def change(settings: Settings, name: str, owner: str | None, environment: str) -> None:
+            path = f"/api/v1/objects/{find(settings, kind, name, environment)['id']}/sharing"
+            record = settings.change("PUT", path, {"is_private": verb == "unshare", "owner": owner})
+            lines = [(title.lower(), show(record)) for title, show in OWNER_COLUMNS]
+            print_record(settings, record, [("name", name), *lines])
+            _warn_if_all_is_shared(settings, record)
+
+    add("share", f"Let all users use a {kind}.")
+    add("unshare", f"Make a {kind} private. Work that has it already keeps it.")
+
+
+def _warn_if_all_is_shared(settings: Settings, record: Any) -> None:
+    path = "/api/v1/cluster/policy"
+    if record.get("is_private") and not settings.request("GET", path)["ownership"]:
+        print(
+            "all is shared in this cluster: everybody can use it until an admin runs"
+            " hostctl cluster set ownership on",
+            file=sys.stderr,
+        )

@@ -1,11 +1,11 @@
-"""hostctl secret: create, list, rename, delete."""
+"""hostctl secret: create, list, share, unshare, rename, delete."""
 
 from __future__ import annotations
 
 import click
 
 from hostd.cli.group import CommandGroup
-from hostd.cli.objects import add_shared_commands, environment_option
+from hostd.cli.objects import OWNER_COLUMNS, add_shared_commands, environment_option
 from hostd.cli.output import Columns, print_list, print_record
 from hostd.cli.settings import Settings
 from hostd.cli.units import age
@@ -17,6 +17,7 @@ COLUMNS: Columns = (
     ("VARIABLES", lambda item: ", ".join(item["keys"]) or "-"),
     ("ID", lambda item: item["id"]),
     (">CHANGED", lambda item: age(item["changed_at_us"])),
+    *OWNER_COLUMNS,
 )
 
 
@@ -44,6 +45,7 @@ def list_secrets(settings: Settings, environment: str) -> None:
 @click.option("--from-dotenv", "dotenv", type=click.Path(exists=True), help="Read a .env file.")
 @click.option("--force", is_flag=True, help="Replace a secret that exists.")
 @click.option("--update", is_flag=True, help="Change only these variables of one that exists.")
+@click.option("--shared", is_flag=True, help="All users may use it; otherwise only you.")
 @environment_option
 @click.pass_obj
 def create(
@@ -53,6 +55,7 @@ def create(
     dotenv: str | None,
     force: bool,
     update: bool,
+    shared: bool,
     environment: str,
 ) -> None:
     """Create a secret. NAME=- reads the value from standard input, which leaves no trace here."""
@@ -72,5 +75,6 @@ def create(
         )
     mode = "update" if update else "replace" if force else "new"
     wanted = {"name": name, "environment": environment, "env": env, "mode": mode}
-    record = settings.change("PUT", "/api/v1/secrets", wanted)
+    more = {"is_shared": True} if shared else {}
+    record = settings.change("PUT", "/api/v1/secrets", {**wanted, **more})
     print_record(settings, record, [("name", name), ("variables", ", ".join(record["keys"]))])

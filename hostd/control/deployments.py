@@ -119,6 +119,9 @@ async def publish(
     request = msgspec.structs.replace(request, functions=specs)
     async with services.deploying:
         known_id, known = await _known(services, request)
+        if services.store.policy.ownership and known_id is not None:
+            earlier = await services.store.apps.get(known_id)  # An operator does not take it away.
+            owner = (earlier.owner if earlier is not None else "") or owner
         functions = {
             spec.name: known.get(spec.name) or FunctionId(new_id("fu"))
             for spec in request.functions

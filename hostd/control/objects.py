@@ -7,11 +7,12 @@ from typing import Final
 
 from hostd.control.repeats import repeatable
 from hostd.control.services import Services
-from hostd.errors import InvalidError, NotFoundError
+from hostd.errors import AlreadyExistsError, InvalidError, NotFoundError, VersionMismatchError
 from hostd.ids import new_id
 from hostd.model import ObjectInfo, ObjectKind, ObjectRequest
 from hostd.store import CreateObject, DeleteObject, KeepObjects, ObjectRow, RenameObject
 from hostd.store.objects import missing
+from hostd.store.owners import ShareObject
 
 PREFIXES: Final[dict[ObjectKind, str]] = {
     "dict": "di",
@@ -32,6 +33,8 @@ def object_info(row: ObjectRow) -> ObjectInfo:
         environment=row.environment,
         created_at_us=row.created_at_us,
         is_ephemeral=row.expires_at_us > 0,
+        owner=row.owner_name,
+        is_private=row.is_private,
     )
 
 
@@ -50,23 +53,43 @@ async def required(services: Services, object_id: str, kind: ObjectKind | None =
 
 
 async def find_or_create(
-    services: Services, request_id: str, wanted: ObjectRequest, user_id: str
-) -> ObjectInfo:
-    """The object of a name, or a new one, as ``wanted.create`` says."""
+    services: Services, request_id: str, wanted: ObjectRequest, user_id: str, owner: str
+) -> ObjectRow:
+    """The object of a name, or a new one, as ``wanted.create`` says.
+
+    A new volume belongs to ``owner``, and counts against the quota of the user with that id.
+    """
     row = None
-    if wanted.name is not None and wanted.create != "new":
+    if wanted.name is not None:
         row = await services.store.objects.named(wanted.kind, wanted.name, wanted.environment)
+    if row is not None and wanted.create == "new":
+        if row.owner_name not in ("", owner):
+            raise AlreadyExistsError(
+                f"{row.kind} {row.name} exists already and belongs to {row.owner_name}",
+                hint="all users of an environment share its names: give yours another one",
+            )
+        row = None
     if row is None:
         if wanted.name is not None and wanted.create == "never":
             raise missing(wanted.kind, wanted.name, wanted.environment)
         if wanted.kind == "secret":
             raise InvalidError("a secret is made with its content: PUT /api/v1/secrets")
-        row = await required(services, await _create(services, request_id, wanted, user_id))
-    return object_info(row)
+        owner = services.store.storable_owner(owner) if wanted.kind == "volume" else ""
+        if wanted.is_private and not services.store.all_hosts_know(3):
+            raise VersionMismatchError(
+                "some host has a version of hostd that knows no private volumes",
+                hint="finish the upgrade: hostctl upgrade status",
+            )
+        if wanted.is_private and not owner:
+            raise InvalidError(f"this {wanted.kind} would have no owner: it cannot be private")
+        row = await required(services, await _create(services, request_id, wanted, user_id, owner))
+    return row
 
 
 @repeatable
-async def _create(services: Services, request_id: str, wanted: ObjectRequest, owner: str) -> str:
+async def _create(
+    services: Services, request_id: str, wanted: ObjectRequest, user_id: str, owner: str
+) -> str:
     now_us = services.clock.wall_us()
     new = new_id(PREFIXES[wanted.kind])
     is_ephemeral = wanted.name is None
@@ -76,7 +99,9 @@ async def _create(services: Services, request_id: str, wanted: ObjectRequest, ow
         object_kind=wanted.kind,
         environment=wanted.environment,
         name=wanted.name or new,
-        owner=owner,
+        owner=user_id,
+        owner_name=owner,
+        is_private=wanted.is_private,
         expires_at_us=now_us + HOLDER_SILENT_US_MAX if is_ephemeral else 0,
         must_be_new=wanted.create == "new",
     )
@@ -97,6 +122,22 @@ async def rename(services: Services, request_id: str, object_id: str, name: str)
     """Give an object another name."""
     command = RenameObject(at_us=services.clock.wall_us(), id=object_id, name=name)
     await services.store.propose_once(command, request_id)
+
+
+async def share(services: Services, object_id: str, *, is_private: bool, owner: str = "") -> None:
+    """Make a secret or volume private or shared, and perhaps give it to another owner."""
+    row = await required(services, object_id)
+    if row.kind not in ("secret", "volume"):
+        raise InvalidError(f"{row.kind} {row.name} is everybody's, as all {row.kind}s are")
+    if not (owner := owner or row.owner_name) and is_private:
+        raise InvalidError(
+            f"{row.kind} {row.name} has no owner, so it cannot be private",
+            hint=f"an operator gives it one: hostctl {row.kind} unshare {row.name} --owner USER",
+        )
+    now_us = services.clock.wall_us()
+    await services.store.propose(
+        ShareObject(at_us=now_us, id=row.id, is_private=is_private, owner=owner)
+    )
 
 
 async def keep(services: Services, ids: Sequence[str]) -> int:

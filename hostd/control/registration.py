@@ -72,7 +72,7 @@ async def define_functions(
         key = (image, tuple(spec.source), is_job)
         if key not in layers:
             layers[key] = await layers_of(services, image, tuple(spec.source), is_job=is_job)
-        addressed = _with_address(spec, request, is_deployed=is_deployed)
+        addressed = with_address(spec, request, is_deployed=is_deployed)
         definitions.append(
             await _define(services, app_id, request.environment, addressed, layers[key])
         )
@@ -138,7 +138,7 @@ async def layers_of(
     return (await asyncio.to_thread(services.images.source_index, rows, base=image), image)
 
 
-def _with_address(spec: FunctionSpec, app: AppRequest, *, is_deployed: bool) -> FunctionSpec:
+def with_address(spec: FunctionSpec, app: AppRequest, *, is_deployed: bool) -> FunctionSpec:
     """Web functions with their labels; requests are not repeated, since clients see failures."""
 
     def addressed(web: WebSpec, *names: str) -> WebSpec:

@@ -31,16 +31,17 @@ def checked(env: dict[str, str]) -> dict[str, str]:
 
 
 @repeatable
-async def put(services: Services, request_id: str, wanted: SecretPut) -> str:
-    """Make a secret, or replace or update its variables; its id."""
+async def put(services: Services, request_id: str, wanted: SecretPut, owner: str) -> str:
+    """Make a secret of this owner, or replace or update its variables; its id."""
     checked(wanted.env)
     for _ in range(TRIES - 1):
         with suppress(ConflictError):
-            return await _write(services, request_id, wanted)
-    return await _write(services, request_id, wanted)
+            return await _write(services, request_id, wanted, owner)
+    return await _write(services, request_id, wanted, owner)
 
 
-async def _write(services: Services, request_id: str, wanted: SecretPut) -> str:
+async def _write(services: Services, request_id: str, wanted: SecretPut, owner: str) -> str:
+    owner = services.store.storable_owner(owner)
     env, based_on = wanted.env, None
     if wanted.mode == "update":
         row = await services.store.secrets.named(wanted.name, wanted.environment)
@@ -58,5 +59,7 @@ async def _write(services: Services, request_id: str, wanted: SecretPut) -> str:
         revision=new_id("rv"),
         must_be_new=wanted.mode == "new",
         based_on=based_on,
+        owner=owner,
+        is_private=bool(owner) and not wanted.is_shared,
     )
     return str(await services.store.propose_once(command, request_id))

@@ -210,9 +210,8 @@ class Fleet:
         if self._logs is not None:
             self._logs.begin(container_id, pool.function.app_id, pool.function.base_id)
         self._announce(container, container.state)
-        container.handle = self._launcher.launch(
-            container_id, replace(pool.function, owner=start.request.owner), self._events, placement
-        )
+        function = replace(pool.function, owner=start.request.owner, author=pool.owner)
+        container.handle = self._launcher.launch(container_id, function, self._events, placement)
 
     def adopt(self, pool: Pool, survivor: Survivor) -> Container:
         """Take a container that began under an earlier scheduler; it is ready."""

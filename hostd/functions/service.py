@@ -503,6 +503,11 @@ class Scheduler:
         if call is not None:
             self._engine.end_call(call, CancelledError(f"call {call_id} was cancelled: {reason}"))
 
+    def owners_of_call(self, call_id: str) -> set[str]:
+        """The owners of the open calls that have this id, or go on with the call that had it."""
+        calls = self._engine.answers.calls.values()
+        return {each.owner for each in calls if call_id in (each.id, each.origin)}
+
     def release_call(self, call_id: CallId) -> None:
         """End a call whose client was cut off; what runs goes on until it asks again."""
         call = self._engine.answers.calls.get(call_id)

@@ -334,6 +334,8 @@ class FunctionDefinition:
     """Of a variant: what it was made with; see ``hostd/functions/variants.py``."""
     owner: str = field(default="", compare=False)
     """Set for one container: of the call for which it is started."""
+    author: str = field(default="", compare=False)
+    """Set for one container: the owner of its app, who has named its mounts."""
 
     @property
     def base_id(self) -> FunctionId:

@@ -39,6 +39,8 @@ class ObjectRequest(Record, frozen=True, kw_only=True):
     """None: an ephemeral one, which lives as long as its holder sends heartbeats."""
     environment: Name = "main"
     create: Literal["never", "if_missing", "new"] = "never"
+    is_private: bool = False
+    """Of a new volume: only its owner uses it."""
 
 
 class ObjectInfo(Reply, frozen=True, kw_only=True):
@@ -50,6 +52,17 @@ class ObjectInfo(Reply, frozen=True, kw_only=True):
     environment: str
     created_at_us: int
     is_ephemeral: bool = False
+    owner: str = ""
+    """Of a secret or volume; empty: it is everybody's."""
+    is_private: bool = False
+
+
+class ObjectSharing(Record, frozen=True, kw_only=True):
+    """Who may use a secret or volume."""
+
+    is_private: bool
+    owner: Annotated[str, Meta(min_length=1, max_length=64)] | None = None
+    """Its new owner; operators may name one."""
 
 
 class RenameRequest(Record, frozen=True, kw_only=True):
@@ -185,6 +198,8 @@ class SecretPut(Record, frozen=True, kw_only=True):
     """Environment variables of containers; nobody can read the values back."""
     mode: Literal["new", "replace", "update"] = "new"
     """``update`` keeps the variables that are not named here."""
+    is_shared: bool = False
+    """All users may use it. Otherwise a new one is private, and another stays as it is."""
 
 
 class SecretSeal(Record, frozen=True, kw_only=True):
@@ -206,8 +221,11 @@ class SecretInfo(Reply, frozen=True, kw_only=True):
     name: str
     environment: str
     keys: list[str]
+    """Empty for another user's private one."""
     created_at_us: int
     changed_at_us: int
+    owner: str = ""
+    is_private: bool = False
 
 
 VolumePath = Annotated[str, Meta(min_length=1, max_length=4096, pattern=r"^[^\0]*$")]

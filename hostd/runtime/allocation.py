@@ -61,6 +61,8 @@ class Setup:
     environment: str = "main"
     secrets: Sequence[str] = ()
     mounts: Sequence[Mount] = ()
+    author: str | None = None
+    """Who has named the mounts; None: the allocation's owner."""
     gpu_wait_s: float | None = GPU_RELEASE_S
     """For earlier holders of its GPUs to end; None: the caller bounds the whole start."""
 
@@ -223,6 +225,7 @@ class Allocation:
             secrets=setup.secrets,
             mounts=setup.mounts,
             is_shifted=root.first_id > 0,
+            owner=self.held.owner if setup.author is None else setup.author,
         )
 
     async def adopt(

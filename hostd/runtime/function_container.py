@@ -234,6 +234,7 @@ class FunctionContainer(Workload):
             environment=function.environment,
             secrets=function.spec.secrets,
             mounts=function.spec.mounts,
+            author=function.author,
             gpu_wait_s=None,
         )
         await self._allocation.start(setup, self)

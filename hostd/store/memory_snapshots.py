@@ -36,6 +36,8 @@ class MemorySnapshot(msgspec.Struct, frozen=True, kw_only=True):
     mounted: dict[str, ImageId]
     """What ``mount_image`` showed, with its changes, by path."""
     expires_at_us: int
+    owner: str = ""
+    """Of the sandbox."""
 
 
 class RecordMemorySnapshot(Change, frozen=True, kw_only=True):

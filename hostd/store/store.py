@@ -57,7 +57,7 @@ from hostd.store.objects import Objects
 from hostd.store.once import Answers, Once
 from hostd.store.proxy_tokens import ProxyTokens
 from hostd.store.queues import Queues
-from hostd.store.raft import Kind, Membership, RefusedError
+from hostd.store.raft import Membership, RefusedError
 from hostd.store.reading import Reader
 from hostd.store.replica import ClusterView, MemberState, Proposal, Replica
 from hostd.store.sandboxes import SandboxRecords
@@ -207,11 +207,6 @@ class Store:
     def policy(self) -> Policy:
         """The cluster's policy as of the last command that was applied here; without I/O."""
         return self._disk.policy
-
-    async def is_new(self) -> bool:
-        """Whether no command was ever logged."""
-        sql = "SELECT 1 FROM log WHERE kind = ? LIMIT 1"
-        return self._disk.log_first == 1 and not await self._reader.rows(sql, (Kind.COMMAND,))
 
     def all_hosts_know(self, version: int) -> bool:
         """Whether commands and fields that are new in this schema version may be proposed."""

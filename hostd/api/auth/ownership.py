@@ -8,6 +8,7 @@ whose inputs it works on, and never an operator's. ``owner_rules`` applies this 
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 
 from aiohttp import web
 
@@ -15,8 +16,10 @@ from hostd.api.auth.admission import caller_of, identity_of, is_from_host, owner
 from hostd.api.services import services_of
 from hostd.control.host_client import HERE
 from hostd.control.host_directories import check_directories
-from hostd.errors import PermissionDeniedError
+from hostd.errors import Error, PermissionDeniedError
+from hostd.functions.variants import Reference, variant_of
 from hostd.model import BucketMount, HostMount, Mount, VolumeMount, may
+from hostd.model.apps import JOB_MODULE
 from hostd.store import ObjectRow
 from hostd.store.sealing import PREFIX as SEALED
 
@@ -50,9 +53,28 @@ def check_owner(request: web.Request, owner: str, what: str) -> None:
         )
 
 
+def maker_of(request: web.Request) -> str:
+    """The owner of a secret or volume that a request makes: for a function's code, its app's."""
+    scheduler = services_of(request).scheduler
+    if (caller := caller_of(request)) is not None:
+        with suppress(Error):
+            return scheduler.app(scheduler.function_of(caller).app_id).owner
+    return owner_of(request)
+
+
+def may_use(request: web.Request, row: ObjectRow) -> bool:
+    """Whether who asks may use a secret or volume; code may use what its container was given."""
+    if not row.is_private or acts_for(request, row.owner_name):
+        return True
+    if (caller := caller_of(request)) is None:
+        return False
+    spec = services_of(request).scheduler.function_of(caller).spec
+    return row.id in objects_in(spec.secrets, spec.mounts)
+
+
 def check_use(request: web.Request, row: ObjectRow) -> None:
     """Refuse another user's private secret or volume; PermissionDeniedError."""
-    if row.is_private and not acts_for(request, row.owner_name):
+    if not may_use(request, row):
         raise PermissionDeniedError(
             f"{row.kind} {row.name} belongs to {row.owner_name} and is private",
             hint=f"{row.owner_name} can share it: hostctl {row.kind} share {row.name};"
@@ -90,3 +112,34 @@ async def check_attachments(
     await check_objects(request, objects_in(secrets, mounts))
     directories = [mount for mount in mounts if isinstance(mount, HostMount)]
     await check_directories(services_of(request), directories, owner_of(request))
+
+
+def check_callee(request: web.Request, reference: str) -> None:
+    """Refuse to call the function of another user's job: that would run a command as the job."""
+    if not is_exempt(request):
+        scheduler = services_of(request).scheduler
+        function = scheduler.definition(Reference.parse(reference).function_id)
+        if function.spec.module == JOB_MODULE:
+            app = scheduler.app(function.app_id)
+            check_owner(request, app.owner, f"job {app.name}")
+
+
+async def check_variant(request: web.Request, reference: str) -> None:
+    """Refuse options that bring a function together with what who asks may not use.
+
+    Anybody may call a function as it was defined, also with other resources or parameters. Whoever
+    changes its variables, secrets, mounts or callback must be allowed all that it then has.
+    """
+    parts = Reference.parse(reference)
+    if not parts.difference or is_exempt(request):
+        return
+    scheduler = services_of(request).scheduler
+    base = scheduler.definition(parts.function_id)
+    spec = variant_of(base, parts.difference).spec
+    names = ("env", "secrets", "mounts", "callback_url")
+    if all(getattr(spec, name) == getattr(base.spec, name) for name in names):
+        return
+    await check_objects(request, objects_in(spec.secrets, spec.mounts))
+    if any(isinstance(mount, HostMount) for mount in spec.mounts):  # Mounted as the app's owner.
+        app = scheduler.app(base.app_id)
+        check_owner(request, app.owner, f"app {app.name}, which would mount a host directory,")

@@ -8,12 +8,14 @@ from aiohttp import web
 
 from hostd.api.auth.admission import caller_of, check_may, identity_of, request_id_of
 from hostd.api.auth.border import check_environment, own_object, unguarded
+from hostd.api.auth.ownership import check_use, maker_of
 from hostd.api.route import V1, Route, body_of, reply, reply_list
 from hostd.api.services import services_of
 from hostd.control import objects
 from hostd.control.objects import PREFIXES, object_info, required
 from hostd.errors import InvalidError
 from hostd.model import Done, HeartbeatRequest, ObjectInfo, ObjectKind, ObjectRequest, RenameRequest
+from hostd.model.objects import ObjectSharing
 
 
 async def create_object(request: web.Request) -> web.Response:
@@ -24,7 +26,9 @@ async def create_object(request: web.Request) -> web.Response:
     if wanted.create != "never":
         check_may(request, "user")
     user_id = "" if caller_of(request) else identity_of(request).user_id
-    return reply(await objects.find_or_create(services, request_id, wanted, user_id))
+    row = await objects.find_or_create(services, request_id, wanted, user_id, maker_of(request))
+    check_use(request, row)
+    return reply(object_info(row))
 
 
 async def list_objects(request: web.Request) -> web.Response:
@@ -53,6 +57,19 @@ async def rename_object(request: web.Request) -> web.Response:
     services, request_id = services_of(request), await request_id_of(request)
     wanted = await body_of(request, RenameRequest)
     await objects.rename(services, request_id, request.match_info["id"], wanted.name)
+    return await show_object(request)
+
+
+async def share_object(request: web.Request) -> web.Response:
+    """PUT /api/v1/objects/{id}/sharing."""
+    services, wanted = services_of(request), await body_of(request, ObjectSharing)
+    owner = wanted.owner or ""
+    if owner:
+        check_may(request, "operator")
+        if owner != identity_of(request).name:
+            owner = (await services.store.users.find(owner)).name
+    object_id = request.match_info["id"]
+    await objects.share(services, object_id, is_private=wanted.is_private, owner=owner)
     return await show_object(request)
 
 
@@ -120,5 +137,13 @@ ROUTES = (
         request=RenameRequest,
         reply=ObjectInfo,
         containers=own_object,
+    ),
+    Route(
+        "PUT",
+        V1 + "/objects/{id}/sharing",
+        share_object,
+        "Make a secret or volume private or shared",
+        request=ObjectSharing,
+        reply=ObjectInfo,
     ),
 )

@@ -4,36 +4,47 @@ from __future__ import annotations
 
 from aiohttp import web
 
-from hostd.api.auth.admission import request_id_of
+from hostd.api.auth.admission import owner_of, request_id_of
 from hostd.api.auth.border import check_environment, no_code, own_object, unguarded
+from hostd.api.auth.ownership import may_use
 from hostd.api.route import V1, Route, body_of, reply, reply_list
 from hostd.api.services import services_of
-from hostd.control import secrets
+from hostd.control import objects, secrets
 from hostd.control.secrets import checked
 from hostd.model import SealedSecret, SecretInfo, SecretPut, SecretSeal
-from hostd.store import SecretRow
+from hostd.store import ObjectRow, SecretRow
 from hostd.store.objects import missing
 
 
-def _info(row: SecretRow) -> SecretInfo:
+def _info(request: web.Request, row: SecretRow, named: ObjectRow) -> SecretInfo:
     return SecretInfo(
         id=row.id,
         name=row.name,
         environment=row.environment,
-        keys=list(row.keys),
+        keys=list(row.keys) if may_use(request, named) else [],
         created_at_us=row.created_at_us,
         changed_at_us=row.changed_at_us,
+        owner=named.owner_name,
+        is_private=named.is_private,
     )
+
+
+async def _show(request: web.Request, secret_id: str) -> web.Response:
+    store = services_of(request).store
+    row, named = await store.secrets.find(secret_id), await store.objects.find(secret_id)
+    if row is None or named is None:
+        raise missing("secret", secret_id)
+    return reply(_info(request, row, named))
 
 
 async def put_secret(request: web.Request) -> web.Response:
     """PUT /api/v1/secrets."""
     services, request_id = services_of(request), await request_id_of(request)
     wanted = await body_of(request, SecretPut)
-    row = await services.store.secrets.find(await secrets.put(services, request_id, wanted))
-    if row is None:
-        raise missing("secret", wanted.name, wanted.environment)
-    return reply(_info(row))
+    secret_id = await secrets.put(services, request_id, wanted, owner_of(request))
+    if wanted.is_shared and (await objects.required(services, secret_id)).is_private:
+        await objects.share(services, secret_id, is_private=False)
+    return await _show(request, secret_id)
 
 
 async def seal_secret(request: web.Request) -> web.Response:
@@ -45,16 +56,15 @@ async def seal_secret(request: web.Request) -> web.Response:
 async def list_secrets(request: web.Request) -> web.Response:
     """GET /api/v1/secrets."""
     environment = check_environment(request, request.query.get("environment"))
-    rows = await services_of(request).store.secrets.all(environment)
-    return reply_list([_info(row) for row in rows])
+    store = services_of(request).store
+    rows = await store.secrets.all(environment)
+    named = {row.id: row for row in await store.objects.all("secret", environment)}
+    return reply_list([_info(request, row, named[row.id]) for row in rows if row.id in named])
 
 
 async def show_secret(request: web.Request) -> web.Response:
     """GET /api/v1/secrets/{id}."""
-    row = await services_of(request).store.secrets.find(request.match_info["id"])
-    if row is None:
-        raise missing("secret", request.match_info["id"])
-    return reply(_info(row))
+    return await _show(request, request.match_info["id"])
 
 
 ROUTES = (

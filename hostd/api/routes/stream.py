@@ -8,6 +8,7 @@ arrives. The scheduler calls the sinks of ``ClientStream`` from its own callback
 to the outbox, which is sent once per turn of the loop, so that results which finish together travel
 together. When the client goes, its calls are cancelled and the apps it attached to are stopped.
 When it is the host in between that goes, both wait ``CLAIM_S`` for the client to come another way.
+Only a call with options may need the state to be checked; the messages after it wait for that.
 
 Bounds: inputs by ``INPUTS_OUTSTANDING_MAX`` per call (the scheduler refuses more), log lines by
 ``LOG_LINES_MAX`` (older ones are counted as lost), a message by ``MESSAGE_BYTES_MAX``.
@@ -26,12 +27,12 @@ from aiohttp import WSCloseCode, web
 
 from hostd.api.auth.admission import caller_of, owner_of
 from hostd.api.auth.border import check_apps, unguarded
+from hostd.api.auth.ownership import check_callee, check_owner, check_variant, is_exempt
 from hostd.api.forwarding import RELAYED
 from hostd.api.problems import problem_of
 from hostd.api.route import V1, Route
 from hostd.api.services import services_of
 from hostd.api.websocket import Buffer, ServerSocket
-from hostd.control.services import Services
 from hostd.errors import ConnectionError, Error, InvalidError, PermissionDeniedError, to_problem
 from hostd.functions.adoption import CLAIM_S
 from hostd.ids import AppId, CallId, ContainerId, FunctionId
@@ -173,7 +174,7 @@ class ClientStream:
 
     def __init__(
         self,
-        services: Services,
+        request: web.Request,
         socket: ServerSocket,
         caller: ContainerId | None,
         *,
@@ -182,7 +183,10 @@ class ClientStream:
         is_relayed: bool = False,
     ) -> None:
         """``memory_key``: what the client calls its mailbox (``runtime/shared_memory.py``)."""
-        self._services = services
+        self._request = request
+        self._services = services_of(request)
+        self._held: deque[tuple[ClientMessage, memoryview]] = deque()
+        """A call whose options are being checked, and what came after it."""
         self._memory_key = memory_key
         self._mailbox: Mailbox | None = None
         self._caller = caller
@@ -212,11 +216,35 @@ class ClientStream:
     def _receive(self, message: memoryview) -> None:
         try:
             header, body = split_message(message)
-            self._handle(header, body)
+            has_options = isinstance(header, CallOpen) and "+" in header.function
+            if self._held or (has_options and not is_exempt(self._request)):
+                self._held.append((header, memoryview(bytes(body))))
+                if len(self._held) == 1:
+                    self._tasks.create_task(self._handle_held())
+            else:
+                self._handle(header, body)
         except (Error, msgspec.ValidationError, msgspec.DecodeError) as error:
-            self._flush()
-            self._socket.send(pack(StreamError(problem=to_problem(problem_of(error)))))
-            self._socket.close()
+            self._refuse(error)
+
+    def _refuse(self, error: Exception) -> None:
+        self._flush()
+        self._socket.send(pack(StreamError(problem=to_problem(problem_of(error)))))
+        self._socket.close()
+
+    async def _handle_held(self) -> None:
+        while self._held:
+            (header, body), refusal = self._held[0], None
+            if isinstance(header, CallOpen):
+                try:
+                    await check_variant(self._request, header.function)
+                except Error as error:
+                    refusal = error
+            self._held.popleft()
+            try:
+                self._handle(header, body, refusal)
+            except Error as error:
+                self._held.clear()
+                self._refuse(error)
 
     def _flush_soon(self) -> None:
         """Send when everything that happens in this turn of the loop has happened."""
@@ -247,12 +275,14 @@ class ClientStream:
         payloads = split_body(body, sizes)
         return list(map(self._mailbox.opened, payloads)) if self._mailbox else payloads
 
-    def _handle(self, header: ClientMessage, body: memoryview) -> None:
+    def _handle(
+        self, header: ClientMessage, body: memoryview, refusal: Error | None = None
+    ) -> None:
         if self._memory_key:
             self._find_mailbox()
         match header:
             case CallOpen():
-                self._open(header, body)
+                self._open(header, body, refusal)
             case Inputs():
                 self._add(CallId(header.call), self._payloads(body, header.sizes), header)
             case Spawn() | SpawnInputs():
@@ -260,17 +290,22 @@ class ClientStream:
             case Cancel():
                 call_id = CallId(header.call)
                 if self._caller is None or call_id in self._calls:
+                    self._check_call(call_id)
                     self._services.scheduler.cancel_call(call_id, "cancelled by the client")
             case Attach():
                 self._attach(AppId(header.app), owns=header.owns)
             case Ping():
                 self._outbox.message(Pong(value=header.value))
 
-    def _open(self, header: CallOpen, body: memoryview) -> None:
+    def _open(self, header: CallOpen, body: memoryview, refusal: Error | None) -> None:
         payloads = self._payloads(body, header.sizes)
         call_id = CallId(header.call)
         try:
             self._check(header.function)
+            if refusal is not None:
+                raise refusal
+            if header.origin:
+                self._check_call(CallId(header.origin))
             self._services.scheduler.open_call(
                 call_id,
                 FunctionId(header.function),
@@ -297,6 +332,13 @@ class ClientStream:
     def _check(self, reference: str) -> None:
         if self._caller is not None:
             self._services.scheduler.check_asked_in_container(reference, self._caller)
+        check_callee(self._request, reference)
+
+    def _check_call(self, call_id: CallId) -> None:
+        """Refuse to end another user's call, or to go on in its place."""
+        if call_id not in self._calls and not is_exempt(self._request):
+            for owner in self._services.scheduler.owners_of_call(call_id):
+                check_owner(self._request, owner, f"call {call_id}")
 
     def _add(self, call_id: CallId, payloads: list[bytes], header: CallOpen | Inputs) -> None:
         if call_id not in self._calls:
@@ -314,6 +356,7 @@ class ClientStream:
         try:
             if isinstance(header, Spawn):
                 self._check(header.function)
+                await check_variant(self._request, header.function)
                 known = await durable.spawn(
                     FunctionId(header.function),
                     payloads,
@@ -325,8 +368,9 @@ class ClientStream:
                     last=header.last,
                 )
             else:
-                if self._caller is not None:
+                if self._caller is not None or not is_exempt(self._request):
                     row = await self._services.store.calls.find(call_id)
+                    check_owner(self._request, row.owner, f"call {row.id}")
                     await check_apps(self._services, self._caller, row.app_id)
                 await durable.add_inputs(call_id, header.first, payloads, last=header.last)
                 known = call_id
@@ -340,6 +384,9 @@ class ClientStream:
     def _attach(self, app_id: AppId, *, owns: bool) -> None:
         if self._caller is not None:
             raise PermissionDeniedError("code in containers cannot own an app")
+        if owns and not is_exempt(self._request):  # It would end with this stream.
+            app = self._services.scheduler.app(app_id)
+            check_owner(self._request, app.owner, f"app {app.name} ({app.id})")
         self._services.scheduler.attach(app_id, self)
         self._apps.add(app_id)
         if owns:
@@ -419,7 +466,7 @@ async def open_stream(request: web.Request) -> web.StreamResponse:
     socket = ServerSocket(request, message_bytes_max=MESSAGE_BYTES_MAX)
     memory_key = request.query.get("memory", "")
     stream = ClientStream(
-        services_of(request),
+        request,
         socket,
         caller,
         owner=owner_of(request) if caller is None else "",

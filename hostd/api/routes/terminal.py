@@ -18,6 +18,7 @@ import msgspec
 from aiohttp import WSMessage, WSMsgType, web
 
 from hostd.api.auth.admission import owner_of
+from hostd.api.auth.ownership import check_attachments
 from hostd.api.forwarding import ask_its_host
 from hostd.api.gateway.tunnels import find_container
 from hostd.api.problems import problem_of
@@ -72,11 +73,14 @@ async def exec_in_container(request: web.Request) -> web.StreamResponse:
 async def open_shell(request: web.Request) -> web.StreamResponse:
     """GET /api/v1/shell (WebSocket)."""
     services, requester = services_of(request), Requester(owner_of(request))
-    return await _converse(
-        request,
-        ShellRequest,
-        lambda wanted, on_wait: shell_session(services, wanted, requester, on_wait),
-    )
+
+    @asynccontextmanager
+    async def start(wanted: ShellRequest, on_wait: OnWait) -> AsyncIterator[Session]:
+        await check_attachments(request, wanted.secrets, wanted.mounts)
+        async with shell_session(services, wanted, requester, on_wait) as session:
+            yield session
+
+    return await _converse(request, ShellRequest, start)
 
 
 async def _converse(

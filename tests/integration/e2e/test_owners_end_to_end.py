@@ -106,7 +106,7 @@ def test_work_is_its_roots_and_stays_so_after_a_restart(daemon, people, deploy):
     hostd.Function.from_name(app["name"], "leaf").remote()
     assert owners("leaf")[0] == pwd.getpwuid(os.getuid()).pw_name
 
-    done = daemon.hostctl("schedule", "run", f"{app['name']}.yearly", env=people[caller])
+    done = daemon.hostctl("schedule", "run", f"{app['name']}.yearly")
     assert done.returncode == 0, done.stderr
     [url] = [each["url"] for each in get("endpoints")["items"] if each["app_id"] == app["id"]]
     urllib.request.urlopen(url, timeout=120).close()
@@ -132,8 +132,7 @@ def test_work_is_its_roots_and_stays_so_after_a_restart(daemon, people, deploy):
     finally:
         daemon.client().request("POST", f"/api/v1/calls/{job_id}/cancel")
 
-    assert deploy(env=people[caller])["app"]["owner"] == deployer  # Nothing changed.
-    assert deploy(2, env=people[caller])["app"]["owner"] == caller
+    assert deploy(2)["app"]["owner"] == deployer  # An admin does not take it away.
 
 
 @pytest.mark.parametrize("user", ["root", "nobody"])

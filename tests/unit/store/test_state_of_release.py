@@ -6,11 +6,14 @@ import os
 import shutil
 import subprocess
 import sys
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 import hostd
+from hostd.control.policy import begin_policy, findings
+from hostd.errors import PermissionDeniedError
 from hostd.ids import AppId, CallId, FunctionId
 from hostd.sdk.client import Client
 from hostd.store import SCHEMA_VERSION, recovery, snapshot
@@ -133,6 +136,28 @@ def test_state_of_the_release_opens_whole_and_has_no_owners(data, way):
         host.do(store.propose(ChangeCalls(at_us=5, calls=(call,))))
         assert host.do(store.calls.find("fc-new")).owner == "ada"
         client.close()
+
+
+@pytest.mark.parametrize("way", [as_it_is, restored_from_its_backup])
+def test_state_of_the_release_begins_with_all_shared_until_the_admin_ends_it(data, way):
+    way(data)
+    with StateHost(data) as host, closing(Client(socket_path=str(host.socket))) as root:
+        store = host.services.store
+        host.do(begin_policy(store, host.clock))
+        told = [(each.status, each.found) for each in findings(store.policy)]
+        assert told == [
+            ("warn", "all is shared"),
+            ("warn", "off: running jobs are never preempted"),
+        ]
+        token = root.request("POST", "/api/v1/tokens", {"user": "ada"})["token"]
+        hostd.Secret.objects.create("new", {"KEY": "value"}, client=root)
+        with closing(Client(url=host.url, token=token)) as ada:
+            hostd.Secret.from_name("new", client=ada).update({"KEY": "hers"})
+            root.request("PATCH", "/api/v1/cluster/policy", {"ownership": True})
+            with pytest.raises(PermissionDeniedError, match="secret new belongs to"):
+                hostd.Secret.from_name("new", client=ada).update({"KEY": "hers"})
+            hostd.Secret.from_name("s", client=ada).update({"KEY": "hers"})
+            hostd.Volume.delete("v", client=ada)
 
 
 def test_copy_from_a_leader_of_the_release_gets_the_new_tables(data, tmp_path):

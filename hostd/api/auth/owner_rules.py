@@ -1,0 +1,304 @@
+"""Which of owners' rules (``ownership``) each route has; the leader applies it before the handler.
+
+A rule finds the thing as its handler does, so an unknown one gets the handler's error. The stream,
+shells and the routes that submit or change jobs, or make objects, check for themselves.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+
+from aiohttp import web
+
+from hostd.api.auth.admission import caller_of, is_from_host
+from hostd.api.auth.ownership import (
+    acts_for,
+    check_objects,
+    check_owner,
+    check_use,
+    check_variant,
+    is_exempt,
+    objects_in,
+)
+from hostd.api.problems import Handler
+from hostd.api.route import V1, Route, body_of
+from hostd.api.services import services_of
+from hostd.control import schedules
+from hostd.control.apps import find_app
+from hostd.control.calls import find_call
+from hostd.control.containers import container_info
+from hostd.control.host_client import HERE
+from hostd.control.job_views import find_job
+from hostd.control.registration import with_address
+from hostd.control.sandboxes import row_of
+from hostd.errors import NotFoundError, PermissionDeniedError
+from hostd.functions.variants import Reference
+from hostd.model import (
+    AppRequest,
+    BuildRequest,
+    ClientAppRequest,
+    DeployRequest,
+    FunctionSpec,
+    ProcessRequest,
+    RollbackRequest,
+    SandboxRequest,
+    SecretPut,
+)
+from hostd.model.images import CommandStep
+
+Rule = Callable[[web.Request], Awaitable[None]]
+RULES: web.AppKey[Mapping[Handler, Rule]] = web.AppKey("owner_rules", dict)
+NAMING: web.AppKey[Mapping[Rule, asyncio.Lock]] = web.AppKey("naming", dict)
+"""For requests that make a thing or replace the one of its name: of two, one sees the other's."""
+
+
+@web.middleware
+async def keep_owners(request: web.Request, handler: Handler) -> web.StreamResponse:
+    """Apply the route's rule."""
+    rule = request.app[RULES].get(request.match_info.handler)
+    if rule is None or is_exempt(request):
+        return await handler(request)
+    if HERE in request.headers:
+        if not is_from_host(request):
+            raise PermissionDeniedError(
+                "only the leader knows who may do this", hint=f"leave the header {HERE} out"
+            )
+        return await handler(request)
+    if (lock := request.app[NAMING].get(rule)) is None:
+        await rule(request)
+        return await handler(request)
+    await request.read()
+    async with lock:
+        await rule(request)
+        return await handler(request)
+
+
+# --- apps, calls and containers -------------------------------------------------------------------
+
+
+async def _job(request: web.Request) -> None:
+    found = await find_job(services_of(request), request.match_info["id"])
+    check_owner(request, found.row.owner, found.title)
+
+
+async def _check_app(request: web.Request, ref: str) -> None:
+    app = await find_app(services_of(request), ref)
+    check_owner(request, app.owner, f"app {app.name} ({app.id})")
+
+
+async def _check_specs(request: web.Request, specs: Sequence[FunctionSpec]) -> None:
+    await check_objects(request, set().union(*(objects_in(f.secrets, f.mounts) for f in specs)))
+
+
+async def _app(request: web.Request) -> None:
+    await _check_app(request, request.match_info["id"])
+
+
+async def _new_app(request: web.Request) -> None:
+    await _check_specs(request, (await body_of(request, ClientAppRequest)).functions)
+
+
+async def _changed_app(request: web.Request) -> None:
+    await _app(request)
+    await _check_specs(request, (await body_of(request, AppRequest)).functions)
+
+
+async def _deployment(request: web.Request) -> None:
+    await _check_deployed(request, await body_of(request, DeployRequest))
+
+
+async def _check_deployed(request: web.Request, wanted: DeployRequest) -> None:
+    services = services_of(request)
+    await _check_specs(request, wanted.functions)
+    if wanted.kind != "deployed":
+        return
+    with suppress(NotFoundError):
+        row = await services.store.apps.deployed(wanted.environment, wanted.name)
+        if not acts_for(request, row.owner):
+            raise PermissionDeniedError(
+                f"app {row.name} ({row.id}) belongs to {row.owner}",
+                hint="deploy yours under another name, or to another environment",
+            )
+    for spec in (with_address(each, wanted, is_deployed=True) for each in wanted.functions):
+        for each in filter(None, (spec.web, *(method.web for method in spec.methods))):
+            if (other := services.scheduler.endpoints.find(each.label or "")) is not None:
+                check_owner(request, other.pool.owner, f"web endpoint {other.label}")
+
+
+async def _rollback(request: web.Request) -> None:
+    await _app(request)
+    services, wanted = services_of(request), await body_of(request, RollbackRequest)
+    row = await services.store.apps.get(services.scheduler.app(request.match_info["id"]).id)
+    if row is not None and (version := wanted.version or row.version - 1):
+        specs = (await services.store.apps.definition(row.id, version)).specs()
+        again = DeployRequest(name=row.name, environment=row.environment, functions=specs)
+        await _check_deployed(request, again)
+
+
+async def _variant(request: web.Request) -> None:
+    await check_variant(request, request.match_info["id"])  # Asking for one makes it.
+
+
+async def _function(request: web.Request) -> None:
+    function_id = Reference.parse(request.match_info["id"]).function_id
+    await _check_app(request, services_of(request).scheduler.definition(function_id).app_id)
+    await _variant(request)
+
+
+async def _schedule(request: web.Request) -> None:
+    services = services_of(request)
+    row = await schedules.find(services, request.match_info["id"])
+    if (app := await services.store.apps.get(row.app_id)) is not None:
+        check_owner(request, app.owner, f"app {app.name} ({app.id})")
+
+
+async def _call(request: web.Request) -> None:
+    """It is its caller's, and also the business of the app's owner."""
+    services, ref = services_of(request), request.match_info["id"]
+    if ref.startswith("fc-"):
+        with suppress(NotFoundError):
+            await _job(request)
+    try:
+        call = await find_call(services, ref)
+    except NotFoundError:  # The files of a call outlast its history.
+        if await services.store.artifacts.has_call(ref):
+            return
+        raise
+    with suppress(NotFoundError):
+        if (host := services.scheduler.app(call.app_id).owner) and acts_for(request, host):
+            return
+    check_owner(request, call.owner, f"call {call.id} of {call.function}")
+
+
+async def _check_container(request: web.Request, ref: str) -> None:
+    """A function's container has its app's secrets, whoever has called it."""
+    services = services_of(request)
+    if ref.startswith("sb-"):
+        row = await row_of(services, ref)
+        check_owner(request, row.owner, f"sandbox {row.id}")
+        return
+    container = await container_info(services, ref)
+    owner = container.owner
+    with suppress(NotFoundError):
+        owner = (await find_app(services, container.app_id)).owner
+    check_owner(request, owner, f"container {container.id} of {container.app}")
+
+
+async def _container(request: web.Request) -> None:
+    await _check_container(request, request.match_info["id"])
+
+
+async def _tunnel(request: web.Request) -> None:
+    if caller_of(request) is None:  # Code opens its own container's.
+        await _check_container(request, request.query.get("container", ""))
+
+
+async def _build(request: web.Request) -> None:
+    wanted = await body_of(request, BuildRequest)
+    steps = [step for step in wanted.recipe.steps if isinstance(step, CommandStep)]
+    ids = objects_in(filter(None, [wanted.registry_secret]), ())
+    await check_objects(request, ids.union(*(objects_in(s.secrets, s.mounts) for s in steps)))
+
+
+# --- sandboxes ------------------------------------------------------------------------------------
+
+
+async def _sandbox(request: web.Request) -> None:
+    row = await row_of(services_of(request), request.match_info["id"])
+    check_owner(request, row.owner, f"sandbox {row.id}")
+
+
+async def _new_sandbox(request: web.Request) -> None:
+    wanted = await body_of(request, SandboxRequest)
+    await check_objects(request, objects_in(wanted.secrets, wanted.mounts))
+
+
+async def _process(request: web.Request) -> None:
+    await _sandbox(request)
+    await check_objects(request, objects_in((await body_of(request, ProcessRequest)).secrets, ()))
+
+
+async def _restored_sandbox(request: web.Request) -> None:
+    services = services_of(request)
+    ref, now_us = request.match_info["snapshot"], services.clock.wall_us()
+    snapshot = await services.store.memory_snapshots.get(ref, now_us)
+    check_owner(request, snapshot.owner, f"snapshot {snapshot.id}")
+    await check_objects(request, objects_in(snapshot.request.secrets, snapshot.request.mounts))
+
+
+# --- secrets and volumes --------------------------------------------------------------------------
+
+
+async def _object(request: web.Request) -> None:
+    if (row := await services_of(request).store.objects.find(request.match_info["id"])) is not None:
+        check_owner(request, row.owner_name, f"{row.kind} {row.name}")
+
+
+async def _used_object(request: web.Request) -> None:
+    if (row := await services_of(request).store.objects.find(request.match_info["id"])) is not None:
+        check_use(request, row)
+
+
+async def _secret(request: web.Request) -> None:
+    wanted = await body_of(request, SecretPut)
+    row = await services_of(request).store.objects.named("secret", wanted.name, wanted.environment)
+    if row is not None and not acts_for(request, row.owner_name):
+        raise PermissionDeniedError(
+            f"secret {row.name} exists already and belongs to {row.owner_name}",
+            hint="all users of an environment share its names: give yours another one",
+        )
+
+
+_BY_ROUTE: Mapping[str, Rule | None] = {
+    "GET /jobs/{id}/files/content": _job,
+    "POST /jobs/{id}/files/batch": _job,
+    "POST /apps": _new_app,
+    "PUT /apps/{id}": _changed_app,
+    "PUT /apps/{id}/tags": _app,
+    "POST /apps/{id}/stop": _app,
+    "POST /apps/{id}/rollback": _rollback,
+    "POST /deployments": _deployment,
+    "GET /functions/{id}": _variant,
+    "GET /functions/{id}/stats": _variant,
+    "PATCH /functions/{id}/autoscaler": _function,
+    "GET /schedules/{id}/fires": None,
+    "POST /calls/{id}/cancel": _call,
+    "GET /calls/{id}/artifacts/file": _call,
+    "POST /calls/{id}/artifacts/links": _call,
+    "GET /tunnels": _tunnel,
+    "POST /builds": _build,
+    "POST /sandboxes": _new_sandbox,
+    "POST /sandboxes/{id}/processes": _process,
+    "POST /memory-snapshots/{snapshot}/sandboxes": _restored_sandbox,
+    "DELETE /objects/{id}": _object,
+    "PUT /secrets": _secret,
+    "GET /secrets/{id}": _used_object,
+    "POST /volumes/{id}/restore": _object,
+    "POST /volumes/{id}/prune": _object,
+    "GET /volumes/{id}/usage": None,
+    "POST /volumes/{id}/commit": None,  # Of a volume that the asking container has mounted.
+    "POST /volumes/{id}/reload": None,
+}
+_BELOW: Mapping[str, Rule] = {
+    "schedules": _schedule,
+    "containers": _container,
+    "sandboxes": _sandbox,
+    "objects": _object,
+    "volumes": _used_object,
+}
+"""For all other routes below ``/KIND/{id}/``, so that a new one has a rule from the start."""
+
+
+def install(app: web.Application, routes: Iterable[Route]) -> None:
+    """Give the application what ``keep_owners`` needs."""
+    app[RULES] = {each.handler: rule for each in routes if (rule := rule_of(each)) is not None}
+    app[NAMING] = {_deployment: asyncio.Lock(), _secret: asyncio.Lock()}
+
+
+def rule_of(route: Route) -> Rule | None:
+    """The rule of a route, if it has one."""
+    path = route.path.removeprefix(V1)
+    kind = path[1:].partition("/{id}/")[0] if "/{id}/" in path else ""
+    return _BY_ROUTE.get(f"{route.method} {path}", _BELOW.get(kind))

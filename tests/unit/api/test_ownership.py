@@ -1,0 +1,214 @@
+"""Owners' rules for secrets, volumes and host directories; the policy; every route has a rule."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import nullcontext
+
+import pytest
+
+from hostd.api.auth.owner_rules import rule_of
+from hostd.api.route import V1
+from hostd.api.server import ROUTES
+from hostd.cli.group import run_command_line
+from hostd.control.policy import begin_policy, findings
+from hostd.errors import AlreadyExistsError, Error, InvalidError, PermissionDeniedError
+from hostd.ids import new_id
+from hostd.model import HostMount
+from hostd.model.policy import Policy
+from hostd.runtime.host_directories import allowed_directories, entry_for
+from hostd.sdk.client import Client
+from hostd.store.policy import SetPolicy
+from tests.state_host import TOKEN, StateHost
+
+ROLES = {"ada": "user", "bob": "user", "olga": "operator"}
+
+
+@pytest.fixture(scope="module")
+def host(tmp_path_factory: pytest.TempPathFactory) -> Iterator[StateHost]:
+    with StateHost(tmp_path_factory.mktemp("h")) as running:
+        running.do(begin_policy(running.services.store, running.clock))
+        assert running.services.store.policy == Policy(ownership=True, preemption=True)
+        yield running
+
+
+@pytest.fixture(scope="module")
+def tokens(host: StateHost) -> dict[str, str]:
+    root, found = Client(url=host.url, token=TOKEN), {"api-token": TOKEN}
+    for name, role in ROLES.items():
+        root.request("POST", V1 + "/users", {"name": name, "role": role})
+        found[name] = root.request("POST", V1 + "/tokens", {"user": name})["token"]
+    root.close()
+    return found
+
+
+@pytest.fixture
+def ask(host, tokens):
+    clients = {name: Client(url=host.url, token=token) for name, token in tokens.items()}
+    yield lambda who, method, path, body=None: clients[who].request(method, V1 + path, body)
+    host.do(host.services.store.propose(SetPolicy(at_us=1, ownership=True, preemption=True)))
+    for client in clients.values():
+        client.close()
+
+
+@pytest.fixture
+def hostctl(host, tokens, capsys, monkeypatch):
+    def run(who: str, *arguments: str, status: int = 0) -> str:
+        monkeypatch.delenv("HOSTD_SOCKET", raising=False)
+        monkeypatch.setenv("HOSTD_ENVIRONMENT", "main")
+        monkeypatch.setenv("HOSTD_URL", host.url)
+        monkeypatch.setenv("HOSTD_TOKEN", tokens[who])
+        assert run_command_line([*arguments, "--yes"]) == status
+        return "".join(capsys.readouterr())
+
+    return run
+
+
+def made(ask, kind: str, *, is_private: bool):
+    name = new_id("xx")
+    if kind == "secret":
+        wanted = {"name": name, "env": {"KEY": "1"}, "is_shared": not is_private}
+        return ask("ada", "PUT", "/secrets", wanted)
+    wanted = {"kind": kind, "name": name, "create": "new", "is_private": is_private}
+    return ask("ada", "POST", "/objects", wanted)
+
+
+def requests_for(kind: str, thing) -> tuple[list, list]:
+    """Those that use it, and those that only its owner may make; the last one deletes it."""
+    name, one, volume = thing["name"], f"/objects/{thing['id']}", f"/volumes/{thing['id']}"
+    using = [("POST", "/objects", {"kind": kind, "name": name})]
+    owning = [("PUT", one + "/sharing", {"is_private": thing["is_private"]})]
+    if kind == "secret":
+        using += [("GET", f"/secrets/{thing['id']}")]
+        modes = ("new", "replace", "update")
+        owning += [("PUT", "/secrets", {"name": name, "env": {"B": ""}, "mode": m}) for m in modes]
+    else:
+        using += [
+            ("POST", "/objects", {"kind": kind, "name": name, "create": "if_missing"}),
+            ("POST", volume + "/upload", {"files": [{"path": "/d", "kind": "dir", "mode": 0o755}]}),
+            ("GET", volume + "/files"),
+            ("GET", volume + "/content?path=/d"),
+            ("GET", volume + "/versions"),
+            ("POST", volume + "/copy", {"sources": ["/d"], "target": "/e", "recursive": True}),
+            ("POST", volume + "/remove", {"path": "/e", "recursive": True}),
+        ]
+        owning += [("POST", volume + "/restore", {"version": 1}), ("POST", volume + "/prune")]
+    return using, [*owning, ("POST", one + "/rename", {"name": name + "2"}), ("DELETE", one)]
+
+
+@pytest.mark.parametrize("kind", ["secret", "volume"])
+@pytest.mark.parametrize("is_private", [True, False])
+@pytest.mark.parametrize(
+    ("who", "ownership"), [("ada", True), ("bob", True), ("olga", True), ("bob", False)]
+)
+def test_who_may_use_and_change_an_object(ask, kind, is_private, who, ownership):
+    ask("api-token", "PATCH", "/cluster/policy", {"ownership": ownership})
+    thing = made(ask, kind, is_private=is_private)
+    assert (thing["owner"], thing["is_private"]) == ("ada", is_private)
+    using, owning = requests_for(kind, thing)
+    refused, texts = [], []
+    for request in (*using, *owning):
+        try:
+            ask(who, *request)
+        except PermissionDeniedError as error:
+            texts.append(error.text)
+            refused.append(request)
+        except (AlreadyExistsError, InvalidError):  # From the handler: the rule has let it pass.
+            pass
+    assert all(f"{kind} {thing['name']}" in text and "belongs to ada" in text for text in texts)
+    is_bound = who == "bob" and ownership
+    assert refused == ([*(using if is_private else ()), *owning] if is_bound else [])
+    left = [each["id"] for each in ask(who, "GET", f"/objects?kind={kind}")["items"]]
+    assert (thing["id"] in left) == is_bound
+
+
+def test_commands_make_share_and_list_secrets_and_volumes(hostctl, ask):
+    def row(who: str, kind: str, name: str) -> list[str]:
+        lines = hostctl(who, kind, "list").splitlines()
+        return next(line.split() for line in lines if line.startswith(f"{name} "))
+
+    denied = PermissionDeniedError.exit_status
+    hostctl("ada", "secret", "create", "wandb", "KEY=1")
+    assert [row(who, "secret", "wandb")[1] for who in ROLES] == ["KEY", "-", "KEY"]
+    assert row("bob", "secret", "wandb")[-2:] == ["ada", "private"]
+    clash = hostctl("bob", "secret", "create", "wandb", "KEY=2", status=denied)
+    assert "secret wandb exists already and belongs to ada" in clash
+    hostctl("bob", "secret", "share", "wandb", status=denied)
+    hostctl("ada", "secret", "create", "wandb", "KEY=3", "--force", "--shared")
+    hostctl("olga", "secret", "create", "wandb", "KEY=4", "--force")
+    assert row("bob", "secret", "wandb")[-2:] == ["ada", "shared"]
+
+    hostctl("ada", "volume", "create", "scans", "--private")
+    assert "ada can share it" in hostctl("bob", "volume", "ls", "scans", status=denied)
+    clash = hostctl("bob", "volume", "create", "scans", status=AlreadyExistsError.exit_status)
+    assert "belongs to ada" in clash
+    hostctl("ada", "volume", "share", "scans")
+    hostctl("bob", "volume", "ls", "scans")
+    hostctl("ada", "volume", "unshare", "scans", "--owner", "bob", status=denied)
+    hostctl("olga", "volume", "unshare", "scans", "--owner", "bob")
+    assert row("ada", "volume", "scans")[-2:] == ["bob", "private"]
+
+    hostctl("olga", "cluster", "set", "ownership", "off", status=denied)
+    shown = hostctl("api-token", "cluster", "set", "ownership", "off").split()
+    assert shown == ["ownership", "off", "preemption", "on"]
+    assert "all is shared" in hostctl("ada", "volume", "create", "open", "--private")
+
+
+def test_dicts_are_everybodys(ask):
+    thing = made(ask, "dict", is_private=False)
+    with pytest.raises(InvalidError, match="cannot be private"):
+        made(ask, "dict", is_private=True)
+    with pytest.raises(InvalidError, match="is everybody's"):
+        ask("ada", "PUT", f"/objects/{thing['id']}/sharing", {"is_private": True})
+    assert ask("bob", "DELETE", f"/objects/{thing['id']}")["owner"] == ""
+
+
+def test_policy_outlives_a_restart_and_doctor_names_what_is_off(tmp_path):
+    with StateHost(tmp_path) as host:
+        host.do(host.services.store.propose(SetPolicy(at_us=1, preemption=True)))
+        host.restart()
+        shared, preemption = findings(host.services.store.policy)
+    assert (shared.status, shared.found, preemption.status) == ("warn", "all is shared", "ok")
+    assert shared.fix == "hostctl cluster set ownership on"
+    assert findings(Policy())[1].fix == "hostctl cluster set preemption on"
+
+
+@pytest.mark.parametrize(
+    ("path", "owner", "is_allowed"),
+    [
+        ("/home/ada", "ada", True),
+        ("/home/ada", "bob", False),
+        ("/home/ada/notes", "bob", False),
+        ("/home/bob/../ada", "bob", False),
+        ("/home", "bob", False),
+        ("/home/adam", "bob", True),
+        ("/home/ada", "root", True),
+        ("/home/ada", "", True),
+        ("/numbered", "nobody", True),
+        ("/numbered", "ada", False),
+    ],
+)
+def test_a_directory_with_an_owner_is_theirs_alone(path, owner, is_allowed):
+    allowed = allowed_directories("/home,/home/ada:owner=ada,/numbered:owner=65534")
+    with nullcontext() if is_allowed else pytest.raises(Error, match="belongs to"):
+        assert entry_for(HostMount(path="/m", host_path=path), allowed, owner) in allowed
+
+
+FREE = (
+    *("/blobs", "/builds/{id}/agent", "/images", "/dicts/", "/queues/", "/environments"),
+    *("/call/", "/results", "/objects/heartbeat", "/secrets/seal"),
+)
+"""About what has no owner, or what every user may do."""
+CHECKED_BY_HANDLER = (
+    *("/jobs", "/objects", "/stream", "/shell", "/proxy-tokens", "/tokens", "/notifications"),
+    *("/artifacts", "/volumes/{id}/commit", "/volumes/{id}/reload", "/calls/{id}/result"),
+)
+
+
+def test_every_route_with_which_a_user_changes_something_has_a_rule_or_needs_none():
+    assert [
+        f"{route.method} {route.path}"
+        for route in ROUTES
+        if route.needs == "user" and not route.public and rule_of(route) is None
+        if not route.path.removeprefix(V1).startswith((*FREE, *CHECKED_BY_HANDLER))
+    ] == []
