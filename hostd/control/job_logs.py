@@ -28,7 +28,7 @@ class JobLog(NamedTuple):
     """Whose lines are wanted."""
 
     job: JobRow
-    index: int | None = None
+    position: int | None = None
     container_id: str = ""
 
 
@@ -81,7 +81,8 @@ async def read(
     while True:
         names = await _containers(services, log)
         fresh = [n for n in names if services.logs.has_more(n, cursors.get(n, Cursor()))]
-        is_in_turn = log.index is not None or not log.job.terms.array
+        is_in_turn = log.position is not None or not log.job.terms.array
+        lines: list[LogLine] = []
         for name in fresh[:1] if is_in_turn else fresh:
             lines, cursors[name] = await services.logs.read_on(name, cursors.get(name, Cursor()))
             yield [e for e in lines if e.at_us >= wanted.since_us and text in e.text.lower()]
@@ -104,9 +105,9 @@ async def _containers(services: Services, log: JobLog) -> list[str]:
     """Those that may have lines on this host, oldest first."""
     if log.container_id:
         return [log.container_id]
-    if log.index is None and log.job.terms.array:
+    if log.position is None and log.job.terms.array:
         return sorted(services.logs.containers_of(log.job.id))
-    attempts = await services.store.jobs.attempts(log.job.id, log.index, limit=ATTEMPTS_MAX)
+    attempts = await services.store.jobs.attempts(log.job.id, log.position, limit=ATTEMPTS_MAX)
     return [each.container_id for each in attempts]
 
 
@@ -114,7 +115,7 @@ def _merged(log: JobLog, count: int, parts: Iterable[Iterable[LogLine]]) -> list
     """A task's attempts follow each other, whatever the clocks of their hosts say."""
     lines = {(line.container_id, line.at_us): line for part in parts for line in part}
     found = [lines[key] for key in sorted(lines)]
-    if log.index is None and log.job.terms.array:
+    if log.position is None and log.job.terms.array:
         found.sort(key=lambda line: line.at_us)
     return found[max(len(found) - count, 0) :]
 
@@ -124,7 +125,7 @@ async def _has_ended(services: Services, log: JobLog) -> bool:
     if log.container_id:
         attempt = await jobs.attempt(log.container_id)
         return attempt is None or attempt.ended_at_us > 0
-    task = await jobs.task(log.job.id, log.index) if log.index is not None else None
+    task = await jobs.task(log.job.id, log.position) if log.position is not None else None
     if task is not None and task.status.state in ("succeeded", "failed", "cancelled"):
         return True
     job = await jobs.get(log.job.id)

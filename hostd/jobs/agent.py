@@ -12,7 +12,7 @@ from collections.abc import Sequence
 
 from hostd.errors import Error
 from hostd.fs.garbage import Needed
-from hostd.ids import HostId
+from hostd.ids import ContainerId, HostId
 from hostd.jobs.attempt import Attempt, HostParts
 from hostd.jobs.kept import NOTES, KeptAttempt
 from hostd.jobs.wakeups import Wakeups
@@ -39,7 +39,7 @@ class JobAgent:
         self._host_id = host_id
         self._wakeups = wakeups
         self._found = found
-        self._attempts: dict[str, Attempt] = {}
+        self._attempts: dict[ContainerId, Attempt] = {}
         self._taken: set[str] = set(parts.reports.ended)
         """Attempts that this daemon has had, until it reads that they have ended."""
         self._is_current = False

@@ -400,6 +400,7 @@ class Attempt(Workload):
         """What went wrong, if anything did."""
         if self._is_given_up:
             return ""  # Its task goes on from the files that the state has.
+        why = ""
         for tries_left in reversed(range(SAVE_TRIES)):
             try:
                 await self._save(saver, is_last=True)

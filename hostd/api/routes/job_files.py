@@ -89,7 +89,7 @@ async def read_job_files(request: web.Request) -> web.StreamResponse:
 
 
 def _packed(services: Services, files: Sequence[Entry]) -> bytes:
-    parts = []
+    parts: list[bytes] = []
     for each in files:
         blob = each.node.digest
         parts += line_of(each.shown()), services.cas.read(blob) if blob else each.node.inline or b""
