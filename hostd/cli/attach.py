@@ -70,7 +70,8 @@ def _follow_job(settings: Settings, job: dict[str, Any], tail: int) -> int:
         _say(settings, f"job {job['id']} goes on: hostctl attach follows it, hostctl stop ends it")
         raise
     shown.finish()
-    return _exit_status(settings, job)
+    is_plain = settings.quiet and job["outcome"] == "failed"
+    return _exit_status(job, is_told=is_plain or job["reason"] in shown.last_note)
 
 
 def _waiting_text(job: dict[str, Any]) -> str:
@@ -80,7 +81,7 @@ def _waiting_text(job: dict[str, Any]) -> str:
     return f"{job['name']} waits{place}: {why(job)}"
 
 
-def _exit_status(settings: Settings, job: dict[str, Any]) -> int:
+def _exit_status(job: dict[str, Any], *, is_told: bool) -> int:
     """That of the job's command; an error if the job has ended for another cause."""
     if job["state"] == "succeeded":
         return 0
@@ -93,7 +94,7 @@ def _exit_status(settings: Settings, job: dict[str, Any]) -> int:
         )
     if not job["exit_status"]:
         raise ExecutionError(text)
-    if job["outcome"] != "failed" or not settings.quiet:
+    if not is_told:
         print(text, file=sys.stderr)
     return int(job["exit_status"])
 
@@ -134,6 +135,8 @@ class _Log:
 
     def __init__(self, settings: Settings, ref: str, tail: int, *, is_array: bool = False) -> None:
         self._is_array = is_array
+        self.last_note = ""
+        """The last line that hostd itself has written."""
         self._steps = 0
         """Odd while a line is being written, which a pager may delay."""
         self._thread = threading.Thread(
@@ -155,6 +158,7 @@ class _Log:
         with suppress(Error, BrokenPipeError):
             for line in read_lines(settings.client(), ref, tail=tail, follow=True):
                 self._steps += 1
+                self.last_note = line["text"] if line["stream"] == "system" else self.last_note
                 target = sys.stdout if line["stream"] == "stdout" else sys.stderr
                 print(task_prefix(line) * self._is_array + line["text"], file=target, flush=True)
                 self._steps += 1

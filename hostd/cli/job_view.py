@@ -17,7 +17,8 @@ from hostd.cli.units import moment, plain, size
 ID_LENGTH_MIN = 13
 """Of a shortened id: its prefix and the millisecond in which it was made."""
 COMMAND_WIDTH_MIN, COMMAND_WIDTH_MAX = 20, 200
-NAME_WIDTH_MIN = 12
+LAYOUTS = ((32, True), (22, True), (16, True), (22, False), (16, False), (12, False))
+"""The width of names, and whether resources have a column; the first that fits is taken."""
 
 
 def span(seconds: float | None) -> str:
@@ -87,14 +88,16 @@ def _command(job: Item, width: int) -> str:
     return clipped(plain(shlex.join(job["command"])), width)
 
 
-def _columns(id_length: int | None = None, name_width: int = 64) -> Columns:
+def _columns(
+    id_length: int | None = None, name_width: int = 64, *, has_resources: bool = True
+) -> Columns:
     return (
         ("JOB", lambda job: job["id"][:id_length]),
         ("OWNER", lambda job: clipped(job["owner"] or "-", name_width)),
         ("NAME", lambda job: _squeezed(job["name"], name_width)),
         ("STATE", lambda job: job["state"]),
-        ("WHERE", lambda job: clipped(_where(job), max(name_width, 12))),
-        ("RESOURCES", resources),
+        ("WHERE", lambda job: clipped(_where(job), name_width)),
+        *([("RESOURCES", resources)] if has_resources else []),
         (">RUN", lambda job: span(job["run_s"])),
         (">LEFT", lambda job: span(job["left_s"])),
     )
@@ -118,23 +121,21 @@ def print_queue(jobs: Sequence[Item]) -> None:
     id_length = ID_LENGTH_MIN
     while len({job["id"][:id_length] for job in jobs}) < len({job["id"] for job in jobs}):
         id_length += 1
-    name_width = 32
-    while True:
-        lines = table_lines(_columns(id_length, name_width), jobs)
-        used = max(map(len, lines))
-        if used <= width or name_width <= NAME_WIDTH_MIN:
-            break
-        name_width -= 4
-    if used > width:
-        lines = table_lines(_columns(id_length, NAME_WIDTH_MIN), jobs, gap=" ")
+    tried = [
+        (has_resources, table_lines(_columns(id_length, names, has_resources=has_resources), jobs))
+        for names, has_resources in LAYOUTS
+    ]
+    has_resources, lines = next((e for e in tried if max(map(len, e[1])) <= width), tried[-1])
+    used = max(map(len, lines))
     room = width - used - 2
-    has_room = room >= COMMAND_WIDTH_MIN
+    has_room = has_resources and room >= COMMAND_WIDTH_MIN
     print(f"{lines[0]}  COMMAND" if has_room else lines[0])
     for number, job in enumerate(jobs, 1):
         line = lines[number]
         print(f"{line:{used}}  {_command(job, room)}" if has_room else line)
         if not has_room:
-            print(f"  $ {_command(job, width - 4)}")
+            begin = "  $ " if has_resources else f"  {resources(job)}  $ "
+            print(begin + _command(job, width - len(begin)))
         for part in textwrap.wrap(plain(why(job)), max(width - 4, 20)):
             print(f"    {part}")
 
