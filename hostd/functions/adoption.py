@@ -30,7 +30,6 @@ from hostd.functions.ports import ContainerLauncher, Survivor
 from hostd.ids import CallId
 from hostd.log import get_logger
 from hostd.model import FunctionDefinition, HeldInput, OutputStatus
-from hostd.model.apps import JOB_MODULE
 from hostd.runtime.events import is_lost
 from hostd.scheduler.timers import Timer, Timers
 
@@ -219,11 +218,8 @@ class Adoption:
 def is_same(one: FunctionDefinition, other: FunctionDefinition) -> bool:
     """Whether a container of one is as good as one of the other.
 
-    Files are in the layers; the names under which clients uploaded them do not count. A job
-    has only one version, though leaders of 0.1.0 make other layers of it.
+    Files are in the layers; the names under which clients uploaded them do not count.
     """
-    if one.spec.module == JOB_MODULE:
-        return one.id == other.id
     specs = [replace(each.spec, source=[], serialized=None) for each in (one, other)]
     return (
         specs[0] == specs[1] and one.layers == other.layers and one.serialized == other.serialized

@@ -1,8 +1,4 @@
-"""What a function's specification says of a job of ``hostctl submit``, and how its ends are named.
-
-The options lie in the specification's variables, which hosts of every version accept; their names
-and the default grace are the same in ``hostd/sdk/job.py``. Pure.
-"""
+"""How a job that runs as a call (``hostd/sdk/job.py``) is ended, and its ends named. Pure."""
 
 from __future__ import annotations
 
@@ -10,10 +6,8 @@ from hostd.errors import Error, FunctionTimeoutError, OutOfMemoryError
 from hostd.model import FunctionSpec
 from hostd.model.apps import JOB_MODULE
 
-TIME_VARIABLE = "HOSTD_JOB_TIME"
-"""``--time`` as it was typed; absent without the option."""
-GRACE_VARIABLE = "HOSTD_JOB_GRACE_S"
-GRACE_S, GRACE_S_MAX = 30.0, 3_600.0
+GRACE_S = 30.0
+"""As in ``hostd/sdk/job.py``."""
 UPLOAD_S = 60.0
 """After the grace, for the runner to upload what is in ``$HOSTD_OUTPUT``."""
 
@@ -23,21 +17,13 @@ def end_within_s(spec: FunctionSpec) -> float:
 
     The runner itself kills the command when its grace is over.
     """
-    if spec.module != JOB_MODULE:
-        return 0.0
-    try:
-        grace_s = float(spec.env.get(GRACE_VARIABLE, GRACE_S))
-    except ValueError:
-        grace_s = GRACE_S
-    return (grace_s if 0 <= grace_s <= GRACE_S_MAX else GRACE_S) + UPLOAD_S
+    return GRACE_S + UPLOAD_S if spec.module == JOB_MODULE else 0.0
 
 
 def time_limit_error(spec: FunctionSpec) -> FunctionTimeoutError:
     """The end of a job that has used up its time."""
-    typed = spec.env.get(TIME_VARIABLE)
-    limit = f"--time {typed}" if typed else f"--time {short_time(spec.timeout_s)}"
     return FunctionTimeoutError(
-        f"job {spec.name} reached its time limit, {limit}",
+        f"job {spec.name} reached its time limit, --time {short_time(spec.timeout_s)}",
         hint="submit it with a longer --time",
         timeout_s=spec.timeout_s,
     )

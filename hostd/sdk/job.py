@@ -1,4 +1,4 @@
-"""A batch job: a command in a container, as ``hostctl submit`` queues it.
+"""A batch job as a call: what clients of hostd 0.1.0 submit, and ``job_as_call.py`` does.
 
 ``run`` is the function of the job's app; it starts the command, whose output is the container's.
 The command's exit status is the call's result: 0 is its success, any other one its failure, which
@@ -12,17 +12,13 @@ import signal
 import subprocess
 import sys
 import time
-from contextlib import suppress
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Sequence
     from types import FrameType
 
-TIME_VARIABLE = "HOSTD_JOB_TIME"
-"""``--time`` as it was typed; see ``hostd/runtime/job_spec.py``."""
-GRACE_VARIABLE = "HOSTD_JOB_GRACE_S"
-GRACE_S, GRACE_S_MAX = 30.0, 3_600.0
+GRACE_S = 30.0
 """After SIGTERM, when the job is cancelled or its time is over; then SIGKILL."""
 POLL_S = 0.05
 CGROUP = "/sys/fs/cgroup"
@@ -99,10 +95,6 @@ class _Group:
         self._id = 0
         self._requests: list[BaseException] = []
         self._is_killed = False
-        self._grace_s = GRACE_S
-        with suppress(KeyError, ValueError):
-            asked = float(os.environ[GRACE_VARIABLE])
-            self._grace_s = asked if 0 <= asked <= GRACE_S_MAX else GRACE_S
         found = {number: signal.getsignal(number) for number in (signal.SIGUSR1, signal.SIGTERM)}
         self._handlers = {int(number): each for number, each in found.items() if callable(each)}
 
@@ -126,7 +118,7 @@ class _Group:
             time.sleep(POLL_S)
         signal.setitimer(signal.ITIMER_REAL, 0)
         if self._is_killed:
-            _say(f"the job was killed: it still ran after SIGTERM and --grace {self._grace_s:g}s")
+            _say(f"the job was killed: it still ran after SIGTERM and {GRACE_S:g} s")
         # A cancellation before SystemExit: the runner answers it, and uploads the files first.
         raise min(self._requests, key=lambda request: isinstance(request, SystemExit))
 
@@ -141,7 +133,7 @@ class _Group:
     def _terminate(self) -> None:
         self._signal(signal.SIGTERM)
         signal.signal(signal.SIGALRM, self._kill)
-        signal.setitimer(signal.ITIMER_REAL, max(self._grace_s, 0.001))
+        signal.setitimer(signal.ITIMER_REAL, GRACE_S)
 
     def _kill(self, number: int, frame: FrameType | None) -> None:
         self._is_killed = self._signal(signal.SIGKILL)
