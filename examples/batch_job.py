@@ -4,6 +4,7 @@
     cd examples
     hostctl submit batch_job.py 30        # prints the id of the job and returns
     hostctl attach ID                     # follows it; --wait does both
+    hostctl job list --all                # the queue, and what has ended
 
 The line above has its options, as with sbatch; those of the command line win. The job gets the
 files of the current directory and goes on when you close the laptop.

@@ -17,7 +17,6 @@ import msgspec
 from hostd.clock import scaled
 from hostd.control.apps import describe, find_app, tag
 from hostd.control.custom_domains import check_domains
-from hostd.control.job_setup import within_time_ceiling
 from hostd.control.registration import define_functions, digests_of
 from hostd.control.repeats import repeatable
 from hostd.control.services import Services
@@ -115,8 +114,6 @@ async def publish(
         NoCapacityError: a function asks for more than a host has.
     """
     await check_keys(services, request)
-    specs = [within_time_ceiling(services, spec) for spec in request.functions]
-    request = msgspec.structs.replace(request, functions=specs)
     async with services.deploying:
         known_id, known = await _known(services, request)
         if services.store.policy.ownership and known_id is not None:

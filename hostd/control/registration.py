@@ -8,7 +8,6 @@ from collections.abc import Iterable, Sequence
 from msgspec.structs import replace
 
 from hostd.control.images import image_row
-from hostd.control.job_setup import job_layer, owner_of_files
 from hostd.control.services import Services
 from hostd.errors import InvalidError, NotFoundError
 from hostd.fs.image import SourceEntry
@@ -24,7 +23,6 @@ from hostd.model import (
     VolumeMount,
     WebSpec,
 )
-from hostd.model.apps import JOB_MODULE
 from hostd.runtime.bundle import INIT_TARGET
 from hostd.runtime.function_spec import API_TARGET, IO_TARGET, LIB_TARGET, OUTPUT_TARGET
 
@@ -61,17 +59,15 @@ async def define_functions(
             raise InvalidError(
                 f"function {name} is defined {names.count(name)} times in app {request.name}"
             )
-    layers: dict[tuple[ImageId, tuple[SourceFile, ...], bool], tuple[ImageId, ...]] = {}
+    layers: dict[tuple[ImageId, tuple[SourceFile, ...]], tuple[ImageId, ...]] = {}
     definitions = []
     for spec in request.functions:
         if spec.schedule is not None:
             calendar.check(spec.schedule)
         image = await known_image(services, spec.image_id)
-        # A leader of 0.1.0 would not adopt a container with a job's own layer.
-        is_job = spec.module == JOB_MODULE and services.store.all_hosts_know(3)
-        key = (image, tuple(spec.source), is_job)
+        key = (image, tuple(spec.source))
         if key not in layers:
-            layers[key] = await layers_of(services, image, tuple(spec.source), is_job=is_job)
+            layers[key] = await layers_of(services, image, tuple(spec.source))
         addressed = with_address(spec, request, is_deployed=is_deployed)
         definitions.append(
             await _define(services, app_id, request.environment, addressed, layers[key])
@@ -124,17 +120,15 @@ async def source_rows(services: Services, files: Sequence[SourceFile]) -> list[S
 
 
 async def layers_of(
-    services: Services, image: ImageId, files: tuple[SourceFile, ...], *, is_job: bool = False
+    services: Services, image: ImageId, files: tuple[SourceFile, ...]
 ) -> tuple[ImageId, ...]:
     """The layers of a root, top first: an index of the client's files, then the image."""
     # Before its index is read below: damage is healed here, or told as such. What it takes is
     # saved by the first container.
     await services.fs.prepare_image(image)
-    if not files and not (is_job and (await asyncio.to_thread(owner_of_files, services, image))[0]):
+    if not files:
         return (image,)
     rows = await source_rows(services, files)
-    if is_job:
-        return (await asyncio.to_thread(job_layer, services, image, rows), image)
     return (await asyncio.to_thread(services.images.source_index, rows, base=image), image)
 
 

@@ -62,9 +62,7 @@ GPUWish = Annotated[str, Meta(pattern=r"^[A-Z0-9]+(-[A-Z0-9]+)*:[1-9][0-9]?$")]
 PIDS_OF_HOST = 1024
 """The ``pids_max`` of a function that names none, as clients send it and states have it."""
 JOB_MODULE = "hostd.sdk.job"
-"""Of the function that ``hostctl submit`` runs."""
-TIMEOUT_S_MAX = 86_400
-"""Of functions that are no jobs."""
+"""Of the function that runs a job as a call."""
 
 
 class FunctionSpec(Record, frozen=True, kw_only=True):
@@ -113,7 +111,7 @@ class FunctionSpec(Record, frozen=True, kw_only=True):
     """Free on its host when it starts, and the most that it may write outside of volumes."""
     pids_max: Annotated[int, Meta(ge=8, le=1 << 20)] = PIDS_OF_HOST
     """Processes and threads of one container; the default means the host's ``runtime.pids_max``."""
-    timeout_s: Annotated[float, Meta(ge=0.01, le=100 * 365 * 86_400)] = 300.0
+    timeout_s: Annotated[float, Meta(ge=0.01, le=86_400)] = 300.0
     """Of one input, from its hand-over to the runner until its result."""
     startup_timeout_s: Annotated[float, Meta(ge=0.01, le=86_400)] | None = None
     """From the decision to start a container until the function is imported; None: timeout_s."""
@@ -138,10 +136,6 @@ class FunctionSpec(Record, frozen=True, kw_only=True):
     """Ids, or variables that POST /api/v1/secrets/seal encrypted; later ones win, ``env`` last."""
     schedule: Schedule | None = None
     """When it runs by itself, in deployed apps."""
-
-    def __post_init__(self) -> None:
-        if self.timeout_s > TIMEOUT_S_MAX and self.module != JOB_MODULE:
-            raise ValueError(f"timeout_s is {self.timeout_s:g}, expected at most {TIMEOUT_S_MAX}")
 
 
 Tags = Annotated[dict[Name, Annotated[str, Meta(max_length=256)]], Meta(max_length=64)]

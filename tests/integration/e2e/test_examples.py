@@ -77,7 +77,7 @@ def test_a_plain_script_is_a_batch_job(daemon):
     command = ["submit", "--wait", "batch_job.py", "2"]
     done = daemon.hostctl(*command, cwd=ROOT / "examples", timeout_s=DEADLINE_S)
     check(done, ["below 2,000 the chain from 1161 is the longest: 181 steps"])
-    assert "collatz" in daemon.hostctl("app", "list").stdout
+    assert "collatz" in daemon.hostctl("job", "list", "--all").stdout
 
 
 @pytest.mark.long
