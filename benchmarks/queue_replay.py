@@ -4,24 +4,27 @@ LAB.csv has a header and the columns id, submit_s, duration_s, gpus, user, sweep
 of up to 8 GPUs needs one host, a larger one whole hosts. Starts cost nothing. A preempted job goes
 on from its last checkpoint and loses another minute. A job's wait is all its time that was no useful
 work; a *first* job is one of up to 8 GPUs whose user had nothing running or queued.
+Of every 25th job that has to wait, the forecast at its submission is judged: ``learned_%`` of them
+are within a factor of 2, or 10 minutes, of the true wait.
 """
 
 from __future__ import annotations
 
 import argparse
 import csv
+import itertools
 import json
 import statistics
 from collections import Counter
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from hostd.ids import HostId
 from hostd.model import GPU
+from hostd.scheduler.forecast import Future
 from hostd.scheduler.ledger import Host
 from hostd.scheduler.loop import Allocator
-from hostd.scheduler.plan import Reclaim, Start
-from hostd.scheduler.reclaim import Holder, Reclaimable, Stage
+from hostd.scheduler.plan import Start
 from hostd.scheduler.request import AllocationRequest, Demand
 from hostd.scheduler.resources import Resources
 from tests.fakes.virtual_clock import VirtualClock, VirtualTimers
@@ -32,6 +35,9 @@ PROTECTED_S = 600
 """``limits.preempt_after_s``."""
 RESTART_S = 60
 SLOWDOWN_FLOOR_S = 600
+JUDGED_EVERY = 25
+FORECAST_PASSES_MAX = 200
+"""In place of the daemon's bound on processor time, so that each run gives the same."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +59,7 @@ class Job:
 
 
 class Replay:
-    """One run; also the allocator's clock and its ``Reclaimer``."""
+    """One run; also the allocator's clock."""
 
     def __init__(self, jobs: list[Job], hosts: int, checkpoint_s: float) -> None:
         self.jobs = {str(job.id): job for job in jobs}
@@ -61,7 +67,11 @@ class Replay:
         self.checkpoint_s = checkpoint_s
         self.now_s = 0
         self.allocator = Allocator(self, VirtualTimers(VirtualClock()))
-        self.allocator.reclaimer = self
+        rules = replace(
+            self.allocator.rules, preempts=checkpoint_s > 0, preempt_after_s=PROTECTED_S
+        )
+        self.allocator.set_rules(rules)
+        self.allocator.on_preempt = lambda key, _: self.preempted.append(key.partition(".")[0])
         for name in (f"host{number}" for number in range(hosts)):
             gpus = (GPU(id=f"{name}/{n}", model="GPU", minor=n) for n in range(GPUS_PER_HOST))
             capacity = Resources(cpu=64, memory_mib=512_000, gpus=tuple(gpus), containers=500)
@@ -72,6 +82,8 @@ class Replay:
         self.firsts: list[Job] = []
         self.present: Counter[int] = Counter()
         self.preempted: list[str] = []
+        self.first_begun: dict[str, int] = {}
+        self.foretold: dict[Job, float] = {}
         self.preemptions = self.lost = self.busy = self.busy_contended = self.contended = 0
 
     def wall_us(self) -> int:
@@ -91,12 +103,14 @@ class Replay:
             demand=Demand(gpu=(f"ANY:{min(job.gpus, GPUS_PER_HOST)}",)),
             count=job.hosts,
             time_limit_s=job.limit_s,
+            is_preemptible=True,
         )
         self.allocator.submit(request, self.start)
 
     def start(self, start: Start) -> None:
         """A job gets its hosts."""
         self.begun[start.request.id] = self.now_s
+        self.first_begun.setdefault(start.request.id, self.now_s)
         for rank, placement in enumerate(start.placements):
             self.allocator.take(f"{start.request.id}.{rank}", start.request, placement)
 
@@ -106,25 +120,24 @@ class Replay:
             self.allocator.release(f"{key}.{rank}")
         return self.now_s - self.begun.pop(key)
 
-    def reclaimable(self) -> list[Reclaimable]:
-        """The containers of jobs that have run long enough, the newest first."""
-        found = []
+    def note_checkpoints(self) -> None:
+        """Tell the allocator of the jobs' last checkpoints, as their hosts would."""
         for key, begun_s in self.begun.items():
-            if self.checkpoint_s and self.now_s - begun_s >= PROTECTED_S:
-                count = self.jobs[key].hosts
-                holder = Holder(
-                    request_id=key, ready=count, kept=0, together=count, next_input_at_us=None
-                )
-                ranks = (f"{key}.{rank}" for rank in range(count))
-                found += [Reclaimable(Stage.PREEMPTIBLE, -begun_s, each, holder) for each in ranks]
-        return found
+            saved_s = self.now_s - int((self.now_s - begun_s) % self.checkpoint_s)
+            for rank in range(self.jobs[key].hosts):
+                self.allocator.note_saved(f"{key}.{rank}", (saved_s + 1) * 1_000_000)
 
-    def reclaim(self, order: Reclaim) -> None:
-        """Note a preemption; it takes effect after the pass."""
-        self.preempted.append(order.allocation_id.partition(".")[0])
+    def foretell(self, job: Job) -> None:
+        """Note the wait that is forecast for a job that has just come."""
+        future, passes = Future(self.allocator.snapshot()), itertools.count()
+        key = str(job.id)
+        found = future.run(lambda: key not in future.found and next(passes) < FORECAST_PASSES_MAX)
+        self.foretold[job] = (found[key].expected_us - self.wall_us()) / 1e6
 
     def settle(self) -> None:
         """Run passes until nothing more happens at this time."""
+        if self.checkpoint_s and self.allocator.queue:
+            self.note_checkpoints()
         self.allocator.run_pass()
         while self.preempted:
             for key in dict.fromkeys(self.preempted):
@@ -153,13 +166,17 @@ class Replay:
                 self.stop(key)
                 self.waits[job] = self.now_s - job.submit_s - job.duration_s
                 self.present[job.user] -= 1
+            arrived = []
             while coming and coming[-1].submit_s <= self.now_s:
-                job = coming.pop()
+                arrived.append(job := coming.pop())
                 if not self.present[job.user] and job.hosts == 1:
                     self.firsts.append(job)
                 self.present[job.user] += 1
                 self.submit(job)
             self.settle()
+            for job in arrived:
+                if job.id % JUDGED_EVERY == 0 and str(job.id) not in self.first_begun:
+                    self.foretell(job)
         return self.figures(last_submit_s)
 
     def advance(self, to_s: int, last_submit_s: int) -> None:
@@ -179,6 +196,11 @@ class Replay:
             max(1, (wait_s + job.duration_s) / max(job.duration_s, SLOWDOWN_FLOOR_S))
             for job, wait_s in self.waits.items()
         )
+        true = {job: self.first_begun[str(job.id)] - job.submit_s for job in self.foretold}
+        good = [
+            abs(said - true[job]) <= 600 or true[job] / 2 <= said <= true[job] * 2
+            for job, said in self.foretold.items()
+        ]
         return {
             "mean_h": statistics.fmean(waits) / HOUR_S,
             "p95_h": p95(waits) / HOUR_S,
@@ -191,6 +213,8 @@ class Replay:
             "contended_%": 100 * self.busy_contended / (self.contended or 1),
             "lost_%": 100 * self.lost / (sum(j.gpus * j.duration_s for j in self.waits) or 1),
             "preempted_%": 100 * self.preemptions / len(waits),
+            "judged": len(good),
+            "learned_%": 100 * statistics.fmean(good or [1]),
         }
 
 

@@ -39,6 +39,16 @@ class Durations:
                 return min(self._estimates[key], limit_us)
         return limit_us
 
+    def knows(self, likeness: Sequence[str]) -> bool:
+        """Whether such work has been seen."""
+        return any(key in self._estimates for key in likeness)
+
+    def copy(self) -> Durations:
+        """The present estimates, which later ends do not change."""
+        other = Durations()
+        other._estimates = dict(self._estimates)
+        return other
+
     def expected_end_us(self, allocation: Allocation, now_us: int) -> float:
         """On the wall clock. Work that has outlived its estimate is given as long again."""
         limit_us = allocation.held.ends_by_us or math.inf

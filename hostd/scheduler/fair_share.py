@@ -6,10 +6,12 @@ The *cost* of a container is its largest fraction of the lab's GPUs, cores, memo
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections import Counter
+from collections.abc import Mapping
 from typing import Final
 
 from hostd.scheduler.resources import Resources
+from hostd.scheduler.rules import Party, Rules
 
 HALF_LIFE_US: Final = 7 * 86_400 * 1_000_000
 NEGLIGIBLE: Final = 1e-9
@@ -46,35 +48,64 @@ class Usage:
         self.at_us = now_us
 
 
+Rank = tuple[bool, bool, float, float]
+
+
 class Standings:
     """How the owners stand while one pass gives and takes."""
 
-    def __init__(self, usage: Usage, held: Mapping[str, float], waiting: Iterable[str]) -> None:
+    def __init__(
+        self,
+        usage: Usage,
+        held: Mapping[str, float],
+        scavengers: Mapping[str, int],
+        rules: Rules,
+        lab: Resources,
+    ) -> None:
+        self.scavengers = Counter(scavengers)
+        """The containers of that class that each owner has."""
         self._usage = usage.by_owner
         self._held = dict(held)
-        self._ranks: dict[str, tuple[bool, float]] = {}
-        self._share = 1 / max(len({*held, *waiting}), 1)
-        """Of the lab: equal among all who hold or want something."""
+        self._rules = rules
+        self._gpus = max(len(lab.gpus), 1)
+        self._ranks: dict[str, Rank] = {}
+        self._parties: dict[Party, tuple[list[str], float, float]] = {}
+        """Members, guaranteed fraction of the lab and usage of each."""
 
-    def rank(self, owner: str, more: float = 0.0) -> tuple[bool, float]:
+    def rank(self, owner: str, more: float = 0.0) -> Rank:
         """Owners are served in this order, here as if they held so much more.
 
-        Whoever holds nothing comes first, then the lowest sum of usage and what is held.
+        Whoever holds nothing comes first, then who is short of a guarantee, then the lowest sum of
+        usage and what is held, divided by weight: of the group, and within that of the user.
         """
-        held = self._held.get(owner, 0.0) + more
-        return held > NEGLIGIBLE, round(self._usage.get(owner, 0.0) + held, 9)
+        user, top = Party("user", owner), self._rules.top(owner)
+        has_enough, own = self._score(user, more)
+        top_has_enough, of_top = (has_enough, own) if top == user else self._score(top, more)
+        holds = self._held.get(owner, 0.0) + more > NEGLIGIBLE
+        return holds, has_enough and top_has_enough, of_top, own
 
-    def present_rank(self, owner: str) -> tuple[bool, float]:
+    def _score(self, party: Party, more: float) -> tuple[bool, float]:
+        rules = self._rules
+        if party not in self._parties:
+            guaranteed = rules.guaranteed(party) / self._gpus
+            self._parties[party] = rules.members(party), guaranteed, rules.total(party, self._usage)
+        members, guaranteed, usage = self._parties[party]
+        beyond = sum(self._held.get(each, 0.0) for each in members) + more - guaranteed
+        score = (max(usage - guaranteed, 0) + beyond) / rules.of(party).weight
+        return beyond > -NEGLIGIBLE, round(score, 9)
+
+    def present_rank(self, owner: str) -> Rank:
         """``rank`` as things stand; it is asked for at every turn."""
         if owner not in self._ranks:
             self._ranks[owner] = self.rank(owner)
         return self._ranks[owner]
 
-    def add(self, owner: str, amount: float) -> None:
+    def add(self, owner: str, amount: float, *, is_scavenger: bool = False) -> None:
         """An owner holds so much more, or less."""
+        if is_scavenger:
+            self.scavengers[owner] += 1 if amount > 0 else -1
+            return
         self._held[owner] = self._held.get(owner, 0.0) + amount
-        self._ranks.pop(owner, None)
-
-    def surplus(self, owner: str, more: float = 0.0) -> float:
-        """What an owner would hold beyond the share with so much more; below zero: within it."""
-        return round(self._held.get(owner, 0.0) + more - self._share, 9)
+        top = self._rules.top(owner)
+        for each in self._parties[top][0] if top in self._parties else ():
+            self._ranks.pop(each, None)

@@ -52,6 +52,20 @@ def choose_first(wishes: Sequence[str], free: Sequence[GPU]) -> tuple[GPU, ...]:
     return ()
 
 
+def count_of(wish: str) -> int:
+    """How many GPUs it asks for."""
+    return int(wish.partition(":")[2])
+
+
+def in_words(wishes: Sequence[str]) -> str:
+    """``ANY:4`` as ``4 GPUs``, ``A100:1`` as ``1 A100 GPU``."""
+    words = []
+    for kind, _, count in (wish.partition(":") for wish in wishes):
+        model = "" if kind == "ANY" else f" {kind}"
+        words.append(f"{count}{model} GPU{'' if count == '1' else 's'}")
+    return " or ".join(words)
+
+
 def described(gpus: Sequence[GPU]) -> str:
     """For people: ``4 x NVIDIA L4 and 1 x Tesla T4``."""
     counts = Counter(gpu.model for gpu in gpus)

@@ -6,15 +6,26 @@ from collections import Counter
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 from functools import reduce
+from typing import NamedTuple
 
 from hostd.ids import HostId
 from hostd.model.allocations import HeldAllocation
 from hostd.scheduler.fair_share import cost
+from hostd.scheduler.gpus import count_of, is_kind
 from hostd.scheduler.request import SLOTS, AllocationRequest, Shape
-from hostd.scheduler.resources import NOTHING, Resources, one_container
+from hostd.scheduler.resources import (
+    NOTHING,
+    Amounts,
+    Kind,
+    Resources,
+    add_to,
+    amounts_of,
+    one_container,
+)
 
 IMAGES_MAX = 1_000
 """Remembered for each host."""
+SHAPES_MAX = 10_000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -37,6 +48,23 @@ class Host:
     """Cores that were busy lately, whoever used them."""
 
 
+class Lease(NamedTuple):
+    """Backfilled work has room that is reserved for another request."""
+
+    request_id: str
+    until_us: float
+    """When the reservation was due."""
+
+
+@dataclass(frozen=True, slots=True)
+class Placement:
+    """Where one container starts."""
+
+    host_id: HostId
+    gpus: tuple[str, ...]
+    lease: Lease | None = None
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Allocation:
     """One container's part of a host."""
@@ -49,6 +77,7 @@ class Allocation:
     """Of its request; empty when that is not known, or tells nothing of its duration."""
     request: AllocationRequest | None = None
     """None: it was found in a host's report."""
+    lease: Lease | None = None
     saved_at_us: int = 0
     """When it last saved its files."""
     is_stopping: bool = False
@@ -56,19 +85,69 @@ class Allocation:
     is_lending: bool = False
     """It only waits for calls that it made, which may use its cores, memory and slot."""
 
+    @classmethod
+    def of(
+        cls,
+        allocation_id: str,
+        request: AllocationRequest,
+        placement: Placement,
+        started_at_us: int,
+    ) -> Allocation:
+        """Of one container of a request."""
+        limit_s = request.time_limit_s
+        ends_by_us = None if limit_s is None else started_at_us + round(limit_s * 1e6)
+        return cls(
+            held=request.held(allocation_id, placement.gpus, ends_by_us),
+            host_id=placement.host_id,
+            submitted_at_us=request.submitted_at_us,
+            started_at_us=started_at_us,
+            likeness=request.likeness,
+            request=request,
+            lease=placement.lease,
+        )
+
     @property
     def id(self) -> str:
         """Of the container."""
         return self.held.id
 
+    @property
+    def priority(self) -> int:
+        """Among its owner's work."""
+        return self.request.priority if self.request else 0
+
+    @property
+    def members(self) -> int:
+        """Containers that end if this one is preempted."""
+        return self.request.count if self.request else 1
+
+    @property
+    def gang(self) -> str:
+        """The same for all of those."""
+        return self.request.id if self.request and self.request.count > 1 else self.id
+
+    @property
+    def is_scavenger(self) -> bool:
+        """Whether it costs its owner nothing."""
+        return self.request is not None and self.request.work_class == "scavenger"
+
+    @property
+    def may_be_preempted(self) -> bool:
+        """As far as its kind and class go."""
+        request = self.request
+        if request is None or not request.is_preemptible or self.is_stopping:
+            return False
+        return request.work_class in ("normal", "scavenger")
+
 
 class Account:
     """The allocations of one host, and their sums. Only the ledger changes it."""
 
-    __slots__ = ("allocations", "free", "host", "images", "lent", "shares")
+    __slots__ = ("allocations", "free", "host", "images", "lent", "offer", "shares")
 
     def __init__(self, host: Host) -> None:
         self.host = host
+        self.offer = amounts_of(host.capacity)
         self.allocations: dict[str, Allocation] = {}
         self.shares: dict[str, Resources] = {}
         """What each allocation takes."""
@@ -125,27 +204,67 @@ class Ledger:
         """Of each allocation; see ``fair_share``."""
         self.held: dict[str, float] = {}
         """Their sum for each owner who holds any."""
-        self._counts: Counter[str] = Counter()
-        self._lab = NOTHING
+        self.holdings: dict[str, dict[Kind, float]] = {}
+        """What these owners hold of each kind. Scavengers count in neither."""
+        self.scavengers: Counter[str] = Counter()
+        self.gpus_held: Counter[str] = Counter()
+        """By owner, in all classes."""
+        self.stopping: set[str] = set()
+        """The jobs' containers that are ending."""
+        self.lab = NOTHING
         """All hosts together, also those that are away."""
+        self.all_gpus: Kind = frozenset()
+        self._counts: Counter[str] = Counter()
+        self._asked: dict[Shape, Amounts] = {}
 
     def cost(self, shape: Shape) -> float:
         """Of one container of a shape, if it gets its first wish."""
-        gpus = int(shape.gpu[0].partition(":")[2]) if shape.gpu else 0
-        return cost(shape.need, gpus, self._lab)
+        return cost(shape.need, count_of(shape.gpu[0]) if shape.gpu else 0, self.lab)
+
+    def asked(self, shape: Shape) -> Amounts:
+        """What all containers of one copy of a request take, if they get their first wish."""
+        if (found := self._asked.get(shape)) is None:
+            found = {}
+            kinds = [wish.partition(":")[0] for wish in shape.gpu]
+            if models := frozenset(m for m in self.all_gpus if any(is_kind(m, k) for k in kinds)):
+                found[models] = count_of(shape.gpu[0]) * shape.members
+            add_to(found, amounts_of(shape.need), shape.members)
+            if len(self._asked) >= SHAPES_MAX:
+                self._asked.clear()
+            self._asked[shape] = found
+        return found
+
+    def amounts(self, allocation: Allocation) -> Amounts:
+        """What an allocation holds of each kind."""
+        return amounts_of(self.accounts[allocation.host_id].shares[allocation.id])
 
     def _charge(self, allocation: Allocation) -> None:
         held = allocation.held
         share = self.accounts[allocation.host_id].shares[held.id]
-        self.costs[held.id] = amount = cost(share, len(held.gpus), self._lab)
-        self.held[held.owner] = self.held.get(held.owner, 0.0) + amount
-        self._counts[held.owner] += 1
+        self.costs[held.id] = cost(share, len(held.gpus), self.lab)
+        self._count(allocation, 1)
+
+    def _count(self, allocation: Allocation, sign: int) -> None:
+        """Add an allocation to its owner's sums, or take it out."""
+        owner = allocation.held.owner
+        _bump(self.gpus_held, owner, sign * len(allocation.held.gpus))
+        if allocation.is_stopping:
+            (self.stopping.add if sign > 0 else self.stopping.remove)(allocation.id)
+        if allocation.is_scavenger:
+            _bump(self.scavengers, owner, sign)
+        elif _bump(self._counts, owner, sign):
+            self.held[owner] = self.held.get(owner, 0.0) + sign * self.costs[allocation.id]
+            add_to(self.holdings.setdefault(owner, {}), self.amounts(allocation), sign)
+        else:
+            del self.held[owner], self.holdings[owner]
 
     def _charge_anew(self) -> None:
         """The lab has another size."""
         sizes = (each.host.capacity for each in self.accounts.values())
-        self._lab = reduce(Resources.plus, sizes, NOTHING)
-        self.costs, self.held, self._counts = {}, {}, Counter()
+        self.lab = reduce(Resources.plus, sizes, NOTHING)
+        self.all_gpus = frozenset(gpu.model for gpu in self.lab.gpus)
+        self.costs, self.held, self.holdings, self._asked, self.stopping = {}, {}, {}, {}, set()
+        self.scavengers, self.gpus_held, self._counts = Counter(), Counter(), Counter()
         for allocation in self.allocations.values():
             self._charge(allocation)
 
@@ -193,12 +312,9 @@ class Ledger:
         allocation = self.allocations.pop(allocation_id, None)
         if allocation is None:
             return False
+        self._count(allocation, -1)
+        del self.costs[allocation_id]
         self.accounts[allocation.host_id].remove(allocation_id)
-        owner = allocation.held.owner
-        self.held[owner] -= self.costs.pop(allocation_id)
-        self._counts[owner] -= 1
-        if not self._counts[owner]:
-            del self.held[owner], self._counts[owner]
         return True
 
     def mark(self, allocation_id: str, *, is_lending: bool) -> None:
@@ -207,7 +323,7 @@ class Ledger:
             self.put(replace(allocation, is_starting=False, is_lending=is_lending))
 
     def amend(self, allocation: Allocation) -> None:
-        """Replace an allocation by one that holds the same."""
+        """Replace an allocation by one that differs in nothing that is counted."""
         self.allocations[allocation.id] = allocation
         self.accounts[allocation.host_id].allocations[allocation.id] = allocation
 
@@ -234,8 +350,10 @@ class Ledger:
             for account in self.accounts.values()
             for key, each in account.allocations.items()
         }
-        for owner in {*self.held, *(each.held.owner for each in self.allocations.values())}:
-            own = (key for key, each in self.allocations.items() if each.held.owner == owner)
+        assert self.stopping == {key for key, each in self.allocations.items() if each.is_stopping}
+        paid = [each for each in self.allocations.values() if not each.is_scavenger]
+        for owner in {*self.held, *(each.held.owner for each in paid)}:
+            own = (each.id for each in paid if each.held.owner == owner)
             assert abs(self.held[owner] - sum(self.costs[key] for key in own)) < 1e-9, owner
         for account in self.accounts.values():
             held = reduce(Resources.plus, account.shares.values(), NOTHING)
@@ -243,3 +361,10 @@ class Ledger:
             assert total._replace(gpus=()) == capacity._replace(gpus=()), (total, capacity)
             assert set(total.gpus) == set(capacity.gpus), (total, capacity)
             assert set(held.gpus).isdisjoint(account.free.gpus), (held, account.free)
+
+
+def _bump(counts: Counter[str], key: str, more: int) -> int:
+    """Change a count, which is kept only while it is not zero; the new one."""
+    if count := counts.pop(key, 0) + more:
+        counts[key] = count
+    return count

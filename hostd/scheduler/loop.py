@@ -20,12 +20,16 @@ from hostd.ids import HostId
 from hostd.model.allocations import HeldAllocation, StartRange, WaitingRequest
 from hostd.scheduler import feasible, reasons
 from hostd.scheduler.fair_share import Standings, Usage
+from hostd.scheduler.forecast import Snapshot
+from hostd.scheduler.forecaster import Forecaster
 from hostd.scheduler.ledger import Allocation, Host, Ledger
+from hostd.scheduler.notes import notes_for
 from hostd.scheduler.plan import History, Placement, Plan, Reclaim, Start, plan
 from hostd.scheduler.queue import Queue
 from hostd.scheduler.reasons import Cause
-from hostd.scheduler.reclaim import Reclaimable, jobs_that_may_end
+from hostd.scheduler.reclaim import Reclaimable
 from hostd.scheduler.request import AllocationRequest, Tier
+from hostd.scheduler.rules import Rules, check_caps
 from hostd.scheduler.timers import GuardedTimers, LoopTimers, Timer, Timers
 
 GATHER_S = 0.005
@@ -63,10 +67,10 @@ class Allocator:
     """Gives out parts of hosts to all kinds of work."""
 
     def __init__(
-        self, clock: Clock, timers: Timers | None = None, *, preempt_after_s: float = 0
+        self, clock: Clock, timers: Timers | None = None, *, preempt_after_s: float = 600
     ) -> None:
-        self.preempt_after_s = preempt_after_s
-        """Jobs that have run so long may be preempted; 0: none."""
+        self.rules = Rules(preempt_after_s=preempt_after_s)
+        """Changed through ``set_rules``."""
         self.on_preempt: Callable[[str, AllocationRequest], None] = lambda _id, _taker: None
         """Ends a container of a request with ``is_preemptible``, for the request that follows."""
         self.queue = Queue()
@@ -87,6 +91,7 @@ class Allocator:
         """When each was released lately: a report from before still lists it."""
         self._ended: OrderedDict[str, tuple[tuple[str, ...], int]] = OrderedDict()
         """Likeness and duration of what was released lately: ``finished`` may come after that."""
+        self._forecaster = Forecaster(self.snapshot, clock)
         self._is_due = False
         self._is_passing = False
         self._timer: Timer | None = None
@@ -100,6 +105,7 @@ class Allocator:
         """Forget requests and allocations: another host leads. Waiters get ConnectionError."""
         self.queue, self._plan = Queue(), Plan()
         self.history.usage, self._places = Usage(), None
+        self._forecaster = Forecaster(self.snapshot, self._clock)
         self._on_start.clear()
         self._reported.clear()
         self._released.clear()
@@ -109,24 +115,46 @@ class Allocator:
             waiter.allocation = None
             waiter.done.set()
 
+    def set_rules(self, rules: Rules) -> None:
+        """From now on these groups, weights and caps hold."""
+        if rules != self.rules:
+            self.rules = rules
+            self._changed()
+
     # --- requests --------------------------------------------------------------------------------
 
     def check_possible(self, request: AllocationRequest) -> None:
-        """Refuse what no host could ever run: NoCapacityError, ResourceExhaustedError."""
+        """Refuse what no host or cap ever allows: NoCapacityError, ResourceExhaustedError."""
         feasible.check_possible(request, [each.host for each in self.ledger.accounts.values()])
+        check_caps(request, self.rules)
 
     def queued_max(self, owner: str) -> int | None:
         """The cap on an owner's waiting jobs; None: there is none."""
-        return None
+        caps = (rule.queued_max for _, rule in self.rules.binding(owner))
+        return min((each for each in caps if each is not None), default=None)
 
     def submission_notes(self, request: AllocationRequest) -> list[str]:
         """What the owner of a new request should know."""
-        return []
+        return notes_for(request, self.queue, self.ledger, self.rules)
 
     async def forecast(self, request_ids: Collection[str]) -> dict[str, StartRange]:
         """When those of the requests that wait are expected to start."""
-        soonest = StartRange(earliest_us=self._clock.wall_us(), latest_us=None)
-        return {key: soonest for key in request_ids if self.queue.get(key) is not None}
+        return await self._forecaster.ranges([key for key in request_ids if self.queue.get(key)])
+
+    def snapshot(self) -> Snapshot:
+        """The present state, which later events do not change."""
+        usage = self.history.usage
+        return Snapshot(
+            hosts=[each.host for each in self.ledger.accounts.values()],
+            allocations=list(self.ledger.allocations.values()),
+            queue=self.queue.copy(),
+            history=History(
+                Usage(usage.by_owner, at_us=usage.at_us), self.history.durations.copy()
+            ),
+            reclaimable=self._reclaimable(),
+            rules=self.rules,
+            now_us=self._clock.wall_us(),
+        )
 
     def submit(self, request: AllocationRequest, on_start: Callable[[Start], None]) -> None:
         """Queue a request, or replace the one with its id.
@@ -136,11 +164,11 @@ class Allocator:
                 ``take`` for each container, unless it wants none any more.
         """
         earlier = self.queue.get(request.id)
-        if earlier is not None and earlier.tier is Tier.HEIR and request.tier is Tier.FIRST:
-            request = replace(request, tier=Tier.HEIR)
+        if earlier is not None and request.tier is Tier.FIRST:
+            request = request.as_heir(min(earlier.heirs, request.copies))
         if earlier != request:
             self.queue.put(request)
-            self._places = None
+            self._places, self._forecaster.is_stale = None, True
             if earlier is not None or not self._waits_behind_its_like(request):
                 self._changed()
         self._on_start[request.id] = on_start
@@ -162,7 +190,7 @@ class Allocator:
         self, allocation_id: str, request: AllocationRequest, placement: Placement
     ) -> Allocation:
         """Enter a container of a ``Start`` into the ledger; it holds its part until ``release``."""
-        allocation = _allocation(allocation_id, request, placement, self._clock.wall_us())
+        allocation = Allocation.of(allocation_id, request, placement, self._clock.wall_us())
         allocation = replace(allocation, is_starting=request.is_paced)
         self.ledger.put(allocation)
         if request.image:
@@ -264,7 +292,8 @@ class Allocator:
     def places(self) -> Mapping[str, int]:
         """The place of each request, from 1, in their order."""
         if self._places is None:
-            standings = Standings(self.history.usage, self.ledger.held, ())
+            ledger, usage = self.ledger, self.history.usage
+            standings = Standings(usage, ledger.held, ledger.scavengers, self.rules, ledger.lab)
             order = self.queue.in_order(standings, self.ledger.cost, now_us=self._clock.wall_us())
             self._places = {each.id: place for place, each in enumerate(order, 1)}
         return self._places
@@ -281,7 +310,7 @@ class Allocator:
         self._reported.pop(allocation_id, None)
         self._count_usage()
         started_at_us = self._clock.wall_us() - age_us
-        self.ledger.put(_allocation(allocation_id, request, placement, started_at_us))
+        self.ledger.put(Allocation.of(allocation_id, request, placement, started_at_us))
 
     def finished(self, allocation_id: str) -> None:
         """The work of an allocation has come to its own end: learn how long such work takes."""
@@ -301,12 +330,13 @@ class Allocator:
         """A job's container is ending, so that nobody else need end for its room."""
         allocation = self.ledger.allocations.get(allocation_id)
         if allocation is not None and not allocation.is_stopping:
-            self.ledger.amend(replace(allocation, is_stopping=True))
+            self.ledger.put(replace(allocation, is_stopping=True))
             self._changed()
 
     def note_saved(self, allocation_id: str, at_us: int) -> None:
         """A job has saved its files: a preemption would lose only what it has done since."""
-        if (allocation := self.ledger.allocations.get(allocation_id)) is not None:
+        allocation = self.ledger.allocations.get(allocation_id)
+        if allocation is not None and allocation.saved_at_us != at_us:
             self.ledger.amend(replace(allocation, saved_at_us=at_us))
 
     def started(self, allocation_id: str) -> None:
@@ -401,7 +431,7 @@ class Allocator:
             self.run_pass()
 
     def _changed(self) -> None:
-        self._places = None
+        self._places, self._forecaster.is_stale = None, True
         if self.queue:
             self._is_due = True
             self._pass_later(GATHER_S)
@@ -428,13 +458,14 @@ class Allocator:
                 self.history,
                 self._reclaimable,
                 now_us=self._clock.wall_us(),
+                rules=self.rules,
             )
             for start in self._plan.starts:
                 self._start(start)
+            for request_id, copies in self._plan.heirs().items():
+                if (heir := self.queue.get(request_id)) is not None:
+                    self.queue.put(heir.as_heir(copies))
             for each in self._plan.reclaims:
-                heir = self.queue.get(each.request.id)
-                if each.is_preemption and heir is not None and heir.tier is Tier.FIRST:
-                    self.queue.put(replace(heir, tier=Tier.HEIR))
                 if each.is_preemption:
                     self.mark_stopping(each.allocation_id)
                     self.on_preempt(each.allocation_id, each.request)
@@ -443,21 +474,15 @@ class Allocator:
         finally:
             self._is_passing, self._places = False, None
 
-    def _reclaimable(self) -> list[Reclaimable]:
-        after_us = round(self.preempt_after_s * 1e6)
-        before_us = self._clock.wall_us() - after_us if after_us else -1
-        jobs = jobs_that_may_end(self.ledger, begun_before_us=before_us)
-        return [*jobs, *(self.reclaimer.reclaimable() if self.reclaimer else ())]
+    def _reclaimable(self) -> Sequence[Reclaimable]:
+        return self.reclaimer.reclaimable() if self.reclaimer else ()
 
     def _start(self, start: Start) -> None:
         request, before = self.queue.get(start.request.id), len(self.ledger.allocations)
         if request is not None:  # An earlier start may have led to its withdrawal.
             on_start = self._on_start[request.id]
-            if (remainder := request.after_start()) is None:
-                self.queue.remove(request.id)
+            if not self.queue.serve(request.id, now_us=self._clock.wall_us()):
                 del self._on_start[request.id]
-            else:
-                self.queue.put(remainder)
             self._places = None
             on_start(start)
         if len(self.ledger.allocations) <= before:
@@ -470,18 +495,3 @@ class Allocator:
         self.ledger.check()
         assert self._on_start.keys() == {each.id for each in self.queue}
         assert self._reported.keys() <= self.ledger.allocations.keys()
-
-
-def _allocation(
-    allocation_id: str, request: AllocationRequest, placement: Placement, started_at_us: int
-) -> Allocation:
-    limit_s = request.time_limit_s
-    ends_by_us = None if limit_s is None else started_at_us + round(limit_s * 1e6)
-    return Allocation(
-        held=request.held(allocation_id, placement.gpus, ends_by_us),
-        host_id=placement.host_id,
-        submitted_at_us=request.submitted_at_us,
-        started_at_us=started_at_us,
-        likeness=request.likeness,
-        request=request,
-    )

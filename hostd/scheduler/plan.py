@@ -1,44 +1,47 @@
 """One pass over the queue: what starts, who makes way, and why the rest waits. Pure.
 
-Requests are taken in the order of the queue. Each starts if it fits; else containers make way, and
-the room is kept for it; else it waits. The first that waits for each kind of GPU gets a
-reservation, which later requests may use only if they are expected to end before it is due.
+Requests are taken in the order of the queue. Each that its caps and class allow starts if it fits;
+else containers make way, and the room is kept for it; else it waits. The first that waits for each
+kind of GPU gets a reservation, which others may use only if they are expected to end in time.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
+from itertools import islice
 
 from hostd.ids import HostId
 from hostd.scheduler import feasible, rank
 from hostd.scheduler.durations import Durations
 from hostd.scheduler.fair_share import Standings, Usage
-from hostd.scheduler.ledger import Account, Ledger
-from hostd.scheduler.queue import Entry, Queue, Turns
+from hostd.scheduler.gpus import count_of
+from hostd.scheduler.ledger import Account, Lease, Ledger, Placement
+from hostd.scheduler.preemption import Borrowed, Taker, jobs_that_give_way
+from hostd.scheduler.queue import GANG_SENIOR_US, SENIOR_US, Entry, Queue, Turns
 from hostd.scheduler.rank import Candidate
-from hostd.scheduler.reasons import Cause, Reason, reason_without_room
+from hostd.scheduler.reasons import Cause, Reason, reason_without_room, unit_of
 from hostd.scheduler.reclaim import Reclaimable, Stage, Victims
 from hostd.scheduler.request import AllocationRequest, Constraints, Shape, Tier
 from hostd.scheduler.reservation import Reservation, reserve
 from hostd.scheduler.resources import Resources
+from hostd.scheduler.rules import Caps, Rules
+from hostd.scheduler.shares import Shares
+
+__all__ = ["History", "Placement", "Plan", "Reclaim", "Start", "plan"]
 
 RECLAIMS_MAX = 32
 """Requests for which one pass makes room. Each end of a container brings the next pass."""
 BACKFILLS_MAX = 500
 """Requests that one pass looks at, behind older ones that a reservation keeps out."""
+HOSTS_COMPARED_MAX = 8
+"""On which a container would fit after preemptions; those with the cheapest victims are tried."""
 
+_Price = tuple[Stage, int, float, int, int]
 _Bound = tuple[Reservation, ...]
 """The reservations that a request must leave alone."""
-
-
-@dataclass(frozen=True, slots=True)
-class Placement:
-    """Where one container starts."""
-
-    host_id: HostId
-    gpus: tuple[str, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,12 +71,20 @@ class Plan:
     reclaims: list[Reclaim] = field(default_factory=list)
     reservations: dict[frozenset[str], Reservation] = field(default_factory=dict)
     """By the kinds of GPU that each waits for."""
-    reasons: dict[str | Shape, Reason] = field(default_factory=dict)
-    """By the id of a request, else by its shape."""
+    reasons: dict[str | tuple[str, Shape] | Shape, Reason] = field(default_factory=dict)
+    """By the id of a request, else by its owner and shape, else by its shape."""
 
     def reason(self, request: AllocationRequest) -> Reason | None:
         """Why a request waits; None: the pass did not know of it."""
-        return self.reasons.get(request.id) or self.reasons.get(request.shape)
+        get, shape = self.reasons.get, request.shape
+        return get(request.id) or get((request.owner, shape)) or get(shape)
+
+    def heirs(self) -> dict[str, int]:
+        """For how many copies of each request jobs are preempted."""
+        copies = {
+            (each.request.id, each.request.copies) for each in self.reclaims if each.is_preemption
+        }
+        return Counter(request_id for request_id, _ in copies)
 
 
 @dataclass(slots=True)
@@ -91,22 +102,22 @@ def plan(
     reclaimable: Callable[[], Sequence[Reclaimable]],
     *,
     now_us: int,
+    rules: Rules = Rules(),  # noqa: B008 - frozen
 ) -> Plan:
     """Decide what starts, what is reclaimed and why the rest waits. Nothing is changed.
 
     Args:
-        reclaimable: lists the containers that may make way; called only if something does not fit.
+        reclaimable: lists the functions' containers that may make way; called only if needed.
         now_us: the wall clock.
     """
-    standings = Standings(history.usage, ledger.held, queue.owners)
-    this = _Pass(ledger, standings, history.durations, reclaimable, now_us)
-    turns = Turns(queue.lines.values(), standings, now_us=now_us)
+    this = _Pass(queue, ledger, history, reclaimable, rules, now_us)
+    turns = Turns(queue, this.standings, now_us=now_us)
     for entry in turns:
         if this.serve(entry):
             turns.go_on()
             if (remainder := entry.request.after_start()) is not None:
                 turns.add(Entry.of(remainder, entry.number))
-        elif this.may_backfill(entry.shape):
+        elif this.may_backfill(entry):
             turns.go_on()
     return this.plan
 
@@ -116,16 +127,21 @@ class _Pass:
 
     def __init__(
         self,
+        queue: Queue,
         ledger: Ledger,
-        standings: Standings,
-        durations: Durations,
+        history: History,
         reclaimable: Callable[[], Sequence[Reclaimable]],
+        rules: Rules,
         now_us: int,
     ) -> None:
         self.plan = Plan()
+        self.standings = Standings(history.usage, ledger.held, ledger.scavengers, rules, ledger.lab)
         self._ledger = ledger
-        self._standings = standings
-        self._durations = durations
+        self._rules = rules
+        self._caps = Caps(rules, ledger.gpus_held)
+        self._shares = Shares(ledger, queue, rules)
+        self._borrowed = Borrowed(ledger, self._shares, rules, now_us)
+        self._durations = history.durations
         self._list_reclaimable = reclaimable
         self._now_us = now_us
         self._free = {host_id: account.free for host_id, account in ledger.accounts.items()}
@@ -137,39 +153,78 @@ class _Pass:
         """What has failed, with the number of reservations that bound it. Room only shrinks."""
         self._waiting_for_room = 0
         self._backfills = 0
+        self._ended: set[str] = set()
 
     @cached_property
     def _reclaimable(self) -> Sequence[Reclaimable]:
-        return self._list_reclaimable()
+        jobs = jobs_that_give_way(self._ledger, self._rules, now_us=self._now_us)
+        return [*jobs, *self._list_reclaimable()]
 
     @cached_property
     def _victims(self) -> Victims:
-        return Victims(self._reclaimable, self._ledger, self._standings)
+        return Victims(self._reclaimable, self._ledger, self.standings)
 
     def serve(self, entry: Entry) -> bool:
         """Decide on one copy of a request; whether it has its room, at once or soon."""
-        request, shape, bound = entry.request, entry.shape, self._bound(entry)
+        request, shape = entry.request, entry.shape
+        wishes, rule = self._caps.allowed(request)
+        if rule := rule or self._beyond_class(request, shape):
+            self.plan.reasons[request.owner, shape] = Reason(Cause.RULE, rule=rule)
+            return False
+        if wishes != shape.gpu:
+            shape = shape._replace(gpu=wishes)
+        bound = self._bound(entry)
         attempt = shape, sum(1 << each.number for each in bound)
         if attempt not in self._no_room:
             if self._start(request, shape, bound):
                 return True
             self._no_room.add(attempt)
-        # Whose containers make way depends on who asks.
-        whose = *attempt, request.owner if self._victims.may_suffice(shape) else None
-        if whose not in self._no_victims and self._waiting_for_room < RECLAIMS_MAX:
-            if reason := self._reclaim(request, shape, bound):
-                self._waiting_for_room += 1
-                self.plan.reasons.setdefault(
-                    shape if reason.cause is Cause.STARTS else request.id, reason
-                )
-                return reason.cause is not Cause.STARTS
-            self._no_victims.add(whose)
-        self._wait(request, shape, bound)
+        if self._waiting_for_room < RECLAIMS_MAX and (
+            reason := self._make_room(request, attempt, bound)
+        ):
+            self._waiting_for_room += 1
+            self.plan.reasons.setdefault(
+                entry.shape if reason.cause is Cause.STARTS else request.id, reason
+            )
+            return reason.cause is not Cause.STARTS
+        self._wait(request, entry.shape, bound)
         return False
 
-    def may_backfill(self, shape: Shape) -> bool:
-        """Whether a shorter request of a shape that waits could start."""
-        reason = self.plan.reasons.get(shape)
+    def _beyond_class(self, request: AllocationRequest, shape: Shape) -> str:
+        """Why work that would never give its room back may not start; empty: it may."""
+        owner, shares = request.owner, self._shares
+        if shape.work_class != "nonpreemptible" or not self.standings.present_rank(owner)[0]:
+            return ""
+        for kind in shares.excess(owner, self._ledger.asked(shape)):
+            return (
+                f"nonpreemptible work starts only within its owner's share, which is"
+                f" {round(shares.of(owner, kind).whole, 1):.10g} {unit_of(kind)};"
+                f" {owner} holds {shares.held(owner, kind):.10g}"
+            )
+        return ""
+
+    def _make_room(
+        self, request: AllocationRequest, attempt: tuple[Shape, int], bound: _Bound
+    ) -> Reason | None:
+        """``_reclaim``, unless the same has failed in this pass."""
+        shape, victims = attempt[0], self._victims
+        if (*attempt, request.owner) in self._no_victims:
+            return None
+        takers = self._borrowed.takers(request, shape, is_next=not bound)
+        takers = [each for each in takers if victims.may_suffice(shape, each)]
+        # Whose containers make way depends on who asks.
+        whose = *attempt, request.owner if takers or victims.may_suffice(shape) else None
+        if whose not in self._no_victims and (
+            reason := self._reclaim(request, shape, bound, takers)
+        ):
+            return reason
+        self._no_victims |= {whose, (*attempt, request.owner)}
+        return None
+
+    def may_backfill(self, entry: Entry) -> bool:
+        """Whether a shorter request of a line that waits could start."""
+        shape, reasons = entry.shape, self.plan.reasons
+        reason = reasons.get((entry.request.owner, shape)) or reasons.get(shape)
         if reason is None or reason.cause is not Cause.RESERVED or (shape, 0) in self._no_room:
             return False
         self._backfills += 1
@@ -185,7 +240,7 @@ class _Pass:
         self.plan.reasons[shape] = reason
         reservations = self.plan.reservations
         kinds = frozenset(wish.partition(":")[0] for wish in shape.gpu)
-        if kinds in reservations or request.tier is Tier.FURTHER:
+        if kinds in reservations or request.tier is Tier.FURTHER or shape.work_class == "scavenger":
             return
         made = reserve(
             request,
@@ -204,10 +259,21 @@ class _Pass:
 
     def _bound(self, entry: Entry) -> _Bound:
         request, reservations = entry.request, self.plan.reservations.values()
-        if not reservations:
+        if not reservations or (request.work_class == "scavenger" and self._rules.preempts):
             return ()
         ends_at_us = self._now_us + self._durations.estimate_us(entry.likeness, request.stay_us)
-        return tuple(each for each in reservations if each.binds(request, ends_at_us))
+        return tuple(
+            each
+            for each in reservations
+            if each.binds(request, ends_at_us) and not self._passes_senior(request, each.request)
+        )
+
+    def _passes_senior(self, request: AllocationRequest, senior: AllocationRequest) -> bool:
+        """Whoever has nothing running need not wait the days in which a gang gathers its hosts."""
+        if senior.count == 1 or request.count > 1 or senior.work_class == "urgent":
+            return False
+        is_gathering = GANG_SENIOR_US <= self._now_us - senior.submitted_at_us < SENIOR_US
+        return is_gathering and not self.standings.present_rank(request.owner)[0]
 
     def _candidates(
         self, request: AllocationRequest, free: dict[HostId, Resources], bound: _Bound
@@ -241,23 +307,68 @@ class _Pass:
         self._free = free
         for host_id, share in shares:
             self._free_soon[host_id] = self._free_soon[host_id].minus(share)
-        self._standings.add(request.owner, self._ledger.cost(shape) * request.count)
-        placements = (Placement(key, tuple(gpu.id for gpu in part.gpus)) for key, part in shares)
+        self._give(request, shape)
+        placements = (
+            Placement(key, tuple(gpu.id for gpu in part.gpus), self._lease(key, part))
+            for key, part in shares
+        )
         self.plan.starts.append(Start(request, tuple(placements)))
         return True
 
-    def _reclaim(self, request: AllocationRequest, shape: Shape, bound: _Bound) -> Reason | None:
+    def _give(self, request: AllocationRequest, shape: Shape) -> None:
+        """Count one copy of a request as its owner's."""
+        owner, is_scavenger = request.owner, shape.work_class == "scavenger"
+        cost = self._ledger.cost(shape) * request.count
+        self.standings.add(owner, cost, is_scavenger=is_scavenger)
+        self._caps.add(owner, max(map(count_of, shape.gpu), default=0) * request.count)
+        if not is_scavenger:
+            self._shares.add(owner, self._ledger.asked(shape), 1)
+
+    def _lease(self, host_id: HostId, part: Resources) -> Lease | None:
+        """Of a container that has just been given a part of a host, if that is reserved."""
+        for each in self.plan.reservations.values():
+            kept = each.shares.get(host_id)
+            if kept is not None and (not kept.gpus or not set(kept.gpus).isdisjoint(part.gpus)):
+                return Lease(each.request.id, each.due_at_us)
+        return None
+
+    def _options(
+        self,
+        request: AllocationRequest,
+        shape: Shape,
+        candidates: list[Candidate],
+        chosen: Sequence[Reclaimable],
+        taker: Taker | None,
+    ) -> list[tuple[_Price, HostId, tuple[list[Reclaimable], Resources]]]:
+        """The hosts on which room can be made for one more container, with price and victims."""
+        victims, hosts = self._victims, self._victims.may_suffice(shape, taker)
+        if taker is None:
+            tried = [
+                each
+                for each in candidates
+                if each[0].host.id in hosts or feasible.fits(shape, each[1])
+            ]
+        else:
+            tried = [each for each in candidates if each[0].host.id in hosts]
+            tried.sort(key=lambda each: taker.offer.by_host[each[0].host.id][0].turn())
+        options = (
+            (_price(found[0]), each[0].host.id, found)
+            for each in tried
+            if (found := victims.needed(request, shape, each, chosen, taker))
+        )
+        return list(islice(options, HOSTS_COMPARED_MAX if taker else None))
+
+    def _reclaim(
+        self, request: AllocationRequest, shape: Shape, bound: _Bound, takers: Sequence[Taker]
+    ) -> Reason | None:
         """Keep room for the request that is free soon, if there is any for the whole of it."""
-        soon, may_suffice = self._free_soon, self._victims.may_suffice(shape)
+        soon = self._free_soon
         victims: list[Reclaimable] = []
         hosts: list[Account] = []
         for _ in range(request.count):
-            options = [
-                (_price(found[0]), account.host.id, found)
-                for account, free in self._candidates(request, soon, bound)
-                if (may_suffice or feasible.fits(shape, free))
-                and (found := self._victims.needed(request, shape, account, free, victims))
-            ]
+            candidates = self._candidates(request, soon, bound)
+            tries = (self._options(request, shape, candidates, victims, t) for t in (None, *takers))
+            options = next(filter(None, tries), None)
             if not options:
                 return None
             _, host_id, (chosen, free) = min(options)
@@ -273,17 +384,33 @@ class _Pass:
             key = each_host.host.id
             self._free[key] = self._free[key].within(soon[key])
         self._victims.use(victims)
-        self._standings.add(request.owner, self._ledger.cost(shape) * request.count)
-        self.plan.reclaims += [
-            Reclaim(each.id, request, each.stage is Stage.PREEMPTIBLE)
-            for each in victims
-            if each.is_new
-        ]
+        self._give(request, shape)
+        for each in victims:
+            if each.is_new:
+                self._end(each, request)
         return Reason(Cause.STARTS if is_paced else Cause.RECLAIM, host=hosts[0].host)
 
+    def _end(self, victim: Reclaimable, request: AllocationRequest) -> None:
+        """Order the end of a container, and of the rest of its gang."""
+        allocations = self._ledger.allocations
+        first, is_job = allocations[victim.id], victim.stage >= Stage.SCAVENGER
+        if first.gang in self._ended:
+            return
+        self._ended.add(first.gang)
+        gang = (
+            [e for e in allocations.values() if e.gang == first.gang]
+            if first.members > 1
+            else [first]
+        )
+        for each in gang:
+            self.plan.reclaims.append(Reclaim(each.id, request, is_job))
+            if not each.is_scavenger:
+                self._shares.add(each.held.owner, self._ledger.amounts(each), -1)
 
-def _price(victims: Sequence[Reclaimable]) -> tuple[Stage, int, int]:
-    """By which hosts are compared: what it takes, how many must be told, and who first."""
+
+def _price(victims: Sequence[Reclaimable]) -> _Price:
+    """By which hosts are compared: what it takes, what is lost, how many are told, who first."""
     new = [each for each in victims if each.is_new]
     worst = max((each.stage for each in victims), default=Stage.STOPPING)
-    return worst, len(new), new[0].order if new else 0
+    dearest = max((each.order for each in new if each.stage is Stage.BORROWED), default=0)
+    return worst, dearest, sum(each.loss for each in new), len(new), new[0].order if new else 0

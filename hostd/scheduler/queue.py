@@ -1,14 +1,14 @@
 """The one queue of allocation requests, and the order in which they are served.
 
-Nested requests and heirs come first, then one request that has waited very long, then the owners by
-their standing. An owner's own requests go by tier, then by age.
+Nested requests, heirs and urgent ones come first, then one request that has waited very long, then
+the owners by their standing, then scavengers. An owner's own go by tier, priority and age.
 """
 
 from __future__ import annotations
 
 import heapq
 from bisect import bisect_left, insort
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from hostd.scheduler.fair_share import Standings
@@ -25,6 +25,8 @@ class Entry(NamedTuple):
     """A request in the queue. The entries of one owner sort in the order of service."""
 
     tier: Tier
+    demerit: int
+    """Its priority, negated."""
     submitted_at_us: int
     number: int
     """Unique, by arrival: decides between requests of the same age."""
@@ -35,8 +37,13 @@ class Entry(NamedTuple):
     @classmethod
     def of(cls, request: AllocationRequest, number: int) -> Entry:
         """The entry of a request that arrived with this number."""
-        order = request.tier, request.submitted_at_us, number
+        order = request.tier, -request.priority, request.submitted_at_us, number
         return cls(*order, request, request.shape, request.likeness)
+
+    @property
+    def age(self) -> tuple[int, int]:
+        """What decides between owners who stand alike: priority passes nobody else."""
+        return self.submitted_at_us, self.number
 
 
 class Queue:
@@ -46,6 +53,10 @@ class Queue:
         self._entries: dict[str, Entry] = {}
         self._lines: dict[tuple[str, Shape], list[Entry]] = {}
         self._arrivals = 0
+        self.copies: dict[tuple[str, Shape], int] = {}
+        """How many are wanted in each line."""
+        self.served_at_us: dict[tuple[str, Shape], int] = {}
+        """When a line last had a start: one that moves is not starved, however old its rest is."""
 
     def __len__(self) -> int:
         return len(self._entries)
@@ -56,13 +67,8 @@ class Queue:
 
     @property
     def lines(self) -> Mapping[tuple[str, Shape], Sequence[Entry]]:
-        """The entries of each owner and shape, oldest first; none of the lists is empty."""
+        """The entries of each owner and shape, in their order; none of the lists is empty."""
         return self._lines
-
-    @property
-    def owners(self) -> set[str]:
-        """Those who wait."""
-        return {owner for owner, _ in self._lines}
 
     def get(self, request_id: str) -> AllocationRequest | None:
         """The request with this id, if it waits."""
@@ -72,11 +78,16 @@ class Queue:
     def put(self, request: AllocationRequest) -> None:
         """Add a request, or replace the one with its id."""
         earlier = self._entries.get(request.id)
-        self.remove(request.id)
         self._arrivals += 1
         entry = Entry.of(request, self._arrivals if earlier is None else earlier.number)
+        key = request.owner, entry.shape
+        served_at_us = self.served_at_us.get(key)
+        self.remove(request.id)
         self._entries[request.id] = entry
-        insort(self._lines.setdefault((request.owner, entry.shape), []), entry)
+        insort(self._lines.setdefault(key, []), entry)
+        self.copies[key] = self.copies.get(key, 0) + request.copies
+        if served_at_us is not None:
+            self.served_at_us[key] = served_at_us
 
     def remove(self, request_id: str) -> None:
         """Take a request out; nothing if it does not wait."""
@@ -86,16 +97,39 @@ class Queue:
         key = entry.request.owner, entry.shape
         line = self._lines[key]
         del line[bisect_left(line, entry)]
+        self.copies[key] -= entry.request.copies
         if not line:
-            del self._lines[key]
+            del self._lines[key], self.copies[key]
+            self.served_at_us.pop(key, None)
+
+    def serve(self, request_id: str, *, now_us: int) -> bool:
+        """One copy of a request starts; whether more of it wait."""
+        entry = self._entries[request_id]
+        self.served_at_us[entry.request.owner, entry.shape] = now_us
+        if (remainder := entry.request.after_start()) is None:
+            self.remove(request_id)
+        else:
+            self.put(remainder)
+        return remainder is not None
+
+    def copy(self) -> Queue:
+        """One that changes by itself."""
+        other = Queue()
+        other._entries, other._arrivals = dict(self._entries), self._arrivals
+        other._lines = {key: list(line) for key, line in self._lines.items()}
+        other.copies, other.served_at_us = dict(self.copies), dict(self.served_at_us)
+        return other
 
     def in_order(
         self, standings: Standings, cost: Callable[[Shape], float], *, now_us: int
     ) -> Iterator[AllocationRequest]:
         """All requests, in the order in which they would start if each fitted in its turn."""
-        turns = Turns(self._lines.values(), standings, now_us=now_us)
+        turns = Turns(self, standings, now_us=now_us)
         for entry in turns:
-            standings.add(entry.request.owner, cost(entry.shape) * entry.shape.members)
+            shape, is_scavenger = entry.shape, entry.shape.work_class == "scavenger"
+            standings.add(
+                entry.request.owner, cost(shape) * shape.members, is_scavenger=is_scavenger
+            )
             turns.go_on()
             yield entry.request
 
@@ -105,6 +139,7 @@ class Queue:
         assert sorted(lined) == sorted(self._entries.values())
         for key, line in self._lines.items():
             assert line == sorted(line), key
+            assert self.copies[key] == sum(each.request.copies for each in line), key
             assert {(each.request.owner, each.shape) for each in line} == {key}
 
 
@@ -117,17 +152,16 @@ class Turns:
     The rest of a line follows only if ``go_on`` is called.
     """
 
-    def __init__(
-        self, lines: Iterable[Sequence[Entry]], standings: Standings, *, now_us: int
-    ) -> None:
+    def __init__(self, queue: Queue, standings: Standings, *, now_us: int) -> None:
         self._standings = standings
         self._heads: dict[str, list[_Head]] = {}
         """Of each owner, a heap."""
+        self._scavengers: dict[str, list[_Head]] = {}
         self._urgent: list[_Head] = []
         self._rest: Iterator[Entry] = iter(())
-        heads = [(next(rest), rest) for rest in map(iter, lines)]
-        overdue = [head for head in heads if _is_senior(head[0], now_us)]
-        self._senior = min(overdue, default=None)
+        heads = [(next(rest), rest) for rest in map(iter, queue.lines.values())]
+        overdue = [head for head in heads if _is_senior(head[0], queue, now_us)]
+        self._senior = min(overdue, key=lambda head: head[0].age, default=None)
         for head in heads:
             if head is not self._senior:
                 self._push(*head)
@@ -147,8 +181,12 @@ class Turns:
         self._push(entry, iter(()))
 
     def _push(self, entry: Entry, rest: Iterator[Entry]) -> None:
-        is_urgent = entry.tier < Tier.FIRST
-        heap = self._urgent if is_urgent else self._heads.setdefault(entry.request.owner, [])
+        work_class = entry.shape.work_class
+        if entry.tier < Tier.FIRST or work_class == "urgent":
+            heap = self._urgent
+        else:
+            heaps = self._scavengers if work_class == "scavenger" else self._heads
+            heap = heaps.setdefault(entry.request.owner, [])
         heapq.heappush(heap, (entry, rest))
 
     def _next(self) -> _Head | None:
@@ -157,16 +195,24 @@ class Turns:
         if (senior := self._senior) is not None:
             self._senior = None
             return senior
-        if not self._heads:
+        rank, counts = self._standings.present_rank, self._standings.scavengers
+        if heads := self._heads:
+            owner = min(heads, key=lambda each: (rank(each), heads[each][0][0].age))
+        elif heads := self._scavengers:
+            owner = min(heads, key=lambda each: (counts[each], heads[each][0][0].age))
+        else:
             return None
-        rank, heads = self._standings.present_rank, self._heads
-        owner = min(heads, key=lambda each: (rank(each), heads[each][0][0]))
         head = heapq.heappop(heads[owner])
         if not heads[owner]:
             del heads[owner]
         return head
 
 
-def _is_senior(entry: Entry, now_us: int) -> bool:
-    wait_us = GANG_SENIOR_US if entry.shape.members > 1 else SENIOR_US
-    return entry.tier is Tier.FIRST and now_us - entry.submitted_at_us >= wait_us
+def _is_senior(entry: Entry, queue: Queue, now_us: int) -> bool:
+    shape, waited_us = entry.shape, now_us - entry.submitted_at_us
+    if waited_us < GANG_SENIOR_US or entry.tier is not Tier.FIRST:
+        return False
+    if shape.work_class in ("scavenger", "urgent"):
+        return False
+    served_at_us = queue.served_at_us.get((entry.request.owner, shape), 0)
+    return shape.members > 1 or min(waited_us, now_us - served_at_us) >= SENIOR_US

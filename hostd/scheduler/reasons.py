@@ -7,12 +7,12 @@ from enum import StrEnum
 from typing import NamedTuple, assert_never
 
 from hostd.scheduler import feasible
-from hostd.scheduler.gpus import is_kind
+from hostd.scheduler.gpus import in_words, is_kind
 from hostd.scheduler.ledger import Host, Ledger
 from hostd.scheduler.rank import Candidate
 from hostd.scheduler.request import SLOTS, AllocationRequest, Shape, title
 from hostd.scheduler.reservation import Reservation
-from hostd.scheduler.resources import NOTHING, Resources
+from hostd.scheduler.resources import CONTAINERS, CPU, MEMORY, NOTHING, Kind, Resources
 
 CLOSED_NAMED_MAX = 3
 
@@ -20,6 +20,8 @@ CLOSED_NAMED_MAX = 3
 class Cause(StrEnum):
     """The first thing that would have to change for a request to start."""
 
+    RULE = "rule"
+    """A cap, or its class, holds it back."""
     HOST = "host"
     """No host that could hold it takes work."""
     ROOM = "room"
@@ -44,6 +46,8 @@ class Reason(NamedTuple):
     """That could hold it and take no work, or lack the disk."""
     reservation: Reservation | None = None
     """That keeps it out, or its own."""
+    rule: str = ""
+    """In words."""
 
 
 def reason_without_room(
@@ -95,6 +99,8 @@ def sentence(request: AllocationRequest, reason: Reason | None, *, now_us: int) 
     also = f"; {closed}" if closed else ""
     where = reason.host.name if reason.host is not None else ""
     match reason.cause:
+        case Cause.RULE:
+            return reason.rule
         case Cause.HOST:
             wanted = feasible.wanted_host(request.constraints)
             which = f"a host with {wanted}" if wanted else "a host"
@@ -124,21 +130,12 @@ def _needs(request: AllocationRequest, host: Host | None = None) -> str:
     if host is not None:
         place = f"one of the {getattr(host.capacity, slot)} places of limits.{slot}_max"
     parts = [
-        _gpus(demand.gpu),
+        in_words(demand.gpu),
         _cores(demand.cpu) if demand.cpu else "",
         f"{demand.memory_mib} MiB of memory" if demand.memory_mib else "",
     ]
     each = " and ".join(filter(None, parts)) or place
     return f"{request.count} times {each}" if request.count > 1 else each
-
-
-def _gpus(wishes: Sequence[str]) -> str:
-    """``ANY:4`` as ``4 GPUs``, ``A100:1`` as ``1 A100 GPU``."""
-    words = []
-    for kind, _, count in (wish.partition(":") for wish in wishes):
-        model = "" if kind == "ANY" else f" {kind}"
-        words.append(f"{count}{model} GPU{'' if count == '1' else 's'}")
-    return " or ".join(words)
 
 
 def _cores(count: float) -> str:
@@ -200,6 +197,11 @@ def _closed(request: AllocationRequest, hosts: Sequence[Host]) -> str:
     if len(hosts) > CLOSED_NAMED_MAX:
         told.append(f"{len(hosts) - CLOSED_NAMED_MAX} more hosts take no work")
     return ", ".join(told)
+
+
+def unit_of(kind: Kind) -> str:
+    """In what a kind of resource is counted."""
+    return {CPU: "cores", MEMORY: "MiB of memory", CONTAINERS: "containers"}.get(kind, "GPUs")
 
 
 def ordinal(number: int) -> str:

@@ -1,8 +1,7 @@
 """Which containers make way for a waiting request. Pure.
 
-First those that lose no work: idle containers of functions, and busy ones after their inputs. Then,
-for a request within its owner's share, jobs whose owners keep their share without them. Nobody is
-ended unless the whole request fits then.
+First those that lose no work: idle containers of functions, and busy ones after their inputs. Then
+scavengers, then the jobs that ``preemption`` allows. Nobody is ended unless the whole request fits.
 """
 
 from __future__ import annotations
@@ -12,14 +11,18 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from enum import IntEnum
 from functools import reduce
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from hostd.ids import HostId
 from hostd.scheduler.fair_share import Standings
 from hostd.scheduler.feasible import fits, helps
 from hostd.scheduler.ledger import Account, Ledger
+from hostd.scheduler.rank import Candidate
 from hostd.scheduler.request import AllocationRequest, Shape, Tier
 from hostd.scheduler.resources import NOTHING, Resources
+
+if TYPE_CHECKING:
+    from hostd.scheduler.preemption import Taker
 
 
 class Stage(IntEnum):
@@ -29,13 +32,14 @@ class Stage(IntEnum):
     IDLE = 1
     DRAINING = 2
     BUSY = 3
-    PREEMPTIBLE = 4
-    """A job, which loses what it has not saved."""
+    SCAVENGER = 4
+    """From here on jobs, which lose what they have not saved."""
+    BORROWED = 5
 
 
 @dataclass(frozen=True, slots=True, kw_only=True, eq=False)
 class Holder:
-    """A function or job whose containers may make way."""
+    """A function whose containers may make way."""
 
     request_id: str
     """Under which it asks for containers itself."""
@@ -43,20 +47,25 @@ class Holder:
     """Its containers that take inputs."""
     kept: int
     """Its ``min_containers``."""
-    together: int = 1
-    """Its containers that end if one of them is preempted."""
     next_input_at_us: int | None
     """When its next input came, else the running one; its last container yields to older work."""
 
 
 class Reclaimable(NamedTuple):
-    """A container that ends already, or may be told to. They sort in the order of taking."""
+    """A container that ends already, or may be told to."""
 
     stage: Stage
     order: int
     """Within the stage."""
     id: str
-    holder: Holder
+    holder: Holder | None = None
+    """None: it is a job's."""
+    loss: float = 0
+    """The work that its end would waste."""
+
+    def turn(self) -> tuple[Stage, int, float, str]:
+        """The order in which they are taken."""
+        return self.stage, self.order, self.loss, self.id
 
     @property
     def is_new(self) -> bool:
@@ -66,25 +75,28 @@ class Reclaimable(NamedTuple):
     @property
     def is_permanent(self) -> bool:
         """Whether ``min_containers`` keeps it, so that nobody should wait for its end."""
-        return self.is_new and self.holder.ready <= self.holder.kept
+        return self.is_new and self.holder is not None and self.holder.ready <= self.holder.kept
 
 
-def jobs_that_may_end(ledger: Ledger, *, begun_before_us: int) -> list[Reclaimable]:
-    """The jobs that end already, and those that may be preempted: least unsaved work first."""
-    found, holders = [], dict[str, Holder]()
-    for key, each in ledger.allocations.items():
-        if (request := each.request) is None or not request.is_preemptible:
-            continue
-        may_yield = request.work_class in ("normal", "scavenger")
-        if each.is_stopping or (may_yield and each.started_at_us <= begun_before_us):
-            count = request.count
-            new = Holder(request_id=key, ready=count, kept=0, together=count, next_input_at_us=None)
-            holder = holders.setdefault(request.id, new) if count > 1 else new
-            stage = Stage.STOPPING if each.is_stopping else Stage.PREEMPTIBLE
-            found.append(
-                Reclaimable(stage, -max(each.started_at_us, each.saved_at_us), key, holder)
-            )
-    return found
+class Offer:
+    """Reclaimable containers by host."""
+
+    def __init__(self, reclaimable: Iterable[Reclaimable], ledger: Ledger) -> None:
+        self.by_host: dict[HostId, list[Reclaimable]] = {}
+        self._sums: dict[HostId, Resources] = {}
+        for each in sorted(reclaimable, key=Reclaimable.turn):
+            if not each.is_permanent and (allocation := ledger.allocations.get(each.id)):
+                self.by_host.setdefault(allocation.host_id, []).append(each)
+
+    def plus(self, free: Resources, account: Account) -> Resources:
+        """The most that is free on a host when they have ended."""
+        key = account.host.id
+        if key not in self.by_host:
+            return free
+        if key not in self._sums:
+            parts = (account.shares[each.id] for each in self.by_host[key])
+            self._sums[key] = reduce(Resources.plus, parts, NOTHING)
+        return free.plus(self._sums[key])
 
 
 class Victims:
@@ -95,55 +107,62 @@ class Victims:
     ) -> None:
         self._ledger = ledger
         self._standings = standings
-        self._may_suffice: dict[Shape, bool] = {}
-        self._by_host: dict[HostId, list[Reclaimable]] = {}
-        for each in sorted(reclaimable):
-            if not each.is_permanent and (allocation := ledger.allocations.get(each.id)):
-                self._by_host.setdefault(allocation.host_id, []).append(each)
-        self._sums: dict[tuple[HostId, Stage], Resources] = {}
+        self._offer = Offer(reclaimable, ledger)
+        self._may_suffice: dict[tuple[Shape, Offer | None], set[HostId]] = {}
         self._used: set[str] = set()
-        self._taken: Counter[Holder] = Counter()
+        self._taken: Counter[Holder | None] = Counter()
 
-    def may_suffice(self, shape: Shape) -> bool:
-        """Whether a container of the shape would fit some host without all of them."""
-        if shape not in self._may_suffice:
-            accounts = (self._ledger.accounts[host_id] for host_id in self._by_host)
-            self._may_suffice[shape] = shape.tier is Tier.NESTED or any(
-                fits(shape, each.free.plus(self._sum(each, Stage.PREEMPTIBLE))) for each in accounts
-            )
-        return self._may_suffice[shape]
+    def may_suffice(self, shape: Shape, taker: Taker | None = None) -> set[HostId]:
+        """The hosts with such containers that would have room for the shape without them all."""
+        jobs = taker.offer if taker else None
+        if (found := self._may_suffice.get((shape, jobs))) is None:
+            found = self._may_suffice[shape, jobs] = set()
+            for host_id in (jobs or self._offer).by_host:
+                account = self._ledger.accounts[host_id]
+                most = self._offer.plus(account.free, account)
+                if shape.tier is Tier.NESTED or fits(
+                    shape, jobs.plus(most, account) if jobs else most
+                ):
+                    found.add(host_id)
+        return found
 
     def needed(
         self,
         request: AllocationRequest,
         shape: Shape,
-        account: Account,
-        free: Resources,
+        candidate: Candidate,
         chosen: Sequence[Reclaimable],
+        taker: Taker | None,
     ) -> tuple[list[Reclaimable], Resources] | None:
         """Who must end for one container to fit a host, and what is free then; None: it cannot.
 
         Args:
-            free: there, without any more of them.
+            candidate: the host, and what is free there without any more of them.
             chosen: for other containers of the same request.
+            taker: its right to end borrowed jobs.
         """
-        there = self._by_host.get(account.host.id, ())
-        if not there:
-            return ([], free) if fits(shape, free) else None
+        account, free = candidate
+        there = self._offer.by_host.get(account.host.id, [])
+        if taker is not None:
+            there = there + taker.offer.by_host.get(account.host.id, [])
         wanted = self._ledger.cost(shape) * request.count
-        is_within_share = self._standings.surplus(request.owner, wanted) <= 0
-        may_preempt = is_within_share and request.tier is not Tier.FURTHER
-        last = Stage.PREEMPTIBLE if may_preempt else Stage.BUSY
-        if not fits(shape, free.plus(self._sum(account, last))):
-            return None
+        last = Stage.DRAINING if request.work_class == "scavenger" else Stage.BORROWED
         found: list[Reclaimable] = []
         for each in there:
-            if each.stage > last or fits(shape, free):
-                break
             part = account.shares[each.id]
-            if helps(shape, free, part) and self._yields(each, request, wanted, [*chosen, *found]):
+            if each.stage > last or each.id in self._used or not helps(shape, free, part):
+                continue
+            if each in (others := [*chosen, *found]):
+                continue
+            if taker is not None and each.stage is Stage.BORROWED:
+                yields = taker.may_end(each, taker.lacking(free), others)
+            else:
+                yields = self._yields(each, request, wanted, others)
+            if yields:
                 found.append(each)
                 free = part.plus(free)  # Its GPUs come first: those that are free stay so.
+                if fits(shape, free):
+                    break
         if not fits(shape, free):
             return None
         for each in reversed(found[:-1]):  # A later one may have made an earlier one needless.
@@ -157,19 +176,12 @@ class Victims:
         for each in chosen:
             self._used.add(each.id)
             self._taken[each.holder] += each.is_new
-            self._standings.add(self._owner(each), -self._ledger.costs[each.id])
+            is_scavenger = self._ledger.allocations[each.id].is_scavenger
+            cost = self._ledger.costs[each.id]
+            self._standings.add(self._owner(each), -cost, is_scavenger=is_scavenger)
 
     def _owner(self, each: Reclaimable) -> str:
         return self._ledger.allocations[each.id].held.owner
-
-    def _sum(self, account: Account, last: Stage) -> Resources:
-        """The most that reclaiming could free on a host."""
-        key = account.host.id, last
-        if key not in self._sums:
-            there = self._by_host.get(account.host.id, ())
-            parts = (account.shares[each.id] for each in there if each.stage <= last)
-            self._sums[key] = reduce(Resources.plus, parts, NOTHING)
-        return self._sums[key]
 
     def _yields(
         self,
@@ -180,9 +192,7 @@ class Victims:
     ) -> bool:
         """Whether a container makes way for a request that costs ``wanted``, besides ``chosen``."""
         holder = each.holder
-        if each.id in self._used or each in chosen:
-            return False
-        if not each.is_new:
+        if holder is None or not each.is_new:
             return True
         if holder.request_id == request.id:
             return False
@@ -204,11 +214,6 @@ class Victims:
         """Whether the owner of a container that works would not be entitled to take it back."""
         owner, standings, costs = self._owner(each), self._standings, self._ledger.costs
         lost = costs[each.id] + sum(costs[one.id] for one in chosen if self._owner(one) == owner)
-        if each.stage is Stage.PREEMPTIBLE:
-            # A gang ends as a whole.
-            jobs = {one.holder: one for one in (*chosen, each) if self._owner(one) == owner}
-            lost = sum(costs[one.id] * holder.together for holder, one in jobs.items())
-            return standings.surplus(owner, -lost) >= 0
         if owner == request.owner or request.tier is Tier.NESTED:
             return request.tier is not Tier.FURTHER
         is_newcomer = not standings.rank(request.owner)[0]

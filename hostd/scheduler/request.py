@@ -26,7 +26,7 @@ _RANDOM_END: Final = re.compile(r"-[0-9a-z]{4}$")
 
 
 class Tier(IntEnum):
-    """An owner's requests are served tier by tier, and by age within a tier."""
+    """An owner's requests are served tier by tier, and within a tier by priority, then age."""
 
     NESTED = 0
     """Running work waits for it, and keeps its own allocation until then."""
@@ -62,7 +62,7 @@ class Constraints:
 
 
 class Shape(NamedTuple):
-    """Requests of one shape fit in the same places."""
+    """Requests of one shape fit in the same places, and have the same rights."""
 
     tier: Tier
     need: Resources
@@ -72,6 +72,7 @@ class Shape(NamedTuple):
     members: int
     """``AllocationRequest.count``."""
     parent: str
+    work_class: WorkClass
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -110,6 +111,8 @@ class AllocationRequest:
     """Its containers count against their host's bound on simultaneous starts until ready."""
     is_preemptible: bool = False
     """Its requester ends a container when ``Allocator.on_preempt`` asks; its class says when."""
+    heirs: int = 0
+    """Of a HEIR: for how many of its copies jobs were preempted."""
 
     @property
     def shape(self) -> Shape:
@@ -121,7 +124,9 @@ class AllocationRequest:
             memory_mib=demand.memory_mib,
             is_starting=self.is_paced,
         )
-        return Shape(self.tier, need, demand.gpu, self.constraints, self.count, self.parent)
+        return Shape(
+            self.tier, need, demand.gpu, self.constraints, self.count, self.parent, self.work_class
+        )
 
     @property
     def stay_us(self) -> float:
@@ -163,8 +168,15 @@ class AllocationRequest:
         if self.copies == 1:
             return None
         further = Tier.FIRST if self.kind == "job" else Tier.FURTHER
-        tier = Tier.NESTED if self.tier is Tier.NESTED else further
-        return replace(self, copies=self.copies - 1, tier=tier)
+        keeps_tier = self.tier is Tier.NESTED or self.heirs > 1
+        tier, heirs = self.tier if keeps_tier else further, max(self.heirs - 1, 0)
+        return replace(self, copies=self.copies - 1, tier=tier, heirs=heirs)
+
+    def as_heir(self, copies: int) -> AllocationRequest:
+        """The same request, after jobs were preempted for so many more of its copies."""
+        if not copies or self.tier not in (Tier.FIRST, Tier.HEIR):
+            return self
+        return replace(self, tier=Tier.HEIR, heirs=self.heirs + copies)
 
 
 def title(owner: str, kind: AllocationKind, name: str) -> str:

@@ -12,7 +12,7 @@ from hostd.scheduler.durations import Durations
 from hostd.scheduler.feasible import fits, helps, share
 from hostd.scheduler.ledger import Account, Allocation
 from hostd.scheduler.rank import Candidate
-from hostd.scheduler.reclaim import Reclaimable, Stage
+from hostd.scheduler.reclaim import Reclaimable
 from hostd.scheduler.request import AllocationRequest, Shape, Tier
 from hostd.scheduler.resources import NOTHING, Resources
 
@@ -65,7 +65,7 @@ def reserve(
 ) -> Reservation | None:
     """Reserve the hosts where the request fits soonest; None: no end of any work would help."""
     shape = request.shape
-    known = {each.id: each for each in reclaimable if each.stage is not Stage.PREEMPTIBLE}
+    known = {each.id: each for each in reclaimable}
 
     def ends_at_us(allocation: Allocation) -> float | None:
         if (found := known.get(allocation.id)) is None:

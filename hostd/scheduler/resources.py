@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections import Counter
+from collections.abc import Mapping
+from functools import lru_cache
 from typing import Final, Literal, NamedTuple
 
 from hostd.model import GPU
@@ -79,6 +82,26 @@ class Resources(NamedTuple):
 
 NOTHING: Final = Resources()
 
+Kind = frozenset[str]
+"""What shares are computed of: cores, memory, containers, or the GPUs of some models."""
+Amounts = Mapping[Kind, float]
+CPU: Final = frozenset({"cpu"})
+MEMORY: Final = frozenset({"memory_mib"})
+CONTAINERS: Final = frozenset({"containers"})
+
+
+@lru_cache(maxsize=4_096)
+def amounts_of(resources: Resources) -> Amounts:
+    """By kind, each model of GPU for itself; without what is zero."""
+    found = {CPU: resources.cpu, MEMORY: resources.memory_mib, CONTAINERS: resources.containers}
+    found |= Counter(frozenset({gpu.model}) for gpu in resources.gpus)
+    return {kind: number for kind, number in found.items() if number}
+
+
+def amount(amounts: Amounts, kind: Kind) -> float:
+    """How much of them is surely of this kind."""
+    return sum(number for each, number in amounts.items() if each <= kind)
+
 
 def one_container(slot: Slot, *, cpu: float, memory_mib: int, is_starting: bool) -> Resources:
     """What a container takes besides GPUs."""
@@ -91,3 +114,9 @@ def one_container(slot: Slot, *, cpu: float, memory_mib: int, is_starting: bool)
         shells=int(slot == "shells"),
         starts=int(is_starting),
     )
+
+
+def add_to(total: dict[Kind, float], amounts: Amounts, times: int = 1) -> None:
+    """Add so many times the amounts to a total."""
+    for kind, number in amounts.items():
+        total[kind] = round(total.get(kind, 0) + number * times, CPU_DIGITS)

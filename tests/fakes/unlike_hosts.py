@@ -101,7 +101,7 @@ class UnlikeHosts:
             name: Holder(
                 request_id=name,
                 ready=sum(
-                    self.stages.get(key) in (Stage.IDLE, Stage.BUSY, Stage.PREEMPTIBLE)
+                    self.stages.get(key) in (Stage.IDLE, Stage.BUSY)
                     for key in self.containers(name)
                 ),
                 kept=self.kept.get(name, 0),
@@ -114,7 +114,6 @@ class UnlikeHosts:
         ]
 
     def preempt(self, allocation_id, _taker):
-        self.stages[allocation_id] = Stage.STOPPING
         self.reclaimed.append(allocation_id)
 
     def reclaim(self, order):

@@ -131,8 +131,8 @@ def borrowed():
     """All four GPUs are ada's, in jobs that may be preempted."""
     lab = lab_of(4)
     for number in range(4):
-        lab.submit(f"ada{number}", **GPU)
-        lab.mark(f"ada{number}", Stage.PREEMPTIBLE)
+        lab.submit(f"ada{number}", is_preemptible=True, **GPU)
+    wait(lab, 600)
     return lab
 
 

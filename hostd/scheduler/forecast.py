@@ -1,0 +1,199 @@
+"""When waiting requests will start: the same passes on a copy, without new arrivals. Pure.
+
+Work runs as long as it is expected to. Such a forecast is within a factor of two only about every
+other time, so it is told as a range.
+"""
+
+from __future__ import annotations
+
+import itertools
+import math
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
+from typing import NamedTuple
+
+from hostd.model.allocations import StartRange
+from hostd.scheduler.fair_share import Standings
+from hostd.scheduler.ledger import Allocation, Host, Ledger
+from hostd.scheduler.plan import History, Plan, plan
+from hostd.scheduler.queue import Queue
+from hostd.scheduler.reasons import Cause
+from hostd.scheduler.reclaim import Reclaimable, Stage
+from hostd.scheduler.request import AllocationRequest, Tier, title
+from hostd.scheduler.rules import Rules
+
+SPREAD = 2
+"""The factor between the expected wait and either end of its range."""
+SLACK_US = 60_000_000
+"""Added to the end of a range: containers take a while to end."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Snapshot:
+    """An allocator's state at one moment. A forecast uses it up."""
+
+    hosts: Sequence[Host]
+    allocations: Sequence[Allocation]
+    queue: Queue
+    history: History
+    reclaimable: Sequence[Reclaimable]
+    rules: Rules
+    now_us: int
+
+
+class Forecast(NamedTuple):
+    """Of one request."""
+
+    expected_us: float
+    """On the wall clock; infinite: nothing can be told."""
+    range: StartRange
+
+
+class Future:
+    """The queue as it will be served."""
+
+    def __init__(self, snapshot: Snapshot) -> None:
+        self.found: dict[str, Forecast] = {}
+        self._queue, self._history, self._rules = snapshot.queue, snapshot.history, snapshot.rules
+        self._begin_us = self._now_us = snapshot.now_us
+        self._ledger = Ledger()
+        for host in snapshot.hosts:
+            self._ledger.set_host(replace(host, capacity=host.capacity._replace(starts=1 << 30)))
+        self._ends: dict[str, float] = {}
+        for each in snapshot.allocations:
+            self._enter(each)
+        for one in snapshot.reclaimable:
+            if one.id in self._ends and one.stage < Stage.BUSY and not one.is_permanent:
+                self._ends[one.id] = self._now_us
+        self._busy = [each for each in snapshot.reclaimable if each.stage is Stage.BUSY]
+        order = self._queue.in_order(self._standings(), self._ledger.cost, now_us=self._now_us)
+        self._waiting = {each.id: (ahead, each) for ahead, each in enumerate(order)}
+        self._numbers = itertools.count()
+        self._plan = Plan()
+        self._after = ""
+        """The work that ended last."""
+        self._learned = self._unlearned = 0
+        """Ends so far whose time was learned, and those that are a time limit."""
+
+    def run(self, may_go_on: Callable[[], bool]) -> dict[str, Forecast]:
+        """The forecast of each request; a coarse one for those that are left when told to stop."""
+        while self._waiting:
+            if self._serve() and may_go_on():
+                continue
+            if not self._waiting or (next_us := self._next_event_us()) == math.inf:
+                self._give_up()
+            elif may_go_on():
+                self._advance(int(next_us))
+            else:
+                self._guess()
+        return self.found
+
+    def _standings(self) -> Standings:
+        ledger = self._ledger
+        return Standings(
+            self._history.usage, ledger.held, ledger.scavengers, self._rules, ledger.lab
+        )
+
+    def _enter(self, allocation: Allocation) -> None:
+        self._ledger.put(allocation)
+        end_us = self._history.durations.expected_end_us(allocation, self._now_us)
+        self._ends[allocation.id] = self._now_us if allocation.is_stopping else end_us
+
+    def _serve(self) -> bool:
+        """One pass; whether it has ended something, so that another must follow."""
+        queue, ledger, now_us = self._queue, self._ledger, self._now_us
+        self._plan = plan(
+            queue, ledger, self._history, lambda: self._busy, now_us=now_us, rules=self._rules
+        )
+        for start in self._plan.starts:
+            request = start.request
+            queue.serve(request.id, now_us=now_us)
+            for placement in start.placements:
+                self._enter(Allocation.of(f"#{next(self._numbers)}", request, placement, now_us))
+            if request.id in self._waiting:
+                self._note(request.id, now_us, self._after)
+        for request_id, copies in self._plan.heirs().items():
+            if (heir := queue.get(request_id)) is not None:
+                queue.put(heir.as_heir(copies))
+        for each in self._plan.reclaims:
+            victim = self._end(each.allocation_id)
+            self._after = f"when {_title(victim)} has made way"
+            if each.is_preemption and victim.request is not None:
+                again = replace(victim.request, id=victim.gang, copies=1, tier=Tier.FIRST, heirs=0)
+                queue.put(again)
+        return bool(self._plan.reclaims)
+
+    def _end(self, allocation_id: str) -> Allocation:
+        allocation = self._ledger.allocations[allocation_id]
+        self._ledger.release(allocation_id)
+        del self._ends[allocation_id]
+        return allocation
+
+    def _next_event_us(self) -> float:
+        times = list(self._ends.values())
+        owners = {*self._ledger.held, *(owner for owner, _ in self._queue.lines)}
+        if self._rules.preempts and len(owners) > 1:
+            after_us = round(self._rules.preempt_after_s * 1e6)
+            jobs = (each for each in self._ledger.allocations.values() if each.may_be_preempted)
+            times += [at for each in jobs if (at := each.started_at_us + after_us) > self._now_us]
+        return max(min(times, default=math.inf), self._now_us)
+
+    def _advance(self, to_us: int) -> None:
+        self._history.usage.advance(to_us, self._ledger.held)
+        for key in [key for key, end_us in self._ends.items() if end_us < to_us + 1]:
+            ended = self._end(key)
+            self._after = f"after {_title(ended)}"
+            if to_us > self._begin_us:
+                is_learned = self._history.durations.knows(ended.likeness)
+                self._learned += is_learned
+                self._unlearned += not is_learned
+        self._now_us = to_us
+
+    def _note(self, request_id: str, at_us: float, cause: str, *, spread: float = SPREAD) -> None:
+        """A time limit tells nothing of how early work ends, and nothing ends later."""
+        ahead, _ = self._waiting.pop(request_id)
+        begin_us, wait_us = self._begin_us, at_us - self._begin_us
+        is_known = wait_us < math.inf
+        least_us = wait_us / spread if is_known and not self._unlearned else 0
+        most_us = wait_us * (spread if self._learned or spread > SPREAD else 1) + SLACK_US
+        words = [cause, f"{ahead} ahead of you" if ahead else ""]
+        self.found[request_id] = Forecast(
+            at_us,
+            StartRange(
+                earliest_us=begin_us + round(least_us),
+                latest_us=begin_us + round(most_us) if is_known else None,
+                cause=", ".join(filter(None, words)) or "there is room for it",
+            ),
+        )
+
+    def _obstacle(self, request: AllocationRequest) -> str:
+        """What a request waits for that the end of other work may not remove; empty: nothing."""
+        reason = self._plan.reason(request)
+        if reason is not None and reason.cause is Cause.HOST:
+            return "when a host that it fits takes work"
+        return "when its cap or share allows" if reason and reason.cause is Cause.RULE else ""
+
+    def _give_up(self) -> None:
+        """Nothing more is expected to end."""
+        for key, (_, request) in list(self._waiting.items()):
+            self._note(key, math.inf, self._obstacle(request) or "after work without a time limit")
+
+    def _guess(self) -> None:
+        """Take the lab for one queue: each request follows all the work that is ahead of it."""
+        durations, ledger = self._history.durations, self._ledger
+        at_us = float(self._now_us)
+        for key, end_us in self._ends.items():
+            at_us += (end_us - self._now_us) * ledger.costs[key] if end_us < math.inf else 0
+        for key, (_, request) in list(self._waiting.items()):
+            if obstacle := self._obstacle(request):
+                self._note(key, math.inf, obstacle)
+                continue
+            self._note(key, at_us, "a rough guess", spread=2 * SPREAD)
+            self._unlearned += not durations.knows(request.likeness)
+            if (stay_us := durations.estimate_us(request.likeness, request.stay_us)) < math.inf:
+                at_us += stay_us * ledger.cost(request.shape) * request.count * request.copies
+
+
+def _title(allocation: Allocation) -> str:
+    held = allocation.held
+    return title(held.owner, held.kind, held.name)

@@ -1,0 +1,172 @@
+"""Which running jobs are ended for a request, because their owners have borrowed. Pure.
+
+A job is preempted only while its owner holds more than a share of what the request lacks. So it
+cannot take its room back, and nothing swings.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import cached_property
+
+from hostd.scheduler.ledger import Allocation, Ledger
+from hostd.scheduler.reclaim import Offer, Reclaimable, Stage
+from hostd.scheduler.request import AllocationRequest, Shape, Tier
+from hostd.scheduler.resources import Amounts, Kind, Resources, add_to, amount, amounts_of
+from hostd.scheduler.rules import Rules
+from hostd.scheduler.shares import DIGITS, Shares
+
+RESTART_US = 60_000_000
+"""What a preempted job is taken to lose besides its unsaved work."""
+
+
+def jobs_that_give_way(ledger: Ledger, rules: Rules, *, now_us: int) -> list[Reclaimable]:
+    """The jobs whose room anybody may have: those that are ending, and scavengers."""
+    found = [Reclaimable(Stage.STOPPING, 0, key) for key in sorted(ledger.stopping)]
+    if rules.preempts and ledger.scavengers:
+        found += [
+            Reclaimable(Stage.SCAVENGER, 0, key, loss=_loss(each, ledger, now_us))
+            for key, each in ledger.allocations.items()
+            if each.is_scavenger and each.may_be_preempted
+        ]
+    return found
+
+
+def _loss(job: Allocation, ledger: Ledger, now_us: int) -> float:
+    """The work that a preemption would waste."""
+    unsaved_us = max(now_us - max(job.started_at_us, job.saved_at_us), 0)
+    return (unsaved_us + RESTART_US) * ledger.costs[job.id] * job.members
+
+
+class Borrowed:
+    """The jobs of owners who are beyond their share, while one pass takes them."""
+
+    def __init__(self, ledger: Ledger, shares: Shares, rules: Rules, now_us: int) -> None:
+        self.ledger = ledger
+        self.shares = shares
+        self.now_us = now_us
+        self._rules = rules
+        self._offers: dict[frozenset[str], Offer] = {}
+
+    def takers(self, request: AllocationRequest, shape: Shape, *, is_next: bool) -> list[Taker]:
+        """The rights of a request to end jobs, to be tried in turn; often it has none.
+
+        Args:
+            is_next: no reservation binds it, so what was backfilled before it must give way.
+        """
+        is_entitled = request.tier is not Tier.FURTHER and request.work_class != "scavenger"
+        if not (self._rules.preempts and is_entitled and self._jobs):
+            return []
+        shares, owner, wanted = self.shares, request.owner, self.ledger.asked(shape)
+        beyond = [] if request.work_class == "urgent" else shares.excess(owner, wanted)
+        firsts = [kind for kind in wanted if request.count == 1 and not shares.held(owner, kind)]
+        late = self._late.get(request.id, frozenset()) if is_next else frozenset()
+        lenders = frozenset(
+            other
+            for kind in wanted
+            if late or kind not in beyond or kind in firsts
+            for other in self._jobs
+            if other != owner and shares.held(other, kind) > shares.of(other, kind).whole
+        )
+        if not lenders:
+            return []
+        offer = self._offer(lenders)
+        return [
+            Taker(self, request, offer, wanted, beyond, firsts, late, is_last_resort=is_last)
+            for is_last in ((False, True) if firsts else (False,))
+        ]
+
+    @cached_property
+    def _late(self) -> dict[str, frozenset[str]]:
+        """For each request, the jobs that were let into its reservation and have overstayed."""
+        found: dict[str, frozenset[str]] = {}
+        for job in (job for jobs in self._jobs.values() for job in jobs):
+            if (lease := job.lease) is not None and lease.until_us <= self.now_us:
+                found[lease.request_id] = found.get(lease.request_id, frozenset()) | {job.id}
+        return found
+
+    @cached_property
+    def _jobs(self) -> dict[str, list[Allocation]]:
+        """Of each owner, those that have run long enough."""
+        found: dict[str, list[Allocation]] = {}
+        begun_us = self.now_us - self._rules.preempt_after_s * 1e6
+        for each in self.ledger.allocations.values():
+            if each.started_at_us <= begun_us and each.may_be_preempted and not each.is_scavenger:
+                found.setdefault(each.held.owner, []).append(each)
+        return found
+
+    def _offer(self, lenders: frozenset[str]) -> Offer:
+        if lenders not in self._offers:
+            jobs = (each for owner in lenders for each in self._ranked(self._jobs[owner]))
+            self._offers[lenders] = Offer(jobs, self.ledger)
+        return self._offers[lenders]
+
+    def _ranked(self, jobs: Sequence[Allocation]) -> list[Reclaimable]:
+        """One owner's jobs go by priority; gangs go late, and the owner's foremost last."""
+        levels = {value: n for n, value in enumerate(sorted({job.priority for job in jobs}))}
+        dearest = min(jobs, key=lambda job: (-job.priority, job.submitted_at_us, job.started_at_us))
+        found = []
+        for job in jobs:
+            order = levels[job.priority] + (job.members > 1) + 2 * (job is dearest)
+            loss = _loss(job, self.ledger, self.now_us)
+            found.append(Reclaimable(Stage.BORROWED, order, job.id, loss=loss))
+        return found
+
+
+@dataclass(frozen=True, slots=True)
+class Taker:
+    """A request that may end borrowed jobs."""
+
+    borrowed: Borrowed
+    request: AllocationRequest
+    offer: Offer
+    wanted: Amounts
+    beyond: Sequence[Kind]
+    """In which it would be beyond its owner's share."""
+    firsts: Sequence[Kind]
+    """Of which its owner holds nothing."""
+    late: frozenset[str]
+    """Jobs that have overstayed in its reservation."""
+    is_last_resort: bool
+
+    def lacking(self, free: Resources) -> list[Kind]:
+        """The kinds of which a host has too little for one container."""
+        there, count = amounts_of(free), self.request.count
+        return [
+            kind for kind, number in self.wanted.items() if amount(there, kind) < number / count
+        ]
+
+    def may_end(
+        self, each: Reclaimable, kinds: Sequence[Kind], chosen: Sequence[Reclaimable]
+    ) -> bool:
+        """Whether a job makes way for what is lacking, besides those that are chosen."""
+        is_late = each.id in self.late
+        if not is_late and any(kind in self.beyond and kind not in self.firsts for kind in kinds):
+            return False
+        ledger, shares = self.borrowed.ledger, self.borrowed.shares
+        job = ledger.allocations[each.id]
+        owner, lost = job.held.owner, dict[Kind, float]()
+        others = (ledger.allocations[one.id] for one in chosen if one.stage is Stage.BORROWED)
+        for other in {one.gang: one for one in others if one.held.owner == owner}.values():
+            if other.gang == job.gang:
+                return True  # It ends anyway.
+            add_to(lost, ledger.amounts(other), other.members)
+        for kind in kinds:
+            share, before = shares.of(owner, kind), shares.held(owner, kind) - amount(lost, kind)
+            left = round(before - amount(ledger.amounts(job), kind) * job.members, DIGITS)
+            is_borrowed = round(before, DIGITS) > max(share.whole, left)
+            if is_borrowed and (is_late or self._is_enough(left, share.base, kind)):
+                return True
+        return False
+
+    def _is_enough(self, left: float, base: float, kind: Kind) -> bool:
+        """Whether a victim's owner with this base share keeps enough.
+
+        Shares seldom come out in whole jobs. So, failing all else, one who holds nothing may leave
+        the other less than the base share, or exceed the own share if the other keeps as much.
+        """
+        if kind in self.beyond:
+            own_base = self.borrowed.shares.of(self.request.owner, kind).base
+            return self.is_last_resort and left * own_base >= self.wanted[kind] * base and left > 0
+        return left >= base or (self.is_last_resort and kind in self.firsts and left > 0)

@@ -1,0 +1,149 @@
+"""Each owner's share of each kind of resource. Pure.
+
+A resource is divided among those who hold or want it: groups and users without one, then the
+members of each group. Guarantees come first, the rest goes by weight. The *base share* is what an
+owner would get if all wanted everything; the *share* also has a part of what others do not want.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import defaultdict
+from collections.abc import Mapping
+from typing import NamedTuple, TypeVar
+
+from hostd.scheduler.ledger import Ledger
+from hostd.scheduler.queue import Queue
+from hostd.scheduler.resources import Amounts, Kind, add_to, amount, amounts_of
+from hostd.scheduler.rules import Party, Rules
+
+K = TypeVar("K")
+DIGITS = 6
+"""Sums of cores are not exact."""
+
+
+class Claim(NamedTuple):
+    """Of one party on a resource."""
+
+    wanted: float
+    weight: float
+    guaranteed: float
+
+
+class Share(NamedTuple):
+    """What an owner is entitled to of a resource."""
+
+    base: float
+    whole: float
+
+
+def divide(total: float, claims: Mapping[K, Claim]) -> dict[K, float]:
+    """Guarantees first, the rest by weight; nobody gets more than is wanted."""
+    given = {key: min(each.wanted, each.guaranteed) for key, each in claims.items()}
+    if (promised := sum(given.values())) > total:
+        return {key: part * total / promised for key, part in given.items()}
+    left, weights = total - promised, sum(each.weight for each in claims.values())
+    for key in sorted(claims, key=lambda k: (claims[k].wanted - given[k]) / claims[k].weight):
+        wanted, weight, _ = claims[key]
+        part = min(wanted - given[key], left * weight / weights)
+        given[key] += part
+        left, weights = left - part, weights - weight
+    return given
+
+
+class Shares:
+    """The shares at the beginning of a pass, and what owners hold while it gives and takes."""
+
+    def __init__(self, ledger: Ledger, queue: Queue, rules: Rules) -> None:
+        self._ledger = ledger
+        self._queue = queue
+        self._rules = rules
+        self._shares: dict[Kind, dict[str, Share]] = {}
+        self._more: defaultdict[str, dict[Kind, float]] = defaultdict(dict)
+        self._held: defaultdict[str, dict[Kind, float]] = defaultdict(dict)
+        for key in ledger.stopping:
+            allocation = ledger.allocations[key]
+            if not allocation.is_scavenger:
+                self.add(allocation.held.owner, ledger.amounts(allocation), -1)
+
+    def add(self, owner: str, amounts: Amounts, times: int) -> None:
+        """An owner holds so much more, or less."""
+        add_to(self._more[owner], amounts, times)
+        self._held.pop(owner, None)
+
+    def held(self, owner: str, kind: Kind) -> float:
+        """Without scavengers, and without what is ending."""
+        known = self._held[owner]
+        if kind not in known:
+            before = amount(self._ledger.holdings.get(owner, {}), kind)
+            known[kind] = round(before + amount(self._more[owner], kind), DIGITS)
+        return known[kind]
+
+    def of(self, owner: str, kind: Kind) -> Share:
+        """Nothing for one who neither holds nor wants any."""
+        if kind not in self._shares:
+            self._shares[kind] = self.divided(kind, self.wanted(kind))
+        return self._shares[kind].get(owner, Share(0, 0))
+
+    def excess(self, owner: str, wanted: Amounts) -> list[Kind]:
+        """The kinds in which an owner would be beyond the share with so much more."""
+        return [
+            kind
+            for kind, number in wanted.items()
+            if round(self.held(owner, kind) + number, DIGITS) > self.of(owner, kind).whole
+        ]
+
+    def wanted(self, kind: Kind) -> dict[str, float]:
+        """What each owner holds or waits for, if anything."""
+        ledger = self._ledger
+        wanted = {owner: amount(held, kind) for owner, held in ledger.holdings.items()}
+        for (owner, shape), copies in self._queue.copies.items():
+            if shape.work_class != "scavenger":
+                more = copies * amount(ledger.asked(shape), kind)
+                wanted[owner] = wanted.get(owner, 0) + more
+        if kind <= ledger.all_gpus:
+            for owner in wanted:
+                wanted[owner] = self._capped(Party("user", owner), wanted[owner])
+        return {owner: number for owner, number in wanted.items() if round(number, DIGITS) > 0}
+
+    def divided(self, kind: Kind, wanted: Mapping[str, float]) -> dict[str, Share]:
+        """The shares of owners who want so much."""
+        rules, total = self._rules, self.total(kind)
+        # With its GPUs goes the same fraction of cores and memory.
+        per_gpu = total / max(self.total(self._ledger.all_gpus), 1) if rules.users else 0
+
+        def claim(party: Party, number: float) -> Claim:
+            guaranteed = min(rules.guaranteed(party) * per_gpu, number) if per_gpu else 0
+            capped = self._capped(party, number) if kind <= self._ledger.all_gpus else number
+            return Claim(capped, rules.of(party).weight, guaranteed)
+
+        tree: dict[Party, dict[str, Claim]] = {}
+        for owner, number in wanted.items():
+            tree.setdefault(rules.top(owner), {})[owner] = claim(Party("user", owner), number)
+        tops = {
+            top: claim(top, sum(each.wanted for each in of.values())) for top, of in tree.items()
+        }
+        bases, wholes = divide(total, _insatiable(tops)), divide(total, tops)
+        shares = {}
+        for top, members in tree.items():
+            base = divide(bases[top], _insatiable(members))
+            for owner, whole in divide(wholes[top], members).items():
+                shares[owner] = Share(round(base[owner], DIGITS), round(whole, DIGITS))
+        return shares
+
+    def total(self, kind: Kind) -> float:
+        """What there is to divide: of a host that takes no work only what is held there."""
+        total = 0.0
+        for account in self._ledger.accounts.values():
+            total += amount(account.offer, kind)
+            if account.host.closed:
+                total -= amount(amounts_of(account.free), kind)
+        return total
+
+    def _capped(self, party: Party, gpus: float) -> float:
+        most = self._rules.of(party).gpus_max
+        return gpus if most is None else min(gpus, most)
+
+
+def _insatiable(claims: Mapping[K, Claim]) -> dict[K, Claim]:
+    return {key: each._replace(wanted=math.inf) for key, each in claims.items()}
