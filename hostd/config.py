@@ -53,7 +53,7 @@ dotted name in upper case with ``_``; the flag is ``--`` and the dotted name wit
     sandboxes_max = 100             of this host
     build_steps_max = 8             of this host
     shells_max = 64                 of this host
-    preempt_after_s = 0             then a job beyond its owner's share may make way; 0: never
+    preempt_after_s = 600           a job runs so long before it may be preempted
     job_hours_max = 0.0             the longest --time of a job; 0: any
     jobs_per_user_max = 100000      jobs of one user that wait or run; an array is one
     job_days = 30                   how long ended jobs and their files are kept
@@ -168,7 +168,7 @@ class LimitsConfig:
     sandboxes_max: int = 100
     build_steps_max: int = 8
     shells_max: int = 64
-    preempt_after_s: int = 0
+    preempt_after_s: int = 600
     job_hours_max: float = 0.0
     jobs_per_user_max: int = 100_000
     job_days: int = 30

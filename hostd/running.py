@@ -160,7 +160,7 @@ async def lead(services: Services, ready: asyncio.Event) -> None:
 
 async def _work_as_leader(services: Services, ready: asyncio.Event) -> None:
     await asyncio.gather(services.monitor.rebuild(), services.attempts.begin())
-    await restore_usage(services.allocator, services.store, services.clock)
+    await restore_usage(services)
     await deployments.restore(services)
     services.restored.set()
     ready.set()
@@ -170,7 +170,7 @@ async def _work_as_leader(services: Services, ready: asyncio.Event) -> None:
             partial(services.copies.run, needed),
             partial(services.copies.fill_vault, needed),
             partial(drain_hosts, services.scheduler, services.cluster, services.clock),
-            partial(keep_usage, services.allocator, services.store),
+            partial(keep_usage, services),
             services.durable.run,
             services.attempts.run,
             services.job_log_copies.run,

@@ -54,6 +54,7 @@ from hostd.api.routes import (
     sandboxes,
     schedules,
     secrets,
+    shares,
     status,
     stream,
     terminal,
@@ -124,6 +125,7 @@ ROUTES: tuple[Route, ...] = (
     *live.ROUTES,
     *login.ROUTES,
     *users.ROUTES,
+    *shares.ROUTES,
     *notifications.ROUTES,
     *identity.ROUTES,
 )

@@ -57,6 +57,7 @@ COMMANDS: dict[str, tuple[str, str, str]] = {
     "secret": ("secret", "Keep environment variables for containers.", "Things"),
     "host": ("host", "Look at the cluster's hosts; add, rest and remove them.", "Things"),
     "user": ("user", "Decide who may use the cluster, and for what.", "Access"),
+    "share": ("share", "See who is entitled to what; set groups, weights and caps.", "Access"),
     "token": ("token", "Let programs and laptops in, as a user.", "Access"),
     "login": ("login", "Keep the address of a cluster and your token for it.", "Access"),
     "logout": ("logout", "Forget the token of the context in use.", "Access"),

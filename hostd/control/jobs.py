@@ -170,15 +170,19 @@ def _request(job: AddJob) -> AllocationRequest:
 
 
 def _check_count(services: Services, jobs: OpenJobs, owner: str) -> None:
-    most, source = services.config.limits.jobs_per_user_max, "limits.jobs_per_user_max"
-    if (cap := services.allocator.queued_max(owner)) is not None and cap < most:
-        most, source = cap, "the cap that hostctl share list shows"
-    if jobs.counts[owner] >= most:
-        raise QuotaExceededError(
-            f"{owner or 'this user'} has {jobs.counts[owner]:,} jobs that wait or run, and may"
-            f" have {most:,} ({source})",
-            hint="an --array counts as one job; hostctl job cancel --mine ends them all",
-        )
+    rules, most = services.allocator.rules, services.config.limits.jobs_per_user_max
+    caps = [(owner or "this user", jobs.counts[owner], most, "limits.jobs_per_user_max")]
+    caps += [
+        (str(party), int(rules.total(party, jobs.counts)), rule.queued_max, "hostctl share list")
+        for party, rule in rules.binding(owner)
+        if rule.queued_max is not None
+    ]
+    for who, count, most, source in caps:
+        if count >= most:
+            raise QuotaExceededError(
+                f"{who} has {count:,} jobs that wait or run, and may have {most:,} ({source})",
+                hint="an --array counts as one job; hostctl job cancel --mine ends them all",
+            )
 
 
 def _check_possible(services: Services, request: AllocationRequest) -> None:

@@ -71,6 +71,8 @@ class Allocator:
     ) -> None:
         self.rules = Rules(preempt_after_s=preempt_after_s)
         """Changed through ``set_rules``."""
+        self.reading_rules = asyncio.Lock()
+        """Held by whoever reads the rules in order to set them."""
         self.on_preempt: Callable[[str, AllocationRequest], None] = lambda _id, _taker: None
         """Ends a container of a request with ``is_preemptible``, for the request that follows."""
         self.queue = Queue()
@@ -127,11 +129,6 @@ class Allocator:
         """Refuse what no host or cap ever allows: NoCapacityError, ResourceExhaustedError."""
         feasible.check_possible(request, [each.host for each in self.ledger.accounts.values()])
         check_caps(request, self.rules)
-
-    def queued_max(self, owner: str) -> int | None:
-        """The cap on an owner's waiting jobs; None: there is none."""
-        caps = (rule.queued_max for _, rule in self.rules.binding(owner))
-        return min((each for each in caps if each is not None), default=None)
 
     def submission_notes(self, request: AllocationRequest) -> list[str]:
         """What the owner of a new request should know."""

@@ -41,7 +41,7 @@ def _exceeded(request: AllocationRequest, queue: Queue, ledger: Ledger, rules: R
     for kind in asked:
         wanted = shares.wanted(kind)
         wanted[owner] = own = wanted.get(owner, 0) + copies * amount(asked, kind)
-        if len(wanted) > 1 and round(own, 3) > (share := shares.divided(kind, wanted)[owner].whole):
+        if len(wanted) > 1 and round(own, 3) > (share := shares.divided(kind, wanted)[owner]):
             total = f"{shares.total(kind):.10g} {unit_of(kind)}"
             return f"your share is {round(share, 1):.10g} of {total} at present"
     return ""

@@ -198,7 +198,7 @@ class _Pass:
         for kind in shares.excess(owner, self._ledger.asked(shape)):
             return (
                 f"nonpreemptible work starts only within its owner's share, which is"
-                f" {round(shares.of(owner, kind).whole, 1):.10g} {unit_of(kind)};"
+                f" {round(shares.of(owner, kind), 1):.10g} {unit_of(kind)};"
                 f" {owner} holds {shares.held(owner, kind):.10g}"
             )
         return ""
@@ -269,11 +269,14 @@ class _Pass:
         )
 
     def _passes_senior(self, request: AllocationRequest, senior: AllocationRequest) -> bool:
-        """Whoever has nothing running need not wait the days in which a gang gathers its hosts."""
+        """Work within a base share need not wait the days in which a gang gathers its hosts."""
         if senior.count == 1 or request.count > 1 or senior.work_class == "urgent":
             return False
-        is_gathering = GANG_SENIOR_US <= self._now_us - senior.submitted_at_us < SENIOR_US
-        return is_gathering and not self.standings.present_rank(request.owner)[0]
+        if not GANG_SENIOR_US <= self._now_us - senior.submitted_at_us < SENIOR_US:
+            return False
+        wanted = self._ledger.asked(request.shape)
+        is_newcomer = not self.standings.present_rank(request.owner)[0]
+        return is_newcomer or not self._shares.excess(request.owner, wanted, is_base=True)
 
     def _candidates(
         self, request: AllocationRequest, free: dict[HostId, Resources], bound: _Bound

@@ -62,16 +62,16 @@ class Borrowed:
         beyond = [] if request.work_class == "urgent" else shares.excess(owner, wanted)
         firsts = [kind for kind in wanted if request.count == 1 and not shares.held(owner, kind)]
         late = self._late.get(request.id, frozenset()) if is_next else frozenset()
-        lenders = frozenset(
+        borrowers = frozenset(
             other
             for kind in wanted
             if late or kind not in beyond or kind in firsts
-            for other in self._jobs
-            if other != owner and shares.held(other, kind) > shares.of(other, kind).whole
+            for other in shares.borrowers(kind)
+            if other != owner and other in self._jobs
         )
-        if not lenders:
+        if not borrowers:
             return []
-        offer = self._offer(lenders)
+        offer = self._offer(borrowers)
         return [
             Taker(self, request, offer, wanted, beyond, firsts, late, is_last_resort=is_last)
             for is_last in ((False, True) if firsts else (False,))
@@ -88,27 +88,34 @@ class Borrowed:
 
     @cached_property
     def _jobs(self) -> dict[str, list[Allocation]]:
-        """Of each owner, those that have run long enough."""
+        """Of each owner, those of the classes that give way."""
         found: dict[str, list[Allocation]] = {}
-        begun_us = self.now_us - self._rules.preempt_after_s * 1e6
         for each in self.ledger.allocations.values():
-            if each.started_at_us <= begun_us and each.may_be_preempted and not each.is_scavenger:
+            if each.may_be_preempted and not each.is_scavenger:
                 found.setdefault(each.held.owner, []).append(each)
         return found
 
-    def _offer(self, lenders: frozenset[str]) -> Offer:
-        if lenders not in self._offers:
-            jobs = (each for owner in lenders for each in self._ranked(self._jobs[owner]))
-            self._offers[lenders] = Offer(jobs, self.ledger)
-        return self._offers[lenders]
+    def _offer(self, borrowers: frozenset[str]) -> Offer:
+        if borrowers not in self._offers:
+            jobs = (each for owner in borrowers for each in self._ranked(self._jobs[owner]))
+            self._offers[borrowers] = Offer(jobs, self.ledger)
+        return self._offers[borrowers]
 
-    def _ranked(self, jobs: Sequence[Allocation]) -> list[Reclaimable]:
-        """One owner's jobs go by priority; gangs go late, and the owner's foremost last."""
+    def _ranked(self, running: Sequence[Allocation]) -> list[Reclaimable]:
+        """Those of one owner's jobs that have run long enough, the lowest priority first.
+
+        The foremost goes last, and not while another is still protected: it would be the first
+        whose protection ends.
+        """
+        begun_us = self.now_us - self._rules.preempt_after_s * 1e6
+        foremost = min(running, key=lambda j: (-j.priority, j.submitted_at_us, j.started_at_us))
+        jobs = [job for job in running if job.started_at_us <= begun_us]
+        if len(jobs) < len(running):
+            jobs = [job for job in jobs if job.gang != foremost.gang]
         levels = {value: n for n, value in enumerate(sorted({job.priority for job in jobs}))}
-        dearest = min(jobs, key=lambda job: (-job.priority, job.submitted_at_us, job.started_at_us))
         found = []
         for job in jobs:
-            order = levels[job.priority] + (job.members > 1) + 2 * (job is dearest)
+            order = levels[job.priority] + (job.members > 1) + 2 * (job.gang == foremost.gang)
             loss = _loss(job, self.ledger, self.now_us)
             found.append(Reclaimable(Stage.BORROWED, order, job.id, loss=loss))
         return found
@@ -155,18 +162,19 @@ class Taker:
         for kind in kinds:
             share, before = shares.of(owner, kind), shares.held(owner, kind) - amount(lost, kind)
             left = round(before - amount(ledger.amounts(job), kind) * job.members, DIGITS)
-            is_borrowed = round(before, DIGITS) > max(share.whole, left)
-            if is_borrowed and (is_late or self._is_enough(left, share.base, kind)):
+            is_borrowed = round(before, DIGITS) > max(share, left)
+            if is_borrowed and (is_late or self._is_enough(owner, left, kind)):
                 return True
         return False
 
-    def _is_enough(self, left: float, base: float, kind: Kind) -> bool:
-        """Whether a victim's owner with this base share keeps enough.
+    def _is_enough(self, owner: str, left: float, kind: Kind) -> bool:
+        """Whether a victim's owner keeps enough: the base share.
 
         Shares seldom come out in whole jobs. So, failing all else, one who holds nothing may leave
         the other less than the base share, or exceed the own share if the other keeps as much.
         """
+        base = self.borrowed.shares.of(owner, kind, is_base=True)
         if kind in self.beyond:
-            own_base = self.borrowed.shares.of(self.request.owner, kind).base
+            own_base = self.borrowed.shares.of(self.request.owner, kind, is_base=True)
             return self.is_last_resort and left * own_base >= self.wanted[kind] * base and left > 0
         return left >= base or (self.is_last_resort and kind in self.firsts and left > 0)

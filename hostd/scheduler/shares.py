@@ -30,13 +30,6 @@ class Claim(NamedTuple):
     guaranteed: float
 
 
-class Share(NamedTuple):
-    """What an owner is entitled to of a resource."""
-
-    base: float
-    whole: float
-
-
 def divide(total: float, claims: Mapping[K, Claim]) -> dict[K, float]:
     """Guarantees first, the rest by weight; nobody gets more than is wanted."""
     given = {key: min(each.wanted, each.guaranteed) for key, each in claims.items()}
@@ -58,7 +51,8 @@ class Shares:
         self._ledger = ledger
         self._queue = queue
         self._rules = rules
-        self._shares: dict[Kind, dict[str, Share]] = {}
+        self._shares: dict[tuple[Kind, bool], dict[str, float]] = {}
+        self._borrowers: dict[Kind, set[str]] = {}
         self._more: defaultdict[str, dict[Kind, float]] = defaultdict(dict)
         self._held: defaultdict[str, dict[Kind, float]] = defaultdict(dict)
         for key in ledger.stopping:
@@ -70,6 +64,7 @@ class Shares:
         """An owner holds so much more, or less."""
         add_to(self._more[owner], amounts, times)
         self._held.pop(owner, None)
+        self._borrowers.clear()
 
     def held(self, owner: str, kind: Kind) -> float:
         """Without scavengers, and without what is ending."""
@@ -79,18 +74,26 @@ class Shares:
             known[kind] = round(before + amount(self._more[owner], kind), DIGITS)
         return known[kind]
 
-    def of(self, owner: str, kind: Kind) -> Share:
-        """Nothing for one who neither holds nor wants any."""
-        if kind not in self._shares:
-            self._shares[kind] = self.divided(kind, self.wanted(kind))
-        return self._shares[kind].get(owner, Share(0, 0))
+    def of(self, owner: str, kind: Kind, *, is_base: bool = False) -> float:
+        """An owner's share, or base share; 0 for one who neither holds nor wants any."""
+        if (kind, is_base) not in self._shares:
+            self._shares[kind, is_base] = self.divided(kind, self.wanted(kind), is_base=is_base)
+        return self._shares[kind, is_base].get(owner, 0)
 
-    def excess(self, owner: str, wanted: Amounts) -> list[Kind]:
+    def borrowers(self, kind: Kind) -> set[str]:
+        """The owners who hold more than their share."""
+        if kind not in self._borrowers:
+            owners = self._ledger.holdings
+            self._borrowers[kind] = {o for o in owners if self.held(o, kind) > self.of(o, kind)}
+        return self._borrowers[kind]
+
+    def excess(self, owner: str, wanted: Amounts, *, is_base: bool = False) -> list[Kind]:
         """The kinds in which an owner would be beyond the share with so much more."""
         return [
             kind
             for kind, number in wanted.items()
-            if round(self.held(owner, kind) + number, DIGITS) > self.of(owner, kind).whole
+            if round(self.held(owner, kind) + number, DIGITS)
+            > self.of(owner, kind, is_base=is_base)
         ]
 
     def wanted(self, kind: Kind) -> dict[str, float]:
@@ -106,9 +109,13 @@ class Shares:
                 wanted[owner] = self._capped(Party("user", owner), wanted[owner])
         return {owner: number for owner, number in wanted.items() if round(number, DIGITS) > 0}
 
-    def divided(self, kind: Kind, wanted: Mapping[str, float]) -> dict[str, Share]:
+    def divided(
+        self, kind: Kind, wanted: dict[str, float], *, is_base: bool = False
+    ) -> dict[str, float]:
         """The shares of owners who want so much."""
         rules, total = self._rules, self.total(kind)
+        if not is_base and not rules.groups and sum(wanted.values()) <= total:
+            return {owner: round(number, DIGITS) for owner, number in wanted.items()}
         # With its GPUs goes the same fraction of cores and memory.
         per_gpu = total / max(self.total(self._ledger.all_gpus), 1) if rules.users else 0
 
@@ -123,13 +130,11 @@ class Shares:
         tops = {
             top: claim(top, sum(each.wanted for each in of.values())) for top, of in tree.items()
         }
-        bases, wholes = divide(total, _insatiable(tops)), divide(total, tops)
         shares = {}
-        for top, members in tree.items():
-            base = divide(bases[top], _insatiable(members))
-            for owner, whole in divide(wholes[top], members).items():
-                shares[owner] = Share(round(base[owner], DIGITS), round(whole, DIGITS))
-        return shares
+        for top, part in divide(total, _insatiable(tops) if is_base else tops).items():
+            members = _insatiable(tree[top]) if is_base else tree[top]
+            shares |= divide(part, members) if len(members) > 1 else dict.fromkeys(members, part)
+        return {owner: round(part, DIGITS) for owner, part in shares.items()}
 
     def total(self, kind: Kind) -> float:
         """What there is to divide: of a host that takes no work only what is held there."""

@@ -46,7 +46,7 @@ def _change(db: sqlite3.Connection, _index: int, command: ChangeShare) -> None:
     query, key = "SELECT * FROM shares WHERE kind = ? AND name = ?", (command.subject, command.name)
     group = command.fields.get("group")
     if group and db.execute(query, ("group", group)).fetchone() is None:
-        hint = f"hostctl group set {group} makes it"
+        hint = f"hostctl share set @{group} makes it"
         raise Reject(NotFoundError(f"group {group} does not exist", hint=hint))
     row = db.execute(query, key).fetchone()
     before = zip(_FIELDS, astuple(ShareRule()) if row is None else row[2:], strict=True)

@@ -1,9 +1,12 @@
-"""How much of the lab each owner has held lately (``scheduler/fair_share.py``)."""
+"""How much of the lab each owner has held lately, and how long jobs have taken."""
 
 from __future__ import annotations
 
 import sqlite3
 
+import msgspec
+
+from hostd.model.jobs import JobTerms
 from hostd.store.change import Change, Domain
 from hostd.store.reading import Reader
 
@@ -41,3 +44,14 @@ class UsageRecords:
         """The share of each owner, and until when it is counted; 0 without any."""
         rows = await self._reader.rows("SELECT owner, share, at_us FROM usage")
         return {row[0]: row[1] for row in rows}, rows[0][2] if rows else 0
+
+    async def durations(self, limit: int) -> list[tuple[str, str, str, JobTerms, int]]:
+        """Id, name, owner, terms and duration (µs) of the last attempts that succeeded."""
+        rows = await self._reader.rows(
+            "SELECT id, name, owner, terms, attempt.ended_at_us - attempt.started_at_us"
+            " FROM job_attempts AS attempt CROSS JOIN jobs ON id = job_id"
+            " WHERE attempt.outcome = 'succeeded' ORDER BY attempt.rowid DESC LIMIT ?",
+            (limit,),
+        )
+        decode = msgspec.json.Decoder(JobTerms).decode
+        return [(row[0], row[1], row[2], decode(row[3]), row[4]) for row in reversed(rows)]

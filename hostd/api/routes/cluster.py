@@ -15,6 +15,7 @@ from hostd.api.route import V1, Route, body_of, reply, reply_list
 from hostd.api.services import services_of
 from hostd.control import cluster_check
 from hostd.control.services import Services
+from hostd.control.shares import load_rules
 from hostd.errors import ConflictError, InternalError, InvalidError
 from hostd.model import BackupInfo, DoctorCheck, LeaderChange, LeaderInfo, MemberInfo
 from hostd.model.policy import Policy, PolicyChange
@@ -95,6 +96,7 @@ async def change_policy(request: web.Request) -> web.Response:
             at_us=services.clock.wall_us(), ownership=wanted.ownership, preemption=wanted.preemption
         )
     )
+    await load_rules(services)
     return await show_policy(request)
 
 

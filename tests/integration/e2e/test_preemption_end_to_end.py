@@ -1,4 +1,4 @@
-"""Two users and real jobs: a borrowed core is given back, and usage outlives the daemon."""
+"""Two users and real jobs: borrowed cores are given back, caps hold, and the daemon remembers."""
 
 import os
 import sqlite3
@@ -12,9 +12,10 @@ from tests.daemon_process import DaemonProcess, free_port, shared_data_dir
 pytestmark = pytest.mark.long
 
 SETTINGS = {"api.listen": f"127.0.0.1:{free_port()}", "limits.preempt_after_s": 1}
+FIRST, SECOND = "first-user", "second-user"
 TRAIN = """
-if [ -e /data/checkpoint ]; then echo goes on; exit; fi
-trap 'touch /data/checkpoint; exit 1' TERM
+if [ -e checkpoint ]; then echo goes on; exit; fi
+trap 'touch checkpoint; exit 1' TERM
 echo begins
 while sleep 0.1; do :; done
 """
@@ -29,44 +30,64 @@ def as_user(daemon, name):
 
 def test_a_preempted_job_goes_on_from_its_checkpoint():
     with DaemonProcess(shared_data_dir(), **SETTINGS) as daemon:
-        preempt_and_restart(daemon)
+        try:
+            preempt_and_restart(daemon)
+        finally:
+            daemon.hostctl("share", "unset", "@lab")
+            for owner in (FIRST, SECOND):
+                daemon.client().request("POST", "/api/v1/jobs/cancel", {"owner": owner})
+                daemon.hostctl("share", "unset", owner)
+                daemon.hostctl("user", "delete", owner)
 
 
 def preempt_and_restart(daemon):
-    first, second = "first-user", "second-user"
-    one, other = as_user(daemon, first), as_user(daemon, second)
+    one, other = as_user(daemon, FIRST), as_user(daemon, SECOND)
+    half = ("submit", "--no-files", "--cpu", str(os.cpu_count() / 2))
 
-    def submit(env, *words):
-        done = daemon.hostctl(
-            "-q", "submit", "--no-files", "--cpu", str(os.cpu_count() / 2), *words, env=env
-        )
+    def hostctl(*words, env=None):
+        done = daemon.hostctl(*words, env=env)
         assert done.returncode == 0, done.stderr
         return done.stdout.strip()
 
     def shown(job):
-        return daemon.client().request("GET", f"/api/v1/calls/{job}")
+        return daemon.client().request("GET", f"/api/v1/jobs/{job}")
 
-    assert daemon.hostctl("volume", "create", "checkpoints").returncode == 0
-    older = submit(one, "--", "sleep", "600")
+    hostctl("cluster", "set", "preemption", "off")
+    older = hostctl("-q", *half, "--", "sleep", "600", env=one)
     wait_for("the older job", lambda: shown(older)["state"] == "running")
-    newer = submit(one, "--volume", "checkpoints:/data", "--", "sh", "-c", TRAIN)
+    newer = hostctl("-q", *half, "--", "sh", "-c", TRAIN, env=one)
     wait_for("the newer job", lambda: "begins" in daemon.hostctl("logs", newer).stdout)
-    taker = submit(other, "--", "sleep", "3")
+    taker = hostctl("-q", *half, "--", "sleep", "1", env=other)
+    waits = wait_for("a forecast", lambda: (job := shown(taker))["start"]["latest_us"] and job)
+    assert (waits["state"], waits["place"]) == ("queued", 1)
+    assert f"after {FIRST}'s job" in waits["start"]["cause"]
+    hostctl("cluster", "set", "preemption", "on")
     wait_for("both end", lambda: shown(newer)["state"] == shown(taker)["state"] == "succeeded")
-    assert "goes on" in daemon.hostctl("logs", newer).stdout
+    assert "goes on" in hostctl("logs", newer)
     preempted, last = shown(newer)["attempts"]
-    assert (preempted["outcome"], last["outcome"]) == ("interrupted", "succeeded")
-    assert f"preempted, as its owner holds more than a share: {second}'s job" in preempted["reason"]
+    assert (preempted["outcome"], last["outcome"]) == ("preempted", "succeeded")
+    assert f"{SECOND}'s job" in preempted["reason"]
     assert len(shown(older)["attempts"]) == 1
 
     def recorded():
         with closing(sqlite3.connect(f"file:{daemon.data_dir}/state.db?mode=ro", uri=True)) as db:
             return dict(db.execute("SELECT owner, share FROM usage"))
 
-    before = wait_for("a record of usage", lambda: second in (found := recorded()) and found)
-    assert before[first] > before[second] > 0
+    assert "may not" in daemon.hostctl("share", "set", FIRST, "--weight", "9", env=one).stderr
+    assert "share set @lab" in daemon.hostctl("share", "set", FIRST, "--group", "lab").stderr
+    hostctl("share", "set", "@lab", "--max-jobs", "1", "--weight", "2.5")
+    for owner in (FIRST, SECOND):
+        hostctl("share", "set", owner, "--group", "lab")
+    before = wait_for("a record of usage", lambda: SECOND in (found := recorded()) and found)
+    assert before[FIRST] > before[SECOND] > 0
     daemon.kill9()
     daemon.start()
     after = wait_for("the next record", lambda: (found := recorded()) != before and found)
-    assert after[second] == pytest.approx(before[second], rel=0.01)
-    assert daemon.hostctl("-y", "stop", older).returncode == 0
+    assert after[SECOND] == pytest.approx(before[SECOND], rel=0.01)
+    assert "group lab has 1 jobs" in daemon.hostctl(*half, "--", "true", env=other).stderr
+    assert hostctl("share", "list").splitlines()[1].split()[:3] == ["@lab", "-", "2.5"]
+    hostctl("share", "unset", "@lab", "max-jobs")
+    # Durations are relearned: by its time limit alone it would be told a day.
+    whole = hostctl("-q", *half[:-1], str(os.cpu_count()), "--", "true", env=other)
+    start = wait_for("a forecast", lambda: (told := shown(whole)["start"])["latest_us"] and told)
+    assert start["latest_us"] - shown(whole)["submitted_at_us"] < 3_600e6
