@@ -73,7 +73,7 @@ def preempt_and_restart(daemon):
         with closing(sqlite3.connect(f"file:{daemon.data_dir}/state.db?mode=ro", uri=True)) as db:
             return dict(db.execute("SELECT owner, share FROM usage"))
 
-    assert "may not" in daemon.hostctl("share", "set", FIRST, "--weight", "9", env=one).stderr
+    assert "role operator" in daemon.hostctl("share", "set", FIRST, "--weight", "9", env=one).stderr
     assert "share set @lab" in daemon.hostctl("share", "set", FIRST, "--group", "lab").stderr
     hostctl("share", "set", "@lab", "--max-jobs", "1", "--weight", "2.5")
     for owner in (FIRST, SECOND):
