@@ -321,11 +321,14 @@ def _open_in_order(jobs: OpenJobs, wanted: JobFilter) -> Iterator[Job]:
 async def list_jobs(services: Services, wanted: JobFilter, *, ended: bool, limit: int) -> JobList:
     """The queue; with ``ended``, or a state that has ended, also the jobs that have."""
     jobs = await services.jobs.ready()
-    ids = [job.id for job in islice(_open_in_order(jobs, wanted), limit)]
     if wanted == JobFilter(owner=wanted.owner):
         total = jobs.counts.total() if wanted.owner is None else jobs.counts[wanted.owner]
     else:
-        total = len(ids) if len(ids) < limit else sum(map(wanted.fits, jobs.jobs.values()))
+        named = (
+            job for job in jobs.jobs.values() if wanted.name is None or job.name == wanted.name
+        )
+        total = sum(map(wanted.fits, named))
+    ids = [job.id for job in islice(_open_in_order(jobs, wanted), min(limit, total))]
     by_id = {row.id: row for row in await services.store.jobs.by_ids(ids)}
     rows = [by_id[key] for key in ids if key in by_id and not by_id[key].status.ended_at_us]
     total -= len(ids) - len(rows)
