@@ -119,7 +119,9 @@ def test_usage_is_the_same_in_the_page_its_csv_and_hostctl(tab, users, jobs):
     expect(page.locator("tbody tr").first).to_contain_text("ada")
     with page.expect_download() as download:
         page.get_by_role("link", name="Download CSV").click()
-    rows = {row["user"]: row for row in csv.DictReader(download.value.path().open())}
+    rows = {
+        row["user"]: row for row in csv.DictReader(download.value.path().read_text().splitlines())
+    }
     assert float(rows["ada"]["gpu_hours_held"]) > float(rows["ada"]["gpu_hours_used"]) > 0
     assert float(rows["cleo"]["core_hours_used"]) > 0, "tasks of a moment count"
     assert ",".join(rows["cleo"].values()) in users.hostctl("bob", "usage", "--csv").replace(
