@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import signal
+
 import pytest
 
 from tests.base_image import copy_base_image
@@ -11,7 +13,7 @@ from tests.gpu_lab import give_gpus
 pytestmark = [pytest.mark.cluster, pytest.mark.root, pytest.mark.long]
 
 
-def test_a_job_is_counted_and_drawn_across_the_death_of_its_daemon(tmp_path):
+def test_a_job_is_counted_and_drawn_across_a_restart_of_its_daemon(tmp_path):
     lab = Lab(2)
     first, second = lab.hosts
     copy_base_image(second.data_dir)
@@ -23,11 +25,13 @@ def test_a_job_is_counted_and_drawn_across_the_death_of_its_daemon(tmp_path):
     def get(path):
         return first.client().request("GET", f"/api/v1/{path}")
 
+    def started_us():
+        return second.client().request("GET", "/api/v1/status")["started_at_us"]
+
     def points():
         return [each for curves in get(f"jobs/{job}/curves")["items"] for each in curves["at_us"]]
 
     with lab:
-        second.prefix = [*plain, *second.prefix[-2:]]  # The driver is there already.
         lab.join_all()
         wait_for("the GPUs", lambda: any(each["use"] for each in get("gpus")["items"]))
         job = first.hostctl("submit", "--gpus", "2", "sleep", "600", cwd=work).stdout.strip()
@@ -38,8 +42,9 @@ def test_a_job_is_counted_and_drawn_across_the_death_of_its_daemon(tmp_path):
         for host in lab.hosts:
             assert host.client().read("/metrics").count(b'kind="job",model="NVIDIA H100') == 2
         before = points()[0]
-        second.kill9()
-        second.start()
+        began_us = started_us()
+        second.process.send_signal(signal.SIGHUP)  # In place: its GPUs are its mount namespace's.
+        wait_for("the next daemon", lambda: started_us() != began_us)
         known = len(points())
         wait_for("it goes on", lambda: len(points()) >= known + 2)
         first.client().request("POST", f"/api/v1/jobs/{job}/cancel")
