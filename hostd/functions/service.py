@@ -293,6 +293,11 @@ class Scheduler:
             if each.id in wanted
         ]
 
+    def owner_of_app(self, app_id: AppId) -> str | None:
+        """Of an app that runs or stopped lately, by its whole id; None: there is none."""
+        app = self._engine.apps.running.get(app_id) or self._engine.apps.stopped.get(app_id)
+        return None if app is None else app.owner
+
     def environment_of(self, app_id: AppId) -> str | None:
         """Of an app that runs or stopped lately and has functions; None: ask the store."""
         apps = self._engine.apps

@@ -71,8 +71,20 @@ def test_owners_pass_through_a_follower_and_outlive_the_leader(lab):
     def owners():
         return {path: ask(client, "GET", f"/api/v1/{path}")["owner"] for path in expected}
 
+    def refusals():
+        """What ada is told through the follower about root's work, on whichever host it is."""
+        ids = [path.partition("/")[2] for path, owner in expected.items() if owner == "root"]
+        for command in (("stop", "-y", ids[0]), *(("exec", each, "true") for each in ids[2:])):
+            program = [*lab.outside, sys.executable, "-m", "hostd.cli", *command]
+            environ = {**follower.environ, **access}
+            yield subprocess.run(program, env=environ, capture_output=True, text=True, timeout=300)
+
     assert owners() == expected
     leader.kill9()
     assert lab.leader() is not leader
+    for done in refusals():
+        assert "belongs to root" in done.stderr
+    own = next(each for each in expected if each.startswith("sandboxes/")).partition("/")[2]
+    assert made("exec", own, "echo", "hers", env=access) == "hers"
     assert owners() == expected
     leader.start()

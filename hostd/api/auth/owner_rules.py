@@ -33,8 +33,9 @@ from hostd.control.host_client import HERE
 from hostd.control.job_views import find_job
 from hostd.control.registration import with_address
 from hostd.control.sandboxes import row_of
-from hostd.errors import NotFoundError, PermissionDeniedError
+from hostd.errors import AlreadyExistsError, NotFoundError, PermissionDeniedError
 from hostd.functions.variants import Reference
+from hostd.ids import AppId
 from hostd.model import (
     AppRequest,
     BuildRequest,
@@ -130,7 +131,7 @@ async def _check_deployed(request: web.Request, wanted: DeployRequest) -> None:
 async def _rollback(request: web.Request) -> None:
     await _app(request)
     services, wanted = services_of(request), await body_of(request, RollbackRequest)
-    row = await services.store.apps.get(services.scheduler.app(request.match_info["id"]).id)
+    row = await services.store.apps.get((await find_app(services, request.match_info["id"])).id)
     if row is not None and (version := wanted.version or row.version - 1):
         specs = (await services.store.apps.definition(row.id, version)).specs()
         again = DeployRequest(name=row.name, environment=row.environment, functions=specs)
@@ -166,9 +167,9 @@ async def _call(request: web.Request) -> None:
         if await services.store.artifacts.has_call(ref):
             return
         raise
-    with suppress(NotFoundError):
-        if (host := services.scheduler.app(call.app_id).owner) and acts_for(request, host):
-            return
+    author = services.scheduler.owner_of_app(AppId(call.app_id))
+    if author and acts_for(request, author):
+        return
     check_owner(request, call.owner, f"call {call.id} of {call.function}")
 
 
@@ -245,7 +246,7 @@ async def _secret(request: web.Request) -> None:
     wanted = await body_of(request, SecretPut)
     row = await services_of(request).store.objects.named("secret", wanted.name, wanted.environment)
     if row is not None and not acts_for(request, row.owner_name):
-        raise PermissionDeniedError(
+        raise (AlreadyExistsError if wanted.mode == "new" else PermissionDeniedError)(
             f"secret {row.name} exists already and belongs to {row.owner_name}",
             hint="all users of an environment share its names: give yours another one",
         )
@@ -294,7 +295,8 @@ _BELOW: Mapping[str, Rule] = {
 def install(app: web.Application, routes: Iterable[Route]) -> None:
     """Give the application what ``keep_owners`` needs."""
     app[RULES] = {each.handler: rule for each in routes if (rule := rule_of(each)) is not None}
-    app[NAMING] = {_deployment: asyncio.Lock(), _secret: asyncio.Lock()}
+    naming: tuple[Rule, ...] = (_deployment, _secret)
+    app[NAMING] = {rule: asyncio.Lock() for rule in naming}
 
 
 def rule_of(route: Route) -> Rule | None:

@@ -8,7 +8,6 @@ whose inputs it works on, and never an operator's. ``owner_rules`` applies this 
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from contextlib import suppress
 
 from aiohttp import web
 
@@ -16,7 +15,7 @@ from hostd.api.auth.admission import caller_of, identity_of, is_from_host, owner
 from hostd.api.services import services_of
 from hostd.control.host_client import HERE
 from hostd.control.host_directories import check_directories
-from hostd.errors import Error, PermissionDeniedError
+from hostd.errors import PermissionDeniedError
 from hostd.functions.variants import Reference, variant_of
 from hostd.model import BucketMount, HostMount, Mount, VolumeMount, may
 from hostd.model.apps import JOB_MODULE
@@ -57,8 +56,9 @@ def maker_of(request: web.Request) -> str:
     """The owner of a secret or volume that a request makes: for a function's code, its app's."""
     scheduler = services_of(request).scheduler
     if (caller := caller_of(request)) is not None:
-        with suppress(Error):
-            return scheduler.app(scheduler.function_of(caller).app_id).owner
+        owner = scheduler.owner_of_app(scheduler.function_of(caller).app_id)
+        if owner is not None:
+            return owner
     return owner_of(request)
 
 
@@ -115,13 +115,13 @@ async def check_attachments(
 
 
 def check_callee(request: web.Request, reference: str) -> None:
-    """Refuse to call the function of another user's job: that would run a command as the job."""
+    """Refuse to call a function that another user has not published: of a job, or of ``run``."""
     if not is_exempt(request):
-        scheduler = services_of(request).scheduler
-        function = scheduler.definition(Reference.parse(reference).function_id)
-        if function.spec.module == JOB_MODULE:
-            app = scheduler.app(function.app_id)
-            check_owner(request, app.owner, f"job {app.name}")
+        services = services_of(request)
+        function = services.scheduler.definition(Reference.parse(reference).function_id)
+        if function.spec.module == JOB_MODULE or function.app_id not in services.versions:
+            owner = services.scheduler.owner_of_app(function.app_id) or ""
+            check_owner(request, owner, f"function {function.spec.name}, which is not deployed,")
 
 
 async def check_variant(request: web.Request, reference: str) -> None:

@@ -1,6 +1,7 @@
 """What one user may do to another's jobs, apps and sandboxes, on a real daemon; notifications."""
 
 import base64
+import io
 import json
 import re
 import struct
@@ -235,6 +236,16 @@ def test_her_secret_and_volume_are_refused_wherever_they_can_be_named(people, he
     bob.ask("POST", f"/sandboxes/{own}/terminate")
 
 
+def test_her_files_are_not_among_the_images(people, hers):
+    before = people.bob.ask("GET", "/images")["items"]
+    with hostd.Volume.from_name("hers", client=people.ada.client).batch_upload() as batch:
+        batch.put_file(io.BytesIO(b"private"), "/file")
+    people.ada.ask("POST", f"/volumes/{hers.volume}/remove", {"path": "/file"})
+    assert [each["id"] for each in people.bob.ask("GET", "/images")["items"]] == [
+        each["id"] for each in before
+    ]
+
+
 def test_the_stream_and_code_in_containers_are_no_way_round(people, hers, monkeypatch):
     bob, work = people.bob, hers.functions["work"]
     again = {"t": "call", "call": new_id("fc"), "function": work, "kind": "unary"}
@@ -245,6 +256,10 @@ def test_the_stream_and_code_in_containers_are_no_way_round(people, hers, monkey
         {**again, "origin": hers.call},
     ):
         assert "belongs to ada" in answers(bob, header)
+    spec = {"name": "f", "module": "m", "qualname": "f", "image_id": hers.image}
+    trial = people.ada.ask("POST", "/apps", {"name": "trial", "functions": [spec]})
+    assert "is not deployed" in answers(bob, {**again, "function": trial["functions"][0]["id"]})
+    people.ada.ask("POST", f"/apps/{trial['id']}/stop")
     follow = {"t": "attach", "app": hers.app, "owns": False}
     assert answers(bob, follow, {"t": "ping", "value": 1}) == ""
 

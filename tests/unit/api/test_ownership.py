@@ -80,7 +80,7 @@ def requests_for(kind: str, thing) -> tuple[list, list]:
     owning = [("PUT", one + "/sharing", {"is_private": thing["is_private"]})]
     if kind == "secret":
         using += [("GET", f"/secrets/{thing['id']}")]
-        modes = ("new", "replace", "update")
+        modes = ("replace", "update")
         owning += [("PUT", "/secrets", {"name": name, "env": {"B": ""}, "mode": m}) for m in modes]
     else:
         using += [
@@ -113,7 +113,7 @@ def test_who_may_use_and_change_an_object(ask, kind, is_private, who, ownership)
         except PermissionDeniedError as error:
             texts.append(error.text)
             refused.append(request)
-        except (AlreadyExistsError, InvalidError):  # From the handler: the rule has let it pass.
+        except InvalidError:  # From the handler: the rule has let it pass.
             pass
     assert all(f"{kind} {thing['name']}" in text and "belongs to ada" in text for text in texts)
     is_bound = who == "bob" and ownership
@@ -131,7 +131,9 @@ def test_commands_make_share_and_list_secrets_and_volumes(hostctl, ask):
     hostctl("ada", "secret", "create", "wandb", "KEY=1")
     assert [row(who, "secret", "wandb")[1] for who in ROLES] == ["KEY", "-", "KEY"]
     assert row("bob", "secret", "wandb")[-2:] == ["ada", "private"]
-    clash = hostctl("bob", "secret", "create", "wandb", "KEY=2", status=denied)
+    clash = hostctl(
+        "bob", "secret", "create", "wandb", "KEY=2", status=AlreadyExistsError.exit_status
+    )
     assert "secret wandb exists already and belongs to ada" in clash
     hostctl("bob", "secret", "share", "wandb", status=denied)
     hostctl("ada", "secret", "create", "wandb", "KEY=3", "--force", "--shared")
