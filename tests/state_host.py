@@ -20,6 +20,7 @@ from hostd.fs import CAS, ImageStore
 from hostd.peer.copies import Copies
 from hostd.runtime.credentials import ContainerCredentials
 from hostd.runtime.volumes import VolumeWriter
+from hostd.scheduler.loop import Allocator
 from hostd.store import History, Sealer, Store
 
 TOKEN = "the-token-of-this-host"
@@ -90,6 +91,7 @@ class StateHost:
             "credentials": ContainerCredentials(TOKEN),
             "fs": Local(),
             "sealer": Sealer("5e" * 32),
+            "allocator": Allocator(self.clock),
             "led": set(),
             "waiters": Waiters(),
             "restored": restored,

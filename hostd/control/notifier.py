@@ -22,7 +22,12 @@ from hostd.log import get_logger
 from hostd.model import EventInfo
 from hostd.model.notifications import Undelivered
 from hostd.store.job_records import JobRow
-from hostd.store.notifications import Event, QueueNotifications, SettleNotifications
+from hostd.store.notifications import (
+    Event,
+    QueueNotifications,
+    SetNotifyDefault,
+    SettleNotifications,
+)
 
 log = get_logger(__name__)
 
@@ -152,6 +157,12 @@ def _note_lost(services: Services, command: SettleNotifications, target: Target)
             request="",
         )
     )
+
+
+async def set_default(services: Services, owner: str, texts: list[str]) -> None:
+    """Replace the targets of an owner's jobs that name none."""
+    now_us = services.clock.wall_us()
+    await services.store.propose(SetNotifyDefault(at_us=now_us, owner=owner, targets=tuple(texts)))
 
 
 async def undelivered(services: Services, owner: str) -> list[Undelivered]:

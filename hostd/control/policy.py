@@ -1,10 +1,12 @@
-"""The cluster's policy: how it begins, and what ``doctor`` says about it."""
+"""The cluster's policy: how it begins and changes, and what ``doctor`` says about it."""
 
 from __future__ import annotations
 
 from hostd.clock import Clock
+from hostd.control.services import Services
+from hostd.control.shares import load_rules
 from hostd.model import DoctorCheck
-from hostd.model.policy import Policy
+from hostd.model.policy import Policy, PolicyChange
 from hostd.store import Store
 from hostd.store.policy import SetPolicy
 
@@ -17,6 +19,16 @@ async def begin_policy(store: Store, clock: Clock) -> None:
     # Every daemon records its host as soon as it runs.
     if not (await store.hosts.all(removed=True) or await store.users.all()):
         await store.propose(SetPolicy(at_us=clock.wall_us(), ownership=True, preemption=True))
+
+
+async def change(services: Services, wanted: PolicyChange) -> None:
+    """Set the policy; the queue follows at once."""
+    await services.store.propose(
+        SetPolicy(
+            at_us=services.clock.wall_us(), ownership=wanted.ownership, preemption=wanted.preemption
+        )
+    )
+    await load_rules(services)
 
 
 def findings(policy: Policy) -> list[DoctorCheck]:

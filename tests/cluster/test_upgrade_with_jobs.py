@@ -9,6 +9,7 @@ from functools import partial
 import pytest
 
 from hostd import __version__
+from hostd.sdk.asking import ask
 from tests.base_image import copy_base_image
 from tests.bundle import bundle_of
 from tests.cluster import jobs
@@ -75,6 +76,8 @@ def test_jobs_of_the_release_keep_their_processes(tmp_path, monkeypatch):
         leader = lab.leader()
         leader.kill9()
         leader.start()
+        policy = ask(asked.client(), "GET", "/api/v1/cluster/policy")
+        assert policy == {"ownership": False, "preemption": False}
         jobs.assert_untouched(lab, works)
         for work in works:
             work.finish(asked)

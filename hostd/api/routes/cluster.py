@@ -13,14 +13,12 @@ from aiohttp import web
 from hostd.api.forwarding import forward
 from hostd.api.route import V1, Route, body_of, reply, reply_list
 from hostd.api.services import services_of
-from hostd.control import cluster_check
+from hostd.control import cluster_check, policy
 from hostd.control.services import Services
-from hostd.control.shares import load_rules
 from hostd.errors import ConflictError, InternalError, InvalidError
 from hostd.model import BackupInfo, DoctorCheck, LeaderChange, LeaderInfo, MemberInfo
 from hostd.model.policy import Policy, PolicyChange
 from hostd.store import StateCopy, recovery, snapshot
-from hostd.store.policy import SetPolicy
 
 CHUNK_BYTES = 2**20
 ELECTION_S = 5.0
@@ -90,13 +88,7 @@ async def show_policy(request: web.Request) -> web.Response:
 
 async def change_policy(request: web.Request) -> web.Response:
     """PATCH /api/v1/cluster/policy."""
-    services, wanted = services_of(request), await body_of(request, PolicyChange)
-    await services.store.propose(
-        SetPolicy(
-            at_us=services.clock.wall_us(), ownership=wanted.ownership, preemption=wanted.preemption
-        )
-    )
-    await load_rules(services)
+    await policy.change(services_of(request), await body_of(request, PolicyChange))
     return await show_policy(request)
 
 

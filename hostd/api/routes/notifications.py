@@ -9,12 +9,11 @@ from aiohttp import web
 from hostd.api.auth.admission import owner_of
 from hostd.api.route import V1, Route, body_of, reply, reply_list
 from hostd.api.services import services_of
-from hostd.control.notifier import undelivered
+from hostd.control.notifier import set_default, undelivered
 from hostd.control.notify_messages import send, trial_for
 from hostd.control.notify_targets import HINT, check_notify, targets_of
 from hostd.errors import InvalidError
 from hostd.model.notifications import NotifySettings, NotifyTargets, NotifyTrial
-from hostd.store.notifications import SetNotifyDefault
 
 
 async def show_notifications(request: web.Request) -> web.Response:
@@ -35,11 +34,7 @@ async def _texts_in(request: web.Request) -> list[str]:
 
 async def set_notifications(request: web.Request) -> web.Response:
     """PUT /api/v1/notifications."""
-    services, texts = services_of(request), await _texts_in(request)
-    now_us = services.clock.wall_us()
-    await services.store.propose(
-        SetNotifyDefault(at_us=now_us, owner=owner_of(request), targets=tuple(texts))
-    )
+    await set_default(services_of(request), owner_of(request), await _texts_in(request))
     return await show_notifications(request)
 
 
