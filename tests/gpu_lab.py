@@ -55,6 +55,9 @@ class Users:
         for name in ("ada", "bob", "cleo"):
             self.api("POST", "users", {"name": name, "role": "user"})
             self.tokens[name] = self.api("POST", "tokens", {"user": name})["token"]
+        self.api("PATCH", "shares/groups/vision", {})
+        for name in ("ada", "bob"):
+            self.api("PATCH", f"shares/users/{name}", {"group": "vision"})
 
     def api(self, method: str, path: str, body: object = None) -> Any:
         return self.host.client().request(method, f"/api/v1/{path}", body)

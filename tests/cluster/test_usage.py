@@ -32,6 +32,7 @@ def test_a_job_is_counted_and_drawn_across_a_restart_of_its_daemon(tmp_path):
         return [each for curves in get(f"jobs/{job}/curves")["items"] for each in curves["at_us"]]
 
     with lab:
+        second.prefix = plain  # The driver is there already.
         lab.join_all()
         wait_for("the GPUs", lambda: any(each["use"] for each in get("gpus")["items"]))
         job = first.hostctl("submit", "--gpus", "2", "sleep", "600", cwd=work).stdout.strip()

@@ -6,12 +6,13 @@ import { notYours, whose } from "./owners.js";
 /** @param {any} row */
 const word = (row) => (row.is_private ? "private" : "shared");
 
-export const SHARING = { name: "Use", by: word, of: word };
+export const SHARING = { name: "Access", by: word, of: word };
 
 /** What is everybody's cannot be private. @param {{kind: string, of: any}} props */
 export function Sharing({ kind, of }) {
   const thing = whose(of.owner, `${kind} ${of.name || of.id}`);
   const words = of.is_private ? { text: "Share", what: `Share ${thing}?`, consequence: "Every user's work can use it, and read what is in it.", done: `${of.name} is shared` }
     : { text: "Make private", what: `Make ${thing} private?`, consequence: "Other users cannot begin to use it any more.", done: `${of.name} is private` };
-  return of.owner ? html`<${Action} ...${words} method="PUT" path=${`/objects/${of.id}/sharing`} body=${() => ({ is_private: !of.is_private })} disabled=${notYours(of.owner)} />` : null;
+  return of.owner ? html`<${Action} ...${words} method="PUT" path=${`/objects/${of.id}/sharing`} body=${() => ({ is_private: !of.is_private })} disabled=${notYours(of.owner)}
+    command=${`hostctl ${kind} ${of.is_private ? "share" : "unshare"} ${of.name || of.id}`} />` : null;
 }

@@ -26,7 +26,7 @@ export default function Volume({ id }) {
     consequence="All its files and versions are lost." command=${`hostctl volume delete ${name}`} />`;
   return html`<${Page} title=${name} crumbs=${[["Volumes", "/volumes"]]} actions=${volume && html`<${Sharing} kind="volume" of=${volume} />${remove}`} command=${`hostctl volume ls ${name} /${query("path")}`}>
     <${Loaded} of=${shown}>${() => html`
-      <${Facts} rows=${[["Owner", volume.owner || "everybody"], ["Use", volume.is_private ? "private" : "shared"]]} />
+      <${Facts} rows=${[["Owner", volume.owner || "everybody"], ["Access", volume.is_private ? "private" : "shared"]]} />
       <${Tabs} tabs=${[["files", "Files"], ["versions", "Versions"]]} chosen=${tab} choose=${(/** @type {string} */ to) => setQuery({ tab: to })} />
       ${tab === "versions" ? html`<${Usage} id=${id} /><${Versions} id=${id} thing=${thing} />` : html`<${Files} id=${id} name=${name} thing=${thing} />`}`}<//>
   <//>`;

@@ -114,6 +114,15 @@ def test_an_array_has_tasks_with_logs_and_files(tab, jobs):
     expect(other.locator("main")).to_contain_text("only cleo and operators")
 
 
+def test_a_secret_is_shared_by_its_owner_alone(tab, users):
+    users.hostctl("ada", "secret", "create", "wandb", "KEY=1")
+    row = tab(user="bob").open("/secrets?user=ad").get_by_role("row").filter(has_text="wandb")
+    expect(row).to_contain_text("private")
+    expect(row.get_by_role("button", name="Share")).to_be_disabled()
+    act(tab(user="ada").open("/secrets?mine=1"), "Share")
+    expect(row).to_contain_text("shared")
+
+
 def test_usage_is_the_same_in_the_page_its_csv_and_hostctl(tab, users, jobs):
     page = tab(user="ada").open("/usage")
     expect(page.locator("tbody tr").first).to_contain_text("ada")
