@@ -335,14 +335,6 @@ class Ledger:
             Resources.plus, (each.capacity for each in hosts if each.is_reachable), NOTHING
         )
 
-    def gpu_holders(self) -> dict[tuple[HostId, str], HeldAllocation]:
-        """Who has each GPU that is in use, by its host and id."""
-        return {
-            (each.host_id, gpu_id): each.held
-            for each in self.allocations.values()
-            for gpu_id in each.held.gpus
-        }
-
     def check(self) -> None:
         """Assert that free + held == capacity on every host."""
         assert self.allocations == {
