@@ -149,7 +149,7 @@ class _Present:
         name = self._services.jobs.host(running.row.host_id).name
         left_s = ((running.waits_until_us or 0) - self.now_us) / 1e6
         then = f"for {left_s:.0f} s more" if left_s > 0 else "until another host has room"
-        return f"its host {name} does not answer; it is waited for {then}"
+        return f"it waits for host {name}, which does not answer and may still run it, {then}"
 
     def _wait(self, job: Job, position: int | None) -> tuple[int | None, str]:
         """The place and reason of what waits of a job."""

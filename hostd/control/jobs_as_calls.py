@@ -155,7 +155,7 @@ def _attempt(each: JobAttemptInfo) -> AttemptInfo:
         started_at_us=each.started_at_us,
         ended_at_us=each.ended_at_us,
         outcome=_OUTCOMES.get(each.outcome, each.outcome),  # type: ignore[arg-type]  # the others are alike
-        reason=each.reason,
+        reason=each.reason.removeprefix("was lost: "),
         waits_until_us=each.waits_until_us,
     )
 

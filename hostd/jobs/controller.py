@@ -162,8 +162,11 @@ class JobController:
             peers is not None and host_id in peers.connected
         )
         is_emptied = row is not None and row.state in EMPTIED
+        name = host_id if row is None else row.name
+        if sum(each.name == name for each in cluster.hosts.values()) > 1:
+            name += f" ({host_id})"
         return HostState(
-            name=host_id if row is None else row.name,
+            name=name,
             is_connected=is_connected,
             is_removed=row is None and not is_connected,
             is_drained=is_emptied

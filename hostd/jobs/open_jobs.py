@@ -217,7 +217,7 @@ class OpenJobs:
             if host.is_connected:
                 self._set_overdue(absent, is_overdue=False)
             else:
-                self._lose(absent, f"its host {host.name} stayed away")
+                self._lose(absent, f"its host {host.name} did not answer")
         if job.wanted:
             (placement,), container_id = start.placements, ContainerId(new_id("ct"))
             self._allocator.take(container_id, start.request, placement)
@@ -256,7 +256,7 @@ class OpenJobs:
         if host.is_removed:
             self._lose(running, "its host was removed from the cluster")
         elif is_overdue and (row.stop is not None or job.status.is_held):
-            self._lose(running, f"its host {host.name} stayed away")
+            self._lose(running, f"its host {host.name} did not answer")
         elif not self._set_overdue(running, is_overdue=is_overdue):
             return
         self.changed(job)

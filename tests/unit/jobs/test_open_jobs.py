@@ -203,7 +203,7 @@ def test_an_attempt_on_a_silent_host_is_waited_for_as_long_as_it_has_run():
     lab.settle(20)
 
     first, second = lab.attempts("a")
-    assert (first.outcome, first.reason) == ("lost", "was lost: its host one stayed away")
+    assert (first.outcome, first.reason) == ("lost", "was lost: its host one did not answer")
     assert (second.host_id, second.outcome) == ("two", "running")
     late = ReportJobAttempts(at_us=1, files=((first.container_id, "im-stale"),))
     lab.apply(late)
