@@ -1,12 +1,14 @@
 """A queue of 10,000 requests: what it costs a real daemon while nothing happens, and one pass.
 
 The floor of the first figure is the same daemon with an empty queue. The pass is over 50 full
-hosts of 8 GPUs and requests of 10 users and 20 shapes: once when nothing fits, once after a job has ended.
+hosts of 8 GPUs and requests of 10 users and 20 shapes: once when nothing fits, once after a job has
+ended. All jobs may be preempted, and the users hold nearly equal parts.
 """
 
 from __future__ import annotations
 
 import argparse
+import itertools
 import os
 import random
 import time
@@ -19,8 +21,7 @@ from benchmarks.measure import daemon, ratio, report, summary
 from hostd.clock import SystemClock
 from hostd.ids import HostId
 from hostd.model import GPU
-from hostd.model.allocations import HeldAllocation
-from hostd.scheduler.ledger import Allocation, Host, Ledger
+from hostd.scheduler.ledger import Allocation, Host, Ledger, Placement
 from hostd.scheduler.plan import History, plan
 from hostd.scheduler.queue import Queue
 from hostd.scheduler.request import AllocationRequest, Demand
@@ -51,19 +52,25 @@ def wait() -> None:
 def full_cluster(hosts: int) -> Ledger:
     """Every GPU has a job of its own, beside 24 small containers on each host."""
     ledger, now_us = Ledger(), SystemClock().wall_us()
+    turns = itertools.count()
     for host_id in (HostId(f"ho-{number}") for number in range(hosts)):
         gpus = tuple(GPU(id=f"{host_id}/{n}", model="NVIDIA A100", minor=n) for n in range(8))
         capacity = Resources(cpu=64, memory_mib=512_000, gpus=gpus, containers=500, starts=512)
         ledger.set_host(Host(id=host_id, name=host_id, capacity=capacity))
         for number in range(32):
-            held = HeldAllocation(
+            own = tuple(gpu.id for gpu in gpus[number : number + 1])
+            request = AllocationRequest(
                 id=f"{host_id}.{number}",
                 kind="job",
-                cpu=4 if number < len(gpus) else 0.5,
-                gpus=tuple(gpu.id for gpu in gpus[number : number + 1]),
-                ends_by_us=now_us + random.Random(number).randrange(10**11),
+                owner=f"user{(next(turns) if own else number) % USERS}",
+                name="",
+                submitted_at_us=0,
+                demand=Demand(cpu=4 if own else 0.5),
+                time_limit_s=3_600 + random.Random(number).randrange(10**5),
+                is_preemptible=True,
             )
-            ledger.put(Allocation(held=held, host_id=host_id))
+            begun_us = now_us - 3_600_000_000
+            ledger.put(Allocation.of(request.id, request, Placement(host_id, own), begun_us))
     return ledger
 
 

@@ -118,7 +118,7 @@ def plan(
             if (remainder := entry.request.after_start()) is not None:
                 turns.add(Entry.of(remainder, entry.number))
         elif this.may_backfill(entry):
-            turns.go_on()
+            turns.go_on(this.shorter_than(entry))
     return this.plan
 
 
@@ -227,8 +227,19 @@ class _Pass:
         reason = reasons.get((entry.request.owner, shape)) or reasons.get(shape)
         if reason is None or reason.cause is not Cause.RESERVED or (shape, 0) in self._no_room:
             return False
-        self._backfills += 1
-        return self._backfills <= BACKFILLS_MAX
+        return self._backfills < BACKFILLS_MAX
+
+    def shorter_than(self, entry: Entry) -> Callable[[Entry], bool]:
+        """Finds the next of a line that is worth a try; any, once the pass has looked enough."""
+        estimate_us = self._durations.estimate_us
+        failed_us = estimate_us(entry.likeness, entry.request.stay_us)
+
+        def is_shorter(other: Entry) -> bool:
+            self._backfills += 1
+            is_last = self._backfills >= BACKFILLS_MAX
+            return is_last or estimate_us(other.likeness, other.request.stay_us) < failed_us
+
+        return is_shorter
 
     def _wait(self, request: AllocationRequest, shape: Shape, bound: _Bound) -> None:
         """Give a request its reason, and a reservation if it is the first that needs one."""
@@ -328,9 +339,12 @@ class _Pass:
             self._shares.add(owner, self._ledger.asked(shape), 1)
 
     def _lease(self, host_id: HostId, part: Resources) -> Lease | None:
-        """Of a container that has just been given a part of a host, if that is reserved."""
+        """Of a container that has just been given a part of a host, if that is reserved.
+
+        A gang gives none: it reserves so much for so long that others would seldom finish.
+        """
         for each in self.plan.reservations.values():
-            kept = each.shares.get(host_id)
+            kept = each.shares.get(host_id) if each.request.count == 1 else None
             if kept is not None and (not kept.gpus or not set(kept.gpus).isdisjoint(part.gpus)):
                 return Lease(each.request.id, each.due_at_us)
         return None
@@ -394,19 +408,19 @@ class _Pass:
         return Reason(Cause.STARTS if is_paced else Cause.RECLAIM, host=hosts[0].host)
 
     def _end(self, victim: Reclaimable, request: AllocationRequest) -> None:
-        """Order the end of a container, and of the rest of its gang."""
+        """Order the end of a container, and with a job's of the rest of its gang."""
         allocations = self._ledger.allocations
-        first, is_job = allocations[victim.id], victim.stage >= Stage.SCAVENGER
+        first = allocations[victim.id]
+        if victim.stage < Stage.SCAVENGER:
+            self.plan.reclaims.append(Reclaim(victim.id, request, is_preemption=False))
+            self._shares.add(first.held.owner, self._ledger.amounts(first), -1)
+            return
         if first.gang in self._ended:
             return
         self._ended.add(first.gang)
-        gang = (
-            [e for e in allocations.values() if e.gang == first.gang]
-            if first.members > 1
-            else [first]
-        )
-        for each in gang:
-            self.plan.reclaims.append(Reclaim(each.id, request, is_job))
+        others = allocations.values() if first.members > 1 else [first]
+        for each in (one for one in others if one.gang == first.gang and not one.is_stopping):
+            self.plan.reclaims.append(Reclaim(each.id, request, is_preemption=True))
             if not each.is_scavenger:
                 self._shares.add(each.held.owner, self._ledger.amounts(each), -1)
 

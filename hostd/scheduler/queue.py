@@ -171,9 +171,9 @@ class Turns:
             entry, self._rest = head
             yield entry
 
-    def go_on(self) -> None:
-        """The next of the last entry's line gets a turn too."""
-        if (following := next(self._rest, None)) is not None:
+    def go_on(self, wanted: Callable[[Entry], bool] | None = None) -> None:
+        """The next of the last entry's line, or the next that is wanted, gets a turn too."""
+        if (following := next(filter(wanted, self._rest), None)) is not None:
             self._push(following, self._rest)
 
     def add(self, entry: Entry) -> None:

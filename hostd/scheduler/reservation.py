@@ -114,7 +114,8 @@ def _outlook(
         ends_at_us: None for one that never ends.
         taken: for other containers of the same request.
     """
-    if not fits(shape, account.host.capacity):
+    capacity = account.host.capacity
+    if not fits(shape, capacity.minus(taken)):
         return None
     at_us, left, ended = 0.0, free.minus(taken), list[Allocation]()
     if not fits(shape, left):

@@ -35,6 +35,8 @@ class Resources(NamedTuple):
 
     def minus(self, other: Resources) -> Resources:
         """What is left without the other; numbers may fall below zero."""
+        if other is NOTHING:
+            return self
         gpus = tuple(gpu for gpu in self.gpus if gpu not in other.gpus) if other.gpus else self.gpus
         return self._added(other, -1, gpus)
 
@@ -100,6 +102,8 @@ def amounts_of(resources: Resources) -> Amounts:
 
 def amount(amounts: Amounts, kind: Kind) -> float:
     """How much of them is surely of this kind."""
+    if len(kind) == 1:
+        return amounts.get(kind, 0)
     return sum(number for each, number in amounts.items() if each <= kind)
 
 

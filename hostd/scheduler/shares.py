@@ -52,6 +52,7 @@ class Shares:
         self._queue = queue
         self._rules = rules
         self._shares: dict[tuple[Kind, bool], dict[str, float]] = {}
+        self._wanted: dict[Kind, dict[str, float]] = {}
         self._borrowers: dict[Kind, set[str]] = {}
         self._more: defaultdict[str, dict[Kind, float]] = defaultdict(dict)
         self._held: defaultdict[str, dict[Kind, float]] = defaultdict(dict)
@@ -77,7 +78,8 @@ class Shares:
     def of(self, owner: str, kind: Kind, *, is_base: bool = False) -> float:
         """An owner's share, or base share; 0 for one who neither holds nor wants any."""
         if (kind, is_base) not in self._shares:
-            self._shares[kind, is_base] = self.divided(kind, self.wanted(kind), is_base=is_base)
+            wanted = self._wanted[kind] = self._wanted.get(kind) or self.wanted(kind)
+            self._shares[kind, is_base] = self.divided(kind, wanted, is_base=is_base)
         return self._shares[kind, is_base].get(owner, 0)
 
     def borrowers(self, kind: Kind) -> set[str]:
@@ -116,11 +118,14 @@ class Shares:
         rules, total = self._rules, self.total(kind)
         if not is_base and not rules.groups and sum(wanted.values()) <= total:
             return {owner: round(number, DIGITS) for owner, number in wanted.items()}
+        if not rules.users:
+            equal = {o: Claim(math.inf if is_base else n, 1, 0) for o, n in wanted.items()}
+            return {owner: round(part, DIGITS) for owner, part in divide(total, equal).items()}
         # With its GPUs goes the same fraction of cores and memory.
-        per_gpu = total / max(self.total(self._ledger.all_gpus), 1) if rules.users else 0
+        per_gpu = total / max(self.total(self._ledger.all_gpus), 1)
 
         def claim(party: Party, number: float) -> Claim:
-            guaranteed = min(rules.guaranteed(party) * per_gpu, number) if per_gpu else 0
+            guaranteed = min(rules.guaranteed(party) * per_gpu, number)
             capped = self._capped(party, number) if kind <= self._ledger.all_gpus else number
             return Claim(capped, rules.of(party).weight, guaranteed)
 

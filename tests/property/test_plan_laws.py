@@ -19,6 +19,7 @@ from hostd.scheduler import feasible
 from hostd.scheduler.plan import plan
 from hostd.scheduler.reclaim import Stage
 from hostd.scheduler.request import SLOTS, Constraints, Tier
+from hostd.scheduler.rules import Rules
 from tests.fakes.unlike_hosts import A100, H100, UnlikeHosts, host
 
 pytestmark = pytest.mark.slow
@@ -81,6 +82,7 @@ class PlanLaws(RuleBasedStateMachine):
     @initialize(hosts=labs)
     def begin(self, hosts):
         self.lab = UnlikeHosts(*hosts)
+        self.lab.allocator.set_rules(Rules(preempt_after_s=0))
         self.names = (f"r{number}" for number in itertools.count())
         self.wanted = {}
         self.checked = 0
@@ -93,9 +95,12 @@ class PlanLaws(RuleBasedStateMachine):
         fields=wishes,
         copies=st.sampled_from([1, 1, 3]),
         tier=st.sampled_from([Tier.NESTED, Tier.FIRST, Tier.FURTHER]),
+        work_class=st.sampled_from(["normal", "normal", "scavenger", "nonpreemptible", "urgent"]),
     )
-    def work_arrives(self, fields, copies, tier):
+    def work_arrives(self, fields, copies, tier, work_class):
         name = next(self.names)
+        if fields["kind"] == "job" and tier is Tier.FIRST:
+            fields = {**fields, "is_preemptible": True, "work_class": work_class}
         if submit_if_possible(self.lab, name, **fields, copies=copies, tier=tier):
             self.wanted[name] = copies
 
@@ -104,11 +109,12 @@ class PlanLaws(RuleBasedStateMachine):
         if key := self.pick(number, self.lab.ledger.allocations):
             self.lab.end(key)
 
-    @rule(number=any_number, stage=st.sampled_from([Stage.IDLE, Stage.BUSY, Stage.PREEMPTIBLE]))
+    @rule(number=any_number, stage=st.sampled_from([Stage.IDLE, Stage.BUSY]))
     def container_may_make_way(self, number, stage):
         lab = self.lab
         key = self.pick(number, lab.ledger.allocations)
-        if key and lab.stages.get(key) not in (Stage.STOPPING, Stage.DRAINING):
+        is_job = key and lab.ledger.allocations[key].request.is_preemptible
+        if key and not is_job and lab.stages.get(key) not in (Stage.STOPPING, Stage.DRAINING):
             lab.stages[key] = stage
             lab.allocator.reclaimable_changed()
             lab.settle()
@@ -153,6 +159,7 @@ class PlanLaws(RuleBasedStateMachine):
                 lab.allocator.history,
                 lab.reclaimable,
                 now_us=lab.clock.wall_us(),
+                rules=lab.allocator.rules,
             )
             for _ in range(2)
         )
@@ -161,7 +168,8 @@ class PlanLaws(RuleBasedStateMachine):
             {key: each.free for key, each in lab.ledger.accounts.items()},
             lab.waiting,
         )
-        assert (first.starts, first.reclaims) == ([], [])
+        # A preemption may wait for the next tick.
+        assert first.heirs() or (first.starts, first.reclaims) == ([], [])
 
     @invariant()
     def everybody_who_waits_has_a_place_and_a_reason(self):
