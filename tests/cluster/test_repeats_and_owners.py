@@ -79,12 +79,12 @@ def test_owners_pass_through_a_follower_and_outlive_the_leader(lab):
             environ = {**follower.environ, **access}
             yield subprocess.run(program, env=environ, capture_output=True, text=True, timeout=300)
 
+    for path in [path for path, owner in expected.items() if owner == "ada"][2:]:
+        assert made("exec", path.partition("/")[2], "echo", "hers", env=access) == "hers"
     assert owners() == expected
     leader.kill9()
     assert lab.leader() is not leader
     for done in refusals():
         assert "belongs to root" in done.stderr
-    own = next(each for each in expected if each.startswith("sandboxes/")).partition("/")[2]
-    assert made("exec", own, "echo", "hers", env=access) == "hers"
     assert owners() == expected
     leader.start()
