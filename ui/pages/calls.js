@@ -20,7 +20,7 @@ const took = (call) => (call.finished_at_us ? call.finished_at_us - call.created
 
 const COLUMNS = [
   { name: "Call", by: (/** @type {any} */ call) => call.function, of: (/** @type {any} */ call) => html`<a href=${pageOfCall(call)}>${call.function}</a>` },
-  { name: "Id", wide: true, by: (/** @type {any} */ call) => call.id, of: (/** @type {any} */ call) => html`<span class="mono">${call.id}</span>` },
+  { name: "Id", wide: true, grow: true, by: (/** @type {any} */ call) => call.id, of: (/** @type {any} */ call) => html`<span class="mono">${call.id}</span>` },
   OWNER,
   { name: "State", by: (/** @type {any} */ call) => call.state, of: (/** @type {any} */ call) => html`<${State} state=${call.state} />` },
   { name: "Start", wide: true, by: (/** @type {any} */ call) => call.start ?? "", of: (/** @type {any} */ call) => call.start ?? "–" },
