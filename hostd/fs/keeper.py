@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import shutil
 from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -26,6 +27,8 @@ log = get_logger(__name__)
 
 COLLECT_EVERY_S: Final = 3600.0
 BUDGET_EVERY_S: Final = 60.0
+SCARCE_SHARE, SCARCE_GRACE_S, SCARCE_EVERY_S = 0.2, 3600.0, 600.0
+"""With less of the disk free, garbage goes sooner: jobs replace large checkpoints all day."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -68,11 +71,18 @@ class StoreKeeper:
         """Look after the store for ever."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(_repeat(self._tidy, COLLECT_EVERY_S))
+            tasks.create_task(_repeat(self.tidy_if_scarce, SCARCE_EVERY_S))
             tasks.create_task(_repeat(self._keep_budget, BUDGET_EVERY_S))
             tasks.create_task(self._scrubber.run())
 
-    async def _tidy(self) -> None:
-        done = await self.collect()
+    async def tidy_if_scarce(self) -> None:
+        """Collect younger garbage too, if the disk is nearly full."""
+        disk = await asyncio.to_thread(shutil.disk_usage, self._cas.root)
+        if disk.free < disk.total * SCARCE_SHARE:
+            await self._tidy(SCARCE_GRACE_S)
+
+    async def _tidy(self, grace_s: float = GRACE_S) -> None:
+        done = await self.collect(grace_s=grace_s)
         if done.blobs:
             log.info("garbage collected", blobs=done.blobs, size_bytes=done.bytes)
 

@@ -178,7 +178,10 @@ class Attempt(Workload):
         kept, root = self._kept, self._allocation.root
         if kept is None or root is None:
             assert end is not None, self.id
+            await self._allocation.stop()
             self._release()
+            if end.outcome == "succeeded":
+                return self._ended("interrupted", "lost its last files while hostd was away")
             return end
         saver = Saver(self._parts.images, root, kept, self._job.layers, is_adopted=self._is_adopted)
         async with asyncio.TaskGroup() as tasks:

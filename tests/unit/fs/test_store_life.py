@@ -8,6 +8,7 @@ import sys
 import time
 from collections.abc import Collection
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -217,3 +218,14 @@ def _stamp(path: Path) -> bytes:
     from hostd.fs.stamps import stamp_of
 
     return stamp_of(path.stat())
+
+
+@pytest.mark.parametrize(("free", "is_kept"), [(50, True), (10, False)])
+async def test_garbage_of_some_hours_goes_when_the_disk_is_nearly_full(
+    host: Host, monkeypatch: pytest.MonkeyPatch, free: int, is_kept: bool
+) -> None:
+    later = time.time_ns() + (2 * 3600 - OLD_S) * 10**9
+    monkeypatch.setattr("time.time_ns", lambda: later)
+    monkeypatch.setattr("shutil.disk_usage", lambda _: SimpleNamespace(total=100, free=free))
+    await host.keeper.tidy_if_scarce()
+    assert bool(host.images.list()) is is_kept
