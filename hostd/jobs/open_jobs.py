@@ -217,7 +217,7 @@ class OpenJobs:
             if host.is_connected:
                 self._set_overdue(absent, is_overdue=False)
             else:
-                self._lose(absent, f"its host {host.name} did not answer")
+                self._lose(absent, f"its host {host.name} did not answer", now_us)
         if job.wanted:
             (placement,), container_id = start.placements, ContainerId(new_id("ct"))
             self._allocator.take(container_id, start.request, placement)
@@ -269,9 +269,9 @@ class OpenJobs:
             self._overdue[running.job] = [*others, running] if is_overdue else others
         return is_overdue != (running in overdue)
 
-    def _lose(self, running: Running, cause: str) -> None:
+    def _lose(self, running: Running, cause: str, at_us: int = 0) -> None:
         row, reason = running.row, f"was lost: {cause}"
-        end = AttemptEnd(row.container_id, self._clock.wall_us(), "lost", reason)
+        end = AttemptEnd(row.container_id, at_us or self._clock.wall_us(), "lost", reason)
         self.decisions.ends.append(end)
         self.decisions.hosts.add(row.host_id)
         ended = replace(row, ended_at_us=end.ended_at_us, outcome="lost", reason=reason)

@@ -16,6 +16,7 @@ import pytest
 from playwright.sync_api import expect
 
 import hostd
+from hostd.sdk.job_files import list_files
 from hostd.sdk.logs import read_lines
 from tests.browser import Tab
 from tests.cluster import jobs
@@ -355,3 +356,28 @@ def test_no_log_line_is_lost_or_doubled_by_faults_of_the_leader_and_the_network(
     *lines, last = [each["text"] for each in stored if each["stream"] == "stdout"]
     assert len(lines) > 500
     assert (lines, last) == ([f"line {n + 1}" for n in range(len(lines))], f"total {len(lines)}")
+
+
+def test_a_job_s_files_and_lines_outlive_its_host_and_are_followed_across_attempts(lab):
+    asked = lab.leader()
+    lost = next(host for host in lab.hosts if host is not asked)
+    lost_id = host_id_of(lost)
+    script = "cat saved && exit; seq 2000 | tee saved | tail -n 1; while sleep 0.5; do :; done"
+    with jobs.only_open(lab, lost):
+        done = asked.hostctl("submit", "-o", "id", "--no-files", "--", "sh", "-c", script)
+        job_id = done.stdout.strip()
+        following = read_lines(asked.client(), job_id, tail=10, follow=True)
+        first = next(following)["text"]
+    wait_for("a save", lambda: list_files(asked.client(), job_id))
+    lost.kill9()
+    try:
+        wait_for("it is given up", lambda: not asked.hostctl("host", "lost", lost_id).returncode)
+        followed = [first, *(each["text"] for each in following)]
+        stored = read_lines(asked.client(), job_id, tail=10_000, follow=False)
+        assert [each["text"] for each in stored] == followed
+    finally:
+        lost.start()
+    assert followed[0] == "2000"
+    assert followed[1].startswith("attempt 2 starts on host")
+    assert followed[2:] == [str(n + 1) for n in range(2000)]
+    assert_untouched(lab, [])
