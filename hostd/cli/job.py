@@ -67,6 +67,7 @@ def list_jobs(
     settings: Settings, /, user: str | None, is_all: bool, mine: bool, **more: Any
 ) -> None:
     """List running jobs, then waiting ones in their order."""
+    _refuse_two_owners(mine, user)
     has_ended = is_all or more["state"] in STATES[3:]
     query = {"mine": int(mine), "owner": user, "all": int(has_ended), **more}
     found = _ask(settings.request, "GET", list_path(query))
@@ -108,6 +109,7 @@ def cancel(
     is_all: bool,
 ) -> int:
     """Cancel jobs. What runs gets SIGTERM and its grace; its files are kept."""
+    _refuse_two_owners(mine, user)
     if bool(jobs) == bool(mine or user or name) or "" in (user, name):
         raise click.UsageError("name jobs, or choose them by --mine, --user or --name")
     if name and not (mine or user or is_all):
@@ -123,6 +125,11 @@ def cancel(
     else:
         print("\n".join(f"cancelled  {each}" for each in ids) or "no job is left to cancel")
     return 0
+
+
+def _refuse_two_owners(mine: bool, user: str | None) -> None:
+    if mine and user:
+        raise click.UsageError("give --mine or --user, not both")
 
 
 def _none_named(name: str) -> NotFoundError:

@@ -12,7 +12,7 @@ import click
 from hostd.cli.group import Command
 from hostd.cli.settings import Settings, environment_option
 from hostd.cli.units import plain, size
-from hostd.errors import ConnectionError, InvalidError
+from hostd.errors import ConnectionError, InvalidError, TimeoutError
 from hostd.sdk.job_draft import TEXTS, VALUES, JobDraft
 from hostd.sdk.job_options import CLASSES, GRACE_S
 from hostd.sdk.job_script import directives, find_script
@@ -159,7 +159,7 @@ def _dry_run(settings: Settings, job: JobDraft) -> None:
 
     try:
         _tell(settings, check(settings.client(), job, timeout_s=settings.timeout_s))
-    except ConnectionError as error:
+    except (ConnectionError, TimeoutError) as error:
         _tell(settings, [f"the cluster has not checked this job: {error.text}"])
     _show(settings, job)
 

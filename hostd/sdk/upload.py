@@ -5,7 +5,6 @@ from __future__ import annotations
 import hashlib
 import os
 import time
-from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, Union
 
 from hostd.errors import BlobCorruptError, InvalidError
@@ -71,6 +70,8 @@ class Contents:
         self._sources.clear()
 
     def _put_all(self, client: Client, observer: Observer, missing: list[str]) -> None:
+        from concurrent.futures import ThreadPoolExecutor  # 9 ms that only an upload needs
+
         observer.uploading(0, len(missing))
 
         def put(digest: str) -> None:

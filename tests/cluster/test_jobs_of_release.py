@@ -59,7 +59,11 @@ def test_they_are_carried_over_and_its_client_goes_on_working(tmp_path, monkeypa
     whole, marker = ("--cpu", str(os.cpu_count())), f"carried-{os.getpid()}"
     with lab:
         ids = {"good": submit(old, "good", "sh", "-c", "echo 1 >$HOSTD_OUTPUT/loss; echo said")}
-        ids["bad"] = submit(old, "bad", "sh", "-c", "exit 3")
+        ids["bad"] = submit(new, "bad", "sh", "-c", "exit 3")  # As a call, for want of a route.
+        assert new("attach", ids["bad"]).returncode == 3
+        assert new("logs", "good").returncode == new("calls", "show", ids["bad"]).returncode == 0
+        for refused in (new("submit", "--no-files", "--array", "1-2", "true"), new("job", "list")):
+            assert (refused.returncode, "hostd 0.2.0" in refused.stderr) == (12, True)
         assert [old("attach", ids[name]).returncode for name in ("good", "bad")] == [0, 3]
         ids["runs"] = submit(old, "runs", *whole, "sh", "-c", WAITS, marker)
         (pid,) = wait_for("it runs", lambda: pids_of(marker))
