@@ -100,7 +100,7 @@ def list_shares(settings: Settings) -> None:
 )
 @click.option("--max-jobs", type=click.IntRange(0), help="Cap on jobs that wait or run.")
 @click.pass_obj
-def set_share(settings: Settings, name: str, **options: Any) -> None:
+def set_share(settings: Settings, /, name: str, **options: Any) -> None:
     """Set rules for a user, or for a group as @NAME, which makes the group."""
     if options["group"]:
         options["group"] = options["group"].removeprefix("@")

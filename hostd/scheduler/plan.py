@@ -25,7 +25,7 @@ from hostd.scheduler.rank import Candidate
 from hostd.scheduler.reasons import Cause, Reason, reason_without_room, unit_of
 from hostd.scheduler.reclaim import Reclaimable, Stage, Victims
 from hostd.scheduler.request import AllocationRequest, Constraints, Shape, Tier
-from hostd.scheduler.reservation import Reservation, reserve
+from hostd.scheduler.reservation import Ends, Reservation, reserve
 from hostd.scheduler.resources import Resources
 from hostd.scheduler.rules import Caps, Rules
 from hostd.scheduler.shares import Shares
@@ -161,6 +161,10 @@ class _Pass:
         return [*jobs, *self._list_reclaimable()]
 
     @cached_property
+    def _ends(self) -> Ends:
+        return Ends(self._reclaimable, self._durations, self._now_us)
+
+    @cached_property
     def _victims(self) -> Victims:
         return Victims(self._reclaimable, self._ledger, self.standings)
 
@@ -218,7 +222,7 @@ class _Pass:
             reason := self._reclaim(request, shape, bound, takers)
         ):
             return reason
-        self._no_victims |= {whose, (*attempt, request.owner)}
+        self._no_victims.add(whose)
         return None
 
     def may_backfill(self, entry: Entry) -> bool:
@@ -256,7 +260,7 @@ class _Pass:
         made = reserve(
             request,
             candidates,
-            self._reclaimable,
+            self._ends,
             self._durations,
             number=len(reservations),
             now_us=self._now_us,

@@ -56,21 +56,20 @@ class Borrowed:
             is_next: no reservation binds it, so what was backfilled before it must give way.
         """
         is_entitled = request.tier is not Tier.FURTHER and request.work_class != "scavenger"
-        if not (self._rules.preempts and is_entitled and self._jobs):
+        if not (self._rules.preempts and is_entitled):
             return []
         shares, owner, wanted = self.shares, request.owner, self.ledger.asked(shape)
-        beyond = [] if request.work_class == "urgent" else shares.excess(owner, wanted)
+        if not (borrowed := {kind: n for kind, n in wanted.items() if shares.borrowers(kind)}):
+            return []
+        is_urgent = request.work_class == "urgent"
         firsts = [kind for kind in wanted if request.count == 1 and not shares.held(owner, kind)]
+        barred = [] if is_urgent else [k for k in shares.excess(owner, borrowed) if k not in firsts]
         late = self._late.get(request.id, frozenset()) if is_next else frozenset()
-        borrowers = frozenset(
-            other
-            for kind in wanted
-            if late or kind not in beyond or kind in firsts
-            for other in shares.borrowers(kind)
-            if other != owner and other in self._jobs
-        )
+        kinds = [kind for kind in borrowed if late or kind not in barred]
+        borrowers = frozenset(each for kind in kinds for each in shares.borrowers(kind)) - {owner}
         if not borrowers:
             return []
+        beyond = [] if is_urgent else shares.excess(owner, wanted)
         offer = self._offer(borrowers)
         return [
             Taker(self, request, offer, wanted, beyond, firsts, late, is_last_resort=is_last)
@@ -81,23 +80,18 @@ class Borrowed:
     def _late(self) -> dict[str, frozenset[str]]:
         """For each request, the jobs that were let into its reservation and have overstayed."""
         found: dict[str, frozenset[str]] = {}
-        for job in (job for jobs in self._jobs.values() for job in jobs):
+        for job in self.ledger.allocations.values():
             if (lease := job.lease) is not None and lease.until_us <= self.now_us:
                 found[lease.request_id] = found.get(lease.request_id, frozenset()) | {job.id}
         return found
 
-    @cached_property
-    def _jobs(self) -> dict[str, list[Allocation]]:
-        """Of each owner, those of the classes that give way."""
-        found: dict[str, list[Allocation]] = {}
-        for each in self.ledger.allocations.values():
-            if each.may_be_preempted and not each.is_scavenger:
-                found.setdefault(each.held.owner, []).append(each)
-        return found
-
     def _offer(self, borrowers: frozenset[str]) -> Offer:
         if borrowers not in self._offers:
-            jobs = (each for owner in borrowers for each in self._ranked(self._jobs[owner]))
+            own: dict[str, list[Allocation]] = {}
+            for each in self.ledger.allocations.values():
+                if each.held.owner in borrowers and each.may_be_preempted and not each.is_scavenger:
+                    own.setdefault(each.held.owner, []).append(each)
+            jobs = (each for running in own.values() for each in self._ranked(running))
             self._offers[borrowers] = Offer(jobs, self.ledger)
         return self._offers[borrowers]
 

@@ -57,6 +57,8 @@ class Queue:
         """How many are wanted in each line."""
         self.served_at_us: dict[tuple[str, Shape], int] = {}
         """When a line last had a start: one that moves is not starved, however old its rest is."""
+        self.senior_at_us: dict[str, int] = {}
+        """When an owner last had a start as the senior: a backlog of many shapes gets one a day."""
 
     def __len__(self) -> int:
         return len(self._entries)
@@ -105,6 +107,8 @@ class Queue:
     def serve(self, request_id: str, *, now_us: int) -> bool:
         """One copy of a request starts; whether more of it wait."""
         entry = self._entries[request_id]
+        if entry.shape.members == 1 and _is_senior(entry, self, now_us):
+            self.senior_at_us[entry.request.owner] = now_us
         self.served_at_us[entry.request.owner, entry.shape] = now_us
         if (remainder := entry.request.after_start()) is None:
             self.remove(request_id)
@@ -118,6 +122,7 @@ class Queue:
         other._entries, other._arrivals = dict(self._entries), self._arrivals
         other._lines = {key: list(line) for key, line in self._lines.items()}
         other.copies, other.served_at_us = dict(self.copies), dict(self.served_at_us)
+        other.senior_at_us = dict(self.senior_at_us)
         return other
 
     def in_order(
@@ -214,5 +219,8 @@ def _is_senior(entry: Entry, queue: Queue, now_us: int) -> bool:
         return False
     if shape.work_class in ("scavenger", "urgent"):
         return False
-    served_at_us = queue.served_at_us.get((entry.request.owner, shape), 0)
-    return shape.members > 1 or min(waited_us, now_us - served_at_us) >= SENIOR_US
+    if shape.members > 1:
+        return True
+    owner = entry.request.owner
+    is_starved = min(waited_us, now_us - queue.served_at_us.get((owner, shape), 0)) >= SENIOR_US
+    return is_starved and now_us - queue.senior_at_us.get(owner, 0) >= DAY_US

@@ -48,8 +48,7 @@ class Demand:
     """Wishes (``A100:2``); a later one counts when no host can fulfil those before it."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Constraints:
+class Constraints(NamedTuple):
     """Which hosts may take a request."""
 
     hosts: tuple[str, ...] = ()
@@ -91,7 +90,7 @@ class AllocationRequest:
     app_id: str = ""
     """Of a function or job."""
     demand: Demand = Demand()
-    constraints: Constraints = Constraints()
+    constraints: Constraints = Constraints()  # noqa: RUF009 - a tuple
     tier: Tier = Tier.FIRST
     priority: int = 0
     """Among its owner's requests of a tier: higher goes first."""

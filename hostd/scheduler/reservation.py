@@ -54,10 +54,29 @@ class _Outlook:
     ended: list[Allocation]
 
 
+class Ends:
+    """When allocations are expected to end, as one pass sees it."""
+
+    def __init__(
+        self, reclaimable: Collection[Reclaimable], durations: Durations, now_us: int
+    ) -> None:
+        self._known: dict[str, float | None] = {
+            each.id: None if each.is_permanent else 0 for each in reclaimable
+        }
+        self._durations = durations
+        self._now_us = now_us
+
+    def of(self, allocation: Allocation) -> float | None:
+        """On the wall clock; None: never."""
+        if (key := allocation.held.id) not in self._known:
+            self._known[key] = self._durations.expected_end_us(allocation, self._now_us)
+        return self._known[key]
+
+
 def reserve(
     request: AllocationRequest,
     candidates: Iterable[Candidate],
-    reclaimable: Collection[Reclaimable],
+    ends: Ends,
     durations: Durations,
     *,
     number: int,
@@ -65,15 +84,14 @@ def reserve(
 ) -> Reservation | None:
     """Reserve the hosts where the request fits soonest; None: no end of any work would help."""
     shape = request.shape
-    known = {each.id: each for each in reclaimable}
-
-    def ends_at_us(allocation: Allocation) -> float | None:
-        if (found := known.get(allocation.id)) is None:
-            return durations.expected_end_us(allocation, now_us)
-        return None if found.is_permanent else 0
-
+    ends_at_us = ends.of
     hosts = {account.host.id: (account, free) for account, free in candidates}
-    outlooks = {key: _outlook(shape, *each, ends_at_us) for key, each in hosts.items()}
+    outlooks: dict[HostId, _Outlook | None] = {}
+    by_us = math.inf
+    for key, each in hosts.items():
+        outlooks[key] = outlook = _outlook(shape, *each, ends_at_us, by_us=by_us)
+        if outlook is not None and request.count == 1:
+            by_us = min(by_us, outlook.at_us)
     shares: dict[HostId, Resources] = {}
     chosen: list[_Outlook] = []
     for _ in range(request.count):
@@ -107,12 +125,15 @@ def _outlook(
     free: Resources,
     ends_at_us: Callable[[Allocation], float | None],
     taken: Resources = NOTHING,
+    *,
+    by_us: float = math.inf,
 ) -> _Outlook | None:
     """Let a host's allocations end in the expected order until the shape fits.
 
     Args:
         ends_at_us: None for one that never ends.
         taken: for other containers of the same request.
+        by_us: a later outlook is of no interest.
     """
     capacity = account.host.capacity
     if not fits(shape, capacity.minus(taken)):
@@ -123,6 +144,8 @@ def _outlook(
         useful = (key for key, part in account.shares.items() if part.gpus or not lacks_only_gpus)
         times = ((ends_at_us(account.allocations[key]), key) for key in useful)
         for end_us, key in sorted((end_us, key) for end_us, key in times if end_us is not None):
+            if end_us > by_us:
+                return None
             if helps(shape, left, part := account.shares[key]):
                 at_us, free = end_us, free.plus(part)
                 ended.append(account.allocations[key])

@@ -10,6 +10,7 @@ from __future__ import annotations
 import math
 from collections import defaultdict
 from collections.abc import Mapping
+from functools import cached_property
 from typing import NamedTuple, TypeVar
 
 from hostd.scheduler.ledger import Ledger
@@ -52,7 +53,6 @@ class Shares:
         self._queue = queue
         self._rules = rules
         self._shares: dict[tuple[Kind, bool], dict[str, float]] = {}
-        self._wanted: dict[Kind, dict[str, float]] = {}
         self._borrowers: dict[Kind, set[str]] = {}
         self._more: defaultdict[str, dict[Kind, float]] = defaultdict(dict)
         self._held: defaultdict[str, dict[Kind, float]] = defaultdict(dict)
@@ -78,8 +78,7 @@ class Shares:
     def of(self, owner: str, kind: Kind, *, is_base: bool = False) -> float:
         """An owner's share, or base share; 0 for one who neither holds nor wants any."""
         if (kind, is_base) not in self._shares:
-            wanted = self._wanted[kind] = self._wanted.get(kind) or self.wanted(kind)
-            self._shares[kind, is_base] = self.divided(kind, wanted, is_base=is_base)
+            self._shares[kind, is_base] = self.divided(kind, self.wanted(kind), is_base=is_base)
         return self._shares[kind, is_base].get(owner, 0)
 
     def borrowers(self, kind: Kind) -> set[str]:
@@ -98,15 +97,20 @@ class Shares:
             > self.of(owner, kind, is_base=is_base)
         ]
 
-    def wanted(self, kind: Kind) -> dict[str, float]:
-        """What each owner holds or waits for, if anything."""
-        ledger = self._ledger
-        wanted = {owner: amount(held, kind) for owner, held in ledger.holdings.items()}
+    @cached_property
+    def _demands(self) -> dict[str, dict[Kind, float]]:
+        demands = {owner: dict(held) for owner, held in self._ledger.holdings.items()}
         for (owner, shape), copies in self._queue.copies.items():
             if shape.work_class != "scavenger":
-                more = copies * amount(ledger.asked(shape), kind)
-                wanted[owner] = wanted.get(owner, 0) + more
-        if kind <= ledger.all_gpus:
+                own = demands.setdefault(owner, {})
+                for kind, number in self._ledger.asked(shape).items():
+                    own[kind] = own.get(kind, 0) + number * copies
+        return demands
+
+    def wanted(self, kind: Kind) -> dict[str, float]:
+        """What each owner holds or waits for, if anything."""
+        wanted = {owner: amount(own, kind) for owner, own in self._demands.items()}
+        if self._rules.users and kind <= self._ledger.all_gpus:
             for owner in wanted:
                 wanted[owner] = self._capped(Party("user", owner), wanted[owner])
         return {owner: number for owner, number in wanted.items() if round(number, DIGITS) > 0}
@@ -135,7 +139,7 @@ class Shares:
         tops = {
             top: claim(top, sum(each.wanted for each in of.values())) for top, of in tree.items()
         }
-        shares = {}
+        shares: dict[str, float] = {}
         for top, part in divide(total, _insatiable(tops) if is_base else tops).items():
             members = _insatiable(tree[top]) if is_base else tree[top]
             shares |= divide(part, members) if len(members) > 1 else dict.fromkeys(members, part)

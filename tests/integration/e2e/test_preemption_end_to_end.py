@@ -45,7 +45,7 @@ def preempt_and_restart(daemon):
     half = ("submit", "--no-files", "--cpu", str(os.cpu_count() / 2))
 
     def hostctl(*words, env=None):
-        done = daemon.hostctl(*words, env=env)
+        done = daemon.hostctl(*words, env=env or {})
         assert done.returncode == 0, done.stderr
         return done.stdout.strip()
 

@@ -207,6 +207,16 @@ def test_a_queue_that_is_weeks_old_does_not_go_before_who_has_nothing():
     assert lab.waiting == ["bo", "ada"]
 
 
+def test_an_old_backlog_of_many_sizes_goes_first_once_a_day():
+    lab = Lab(1, preempts=False)
+    for number in range(5):
+        lab.submit(f"ada-{number}", memory_mib=100 + number)
+    lab.wait(8 * DAY)
+    lab.submit("bo")
+    lab.end("ada-0")
+    assert lab.waiting[:2] == ["bo", "ada-2"]
+
+
 def test_jobs_with_default_names_are_learned_as_one_also_after_their_release():
     lab, fields = Lab(1), {"owner": "ada", "time_limit_s": DAY}
     for name, run_s in (("train-x7k2", 60), ("other", HOUR), ("other", HOUR)):
