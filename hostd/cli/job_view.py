@@ -73,7 +73,8 @@ def tasks(job: Item) -> str:
 
 def why(job: Item) -> str:
     """Why it waits and until when, or how it ended."""
-    reason = "" if job["state"] == "succeeded" else job["reason"]
+    is_plain = job["state"] == "succeeded" or job["reason"] == f"it runs on {_where(job)}"
+    reason = "" if is_plain else job["reason"]
     return "; ".join(filter(None, (tasks(job), reason, expected_start(job))))
 
 
