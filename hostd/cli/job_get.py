@@ -12,7 +12,6 @@ from hostd.cli.group import Command
 from hostd.cli.output import Columns, print_list
 from hostd.cli.settings import Settings
 from hostd.errors import ConflictError
-from hostd.sdk.job_files import download, list_files
 
 SKIPPED_SHOWN = 20
 COLUMNS: Columns = (
@@ -35,6 +34,8 @@ def get(settings: Settings, job: str, path: str, to: str, force: bool, only_list
     All of it, or the file or directory PATH. Only what is missing or different is fetched; times,
     modes and links are kept. Of a running job you get what was saved last.
     """
+    from hostd.sdk.job_files import download, list_files
+
     if only_list:
         items = [each._asdict() for each in list_files(settings.client(), job, path)]
         print_list(settings, {"items": items}, COLUMNS)
