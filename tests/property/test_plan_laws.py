@@ -16,6 +16,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 
 from hostd.errors import NoCapacityError
 from hostd.scheduler import feasible
+from hostd.scheduler.forecast import Future
 from hostd.scheduler.plan import plan
 from hostd.scheduler.reclaim import Stage
 from hostd.scheduler.request import SLOTS, Constraints, Tier
@@ -180,7 +181,12 @@ class PlanLaws(RuleBasedStateMachine):
     def teardown(self):
         if not hasattr(self, "lab"):
             return
-        lab = self.lab
+        lab, passes = self.lab, itertools.count()
+        told = Future(lab.allocator.snapshot()).run(lambda: next(passes) < 5)
+        assert told.keys() == set(lab.waiting)
+        for _, each in told.values():
+            assert each.cause
+            assert lab.clock.wall_us() <= each.earliest_us <= (each.latest_us or each.earliest_us)
         for host_id in lab.ledger.accounts:
             lab.change(host_id, closed="")
         while lab.waiting:
