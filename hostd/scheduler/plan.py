@@ -249,8 +249,8 @@ class _Pass:
         """Give a request its reason, and a reservation if it is the first that needs one."""
         if shape in self.plan.reasons:
             return
-        candidates = self._candidates(request, self._free, bound)
         unreserved = self._candidates(request, self._free, ())
+        candidates = self._candidates(request, self._free, bound) if bound else unreserved
         reason = reason_without_room(request, candidates, unreserved, self._ledger, bound)
         self.plan.reasons[shape] = reason
         reservations = self.plan.reservations

@@ -47,7 +47,7 @@ class Borrowed:
         self.shares = shares
         self.now_us = now_us
         self._rules = rules
-        self._offers: dict[frozenset[str], Offer] = {}
+        self._offers: dict[tuple[frozenset[str], bool], Offer] = {}
 
     def takers(self, request: AllocationRequest, shape: Shape, *, is_next: bool) -> list[Taker]:
         """The rights of a request to end jobs, to be tried in turn; often it has none.
@@ -70,7 +70,9 @@ class Borrowed:
         if not borrowers:
             return []
         beyond = [] if is_urgent else shares.excess(owner, wanted)
-        offer = self._offer(borrowers)
+        offer = self._offer(
+            borrowers, needs_gpus=all(kind <= self.ledger.all_gpus for kind in kinds)
+        )
         return [
             Taker(self, request, offer, wanted, beyond, firsts, late, is_last_resort=is_last)
             for is_last in ((False, True) if firsts else (False,))
@@ -85,15 +87,16 @@ class Borrowed:
                 found[lease.request_id] = found.get(lease.request_id, frozenset()) | {job.id}
         return found
 
-    def _offer(self, borrowers: frozenset[str]) -> Offer:
-        if borrowers not in self._offers:
+    def _offer(self, borrowers: frozenset[str], *, needs_gpus: bool) -> Offer:
+        if (key := (borrowers, needs_gpus)) not in self._offers:
             own: dict[str, list[Allocation]] = {}
             for each in self.ledger.allocations.values():
-                if each.held.owner in borrowers and each.may_be_preempted and not each.is_scavenger:
+                is_useful = each.held.owner in borrowers and (each.held.gpus or not needs_gpus)
+                if is_useful and each.may_be_preempted and not each.is_scavenger:
                     own.setdefault(each.held.owner, []).append(each)
             jobs = (each for running in own.values() for each in self._ranked(running))
-            self._offers[borrowers] = Offer(jobs, self.ledger)
-        return self._offers[borrowers]
+            self._offers[key] = Offer(jobs, self.ledger)
+        return self._offers[key]
 
     def _ranked(self, running: Sequence[Allocation]) -> list[Reclaimable]:
         """Those of one owner's jobs that have run long enough, the lowest priority first.

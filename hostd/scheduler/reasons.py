@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from enum import StrEnum
 from typing import NamedTuple, assert_never
 
@@ -77,7 +77,7 @@ def reason_without_room(
         if free is not whole and feasible.fits(shape, whole) and not feasible.fits(shape, free):
             reservation = next(each for each in bound if account.host.id in each.shares)
             return Reason(Cause.RESERVED, account.host, whole, closed, reservation)
-    nearest = sorted(unreserved, key=lambda each: _nearness(shape, each[1]), reverse=True)
+    nearest = sorted(unreserved, key=_nearness(shape), reverse=True)
     large = next((each for each in nearest if feasible.fits(shape, each[0].host.capacity)), None)
     if large is None:
         return Reason(Cause.HOST, closed=closed)
@@ -85,10 +85,18 @@ def reason_without_room(
     return Reason(Cause.ROOM, account.host, free, closed)
 
 
-def _nearness(shape: Shape, free: Resources) -> tuple[int, float, int]:
-    need = shape.need
-    gpus = len(free.gpus) if shape.gpu else 0
-    return gpus, min(free.cpu, need.cpu), min(free.memory_mib, need.memory_mib)
+def _nearness(shape: Shape) -> Callable[[Candidate], tuple[int, float, int]]:
+    cpu, memory_mib, wants_gpus = shape.need.cpu, shape.need.memory_mib, bool(shape.gpu)
+
+    def key(candidate: Candidate) -> tuple[int, float, int]:
+        free = candidate[1]
+        return (  # Without min(): this runs for each shape and host.
+            len(free.gpus) * wants_gpus,
+            cpu if cpu < free.cpu else free.cpu,
+            memory_mib if memory_mib < free.memory_mib else free.memory_mib,
+        )
+
+    return key
 
 
 def sentence(request: AllocationRequest, reason: Reason | None, *, now_us: int) -> str:
