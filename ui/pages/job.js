@@ -124,18 +124,17 @@ const Tasks = ({ job }) => job.task_states.map((/** @type {string[]} */ [state, 
 /** @param {{job: any}} props */
 function Files({ job }) {
   const refused = refusal("user") || notYours(job.owner);
-  const shown = useResource(refused ? null : `/jobs/${job.id}/files?limit=${FILES_MAX}`, job.ended_at_us ? "state" : "metrics");
-  if (refused) return html`<p class="muted">Files: ${refused}.</p>`;
+  const shown = useResource(`/jobs/${job.id}/files?limit=${FILES_MAX}`, job.ended_at_us ? "state" : "metrics");
   const content = (/** @type {string} */ path) => `/jobs/${job.id}/files/content?path=${encodeURIComponent(path)}`;
   const columns = [
-    { name: "File", grow: true, by: (/** @type {any} */ file) => file.path, of: (/** @type {any} */ file) => (file.type === "file" ? html`<button class="link-like" title=${file.path} onClick=${() => setQuery({ file: file.path })}>${file.path}</button>` : `${file.path} → ${file.target}`) },
+    { name: "File", grow: true, by: (/** @type {any} */ file) => file.path, of: (/** @type {any} */ file) => (file.type !== "file" ? `${file.path} → ${file.target}` : refused ? file.path : html`<button class="link-like" title=${file.path} onClick=${() => setQuery({ file: file.path })}>${file.path}</button>`) },
     { name: "Size", right: true, by: (/** @type {any} */ file) => file.size_bytes, of: (/** @type {any} */ file) => (file.type === "file" ? bytes(file.size_bytes) : "–") },
     { name: "Changed", wide: true, right: true, by: (/** @type {any} */ file) => file.mtime_ns, of: (/** @type {any} */ file) => html`<${Ago} at=${file.mtime_ns / 1000} />` },
-    { name: "Download", silent: true, right: true, of: (/** @type {any} */ file) => (file.type === "file" ? html`<a download=${file.path.split("/").at(-1)} href=${`/api/v1${content(file.path)}`} aria-label=${`Download ${file.path}`}>Download</a>` : "") },
+    { name: "Download", silent: true, right: true, of: (/** @type {any} */ file) => (file.type === "file" && !refused ? html`<a download=${file.path.split("/").at(-1)} href=${`/api/v1${content(file.path)}`} aria-label=${`Download ${file.path}`}>Download</a>` : "") },
   ];
   const [open, data] = [query("file"), shown.data];
   const empty = html`<${Empty} title=${job.ended_at_us ? "It has left no files" : "No files are saved yet"}>What a job writes to its working directory and to <code>$HOSTD_OUTPUT</code> is kept, now and then while it runs, and when it ends.<//>`;
-  return html`${open ? html`<${Preview} name=${open} path=${content(open)} close=${() => setQuery({ file: null })} />` : null}
+  return html`${refused ? html`<p class="muted">Reading files: ${refused}.</p>` : open ? html`<${Preview} name=${open} path=${content(open)} close=${() => setQuery({ file: null })} />` : null}
     ${data?.total > data?.items.length ? html`<p class="muted">The first ${digits(data.items.length)} of ${digits(data.total)} are listed; the command below brings all.</p>` : null}
     ${data?.saved_at_us && !job.ended_at_us ? html`<p class="muted">As they were saved <${Ago} at=${data.saved_at_us} />.</p>` : null}
     <${List} resource=${shown} columns=${columns} name="files" empty=${empty} rows=${(/** @type {any} */ { items }) => items.filter((/** @type {any} */ file) => file.type !== "directory").map((/** @type {any} */ file) => ({ ...file, id: file.path }))} />`;
