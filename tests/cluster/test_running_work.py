@@ -225,7 +225,7 @@ def test_a_host_that_is_silent_for_long_is_given_up_and_its_copy_ends(lab, tmp_p
     assert first["reason"] in said, said
     with browser_of(asked, tmp_path) as browser:
         tab = Tab(browser, asked)
-        rows = tab.open(f"/calls/{work.id}").locator("table.attempts tbody tr")
+        rows = tab.open(f"/jobs/{work.id}?tab=attempts").locator("table.attempts tbody tr")
         expect(rows).to_contain_text(["did not answer", "succeeded"])
         assert tab.wrong == []
 
@@ -362,7 +362,7 @@ def test_a_job_s_files_and_lines_outlive_its_host_and_are_followed_across_attemp
     asked = lab.leader()
     lost = next(host for host in lab.hosts if host is not asked)
     lost_id = host_id_of(lost)
-    script = "cat saved && exit; seq 2000 | tee saved | tail -n 1; while sleep 0.5; do :; done"
+    script = "test -f saved && exec cat saved; seq 2000 | tee saved | tail -n 1; sleep 600"
     with jobs.only_open(lab, lost):
         done = asked.hostctl("submit", "-o", "id", "--no-files", "--", "sh", "-c", script)
         job_id = done.stdout.strip()
