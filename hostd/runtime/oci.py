@@ -50,9 +50,6 @@ _GO_ENVIRONMENT = {"GOMAXPROCS": "2"}
 """runc is one sequence of steps with a helper or two: with one thread it takes 2-3 ms longer, and
 the threads of a machine with many cores would find nothing to do."""
 
-_WITHOUT_MOUNT = ("unshare", "-m", "--propagation=slave", "sh", "-c", 'umount -l "$0" && exec "$@"')
-"""``_spawn_without`` as a command: the mount and the program follow."""
-
 _HIDE = 'mount -t tmpfs -o ro none "$0" && exec "$@"'
 _WITHOUT_NET_SETTINGS = ("unshare", "-m", "--propagation=slave", "sh", "-c", _HIDE, "/proc/sys/net")
 """For gVisor while it takes over a container's network. Its releases until 2024 mistake a namespace
@@ -60,8 +57,8 @@ with net.core.rmem_default for the host's own; newer kernels show that setting i
 _DISCONNECT = "--net-disconnect-ok"
 """Of gVisor since 2024: a checkpoint resets connections. Before, one in TIME_WAIT failed it."""
 
-Parent = Callable[[Sequence[str], Mapping[str, str], Stdio], Awaitable[Process]]
-"""Starts a program with these arguments, environment and streams; OSError when it cannot."""
+Parent = Callable[[Sequence[str], Mapping[str, str], Stdio, str], Awaitable[Process]]
+"""Starts a program with these arguments, environment and streams, without this mount; OSError."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -341,8 +338,7 @@ class OCIRuntime:
         )
         try:
             if parent is not None:
-                hiding = (*_WITHOUT_MOUNT, self._hidden) if self._hidden is not None else ()
-                return await parent([*hiding, *command], self._environment, stdio)
+                return await parent(command, self._environment, stdio, self._hidden or "")
             if self._thread is None or self._hidden is None:
                 return start()
             loop = asyncio.get_running_loop()

@@ -29,6 +29,8 @@ TIMEOUT_S = 20.0
 """For the shim to answer or to end; it waits for nothing."""
 SEND_TIMEOUT_S = 2.0
 """The event loop waits so long, once, for a shim that is hundreds of messages behind."""
+_WITHOUT_MOUNT = ("unshare", "-m", "--propagation=slave", "sh", "-c", 'umount -l "$0" && exec "$@"')
+"""For a shim that may be too old to hide a mount itself: the mount and the program follow."""
 HELD_CONTAINERS = "container/"
 """With its id, the name of a container that has ``ContainerSpec.is_held``."""
 
@@ -48,6 +50,8 @@ class Shim:
         self._outlive_s = outlive_s
         self._socket: socket.socket | None = None
         self._process: Process | None = None
+        self._is_ours = False
+        """This daemon has started it."""
         self.found: dict[str, Held] = {}
         """Left by an earlier daemon, oldest first; who takes one out closes its descriptors."""
 
@@ -93,16 +97,22 @@ class Shim:
                 self._send(["drop", name])
 
     async def spawn(
-        self, name: str, args: Sequence[str], env: Mapping[str, str], stdio: Stdio
+        self, name: str, args: Sequence[str], env: Mapping[str, str], stdio: Stdio, hidden: str = ""
     ) -> Process:
         """As ``spawn.spawn``, but as the shim's child; ``hold`` or ``drop`` must follow.
+
+        Args:
+            hidden: a mount that the program shall not see.
 
         Raises:
             OSError: it cannot be executed, or the shim does not answer.
         """
+        if hidden and self._socket is not None and not self._is_ours:
+            args, hidden = [*_WITHOUT_MOUNT, hidden, *args], ""
         ours, theirs = os.pipe2(os.O_CLOEXEC)
         try:
-            self._order(["spawn", name, list(args), dict(env)], stdio, theirs)
+            more = [hidden] if hidden else []
+            self._order(["spawn", name, list(args), dict(env), *more], stdio, theirs)
             await wait_readable([ours], timeout_s=TIMEOUT_S)
             pid = int(os.read(ours, 32) or -errno.EPIPE)
         finally:
@@ -148,6 +158,7 @@ class Shim:
                 connection = self._connect(address)
             stdio = Stdio(stdin=listener.fileno(), stderr=2)
             self._process = spawn(command, env={"PATH": os.defpath}, stdio=stdio)
+        self._is_ours = True
         return connection
 
     def _connect(self, address: str) -> socket.socket:

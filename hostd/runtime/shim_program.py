@@ -11,6 +11,8 @@ never change their meaning.
 
     ["spawn", name, args, env]   three standard streams and a pipe, which gets the pid or -errno;
                                  no new zombie is reaped until "hold" or "drop" of that name
+    ["spawn", name, args, env, mount]   the same, in a mount namespace without this mount; the
+                                 shim of hostd 0.1.0 does not know it
     ["hold", name, pid]          keep these descriptors, and the zombie of this pid (0: none)
     ["drop", name]               undo it, also for all names that begin with "name/"
     ["list"]                     answer [name, pid] with the descriptors for all that is held, and
@@ -28,6 +30,7 @@ import select
 import signal
 import socket
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 
 sys.path.append(str(Path(__file__).parents[2]))  # The shim starts without site-packages.
@@ -36,6 +39,9 @@ from hostd import compat
 MESSAGE_BYTES_MAX = 65_536
 DESCRIPTORS_MAX = 8
 PR_SET_CHILD_SUBREAPER = 36
+CLONE_NEWNS, MS_REC, MS_SLAVE, MNT_DETACH = 0x20000, 0x4000, 0x80000, 2
+
+_libc = ctypes.CDLL(None, use_errno=True)
 
 
 def receive(connection: socket.socket) -> tuple[bytes, list[int]]:
@@ -72,10 +78,10 @@ class Holdings:
 
     def _obey(self, daemon: socket.socket, data: bytes, fds: list[int]) -> None:
         match json.loads(data):
-            case ["spawn", name, args, env]:
+            case ["spawn", name, args, env, *hidden]:
                 self._spawning.add(name)
                 with contextlib.suppress(BrokenPipeError):
-                    os.write(fds[3], b"%d" % _spawn(args, env, fds[:3]))
+                    os.write(fds[3], b"%d" % _spawn(args, env, fds[:3], *hidden))
             case ["hold", name, pid]:
                 self._spawning.discard(name)
                 self.held[name], fds = (pid, fds), self.held.get(name, (0, []))[1]
@@ -110,17 +116,36 @@ class Holdings:
                     compat.pidfd_send_signal(fd, signal.SIGKILL)
 
 
-def _spawn(args: list[str], env: dict[str, str], stdio: list[int]) -> int:
+def _spawn(args: list[str], env: dict[str, str], stdio: list[int], hidden: str = "") -> int:
     ignored = (signal.SIGPIPE, signal.SIGXFSZ)
     try:
-        return compat.spawn_in_session(args[0], args, env=env, stdio=stdio, default_signals=ignored)
+        with _without_mount(hidden) if hidden else contextlib.nullcontext():
+            return compat.spawn_in_session(
+                args[0], args, env=env, stdio=stdio, default_signals=ignored
+            )
     except OSError as error:
         return -(error.errno or 1)
 
 
+@contextlib.contextmanager
+def _without_mount(path: str) -> Iterator[None]:
+    """Inside the block this process is in a mount namespace of its own that lacks one mount."""
+    with open("/proc/self/ns/mnt", "rb", 0) as home:
+        try:
+            if (
+                _libc.unshare(CLONE_NEWNS)
+                or _libc.mount(b"none", b"/", None, ctypes.c_ulong(MS_REC | MS_SLAVE), None)
+                or _libc.umount2(os.fsencode(path), MNT_DETACH)
+            ):
+                raise OSError(ctypes.get_errno(), path)
+            yield
+        finally:
+            _libc.setns(home.fileno(), CLONE_NEWNS)
+
+
 def main(wait_s: float) -> None:
     """Serve one daemon after the other."""
-    ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
+    _libc.prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
     signals, wake = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
