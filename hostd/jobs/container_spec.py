@@ -2,25 +2,19 @@
 
 from __future__ import annotations
 
-import contextlib
 import os
 from collections.abc import Mapping
 from pathlib import Path
 
-from hostd.errors import ContainerStartError
 from hostd.jobs.kept import SavedPaths
 from hostd.model import ImageConfig
 from hostd.runtime import rootfs, syscalls
 from hostd.runtime.attachments import Attached
 from hostd.runtime.function_spec import API_TARGET, LIB_TARGET, OUTPUT_TARGET, allow_source
-from hostd.runtime.interpreter import find_python
 from hostd.runtime.spec import BindMount, ContainerSpec
 from hostd.runtime.staging import IMPORT_DIRECTORY
 from hostd.runtime.threads import with_thread_counts
 from hostd.store.job_records import JobAttemptRow, JobRow
-
-PATH_FILE = "zz-hostd.pth"
-"""In the image's site-packages: ``import hostd`` works also where a script sets PYTHONPATH."""
 
 
 def container_spec(
@@ -93,23 +87,8 @@ def prepare_root(spec: ContainerSpec) -> SavedPaths:
         rootfs.make_directory(root_fd, spec.cwd, owner=user.uid)
         for mount in spec.mounts:
             rootfs.ensure_mount_point(root_fd, mount.target, directory=mount.source.is_dir())
-        made = [*(mount.target for mount in spec.mounts), *_place_path_file(root_fd, spec)]
-        dropped = tuple(_resolved(root_fd, path) for path in made)
+        dropped = tuple(_resolved(root_fd, mount.target) for mount in spec.mounts)
         return SavedPaths(_resolved(root_fd, spec.cwd), _resolved(root_fd, OUTPUT_TARGET), dropped)
-
-
-def _place_path_file(root_fd: int, spec: ContainerSpec) -> list[str]:
-    """Its path, if the image has a Python."""
-    with contextlib.suppress(ContainerStartError):
-        lib = os.path.normpath(f"{find_python(spec.rootfs, spec.env)}/../../lib")
-        for name in reversed(rootfs.list_directory(root_fd, lib)):
-            if name.startswith("python3"):
-                inside = rootfs.list_directory(root_fd, f"{lib}/{name}")
-                for packages in {"site-packages", "dist-packages"}.intersection(inside):
-                    path = f"{lib}/{name}/{packages}/{PATH_FILE}"
-                    rootfs.place(root_fd, path, f"{LIB_TARGET}\n".encode())
-                    return [path]
-    return []
 
 
 def _resolved(root_fd: int, path: str) -> str:
