@@ -225,7 +225,7 @@ def test_a_host_that_is_silent_for_long_is_given_up_and_its_copy_ends(lab, tmp_p
     assert first["reason"] in said, said
     with browser_of(asked, tmp_path) as browser:
         tab = Tab(browser, asked)
-        rows = tab.open(f"/jobs/{work.id}?tab=attempts").locator("table.attempts tbody tr")
+        rows = tab.open(f"/jobs/{work.id}?tab=attempts").locator("[aria-label=attempts] tbody tr")
         expect(rows).to_contain_text(["did not answer", "succeeded"])
         assert tab.wrong == []
 
