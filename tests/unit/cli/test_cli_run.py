@@ -212,6 +212,12 @@ def test_failed_build_shows_the_output_of_its_step_and_exits_9(api):
     assert done.stderr == "error: step 2 exited with status 7\n    broken here\n"
 
 
+def waits_for_a_lock(pid):
+    """Whether the main thread is in futex(2) with no timeout; its waits for the GIL have one."""
+    words = Path(f"/proc/{pid}/syscall").read_text().split()
+    return words[0] in ("202", "98") and words[4] == "0x0"  # x86-64, arm64
+
+
 def begin(api, name):
     """Start an entrypoint; return when the host has its own call, whatever others left behind."""
     earlier = len(api.call_headers)
@@ -226,7 +232,8 @@ def begin(api, name):
     assert child.stdout is not None
     assert child.stdout.readline() == "begun\n"
     deadline = time.monotonic() + TIMEOUT_S
-    while len(api.call_headers) == earlier:
+    # A signal that comes while the call is being sent closes the connection instead.
+    while len(api.call_headers) == earlier or not waits_for_a_lock(child.pid):
         assert time.monotonic() < deadline, "no call arrived"
         time.sleep(0.01)
     return child

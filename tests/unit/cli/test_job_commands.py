@@ -31,6 +31,7 @@ WAITING = msgspec.structs.replace(
 
 @pytest.fixture
 def hostctl(tmp_path, monkeypatch, capsys):
+    monkeypatch.setattr(time, "time_ns", lambda: NOW_US * 1000)
     replies = {
         "GET /api/v1/jobs?limit=2": JobList(items=[RUNNING, WAITING], total=1_234),
         "POST /api/v1/jobs?dry_run=1": VersionMismatchError("a host runs 0.1.0"),

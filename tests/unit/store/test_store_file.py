@@ -66,6 +66,7 @@ def test_every_table_is_strict(tmp_path: Path) -> None:
     rows = disk._open_db().execute("PRAGMA table_list").fetchall()
     assert {row[1] for row in rows if row[2] == "table" and not row[5]} <= {
         "sqlite_schema",
+        "sqlite_sequence",
         "sqlite_temp_schema",
     }
     disk.close()
