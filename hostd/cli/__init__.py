@@ -7,6 +7,7 @@ The client side runs on Python 3.9 and later and imports neither asyncio nor aio
 
 from __future__ import annotations
 
+import gc
 import sys
 
 COMMANDS: dict[str, tuple[str, str, str]] = {
@@ -95,8 +96,11 @@ ALIASES = {
 
 def main() -> int:
     """Entry point of ``hostctl``."""
+    gc.disable()  # Imports make no garbage, and looking for it takes a twentieth of a command.
     from hostd.cli.group import run_command_line
 
+    gc.freeze()
+    gc.enable()
     return run_command_line(sys.argv[1:])
 
 
