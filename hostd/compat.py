@@ -17,6 +17,7 @@ DEVNULL = -1
 
 # The same numbers on every architecture (asm-generic/unistd.h).
 _PIDFD_SEND_SIGNAL, _PIDFD_OPEN = 424, 434
+_MFD_ALLOW_SEALING = 2
 _MFD_CLOEXEC = 1
 _RWF_NOWAIT = 8
 _SPAWN_SETSIGDEF, _SPAWN_SETSIGMASK, _SPAWN_SETSID = 0x04, 0x08, 0x80
@@ -50,9 +51,11 @@ def pidfd_send_signal(pidfd: int, number: int) -> None:
     _syscall(_PIDFD_SEND_SIGNAL, pidfd, number, 0, 0)
 
 
-def memfd_create(name: str) -> int:
+def memfd_create(name: str, *, can_seal: bool = False) -> int:
     """A descriptor of a new file in memory, closed on exec: memfd_create(2)."""
-    return _checked(_libc.memfd_create(name.encode(), _MFD_CLOEXEC))
+    return _checked(
+        _libc.memfd_create(name.encode(), _MFD_CLOEXEC | (_MFD_ALLOW_SEALING if can_seal else 0))
+    )
 
 
 def copy_file_range(source: int, target: int, *, offset: int, count: int) -> int:

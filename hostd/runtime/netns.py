@@ -19,6 +19,8 @@ from pathlib import Path
 from hostd.runtime import rtnetlink, syscalls
 
 INNER_NAME = "eth0"
+_PACKETS_SENT = 9
+"""Among the figures of a line of /proc/net/dev."""
 _LOOPBACK_INDEX = 1
 
 _SYSFS_FLAGS = syscalls.MS_RDONLY | syscalls.MS_NOSUID | syscalls.MS_NODEV | syscalls.MS_NOEXEC
@@ -148,6 +150,19 @@ class NamespaceMaker:
                 syscalls.setns(self._home, syscalls.CLONE_NEWNET)
         finally:
             os.close(inside)
+
+    def is_unused(self, path: Path) -> bool:
+        """Whether nothing was ever sent in a namespace, not even to its loopback; OSError."""
+        inside = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+        try:
+            syscalls.setns(inside, syscalls.CLONE_NEWNET)
+            try:
+                devices = Path("/proc/thread-self/net/dev").read_text().splitlines()[2:]
+            finally:
+                syscalls.setns(self._home, syscalls.CLONE_NEWNET)
+        finally:
+            os.close(inside)
+        return all(line.partition(":")[2].split()[_PACKETS_SENT] == "0" for line in devices)
 
     @staticmethod
     def delete(path: Path) -> None:

@@ -137,6 +137,7 @@ class Network:
             "bridge": deque(),
             "none": deque(),
         }
+        self._recycled: deque[NetworkNamespace] = deque()
         self._coming: dict[NetworkMode, int] = {"bridge": 0, "none": 0}
         self._serial = secrets.randbits(30)
         self._resolver_stamp: tuple[int, int] | None = None
@@ -224,12 +225,15 @@ class Network:
         firewall = self._firewall
         return [] if firewall is None else await self._call(firewall.take_denied)
 
-    async def take(self, kind: NetworkMode, opened: Sequence[str] = ()) -> NetworkNamespace:
+    async def take(
+        self, kind: NetworkMode, opened: Sequence[str] = (), *, recycled: bool = False
+    ) -> NetworkNamespace:
         """A namespace for one container; give it to ``release`` in the end.
 
         Args:
             kind: connected to the bridge, or with a loopback device only.
             opened: addresses in closed ranges that it may reach.
+            recycled: one from ``recycle`` will do.
 
         Raises:
             InvalidError: an address that is none.
@@ -237,7 +241,11 @@ class Network:
         """
         targets = tuple(openable(text) for text in opened)
         self._refresh_resolver()
-        ready = self._ready[kind]
+        ready = (
+            self._recycled
+            if recycled and kind == "bridge" and self._recycled
+            else self._ready[kind]
+        )
         try:
             namespace = ready.popleft() if ready else await self._call(lambda: self._make(kind))
         except OSError as error:
@@ -256,6 +264,24 @@ class Network:
         """Delete a namespace, soon."""
         with contextlib.suppress(RuntimeError):  # The thread is gone: so is the namespace.
             self._thread.submit(self._delete, namespace)
+
+    def recycle(self, namespace: NetworkNamespace) -> None:
+        """As ``release``, but one in which nothing was sent is as good as new, and is taken again.
+
+        Making and deleting one is an eighth of what a short job costs. Only for the namespace of a
+        container that had no limit, nothing opened, and no privileges.
+        """
+        with contextlib.suppress(RuntimeError):  # As in ``release``.
+            self._thread.submit(self._recycle, namespace)
+
+    def _recycle(self, namespace: NetworkNamespace) -> None:
+        """In the network thread."""
+        with contextlib.suppress(OSError):
+            has_room = len(self._recycled) < POOL_READY["bridge"]
+            if has_room and self._maker is not None and self._maker.is_unused(namespace.path):
+                self._recycled.append(namespace)
+                return
+        self._delete(namespace)
 
     async def mount_sysfs(self, namespace: NetworkNamespace, target: Path) -> None:
         """Show a namespace's devices in a directory; the caller unmounts it. OSError."""
@@ -440,7 +466,7 @@ class Network:
             self._addresses.give_back(namespace.address)
 
     def _tear_down(self) -> None:
-        for pool in self._ready.values():
+        for pool in (*self._ready.values(), self._recycled):
             while pool:
                 self._delete(pool.popleft())
         if self._maker is None or self._nft is None:

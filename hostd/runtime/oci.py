@@ -26,6 +26,7 @@ from hostd.errors import ConfigError, ContainerStartError
 from hostd.log import get_logger
 from hostd.runtime import syscalls
 from hostd.runtime.cgroup import CgroupTree
+from hostd.runtime.crun import CrunShortcuts
 from hostd.runtime.spawn import Process, Stdio, end_group, spawn
 from hostd.runtime.streams import wait_readable
 
@@ -180,6 +181,7 @@ class OCIRuntime:
         self._environment = dict(_ENVIRONMENT)
         if program.name == "runc":
             self._environment |= _GO_ENVIRONMENT
+        self.crun = CrunShortcuts(program.path) if program.name == "crun" else None
         # crun refuses a version 2 tree beside version 1 controllers; it runs where there is none.
         self._hidden: str | None = None
         self._thread: ThreadPoolExecutor | None = None
@@ -189,6 +191,8 @@ class OCIRuntime:
 
     def close(self) -> None:
         """End the helper thread."""
+        if self.crun is not None:
+            self.crun.close()
         if self._thread is not None:
             self._thread.shutdown()
 
@@ -302,7 +306,7 @@ class OCIRuntime:
         takes_network = self.program.name == "runsc" and args[0] in ("start", "restore")
         command = [
             *(_WITHOUT_NET_SETTINGS if takes_network else ()),
-            self.program.path,
+            self.program.path if self.crun is None else self.crun.path,
             "--root",
             str(root),
             "--log",

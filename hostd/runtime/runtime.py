@@ -406,7 +406,7 @@ class Runtime:
             self._executor.submit(host.places.tree.warm_up)
         self._in_creation += 1
         try:
-            namespace = await self._network.take(spec.network, spec.opened)
+            namespace = await self._network.take(spec.network, spec.opened, recycled=spec.is_held)
             try:
                 container = await self._create(spec, output, host, namespace)
             except BaseException:
@@ -501,6 +501,8 @@ class Runtime:
         output: ContainerOutput | None,
         master: int | None,
     ) -> Container:
+        if host.oci.crun is not None:
+            host.oci.crun.learn(spec.profile, host.oci.root / spec.id)
         cgroup = host.places.tree.of_process(pid, self._names.cgroup)
         if not cgroup:  # It has ended already: a zombie is in no group.
             cgroup = host.places.tree.named(self._names.cgroup, spec.id)
@@ -558,8 +560,10 @@ class Runtime:
             sysfs=sysfs if spec.first_id else None,
             files=tuple(files),
         )
-        config = json.dumps(make_config(spec, placement, host.limits))
-        (bundle / "config.json").write_text(config)
+        config = make_config(spec, placement, host.limits)
+        if host.oci.crun is not None:
+            config["annotations"] = host.oci.crun.annotations(spec.profile)
+        (bundle / "config.json").write_text(json.dumps(config))
         return user
 
     async def _abandon(self, container_id: str, host: Host, namespace: NetworkNamespace) -> None:
@@ -578,7 +582,9 @@ class Runtime:
         self._containers.pop(container.id, None)
         self._ids.discard(container.id)
         namespace = self._namespaces.pop(container.id, None)
-        if namespace is not None:
+        if namespace is not None and container.spec.is_held and namespace.address is not None:
+            self._network.recycle(namespace)
+        elif namespace is not None:
             self._network.release(namespace)
 
     def _ready(self) -> Host:

@@ -194,3 +194,9 @@ def test_the_code_of_a_job_calls_functions(jobs, program):
     job = jobs.submit("", command=["python", "-c", script])
 
     assert jobs.ended(job)["exit_status"] == 42, jobs.daemon.hostctl("logs", job).stdout
+
+
+def test_every_task_has_the_filter_of_system_calls(jobs):
+    """crun compiles it for the first container alone."""
+    script = "grep -q '^Seccomp:.2' /proc/self/status && ! unshare -U true && which unshare"
+    assert jobs.ended(jobs.submit(script, array="0-2%1"))["tasks"] == {"succeeded": 3}

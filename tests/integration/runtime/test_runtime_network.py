@@ -353,3 +353,21 @@ async def test_addresses_and_namespaces_are_never_shared(ward):
     assert len({c.address for c in containers}) == 20
     assert len({os.readlink(f"/proc/{c.pid}/ns/net") for c in containers}) == 20
     await asyncio.gather(*(c.delete() for c in containers))
+
+
+async def test_a_held_container_gets_the_namespace_of_an_earlier_one_only_if_it_is_unused(
+    ward, runtime
+):
+    async def address(code="pass", **options):
+        container, _ = await ward.begin("python3", "-c", code, **options)
+        assert (await container.wait()).status == 0
+        await container.delete()
+        await runtime.network._call(lambda: None)  # The network's thread has seen to it.
+        return container.address
+
+    held = {"outlives": True, "is_held": True}
+    sends = "import socket; socket.socket(type=socket.SOCK_DGRAM).sendto(b'', ('127.0.0.1', 9))"
+    first = await address(**held)
+    assert await address() != first
+    assert await address(sends, **held) == first
+    assert await address(**held) != first
