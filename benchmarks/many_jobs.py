@@ -1,17 +1,19 @@
 """100,000 queued jobs of one user: what they cost that user, another one, and the daemon.
 
-The floor of each figure is the same daemon before they were submitted. They go through the API
-and wait behind a job that holds the memory that they ask for.
+The floor of each figure is the same daemon before they were submitted. They wait behind a job
+that holds the memory that they ask for. The first go through the API; the others are copies of
+their rows, which the leader reads from the store as it reads every job.
 """
 
 from __future__ import annotations
 
 import argparse
 import signal
+import sqlite3
 import statistics
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
 from typing import Any
 
@@ -20,9 +22,11 @@ import psutil
 from benchmarks.long_queue import share_of_a_core
 from benchmarks.measure import daemon, ratio, report, timed
 from hostd.errors import Error, QuotaExceededError
+from hostd.ids import new_id
 from tests.daemon_process import DaemonProcess, free_port
 
-ROUNDS = 15
+ROUNDS = 9
+THROUGH_THE_API = 1_000
 
 
 def commands(host: DaemonProcess, other: dict[str, str], memory: str) -> dict[str, float]:
@@ -46,6 +50,14 @@ def commands(host: DaemonProcess, other: dict[str, str], memory: str) -> dict[st
             if name == "submit":
                 run({}, "job", "cancel", "--name", "probe")
     return {name: statistics.median(each) for name, each in times.items()}
+
+
+def copy_last_job(host: DaemonProcess, count: int) -> None:
+    """Add this many jobs to the store of a single host, under other ids and names."""
+    with closing(sqlite3.connect(host.data_dir / "state.db", timeout=60)) as db, db:
+        _, _, _, *rest = db.execute("SELECT * FROM jobs ORDER BY number DESC").fetchone()
+        rows = ((new_id("fc"), f"copy-{number}", *rest) for number in range(count))
+        db.executemany(f"INSERT INTO jobs VALUES (NULL, ?, ?{', ?' * len(rest)})", rows)
 
 
 def restart_s(host: DaemonProcess, count: int) -> float:
@@ -84,8 +96,11 @@ def measure(count: int) -> dict[str, Any]:
         try:
             empty = commands(host, other, f"{memory_mib}M")
             empty_mb = process.memory_info().rss / 1e6
+            first = min(THROUGH_THE_API, count - 2)
             with ThreadPoolExecutor(8) as threads:
-                fill_s = timed(lambda: list(threads.map(submit, range(count - 1))))
+                fill_s = timed(lambda: list(threads.map(submit, range(first))))
+            copy_last_job(host, count - 2 - first)
+            submit(first)
             full = commands(host, other, f"{memory_mib}M")
             figures = {
                 name: {
@@ -95,7 +110,7 @@ def measure(count: int) -> dict[str, Any]:
                 for name in empty
             }
             rest = {
-                "submits_per_s": round(count / fill_s),
+                "submits_per_s": round(first / fill_s),
                 "idle_pct": share_of_a_core(process, 10),
                 "empty_daemon_mb": round(empty_mb),
                 "daemon_mb": round(process.memory_info().rss / 1e6),
