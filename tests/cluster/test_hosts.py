@@ -461,6 +461,7 @@ def main(): list(waits.map(range(3)))
 """
 
 
+@pytest.mark.long
 def test_a_follower_shows_every_page_and_what_is_on_other_hosts(lab, tmp_path):
     leader = lab.leader()
     asked, other = (host for host in lab.hosts if host is not leader)
@@ -595,6 +596,7 @@ def test_jobs_keep_their_processes_when_the_leader_restarts_or_is_killed(lab):
         assert [each["outcome"] for each in work.shown(leader)["attempts"]] == ["succeeded"]
 
 
+@pytest.mark.long
 def test_the_leader_leaves_and_joins_again(lab, use):
     """Its work, vote and content go to the others; it comes back as a new host."""
     import spread

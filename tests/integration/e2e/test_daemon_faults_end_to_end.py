@@ -285,6 +285,7 @@ def test_a_clean_stop_leaves_nothing_behind(program):
         assert fs_server_pids(daemon) == []
 
 
+@pytest.mark.long
 def test_sandboxes_that_lost_their_daemon_and_its_shim_have_ended_and_leave_nothing(own_daemon):
     client = own_daemon.client()
     kinds = ["runc", "gvisor"] if shutil.which("runsc") else ["runc"]
@@ -312,6 +313,7 @@ def test_sandboxes_that_lost_their_daemon_and_its_shim_have_ended_and_leave_noth
     assert hostd.Sandbox.create("true", name="runc", isolation="runc", client=client).wait() == 0
 
 
+@pytest.mark.long
 def test_a_stop_counts_while_the_daemon_starts_again(tmp_path):
     """As after another host has taken the lead: the restart must not swallow the signal."""
     with DaemonProcess(tmp_path / "data") as daemon:

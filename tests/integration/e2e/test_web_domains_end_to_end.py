@@ -115,6 +115,7 @@ def daemon(ports, pebble, tmp_path_factory):
         yield process
 
 
+@pytest.mark.long
 def test_a_domain_has_the_acme_certificate_or_else_one_of_the_cluster(daemon, ports, pebble):
     own = (daemon.data_dir / "pki/ca.crt").read_text()
     assert get(ports.web, "127.0.0.1", "/web/shop-site/a", ca=own) == (200, "https /a")

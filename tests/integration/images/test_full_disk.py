@@ -109,7 +109,16 @@ def volume_put(daemon, big, _request):
 
 
 @pytest.mark.parametrize(
-    "action", [image_import, archive_import, image_pull, build_copy, build_step, volume_put]
+    "action",
+    [
+        image_pull,
+        build_step,
+        volume_put,
+        *(
+            pytest.param(each, marks=pytest.mark.long)
+            for each in (image_import, archive_import, build_copy)
+        ),
+    ],
 )
 def test_full_disk_is_said_harms_nothing_and_heals(action, daemon, disk, big, request, monkeypatch):
     monkeypatch.setenv("DOCKER_CONFIG", "")

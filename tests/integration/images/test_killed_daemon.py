@@ -70,6 +70,7 @@ def test_killed_daemon_leaves_a_store_without_a_fault(archive, registry, tmp_pat
         kill_in_every_phase(daemon, archive, registry, tmp_path)
 
 
+@pytest.mark.long
 def test_export_says_that_the_daemon_is_gone_and_leaves_no_file(archive, tmp_path):
     unfinished = tmp_path / "out.tar.part"
     os.mkfifo(unfinished)  # The client goes on only as far as this test reads.

@@ -136,6 +136,7 @@ def test_image_is_the_same(daemon, buildah, context, tmp_path, name):
         assert own_value == other_value, key
 
 
+@pytest.mark.long
 def test_tmpfs_is_one_and_has_its_size(daemon, buildah, context, tmp_path):
     (tmp_path / "Dockerfile").write_text(
         "FROM base\nRUN --mount=type=tmpfs,target=/t,size=1m --mount=source=d,target=/t/d"
@@ -147,6 +148,7 @@ def test_tmpfs_is_one_and_has_its_size(daemon, buildah, context, tmp_path):
     assert said == f"tmpfs {(1 << 20) // page} {page}\nd/c.txt\ngone\n"
 
 
+@pytest.mark.long
 def test_setuid_bit_of_the_context_is_kept_as_buildkit_does(daemon, buildah, tmp_path):
     """Here buildah differs: it takes the bit away."""
     (tmp_path / "Dockerfile").write_text("FROM base\nCOPY Dockerfile /f\n")

@@ -42,6 +42,7 @@ def variable_of(daemon, image, name):
     return json.loads(succeed(daemon, "image", "show", image, "-o", "json"))["config"]["env"][name]
 
 
+@pytest.mark.long
 def test_index_by_buildah_gives_the_image_of_this_machine(daemon, public, tmp_path):
     buildah = ["buildah", f"--root={tmp_path}/r", f"--runroot={tmp_path}/s", "--storage-driver=vfs"]
     (tmp_path / "context").mkdir()
@@ -71,6 +72,7 @@ def test_image_of_another_architecture_comes_with_a_warning(daemon, public, layo
         assert ("warning: it is made for linux/s390x" in done.stderr) == (kind != OWN), done.stderr
 
 
+@pytest.mark.long
 def test_layers_in_zstd_by_skopeo_are_the_same_image(daemon, public, layout, tmp_path):
     packed, name = f"oci:{tmp_path}/packed:1", f"{public.address}/library/packed"
     run(

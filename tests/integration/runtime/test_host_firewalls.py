@@ -41,7 +41,9 @@ def assert_online_and_held_in(site, container):
     until(lambda: site.doctor("check_host_firewalls")["status"] == "ok")
 
 
-@pytest.mark.parametrize("program", ["iptables-nft", "iptables-legacy"])
+@pytest.mark.parametrize(
+    "program", ["iptables-nft", pytest.param("iptables-legacy", marks=pytest.mark.long)]
+)
 @pytest.mark.parametrize("is_first", [True, False], ids=["before", "after"])
 def test_containers_pass_dockers_rules(site, program, is_first):
     if is_first:
