@@ -454,9 +454,18 @@ def _signal(container: Container, name: str, *, is_for_script: bool) -> None:
         container.signal(number)
         return
     container.signal(signal.SIGSTOP)
-    for pid in container.others():
+    # Parents first: one whose child dies may end before it hears the signal itself.
+    for pid in sorted(container.others(), key=_order_of_birth):
         with contextlib.suppress(ProcessLookupError):
             os.kill(pid, number)
+
+
+def _order_of_birth(pid: int) -> tuple[int, int]:
+    """The clock tick at which a process started, then its pid, which alone may have wrapped."""
+    try:
+        return int(Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()[19]), pid
+    except (OSError, IndexError):  # It has ended.
+        return 0, pid
 
 
 def _move(directory: Path, place: Path) -> None:
