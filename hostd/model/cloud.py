@@ -1,0 +1,123 @@
+"""Cloud pools and their instances, as they are configured and as a cloud reports them."""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal
+
+from msgspec import Meta
+
+from hostd.model.base import Name, Record
+
+ProviderName = Literal["aws", "gcp"]
+Phase = Literal["wanted", "launched", "booting", "ready", "draining", "terminating", "gone"]
+"""Of a launch, in their order."""
+Dollars = Annotated[float, Meta(gt=0, le=1e9)]
+
+
+class MachineType(Record, frozen=True, kw_only=True):
+    """A type that a pool may launch."""
+
+    name: str
+    price: Dollars | None = None
+    """Of an hour. None: the cloud is asked."""
+
+
+class Pool(Record, frozen=True, kw_only=True):
+    """Where, what and how much the leader may launch. Credentials are no part of it."""
+
+    name: Name
+    provider: ProviderName
+    region: str
+    zones: tuple[str, ...] = ()
+    """Empty: all of the region."""
+    types: tuple[MachineType, ...]
+    is_spot: bool = False
+    image: str = ""
+    """Empty: Ubuntu 24.04, with NVIDIA's driver for a type with GPUs."""
+    disk_gib: int = 100
+    project: str = ""
+    """Of GCE."""
+    subnets: tuple[str, ...] = ()
+    """Empty: those of the default network."""
+    firewall: str = ""
+    """EC2's security group or GCE's network tag."""
+    lab_addresses: tuple[str, ...] = ()
+    """Networks from which the lab dials."""
+    ssh_port: int = 7422
+    peer_port: int = 7423
+    endpoint_url: str = ""
+    """Empty: the cloud's own."""
+    max: int
+    min: int = 0
+    spare: int = 0
+    idle_s: float = 300.0
+    burst_after_s: float = 0.0
+    lifetime_s: float = 7 * 86_400.0
+    budget_day: Dollars | None = None
+    budget_month: Dollars | None = None
+    user_budget_day: Dollars | None = None
+    user_budget_month: Dollars | None = None
+    users: tuple[str, ...] = ()
+    """Users and groups that may use it; empty: all."""
+    is_paused: bool = False
+
+
+class Offer(Record, frozen=True, kw_only=True):
+    """A machine type in a zone, with all that a launch there needs."""
+
+    type: str
+    zone: str
+    is_spot: bool
+    price: float
+    """Dollars an hour."""
+    cpu: int
+    memory_mib: int
+    """As the cloud lists it."""
+    gpu_model: str = ""
+    gpus: int = 0
+    gpu_memory_mib: int = 0
+    """Of each."""
+    architecture: str = "x86_64"
+    image: str
+    subnet: str = ""
+    root_device: str = ""
+
+
+class LaunchRequest(Record, frozen=True, kw_only=True):
+    """Every parameter of a launch, so that a repetition is the same whatever became of the pool."""
+
+    id: str
+    """The instance's name and tag, and the token that makes a repetition harmless."""
+    cluster: str
+    pool: str
+    offer: Offer
+    disk_gib: int
+    firewall: str
+    lifetime_s: int
+    user_data: str
+
+
+class Instance(Record, frozen=True, kw_only=True):
+    """A machine as its cloud lists it."""
+
+    id: str
+    launch_id: str
+    """From its tag; empty if it has none."""
+    pool: str
+    zone: str
+    state: Literal["pending", "running", "stopped", "ending", "gone"]
+    """A stopped one still costs its disk."""
+    public_address: str = ""
+    private_address: str = ""
+    created_at_us: int = 0
+    reason: str = ""
+    """The cloud's words for why it stopped or ended."""
+
+
+class Finding(Record, frozen=True, kw_only=True):
+    """One result of ``hostctl cloud check``."""
+
+    subject: str
+    level: Literal["ok", "warning", "error"]
+    text: str
+    hint: str = ""
