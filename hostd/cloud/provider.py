@@ -14,9 +14,13 @@ RefusalKind = Literal["no_capacity", "quota", "throttled", "setup", "unknown"]
 class CloudError(errors.Error):
     """A cloud's refusal in its own words, or the lack of an answer."""
 
-    def __init__(self, kind: RefusalKind, message: str, *, hint: str | None = None) -> None:
+    def __init__(
+        self, kind: RefusalKind, message: str, *, hint: str | None = None, cause: str = ""
+    ) -> None:
         super().__init__(message, hint=hint)
         self.kind = kind
+        self.cause = cause
+        """The cloud's own code for it."""
 
 
 class Provider(Protocol):

@@ -47,6 +47,8 @@ class Pool(Record, frozen=True, kw_only=True):
     peer_port: int = 7423
     endpoint_url: str = ""
     """Empty: the cloud's own."""
+    credentials: str = ""
+    """Names the file that holds them on each member."""
     max: int
     min: int = 0
     spare: int = 0
@@ -79,6 +81,8 @@ class Offer(Record, frozen=True, kw_only=True):
     """Of each."""
     architecture: str = "x86_64"
     image: str
+    is_baked: bool = False
+    """The image has this version of hostd installed."""
     subnet: str = ""
     root_device: str = ""
 
