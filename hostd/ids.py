@@ -20,6 +20,8 @@ ContainerId = NewType("ContainerId", str)
 ImageId = NewType("ImageId", str)
 BuildId = NewType("BuildId", str)
 HostId = NewType("HostId", str)
+GUEST_PREFIX = "hg"
+"""Of the ids of guests; those of the lab's hosts have ``ho``."""
 
 Digest = NewType("Digest", str)
 """``blake3:`` and 64 lower-case hexadecimal digits: the name of a blob."""
@@ -88,3 +90,8 @@ def hex_of(name: Digest) -> str:
     if _DIGEST.fullmatch(name) is None:
         raise ValueError(f"{name!r} is not blake3: and 64 hexadecimal digits")
     return name[7:]
+
+
+def is_guest(host_id: str) -> bool:
+    """Whether a host is a cloud instance. Its certificate has its id, so it cannot deny that."""
+    return host_id.startswith(f"{GUEST_PREFIX}-")
