@@ -142,7 +142,7 @@ class HostInfo(Reply, frozen=True, kw_only=True):
     name: str
     address: str
     """Where the other hosts reach it; empty on a host that is alone."""
-    role: Literal["member", "worker"]
+    role: Literal["member", "worker", "guest"]
     state: Literal["active", "cordoned", "draining", "leaving", "removed"]
     joined_at_us: int
     is_connected: bool

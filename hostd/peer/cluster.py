@@ -20,7 +20,7 @@ from aiohttp import web
 
 from hostd import __version__
 from hostd.errors import ConflictError, ConnectionError, Error, NotFoundError, TimeoutError
-from hostd.ids import HostId, new_id
+from hostd.ids import HostId, is_guest, new_id
 from hostd.log import get_logger
 from hostd.peer import installer
 from hostd.peer.joining import (
@@ -186,7 +186,7 @@ class Cluster:
         address = self.address if self.peers is not None else ""
         said = {self.host_id: (socket.gethostname(), address, self._store.identity)}
         for host_id, hello in self.peers.hellos() if self.peers is not None else ():
-            if host_id in self.hosts:
+            if host_id in self.hosts and not is_guest(host_id):
                 said[host_id] = (self.hosts[host_id].name, hello.address, hello.member)
         for host_id, (name, where, member) in said.items():
             row = self.hosts.get(host_id)

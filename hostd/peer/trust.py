@@ -10,6 +10,9 @@ A host proves who it is by its id in the certificate; whoever dials names the id
 a wrong address reaches nobody. A removed host still has a valid certificate: the list of removed
 hosts in the state is what refuses it.
 
+Guests' certificates are signed with the CA's key under another issuer name, which only the hosts'
+port trusts. So a guest cannot pose as the cluster to a laptop, a joining machine or hostd 0.1.0.
+
 Standard X.509 with ECDSA P-256 and TLS 1.3 only. The home of the library ``cryptography``.
 """
 
@@ -31,7 +34,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from hostd.errors import AuthError
 from hostd.fs.durable import sync_directory
-from hostd.ids import HostId
+from hostd.ids import HostId, is_guest
 
 PROTOCOL = "hostd/1"
 """Name of the hosts' protocol in TLS (ALPN); whoever does not speak it gets HTTP."""
@@ -72,6 +75,18 @@ def key_text(key: ec.EllipticCurvePrivateKey) -> str:
         serialization.PrivateFormat.PKCS8,
         serialization.NoEncryption(),
     ).decode()
+
+
+def load_key(text: str) -> ec.EllipticCurvePrivateKey:
+    """The reverse of ``key_text``."""
+    key = serialization.load_pem_private_key(text.encode(), None)
+    assert isinstance(key, ec.EllipticCurvePrivateKey)
+    return key
+
+
+def is_certificate_of(certificate: str, key: ec.EllipticCurvePrivateKey) -> bool:
+    """Whether a certificate (PEM) is for this key."""
+    return x509.load_pem_x509_certificate(certificate.encode()).public_key() == key.public_key()
 
 
 def signing_request(key: ec.EllipticCurvePrivateKey) -> str:
@@ -124,7 +139,12 @@ def make_ca(cluster_id: str, now: datetime.datetime) -> tuple[str, str]:
 
 
 def sign_host(
-    ca_certificate: str, ca_key: str, request: str, host_id: HostId, now: datetime.datetime
+    ca_certificate: str,
+    ca_key: str,
+    request: str,
+    host_id: HostId,
+    now: datetime.datetime,
+    days: float = HOST_DAYS,
 ) -> str:
     """The certificate of a host for the key of its signing request.
 
@@ -143,7 +163,32 @@ def sign_host(
         raise AuthError("the signing request is not signed by its own key")
     purposes = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
     names = [x509.DNSName(server_name_of(host_id))]
-    return _sign(ca, key, public, host_id, names, purposes, now)
+    return _sign(ca, key, public, host_id, names, purposes, now, days)
+
+
+def sign_guest(
+    trust: Trust, request: str, host_id: HostId, now: datetime.datetime, end: datetime.datetime
+) -> str:
+    """The certificate of a guest, which lasts until ``end``; errors as ``Trust.sign``."""
+    if (ca_key := trust.ca_key) is None:
+        raise AuthError("this host is no member: it cannot admit others", hint="ask a member")
+    days = (end - now) / datetime.timedelta(days=1)
+    return sign_host(_guests_anchor(trust.ca_certificate), ca_key, request, host_id, now, days)
+
+
+def _guests_anchor(ca_certificate: str) -> str:
+    """The CA's public key under the issuer name of guests' certificates.
+
+    A trust anchor is a name and a key (RFC 5280, 6.1.1). Its own signature is not checked, so
+    every host makes this one by itself.
+    """
+    ca = x509.load_pem_x509_certificate(ca_certificate.encode())
+    name, public = f"guests of {_common_name(ca)!s}", ca.public_key()
+    assert isinstance(public, ec.EllipticCurvePublicKey)
+    builder = _builder(name, name, public, ca.not_valid_before_utc, CA_DAYS)
+    for extension in ca.extensions:
+        builder = builder.add_extension(extension.value, extension.critical)
+    return _pem(builder.sign(new_key(), hashes.SHA256()))
 
 
 def sign_server(
@@ -176,10 +221,11 @@ def _sign(
     names: Sequence[x509.GeneralName],
     purposes: Sequence[x509.ObjectIdentifier],
     now: datetime.datetime,
+    days: float = HOST_DAYS,
 ) -> str:
     issuer = ca.subject.get_attributes_for_oid(NameOID.COMMON_NAME)[0].value
     certificate = (
-        _builder(subject, str(issuer), public, now, HOST_DAYS)
+        _builder(subject, str(issuer), public, now, days)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(_usage(signs_certificates=False), critical=True)
         .add_extension(x509.SubjectAlternativeName(names), critical=False)
@@ -228,6 +274,7 @@ class Trust:
         self._directory = directory
         self._contexts: list[ssl.SSLContext] = []
         self.ca_certificate = (directory / CA_CERTIFICATE).read_text()
+        self._guests_anchor = _guests_anchor(self.ca_certificate)
         self.reload()
 
     def reload(self) -> None:
@@ -310,6 +357,7 @@ class Trust:
         ca_key = self.ca_key
         if ca_key is None:
             raise AuthError("this host is a worker: it cannot admit others", hint="ask a member")
+        assert not is_guest(host_id), "a guest's certificate is not renewed"
         return sign_host(self.ca_certificate, ca_key, request, host_id, now)
 
     @property
@@ -347,7 +395,7 @@ class Trust:
     def _context(self, protocol: int) -> ssl.SSLContext:
         context = ssl.SSLContext(protocol)
         context.minimum_version = ssl.TLSVersion.TLSv1_3
-        context.load_verify_locations(cadata=self.ca_certificate)
+        context.load_verify_locations(cadata=self.ca_certificate + self._guests_anchor)
         context.load_cert_chain(self._directory / HOST_CERTIFICATE, self._directory / HOST_KEY)
         self._contexts.append(context)
         return context
@@ -375,7 +423,7 @@ def _common_name(certificate: x509.Certificate) -> str | bytes:
 
 
 def _builder(
-    subject: str, issuer: str, key: ec.EllipticCurvePublicKey, now: datetime.datetime, days: int
+    subject: str, issuer: str, key: ec.EllipticCurvePublicKey, now: datetime.datetime, days: float
 ) -> x509.CertificateBuilder:
     return (
         x509.CertificateBuilder()

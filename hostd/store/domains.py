@@ -19,6 +19,7 @@ from hostd.store import (
     calls,
     certificates,
     dicts,
+    guests,
     hosts,
     images,
     jobs,
@@ -72,6 +73,7 @@ DOMAINS: tuple[Domain, ...] = (
     policy.DOMAIN,
     notifications.DOMAIN,
     accounting.DOMAIN,
+    guests.DOMAIN,
     once.domain(lambda db, index, data: apply(db, index, decode(data))),
 )
 

@@ -47,7 +47,8 @@ CREATE TABLE join_tokens (
 """
 
 HostRole = Literal["member", "worker"]
-"""member: may hold the state, lead, and admit others. worker: runs containers and keeps blobs."""
+"""member: may hold the state, lead, and admit others. worker: runs containers and keeps blobs.
+No token admits a host of the third role, guest (``guests.py``)."""
 HostState = Literal["active", "cordoned", "draining", "leaving", "removed"]
 """leaving: drained, and without a vote. removed: refused for ever."""
 EMPTIED: Final = ("draining", "leaving")
@@ -265,7 +266,7 @@ class HostRow:
     id: HostId
     name: str
     address: str
-    role: HostRole
+    role: HostRole | Literal["guest"]
     state: HostState
     reason: str
     labels: dict[str, str]
@@ -273,6 +274,9 @@ class HostRow:
     joined_at_us: int
     member: str
     """Its name in the replicated log; empty until it has started for the first time."""
+    site: str = ""
+    private_address: str = ""
+    """Both of a guest, as in ``guests.TABLES``."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -298,6 +302,8 @@ def _host_row(row: Any) -> HostRow:
         drain_until_us=row[7],
         joined_at_us=row[8],
         member=row[9],
+        site=row[10] or "",
+        private_address=row[11] or "",
     )
 
 
@@ -314,7 +320,10 @@ class Hosts:
 
     async def all(self, *, removed: bool = False) -> list[HostRow]:
         """All hosts in the order they joined; with ``removed`` those that may not come back too."""
-        rows = await self._reader.rows("SELECT * FROM hosts ORDER BY joined_at_us, id")
+        rows = await self._reader.rows(
+            "SELECT hosts.*, site, private_address FROM hosts LEFT JOIN guests USING (id)"
+            " ORDER BY joined_at_us, id"
+        )
         return [host for host in map(_host_row, rows) if removed or host.state != "removed"]
 
     async def find(self, ref: str) -> HostRow:

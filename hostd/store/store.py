@@ -47,6 +47,7 @@ from hostd.store.certificates import Certificates
 from hostd.store.change import Change
 from hostd.store.dicts import Dicts
 from hostd.store.disk import BALLAST_BYTES, Disk, Outcome
+from hostd.store.guests import Guests
 from hostd.store.hosts import Hosts
 from hostd.store.images import Images
 from hostd.store.job_records import JobRecords
@@ -130,6 +131,7 @@ class Store:
         self.mentions = Mentions(reader)
         self.volumes = Volumes(reader)
         self.hosts = Hosts(reader)
+        self.guests = Guests(reader)
         self.users = Users(reader)
         self.certificates = Certificates(reader)
         self.proxy_tokens = ProxyTokens(reader)
