@@ -76,6 +76,10 @@ dotted name in upper case with ``_``; the flag is ``--`` and the dotted name wit
     password_file = ""              holds that user's password
     ca_bundle = ""                  CA file to check the server with; "": the system's CAs
 
+    [cloud]
+    bundle_dir = ""                 archives of make bundle for instances; "": this host's own
+    metadata_url = "http://169.254.169.254"   where spot instances ask for their notice
+
 Unknown keys are errors that name the nearest known one.
 """
 
@@ -206,6 +210,14 @@ class MailConfig:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class CloudConfig:
+    """Section ``cloud``."""
+
+    bundle_dir: str = ""
+    metadata_url: str = "http://169.254.169.254"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Config:
     """All settings of one daemon, validated."""
 
@@ -220,6 +232,7 @@ class Config:
     limits: LimitsConfig = field(default_factory=LimitsConfig)
     web: WebConfig = field(default_factory=WebConfig)
     mail: MailConfig = field(default_factory=MailConfig)
+    cloud: CloudConfig = field(default_factory=CloudConfig)
 
     @property
     def socket(self) -> Path:
@@ -246,6 +259,7 @@ SECTIONS: Mapping[str, type] = {
     "limits": LimitsConfig,
     "web": WebConfig,
     "mail": MailConfig,
+    "cloud": CloudConfig,
 }
 
 
@@ -474,6 +488,15 @@ def _check_mail(mail: MailConfig) -> None:
         raise ConfigError("mail.user needs mail.security starttls or tls, to protect the password")
 
 
+def _check_cloud(cloud: CloudConfig) -> None:
+    if cloud.bundle_dir and not cloud.bundle_dir.startswith("/"):
+        raise ConfigError(f"cloud.bundle_dir is {cloud.bundle_dir!r}, expected an absolute path")
+    if not re.fullmatch(r"http://[A-Za-z0-9.:\[\]-]+/?", cloud.metadata_url):
+        raise ConfigError(
+            f"cloud.metadata_url is {cloud.metadata_url!r}, expected http://host or http://host:port"
+        )
+
+
 def _check(config: Config) -> None:
     value = operator.attrgetter
     for key, choices in _CHOICES.items():
@@ -503,6 +526,7 @@ def _check(config: Config) -> None:
     _check_registries(config.build)
     _check_web(config.web)
     _check_mail(config.mail)
+    _check_cloud(config.cloud)
     for key in ("api.listen", "web.listen", "web.acme_listen", "peer.listen", "mail.server"):
         listen = value(key)(config)
         host, _, port = listen.rpartition(":")
