@@ -10,8 +10,12 @@ from hostd.fs.image import ImageStore
 from hostd.ids import Digest, ImageId
 
 
-async def have_index(images: ImageStore, fetcher: Fetcher, image: ImageId) -> None:
+async def have_index(
+    images: ImageStore, fetcher: Fetcher, image: ImageId, *, is_suspect: bool = False
+) -> None:
     """Make sure that an image's manifest and index are here and whole; from a source if need be.
+
+    The form of an index is checked when it is fetched; if it ``is_suspect``, also when it is here.
 
     Raises:
         NotFoundError, BlobMissingError: nobody has it.
@@ -26,7 +30,7 @@ async def have_index(images: ImageStore, fetcher: Fetcher, image: ImageId) -> No
         text = await fetcher.fetch_manifest(image)
         manifest = await asyncio.to_thread(images.adopt, image, text)
     index = Digest(manifest.index)
-    if await asyncio.to_thread(images.cas.is_whole, index):
+    if await asyncio.to_thread(images.cas.is_whole, index) and not is_suspect:
         return
     await fetcher.fetch(index)
     # The kernel parses it: nothing but what our own writer makes may come from elsewhere.

@@ -312,13 +312,13 @@ class FileSystem:
             text = f"image {image} cannot be mounted: {error.strerror}"
             raise ContainerStartError(text) from error
 
-    async def have_index(self, image: ImageId) -> None:
+    async def have_index(self, image: ImageId, *, is_suspect: bool = False) -> None:
         """Have the names and attributes of an image on this host, for whoever looks into it.
 
         Raises:
             NotFoundError, BlobCorruptError, BlobMissingError: they cannot be had.
         """
-        await have_index(self._images, self._fetcher, image)
+        await have_index(self._images, self._fetcher, image, is_suspect=is_suspect)
 
     async def complete_image(self, image: ImageId) -> None:
         """Have every blob of an image on this host, for whoever reads them without a mount.

@@ -23,10 +23,10 @@ from hostd.functions.calls import Input, InputPhase
 from hostd.functions.container import Container
 from hostd.functions.explain import clock_time, span
 from hostd.functions.ports import Survivor
-from hostd.ids import ContainerId, HostId
+from hostd.ids import ContainerId, HostId, is_guest
 from hostd.log import get_logger
 from hostd.model import AttemptOutcome
-from hostd.runtime.patience import FENCE_S, OF_RELEASE_0_1, Patience
+from hostd.runtime.patience import FENCE_S, GUEST_FENCE_S, OF_RELEASE_0_1, Patience
 from hostd.runtime.survivors import LONG_US, is_exclusive, streaming_methods
 from hostd.store.attempts import AttemptRow
 
@@ -458,7 +458,8 @@ class Attempts:
         if row.usual_s is not None:
             patience = Patience(min(patience.min_s, row.usual_s), patience.max_s)
         wait_s = patience.wait_s((attempt.silent_us - attempt.started_us) / 1e6)
-        return attempt.silent_us + round((wait_s + FENCE_S * row.is_exclusive) * 1e6)
+        fence_s = GUEST_FENCE_S if is_guest(row.host_id) else FENCE_S
+        return attempt.silent_us + round((wait_s + fence_s * row.is_exclusive) * 1e6)
 
     def _unsure_until_us(self, entry: Input) -> int:
         assert self.recorder is not None

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from collections.abc import Callable
 from dataclasses import dataclass
 
 import msgspec
@@ -76,6 +77,13 @@ class LogCopies:
 
     async def catch_up(self, job_id: str) -> None:
         """Wait until the lines of a job's ended attempts are here, from hosts that answer."""
+        await self._catch_up(lambda _, copy: copy.job_id == job_id)
+
+    async def catch_up_host(self, host_id: HostId) -> None:
+        """The same for the ended attempts of one host, which is about to go for good."""
+        await self._catch_up(lambda holder, _: holder == host_id)
+
+    async def _catch_up(self, is_wanted: Callable[[HostId, _Copy], bool]) -> None:
         if (peers := self._cluster.peers) is None or not peers.connected:
             return
         with contextlib.suppress(TimeoutError):
@@ -83,7 +91,7 @@ class LogCopies:
                 serial = await self._store.jobs.last_serial()
                 running = {each.container_id for each in await self._running()}
                 while self._serial < serial or any(
-                    copy.job_id == job_id and name not in running
+                    is_wanted(host_id, copy) and name not in running
                     for host_id in peers.connected
                     for name, copy in self._copies.get(host_id, {}).items()
                 ):

@@ -8,6 +8,9 @@ time of a thread with a blocking socket, in which OpenSSL works without the inte
            ── parts ─▶                   their length (u32), then msgpack: ``list[Part]``
            ◀─ contents ──                of each part the length (i64; -1: not here), then the bytes
 
+A guest cannot dial the lab. It asks for a connection (``peers.SPARE``), and the holder dials it
+with ``SWAPPED`` as the greeting; after TLS the guest asks, and the one that dialled answers.
+
 Requests follow each other on a connection; idle ones are kept for the next request. The sockets
 have the kernel's lowest priority, so what is urgent leaves the machine before them. Nothing that
 arrives is trusted: whoever asked hashes it.
@@ -25,6 +28,7 @@ import socket
 import ssl
 import threading
 import time
+from collections import Counter
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
@@ -35,7 +39,7 @@ import msgspec
 
 from hostd.errors import BlobMissingError, ConnectionError
 from hostd.fs.sources import BATCH_BLOBS_MAX, Gate, Sink
-from hostd.ids import Digest, HostId
+from hostd.ids import Digest, HostId, is_guest
 from hostd.log import get_logger
 from hostd.peer.trust import Trust, host_of, server_name_of
 
@@ -43,6 +47,8 @@ log = get_logger(__name__)
 
 GREETING = b"hostd-bulk/1\n"
 """What a connection begins with. The first byte of TLS is 0x16."""
+SWAPPED = b"hostd-give/1\n"
+"""The same, and as long, when the holder has dialled."""
 BUFFER_BYTES = 256 * 1024
 """Of each side: what is received, hashed and written should stay in the processor's cache."""
 CONNECTIONS_MAX = 64
@@ -92,24 +98,50 @@ class Shelf(Protocol):
 _parts = msgspec.msgpack.Decoder(list[Part])
 
 
+class _Socket(ssl.SSLSocket):
+    """Closes when it is dropped: ``ssl`` drops one that is reset while it is being wrapped."""
+
+    def __del__(self) -> None:
+        self.close()
+
+
 class BulkServer:
     """Gives content to other hosts."""
 
-    def __init__(self, trust: Trust, is_removed: Callable[[HostId], bool]) -> None:
+    def __init__(
+        self, trust: Trust, is_refused: Callable[[HostId], bool], client: BulkClient
+    ) -> None:
+        """``client`` dials guests, and gets the connections that the lab dials for this host."""
         self.shelf: Shelf | None = None
         """None while this host offers nothing."""
+        self.sent_bytes = Counter[HostId]()
         self._context = trust.server_context()
-        self._is_removed = is_removed
+        self._context.sslsocket_class = _Socket
+        self._is_refused = is_refused
+        self._client = client
+        self._lock = threading.Lock()
         self._open: dict[socket.socket, HostId | None] = {}
+        self._swapped = Counter[HostId]()
+        """Connections that this host has dialled for each guest, or is dialling."""
 
     def accept(self, connection: socket.socket) -> None:
         """Take over a connection that begins with GREETING, or will."""
-        if self.shelf is None or len(self._open) >= CONNECTIONS_MAX:
+        if self.shelf is None or len(self._open) - self._swapped.total() >= CONNECTIONS_MAX:
             connection.close()
             return
         self._open[connection] = None
         threading.Thread(
             target=self._run, args=(connection, self.shelf), name="hostd-bulk-out", daemon=True
+        ).start()
+
+    def offer_to(self, guest: HostId) -> None:
+        """Dial a guest, so that it can ask this host; nothing happens when it has enough."""
+        with self._lock:
+            if self.shelf is None or self._swapped[guest] >= THREADS + IDLE_MAX:
+                return
+            self._swapped[guest] += 1
+        threading.Thread(
+            target=self._run_swapped, args=(guest, self.shelf), name="hostd-bulk-out", daemon=True
         ).start()
 
     def close(self, host_id: HostId | None = None) -> None:
@@ -121,38 +153,72 @@ class BulkServer:
     def _run(self, connection: socket.socket, shelf: Shelf) -> None:
         # The root of a thread: a broken connection is its end, and the asker's to tell.
         try:
-            with closing(self._greet(connection)) as tls:
-                out = _Outgoing(tls)
-                while (parts := _receive_request(tls)) is not None:
-                    for part in parts[:BATCH_BLOBS_MAX]:
-                        _give(part, shelf, out)
-                    out.flush()
+            tls, host_id, is_swapped = self._greet(connection)
+            if is_swapped:
+                tls.settimeout(None)
+                self._client.give_back(host_id, tls)
+                return
+            with closing(tls):
+                self._open[connection] = host_id
+                self._answer(tls, host_id, shelf)
         except (OSError, EOFError, msgspec.MsgspecError) as error:
             log.debug("bulk connection ended", why=str(error))
         finally:
             self._open.pop(connection, None)
             connection.close()
 
-    def _greet(self, connection: socket.socket) -> ssl.SSLSocket:
+    def _run_swapped(self, guest: HostId, shelf: Shelf) -> None:
+        # The root of a thread, as ``_run`` is.
+        try:
+            with closing(self._client.connect(guest, SWAPPED)) as tls:
+                self._open[tls] = guest
+                try:
+                    self._answer(tls, guest, shelf)
+                finally:
+                    del self._open[tls]
+        except (OSError, EOFError, msgspec.MsgspecError) as error:
+            log.debug("bulk connection ended", why=str(error))
+        finally:
+            with self._lock:
+                self._swapped -= Counter([guest])
+
+    def _answer(self, tls: ssl.SSLSocket, host_id: HostId, shelf: Shelf) -> None:
+        def count(size: int) -> None:
+            with self._lock:
+                self.sent_bytes[host_id] += size
+
+        tls.settimeout(STALL_S)
+        out = _Outgoing(tls, count)
+        while (parts := _receive_request(tls)) is not None:
+            for part in parts[:BATCH_BLOBS_MAX]:
+                _give(part, shelf, out)
+            out.flush()
+
+    def _greet(self, connection: socket.socket) -> tuple[ssl.SSLSocket, HostId, bool]:
+        """The connection with TLS, who has dialled, and whether that one is the holder."""
         connection.settimeout(DIAL_TIMEOUT_S)
-        if connection.recv(len(GREETING), socket.MSG_WAITALL) != GREETING:
+        greeting = connection.recv(len(GREETING), socket.MSG_WAITALL)
+        if greeting not in (GREETING, SWAPPED):
             raise OSError("not a host")
         _prepare(connection)
         tls = self._context.wrap_socket(connection.dup(), server_side=True)
         host_id = host_of(tls.getpeercert())
-        if host_id is None or self._is_removed(host_id):
+        if (
+            host_id is None
+            or self._is_refused(host_id)
+            or (greeting == SWAPPED and not self._client.is_dialled_by(host_id))
+        ):
             tls.close()
             raise OSError(f"host {host_id} is not of this cluster")
-        self._open[connection] = host_id
-        tls.settimeout(STALL_S)
-        return tls
+        return tls, host_id, greeting == SWAPPED
 
 
 class _Outgoing:
     """Fills records: many small blobs leave in one system call."""
 
-    def __init__(self, tls: ssl.SSLSocket) -> None:
+    def __init__(self, tls: ssl.SSLSocket, count: Callable[[int], None]) -> None:
         self._tls = tls
+        self._count = count
         self._buffer = memoryview(bytearray(BUFFER_BYTES))
         self._filled = 0
 
@@ -173,6 +239,7 @@ class _Outgoing:
                 self.flush()
 
     def flush(self) -> None:
+        self._count(self._filled)
         self._tls.sendall(self._buffer[: self._filled])
         self._filled = 0
 
@@ -233,11 +300,17 @@ def _shut(connection: socket.socket) -> None:
 class BulkClient:
     """Reads content of other hosts."""
 
-    def __init__(self, trust: Trust, address_of: Callable[[HostId], str]) -> None:
+    def __init__(
+        self, trust: Trust, address_of: Callable[[HostId], str], ask: Callable[[HostId], None]
+    ) -> None:
+        """``ask`` is called in a thread, and has a host of the lab dial this guest."""
         self._context = trust.client_context()
+        self._context.sslsocket_class = _Socket
+        self._is_guest = is_guest(trust.host_id)
         self._address_of = address_of
+        self._ask = ask
         self._threads = ThreadPoolExecutor(THREADS, "hostd-bulk")
-        self._lock = threading.Lock()
+        self._lock = threading.Condition()
         self._idle: dict[HostId, list[tuple[float, ssl.SSLSocket]]] = {}
         self._undialled: dict[HostId, float] = {}
         self._reading: dict[_Reading, HostId] = {}
@@ -245,6 +318,10 @@ class BulkClient:
     def can_dial(self, host_id: HostId) -> bool:
         """False for a while after a host could not be dialled; it may still have dialled us."""
         return self._undialled.get(host_id, 0.0) < time.monotonic()
+
+    def is_dialled_by(self, host_id: HostId) -> bool:
+        """Whether only that host can dial: it is in the lab, and this one is not."""
+        return self._is_guest and not is_guest(host_id)
 
     async def read(
         self, host_id: HostId, parts: Sequence[Part], sink_of: Callable[[int], Sink]
@@ -293,30 +370,42 @@ class BulkClient:
         return None
 
     def give_back(self, host_id: HostId, tls: ssl.SSLSocket) -> None:
-        """Keep a connection whose last answer was read to its end."""
+        """Keep a connection whose last answer was read to its end, or that the lab has dialled."""
         with self._lock:
             idle = self._idle.setdefault(host_id, [])
-            if len(idle) < IDLE_MAX:
-                idle.append((time.monotonic(), tls))
-                return
-        tls.close()
+            idle.append((time.monotonic(), tls))
+            if len(idle) > (THREADS if self.is_dialled_by(host_id) else IDLE_MAX):
+                idle.pop(0)[1].close()
+            self._undialled.pop(host_id, None)
+            self._lock.notify_all()
 
     def dial(self, host_id: HostId) -> ssl.SSLSocket:
         """A new connection; OSError."""
         try:
-            return self._dial(host_id)
+            if self.is_dialled_by(host_id):
+                return self._await_dial(host_id)
+            return self.connect(host_id, GREETING)
         except OSError:
             self._undialled[host_id] = time.monotonic() + UNDIALLED_S
             raise
 
-    def _dial(self, host_id: HostId) -> ssl.SSLSocket:
+    def _await_dial(self, host_id: HostId) -> ssl.SSLSocket:
+        self._ask(host_id)
+        with self._lock:
+            tls = self._lock.wait_for(lambda: self.take(host_id), DIAL_TIMEOUT_S)
+        if tls is None:
+            raise OSError("it did not dial this host")
+        return tls
+
+    def connect(self, host_id: HostId, greeting: bytes) -> ssl.SSLSocket:
+        """Dial, greet and shake hands; OSError."""
         name, _, port = self._address_of(host_id).rpartition(":")
         if not name:
             raise OSError("it has no address")
         plain = socket.create_connection((name.strip("[]"), int(port)), DIAL_TIMEOUT_S)
         try:
             _prepare(plain)
-            plain.sendall(GREETING)
+            plain.sendall(greeting)
             tls = self._context.wrap_socket(plain, server_hostname=server_name_of(host_id))
         except BaseException:
             plain.close()
@@ -356,8 +445,7 @@ class _Reading:
     def run(self) -> set[int]:
         """Ask, and hand out what comes."""
         try:
-            kept = self._client.take(self._host_id)
-            if kept is not None:
+            while (kept := self._client.take(self._host_id)) is not None:
                 with suppress(_Stale):
                     return self._exchange(kept)
             return self._exchange(self._client.dial(self._host_id))

@@ -8,7 +8,7 @@ for what the kernel holds (``UNSENT_BYTES``) and one frame, however large a blob
              ◀─ WELCOME ─               or REFUSE with the reason, and the end
              ◀─ channels ─▶             odd numbers are the dialler's
 
-Each side says PING every second; a side that has heard nothing for ``SILENCE_S`` ends the
+Each side says PING every second; a side that has heard nothing for ``silence_s`` ends the
 connection. Reconnecting is the business of ``peers.py``.
 """
 
@@ -23,7 +23,7 @@ import msgspec
 
 from hostd.errors import ConnectionError, Error, from_problem
 from hostd.errors import to_problem as problem_of
-from hostd.ids import HostId
+from hostd.ids import HostId, is_guest
 from hostd.log import get_logger
 from hostd.peer.channel import FRAME_BYTES_MAX, FRAME_HEADER, Channel, Kind, Priority
 
@@ -36,6 +36,8 @@ WRITE_BYTES = 256 * 1024
 PING_S = 1.0
 SILENCE_S = 5.0
 """A stopped or cut-off host is noticed after this time; a busy one answers well within."""
+GUEST_SILENCE_S = 15.0
+"""The same with a guest at either end: the internet loses packets for seconds at a time."""
 TCP_NOTSENT_LOWAT = 25
 
 
@@ -66,6 +68,8 @@ class Opening(msgspec.Struct, frozen=True, array_like=True):
 class Owner(Protocol):
     """Who looks after connections."""
 
+    host_id: HostId
+
     def greeted(self, connection: Connection, hello: Hello) -> Hello:
         """A host has dialled us. Its answer, or an Error that refuses it."""
 
@@ -77,6 +81,11 @@ class Owner(Protocol):
 
     def closed(self, connection: Connection) -> None:
         """The connection has ended; it was welcome before."""
+
+
+def silence_between(*hosts: HostId) -> float:
+    """After how many seconds without a word these hosts give each other up."""
+    return GUEST_SILENCE_S if any(map(is_guest, hosts)) else SILENCE_S
 
 
 _hello = msgspec.msgpack.Decoder(Hello)
@@ -91,6 +100,8 @@ class Connection(asyncio.Protocol):
     def __init__(self, owner: Owner, host_id: HostId, *, hello: Hello | None = None) -> None:
         """With ``hello`` this side has dialled."""
         self.host_id = host_id
+        self.silence_s = silence_between(owner.host_id, host_id)
+        self.sent_bytes = 0
         self.peer: Hello | None = None
         """What the other side said of itself; None until it was welcome."""
         self.is_dialler = hello is not None
@@ -284,7 +295,9 @@ class Connection(asyncio.Protocol):
                 size += len(payload)
             if not pieces:
                 return
-            self._transport.write(b"".join(pieces))
+            data = b"".join(pieces)
+            self.sent_bytes += len(data)
+            self._transport.write(data)
 
     def _next_frame(self) -> tuple[int, Kind, bytes | memoryview] | None:
         if self._control:
@@ -304,10 +317,10 @@ class Connection(asyncio.Protocol):
 
     def _tick(self) -> None:
         now_s = self._loop.time()
-        if now_s - self._ticked_s > SILENCE_S / 2:
+        if now_s - self._ticked_s > self.silence_s / 2:
             self._heard_s = now_s  # This process was held up; the silence may be its own.
         self._ticked_s = now_s
-        if now_s - self._heard_s > SILENCE_S:
+        if now_s - self._heard_s > self.silence_s:
             silence_s = now_s - self._heard_s
             self.close(ConnectionError(f"host {self.host_id} was silent for {silence_s:.1f} s"))
             return

@@ -4,6 +4,8 @@ The leader has what it accepts, and before it says so it lets ``replicas - 1`` o
 Which ones, rendezvous hashing decides: each item has its own order of hosts, and a host that comes
 or goes moves only its own share (Thaler and Ravishankar, 1998). ``run`` repairs: it goes through
 all that the state names and sees to it again whenever hosts have changed or one of them failed.
+
+Guests never count: they get no copies, and what they make is brought to the lab (``take``).
 """
 
 from __future__ import annotations
@@ -21,6 +23,7 @@ from hostd.errors import BlobMissingError, ConflictError, Error, NotFoundError
 from hostd.fs.garbage import Needed
 from hostd.ids import Digest, HostId, ImageId
 from hostd.log import get_logger
+from hostd.peer.exchange import from_guest
 from hostd.store import EMPTIED
 
 if TYPE_CHECKING:
@@ -30,9 +33,11 @@ if TYPE_CHECKING:
 
 log = get_logger(__name__)
 
-BRING = "content.bring"
+BRING, DELIVER = "content.bring", "content.deliver"
 BRING_TIMEOUT_S = 300.0
 """For one image: gigabytes over a slow network; blobs of uploads take milliseconds."""
+DELIVER_TIMEOUT_S = 3_600.0
+"""A checkpoint of 40 GB at 100 Mbit/s. A transfer that stalls fails much sooner, chunk by chunk."""
 REPAIR_S = 10.0
 RETRY_S = 60.0
 """After a host could not bring something: its disk may be full."""
@@ -94,6 +99,28 @@ class Copies:
     def offer(self, peers: Peers) -> None:
         """Let others have content brought here."""
         peers.answer(BRING, Content, self._bring)
+        peers.answer(DELIVER, Content, self._take_delivery)
+
+    async def _take_delivery(self, guest: HostId, made: Content) -> Content:
+        await self.take(guest, images=made.images, blobs=made.blobs)
+        return Content([], [])
+
+    async def take(
+        self, guest: HostId, *, images: Collection[ImageId] = (), blobs: Collection[Digest] = ()
+    ) -> None:
+        """Return when what a guest has made is on this host's disk, and then as ``secure`` does.
+
+        Raises:
+            Error: some of it did not arrive, or is not what its name says.
+        """
+        with from_guest(guest):
+            for image in images:
+                await self._fs.have_index(image, is_suspect=True)
+                await self._fs.complete_image(image)
+            for d in blobs:
+                await self._fs.have_blob(d)
+        await asyncio.to_thread(self._cas.sync)
+        await self.secure(images=images, blobs=blobs)
 
     async def _bring(self, _host: HostId, wanted: Content) -> Content:
         async with self._slots:
@@ -135,12 +162,12 @@ class Copies:
         elif (error := await self._save(Content([*images], [*blobs]))) is not None:
             return [error]
         peers = self._cluster.peers
-        if peers is None or not peers.connected:
+        if peers is None or not peers.lab:
             return []
         parts: dict[HostId, Content] = {}
         for kind, items in enumerate((images, blobs)):
             for item in items:
-                hosts = self._hosts_of(item, peers.connected, copies)
+                hosts = self._hosts_of(item, peers.lab, copies)
                 if not hosts <= self._safe.get(item, frozenset()):
                     for host_id in hosts:
                         part = parts.setdefault(host_id, Content([], []))
@@ -159,7 +186,7 @@ class Copies:
             ConflictError: some of it could not be copied.
         """
         peers = self._cluster.peers
-        if peers is None or not self._hosts_of("", peers.connected, 1):
+        if peers is None or not self._hosts_of("", peers.lab, 1):
             raise ConflictError(
                 "no other host is there that could take the content of this one",
                 hint="hostctl host list shows why: unreachable, or being drained",
@@ -228,7 +255,7 @@ class Copies:
         while True:
             await asyncio.sleep(REPAIR_S)
             peers = self._cluster.peers
-            connected = peers.connected if peers is not None else ()
+            connected = peers.lab if peers is not None else ()
             if connected == seen and asyncio.get_running_loop().time() < self._retry_at:
                 continue
             self._retry_at = math.inf
@@ -268,6 +295,22 @@ class Copies:
             if await self._save(content) is not None:
                 self._save_later(content.images, content.blobs)
                 await asyncio.sleep(RETRY_S)
+
+
+async def deliver(
+    peers: Peers,
+    leader: HostId,
+    *,
+    images: Collection[ImageId] = (),
+    blobs: Collection[Digest] = (),
+) -> None:
+    """On a guest: return when the lab has this content.
+
+    Raises:
+        Error: the leader cannot be reached, or did not get all of it.
+    """
+    made = Content([*images], [*blobs])
+    await peers.request(leader, DELIVER, made, Content, timeout_s=DELIVER_TIMEOUT_S)
 
 
 @contextlib.contextmanager

@@ -10,6 +10,9 @@ Answers are remembered for a few seconds: readers of one image ask for its blobs
 parts and batches travel on connections of their own (``bulk.py``), single small blobs on the
 connection that is there, with the lowest priority. Who fetches, hashes, and says when
 a host's copy was damaged: then the next one is asked.
+
+A guest asks the guests of its site first, then the lab. The lab asks a guest only for what that one
+hands in (``from_guest``): whoever knows a digest can read the blob, so it tells guests no others.
 """
 
 from __future__ import annotations
@@ -21,6 +24,7 @@ import os
 import threading
 from collections import OrderedDict
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, TypeVar
 
@@ -30,7 +34,7 @@ from hostd import compat
 from hostd.errors import BlobMissingError, ConnectionError, Error, NotFoundError
 from hostd.fs.chunks import BIG_BLOB_MIN, CHUNK_BYTES
 from hostd.fs.sources import BATCH_BLOBS_MAX, Bytes, Sink
-from hostd.ids import Digest, HostId, ImageId
+from hostd.ids import Digest, HostId, ImageId, is_guest
 from hostd.log import get_logger
 from hostd.peer.bulk import Part
 from hostd.peer.channel import Channel, Priority
@@ -69,6 +73,8 @@ HAVE, READ, KEEP, MANIFEST = "blob.have", "blob.read", "blob.keep", "image.manif
 
 K = TypeVar("K")
 V = TypeVar("V")
+
+_guest = ContextVar[HostId | None]("guest", default=None)
 
 
 class Names(msgspec.Struct, frozen=True, array_like=True):
@@ -177,8 +183,23 @@ class BlobServer:
             raise BlobMissingError(str(error)) from None
 
 
+@contextlib.contextmanager
+def from_guest(host_id: HostId) -> Iterator[None]:
+    """What this task fetches meanwhile comes from that guest, unless the lab has it."""
+    token = _guest.set(host_id)
+    try:
+        yield
+    finally:
+        _guest.reset(token)
+
+
+def sources_of(peers: Peers) -> list[PeerSource]:
+    """Other hosts as sources of blobs, the nearest first."""
+    return [SiteSource(peers), PeerSource(peers)] if peers.is_guest else [PeerSource(peers)]
+
+
 class PeerSource:
-    """All other hosts as one source of blobs."""
+    """All other hosts of the lab as one source of blobs."""
 
     name = "other hosts"
 
@@ -198,6 +219,11 @@ class PeerSource:
         self._silent: set[HostId] = set()
         """Hosts whose last answer did not come, or broke off."""
 
+    def _hosts(self) -> tuple[HostId, ...]:
+        """Who is asked."""
+        lab, guest = self._peers.lab, _guest.get()
+        return (*lab, guest) if guest is not None and guest in self._peers.connected else lab
+
     async def fetch(
         self, d: Digest, sink: Sink, *, offset: int = 0, length: int | None = None
     ) -> None:
@@ -206,7 +232,7 @@ class PeerSource:
         senders = _remember(self._senders, (d, offset), set[HostId](), SENDERS_MAX)
         if length is None and not offset and await self._read_from_latest(d, tally, senders):
             return
-        asked = self._peers.connected
+        asked = self._hosts()
         await self._learn([d])
         size = self._known[d].size - offset if length is None and d in self._known else length or 0
         for host_id in self._holders(d, chunk=offset // CHUNK_BYTES if length else None):
@@ -228,10 +254,12 @@ class PeerSource:
     def _missing(self, d: Digest, asked: Collection[HostId]) -> BlobMissingError:
         self._known.pop(d, None)
         # A host that came back while the others were asked may have it, too.
-        unasked = {
-            each for each in self._peers.connected if each in self._silent or each not in asked
+        unasked: set[str] = {
+            each for each in self._peers.lab if each in self._silent or each not in asked
         }
         unasked.update(self._peers.lately_lost(RETURN_S))
+        if self._peers.is_guest and not self._peers.lab:
+            unasked.add("the lab")
         if not unasked:
             return BlobMissingError(f"no other host has blob {d}")
         return BlobMissingError(
@@ -245,6 +273,8 @@ class PeerSource:
         """Read a blob's beginning from the host that had the last one; whether that was all."""
         host_id, until_s = self._latest
         if host_id is None or until_s < asyncio.get_running_loop().time() or d in self._known:
+            return False
+        if is_guest(host_id) and host_id not in self._hosts():
             return False
         try:
             with tally.noting(host_id, senders):
@@ -296,7 +326,8 @@ class PeerSource:
         for d in digests:
             holders = [each for each in self._holders(d) if self._peers.bulk.can_dial(each)]
             if holders:
-                best = min(holders, key=lambda each: self._load(each) + shares.get(each, 0))
+                near = [each for each in holders if is_guest(each) == is_guest(holders[0])]
+                best = min(near, key=lambda each: self._load(each) + shares.get(each, 0))
                 parts.setdefault(best, []).append(d)
                 shares[best] = shares.get(best, 0) + self._known[d].size
         async with asyncio.TaskGroup() as tasks:
@@ -324,7 +355,9 @@ class PeerSource:
 
     async def fetch_manifest(self, image: ImageId) -> bytes:
         """Ask all hosts; the first that has it answers."""
-        for host_id in self._peers.connected:
+        for host_id in self._hosts():
+            if host_id not in self._peers.connected:
+                continue
             channel = self._peers.open(host_id, MANIFEST)
             channel.send_nowait(image.encode())
             channel.end()
@@ -341,7 +374,7 @@ class PeerSource:
     async def keeps(self, digests: Collection[Digest]) -> set[Digest]:
         """Ask one host after the other, until all are promised."""
         kept: set[Digest] = set()
-        for host_id in self._peers.connected:
+        for host_id in self._peers.lab:
             if rest := [d for d in digests if d not in kept]:
                 try:
                     answer = await self._peers.request(host_id, KEEP, Names(rest), Holdings)
@@ -357,7 +390,7 @@ class PeerSource:
         known = self._known.get(d)
         if known is None:
             return ()
-        connected = self._peers.connected
+        connected = self._hosts()
         there = [
             host_id
             for host_id, chunks in known.hosts.items()
@@ -365,7 +398,7 @@ class PeerSource:
             and (chunks == _ALL or (chunk is not None and chunks >> chunk & 1))
         ]
         damaged = self._damaged.get(d, ())
-        return sorted(there, key=lambda host_id: (host_id in damaged, self._load(host_id)))
+        return sorted(there, key=lambda each: (each in damaged, is_guest(each), self._load(each)))
 
     def _load(self, host_id: HostId) -> int:
         """Bytes that a host has to send first."""
@@ -376,7 +409,7 @@ class PeerSource:
         loop = asyncio.get_running_loop()
         now_s = loop.time()
         names = [d for d in digests if d not in self._known or self._known[d].until_s < now_s]
-        hosts = self._peers.connected
+        hosts = self._hosts()
         if not names or not hosts:
             return
         answers: dict[HostId, Holdings] = {}
@@ -422,6 +455,34 @@ class PeerSource:
                 self._known[d] = _Known(now_s + known_s, chunks, size)
         while len(self._known) > KNOWN_MAX:
             self._known.popitem(last=False)
+
+
+class SiteSource(PeerSource):
+    """The other guests of this guest's site: near, and free of charge."""
+
+    name = "hosts of this site"
+
+    def __init__(self, peers: Peers) -> None:
+        super().__init__(peers)
+        self._pardon_s = 0.0
+        """When silent hosts are asked again."""
+
+    def _hosts(self) -> tuple[HostId, ...]:
+        # An instance that was terminated says no goodbye: not every blob shall wait for it.
+        now_s = asyncio.get_running_loop().time()
+        if not self._silent or now_s > self._pardon_s:
+            self._silent.clear()
+            self._pardon_s = now_s + RETURN_S
+        guests = filter(is_guest, self._peers.connected)
+        return tuple(each for each in guests if each not in self._silent)
+
+    def _missing(self, d: Digest, asked: Collection[HostId]) -> BlobMissingError:
+        self._known.pop(d, None)
+        return BlobMissingError(f"no host of this site has blob {d}")
+
+    async def keeps(self, digests: Collection[Digest]) -> set[Digest]:
+        """None: an instance may end at any time."""
+        return set()
 
 
 @dataclass(frozen=True, slots=True)

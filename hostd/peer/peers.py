@@ -3,6 +3,7 @@
 Every host dials every other one that the state names. When two dial each other at the same time,
 the connection that the host with the smaller id dialled stays; both sides see that by themselves.
 A lost connection is dialled again after 0.1 s, then later and later, at most every 5 s.
+A guest dials only the guests of its site (``site.py``); the lab's hosts dial it.
 
 ``serve`` registers what others may ask of this host, ``open`` and ``request`` ask others. Failures
 arrive as the classes of ``hostd.errors``, as they were raised there.
@@ -14,7 +15,7 @@ import asyncio
 import builtins
 import random
 import time
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import TypeVar
 
@@ -33,7 +34,7 @@ from hostd.errors import (
     VersionMismatchError,
     unforeseen,
 )
-from hostd.ids import HostId, new_id
+from hostd.ids import HostId, is_guest, new_id
 from hostd.log import get_logger
 from hostd.model import PROTOCOL_VERSION
 from hostd.peer.bulk import BulkClient, BulkServer
@@ -48,6 +49,9 @@ DIAL_TIMEOUT_S = 5.0
 BACK_OFF_S = (0.1, 5.0)
 """First and longest pause between two attempts; doubled each time, with up to a half less."""
 REQUEST_TIMEOUT_S = 10.0
+SPARE = "bulk.spare"
+SPARES = 4
+"""Bulk connections that a guest gets unasked when it connects: its first image is about to go."""
 
 Service = Callable[[Channel], Awaitable[None]]
 """Serves one channel. An Error that it raises reaches the other side. It is cancelled when the
@@ -90,8 +94,10 @@ class Peers:
         ready: who opens a channel waits for it, but for services that are ``at_once``.
         """
         self.host_id = trust.host_id
+        self.is_guest = is_guest(self.host_id)
         self._trust = trust
-        self._is_removed = is_removed
+        self._is_removed = lambda host_id: is_removed(host_id) or host_id in self._banned
+        self._banned: set[HostId] = set()
         self._random = randomness or random.Random()
         self._hello = Hello(
             protocol=PROTOCOL_VERSION,
@@ -104,9 +110,11 @@ class Peers:
             member=member,
         )
         self._client_context = trust.client_context()
-        self.bulk = BulkClient(trust, self._address_now)
+        self.bulk = BulkClient(trust, self._address_now, self._ask_for_spare)
         """Reads large content of others."""
-        self.bulk_server = BulkServer(trust, is_removed)
+        self.bulk_server = BulkServer(
+            trust, lambda host_id: self._is_removed(host_id) or self._is_alien(host_id), self.bulk
+        )
         self._services: dict[str, Service] = {}
         self._at_once: set[str] = set()
         self._ready = ready
@@ -122,6 +130,11 @@ class Peers:
         self._dialled = self._accepted = self._lost = self._refused = 0
         self.are_over = False
         """Whether another host said that this one was removed from the cluster."""
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._sent_to_lab_bytes = 0
+        """Over connections that have ended."""
+        if not self.is_guest:
+            self.serve(SPARE, self._give_spare)
 
     # --- what this host offers ------------------------------------------------------------------
 
@@ -157,6 +170,11 @@ class Peers:
     def connected(self) -> tuple[HostId, ...]:
         """Hosts that can be asked now, by id."""
         return tuple(sorted(self._connections))
+
+    @property
+    def lab(self) -> tuple[HostId, ...]:
+        """Those of ``connected`` that are no guests."""
+        return tuple(host_id for host_id in self.connected if not is_guest(host_id))
 
     def open(
         self, host_id: HostId, service: str, *, priority: Priority = Priority.NORMAL
@@ -215,9 +233,10 @@ class Peers:
             watcher(host_id, True)
 
     def lately_lost(self, within_s: float) -> list[HostId]:
-        """Hosts that have been away for less than this; a new one counts from when it is known."""
+        """The lab's hosts that have been away for less; a new one counts from when it is known."""
         since_s = time.monotonic() - within_s
-        away = self._addresses.keys() - self._connections.keys()
+        known = self._away_since_s if self.is_guest else self._addresses
+        away = (each for each in known.keys() - self._connections.keys() if not is_guest(each))
         return sorted(host_id for host_id in away if self._away_since_s[host_id] > since_s)
 
     def address_of(self, host_id: HostId) -> str:
@@ -232,18 +251,33 @@ class Peers:
     def host_of_member(self, member: str) -> HostId | None:
         """The connected host that has this name in the replicated log."""
         for host_id, connection in self._connections.items():
-            if connection.peer is not None and connection.peer.member == member:
+            if connection.peer is not None and self.member_of(host_id) == member:
                 return host_id
         return None
 
     def member_of(self, host_id: HostId) -> str:
         """The name of a connected host in the replicated log; empty when it is not connected."""
-        connection = self._connections.get(host_id)
+        connection = None if is_guest(host_id) else self._connections.get(host_id)
         return connection.peer.member if connection and connection.peer else ""
 
     def hellos(self) -> list[tuple[HostId, Hello]]:
-        """What the connected hosts said of themselves."""
-        return [(host_id, each.peer) for host_id, each in self._connections.items() if each.peer]
+        """What the lab's connected hosts said of themselves; a guest's word decides nothing."""
+        return [(host_id, hello) for host_id in self.lab if (hello := self.hello_of(host_id))]
+
+    def hello_of(self, host_id: HostId) -> Hello | None:
+        """What a host, or a guest, said of itself; None when it is not connected."""
+        connection = self._connections.get(host_id)
+        return connection.peer if connection else None
+
+    @property
+    def sent_to_lab_bytes(self) -> int:
+        """What this host has sent to the lab's hosts since its start; a cloud bills it."""
+        bulk = self.bulk_server.sent_bytes.copy()
+        return (
+            self._sent_to_lab_bytes
+            + sum(self._connections[host_id].sent_bytes for host_id in self.lab)
+            + sum(size for host_id, size in bulk.items() if not is_guest(host_id))
+        )
 
     def common_schema(self) -> int:
         """The newest version of the state's schema that this host and all connected ones know."""
@@ -251,7 +285,11 @@ class Peers:
 
     def know(self, addresses: Mapping[HostId, str]) -> None:
         """Keep a connection to exactly these hosts; this one may be among them."""
-        wanted = {host: where for host, where in addresses.items() if host != self.host_id}
+        wanted = {
+            host: where
+            for host, where in addresses.items()
+            if host != self.host_id and not self.bulk.is_dialled_by(host)
+        }
         for host_id in self._addresses.keys() - wanted.keys():
             if (task := self._dialers.pop(host_id, None)) is not None:
                 task.cancel()
@@ -259,8 +297,19 @@ class Peers:
                 connection.close(ConnectionError(f"host {host_id} left the cluster"))
         self._addresses = wanted
         now_s = time.monotonic()
-        self._away_since_s = {host: self._away_since_s.get(host, now_s) for host in wanted}
+        known = [*wanted, *filter(self.bulk.is_dialled_by, self._away_since_s)]
+        self._away_since_s = {host: self._away_since_s.get(host, now_s) for host in known}
         self._start_dialers()
+
+    def ban(self, hosts: Iterable[HostId]) -> None:
+        """Refuse these hosts from now on: a guest has no state that says who was removed."""
+        self._banned.update(hosts)
+        for host_id in self._banned & self._connections.keys():
+            self._connections[host_id].close(ConnectionError(f"host {host_id} left the cluster"))
+
+    def _is_alien(self, host_id: HostId) -> bool:
+        """Whether it is a guest that may not dial this host: only those of its site may."""
+        return is_guest(host_id) and not (self.is_guest and host_id in self._addresses)
 
     def _start_dialers(self) -> None:
         if self._tasks is None:
@@ -287,12 +336,13 @@ class Peers:
 
     async def run(self) -> None:
         """Keep the connections until cancelled; then end them."""
+        self._loop = asyncio.get_running_loop()
         try:
             async with asyncio.TaskGroup() as self._tasks:
                 self._start_dialers()
                 await asyncio.Event().wait()
         finally:
-            self._tasks = None
+            self._tasks = self._loop = None
             self._dialers.clear()
             for connection in tuple(self._connections.values()):
                 connection.close(ConnectionError(f"host {self.host_id} stops"))
@@ -325,7 +375,7 @@ class Peers:
                 await self._dial(host_id)
             except (Error, OSError, builtins.TimeoutError) as error:
                 if isinstance(error, AuthError) and error.fields.get("is_removed"):
-                    self.are_over = True
+                    self.are_over |= not is_guest(host_id)
                 why = str(error) or type(error).__name__
                 if why != told and host_id not in self._connections:
                     log.info("host cannot be reached", host=host_id, why=why)
@@ -367,12 +417,31 @@ class Peers:
             previous.close(ConnectionError(f"host {host_id} has connected again"))
         self._connections[host_id] = connection
         log.info("host connected", host=host_id, dialled=connection.is_dialler)
+        if is_guest(host_id) and not self.is_guest:
+            for _ in range(SPARES):
+                self.bulk_server.offer_to(host_id)
         self._tell(host_id, True)
 
     def _tell(self, host_id: HostId, is_up: bool) -> None:
         self._changed.set()
         for watcher in self._watchers:
             watcher(host_id, is_up)
+
+    # --- bulk connections of guests -------------------------------------------------------------
+
+    def _ask_for_spare(self, host_id: HostId) -> None:
+        """Have a host of the lab dial this guest for large content; in any thread."""
+
+        def ask() -> None:
+            if (connection := self._connections.get(host_id)) is not None and connection.is_open:
+                connection.open(SPARE, Priority.URGENT).end()
+
+        if (loop := self._loop) is not None:
+            loop.call_soon_threadsafe(ask)
+
+    async def _give_spare(self, channel: Channel) -> None:
+        if is_guest(channel.host_id):
+            self.bulk_server.offer_to(channel.host_id)
 
     # --- for connections ------------------------------------------------------------------------
 
@@ -407,6 +476,8 @@ class Peers:
                 hint="to take it back: hostctl host token, then hostd join on that host",
                 is_removed=True,
             )
+        if self._is_alien(host_id):
+            raise AuthError(f"guest {host_id} is not of the site of host {self.host_id}")
         if hello.protocol != PROTOCOL_VERSION:
             raise VersionMismatchError(
                 f"host {host_id} speaks protocol {hello.protocol}, this one {PROTOCOL_VERSION}",
@@ -452,6 +523,8 @@ class Peers:
     def closed(self, connection: Connection) -> None:
         """A connection has ended."""
         self._lost += 1
+        if not is_guest(connection.host_id):
+            self._sent_to_lab_bytes += connection.sent_bytes
         if self._connections.get(connection.host_id) is connection:
             del self._connections[connection.host_id]
             self._away_since_s[connection.host_id] = time.monotonic()

@@ -55,6 +55,8 @@ class HostReport(msgspec.Struct, frozen=True, array_like=True):
     """All that it runs; None: they were not asked for, or the host is of version 0.1.0."""
     is_stopping: bool = False
     """Its daemon ends its containers, and starts no more."""
+    sent_to_lab_bytes: int = 0
+    """Of a guest, since its daemon started."""
 
 
 class Reporter:
@@ -115,6 +117,9 @@ class Reporter:
         """Let other hosts ask."""
 
         async def answer(_host: HostId, ask: Ask) -> HostReport:
-            return self.report(with_allocations=ask.with_allocations)
+            report = self.report(with_allocations=ask.with_allocations)
+            if not peers.is_guest:
+                return report
+            return msgspec.structs.replace(report, sent_to_lab_bytes=peers.sent_to_lab_bytes)
 
         peers.answer(REPORT, Ask, answer)

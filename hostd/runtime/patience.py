@@ -13,11 +13,14 @@ from pathlib import Path
 import msgspec
 
 from hostd.config import RuntimeConfig
+from hostd.peer.connection import GUEST_SILENCE_S, SILENCE_S
 
 BOOT_ID_PATH = "/proc/sys/kernel/random/boot_id"
 FENCE_S = 30.0
 """Added to the leader's wait for an exclusive input. A host notices a lost leader up to 6 s later
 than the leader notices it, and its input is older by as much; the rest is for unequal clocks."""
+GUEST_FENCE_S = FENCE_S + 2 * (GUEST_SILENCE_S - SILENCE_S)
+"""The same for a guest, which bears a longer silence."""
 
 
 class Patience(msgspec.Struct, frozen=True, array_like=True):

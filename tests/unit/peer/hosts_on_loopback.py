@@ -10,7 +10,7 @@ from pathlib import Path
 
 from aiohttp import web
 
-from hostd.ids import HostId, new_id
+from hostd.ids import GUEST_PREFIX, HostId, new_id
 from hostd.peer.peers import Peers
 from hostd.peer.port import HostsPort
 from hostd.peer.trust import (
@@ -20,19 +20,21 @@ from hostd.peer.trust import (
     Trust,
     key_text,
     new_key,
+    sign_host,
     signing_request,
 )
 
 NOW = datetime.datetime.now(datetime.UTC)
 
 
-def trusts(directory: Path, count: int) -> list[Trust]:
-    """Certificates of one cluster's hosts; ids ascend."""
+def trusts(directory: Path, count: int, guests: int = 0) -> list[Trust]:
+    """Certificates of one cluster's hosts, then of its guests; ids of each kind ascend."""
     first = Trust.found(directory / "0", new_id("cl"), HostId(new_id("ho")), NOW)
     found = [first]
-    for number in range(1, count):
-        key = new_key()
-        certificate = first.sign(signing_request(key), HostId(new_id("ho")), NOW)
+    for number in range(1, count + guests):
+        key, host_id = new_key(), HostId(new_id("ho" if number < count else GUEST_PREFIX))
+        request = signing_request(key)
+        certificate = sign_host(first.ca_certificate, first.ca_key, request, host_id, NOW)
         files = {CA_CERTIFICATE: first.ca_certificate, HOST_KEY: key_text(key)}
         found.append(Trust.store(directory / str(number), {**files, HOST_CERTIFICATE: certificate}))
     return found
@@ -43,11 +45,13 @@ async def no_http(request: web.BaseRequest) -> web.Response:
 
 
 @asynccontextmanager
-async def hosts(directory: Path, count: int, **options: object) -> AsyncIterator[list[Peers]]:
+async def hosts(
+    directory: Path, count: int, guests: int = 0, **options: object
+) -> AsyncIterator[list[Peers]]:
     """Hosts that listen and know each other once ``meet`` is called on them."""
     made = []
     async with AsyncExitStack() as stack:
-        for trust in trusts(directory, count):
+        for trust in trusts(directory, count, guests):
             peers = Peers(trust, address="", **options)  # type: ignore[arg-type]
             port = HostsPort(trust, peers, no_http, listen="127.0.0.1:0")
             await port.start()
