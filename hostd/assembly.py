@@ -36,7 +36,7 @@ from hostd.functions.claims import Claims
 from hostd.functions.cluster_launcher import ClusterLauncher
 from hostd.functions.durable import DurableCalls
 from hostd.functions.schedules import Schedules
-from hostd.ids import HostId, ImageId, new_id
+from hostd.ids import HostId, ImageId, is_guest, new_id
 from hostd.jobs.agent import JobAgent
 from hostd.jobs.attempt import HostParts
 from hostd.jobs.controller import JobController
@@ -50,10 +50,12 @@ from hostd.model.allocations import HeldAllocation
 from hostd.peer import Cluster, Peers, Upgrades, apply_leaving, apply_pending
 from hostd.peer.certificates import DomainCertificates
 from hostd.peer.copies import Copies
-from hostd.peer.exchange import BlobServer, PeerSource
+from hostd.peer.exchange import BlobServer, sources_of
+from hostd.peer.first_reads import LabTraces, offer_traces
 from hostd.peer.joining import PKI
 from hostd.peer.people import ANY_ADDRESS, PeopleTLS
 from hostd.peer.reports import Reporter
+from hostd.peer.site import Sites, join_site
 from hostd.peer.trust import Trust, write_secret
 from hostd.runtime import Runtime
 from hostd.runtime.allocation import Allocations
@@ -130,7 +132,7 @@ def join_blobs(
 ) -> None:
     """Let hosts have each other's blobs; the bucket is asked last."""
     server.offer(peers)
-    fetcher.sources = [*blob_sources(config), PeerSource(peers), *bucket]
+    fetcher.sources = [*blob_sources(config), *sources_of(peers), *bucket]
 
 
 def open_bucket(config: Config, cas: CAS, images: ImageStore) -> BlobBucket | None:
@@ -235,13 +237,16 @@ class Assembly:
         self.sandboxes = [each for each in sandboxes if each.container.id in live]
         self.survivors = [each for each in found if each.id in live]
         self.stack.push_async_callback(self.runtime.close)
-        self.bucket = open_bucket(config, self.cas, self.images)
+        self.bucket = None if is_guest(self.host_id) else open_bucket(config, self.cas, self.images)
         if self.bucket is not None:
             self.stack.callback(self.bucket.close)
         sources = [*blob_sources(config), *self._buckets()]
         self.fetcher = Fetcher(self.cas, sources, config.fs.fetch_timeout_s)
         # Containers that outlived the last daemon ask before ``join_blobs`` has run.
         self.fetcher.expects_sources = Trust.exists(data / PKI)
+        self.traces = (
+            LabTraces() if is_guest(self.host_id) else StoredTraces(self.store, self.clock)
+        )
         self.fs = FileSystem(
             cas=self.cas,
             images=self.images,
@@ -249,7 +254,7 @@ class Assembly:
             run_dir=self.run,
             mode=config.fs.mode,
             fetcher=self.fetcher,
-            traces=StoredTraces(self.store, self.clock),
+            traces=self.traces,
         )
         await self.fs.start(
             keep=live.union(
@@ -287,6 +292,16 @@ class Assembly:
             vault=self.bucket,
             vault_counts=peer.bucket_counts,
         )
+        self.sites = Sites(partial(self.store.hosts.all, removed=True))
+
+    def _join_site(self, peers: Peers) -> None:
+        """What a guest hears from the lab, or what the lab has for guests."""
+        if isinstance(self.traces, LabTraces):
+            self.traces.offer(peers)
+            join_site(peers)
+        else:
+            offer_traces(self.traces, self.fs, self.images, peers)
+            self.sites.offer(peers)
 
     async def _secure(self, image: ImageId) -> None:
         """Return when enough hosts have an image."""
@@ -486,6 +501,7 @@ class Assembly:
         for register in (
             partial(join_blobs, self.config, self.fetcher, blobs, self._buckets()),
             self.copies.offer,
+            self._join_site,
             self.container_service.offer,
             self.claims.offer,
             RemoteWeb(self.launcher.web, self.cluster).offer,
@@ -587,6 +603,7 @@ class Assembly:
             monitor=self.monitor,
             reporter=self.reporter,
             copies=self.copies,
+            sites=self.sites,
             tls=tls,
             certificates=DomainCertificates(
                 self.config.web, store=self.store, sealer=self.sealer, clock=self.clock

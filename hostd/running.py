@@ -169,6 +169,7 @@ async def _work_as_leader(services: Services, ready: asyncio.Event) -> None:
         parts: list[Callable[[], Awaitable[None]]] = [
             partial(services.copies.run, needed),
             partial(services.copies.fill_vault, needed),
+            services.sites.run,
             partial(drain_hosts, services.scheduler, services.cluster, services.clock),
             partial(keep_usage, services),
             services.durable.run,

@@ -27,6 +27,7 @@ from hostd.peer.certificates import DomainCertificates
 from hostd.peer.copies import Copies
 from hostd.peer.people import PeopleTLS
 from hostd.peer.reports import Reporter
+from hostd.peer.site import Sites
 from hostd.runtime import Runtime
 from hostd.runtime.attachments import Attachments
 from hostd.runtime.credentials import ContainerCredentials
@@ -100,6 +101,7 @@ class Services:
     monitor: HostMonitor
     reporter: Reporter
     copies: Copies
+    sites: Sites
     """Sees that accepted content is on enough hosts."""
     tls: PeopleTLS
     """Of the ports for people."""

@@ -31,7 +31,7 @@ from hostd.errors import (
     NotFoundError,
     PermissionDeniedError,
 )
-from hostd.ids import ContainerId, ImageId
+from hostd.ids import ContainerId, ImageId, is_guest
 from hostd.jobs import ends
 from hostd.jobs.container_spec import container_spec, prepare_root
 from hostd.jobs.kept import NOTES, KeptAttempt, SavedPaths, Stop
@@ -234,6 +234,8 @@ class Attempt(Workload):
                 self._lib = Path(os.path.realpath(await parts.wait_lib()))
                 setup = Setup(
                     layers=[self._earlier, *job.layers] if self._earlier else job.layers,
+                    # In the lab a trace saves less than it costs a short job.
+                    function=f"job {job.name}" if is_guest(row.host_id) else None,
                     environment=job.environment,
                     secrets=job.program.secrets,
                     mounts=job.program.mounts,
