@@ -21,6 +21,7 @@ from hostd.api.routes.sandbox_network import open_gate
 from hostd.build import Builder
 from hostd.clock import Clock
 from hostd.cloud.bucket_mounts import BucketMounts
+from hostd.cloud.instance import offer_instance
 from hostd.config import Config
 from hostd.control.holdings import AppRoots, StateRoots, StoredTraces
 from hostd.control.host_directories import offer_directories
@@ -299,6 +300,7 @@ class Assembly:
         if isinstance(self.traces, LabTraces):
             self.traces.offer(peers)
             join_site(peers)
+            offer_instance(self.clock, peers)
         else:
             offer_traces(self.traces, self.fs, self.images, peers)
             self.sites.offer(peers)

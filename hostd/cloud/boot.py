@@ -10,8 +10,9 @@ from hostd import errors
 from hostd.ids import HostId
 from hostd.model.cloud import Finding, Offer, Pool, ProviderName
 
-Step = Literal["sshd", "install", "self_test", "admit", "start", "connect"]
-"""Of a bootstrap, in their order. ``sshd`` is the wait for the machine to boot."""
+Step = Literal["sshd", "send", "install", "self_test", "admit", "start", "connect"]
+"""Of a bootstrap, in their order. ``sshd`` is the wait for the machine to boot; a baked image
+needs no ``send`` and ``install``."""
 SWITCH_EVERY_S = 5
 """An instance powers off at most so long after its lease has ended."""
 
@@ -67,6 +68,12 @@ class Boot(Protocol):
 
         Raises:
             BootError: a step failed; the message has its last words.
+        """
+
+    async def prepare_image(self, target: Target, on_step: Callable[[Step], None]) -> None:
+        """Install and test hostd, and leave a disk that is fit for an image: no key, no identity.
+
+        It waits and fails as ``bootstrap`` does, but can succeed only once: the sshd ends.
         """
 
     async def renew(self, host_id: HostId, lease_s: float) -> None:

@@ -48,6 +48,8 @@ log = get_logger(__name__)
 DIAL_TIMEOUT_S = 5.0
 BACK_OFF_S = (0.1, 5.0)
 """First and longest pause between two attempts; doubled each time, with up to a half less."""
+GUEST_BACK_OFF_S = (0.1, 0.4)
+"""A guest cannot dial the lab when its daemon has started, and it is paid for while it waits."""
 REQUEST_TIMEOUT_S = 10.0
 SPARE = "bulk.spare"
 SPARES = 4
@@ -362,7 +364,7 @@ class Peers:
     # --- dialling -------------------------------------------------------------------------------
 
     async def _keep(self, host_id: HostId) -> None:
-        pause_s, longest_s = BACK_OFF_S
+        pause_s, longest_s = GUEST_BACK_OFF_S if is_guest(host_id) else BACK_OFF_S
         told = ""
         while True:
             if host_id in self._connections:

@@ -1,0 +1,77 @@
+"""What the daemon of an instance does for the leader: the lease, spot notices, the sshd's end."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import subprocess
+import time
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from hostd.cloud.boot import Notice
+from hostd.cloud.spot import read_notice
+from hostd.cloud.user_data import LEASE_FILE, SEAL_SCRIPT
+from hostd.errors import ExecutionError
+from hostd.model.cloud import ProviderName
+
+if TYPE_CHECKING:
+    from hostd.clock import Clock
+    from hostd.peer import Peers
+
+LEASE, NOTICE, SEAL = "cloud.lease", "cloud.notice", "cloud.seal"
+SEAL_TIMEOUT_S = 30.0
+
+
+class Lease(msgspec.Struct, frozen=True):
+    """How long the instance may live from now."""
+
+    seconds: float
+
+
+class NoticeQuestion(msgspec.Struct, frozen=True):
+    """Which metadata service to ask."""
+
+    provider: ProviderName
+    url: str
+
+
+class NoticeAnswer(msgspec.Struct, frozen=True):
+    """What it said."""
+
+    notice: Notice | None
+
+
+class Nothing(msgspec.Struct, frozen=True):
+    """A request or an answer without content."""
+
+
+def offer_instance(clock: Clock, peers: Peers) -> None:
+    """Let the leader ask this host, which is an instance."""
+
+    async def notice(question: NoticeQuestion) -> NoticeAnswer:
+        return NoticeAnswer(await read_notice(question.provider, question.url, clock.wall_us()))
+
+    peers.answer(LEASE, Lease, lambda _, lease: _write_lease(lease))
+    peers.answer(NOTICE, NoticeQuestion, lambda _, question: notice(question))
+    peers.answer(SEAL, Nothing, lambda _, __: asyncio.to_thread(_seal))
+
+
+async def _write_lease(lease: Lease) -> Nothing:
+    """By a rename: the switch takes an empty file for a lease that has ended."""
+    new = Path(f"{LEASE_FILE}.new")
+    new.write_text(f"{math.floor(time.clock_gettime(time.CLOCK_BOOTTIME) + lease.seconds)}\n")
+    new.replace(LEASE_FILE)
+    return Nothing()
+
+
+def _seal() -> Nothing:
+    if Path(SEAL_SCRIPT).exists():
+        done = subprocess.run(
+            ["sh", SEAL_SCRIPT], capture_output=True, text=True, timeout=SEAL_TIMEOUT_S, check=False
+        )
+        if done.returncode:
+            raise ExecutionError(f"the keys of the sshd were not deleted: {done.stderr.strip()}")
+    return Nothing()
