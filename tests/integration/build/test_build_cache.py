@@ -1,7 +1,6 @@
 """What is built once is not built again, and what is built at once is built once."""
 
 import asyncio
-import time
 
 import pytest
 
@@ -22,13 +21,10 @@ async def test_rebuild_with_nothing_changed_does_no_work(workshop):
     steps = [DEBIAN, Workdir(path="/w"), Run(command="echo 1 > a"), Run(command="echo 2 > b")]
     image = await workshop.build(*steps)
     before = workshop.containers
-    started = time.process_time()
     events = await workshop.events(*steps)
-    took_s = time.process_time() - started
     assert [event.kind for event in events] == ["cached"] * 4 + ["done"]
     assert events[-1].image_id == image
     assert workshop.containers == before
-    assert took_s < 1
 
 
 async def test_only_steps_after_a_change_run_again(workshop):

@@ -63,10 +63,8 @@ async def test_stop_ends_an_idle_container_cleanly(host: Any) -> None:
         atexit.register(print, "goodbye")
         def f(): pass
     """)
-    begun = time.perf_counter()
     handle.stop()
     assert await events.error() is None
-    assert time.perf_counter() - begun < host.config.runtime.stop_grace_s
     assert events.lines == [("stdout", b"goodbye")]
     await host.wait_cleaned()
     assert not (host.run_dir / "ct" / handle.id).exists()

@@ -82,18 +82,17 @@ def world() -> Iterator[World]:
 
 
 TRY = """
-import socket, sys, time
+import socket, sys
 for target in sys.argv[1:]:
     kind, address, port = target.split(",")
-    begun = time.monotonic()
     try:
         if kind == "tcp":
-            with socket.create_connection((address, int(port)), 2) as s: got = s.recv(100).decode()
+            with socket.create_connection((address, int(port)), 20) as s: got = s.recv(100).decode()
         else:
-            s = socket.socket(socket.AF_INET, socket.SOCK_DGRAM); s.settimeout(2)
+            s = socket.socket(socket.AF_INET, socket.SOCK_DGRAM); s.settimeout(20)
             s.connect((address, int(port))); s.send(b"hello"); got = s.recv(100).decode()
     except OSError as error:
-        got = "closed" + ("" if time.monotonic() - begun < 1 else " after a wait")
+        got = "closed without an answer" if isinstance(error, TimeoutError) else "closed"
     print(got)
 """
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from pathlib import Path
 
@@ -387,10 +388,9 @@ async def test_torn_line_is_skipped(opened: Opener, times: Iterator[int], tmp_pa
 async def test_appending_costs_the_loop_little(opened: Opener, times: Iterator[int]) -> None:
     store = opened(bytes_max=10**9)
     store.begin(ONE, APP)
-    loop = asyncio.get_running_loop()
-    begin = loop.time()
+    begin = time.thread_time()
     for _ in range(20_000):
         store.append(line("x" * 80, next(times), call=CALL), APP)
     # A sanity bound, not a benchmark: 100 us a line would stall the daemon.
-    assert (loop.time() - begin) / 20_000 < 100e-6
+    assert (time.thread_time() - begin) / 20_000 < 100e-6
     assert len(await texts(store, ONE, tail=100_000)) == 20_000

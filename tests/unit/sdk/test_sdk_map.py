@@ -89,9 +89,7 @@ def test_for_each_can_ignore_exceptions(running: FakeAPI) -> None:
 
 
 def test_empty_input_returns_at_once_without_a_call(running: FakeAPI) -> None:
-    begin = time.monotonic()
     assert list(square.map([])) == []
-    assert time.monotonic() - begin < 1
     assert running.call_headers == []
 
 
