@@ -21,6 +21,7 @@ from pathlib import Path
 
 import hostd
 from benchmarks.measure import daemon, ratio, report, summary, timed
+from hostd.runtime import syscalls
 from tests.daemon_process import DaemonProcess
 from tests.kept import kept
 
@@ -189,12 +190,21 @@ def measure(system: Slurm | Hostd, rounds: int, tasks: int) -> dict[str, list[fl
     return {"to_running": in_a_row, "to_running_after_a_pause": at_random, "array": array}
 
 
+def keep_run_in_memory() -> None:
+    """Make /run a tmpfs for this process and its children, as it is on every host with systemd."""
+    if subprocess.check_output(["stat", "-f", "-c", "%T", "/run"], text=True).strip() != "tmpfs":
+        syscalls.unshare(syscalls.CLONE_NEWNS)
+        syscalls.mount("none", "/", flags=syscalls.MS_REC | syscalls.MS_SLAVE)
+        syscalls.mount("tmpfs", "/run", "tmpfs", data="mode=755")
+
+
 def main() -> None:
     """Measure and print."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rounds", type=int, default=20)
     parser.add_argument("--tasks", type=int, default=1_000)
     options = parser.parse_args()
+    keep_run_in_memory()
     with slurm() as peer:
         version = peer.run("sinfo", "--version") if peer else "not measured: there is no apt-get"
         theirs = measure(peer, options.rounds, options.tasks) if peer else {}

@@ -609,7 +609,18 @@ class FileSystem:
         trash = path.parent.with_name(TRASH) / new_id("tr")
         with contextlib.suppress(FileNotFoundError):
             path.rename(trash)
-            self._janitor.submit(shutil.rmtree, trash, ignore_errors=True)
+            self._janitor.submit(_remove_layer, trash)
 
     async def _in_thread(self, call: Callable[[], T]) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._threads, call)
+
+
+def _remove_layer(path: Path) -> None:
+    """Remove a writable layer; one that was not written to takes a tenth of the system calls."""
+    try:
+        os.rmdir(f"{path}/upper")
+        os.unlink(f"{path}/work/work/incompat/volatile/dirty")
+        for made in ("work/work/incompat/volatile", "work/work/incompat", "work/work", "work", ""):
+            os.rmdir(f"{path}/{made}")
+    except OSError:
+        shutil.rmtree(path, ignore_errors=True)

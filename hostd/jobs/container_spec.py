@@ -87,14 +87,16 @@ def prepare_root(spec: ContainerSpec) -> SavedPaths:
         rootfs.make_directory(root_fd, spec.cwd, owner=user.uid)
         for mount in spec.mounts:
             rootfs.ensure_mount_point(root_fd, mount.target, directory=mount.source.is_dir())
-        dropped = tuple(_resolved(root_fd, mount.target) for mount in spec.mounts)
-        return SavedPaths(_resolved(root_fd, spec.cwd), _resolved(root_fd, OUTPUT_TARGET), dropped)
+        top = os.readlink(f"/proc/self/fd/{root_fd}")
+        paths = (spec.cwd, OUTPUT_TARGET, *(mount.target for mount in spec.mounts))
+        directory, output, *dropped = (_resolved(root_fd, top, path) for path in paths)
+        return SavedPaths(directory, output, tuple(dropped))
 
 
-def _resolved(root_fd: int, path: str) -> str:
+def _resolved(root_fd: int, top: str, path: str) -> str:
     fd = syscalls.open_in_root(root_fd, path, os.O_PATH)
     try:
-        top, found = (os.readlink(f"/proc/self/fd/{each}") for each in (root_fd, fd))
+        found = os.readlink(f"/proc/self/fd/{fd}")
     finally:
         os.close(fd)
     return found.removeprefix(top) or "/"

@@ -26,6 +26,9 @@ RETRY_S = 0.5
 PROPOSE_TIMEOUT_S = 5.0
 BEGUN_WAIT_S = 0.05
 """A beginning waits so long for other news: a short attempt needs one command."""
+GATHER_S = 0.06
+"""After a command about several attempts, news wait so long: more will come, and each command
+costs the leader a pass over the queue."""
 
 
 class _Pending(msgspec.Struct):
@@ -87,6 +90,7 @@ class Reports:
         while True:
             await self._due.wait()
             self._due.clear()
+            is_burst = len(self._pending.begun.keys() | self._pending.ends.keys()) > 1
             is_stored = await self._propose()
             if not is_stored or self._written.ends:
                 await self._write()
@@ -94,6 +98,8 @@ class Reports:
             if not is_stored:
                 await asyncio.sleep(RETRY_S)
                 self._due.set()
+            elif is_burst:
+                await asyncio.sleep(GATHER_S)
 
     async def _propose(self) -> bool:
         pending, sent = self._pending, _copy(self._pending)

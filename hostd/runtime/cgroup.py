@@ -17,6 +17,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal
 
+from hostd.runtime.small_files import read_text
 from hostd.runtime.spec import Usage
 
 MOUNTINFO = "/proc/self/mountinfo"
@@ -91,11 +92,11 @@ class CgroupTree:
         """The groups a process is in, as far as they are below a directory named ``parent``."""
         by_controller = {c: h for h in self.hierarchies for c in (h.controllers or {UNIFIED})}
         paths: dict[str, Path] = {}
-        for line in Path(f"/proc/{pid}/cgroup").read_text().splitlines():
+        for line in read_text(f"/proc/{pid}/cgroup").splitlines():
             _, controllers, group = line.split(":", 2)
             for controller in controllers.split(","):
                 hierarchy = by_controller.get(controller)
-                if hierarchy is not None and parent in Path(group).parts:
+                if hierarchy is not None and parent in group.split("/"):
                     paths[controller] = hierarchy.directory(group)
         return Cgroup(paths, parent)
 
@@ -315,14 +316,14 @@ def _remove_tree(top: Path) -> bool:
 
 def _read_int(path: Path) -> int:
     try:
-        return int(path.read_text())
+        return int(read_text(path))
     except (OSError, ValueError):
         return 0
 
 
 def _read_field(path: Path, name: str) -> int:
     try:
-        text = path.read_text()
+        text = read_text(path)
     except OSError:
         return 0
     for line in text.splitlines():

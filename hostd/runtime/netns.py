@@ -16,7 +16,7 @@ import socket
 from dataclasses import dataclass
 from pathlib import Path
 
-from hostd.runtime import rtnetlink, syscalls
+from hostd.runtime import rtnetlink, small_files, syscalls
 
 INNER_NAME = "eth0"
 _PACKETS_SENT = 9
@@ -157,7 +157,7 @@ class NamespaceMaker:
         try:
             syscalls.setns(inside, syscalls.CLONE_NEWNET)
             try:
-                devices = Path("/proc/thread-self/net/dev").read_text().splitlines()[2:]
+                devices = small_files.read_text("/proc/thread-self/net/dev").splitlines()[2:]
             finally:
                 syscalls.setns(self._home, syscalls.CLONE_NEWNET)
         finally:

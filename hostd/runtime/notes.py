@@ -12,6 +12,7 @@ from typing import TypeVar
 import msgspec
 
 from hostd.log import get_logger
+from hostd.runtime.small_files import write_bytes
 
 log = get_logger(__name__)
 
@@ -21,7 +22,7 @@ T = TypeVar("T")
 def write_note(path: Path, record: object) -> None:
     """Replace the file as a whole or not at all."""
     temporary = path.with_name(f".{path.name}")
-    temporary.write_bytes(msgspec.msgpack.encode(record))
+    write_bytes(temporary, msgspec.msgpack.encode(record))
     os.replace(temporary, path)
 
 

@@ -24,7 +24,7 @@ from pathlib import Path
 
 from hostd.errors import ConfigError, ContainerStartError
 from hostd.log import get_logger
-from hostd.runtime import syscalls
+from hostd.runtime import small_files, syscalls
 from hostd.runtime.cgroup import CgroupTree
 from hostd.runtime.crun import CrunShortcuts
 from hostd.runtime.spawn import Process, Stdio, end_group, spawn
@@ -222,7 +222,7 @@ class OCIRuntime:
             args += ["--console-socket", str(console)]
         log_path = bundle / "log.json"
         await self._run([*args, container_id], log_path=log_path, stdio=stdio, parent=parent)
-        return int((bundle / "pid").read_text())
+        return int(small_files.read_text(bundle / "pid"))
 
     async def start(self, container_id: str, bundle: Path, *, exited: asyncio.Future[int]) -> None:
         """Let the program of a created container run; ``exited`` tells when its PID 1 is gone.
@@ -336,13 +336,13 @@ class OCIRuntime:
             await asyncio.shield(end_group(process, COMMAND_TIMEOUT_S))
 
     async def _spawn(self, command: Sequence[str], stdio: Stdio, parent: Parent | None) -> Process:
-        path = shutil.which(command[0], path=_ENVIRONMENT["PATH"])
-        start = functools.partial(
-            spawn, command, env=self._environment, stdio=stdio, executable=path
-        )
         try:
             if parent is not None:
                 return await parent(command, self._environment, stdio, self._hidden or "")
+            path = shutil.which(command[0], path=_ENVIRONMENT["PATH"])
+            start = functools.partial(
+                spawn, command, env=self._environment, stdio=stdio, executable=path
+            )
             if self._thread is None or self._hidden is None:
                 return start()
             loop = asyncio.get_running_loop()

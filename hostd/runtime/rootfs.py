@@ -9,6 +9,7 @@ system and so may wait: run them in a thread.
 from __future__ import annotations
 
 import errno
+import functools
 import os
 import stat
 from collections.abc import Iterable, Iterator
@@ -62,9 +63,10 @@ def read_text(root_fd: int, path: str) -> str:
     except OSError:
         return ""
     try:
-        if not stat.S_ISREG(os.fstat(fd).st_mode):
+        status = os.fstat(fd)
+        if not stat.S_ISREG(status.st_mode):
             return ""
-        return os.read(fd, ACCOUNT_FILE_BYTES_MAX).decode("utf-8", "replace")
+        return os.read(fd, min(status.st_size, ACCOUNT_FILE_BYTES_MAX)).decode("utf-8", "replace")
     except OSError:
         return ""
     finally:
@@ -213,6 +215,7 @@ def ensure_mount_point(root_fd: int, path: str, *, directory: bool) -> None:
         (make_directory if directory else make_file)(root_fd, path)
 
 
+@functools.lru_cache(maxsize=64)
 def check_cwd(cwd: str) -> None:
     """Refuse a working directory that leads into the kernel's file systems (CVE-2024-21626)."""
     parts = PurePosixPath(cwd)

@@ -22,6 +22,8 @@ from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 
+import msgspec
+
 from hostd import compat
 from hostd.clock import Clock
 from hostd.config import RuntimeConfig
@@ -34,7 +36,7 @@ from hostd.errors import (
     InvalidError,
 )
 from hostd.log import get_logger
-from hostd.runtime import linker_cache, rootfs, sweep, syscalls
+from hostd.runtime import linker_cache, rootfs, small_files, sweep, syscalls
 from hostd.runtime.adoption import KeptContainer, is_alive, made_before, namespace_of
 from hostd.runtime.bundle import INIT_TARGET, HostLimits, Placement, make_config, mount_targets
 from hostd.runtime.cgroup import CgroupTree, leave_visible_root
@@ -522,11 +524,12 @@ class Runtime:
         """Make the bundle and everything the OCI runtime would otherwise make in a hostile root."""
         bundle = host.places.bundles / spec.id
         bundle.mkdir(mode=0o700)
-        (bundle / "hosts").write_text(_hosts(spec.node_name, namespace))
-        (bundle / "hosts").chmod(0o644)
+        hosts = bundle / "hosts"
+        small_files.write_bytes(hosts, _hosts(spec.node_name, namespace).encode())
+        hosts.chmod(0o644)
         files = [
             BindMount(source=self._network.resolv_conf, target="/etc/resolv.conf"),
-            BindMount(source=bundle / "hosts", target="/etc/hosts"),
+            BindMount(source=hosts, target="/etc/hosts"),
         ]
         if spec.init:
             if self._init is None:
@@ -563,7 +566,7 @@ class Runtime:
         config = make_config(spec, placement, host.limits)
         if host.oci.crun is not None:
             config["annotations"] = host.oci.crun.annotations(spec.profile)
-        (bundle / "config.json").write_text(json.dumps(config))
+        small_files.write_bytes(bundle / "config.json", _as_json(config))
         return user
 
     async def _abandon(self, container_id: str, host: Host, namespace: NetworkNamespace) -> None:
@@ -604,6 +607,13 @@ def _check(spec: ContainerSpec) -> None:
 def _hosts(hostname: str, namespace: NetworkNamespace) -> str:
     own = f"{namespace.address or '127.0.1.1'} {hostname}\n"
     return f"127.0.0.1 localhost\n::1 localhost ip6-localhost ip6-loopback\n{own}"
+
+
+def _as_json(config: object) -> bytes:
+    try:
+        return msgspec.json.encode(config)  # Ten times as fast.
+    except UnicodeEncodeError:  # A text with bytes that are not UTF-8.
+        return json.dumps(config).encode()
 
 
 def _stdin(data: bytes | None) -> int:

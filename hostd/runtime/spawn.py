@@ -15,10 +15,9 @@ import signal
 import struct
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from pathlib import Path
 
 from hostd import compat
-from hostd.runtime import syscalls
+from hostd.runtime import small_files, syscalls
 
 GROUP_POLL_S = 0.002
 """Between looks at a killed group; its members end within some milliseconds."""
@@ -139,7 +138,7 @@ def _status_of_stranger(pid: int, pidfd: int) -> int:
             if mask & PIDFD_INFO_EXIT:
                 return int(status)
         with contextlib.suppress(OSError):
-            return int(Path(f"/proc/{pid}/stat").read_text().rpartition(" ")[2])
+            return int(small_files.read_text(f"/proc/{pid}/stat").rpartition(" ")[2])
     return UNKNOWN_STATUS
 
 

@@ -16,7 +16,7 @@ from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
-from hostd.runtime import syscalls
+from hostd.runtime import small_files, syscalls
 from hostd.runtime.cgroup import Cgroup, CgroupTree
 from hostd.runtime.naming import Names
 
@@ -72,8 +72,8 @@ def remove_ended(places: Places, container_id: str, cgroup: Cgroup) -> bool:
     gone = cgroup.remove()
     if not gone:
         gone = _kill_and_reap(cgroup) and cgroup.remove()
-    _remove_tree(places.states / container_id)
-    _remove_tree(places.bundles / container_id)
+    small_files.remove_directory(places.states / container_id)
+    small_files.remove_directory(places.bundles / container_id)
     return gone
 
 
