@@ -155,7 +155,8 @@ class LogCopies:
         except Error:
             return  # The next round asks again.
         for line in answer.lines:
-            self._logs.append(line, app_id_of(copies[line.container_id].job_id))
+            if line.container_id in wanted.cursors:  # A guest writes into no other log.
+                self._logs.append(line, app_id_of(copies[line.container_id].job_id))
         for container_id in wanted.cursors:
             if container_id in answer.cursors:
                 copies[container_id].cursor = answer.cursors[container_id]
@@ -165,6 +166,7 @@ class LogCopies:
         is_behind = any(
             cursor.offset - wanted.cursors[name].offset > PAGE_BYTES // 2
             for name, cursor in answer.cursors.items()
+            if name in wanted.cursors
         )
         if is_behind or len(answer.lines) >= ANSWER_LINES:
             self._wake.set()

@@ -33,11 +33,9 @@ if TYPE_CHECKING:
 
 log = get_logger(__name__)
 
-BRING, DELIVER = "content.bring", "content.deliver"
+BRING = "content.bring"
 BRING_TIMEOUT_S = 300.0
 """For one image: gigabytes over a slow network; blobs of uploads take milliseconds."""
-DELIVER_TIMEOUT_S = 3_600.0
-"""A checkpoint of 40 GB at 100 Mbit/s. A transfer that stalls fails much sooner, chunk by chunk."""
 REPAIR_S = 10.0
 RETRY_S = 60.0
 """After a host could not bring something: its disk may be full."""
@@ -99,11 +97,6 @@ class Copies:
     def offer(self, peers: Peers) -> None:
         """Let others have content brought here."""
         peers.answer(BRING, Content, self._bring)
-        peers.answer(DELIVER, Content, self._take_delivery)
-
-    async def _take_delivery(self, guest: HostId, made: Content) -> Content:
-        await self.take(guest, images=made.images, blobs=made.blobs)
-        return Content([], [])
 
     async def take(
         self, guest: HostId, *, images: Collection[ImageId] = (), blobs: Collection[Digest] = ()
@@ -295,22 +288,6 @@ class Copies:
             if await self._save(content) is not None:
                 self._save_later(content.images, content.blobs)
                 await asyncio.sleep(RETRY_S)
-
-
-async def deliver(
-    peers: Peers,
-    leader: HostId,
-    *,
-    images: Collection[ImageId] = (),
-    blobs: Collection[Digest] = (),
-) -> None:
-    """On a guest: return when the lab has this content.
-
-    Raises:
-        Error: the leader cannot be reached, or did not get all of it.
-    """
-    made = Content([*images], [*blobs])
-    await peers.request(leader, DELIVER, made, Content, timeout_s=DELIVER_TIMEOUT_S)
 
 
 @contextlib.contextmanager

@@ -23,7 +23,7 @@ from hostd.fs.sources import may_return
 from hostd.ids import Digest, ImageId, image_id
 from hostd.peer import bulk, exchange, site
 from hostd.peer.bulk import Part
-from hostd.peer.copies import Copies, deliver
+from hostd.peer.copies import Copies
 from hostd.peer.exchange import BULK_MIN, HAVE, READ, BlobServer, sources_of
 from hostd.peer.peers import SPARE, SPARES, Peers
 from hostd.peer.reports import REPORT, Ask, HostReport, Reporter
@@ -194,12 +194,11 @@ async def test_what_a_guest_makes_is_in_the_lab_when_it_is_acknowledged(
     monkeypatch.setattr(exchange, "ASK_TIMEOUT_S", 60)
     async with cluster(tmp_path, 2, 2) as everybody:
         leader, other, guest, bystander = everybody
-        for each in (leader, other):
-            each.copies(everybody)
+        copies, _ = leader.copies(everybody), other.copies(everybody)
         Reporter(tmp_path).offer(guest.peers)
         file, result = guest.cas.put_bytes(BIG), guest.cas.put_bytes(b"a result")
         image = guest.images.source_index([("/checkpoint", file, 0o644, "file", None)])
-        await deliver(guest.peers, leader.id, images=[image], blobs=[result])
+        await copies.take(guest.id, images=[image], blobs=[result])
         for each in (leader, other):
             assert file in each.images.blobs(image)
             assert (each.cas.read(file), each.cas.read(result)) == (BIG, b"a result")
@@ -207,13 +206,13 @@ async def test_what_a_guest_makes_is_in_the_lab_when_it_is_acknowledged(
         report = await leader.peers.request(guest.id, REPORT, Ask(), HostReport)
         assert len(BIG) < report.sent_to_lab_bytes < 1.5 * len(BIG)  # Once, for two copies.
         with pytest.raises(BlobMissingError):
-            await deliver(guest.peers, leader.id, blobs=[ABSENT])
+            await copies.take(guest.id, blobs=[ABSENT])
 
 
 async def test_an_index_that_hostd_did_not_write_is_refused_every_time(tmp_path: Path) -> None:
     async with cluster(tmp_path, 1, 1) as everybody:
         leader, guest = everybody
-        leader.copies(everybody)
+        copies = leader.copies(everybody)
         good = guest.images.source_index([("/a", guest.cas.put_bytes(b"a"), 0o644, "file", None)])
         index = Digest(guest.images.manifest(good).index)
         odd = guest.cas.put_bytes(guest.cas.read(index)[:-1] + b"?")
@@ -222,7 +221,7 @@ async def test_an_index_that_hostd_did_not_write_is_refused_every_time(tmp_path:
         guest.images.adopt(image, text)
         for _ in range(2):
             with pytest.raises(BlobCorruptError):
-                await deliver(guest.peers, leader.id, images=[image])
+                await copies.take(guest.id, images=[image])
 
 
 async def test_the_leader_tells_guests_their_site_and_who_was_removed(
