@@ -63,8 +63,9 @@ def wait_for_gpus(wanted: int, root: Path, wait_s: float) -> None:
             return
         if time.monotonic() >= deadline_s:
             usable = count if check.status == "ok" else 0
+            why = ": ".join(filter(None, (check.found, check.why)))
             raise ConflictError(
-                f"{usable} of {wanted} GPUs can be used: {check.why or check.found}",
+                f"{usable} of {wanted} GPUs can be used: {why}",
                 hint="the pool needs an image with NVIDIA's driver for this machine type",
             )
         time.sleep(1)
