@@ -6,7 +6,7 @@ from typing import Annotated, Literal
 
 from msgspec import Meta
 
-from hostd.model.base import Name, Record
+from hostd.model.base import Name, Record, Reply
 
 ProviderName = Literal["aws", "gcp"]
 Phase = Literal["wanted", "launched", "booting", "ready", "draining", "terminating", "gone"]
@@ -125,3 +125,116 @@ class Finding(Record, frozen=True, kw_only=True):
     level: Literal["ok", "warning", "error"]
     text: str
     hint: str = ""
+
+
+Purpose = Literal["work", "check", "bake"]
+"""Of a launch. Only the first gets work; a ``bake`` is not bootstrapped."""
+CloudMode = Literal["auto", "never", "only"]
+"""Whether work runs on instances: when the lab is full, not at all, or nowhere else."""
+
+
+class Moment(Reply, frozen=True, kw_only=True):
+    """When a launch entered a phase, or a step of its bootstrap."""
+
+    name: str
+    at_us: int
+
+
+class LaunchInfo(Reply, frozen=True, kw_only=True):
+    """One launch, and the instance that it made."""
+
+    id: str
+    pool: str
+    purpose: Purpose
+    user: str
+    """For whose work it was launched; empty: for ``min`` or ``spare``."""
+    phase: Phase
+    reason: str
+    """One sentence: why it was launched, how far it is, or why it ends."""
+    offer: Offer
+    instance_id: str
+    """The cloud's; empty: none is known."""
+    public_address: str
+    host_id: str
+    created_at_us: int
+    gone_at_us: int | None
+    phases: list[Moment]
+    steps: list[Moment]
+    """Of its bootstrap."""
+    lease_until_us: int
+    """When it powers itself off, unless the leader renews its lease."""
+    cost: float
+    """Dollars so far."""
+    containers: int
+    sent_to_lab_bytes: int
+    console: str
+    """The end of its serial console, if it failed to boot."""
+
+
+class BudgetUse(Reply, frozen=True, kw_only=True):
+    """Dollars of one day or month, in UTC."""
+
+    spent: float
+    reserved: float
+    """For leases that have not run out."""
+    budget: float | None
+
+
+class Spending(Reply, frozen=True, kw_only=True):
+    """Of a pool, or of one user in it."""
+
+    pool: str
+    user: str
+    """Empty: the whole pool."""
+    day: BudgetUse
+    month: BudgetUse
+
+
+class DayCost(Reply, frozen=True, kw_only=True):
+    """What a pool cost on one day."""
+
+    pool: str
+    day: str
+    """``2026-12-31``, in UTC."""
+    dollars: float
+
+
+class Costs(Reply, frozen=True, kw_only=True):
+    """Price times hours. Disks, addresses and traffic are extra."""
+
+    spending: list[Spending]
+    """Each pool, followed by its users."""
+    days: list[DayCost]
+    """Oldest first."""
+    sent_to_lab_bytes: dict[str, int]
+    """By pool, of the instances that ran this month."""
+
+
+class Rest(Reply, frozen=True, kw_only=True):
+    """An offer that is not tried for a while, after the cloud has refused it."""
+
+    type: str
+    zone: str
+    until_us: int
+    reason: str
+
+
+class PoolInfo(Reply, frozen=True, kw_only=True):
+    """A pool with its instances and spending."""
+
+    pool: Pool
+    state: Literal["active", "paused", "budget_used_up", "removing"]
+    reason: str
+    """Why it launches nothing; empty: it does."""
+    instances: int
+    """Launches that are not gone."""
+    price: float
+    """Of these together, in dollars an hour."""
+    boot_s: float
+    """How long an instance is expected to take until it is ready."""
+    day: BudgetUse
+    month: BudgetUse
+    offers: list[Offer]
+    rests: list[Rest]
+    launches: list[LaunchInfo]
+    """Those that are not gone, then the latest others; each newest first."""
