@@ -18,6 +18,7 @@ from hostd.store import (
     callbacks,
     calls,
     certificates,
+    cloud,
     dicts,
     guests,
     hosts,
@@ -73,6 +74,7 @@ DOMAINS: tuple[Domain, ...] = (
     policy.DOMAIN,
     notifications.DOMAIN,
     accounting.DOMAIN,
+    cloud.DOMAIN,
     guests.DOMAIN,
     once.domain(lambda db, index, data: apply(db, index, decode(data))),
 )
