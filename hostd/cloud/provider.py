@@ -46,3 +46,16 @@ class Provider(Protocol):
 
     async def close(self) -> None:
         """Free its connections."""
+
+
+class Account(Provider, Protocol):
+    """A provider, with what administrators ask of it once."""
+
+    async def open_firewall(self) -> str:
+        """Make the pool's own firewall rules, or bring them up to date; gives ``Pool.firewall``.
+
+        Rules that the administrator named are left as they are.
+        """
+
+    async def make_image(self, instance: Instance, offer: Offer) -> str:
+        """Save the disk of a running instance as the image that ``offers`` prefers from then on."""
