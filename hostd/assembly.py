@@ -23,6 +23,8 @@ from hostd.clock import Clock
 from hostd.cloud.bucket_mounts import BucketMounts
 from hostd.cloud.instance import offer_instance
 from hostd.config import Config
+from hostd.control.guest_grants import GuestGrants
+from hostd.control.guest_requests import offer_requests
 from hostd.control.holdings import AppRoots, StateRoots, StoredTraces
 from hostd.control.host_directories import offer_directories
 from hostd.control.metrics import Metrics
@@ -53,6 +55,7 @@ from hostd.peer.certificates import DomainCertificates
 from hostd.peer.copies import Copies
 from hostd.peer.exchange import BlobServer, sources_of
 from hostd.peer.first_reads import LabTraces, offer_traces
+from hostd.peer.guest_store import GuestStore, Lab, LabIssuer
 from hostd.peer.joining import PKI
 from hostd.peer.people import ANY_ADDRESS, PeopleTLS
 from hostd.peer.reports import Reporter
@@ -187,7 +190,10 @@ class Assembly:
         self._prepare_job_agent()
         self._prepare_images()
         self._offer()
-        return self._services()
+        services = self._services()
+        if self.lab is None:
+            self.cluster.offer(partial(offer_requests, services))
+        return services
 
     async def _open_state(self) -> None:
         data, clock = self.data, self.clock
@@ -200,7 +206,9 @@ class Assembly:
             log.info("state comes from a backup", log_index=restored.applied)
         # A host that has joined a cluster waits with an empty state until the leader sends it.
         joins = (data / "hosts.json").exists()
-        self.store = await Store.open(data / "state.db", clock=clock, joins=joins)
+        self.lab = Lab() if is_guest(self.host_id) else None
+        kind = Store if self.lab is None else GuestStore
+        self.store: Store = await kind.open(data / "state.db", clock=clock, joins=joins)
         self.stack.push_async_callback(self.store.close)
         if not joins:
             await begin_policy(self.store, clock)
@@ -215,8 +223,17 @@ class Assembly:
         self.stack.callback(self.history.close)
         self.logs = LogStore(data / "logs", bytes_max=self.config.runtime.log_bytes_max)
         self.stack.callback(self.logs.close)
-        self.sealer = Sealer(kept_secret(data / "secret-key", lambda: secrets.token_hex(32)))
+        self.sealer = Sealer(self._shared_key("secret-key", lambda: secrets.token_hex(32)))
         self.issuer = Issuer(self.config.api.oidc_issuer, sealer=self.sealer, clock=clock)
+        if self.lab is not None:
+            assert isinstance(self.store, GuestStore)
+            self.lab.cluster = self.cluster
+            self.store.follow(self.lab)
+            self.issuer = LabIssuer(self.lab, sealer=self.sealer, clock=clock)
+
+    def _shared_key(self, name: str, make: Callable[[], str]) -> str:
+        """One that all hosts of the lab have. A guest's opens nothing, and is not kept."""
+        return kept_secret(self.data / name, make) if self.lab is None else make()
 
     async def _start_files(self) -> None:
         """Containers of an earlier daemon go on if they can; the others go first: they hold its
@@ -307,12 +324,16 @@ class Assembly:
 
     async def _secure(self, image: ImageId) -> None:
         """Return when enough hosts have an image."""
-        await self.copies.secure(images=[image])
+        if self.lab is not None:
+            await self.lab.deliver(image)
+        else:
+            await self.copies.secure(images=[image])
 
     async def _prepare_containers(self) -> None:
         clock = self.clock
+        key = "container-key" if self.lab is None else "own-container-key"
         self.credentials = ContainerCredentials(
-            kept_secret(self.data / "container-key", lambda: secrets.token_hex(32))
+            kept_secret(self.data / key, lambda: secrets.token_hex(32))
         )
         self.volumes = VolumeWriter(
             store=self.store, images=self.images, fs=self.fs, clock=clock, secure=self._secure
@@ -330,6 +351,7 @@ class Assembly:
             run_dir=self.run,
             buckets=buckets,
             tokens=TokenFiles(self.issuer, self.run),
+            ask_leader=self.lab.variables if self.lab is not None else None,
         )
         await self.attachments.adopt(self.mounts, self.live)
         held = [gpu for each in self.survivors for gpu in each.gpus]
@@ -416,6 +438,10 @@ class Assembly:
         self.claims = Claims(
             self.everywhere, self.cluster, clock, claim_here=self.container_service.claim_here
         )
+        self.guests = GuestGrants(self.store, self.allocator, clock)
+        self.everywhere.on_guest = self.guests.give_function
+        self.monitor.check_guest = self.guests.checked_report
+        self.claims.check_guest = self.guests.checked_claim
         self.attempts = AttemptLog(
             scheduler=self.scheduler,
             launcher=self.everywhere,
@@ -569,7 +595,7 @@ class Assembly:
             clock=self.clock,
             host_id=self.host_id,
             started_at_us=self.started_at_us,
-            token=kept_secret(self.data / "api-token", lambda: f"hd_{secrets.token_hex(20)}"),
+            token=self._shared_key("api-token", lambda: f"hd_{secrets.token_hex(20)}"),
             credentials=self.credentials,
             store=self.store,
             sealer=self.sealer,
@@ -600,6 +626,8 @@ class Assembly:
             tunnels=tunnels,
             logs=self.logs,
             cluster=self.cluster,
+            guests=self.guests,
+            lab=self.lab,
             everywhere=self.everywhere,
             allocator=self.allocator,
             monitor=self.monitor,

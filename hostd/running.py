@@ -172,6 +172,7 @@ async def _work_as_leader(services: Services, ready: asyncio.Event) -> None:
             services.sites.run,
             partial(drain_hosts, services.scheduler, services.cluster, services.clock),
             partial(keep_usage, services),
+            services.guests.run,
             services.durable.run,
             services.attempts.run,
             services.job_log_copies.run,

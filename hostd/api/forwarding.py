@@ -7,6 +7,9 @@ confirmed that it leads, so that nobody reads what was true before somebody else
 
 Routes with ``here`` are about the very host that is asked, and so is every request with the header
 ``Hostd-Here``, by which the leader asks a host about its own containers.
+
+A guest passes on the requests of its containers and no others. It is sent nobody's token or cookie,
+and a browser takes its answers for data, not for pages of the API's origin.
 """
 
 from __future__ import annotations
@@ -18,13 +21,13 @@ from typing import TYPE_CHECKING, Literal
 import aiohttp
 from aiohttp import WSCloseCode, WSMsgType, web
 
-from hostd.api.auth.admission import FORWARDED, identity_header
+from hostd.api.auth.admission import FORWARDED, caller_of, identity_header
 from hostd.api.problems import PROBLEM
 from hostd.api.services import services_of
 from hostd.control.containers import container_info
 from hostd.control.host_client import HERE
-from hostd.errors import ConnectionError
-from hostd.ids import HostId
+from hostd.errors import ConnectionError, PermissionDeniedError
+from hostd.ids import HostId, is_guest
 from hostd.log import get_logger
 
 if TYPE_CHECKING:
@@ -46,6 +49,12 @@ FORWARDED_BYTES = 64 * 1024
 _HOP_BY_HOP = frozenset(
     ("connection", "keep-alive", "transfer-encoding", "upgrade", "host", "te", "trailer")
 )
+_OF_CALLER = frozenset(("authorization", "proxy-authorization", "cookie"))
+_FROM_GUEST = frozenset(
+    ("content-type", "content-length", "content-disposition", "cache-control", PROBLEM.lower())
+)
+_INERT = {"Content-Security-Policy": "sandbox", "X-Content-Type-Options": "nosniff"}
+_TO_GUEST = "to_guest"
 HANDLERS_OF_STATE: web.AppKey[frozenset[Handler]] = web.AppKey("handlers_of_state", frozenset)
 """Those that need the state and no app."""
 HANDLERS_HERE: web.AppKey[frozenset[Handler]] = web.AppKey("handlers_here", frozenset)
@@ -59,6 +68,8 @@ async def pass_on(request: web.Request, handler: Handler) -> web.StreamResponse:
         return await handler(request)
     if services.cluster.leads and services.cluster.is_alone:
         return await _answer_as_leader(services, request, handler)
+    if services.lab is not None:
+        _container_of(request)
     again_until_s = asyncio.get_running_loop().time() + AGAIN_S
     while True:
         while (leader := await services.cluster.wait_leader()) == services.host_id:
@@ -129,6 +140,12 @@ async def forward(
     assert relay is not None, "a host that is alone leads"
     socket = relay.path(host_id, target)
     headers = end_to_end(request) | identity_header(request)
+    if is_guest(host_id) or services.lab is not None:
+        headers = {k: v for k, v in headers.items() if k.lower() not in _OF_CALLER}
+        request[_TO_GUEST] = is_guest(host_id)
+    if services.lab is not None:
+        credential = await services.lab.credential(_container_of(request))
+        headers["Authorization"] = f"Bearer {credential}"
     if path:
         headers[HERE] = "1"
     if target == "api":
@@ -153,6 +170,16 @@ async def forward(
             )
         except aiohttp.ClientError as error:
             raise ConnectionError(f"host {host_id} did not answer: {error}") from error
+
+
+def _container_of(request: web.BaseRequest) -> str:
+    """On a guest: the container that asks."""
+    if (caller := caller_of(request)) is None:
+        raise PermissionDeniedError(
+            "this host is a guest: only the code in its containers may ask the cluster",
+            hint="use hostctl on a host of the lab, or on a laptop",
+        )
+    return caller
 
 
 def end_to_end(request: web.BaseRequest) -> dict[str, str]:
@@ -205,9 +232,12 @@ async def _forward_request(
         allow_redirects=False,
     ) as answer:
         response = web.StreamResponse(status=answer.status, reason=answer.reason)
+        to_guest = request.get(_TO_GUEST)
         for name, value in answer.headers.items():
-            if name.lower() not in _HOP_BY_HOP:
+            if name.lower() in _FROM_GUEST if to_guest else name.lower() not in _HOP_BY_HOP:
                 response.headers.add(name, value)
+        if to_guest:
+            response.headers.update(_INERT)
         request[BEGUN] = True
         await response.prepare(request)
         async for piece in answer.content.iter_any():

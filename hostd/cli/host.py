@@ -19,6 +19,7 @@ from hostd.errors import from_problem
 COLUMNS: Columns = (
     ("HOST", lambda item: item["id"]),
     ("NAME", lambda item: item["name"]),
+    ("ROLE", lambda item: item["role"]),
     ("VOTE", lambda item: "leader" if item["is_leader"] else item["vote"] or "-"),
     ("STATE", lambda item: _state(item)),
     ("ADDRESS", lambda item: item["address"] or "-"),

@@ -19,6 +19,7 @@ def info_of(services: Services, row: HostRow) -> HostInfo:
     """A host as the API shows it."""
     peers = services.cluster.peers
     is_connected = row.id == services.host_id or (peers is not None and row.id in peers.connected)
+    hello = peers.hello_of(row.id) if peers is not None else None
     view = services.store.cluster
     is_voter, is_learner = (
         row.member in view.membership.voters,
@@ -38,7 +39,7 @@ def info_of(services: Services, row: HostRow) -> HostInfo:
         labels=row.labels,
         drain_until_us=row.drain_until_us,
         usage=services.metrics.usage(row.id),
-        version=services.cluster.versions().get(row.id, ""),
+        version=hello.version if hello else services.cluster.versions().get(row.id, ""),
     )
 
 

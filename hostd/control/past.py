@@ -40,7 +40,7 @@ async def gather(services: Services) -> None:
     asked: set[HostId] = set()
     for look in itertools.count(1):
         peers = services.cluster.peers
-        connected = set(peers.connected) if peers is not None else set()
+        connected = set(peers.lab) if peers is not None else set()
         asked &= connected
         for host_id in connected - asked if look % EVENTS_EVERY_LOOKS else connected:
             kinds, limit = (KINDS[1:], EVENTS_LATEST) if host_id in asked else (KINDS, LATEST)

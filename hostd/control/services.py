@@ -25,6 +25,7 @@ from hostd.jobs.wakeups import Wakeups
 from hostd.peer import Cluster, Upgrades
 from hostd.peer.certificates import DomainCertificates
 from hostd.peer.copies import Copies
+from hostd.peer.guest_store import Lab
 from hostd.peer.people import PeopleTLS
 from hostd.peer.reports import Reporter
 from hostd.peer.site import Sites
@@ -46,6 +47,7 @@ from hostd.store import History, Sealer, Store
 from hostd.store.identity import Issuer
 
 if TYPE_CHECKING:
+    from hostd.control.guest_grants import GuestGrants
     from hostd.control.metrics import Metrics
     from hostd.control.placer import Placer
 
@@ -95,6 +97,10 @@ class Services:
     tunnels: Tunnels
     logs: LogStore
     cluster: Cluster
+    guests: GuestGrants
+    """What is placed on guests."""
+    lab: Lab | None
+    """A guest's way to the leader; None on all other hosts."""
     everywhere: ClusterLauncher
     allocator: Allocator
     """The one queue and ledger of all work."""

@@ -36,6 +36,7 @@ async def shell_session(
     config = services.images.manifest(image).config
     async with services.placer.shell(requester, wanted, image, on_wait) as placed:
         order = ShellOrder(held=placed.held, request=wanted, layers=layers, config=config)
+        services.guests.give_shell(placed, order)
         async with services.shells.open(order, placed) as session:
             limit = asyncio.timeout(wanted.time_s)
             try:

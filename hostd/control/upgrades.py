@@ -42,7 +42,7 @@ async def plan(services: Services, data: bytes) -> UpgradePlan:
         path = await services.upgrades.have(bundle)
         await asyncio.to_thread(check_bundle, path, services.store.schema)
     versions = services.cluster.versions()
-    hosts = await services.store.hosts.all()
+    hosts = await _upgradable(services)
     old = [row.id for row in hosts if versions.get(row.id, bundle.version) != bundle.version]
     return UpgradePlan(
         version=bundle.version,
@@ -50,6 +50,11 @@ async def plan(services: Services, data: bytes) -> UpgradePlan:
         hosts=sorted(old, key=lambda host_id: host_id == services.host_id),
         away=[row.id for row in hosts if row.id not in versions],
     )
+
+
+async def _upgradable(services: Services) -> list[HostRow]:
+    """All hosts but guests, which keep their version for their short lives."""
+    return [row for row in await services.store.hosts.all() if row.role != "guest"]
 
 
 async def _newest(services: Services) -> Bundle:
@@ -64,7 +69,7 @@ async def _newest(services: Services) -> Bundle:
 
 async def list_hosts(services: Services) -> list[HostUpgrade]:
     """The version that each host runs, and how far it is with another."""
-    rows = await services.store.hosts.all()
+    rows = await _upgradable(services)
     return list(await asyncio.gather(*(_progress(services, row) for row in rows)))
 
 

@@ -27,7 +27,7 @@ from hostd.functions.container import Container
 from hostd.functions.dispatch import Pool
 from hostd.functions.fleet import Fleet
 from hostd.functions.ports import ContainerLauncher, Survivor
-from hostd.ids import CallId
+from hostd.ids import CallId, is_guest
 from hostd.log import get_logger
 from hostd.model import FunctionDefinition, HeldInput, OutputStatus
 from hostd.runtime.events import is_lost
@@ -141,6 +141,9 @@ class Adoption:
             self._cancel(container, held.token)
             return
         asked = self._find(held.input_id) if held.input_id else None
+        if asked is not None and _is_foreign(container, asked):
+            self._cancel(container, held.token)
+            return
         if held.input_id:
             self._attempts.follow(container, held.token)
         if asked is not None and asked.phase in (InputPhase.QUEUED, InputPhase.ABSENT):
@@ -183,6 +186,10 @@ class Adoption:
     def claim(self, entry: Input) -> Unclaimed | None:
         """The execution of this input, which is its caller's from now on."""
         found = self.unclaimed.pop(entry.id, None)
+        if found is not None and _is_foreign(found.container, entry):
+            if found.status is None:
+                self._cancel(found.container, found.token)
+            return None
         if found is not None and found.status is None:
             found.container.pool.claim(found.container, entry, found.token)
             self._attempts.claimed(entry, found.token)
@@ -213,6 +220,12 @@ class Adoption:
                 entry = found.container.in_flight[found.token]
                 assert entry.id == input_id, (entry.id, input_id)
                 assert entry.token == 0, f"{input_id} is claimed and unclaimed"
+
+
+def _is_foreign(container: Container, entry: Input) -> bool:
+    """Whether a guest says that it runs an input of another function: it would give its result."""
+    is_other = entry.call.pool.function.id != container.pool.function.id
+    return is_other and is_guest(container.host_id)
 
 
 def is_same(one: FunctionDefinition, other: FunctionDefinition) -> bool:

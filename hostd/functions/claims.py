@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from hostd.clock import Clock
 from hostd.errors import Error
 from hostd.functions.cluster_launcher import ClusterLauncher
-from hostd.ids import ContainerId, HostId
+from hostd.ids import ContainerId, HostId, is_guest
 from hostd.log import get_logger
 from hostd.runtime.remote_wire import CLAIM, Claim, Claimed, LeftContainer
 from hostd.runtime.survivors import RESUME_S
@@ -67,6 +67,8 @@ class Claims:
         self._seen_us: dict[ContainerId, int] = {}
         """When each survivor was first heard of."""
         self._wake = asyncio.Event()
+        self.check_guest: Callable[[HostId, Claimed], Awaitable[Claimed]] | None = None
+        """Cuts a guest's answer down to what was placed there."""
         launcher.lost = self.ask_again
 
     def offer(self, peers: Peers) -> None:
@@ -142,6 +144,9 @@ class Claims:
         claim = Claim(self._cluster.term, is_patient=True)
         found = await peers.request(host_id, CLAIM, claim, Claimed, timeout_s=timeout_s)
         ahead_us = found.now_us - self._clock.monotonic_us()
+        if is_guest(host_id):
+            assert self.check_guest is not None, host_id
+            found = await self.check_guest(host_id, found)
         return replace(found, containers=[_moved(each, ahead_us) for each in found.containers])
 
     def _end_unwanted(self) -> None:

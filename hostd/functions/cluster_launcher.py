@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from hostd.errors import ConnectionError
 from hostd.functions.ports import ContainerHandle, HostLauncher, Survivor
-from hostd.ids import ContainerId, FunctionId, HostId
+from hostd.ids import ContainerId, FunctionId, HostId, is_guest
 from hostd.log import get_logger
 from hostd.model import FunctionDefinition
 from hostd.runtime.events import ContainerEvents
@@ -53,6 +53,8 @@ class ClusterLauncher:
         """Containers of earlier leaders on other hosts that nobody has resumed."""
         self.lost: Callable[[HostId], None] = lambda _: None
         """Told of a host with which a container was lost: it may live on."""
+        self.on_guest: Callable[[HostId, ContainerId, FunctionDefinition], None] | None = None
+        """Told of a container before the guest is that shall run it."""
         self._tasks: asyncio.TaskGroup | None = None
 
     async def run(self) -> None:
@@ -114,6 +116,8 @@ class ClusterLauncher:
         self._places[container_id] = host_id
         if host_id == self._here:
             return self._local.launch(container_id, function, events, gpus=gpus)
+        if self.on_guest is not None and is_guest(host_id):
+            self.on_guest(host_id, container_id, function)
         container = self._there(container_id, host_id, function)
         return self._follow(container, lambda: container.launch(gpus), events)
 

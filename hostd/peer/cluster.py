@@ -4,7 +4,8 @@ A host that was always alone has no CA, no certificate and no open port. The fir
 them (``found``); from then on the host listens for others and keeps a connection to each.
 
 The list of hosts is in the replicated state. It is read again when the state has changed, and tells
-whom to dial and whom to refuse.
+whom to dial and whom to refuse. A guest has no such list: it is dialled, and takes the host that
+claimed its containers last for the leader.
 """
 
 from __future__ import annotations
@@ -82,6 +83,9 @@ class Cluster:
 
     def __init__(self, *, config: Config, store: Store, host_id: HostId, clock: Clock) -> None:
         self.host_id = host_id
+        self.is_guest = is_guest(host_id)
+        self._followed: tuple[int, HostId | None] = 0, None
+        """Of a guest: the latest term, and its leader."""
         self.peers: Peers | None = None
         """None while this host has always been alone."""
         self.relay: Relay | None = None
@@ -169,7 +173,7 @@ class Cluster:
         before, self.hosts = self.hosts, {row.id: row for row in rows if row.state != "removed"}
         if self.hosts != before:
             self.hosts_changed()
-        if self.peers is not None:
+        if self.peers is not None and not self.is_guest:
             self.peers.know(self._addresses())
 
     def _addresses(self) -> dict[HostId, str]:
@@ -200,7 +204,9 @@ class Cluster:
         """The newest schema version that all hosts know. One that is away knows the state's."""
         assert self.peers is not None
         connected = self.peers.common_schema()
-        if connected > self._store.schema and self.hosts.keys() - self.versions().keys():
+        if connected > self._store.schema and any(
+            not is_guest(each) for each in self.hosts.keys() - self.versions().keys()
+        ):
             return self._store.schema
         return connected
 
@@ -239,28 +245,32 @@ class Cluster:
             is_removed=lambda host_id: host_id in self._removed,
             ready=self._ready,
         )
-        self.peers.answer(ADMIT, JoinRequest, lambda _, request: self.admit(request))
-        self.peers.answer(RENEW, Renewal, self._renew_other)
-        self.peers.answer(LEAVE, Farewell, self._let_go)
-        self._store.connect(LogTransport(self.peers))
-        self._store.common_schema = self._common_schema
+        if not self.is_guest:
+            self.peers.answer(ADMIT, JoinRequest, lambda _, request: self.admit(request))
+            self.peers.answer(RENEW, Renewal, self._renew_other)
+            self.peers.answer(LEAVE, Farewell, self._let_go)
+            self._store.connect(LogTransport(self.peers))
+            self._store.common_schema = self._common_schema
         self.relay = Relay(
             self.peers,
             self._config.run_dir / "relay",
             {"api": self._config.socket, "web": self._config.web_socket},
             self._tasks.create_task,
         )
+        if not self.is_guest:
+            self.relay.offer_to_guests(self._config.container_socket)
         for register in self._offers:
             register(self.peers)
         self._port = HostsPort(trust, self.peers, self._serve_http, listen=self._config.peer.listen)
         await self._port.start()
         log.info("listening for hosts", address=self.address, cluster=trust.cluster_id)
         self._tasks.create_task(self.peers.run())
-        self._tasks.create_task(self._keep_certificate())
-        self.peers.know(self._addresses())
+        if not self.is_guest:
+            self._tasks.create_task(self._keep_certificate())
+            self.peers.know(self._addresses())
 
     def versions(self) -> dict[HostId, str]:
-        """Of hostd on the hosts that can be reached, this one included."""
+        """Of hostd on the hosts that can be reached, this one included; guests are left out."""
         others = self.peers.hellos() if self.peers is not None else ()
         return {self.host_id: __version__, **{host: hello.version for host, hello in others}}
 
@@ -274,7 +284,12 @@ class Cluster:
     @property
     def term(self) -> int:
         """The latest that this host has heard of."""
-        return self._store.cluster.term
+        return max(self._store.cluster.term, self._followed[0])
+
+    def follow(self, leader: HostId, term: int) -> None:
+        """This host has claimed the containers here: on a guest it counts as the leader."""
+        if self.is_guest:
+            self._followed = term, leader
 
     @property
     def is_alone(self) -> bool:
@@ -288,6 +303,9 @@ class Cluster:
 
     def _leader(self) -> HostId | None:
         """The host that answers for the cluster, if it can be reached from here."""
+        if self.is_guest:
+            followed = self._followed[1]
+            return followed if self.peers and followed in self.peers.connected else None
         if self.is_elected:
             return self.host_id if self.leads else None
         leader = self._store.cluster.leader
@@ -478,6 +496,8 @@ class Cluster:
         """What a machine gets that is not a host yet."""
         trust = self.trust
         assert trust is not None, "not listening"
+        if self.is_guest:
+            raise NotFoundError("a guest serves hosts only")
         match request.method, request.path:
             case "GET", "/ca.crt":
                 return web.Response(text=trust.ca_certificate)

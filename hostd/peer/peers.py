@@ -37,6 +37,7 @@ from hostd.errors import (
 from hostd.ids import HostId, is_guest, new_id
 from hostd.log import get_logger
 from hostd.model import PROTOCOL_VERSION
+from hostd.peer.access import check_access
 from hostd.peer.bulk import BulkClient, BulkServer
 from hostd.peer.channel import Channel, Priority
 from hostd.peer.connection import Connection, Hello
@@ -152,6 +153,11 @@ class Peers:
         if at_once:
             self._at_once.add(name)
 
+    @property
+    def services(self) -> list[str]:
+        """The names of what this host offers; ``access.py`` says who may open each."""
+        return sorted(self._services)
+
     def answer(
         self, name: str, request: type[Q], reply: Callable[[HostId, Q], Awaitable[msgspec.Struct]]
     ) -> None:
@@ -224,7 +230,10 @@ class Peers:
             channel.reset()
         if answer is None:
             raise InternalError(f"host {host_id} gave no answer to {service}")
-        return msgspec.msgpack.decode(answer, type=reply)
+        try:
+            return msgspec.msgpack.decode(answer, type=reply)
+        except msgspec.DecodeError as error:
+            raise InternalError(f"host {host_id} answered {service} wrongly: {error}") from error
 
     # --- who is there ---------------------------------------------------------------------------
 
@@ -503,10 +512,11 @@ class Peers:
         channel.on_reset = self._tasks.create_task(self._serve(channel))
 
     async def _serve(self, channel: Channel) -> None:
-        if self._ready is not None and channel.service not in self._at_once:
-            await self._ready.wait()
-        service = self._services.get(channel.service)
         try:
+            check_access(channel.host_id, channel.service, self.host_id)
+            if self._ready is not None and channel.service not in self._at_once:
+                await self._ready.wait()
+            service = self._services.get(channel.service)
             if service is None:
                 raise NotFoundError(f"host {self.host_id} has no service {channel.service}")
             await service(channel)

@@ -2,6 +2,9 @@
 
 So any program and library that speaks through unix sockets (the API's client above all) can reach
 another host without knowing how hosts are connected. Each connection is one channel.
+
+A guest reaches one socket only, whatever it names: the API's for containers, on which nobody is
+anybody without a credential.
 """
 
 from __future__ import annotations
@@ -14,16 +17,16 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from hostd.errors import ConnectionError, Error, NotFoundError
+from hostd.ids import HostId, is_guest
 from hostd.log import get_logger
 from hostd.peer.channel import Channel
 
 if TYPE_CHECKING:
-    from hostd.ids import HostId
     from hostd.peer.peers import Peers
 
 log = get_logger(__name__)
 
-CONNECT = "relay.connect"
+CONNECT, GUEST_API = "relay.connect", "guest.api"
 PIECE_BYTES = 256 * 1024
 BACKLOG = 1_000
 
@@ -49,6 +52,15 @@ class Relay:
         self._listeners: dict[Path, socket.socket] = {}
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         peers.serve(CONNECT, self._accept)
+
+    def offer_to_guests(self, path: Path) -> None:
+        """Let guests reach this socket."""
+
+        async def accept(channel: Channel) -> None:
+            await channel.receive()
+            await _carry_to(channel, path, "of containers")
+
+        self._peers.serve(GUEST_API, accept)
 
     def path(self, host_id: HostId, target: str) -> Path:
         """A unix socket here that leads to the target of that host."""
@@ -77,7 +89,9 @@ class Relay:
 
     async def _connect(self, connection: socket.socket, host_id: HostId, target: str) -> None:
         try:
-            channel = self._peers.open(host_id, CONNECT)
+            channel = self._peers.open(
+                host_id, GUEST_API if is_guest(self._peers.host_id) else CONNECT
+            )
         except ConnectionError as error:
             log.info("host cannot be reached", host=host_id, why=str(error))
             connection.close()
@@ -93,14 +107,18 @@ class Relay:
         path = self._targets.get(target)
         if path is None:
             raise NotFoundError(f"there is no socket {target!r} for other hosts")
-        connection = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-        connection.setblocking(False)
-        try:
-            await asyncio.get_running_loop().sock_connect(connection, str(path))
-        except OSError as error:
-            connection.close()
-            raise ConnectionError(f"socket {target} does not answer: {error.strerror}") from error
-        await carry(channel, connection)
+        await _carry_to(channel, path, target)
+
+
+async def _carry_to(channel: Channel, path: Path, target: str) -> None:
+    connection = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+    connection.setblocking(False)
+    try:
+        await asyncio.get_running_loop().sock_connect(connection, str(path))
+    except OSError as error:
+        connection.close()
+        raise ConnectionError(f"socket {target} does not answer: {error.strerror}") from error
+    await carry(channel, connection)
 
 
 async def carry(channel: Channel, connection: socket.socket) -> None:

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
@@ -109,7 +109,7 @@ class _Held:
 class Attachments:
     """Attaches and detaches; on the daemon's loop."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - parts of the daemon
         self,
         *,
         store: Store,
@@ -120,7 +120,10 @@ class Attachments:
         run_dir: Path = Path(),
         buckets: BucketMounter | None = None,
         tokens: TokenFiles | None = None,
+        ask_leader: Callable[[str], Awaitable[dict[str, str]]] | None = None,
     ) -> None:
+        """``ask_leader`` opens secrets for a guest, which has no key to them."""
+        self._ask_leader = ask_leader
         self._store = store
         self._sealer = sealer
         self._parts = volumes
@@ -339,7 +342,7 @@ class Attachments:
             assert self._tokens is not None
             options |= {
                 "role_arn": mount.role_arn,
-                "token_file": str(self._tokens.path(environment)),
+                "token_file": str(await self._tokens.path(environment)),
             }
         path = await self._buckets.mount(options)
         held.buckets.append(path)
@@ -360,6 +363,8 @@ class Attachments:
         Raises:
             NotFoundError: there is none.
         """
+        if self._ask_leader is not None:
+            return await self._ask_leader(secret)
         if secret.startswith(PREFIX):
             return self._sealer.open_text(secret)
         row = await self._store.secrets.find(secret)

@@ -20,11 +20,12 @@ from hostd.errors import (
     ConnectionError,
     DaemonStoppedError,
     Error,
+    InternalError,
     NotFoundError,
     TimeoutError,
     from_problem,
 )
-from hostd.ids import ContainerId, HostId
+from hostd.ids import ContainerId, HostId, is_guest
 from hostd.model import FunctionDefinition, HeldInput, InputTimings, RunnerInput
 from hostd.peer import Channel, Peers
 from hostd.runtime.events import LOST, ContainerEvents
@@ -186,6 +187,12 @@ class RemoteContainer:
                 pass
             except Error as error:
                 events.container_exited(self.id, error, str(error))
+                return False
+            except Exception as error:  # What a guest says must not end the leader.
+                if not is_guest(self.host_id):
+                    raise
+                text = f"guest {self.host_id} sent a report that makes no sense: {error!r:.200}"
+                events.container_exited(self.id, InternalError(text), text)
                 return False
             finally:
                 self._channel.reset()

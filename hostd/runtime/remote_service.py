@@ -85,6 +85,7 @@ class ContainerService:
         """Take all containers from earlier leaders; what is there for this one."""
         if claim.term < self._cluster.term:
             raise ConnectionError(f"host {leader} leads no more")
+        self._cluster.follow(leader, claim.term)
         while self._cluster.leads:  # noqa: ASYNC110 - not for long: it is about to step down
             await asyncio.sleep(LOOK_S)
         if self._is_closed:

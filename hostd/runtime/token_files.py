@@ -24,9 +24,9 @@ class TokenFiles:
         self._issuer = issuer
         self._directory = run_dir.resolve() / "identities"
 
-    def path(self, environment: str) -> Path:
+    async def path(self, environment: str) -> Path:
         """The file with a token of this environment; ConfigError when there is no issuer."""
-        token = self._issuer.token(environment, life_s=LIFE_S)
+        token = await self._issuer.token(environment, life_s=LIFE_S)
         self._directory.mkdir(mode=0o700, exist_ok=True)
         path = self._directory / f"{environment}.jwt"
         write_secret(path, token)
@@ -37,7 +37,7 @@ class TokenFiles:
         while True:
             for path in self._directory.glob("*.jwt"):
                 try:
-                    self.path(path.stem)
+                    await self.path(path.stem)
                 except (Error, OSError) as error:
                     log.warning("identity token not renewed", environment=path.stem, why=str(error))
             await asyncio.sleep(RENEW_S)

@@ -150,7 +150,10 @@ class Sandboxes:
                 return  # Nobody leads, or there is no space: at the next look.
             self._unrecorded.pop(0)
         for sandbox in tuple(self._running.values()):
-            row = await self._store.sandboxes.find(sandbox.id)
+            try:
+                row = await self._store.sandboxes.find(sandbox.id)
+            except Error:
+                return  # A guest without its leader.
             if row is not None and row.ended_at_us is not None:
                 sandbox.end(row.returncode or TERMINATED, row.reason)
 

@@ -130,7 +130,7 @@ class SandboxStart(Workload):
         sandbox, request, config = self._sandbox, self._sandbox.request, self._sandbox.config
         own = {"HOSTD_SANDBOX_ID": sandbox.id, "HOSTD_IMAGE_ID": sandbox.image}
         if request.identity_token:
-            token = self._parts.issuer.token(request.environment, life_s=request.timeout_s)
+            token = await self._parts.issuer.token(request.environment, life_s=request.timeout_s)
             own |= {"HOSTD_IDENTITY_TOKEN": token, "MODAL_IDENTITY_TOKEN": token}
         limit_mib, cpu = request.memory_limit_mib, request.cpu or request.cpu_limit
         live = await asyncio.to_thread(self._mounts.prepare)

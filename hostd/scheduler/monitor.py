@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 
 from hostd.clock import Clock
 from hostd.config import LimitsConfig
 from hostd.errors import Error
-from hostd.ids import HostId
+from hostd.ids import HostId, is_guest
 from hostd.log import get_logger
 from hostd.model.allocations import HeldAllocation
 from hostd.peer.reports import EVERY_S, REPORT, Ask, HostReport
@@ -56,6 +56,8 @@ class HostMonitor:
         """Hosts whose allocations are in the ledger. Others take no work."""
         self._stopping: set[HostId] = set()
         self._wake = asyncio.Event()
+        self.check_guest: Callable[[HostId, HostReport], Awaitable[HostReport]] | None = None
+        """Cuts a guest's report down to what was placed there."""
         self.refresh_here()
 
     @property
@@ -112,7 +114,7 @@ class HostMonitor:
     async def _ask_all(self, timeout_s: float) -> None:
         self.refresh_here()
         self.update()
-        if (peers := self._cluster.peers) is not None:
+        if (peers := self._cluster.peers) is not None and not is_guest(self._cluster.host_id):
             async with asyncio.TaskGroup() as asking:
                 for host_id in peers.connected:
                     asking.create_task(self._ask(peers, host_id, timeout_s))
@@ -123,6 +125,9 @@ class HostMonitor:
             report = await peers.request(
                 host_id, REPORT, Ask(with_allocations=leads), HostReport, timeout_s=timeout_s
             )
+            if is_guest(host_id):
+                assert self.check_guest is not None, host_id
+                report = await self.check_guest(host_id, report)
         except Error as error:
             log.debug("host did not report", host=host_id, why=str(error))
         else:

@@ -168,6 +168,12 @@ class AttemptRecords:
             positions_max,
         )
 
+    async def containers_of(self, tokens: list[int]) -> dict[int, ContainerId]:
+        """Which containers got the attempts with these tokens."""
+        where, among = "token IN (SELECT value FROM json_each(?))", msgspec.json.encode(tokens)
+        rows = await self._select(where, among.decode()) if tokens else []
+        return {row.token: row.container_id for row in rows}
+
     async def hosts(self) -> list[HostPatienceRow]:
         """The hosts whose long work is on record."""
         rows = await self._reader.rows("SELECT * FROM host_patience")

@@ -48,7 +48,6 @@ class Grant(msgspec.Struct, frozen=True, kw_only=True):
     host_id: HostId
     environment: str
     images: tuple[str, ...]
-    """Ids, and the names by which a request means them."""
     secrets: tuple[str, ...] = ()
     """Ids, or sealed variables."""
     mounts: tuple[Mount, ...] = ()
@@ -143,7 +142,9 @@ DOMAIN = Domain(
     since=3,
 )
 
-_grant = msgspec.json.Decoder(Grant).decode
+
+def _grant(row: tuple[str, int]) -> Grant:
+    return msgspec.structs.replace(msgspec.json.decode(row[0], type=Grant), has_ended=row[1] > 0)
 
 
 class Guests:
@@ -152,23 +153,26 @@ class Guests:
     def __init__(self, reader: Reader) -> None:
         self._reader = reader
 
-    async def grants(self, host_id: HostId, ids: list[str] | None = None) -> list[Grant]:
-        """Of these containers on a guest, or of all."""
+    async def grants(self, host_id: HostId, ids: list[str]) -> list[Grant]:
+        """Of those of the containers that have one on this guest."""
         rows = await self._reader.rows(
-            "SELECT content, ended_at_us FROM guest_grants WHERE host_id = ?1"
-            " AND (?2 = 'null' OR id IN (SELECT value FROM json_each(?2)))",
+            "SELECT content, ended_at_us FROM guest_grants"
+            " WHERE host_id = ? AND id IN (SELECT value FROM json_each(?))",
             (host_id, msgspec.json.encode(ids).decode()),
         )
-        return [msgspec.structs.replace(_grant(text), has_ended=bool(end)) for text, end in rows]
+        return list(map(_grant, rows))
 
     async def naming(self, host_id: HostId, text: str) -> list[Grant]:
-        """The grants of a guest in which an id or a name may occur: few, where it has thousands."""
+        """The grants of a guest in which an id or a name occurs; of ended ones the last 50."""
+        some = (
+            "SELECT content, ended_at_us FROM guest_grants"
+            " WHERE host_id = ?1 AND instr(content, ?2) AND ended_at_us"
+        )
         rows = await self._reader.rows(
-            "SELECT content, ended_at_us FROM guest_grants WHERE host_id = ? AND instr(content, ?)"
-            " ORDER BY ended_at_us > 0, id DESC",
+            f"{some} = 0 UNION ALL SELECT * FROM ({some} > 0 ORDER BY 2 DESC LIMIT 50)",  # noqa: S608
             (host_id, msgspec.json.encode(text).decode()),
         )
-        return [msgspec.structs.replace(_grant(text), has_ended=bool(end)) for text, end in rows]
+        return list(map(_grant, rows))
 
     async def open(self) -> dict[str, HostId]:
         """The containers whose grants have not ended, and their hosts."""

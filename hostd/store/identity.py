@@ -34,7 +34,7 @@ class Issuer:
         self._public = jwt.algorithms.ECAlgorithm.to_jwk(self._key.public_key(), as_dict=True)
         self._key_id = hashlib.sha256(self._public["x"].encode()).hexdigest()[:16]
 
-    def token(self, environment: str, *, life_s: float) -> str:
+    async def token(self, environment: str, *, life_s: float) -> str:
         """One whose subject is ``environment:NAME``: apps of one environment trust each other."""
         now_s = self._clock.wall_us() // 1_000_000
         claims = {

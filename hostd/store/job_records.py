@@ -201,6 +201,10 @@ class JobRecords:
         """The attempt that a container is or was."""
         return next(iter(await self._attempts("container_id = ?", container_id)), None)
 
+    async def attempts_among(self, container_ids: Collection[str]) -> list[JobAttemptRow]:
+        """The attempts that those containers are or were."""
+        return await self._attempts(f"container_id {_AMONG}", _json(container_ids))
+
     async def attempts_like(self, ref: str) -> list[JobAttemptRow]:
         """The attempt whose container's id begins so, if there is one; ConflictError."""
         where = "container_id >= ?1 AND container_id < ?1 || '~' LIMIT 2"

@@ -18,7 +18,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TypeVar
+from typing import Self, TypeVar
 
 import msgspec
 
@@ -165,7 +165,7 @@ class Store:
         transport: Transport | None = None,
         joins: bool = False,
         ballast_bytes: int = BALLAST_BYTES,
-    ) -> Store:
+    ) -> Self:
         """Open or create the state database.
 
         Args:

@@ -135,7 +135,7 @@ def is_from_host(request: web.Request) -> bool:
     return peer is not None and peer[0] == os.getpid()
 
 
-def caller_of(request: web.Request) -> ContainerId | None:
+def caller_of(request: web.BaseRequest) -> ContainerId | None:
     """The container whose code asks; None: a person, or a program outside of containers."""
     caller = request.get(_CALLER)
     return None if caller is None else ContainerId(caller)

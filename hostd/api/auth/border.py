@@ -52,7 +52,9 @@ async def _wait_adopted(services: Services, caller: ContainerId) -> None:
     loop = asyncio.get_running_loop()
     until_s = loop.time() + ADOPTION_S
     while services.cluster.is_elected and loop.time() < until_s:
-        if services.restored.is_set() and not services.everywhere.may_appear(caller):
+        # A job is in the state: it need not wait for a host that does not say what it runs.
+        is_job = (jobs := services.jobs.current) is not None and caller in jobs.running
+        if services.restored.is_set() and (is_job or not services.everywhere.may_appear(caller)):
             return
         await asyncio.sleep(LOOK_S)
 

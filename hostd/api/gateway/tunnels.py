@@ -18,6 +18,7 @@ from hostd.control.host_client import HERE
 from hostd.control.sandboxes import find_running
 from hostd.control.services import Services
 from hostd.errors import ConflictError, InvalidError
+from hostd.ids import is_guest
 from hostd.model import Tunnel, TunnelKind
 from hostd.runtime import Container
 from hostd.runtime.tunnels import CHUNK_BYTES, CONNECT_TIMEOUT_S, reachable
@@ -57,6 +58,11 @@ async def open_tunnel(request: web.Request) -> web.StreamResponse:
     kind = msgspec.convert(request.query.get("kind", "tcp"), TunnelKind)
     if (answer := await ask_its_host(request, ref)) is not None:
         return answer
+    if is_guest(services.host_id or ""):
+        raise ConflictError(
+            "a container on a cloud instance has no address outside",
+            hint="hostctl forward reaches its ports through the API",
+        )
     container = await find_container(services, ref, is_here=HERE in request.headers)
     async with services.tunnels.open(container.address, port, kind=kind) as tunnel:
         response = await start_lines(request)

@@ -107,7 +107,7 @@ async def _of_earlier_leaders(request: web.Request) -> list[list[LogLine]]:
         except (aiohttp.ClientError, OSError):
             return None  # It has no such log, or has just been lost.
 
-    return [each for each in await asyncio.gather(*map(ask, peers.connected)) if each is not None]
+    return [each for each in await asyncio.gather(*map(ask, peers.lab)) if each is not None]
 
 
 async def _send_job_log(request: web.Request, log: job_logs.JobLog) -> web.StreamResponse:

@@ -76,6 +76,7 @@ async def _start(
     async with services.placer.sandbox(requester, wanted, image, origin) as placed:
         if placed.peers is None:
             return await here(placed.held)
+        services.guests.give_sandbox(placed, wanted, image)
         told = msgspec.json.encode(placed.held).decode()
         path = str(URL(request.path).with_query(gpu=placed.held.gpus, allocation=told))
         return await forward(services, request, placed.host_id, path=path)

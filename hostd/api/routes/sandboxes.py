@@ -26,6 +26,7 @@ from hostd.control.sandboxes import (
     set_tags,
 )
 from hostd.errors import ConflictError, InvalidError, NotFoundError
+from hostd.ids import is_guest
 from hostd.model import (
     Done,
     ImageMountRequest,
@@ -39,6 +40,8 @@ from hostd.model import (
 from hostd.sandbox import TERMINATED, Sandbox, SandboxProcess
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from hostd.api.problems import Handler
 
 WAIT_S_MAX = 55.0
@@ -67,6 +70,29 @@ def there(handler: Handler) -> Handler:
         return await ask_its_host(request, request.match_info["id"]) or await handler(request)
 
     return answer
+
+
+def granting(record: type[ProcessRequest | ImageMountRequest]) -> Callable[[Handler], Handler]:
+    """As ``there``; a guest may have the secrets or the image that the request names."""
+
+    def wrap(handler: Handler) -> Handler:
+        @functools.wraps(handler)
+        async def answer(request: web.Request) -> web.StreamResponse:
+            services = services_of(request)
+            ref = request.match_info["id"]
+            row = None if HERE in request.headers else await services.store.sandboxes.find(ref)
+            if row is not None and is_guest(row.host_id):
+                match await body_of(request, record):
+                    case ProcessRequest(secrets=[_, *_] as secrets):
+                        await services.guests.extend(row.host_id, row.id, secrets, ())
+                    case ImageMountRequest(image_id=str(name)):
+                        image = await known_image(services, name)
+                        await services.guests.extend(row.host_id, row.id, (), [image])
+            return await there(handler)(request)
+
+        return answer
+
+    return wrap
 
 
 async def list_sandboxes(request: web.Request) -> web.Response:
@@ -143,7 +169,7 @@ async def snapshot_sandbox(request: web.Request) -> web.Response:
     return reply(SnapshotReply(image_id=image), status=201)
 
 
-@there
+@granting(ImageMountRequest)
 async def mount_in_sandbox(request: web.Request) -> web.Response:
     """PUT /api/v1/sandboxes/{id}/mounts."""
     services, wanted = services_of(request), await body_of(request, ImageMountRequest)
@@ -175,7 +201,7 @@ async def _wait(condition: object, request: web.Request) -> None:
         return
 
 
-@there
+@granting(ProcessRequest)
 async def exec_in_sandbox(request: web.Request) -> web.Response:
     """POST /api/v1/sandboxes/{id}/processes."""
     sandbox = await running_of(request)

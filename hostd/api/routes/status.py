@@ -33,6 +33,8 @@ async def show_status(request: web.Request) -> web.Response:
         "cas": services.cas.statistics(),
         "scheduler": services.scheduler.statistics(),
     }
+    if services.cluster.peers is not None:
+        statistics["services"] = services.cluster.peers.services
     addresses = request.app[ADDRESSES]
     return reply(
         HostStatus(

@@ -15,7 +15,7 @@ async def test_tokens_of_an_earlier_daemon_are_renewed_again_and_again(tmp_path,
     monkeypatch.setattr(token_files, "RENEW_S", 0)
     clock = VirtualClock()
     issuer = Issuer("https://lab.example.org", sealer=Sealer("ab" * 32), clock=clock)
-    path = TokenFiles(issuer, tmp_path).path("team.dev")
+    path = await TokenFiles(issuer, tmp_path).path("team.dev")
     async with asyncio.TaskGroup() as tasks:
         renewing = tasks.create_task(TokenFiles(issuer, tmp_path).run())
         for _ in range(3):

@@ -1,0 +1,82 @@
+"""Who may open which service between hosts.
+
+Members and workers hold the cluster's keys, so they may open every service. A guest may open only
+those that name it here. A test fails when a daemon offers a service that has no line.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from enum import Flag, auto
+
+from hostd.errors import PermissionDeniedError
+from hostd.ids import HostId, is_guest
+
+
+class Caller(Flag):
+    """Who opens a channel."""
+
+    LAB = auto()
+    """A member or a worker."""
+    GUEST = auto()
+    """A guest, on a host of the lab."""
+    NEIGHBOUR = auto()
+    """A guest, on another guest."""
+
+
+_LAB, _GUEST = Caller.LAB, Caller.LAB | Caller.GUEST
+_ALL = _GUEST | Caller.NEIGHBOUR
+
+SERVICES: Mapping[str, Caller] = {
+    # Content, for whoever knows its hash. Bulk connections carry what ``blob.read`` does, only.
+    "blob.have": _ALL,
+    "blob.read": _ALL,
+    "image.manifest": _ALL,
+    "blob.keep": _GUEST,
+    "bulk.spare": _GUEST,
+    "traces.find": _GUEST,
+    "traces.record": _GUEST,
+    # Checked against what is placed on the guest (``control/guest_requests.py``).
+    "guest.request": _GUEST,
+    # The API's socket for containers, where each request needs a credential.
+    "guest.api": _GUEST,
+    # Needs the random key that came with a container's input.
+    "web.take": _GUEST,
+    "build.step": _LAB,
+    "cloud.lease": _LAB,
+    "cloud.notice": _LAB,
+    "cloud.seal": _LAB,
+    "container.claim": _LAB,
+    "container.run": _LAB,
+    "content.bring": _LAB,
+    "host.admit": _LAB,
+    "host.directories": _LAB,
+    "host.leave": _LAB,
+    "host.renew": _LAB,
+    "host.report": _LAB,
+    "jobs.lines": _LAB,
+    "jobs.wake": _LAB,
+    "meter.curves": _LAB,
+    "relay.connect": _LAB,
+    "shell.open": _LAB,
+    "site.neighbours": _LAB,
+    "store.frames": _LAB,
+    "store.snapshot": _LAB,
+    "upgrade.bundle": _LAB,
+    "upgrade.change": _LAB,
+    "upgrade.install": _LAB,
+    "upgrade.tell": _LAB,
+}
+
+
+def check_access(caller: HostId, service: str, here: HostId) -> None:
+    """Refuse a host that may not open a service of this one.
+
+    Raises:
+        PermissionDeniedError: it is a guest, and the service is not for it or has no line.
+    """
+    role = Caller.LAB
+    if is_guest(caller):
+        role = Caller.NEIGHBOUR if is_guest(here) else Caller.GUEST
+    if role not in SERVICES.get(service, _LAB):
+        raise PermissionDeniedError(f"guest {caller} may not open {service:.80} on host {here}")

@@ -1,0 +1,143 @@
+"""A lab with guests on the loopback, without a cloud: they are admitted before the leader starts."""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+import shutil
+import tempfile
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from hostd.clock import SystemClock
+from hostd.ids import GUEST_PREFIX, HostId, new_id
+from hostd.peer.guest_admission import admit_guest, make_request, save_admission
+from hostd.peer.joining import SHARED_BY_ALL
+from tests.cluster.lab import wait_for
+from tests.daemon_process import CACHE, DaemonProcess, free_port, shared_data_dir
+from tests.unit.peer.one_host import one_host
+
+ISSUER = "https://lab.example.org"
+
+
+@dataclass
+class Guest:
+    """Admitted; its label ``place`` is its name."""
+
+    id: HostId
+    name: str
+    data_dir: Path
+    address: str
+
+
+@dataclass
+class GuestLab:
+    members: list[DaemonProcess]
+    guests: dict[str, Guest]
+    daemon: DaemonProcess
+    """Of the first guest."""
+
+    def ask(self, method: str, path: str, body: Any = None) -> Any:
+        member = next(each for each in self.members if each.is_running)
+        return member.client().request(method, f"/api/v1{path}", body, timeout=60)
+
+    def hostctl(self, *args: str, **options: Any) -> str:
+        done = next(each for each in self.members if each.is_running).hostctl(*args, **options)
+        assert done.returncode == 0, (done.stdout, done.stderr, self.daemon.log())
+        return done.stdout
+
+    def wait_reported(self, name: str) -> None:
+        path = f"/hosts/{self.guests[name].id}"
+        wait_for(f"the report of {name}", lambda: self.ask("GET", path)["usage"])
+
+    def keys(self) -> list[bytes]:
+        """What opens the lab; of the CA's key a line of its text."""
+        data = self.members[0].data_dir
+        keys = [(data / name).read_bytes().strip() for name in SHARED_BY_ALL]
+        return [*keys, (data / "pki/ca.key").read_bytes().splitlines()[2]]
+
+
+async def _admit(data_dir: Path, guests: list[Guest]) -> None:
+    async with one_host(data_dir) as host:
+        (data_dir / "host-id").write_text(host.cluster.host_id)
+        (data_dir / "api-token").write_text(f"hd_{secrets.token_hex(20)}")
+        for guest in guests:
+            admission = await admit_guest(
+                host.cluster,
+                host.store,
+                SystemClock(),
+                host_id=guest.id,
+                request=make_request(guest.data_dir),
+                name=guest.name,
+                site="site",
+                address=guest.address,
+                private_address=guest.address,
+                ends_at_us=int(time.time() + 86_400) * 10**6,
+                labels={"place": guest.name},
+            )
+            save_admission(guest.data_dir, admission)
+
+
+def _daemon(data_dir: Path, address: str = "", **settings: str) -> DaemonProcess:
+    address = address or f"127.0.0.1:{free_port()}"
+    return DaemonProcess(
+        data_dir, **{"peer.listen": address, "peer.advertise": address}, **settings
+    )
+
+
+@contextmanager
+def lab_with_guests(*names: str, members: int = 1) -> Iterator[GuestLab]:
+    """The first guest has a daemon. The first member leads, and has the base image."""
+    data_dir = shared_data_dir()
+    directory = Path(tempfile.mkdtemp(prefix="guests-", dir=CACHE))
+    with ExitStack() as stack, ThreadPoolExecutor(2) as pool:
+        stack.callback(shutil.rmtree, directory, ignore_errors=True)
+        guests = [
+            Guest(HostId(new_id(GUEST_PREFIX)), name, directory / name, f"127.0.0.1:{free_port()}")
+            for name in names
+        ]
+        pool.submit(asyncio.run, _admit(data_dir, guests)).result()
+        hosts = [
+            _daemon(
+                directory / str(number) if number else data_dir,
+                **{"api.oidc_issuer": ISSUER, "web.listen": f"127.0.0.1:{free_port()}"},
+            )
+            for number in range(members)
+        ]
+        daemon = _daemon(guests[0].data_dir, guests[0].address)
+        lab = GuestLab(hosts, {each.name: each for each in guests}, daemon)
+        stack.callback(_stop, hosts)
+        stack.callback(_stop, [daemon])
+        list(pool.map(DaemonProcess.start, (daemon, *hosts)))
+        for host in hosts[1:]:
+            token = lab.ask("POST", "/host-tokens", {})["token"]
+            order = {"address": hosts[0].settings["peer.listen"], "token": token}
+            host.client().request("POST", "/api/v1/join", order)
+        lab.wait_reported(names[0])
+        yield lab
+
+
+def _stop(hosts: list[DaemonProcess]) -> None:
+    """Together: a member that is left alone would wait for a majority."""
+    with ThreadPoolExecutor(len(hosts)) as pool:
+        list(pool.map(DaemonProcess.__exit__, (each for each in hosts if each.process)))
+
+
+def holders_of(texts: list[bytes], *directories: Path) -> set[tuple[bytes, Path]]:
+    """The files below the directories, and not below their mounts, that have one of the texts."""
+    found = set()
+    for path in (each for directory in directories for each in directory.iterdir()):
+        with suppress(FileNotFoundError):
+            if path.is_symlink() or path.stat().st_dev != path.parent.stat().st_dev:
+                continue
+            if path.is_dir():
+                found |= holders_of(texts, path)
+            elif path.is_file():
+                content = path.read_bytes()
+                found.update((text, path) for text in texts if text in content)
+    return found
