@@ -8,12 +8,15 @@ from collections.abc import Collection, Iterable
 from hostd.errors import NoCapacityError, ResourceExhaustedError
 from hostd.scheduler.gpus import choose_first, described, is_kind
 from hostd.scheduler.ledger import Host
-from hostd.scheduler.request import SLOTS, AllocationRequest, Constraints, Shape
+from hostd.scheduler.request import ALL_POOLS, SLOTS, AllocationRequest, Constraints, Shape
 from hostd.scheduler.resources import NOTHING, Resources
 
 
 def matches(constraints: Constraints, host: Host) -> bool:
-    """Whether the host is one of those that are named, and has all the labels."""
+    """Whether the host is one of those that are named, has all the labels, and is not avoided."""
+    avoided = constraints.avoided
+    if avoided and (host.site in avoided or (host.site and ALL_POOLS in avoided)):
+        return False
     return (
         constraints.only_host in (None, host.id)
         and (
@@ -102,7 +105,7 @@ def _too_small(
         return ResourceExhaustedError(f"limits.{slot}_max is 0 on each host that could take it")
     equipped = [host for host in hosts if not demand.gpu or choose_first(demand.gpu, host.gpus)]
     if not equipped:
-        there = "; ".join(described(host.gpus) for host in hosts if host.gpus)
+        there = "; ".join(dict.fromkeys(described(host.gpus) for host in hosts if host.gpus))
         return NoCapacityError(
             f"no host has gpu={' or '.join(demand.gpu)}, {asks} (there is {there or 'no GPU'})",
             hint="ask for GPUs that one host has; hostctl host list shows them",

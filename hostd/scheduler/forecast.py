@@ -88,6 +88,29 @@ class Future:
                 self._guess()
         return self.found
 
+    def left_after(
+        self, waits_s: Sequence[float], may_go_on: Callable[[], bool]
+    ) -> dict[float, dict[str, int]]:
+        """For each of the ascending waits: the copies of each request that lack room by then.
+
+        When told to stop, it goes by how long each has waited already.
+        """
+        order, found, is_done = list(self._waiting), {}, True
+        for wait_s in waits_s:
+            while self._queue and (is_done := is_done and may_go_on()):
+                if self._serve():
+                    continue
+                if (next_us := self._next_event_us()) > self._begin_us + wait_s * 1e6:
+                    break
+                self._advance(int(next_us))
+            found[wait_s] = {
+                request.id: request.copies
+                for request in filter(None, map(self._queue.get, order))
+                if ((reason := self._plan.reason(request)) is None or reason.cause != Cause.RULE)
+                and (is_done or request.submitted_at_us < self._begin_us - wait_s * 1e6)
+            }
+        return found
+
     def _standings(self) -> Standings:
         ledger = self._ledger
         return Standings(

@@ -12,7 +12,7 @@ from hostd.ids import HostId
 from hostd.model.allocations import HeldAllocation
 from hostd.scheduler.fair_share import cost
 from hostd.scheduler.gpus import count_of, is_kind
-from hostd.scheduler.request import SLOTS, AllocationRequest, Shape
+from hostd.scheduler.request import LAB, SLOTS, AllocationRequest, Shape
 from hostd.scheduler.resources import (
     NOTHING,
     Amounts,
@@ -37,6 +37,8 @@ class Host:
     capacity: Resources
     """NOTHING until it has reported."""
     labels: Mapping[str, str] = field(default_factory=dict)
+    site: str = LAB
+    """Of a cloud instance its pool; ALL_POOLS if it has none."""
     closed: str = ""
     """Why it takes no work, to follow "is": ``cordoned (fan swap)``. Empty: it takes work."""
     is_reachable: bool = True
@@ -143,7 +145,7 @@ class Allocation:
 class Account:
     """The allocations of one host, and their sums. Only the ledger changes it."""
 
-    __slots__ = ("allocations", "free", "host", "images", "lent", "offer", "shares")
+    __slots__ = ("allocations", "entries", "free", "host", "images", "lent", "offer", "shares")
 
     def __init__(self, host: Host) -> None:
         self.host = host
@@ -154,6 +156,8 @@ class Account:
         self.free = host.capacity
         """Below zero while nested calls use what is lent, or after the host has shrunk."""
         self.lent = NOTHING
+        self.entries = 0
+        """Grows with each allocation, so that whoever looks now and then misses no short one."""
         self.images: dict[str, None] = {}
         """Used there before, so that most of their content is there."""
 
@@ -180,6 +184,7 @@ class Account:
             share = share._replace(gpus=gpus)
         self.allocations[held.id], self.shares[held.id] = allocation, share
         self.free = self.free.minus(share)
+        self.entries += 1
 
     def remove(self, allocation_id: str) -> None:
         """Count an allocation no more."""

@@ -16,19 +16,22 @@ from typing import Protocol
 
 from hostd.clock import Clock, scaled
 from hostd.errors import ConnectionError, ResourceExhaustedError
-from hostd.ids import HostId
+from hostd.ids import HostId, is_guest
 from hostd.model.allocations import HeldAllocation, StartRange, WaitingRequest
 from hostd.scheduler import feasible, reasons
+from hostd.scheduler.burst import CloudDemand, CloudPlan
+from hostd.scheduler.cloud_demand import DemandWatch
 from hostd.scheduler.fair_share import Standings, Usage
 from hostd.scheduler.forecast import Snapshot
 from hostd.scheduler.forecaster import Forecaster
 from hostd.scheduler.ledger import Allocation, Host, Ledger
 from hostd.scheduler.notes import notes_for
 from hostd.scheduler.plan import History, Placement, Plan, Reclaim, Start, plan
+from hostd.scheduler.pools import Cloud
 from hostd.scheduler.queue import Queue
 from hostd.scheduler.reasons import Cause
 from hostd.scheduler.reclaim import Reclaimable
-from hostd.scheduler.request import AllocationRequest, Tier
+from hostd.scheduler.request import ALL_POOLS, AllocationRequest, Tier
 from hostd.scheduler.rules import Rules, check_caps
 from hostd.scheduler.timers import GuardedTimers, LoopTimers, Timer, Timers
 
@@ -75,6 +78,8 @@ class Allocator:
         """Held by whoever reads the rules in order to set them."""
         self.on_preempt: Callable[[str, AllocationRequest], None] = lambda _id, _taker: None
         """Ends a container of a request with ``is_preemptible``, for the request that follows."""
+        self.cloud = Cloud()
+        """Changed through ``set_cloud``."""
         self.queue = Queue()
         self.ledger = Ledger()
         self.history = History()
@@ -94,6 +99,9 @@ class Allocator:
         self._ended: OrderedDict[str, tuple[tuple[str, ...], int]] = OrderedDict()
         """Likeness and duration of what was released lately: ``finished`` may come after that."""
         self._forecaster = Forecaster(self.snapshot, clock)
+        self._demand = DemandWatch(clock)
+        self._guests: dict[HostId, Host] = {}
+        """As they were set: what their launches say comes on top."""
         self._is_due = False
         self._is_passing = False
         self._timer: Timer | None = None
@@ -108,6 +116,7 @@ class Allocator:
         self.queue, self._plan = Queue(), Plan()
         self.history.usage, self._places = Usage(), None
         self._forecaster = Forecaster(self.snapshot, self._clock)
+        self._demand = DemandWatch(self._clock)
         self._on_start.clear()
         self._reported.clear()
         self._released.clear()
@@ -121,13 +130,60 @@ class Allocator:
         """From now on these groups, weights and caps hold."""
         if rules != self.rules:
             self.rules = rules
-            self._changed()
+            self._place_anew()
+
+    # --- the cloud -------------------------------------------------------------------------------
+
+    def set_cloud(self, cloud: Cloud) -> None:
+        """From now on there are these pools, and only their ready instances take work."""
+        before, self.cloud = self.cloud, cloud
+        if before.terms != cloud.terms:
+            self._place_anew()
+        for host in tuple(self._guests.values()):
+            self.set_host(host)
+
+    def _place_anew(self) -> None:
+        for request in list(self.queue):
+            if (placed := self.cloud.placed(request, self.rules)) is not request:
+                self.queue.put(placed)
+        self._changed()
+
+    async def plan_cloud(self, present: Callable[[], Cloud]) -> CloudPlan:
+        """Run a pass that also decides on instances; those that it drains take no more work.
+
+        Args:
+            present: tells the pools and instances, before the forecast and after it.
+        """
+        self.set_cloud(present())
+        watch = self._demand
+        left = await watch.left(self.cloud, self.queue, self.snapshot)
+        if left:
+            self.set_cloud(present())
+        cloud = self.cloud
+        for line in self.queue.lines.values():
+            self._note_demand(line[0].request)
+        recent = [cloud.placed(each, self.rules) for each in watch.recent()]
+        late = watch.late(cloud, self.queue, left)
+        self.run_pass(CloudDemand(cloud=cloud, late=late, recent=recent))
+        decided = self._plan.cloud
+        if drained := {each.instance.id: each.reason for each in decided.drains}:
+            self.set_cloud(cloud.draining(drained))
+        return decided
+
+    def _note_demand(self, request: AllocationRequest) -> None:
+        if self.cloud.pools and ALL_POOLS not in request.constraints.avoided:
+            self._demand.note(request)
+
+    def possible_hosts(self, request: AllocationRequest) -> list[Host]:
+        """The hosts at the sites that a request may use, with those that pools could launch."""
+        hosts = [each.host for each in self.ledger.accounts.values()]
+        return self.cloud.possible_hosts(request, hosts, self.rules)
 
     # --- requests --------------------------------------------------------------------------------
 
     def check_possible(self, request: AllocationRequest) -> None:
         """Refuse what no host or cap ever allows: NoCapacityError, ResourceExhaustedError."""
-        feasible.check_possible(request, [each.host for each in self.ledger.accounts.values()])
+        feasible.check_possible(request, self.possible_hosts(request))
         check_caps(request, self.rules)
 
     def submission_notes(self, request: AllocationRequest) -> list[str]:
@@ -160,7 +216,7 @@ class Allocator:
             on_start: called for each copy that may start, when that has left the queue. It calls
                 ``take`` for each container, unless it wants none any more.
         """
-        earlier = self.queue.get(request.id)
+        request, earlier = self.cloud.placed(request, self.rules), self.queue.get(request.id)
         if earlier is not None and request.tier is Tier.FIRST:
             request = request.as_heir(min(earlier.heirs, request.copies))
         if earlier != request:
@@ -296,7 +352,9 @@ class Allocator:
         return self._places
 
     def _sentence(self, request: AllocationRequest, *, now_us: int) -> str:
-        return reasons.sentence(request, self._plan.reason(request), now_us=now_us)
+        request = self.queue.get(request.id) or request
+        cloud = self.cloud.sentence(request, self.rules, now_us=now_us)
+        return reasons.sentence(request, self._plan.reason(request), now_us=now_us, cloud=cloud)
 
     # --- allocations -----------------------------------------------------------------------------
 
@@ -368,6 +426,9 @@ class Allocator:
 
     def set_host(self, host: Host) -> None:
         """Add a host, or replace what is known of it."""
+        if is_guest(host.id):
+            self._guests[host.id] = host
+            host = self.cloud.host_of(host)
         known = self.ledger.accounts.get(host.id)
         before = known.host if known is not None else None
         self.ledger.set_host(host)
@@ -385,6 +446,7 @@ class Allocator:
         """Forget a host that has left the cluster."""
         for allocation_id in self.ledger.accounts[host_id].allocations:
             self._reported.pop(allocation_id, None)
+        self._guests.pop(host_id, None)
         self.ledger.remove_host(host_id)
         self._changed()
 
@@ -441,7 +503,7 @@ class Allocator:
             self._timer.cancel()
         self._timer, self._timer_due_us = self._timers.call_later(delay_s, self.run_pass), due_us
 
-    def run_pass(self) -> None:
+    def run_pass(self, cloud: CloudDemand | None = None) -> None:
         """Plan, and act on the plan. It calls requesters back."""
         if self._timer is not None:
             self._timer.cancel()
@@ -456,6 +518,7 @@ class Allocator:
                 self._reclaimable,
                 now_us=self._clock.wall_us(),
                 rules=self.rules,
+                cloud=cloud,
             )
             for start in self._plan.starts:
                 self._start(start)
@@ -477,6 +540,7 @@ class Allocator:
     def _start(self, start: Start) -> None:
         request, before = self.queue.get(start.request.id), len(self.ledger.allocations)
         if request is not None:  # An earlier start may have led to its withdrawal.
+            self._note_demand(request)
             on_start = self._on_start[request.id]
             if not self.queue.serve(request.id, now_us=self._clock.wall_us()):
                 del self._on_start[request.id]

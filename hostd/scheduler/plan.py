@@ -15,6 +15,7 @@ from itertools import islice
 
 from hostd.ids import HostId
 from hostd.scheduler import feasible, rank
+from hostd.scheduler.burst import Burst, CloudDemand, CloudPlan
 from hostd.scheduler.durations import Durations
 from hostd.scheduler.fair_share import Standings, Usage
 from hostd.scheduler.gpus import count_of
@@ -73,6 +74,7 @@ class Plan:
     """By the kinds of GPU that each waits for."""
     reasons: dict[str | tuple[str, Shape] | Shape, Reason] = field(default_factory=dict)
     """By the id of a request, else by its owner and shape, else by its shape."""
+    cloud: CloudPlan = field(default_factory=CloudPlan)
 
     def reason(self, request: AllocationRequest) -> Reason | None:
         """Why a request waits; None: the pass did not know of it."""
@@ -103,12 +105,14 @@ def plan(
     *,
     now_us: int,
     rules: Rules = Rules(),  # noqa: B008 - frozen
+    cloud: CloudDemand | None = None,
 ) -> Plan:
     """Decide what starts, what is reclaimed and why the rest waits. Nothing is changed.
 
     Args:
         reclaimable: lists the functions' containers that may make way; called only if needed.
         now_us: the wall clock.
+        cloud: with it, the plan also says which instances are launched and drained.
     """
     this = _Pass(queue, ledger, history, reclaimable, rules, now_us)
     turns = Turns(queue, this.standings, now_us=now_us)
@@ -119,6 +123,8 @@ def plan(
                 turns.add(Entry.of(remainder, entry.number))
         elif this.may_backfill(entry):
             turns.go_on(this.shorter_than(entry))
+    if cloud is not None:
+        this.plan.cloud = this.burst(cloud)
     return this.plan
 
 
@@ -193,6 +199,12 @@ class _Pass:
             return reason.cause is not Cause.STARTS
         self._wait(request, entry.shape, bound)
         return False
+
+    def burst(self, demand: CloudDemand) -> CloudPlan:
+        """Decide on instances, after all requests have had their turns."""
+        started = Counter(each.request.id for each in self.plan.starts)
+        burst = Burst(demand, self._ledger, self._free, self._list_reclaimable, self._now_us)
+        return burst.decide(started, self._caps, self._durations)
 
     def _beyond_class(self, request: AllocationRequest, shape: Shape) -> str:
         """Why work that would never give its room back may not start; empty: it may."""

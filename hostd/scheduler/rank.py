@@ -6,11 +6,13 @@ containers spread over all hosts.
 
 GPUs stay together for those who need many: a container with GPUs goes where the fewest are free,
 one without rather to a host that has none free.
+
+Cloud instances come after the lab, and the fullest of them first, so that the others empty.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 from hostd.scheduler.gpus import choose
 from hostd.scheduler.ledger import Account
@@ -38,6 +40,32 @@ def best(shape: Shape, image: str, candidates: Iterable[Candidate]) -> Candidate
         for each in candidates
         if need.fits(each[1]) and (each[1].starts > 0 or not need.starts)
     ]
+    if not (instances := [each for each in fitting if each[0].host.site]):
+        return _least_loaded(shape, image, fitting)
+    lab = [each for each in fitting if not each[0].host.site]
+    return _least_loaded(shape, image, lab) or _fullest(shape, instances)
+
+
+def _fullest(shape: Shape, fitting: Sequence[Candidate]) -> Candidate | None:
+    for wish in shape.gpu:
+        if equipped := [each for each in fitting if choose(wish, each[1].gpus)]:
+            return min(equipped, key=_emptiness)
+    return None if shape.gpu else min(fitting, key=_emptiness)
+
+
+def _emptiness(candidate: Candidate) -> tuple[float, int, str]:
+    """The free part of what is scarcest there; of equal instances the oldest comes first."""
+    account, free = candidate
+    whole = account.host.capacity
+    parts = (
+        free.cpu / max(whole.cpu, 1e-3),
+        free.memory_mib / max(whole.memory_mib, 1),
+        len(free.gpus) / len(whole.gpus) if whole.gpus else 1,
+    )
+    return min(parts), free.slots - whole.slots, account.host.id
+
+
+def _least_loaded(shape: Shape, image: str, fitting: Sequence[Candidate]) -> Candidate | None:
     for wish in shape.gpu:
         if equipped := [each for each in fitting if each[1].gpus and choose(wish, each[1].gpus)]:
             return min(

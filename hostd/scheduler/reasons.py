@@ -99,16 +99,20 @@ def _nearness(shape: Shape) -> Callable[[Candidate], tuple[int, float, int]]:
     return key
 
 
-def sentence(request: AllocationRequest, reason: Reason | None, *, now_us: int) -> str:
-    """The reason in plain words; ``now_us`` is the wall clock."""
+def sentence(
+    request: AllocationRequest, reason: Reason | None, *, now_us: int, cloud: str = ""
+) -> str:
+    """The reason in plain words; ``now_us`` is the wall clock, ``cloud`` what pools do about it."""
     if reason is None:
         return "waiting for the scheduler's next pass"
-    closed = _closed(request, reason.closed)
-    also = f"; {closed}" if closed else ""
+    closed = _closed(request, [each for each in reason.closed if not (cloud and each.site)])
+    also = "".join(f"; {each}" for each in (closed, cloud) if each)
     where = reason.host.name if reason.host is not None else ""
     match reason.cause:
         case Cause.RULE:
             return reason.rule
+        case Cause.HOST if cloud:
+            return f"it needs {_needs(request)}{also}"
         case Cause.HOST:
             wanted = feasible.wanted_host(request.constraints)
             which = f"a host with {wanted}" if wanted else "a host"

@@ -21,6 +21,9 @@ SLOTS: Final[Mapping[AllocationKind, Slot]] = {
     "shell": "shells",
 }
 """What an allocation of each kind counts as on its host."""
+LAB: Final = ""
+ALL_POOLS: Final = "*"
+"""Sites, besides the names of cloud pools."""
 _RANDOM_END: Final = re.compile(r"-[0-9a-z]{4}$")
 """Of a job's default name."""
 
@@ -58,6 +61,25 @@ class Constraints(NamedTuple):
     """That must be free where the data directory is."""
     only_host: HostId | None = None
     """hostd's own choice, for work that needs something of that host. A cordon does not stop it."""
+    avoided: tuple[str, ...] = ()
+    """Sites. The allocator works them out from the request's ``cloud`` and the pools."""
+
+
+class CloudWish(NamedTuple):
+    """Which cloud pools work may use."""
+
+    cloud: str = "auto"
+    """A ``CloudMode``, a provider or the name of a pool."""
+    regions: tuple[str, ...] = ()
+    allows_spot: bool = True
+
+    @property
+    def is_choice(self) -> bool:
+        """Whether it asks for the cloud, and not merely allows it."""
+        return self.cloud != "never" and (self.cloud != "auto" or bool(self.regions))
+
+
+NO_CLOUD: Final = CloudWish("never")
 
 
 class Shape(NamedTuple):
@@ -91,6 +113,7 @@ class AllocationRequest:
     """Of a function or job."""
     demand: Demand = Demand()
     constraints: Constraints = Constraints()  # noqa: RUF009 - a tuple
+    cloud: CloudWish = CloudWish()  # noqa: RUF009 - a tuple
     tier: Tier = Tier.FIRST
     priority: int = 0
     """Among its owner's requests of a tier: higher goes first."""
