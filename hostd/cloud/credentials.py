@@ -8,6 +8,7 @@ from __future__ import annotations
 import re
 from collections.abc import Collection
 from pathlib import Path
+from threading import Lock
 
 import msgspec
 
@@ -20,6 +21,7 @@ DIRECTORY = "cloud-credentials"
 PREFIX = "cc"
 UNNAMED_KEPT_US = 600 * 1_000_000
 """A file is written before the state names it."""
+_writing = Lock()
 
 
 class CredentialFiles:
@@ -46,11 +48,8 @@ class CredentialFiles:
     def write(self, name: str, credentials: Credentials) -> None:
         """Keep them, whole and on disk."""
         self._directory.mkdir(mode=0o700, exist_ok=True)
-        write_secret(self._path(name), msgspec.json.encode(credentials).decode())
-
-    def delete(self, name: str) -> None:
-        """Forget them."""
-        self._path(name).unlink(missing_ok=True)
+        with _writing:
+            write_secret(self._path(name), msgspec.json.encode(credentials).decode())
 
     def keep_only(self, names: Collection[str], now_us: int) -> None:
         """Delete the others, except those that the state may be about to name."""
