@@ -100,7 +100,8 @@ class Lab:
                         answer = await peers.request(
                             leader, REQUEST, request, Answer, timeout_s=DELIVER_S
                         )
-                        return msgspec.msgpack.decode(answer.value, type=kind)
+                        # Not strict: rows have SQLite's 0 and 1 for booleans.
+                        return msgspec.msgpack.decode(answer.value, type=kind, strict=False)
                     await asyncio.sleep(AGAIN_S)
         raise TimeoutError(f"the lab's leader did not answer within {timeout_s:g} s", certain=False)
 
