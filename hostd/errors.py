@@ -308,12 +308,33 @@ class DeserializationError(Error):
     http_status = 422
 
 
-class TimeoutError(Error, builtins.TimeoutError):
-    """Something was not ready in time."""
+class TimeoutError(Error):
+    """Something was not ready in time.
+
+    Its own instances are Python's TimeoutError too. Those of its subclasses are not: they tell of
+    an end, which must not look like "not ready yet".
+    """
 
     code = "timed_out"
     exit_status = 7
     http_status = 504
+
+    def __new__(cls, *args: Any, **_: Any) -> Any:
+        """Choose the class, and the layout in memory that belongs to it."""
+        kind = _NotReadyError if cls is TimeoutError else cls
+        if issubclass(kind, builtins.TimeoutError):
+            return builtins.TimeoutError.__new__(kind, *args)
+        return super().__new__(cls, *args)
+
+
+class _NotReadyError(TimeoutError, builtins.TimeoutError):
+    """What ``TimeoutError(…)`` makes."""
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return (_rebuild, (TimeoutError, self.text, self.hint, self.fields))
+
+
+_NotReadyError.__name__ = _NotReadyError.__qualname__ = "TimeoutError"
 
 
 class FunctionTimeoutError(TimeoutError):

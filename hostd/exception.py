@@ -55,18 +55,69 @@ RequestSizeError = PayloadTooLargeError
 VersionError = VersionMismatchError
 VolumeUploadTimeoutError = TimeoutError
 
-# Files of sandboxes fail with Python's own errors.
-SandboxFilesystemDirectoryNotEmptyError = OSError
-SandboxFilesystemError = OSError
-SandboxFilesystemFileTooLargeError = OSError
-SandboxFilesystemIsADirectoryError = IsADirectoryError
-SandboxFilesystemNotADirectoryError = NotADirectoryError
-SandboxFilesystemNotFoundError = FileNotFoundError
-SandboxFilesystemPathAlreadyExistsError = FileExistsError
-SandboxFilesystemPermissionError = PermissionError
+
+class SandboxFilesystemError(Error, OSError):
+    """The file system of a sandbox refused; it and its subclasses are Python's own errors too."""
+
+    def __init__(self, number: int = 0, reason: str = "", path: str | None = None) -> None:
+        OSError.__init__(self, number, reason, path)
+        self.text, self.hint, self.fields = OSError.__str__(self), None, {}
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return type(self), (self.errno, self.strerror, self.filename)
+
+
+class SandboxFilesystemDirectoryNotEmptyError(SandboxFilesystemError):
+    """ENOTEMPTY."""
+
+
+class SandboxFilesystemFileTooLargeError(SandboxFilesystemError):
+    """EFBIG."""
+
+
+class SandboxFilesystemIsADirectoryError(SandboxFilesystemError, IsADirectoryError):
+    """EISDIR."""
+
+
+class SandboxFilesystemNotADirectoryError(SandboxFilesystemError, NotADirectoryError):
+    """ENOTDIR."""
+
+
+class SandboxFilesystemNotFoundError(SandboxFilesystemError, FileNotFoundError):
+    """ENOENT."""
+
+
+class SandboxFilesystemPathAlreadyExistsError(SandboxFilesystemError, FileExistsError):
+    """EEXIST."""
+
+
+class SandboxFilesystemPermissionError(SandboxFilesystemError, PermissionError):
+    """EACCES and EPERM."""
+
+
+class AsyncUsageWarning(UserWarning):
+    """A blocking method was called in a running event loop."""
+
+
+class _NeverRaised(Error):
+    """An error of Modal's that hostd has no occasion for; programs may still name it."""
+
+
+class _NeverGiven(UserWarning):
+    """The same for a warning."""
+
+
+ClientClosed = ModuleNotMountable = SandboxPaused = SnapshotCreationError = _NeverRaised
+LogsFetchError = UnimplementedError = WorkspaceManagementError = _NeverRaised
+DeprecationError = InternalAPIWarning = ServerWarning = _NeverGiven
+DataLossError = BlobError
+FunctionCallError = RemoteError
+InteractiveTimeoutError = TimeoutError
+ServiceError = DaemonStoppedError
 
 __all__ = [
     "AlreadyExistsError",
+    "AsyncUsageWarning",
     "AuthError",
     "BlobCorruptError",
     "BlobError",

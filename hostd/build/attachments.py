@@ -28,7 +28,7 @@ from hostd.fs import FileSystem
 from hostd.ids import ImageId
 from hostd.runtime import BindMount
 from hostd.runtime.function_spec import LIB_TARGET
-from hostd.runtime.staging import stage
+from hostd.runtime.staging import stage, stage_for_modal
 
 PACKAGES_DIR = "/run/hostd/cache"
 """No part of any layer: it would enlarge it, and holds the addresses of the site's index."""
@@ -101,6 +101,8 @@ class Attachments:
             mounts.append(BindMount(source=script, target=SCRIPT_PATH))
         if order.has_sdk:
             mounts.append(BindMount(source=await self._sdk(), target=LIB_TARGET))
+            if order.env.get("HOSTD_AS_MODAL") == "1":
+                await asyncio.to_thread(stage_for_modal, self._lib)
         for number, (mount, files) in enumerate(order.mounts):
             if mount.kind == "secret":
                 self._add_secret(f"{name}-{number}", mount, order.secrets, mounts, env, stack)

@@ -3,21 +3,23 @@
 from __future__ import annotations
 
 import json
+from functools import partial
 
 import click
 
 from hostd.cli.endpoint import addresses
 from hostd.cli.group import Command
-from hostd.cli.loading import apps_of, load
+from hostd.cli.loading import chosen_apps, load
 from hostd.cli.progress import progress
-from hostd.cli.settings import Settings, environment_option
+from hostd.cli.settings import Settings, environment_option, modal_option
 from hostd.errors import InvalidError
 
 
 @click.command(cls=Command)
 @click.option("-m", "--module", "as_module", is_flag=True, help="REF is a module: pkg.mod.")
 @click.option("--name", help="Instead of the app's own name.")
-@environment_option
+@modal_option
+@partial(environment_option, also=["--env"])
 @click.option("--tag", default="", help="A word for this version, shown by app history.")
 @click.option(
     "--strategy",
@@ -25,7 +27,7 @@ from hostd.errors import InvalidError
     default="rolling",
     help="What runs now ends in the old version, or begins again in the new one.",
 )
-@click.argument("ref", metavar="FILE")
+@click.argument("ref", metavar="FILE[::APP]")
 @click.pass_obj
 def command(
     settings: Settings,
@@ -41,7 +43,7 @@ def command(
     A version that runs already is not published again. hostctl app history shows what was when,
     hostctl app rollback goes back.
     """
-    apps = apps_of(load(ref, as_module=as_module)[0])
+    apps = chosen_apps(*load(ref, as_module=as_module))
     if name is not None and len(apps) > 1:
         raise InvalidError(f"{ref} has {len(apps)} apps: --name fits only one")
     for app in apps:

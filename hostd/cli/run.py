@@ -5,17 +5,19 @@ from __future__ import annotations
 import json
 import os
 import re
+import sys
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from hostd.cli.group import Command
-from hostd.cli.loading import find, is_web, load
+from hostd.cli.loading import find, is_plain_script, is_web, load
 from hostd.cli.progress import Progress, progress
-from hostd.cli.settings import Settings, in_environment
+from hostd.cli.settings import Settings, in_environment, modal_option
 from hostd.cli.units import duration
 from hostd.cli.user_code import UserCodeError, is_remote, text_of
-from hostd.errors import ConflictError, ConnectionError, Error
+from hostd.errors import ConflictError, ConnectionError, Error, InvalidError
+from hostd.sdk.context import is_modal
 
 if TYPE_CHECKING:
     from hostd.cli.loading import Target
@@ -30,7 +32,16 @@ REMOTE_RAISED = 10
 @click.command(cls=Command, context_settings={"allow_interspersed_args": False})
 @click.option("-m", "--module", "as_module", is_flag=True, help="REF is a module: pkg.mod[::NAME].")
 @click.option("-d", "--detach", is_flag=True, help="Leave it running; print its id.")
-@click.option("--modal", "as_modal", is_flag=True, help="`import modal` in it means hostd.")
+@click.option("--follow", is_flag=True, help="With --detach: stay and show its output as well.")
+@click.option("-n", "--name", "app_name", metavar="NAME", help="Instead of the app's own name.")
+@click.option(
+    "-w",
+    "--write-result",
+    "result_path",
+    type=click.Path(dir_okay=False, writable=True),
+    help="Write what it returns, a text or bytes, to this file.",
+)
+@modal_option
 @in_environment
 @click.argument("ref", metavar="FILE[::NAME]")
 @click.argument("words", nargs=-1, type=click.UNPROCESSED, metavar="[ARGS]...")
@@ -41,7 +52,9 @@ def command(
     words: tuple[str, ...],
     as_module: bool,
     detach: bool,
-    as_modal: bool,
+    follow: bool,
+    app_name: str | None,
+    result_path: str | None,
 ) -> None:
     """Run a function or entrypoint now and stream its output.
 
@@ -51,10 +64,11 @@ def command(
     NAME is a local entrypoint, which runs here, or a function, which runs in a container and whose
     value is printed. Without NAME: the only entrypoint, or the only function, or main.
 
-    What follows FILE belongs to your program: hostctl run sweep.py --help says what it takes.
+    What follows FILE belongs to your program: hostctl run sweep.py --help says what it takes. With
+    --modal, a script without functions runs as Python would run it.
     """
-    if as_modal:
-        os.environ["HOSTD_AS_MODAL"] = "1"
+    if is_modal() and not as_module and is_plain_script(ref):
+        _run_script(ref, words)
     module, name = load(ref, as_module=as_module)
     target = find(module, name)
     if words and words[0] in ("-h", "--help"):
@@ -63,12 +77,51 @@ def command(
     from hostd.sdk.entrypoint import parse
     from hostd.sdk.function import Function
 
+    if result_path is not None and not os.path.isdir(os.path.dirname(result_path) or "."):
+        raise InvalidError(f"--write-result: the directory of {result_path} is not there")
     args, kwargs = parse(target, words)
+    target = _with_class_parameters(target, kwargs)
     run_name = target.app.name or re.sub(r"[^A-Za-z0-9_.-]", "-", module.__name__)[:64].lstrip("-.")
-    if detach and isinstance(target, Function):
-        _detach(settings, target, run_name or "app", args, kwargs)
-    else:
-        _run(settings, target, run_name or "app", args, kwargs, detach=detach)
+    run_name = app_name or run_name or "app"
+    if detach and isinstance(target, Function) and not follow and result_path is None:
+        _detach(settings, target, run_name, args, kwargs)
+        return
+    result = _run(settings, target, run_name, args, kwargs, detach=detach, prints=not result_path)
+    if result_path is not None:
+        _write_result(result_path, result)
+
+
+def _run_script(path: str, words: tuple[str, ...]) -> None:
+    """Become ``python FILE``, in an interpreter that finds the name ``modal``."""
+    from hostd.sdk.as_modal import install
+
+    install()
+    os.execv(sys.executable, [sys.executable, path, *words])  # noqa: S606 - the user's own script
+
+
+def _with_class_parameters(target: Target, kwargs: dict[str, Any]) -> Target:
+    """Of a method: that of an object with the parameters among the arguments, which lose them."""
+    if not getattr(target, "method_name", None):
+        return target
+    import inspect
+
+    from hostd.sdk.cls import Cls
+    from hostd.sdk.entrypoint import class_parameters
+
+    method: Any = target
+    names = {each.name for each in class_parameters(method)} & kwargs.keys()
+    own = inspect.signature(method.get_raw_f()).parameters
+    values = {name: kwargs[name] if name in own else kwargs.pop(name) for name in names}
+    return Cls(method.base.get_raw_f(), method.base)(**values).method(method.method_name)
+
+
+def _write_result(path: str, result: object) -> None:
+    if not isinstance(result, (str, bytes)):
+        raise InvalidError(
+            f"--write-result takes a str or bytes, the result is a {type(result).__name__}"
+        )
+    with open(path, "wb") as file:
+        file.write(result.encode() if isinstance(result, str) else result)
 
 
 def _print_usage(target: Target) -> None:
@@ -103,13 +156,14 @@ def _run(
     kwargs: dict[str, Any],
     *,
     detach: bool,
-) -> None:
+    prints: bool,
+) -> object:
     shown = progress(settings)
     client = settings.client()
     try:
         with shown.shown(), target.app.run(name=name, client=client, observer=shown, detach=detach):
             try:
-                _call(settings, target, args, kwargs)
+                return _call(settings, target, args, kwargs, detach=detach, prints=prints)
             except KeyboardInterrupt:
                 shown.say("cancelling; Ctrl-C again leaves at once")
                 raise
@@ -122,24 +176,35 @@ def _run(
         raise UserCodeError(text_of(error), status) from error
 
 
-def _call(settings: Settings, target: Target, args: list[Any], kwargs: dict[str, Any]) -> None:
-    """Call the entrypoint here, or the function in a container."""
+def _call(
+    settings: Settings,
+    target: Target,
+    args: list[Any],
+    kwargs: dict[str, Any],
+    *,
+    detach: bool,
+    prints: bool,
+) -> object:
+    """Call the entrypoint here, or the function in a container; what it returns."""
     from hostd.sdk.function import Function
 
+    result = None
     if not isinstance(target, Function):
         result = target(*args, **kwargs)
         if hasattr(result, "__await__"):
             import asyncio
 
-            asyncio.run(result)
-        return
-    if is_web(target):
+            result = asyncio.run(result)
+    elif is_web(target):
         _serve(settings, target)
     elif target.is_generator:
         for value in target.remote_gen(*args, **kwargs):
             _print_value(settings, value)
     else:
-        _print_value(settings, target.remote(*args, **kwargs))
+        result = target.spawn(*args, **kwargs).get() if detach else target.remote(*args, **kwargs)
+        if prints:
+            _print_value(settings, result)
+    return result
 
 
 def _serve(settings: Settings, target: Function[Any, Any, Any]) -> None:

@@ -25,7 +25,7 @@ import click
 from hostd.cli.endpoint import addresses
 from hostd.cli.group import Command
 from hostd.cli.progress import Progress, progress
-from hostd.cli.settings import Settings, in_environment
+from hostd.cli.settings import Settings, in_environment, modal_option
 from hostd.cli.user_code import UserCodeError
 from hostd.errors import Error
 
@@ -42,8 +42,9 @@ Stamps = dict[str, Optional[tuple[int, int, int]]]
 @click.command(cls=Command)
 @click.option("-m", "--module", "as_module", is_flag=True, help="REF is a module: pkg.mod.")
 @click.option("--no-reload", is_flag=True, help="Keep the first version.")
+@modal_option
 @in_environment
-@click.argument("ref", metavar="FILE")
+@click.argument("ref", metavar="FILE[::APP]")
 @click.pass_obj
 def command(settings: Settings, ref: str, as_module: bool, no_reload: bool) -> None:
     """Run the apps of a file, and every change as it is saved.
@@ -197,7 +198,9 @@ def _answer(
         print(str(error).rstrip(), file=sys.stderr)
     except BaseException:  # noqa: BLE001 - the root of this process; the user's code may raise anything
         traceback.print_exc()
-    answer["files"] = sorted({*answer["files"], *_own_modules(), os.path.abspath(ref)})
+    answer["files"] = sorted(
+        {*answer["files"], *_own_modules(), os.path.abspath(ref.partition("::")[0])}
+    )
     sys.stderr.flush()
     out.write(json.dumps(answer) + "\n")
     out.flush()
@@ -206,12 +209,12 @@ def _answer(
 def _load(
     settings: Settings, ref: str, as_module: bool, apps: dict[str, str], answer: dict[str, Any]
 ) -> None:
-    from hostd.cli.loading import apps_of, load
+    from hostd.cli.loading import chosen_apps, load
     from hostd.sdk.context import environment_of
     from hostd.sdk.session import Session, ids_of
 
     client, shown = settings.client(), progress(settings)
-    for app in apps_of(load(ref, as_module=as_module)[0]):
+    for app in chosen_apps(*load(ref, as_module=as_module)):
         name = app.description
         session = Session(app, name, client, shown)
         specs = session.prepare()

@@ -120,7 +120,26 @@ def _configured_environment() -> str:
 
 def in_environment(command: Any) -> Any:
     """The same for commands that only run user code there."""
-    return environment_option(command, is_passed=False)
+    return environment_option(command, is_passed=False, also=["--env"])
+
+
+def modal_option(command: Any) -> Any:
+    """``--modal``, for commands that load the user's file."""
+
+    def use(_context: click.Context, _parameter: click.Parameter, is_given: bool) -> None:
+        if is_given:
+            os.environ["HOSTD_AS_MODAL"] = "1"
+        if os.environ.get("HOSTD_AS_MODAL") == "1" and os.environ.get("MODAL_ENVIRONMENT"):
+            os.environ["HOSTD_ENVIRONMENT"] = os.environ["MODAL_ENVIRONMENT"]
+
+    return click.option(
+        "--modal",
+        is_flag=True,
+        is_eager=True,
+        expose_value=False,
+        callback=use,
+        help="`import modal` in it means hostd.",
+    )(command)
 
 
 def _use_environment(
@@ -131,6 +150,8 @@ def _use_environment(
 
         check_name("environment name", value)
         os.environ["HOSTD_ENVIRONMENT"] = value
+        if os.environ.get("HOSTD_AS_MODAL") == "1":
+            os.environ["MODAL_ENVIRONMENT"] = value
     return value or None
 
 

@@ -100,7 +100,7 @@ class FunctionSpec(Record, frozen=True, kw_only=True):
     cpu_limit: Annotated[float, Meta(gt=0, le=1024)] | None = None
     memory_mib: Annotated[int, Meta(ge=16, le=1 << 24)] | None = None
     memory_limit_mib: Annotated[int, Meta(ge=16, le=1 << 24)] | None = None
-    """At this limit the kernel kills; None: the request, or the host's default."""
+    """At this limit the kernel kills; None: the host's default, or the request if that is more."""
     gpu: Annotated[list[GPUWish], Meta(max_length=20)] = []
     """Whole GPUs for each container, as ``H100:2`` or ``ANY:1``; the first that can be had."""
     hosts: Annotated[list[Annotated[str, Meta(max_length=253)]], Meta(max_length=100)] = []
@@ -121,7 +121,7 @@ class FunctionSpec(Record, frozen=True, kw_only=True):
     min_containers: Annotated[int, Meta(ge=0, le=10_000)] = 0
     max_containers: Annotated[int, Meta(ge=1, le=10_000)] | None = None
     buffer_containers: Annotated[int, Meta(ge=0, le=10_000)] = 0
-    scaledown_window_s: Annotated[float, Meta(ge=2, le=1_200)] = 60.0
+    scaledown_window_s: Annotated[float, Meta(ge=2, le=3_600)] = 60.0
     single_use: bool = False
     nonpreemptible: bool = False
     """With ``single_use``: no input runs twice at once, even if its host is lost."""
@@ -293,7 +293,7 @@ class AutoscalerUpdate(Record, frozen=True, kw_only=True):
     min_containers: Annotated[int, Meta(ge=0, le=10_000)] | None = None
     max_containers: Annotated[int, Meta(ge=1, le=10_000)] | None = None
     buffer_containers: Annotated[int, Meta(ge=0, le=10_000)] | None = None
-    scaledown_window_s: Annotated[float, Meta(ge=2, le=1_200)] | None = None
+    scaledown_window_s: Annotated[float, Meta(ge=2, le=3_600)] | None = None
 
 
 class FunctionStats(Reply, frozen=True, kw_only=True):

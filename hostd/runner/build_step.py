@@ -10,6 +10,20 @@ import sys
 LIB = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 
 
+def limit_time(name, timeout_s):
+    """End the step when it has run for so long."""
+    import threading
+
+    def end():
+        text = "run_function(%s) ran longer than its timeout of %g s\n" % (name, timeout_s)
+        os.write(2, text.encode())
+        os._exit(124)
+
+    timer = threading.Timer(timeout_s, end)
+    timer.daemon = True
+    timer.start()
+
+
 def main():
     """Import the function and call it; an exception ends the step with its traceback."""
     source, module, name = sys.argv[1:4]
@@ -18,6 +32,12 @@ def main():
     sys.path.append(LIB)
     import pickle
 
+    if os.environ.get("HOSTD_AS_MODAL") == "1":
+        from hostd.sdk.as_modal import install
+
+        install()
+    if "HOSTD_STEP_TIMEOUT_S" in os.environ:
+        limit_time(name, float(os.environ["HOSTD_STEP_TIMEOUT_S"]))
     data = sys.stdin.buffer.read()
     if not module:
         found, args, kwargs = pickle.loads(data)

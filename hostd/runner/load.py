@@ -47,6 +47,10 @@ def load(request):
     Raises:
         LoadError: see the module.
     """
+    if environ.get(b"HOSTD_AS_MODAL") == b"1":
+        from hostd.sdk.as_modal import install
+
+        install()
     if len(request.serialized):
         found = _unpickled(request)
     else:
@@ -131,10 +135,6 @@ def needs_loop(function):
 
 
 def _imported(request):
-    if b"HOSTD_AS_MODAL" in environ:
-        from hostd.sdk.as_modal import install
-
-        install()
     try:
         __import__(request.module)
     except BaseException as error:  # whatever the user's module raises is an answer

@@ -46,11 +46,19 @@ from hostd.runtime.allocation import Setup, Workload, finish_in_thread
 from hostd.runtime.attachments import Attached
 from hostd.runtime.ending import Stage, Tail, Verdict, exit_error, with_tail
 from hostd.runtime.events import LOST, ContainerEvents
-from hostd.runtime.function_spec import allow_source, container_spec, held_by, memory_limit_bytes
+from hostd.runtime.function_spec import (
+    allow_source,
+    container_spec,
+    entrypoint_of,
+    held_by,
+    is_modal,
+    memory_limit_bytes,
+)
 from hostd.runtime.job_spec import end_within_s, in_job_terms
 from hostd.runtime.phases import PhaseTimer
 from hostd.runtime.runner_link import Hello, Load, Ready, RunnerLink, RunnerSocket
 from hostd.runtime.spec import ContainerExit, ContainerSpec, Usage
+from hostd.runtime.staging import stage_for_modal
 from hostd.runtime.survivors import Notes, Survivor, streaming_methods
 from hostd.runtime.workshop import Workshop
 
@@ -104,6 +112,7 @@ class FunctionContainer(Workload):
         )
         self._cancelled_early: list[int] = []
         self._tail = Tail()
+        self._entrypoint: tuple[str, ...] = ()
         self._stage = Stage.PREPARING if survivor is None else Stage.READY
         self._is_reported = False
         self._phases = PhaseTimer(workshop.clock)
@@ -313,12 +322,16 @@ class FunctionContainer(Workload):
         allow_source(root, config.user)
         self._listen(directory)
         shop.memory.show_in(directory)
+        if is_modal(self._function):
+            stage_for_modal(shop.lib)
+        self._entrypoint = entrypoint_of(self._function, config)
         made = container_spec(
             self.id,
             self._function,
             config,
             root=root,
-            python=shop.python(image, root, config.env),
+            # By name after an entrypoint, which may change PATH to choose another.
+            python="python3" if self._entrypoint else shop.python(image, root, config.env),
             shares=shop.shares(self.id, directory),
             attached=attached,
             memory_limit_bytes=self._memory_limit_bytes,
@@ -391,6 +404,11 @@ class FunctionContainer(Workload):
                 limit_bytes=self._memory_limit_bytes,
             )
         assert error is not None, self.id
+        if self._entrypoint and self._stage is Stage.BOOTING:
+            error.hint = (
+                f"the image's ENTRYPOINT {list(self._entrypoint)} must exec its arguments;"
+                " image.entrypoint([]) clears it"
+            )
         error = in_job_terms(error, self._function.spec)
         is_bus_error = exited is not None and exited.signal == signal.SIGBUS
         error = self._absence(os.strerror(errno.EIO) if is_bus_error else error.text) or error

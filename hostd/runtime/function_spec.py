@@ -69,6 +69,16 @@ def held_by(
     )
 
 
+def is_modal(function: FunctionDefinition) -> bool:
+    """Whether its program runs under the name ``modal``."""
+    return function.spec.env.get("HOSTD_AS_MODAL") == "1"
+
+
+def entrypoint_of(function: FunctionDefinition, image: ImageConfig) -> tuple[str, ...]:
+    """What gets the runner's command as arguments, and must ``exec`` them."""
+    return image.entrypoint if is_modal(function) else ()
+
+
 def container_spec(
     container_id: ContainerId,
     function: FunctionDefinition,
@@ -83,7 +93,7 @@ def container_spec(
     """The container that runs the runner with this function.
 
     Args:
-        python: path of the interpreter in the container.
+        python: the interpreter in the container.
         attached: what its secrets and volumes give.
     """
     spec = function.spec
@@ -96,7 +106,7 @@ def container_spec(
         "HOSTD_FUNCTION": spec.name,
         "HOSTD_OUTPUT": OUTPUT_TARGET,
     }
-    if spec.env.get("HOSTD_AS_MODAL") == "1":
+    if is_modal(function):
         own |= {modal: own[ours] for modal, ours in MODAL_NAMES.items()}
     mounts = [
         BindMount(source=shares.lib, target=LIB_TARGET),
@@ -110,7 +120,12 @@ def container_spec(
     return ContainerSpec(
         id=container_id,
         rootfs=root,
-        args=[python, f"{LIB_TARGET}/hostd/runner/boot.py", IO_TARGET],
+        args=[
+            *entrypoint_of(function, image),
+            python,
+            f"{LIB_TARGET}/hostd/runner/boot.py",
+            IO_TARGET,
+        ],
         env=with_thread_counts(env, spec.cpu),
         cwd=HOME if image.workdir in ("", "/") else image.workdir,
         user=image.user,

@@ -15,6 +15,7 @@ import shutil
 import subprocess
 import sys
 import tempfile
+import threading
 from collections.abc import Collection
 from importlib.machinery import SourceFileLoader
 from pathlib import Path
@@ -39,6 +40,30 @@ sys.path[:] = [path for path in sys.path if path != here] + [os.path.dirname(her
 del sys.modules["hostd"]
 import hostd
 """
+
+FOR_MODAL = "for_modal"
+"""Below it, from the first container under the name ``modal`` on: what Modal's containers have."""
+MODAL_LIBRARIES = (
+    *("aiohttp", "aiohappyeyeballs", "aiosignal", "attr", "attrs", "frozenlist", "multidict"),
+    *("propcache", "yarl", "idna", "typing_extensions", "certifi", "cbor2"),
+)
+"""The daemon's own copies. On another Python, aiohttp and its parts run without their C modules."""
+_SITECUSTOMIZE = f"""\
+import os, sys
+from importlib.util import find_spec
+here = os.path.dirname(__file__)
+lib = here[: -len("/hostd/sdk/shim")]
+sys.path[:] = [path for path in sys.path if path != here]
+ours = sys.modules.pop("sitecustomize")
+try:
+    if find_spec("sitecustomize"):
+        import sitecustomize
+finally:
+    sys.modules.setdefault("sitecustomize", ours)
+    sys.path[:] = [here, "/root", *sys.path, lib, lib + "/{FOR_MODAL}"]
+"""
+"""Beside ``modal.py``, for child processes there: the libraries come behind the image's own."""
+_for_modal = threading.Lock()
 
 COMPILE_TIMEOUT_S = 30.0
 """Some thirty files; a fraction of a second when the machine is idle."""
@@ -74,6 +99,7 @@ def stage(directory: Path, *, in_use: Collection[str] = ()) -> None:
         _copy_bytecode(origin, temporary / name)
     (temporary / IMPORT_DIRECTORY).mkdir()
     (temporary / IMPORT_DIRECTORY / "hostd.py").write_text(_IMPORTER)
+    (package / "sdk/shim/sitecustomize.py").write_text(_SITECUSTOMIZE)
     _make_readable(temporary)
     if python := _other_interpreter():
         _compile(python, temporary)
@@ -81,8 +107,25 @@ def stage(directory: Path, *, in_use: Collection[str] = ()) -> None:
     directory.symlink_to(temporary)
 
 
+def stage_for_modal(directory: Path) -> None:
+    """Add the libraries of Modal's containers to a staged directory, once; blocking."""
+    with _for_modal:
+        if (directory / FOR_MODAL).exists():
+            return
+        temporary = Path(tempfile.mkdtemp(dir=directory))
+        for found in filter(None, map(importlib.util.find_spec, MODAL_LIBRARIES)):
+            origin = Path(found.origin or "")
+            if found.submodule_search_locations:
+                _copy_package(origin.parent, temporary / found.name)
+                _copy_bytecode(origin.parent, temporary / found.name)
+            else:
+                shutil.copyfile(origin, temporary / origin.name)
+        _make_readable(temporary)
+        temporary.rename(directory / FOR_MODAL)
+
+
 def _copy_package(source: Path, target: Path) -> None:
-    shutil.copytree(source, target, ignore=shutil.ignore_patterns("__pycache__", "*.md"))
+    shutil.copytree(source, target, ignore=shutil.ignore_patterns("__pycache__", "*.md", "*.c"))
 
 
 def _library(name: str) -> Path:

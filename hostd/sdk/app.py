@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import os
+import sys
+
 from hostd.errors import InvalidError
-from hostd.sdk.arguments import checked
+from hostd.sdk.arguments import checked, refusing, with_modal_keywords
 from hostd.sdk.attached import attached_fields
 from hostd.sdk.context import is_interactive, is_local
 from hostd.sdk.entry_module import container_name
@@ -18,7 +21,7 @@ from hostd.sdk.marks import (
 )
 from hostd.sdk.naming import as_name, class_name, function_name
 from hostd.sdk.options import check_image, check_name, flag, function_fields, refuse_unsupported
-from hostd.sdk.twin import both, both_static
+from hostd.sdk.twin import also_in_loops, both, both_static
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -100,6 +103,7 @@ def _checked_tags(tags: Mapping[str, str]) -> dict[str, str]:
     return {check_name("tag", name): value for name, value in tags.items()}
 
 
+@refusing("info", "sandboxes", "stats")
 class App:
     """A group of functions, with an image that those without their own get.
 
@@ -115,7 +119,7 @@ class App:
         tags: Mapping[str, str] | None = None,
         image: Image | None = None,
         secrets: Sequence[object] = (),
-        volumes: Mapping[str, object] | None = None,
+        volumes: Mapping[Any, object] | None = None,
         include_source: bool = True,
     ) -> None:
         self.name = None if name is None else check_name("app name", name)
@@ -140,6 +144,8 @@ class App:
         """The id of the running or deployed app; None when it is neither."""
         if self.session is not None:
             return self.session.app_id
+        if getattr(sys.modules.get("hostd.runner.context"), "app", None) is self:
+            return os.environ.get("HOSTD_APP_ID")
         return str(self.deployment["app"]["id"]) if self.deployment is not None else None
 
     @property
@@ -159,13 +165,36 @@ class App:
         """Its name, or the name of the script that it comes from."""
         return self.name or as_name(container_name("__main__") or "app")
 
+    @property
+    def registered_classes(self) -> dict[str, Any]:
+        """What ``@app.cls()`` has made, by name."""
+        from hostd.sdk.cls import Cls
+
+        services: dict[str, Any] = self.registered_functions
+        return {
+            name: Cls(each.get_raw_f(), each)
+            for name, each in services.items()
+            if "is_class" in each.fields
+        }
+
+    @property
+    def registered_web_endpoints(self) -> list[str]:
+        """The names of its functions and methods that answer HTTP requests."""
+        found = []
+        for name, each in self.registered_functions.items():
+            methods: Any = each.fields.get("methods", ())
+            found += [name] if "web" in each.fields else []
+            found += [f"{name}.{method['name']}" for method in methods if method["web"]]
+        return found
+
+    @with_modal_keywords
     def function(  # noqa: PLR0913 - Modal's keywords
         self,
         _missing_parentheses: object = None,
         *,
         image: Image | None = None,
         schedule: Cron | Period | None = None,
-        env: Mapping[str, str] | None = None,
+        env: Mapping[str, str | None] | None = None,
         secrets: Sequence[object] = (),
         gpu: str | Sequence[str] | None = None,
         serialized: bool = False,
@@ -198,6 +227,7 @@ class App:
         i6pn: bool | None = None,
         include_source: bool | None = None,
         experimental_options: Mapping[str, object] | None = None,
+        max_inputs: int | None = None,
     ) -> FunctionDecorator:
         """Register a function; see docs/sdk.md for every keyword.
 
@@ -230,12 +260,13 @@ class App:
         return decorate
 
     @dataclass_transform(kw_only_default=True, field_specifiers=(parameter,))
+    @with_modal_keywords
     def cls(  # noqa: PLR0913 - Modal's keywords
         self,
         _missing_parentheses: object = None,
         *,
         image: Image | None = None,
-        env: Mapping[str, str] | None = None,
+        env: Mapping[str, str | None] | None = None,
         secrets: Sequence[object] = (),
         gpu: str | Sequence[str] | None = None,
         serialized: bool = False,
@@ -266,6 +297,7 @@ class App:
         i6pn: bool | None = None,
         include_source: bool | None = None,
         experimental_options: Mapping[str, object] | None = None,
+        max_inputs: int | None = None,
     ) -> ClassDecorator:
         """Register a class whose methods run in containers; see docs/sdk.md for every keyword.
 
@@ -299,14 +331,15 @@ class App:
 
         return decorate
 
-    def server(
+    def server(  # noqa: PLR0913 - Modal's keywords
         self,
         _missing_parentheses: object = None,
         *,
         name: str | None = None,
         port: int = 8000,
         startup_timeout: float = 30,
-        target_concurrency: int | None = None,
+        target_concurrency: float | None = None,
+        max_concurrency: int | None = None,
         unauthenticated: bool = False,
         scaleup_window: int | None = None,
         exit_grace_period: int = 0,
@@ -340,6 +373,7 @@ class App:
 
         return decorate
 
+    @also_in_loops
     @checked
     def run(
         self,
@@ -405,6 +439,8 @@ class App:
             observer=observer,
         )
         self.client = client
+        for each in self.deployment["app"]["functions"]:
+            self.registered_functions[each["name"]].deployed_as = (client, each["id"])
         return self
 
     @both_static
@@ -434,6 +470,22 @@ class App:
         from hostd.sdk.deploying import ask_about
 
         return dict(ask_about(self, client, "GET", "")["tags"])
+
+    @both
+    def stop(self, *, client: Client | None = None) -> None:
+        """Stop the running or deployed app."""
+        from hostd.sdk.deploying import ask_about
+
+        ask_about(self, client, "POST", "/stop", {})
+
+    @both
+    def get_dashboard_url(self) -> str:
+        """The page of the running or deployed app in the web UI."""
+        from hostd.sdk.dashboard import page_url
+        from hostd.sdk.deploying import ask_about
+
+        client = self.client if self.session is None else self.session.client
+        return page_url(client, f"/apps/{ask_about(self, client, 'GET', '')['id']}")
 
     @checked
     def include(self, /, other_app: App, inherit_tags: bool = True) -> App:

@@ -25,8 +25,8 @@ ID_LENGTH_MAX = 200
 PATH_LENGTH_MAX = 4096
 """As in Linux."""
 NAME_LENGTH_MAX = 64
-_TAKES_ARGS = 0x04
-"""Of ``co_flags`` (inspect.CO_VARARGS)."""
+_TAKES_ARGS, _TAKES_KWARGS = 0x04, 0x08
+"""Of ``co_flags`` (inspect.CO_VARARGS and CO_VARKEYWORDS)."""
 
 
 def checked(function: F) -> F:
@@ -39,6 +39,8 @@ def checked(function: F) -> F:
     def call(*args: Any, **kwargs: Any) -> Any:
         if not tests:
             tests.update(_tests_of(function))
+        if not kwargs.keys() <= tests.keys():
+            kwargs = _settled(function, kwargs)
         for name in [name for name, value in kwargs.items() if value is None]:
             if name in (function.__kwdefaults__ or ()) and not tests[name][0](None):
                 del kwargs[name]
@@ -52,10 +54,66 @@ def checked(function: F) -> F:
                 )
         return function(*args, **kwargs)
 
+    return _in_place_of(function, call)
+
+
+def with_modal_keywords(function: F) -> F:
+    """The function; keywords that it does not have are settled as ``differences.py`` says."""
+
+    def call(*args: Any, **kwargs: Any) -> Any:
+        if not kwargs.keys() <= function.__annotations__.keys():
+            kwargs = _settled(function, kwargs)
+        return function(*args, **kwargs)
+
+    return _in_place_of(function, call)
+
+
+def _settled(function: Any, kwargs: dict[str, Any]) -> dict[str, Any]:
+    if function.__code__.co_flags & _TAKES_KWARGS:
+        return kwargs
+    from hostd.sdk.differences import settled
+
+    name = function.__qualname__.replace(".__init__", "").replace("Installers.", "Image.")
+    name = name.replace("._", ".")
+    if name.startswith(("Map.", "Starmap.")):
+        name = name.partition(".")[0].lower()
+    return settled(name, function.__annotations__, kwargs)
+
+
+def _in_place_of(function: F, call: Any) -> F:
     for attribute in ("__name__", "__qualname__", "__doc__", "__module__", "__annotations__"):
         setattr(call, attribute, getattr(function, attribute))
-    call.__wrapped__ = function  # type: ignore[attr-defined]  # what inspect.signature follows
-    return call  # type: ignore[return-value]  # it takes and gives the same
+    call.__wrapped__ = function  # what inspect.signature follows
+    return call  # type: ignore[no-any-return]  # it takes and gives the same
+
+
+class Refused:
+    """A member that Modal's class has and ours refuses, when it is called or looked into."""
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+
+    def __call__(self, *_: object, **__: object) -> None:
+        """Raises InvalidError with the sentence of ``differences.py``."""
+        from hostd.sdk.differences import refusal
+
+        raise refusal(self._name)
+
+    def __getattr__(self, name: str) -> None:
+        if name.startswith("_"):
+            raise AttributeError(name)
+        self()
+
+
+def refusing(*names: str) -> Callable[[C], C]:
+    """Give a class these members of Modal's class, as ``Refused``."""
+
+    def decorate(cls: C) -> C:
+        for name in names:
+            setattr(cls, name, Refused(f"{cls.__name__}.{name}"))
+        return cls
+
+    return decorate
 
 
 def checked_class(cls: C) -> C:

@@ -65,18 +65,21 @@ def build(
     return run(whole)
 
 
-def build_whole(client: Client, image: Image, *, verbose: bool) -> str:
+def build_whole(client: Client, image: Image, *, verbose: bool, name: str | None = None) -> str:
     """Build an image; its id. Added files are built in, copy=True or not: snapshots have them."""
     from hostd.sdk.image import Image
-    from hostd.sdk.output import PlainOutput
+    from hostd.sdk.output import PlainOutput, default_observer
     from hostd.sdk.recipe import build_request
     from hostd.sdk.upload import Contents
 
     whole = Image((*image.steps, *image.attached), force_all=image.force_all)
-    contents, observer = Contents(), PlainOutput(is_verbose=verbose)
+    contents, observer = Contents(), PlainOutput(is_verbose=True) if verbose else default_observer()
     request = build_request(whole, contents, client)
     contents.upload(client, observer)
-    return build(client, request, observer, whole)
+    if name is not None:
+        request["name"] = name
+    image._built_id = image_id = build(client, request, observer, whole)
+    return image_id
 
 
 def follow(

@@ -123,6 +123,11 @@ def target_of(function: Function[Any, Any, Any]) -> Target:
         from hostd.sdk.nested import nested_target
 
         return nested_target(function)
+    if function.deployed_as is not None:
+        from hostd.sdk.shared import shared_stream
+
+        client, function_id = function.deployed_as
+        return Target(shared_stream(client), function_id)
     if function.app.session is not None:
         raise InvalidError(
             f"function {function.name} was defined after its app had begun to run",
@@ -130,7 +135,8 @@ def target_of(function: Function[Any, Any, Any]) -> Target:
         )
     raise InvalidError(
         f"function {function.name} cannot be called: its app is not running",
-        hint="call it inside `with app.run():`, or from a local entrypoint with `hostctl run`",
+        hint="call it inside `with app.run():`, or from a local entrypoint with `hostctl run`;"
+        f" {function.name}.local(...) runs it here, and Function.from_name finds a deployed one",
     )
 
 
@@ -159,14 +165,16 @@ def value_of(waiter: _Result) -> Any:
     raise failure_of(status, fields)
 
 
-def failure_of(status: str, fields: Sequence[memoryview]) -> Exception:
-    """The exception that an output which is not a value stands for."""
+def failure_of(status: str, fields: Sequence[memoryview], *, is_polled: bool = False) -> Exception:
+    """The exception that an output which is not a value stands for; see ``timeouts.py``."""
     if status == "raised":
         return unpack_exception(fields)
     if status == "failed":
         import json
 
-        return from_problem(json.loads(bytes(fields[0])))
+        from hostd.sdk.timeouts import for_caller
+
+        return for_caller(from_problem(json.loads(bytes(fields[0]))), is_polled=is_polled)
     return InternalError(f"the host answered a call with status {status!r}")
 
 

@@ -17,7 +17,9 @@ from urllib.parse import urlsplit
 
 from hostd.errors import ConnectionError, Error, InvalidError, TimeoutError, from_problem
 from hostd.sdk import contexts, interrupting, websocket
+from hostd.sdk.arguments import refusing
 from hostd.sdk.context import is_local
+from hostd.sdk.twin import also_awaited, both
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -52,6 +54,10 @@ class _Connection(http.client.HTTPConnection):
         self.sock = self._client._connect()
 
 
+@refusing(
+    *("anonymous", "from_access_token", "from_credentials", "from_oauth_credentials", "verify"),
+    *("get_input_plane_metadata", "get_stub", "is_closed", "stub"),
+)
 class Client:
     """Talks to one host."""
 
@@ -84,6 +90,7 @@ class Client:
         if socket_path is None and url is None:
             self._socket_path = DEFAULT_SOCKET
 
+    @also_awaited
     @classmethod
     def from_env(cls) -> Client:
         """The host that the environment names: HOSTD_URL, else HOSTD_SOCKET, else a context.
@@ -263,6 +270,12 @@ class Client:
             sock.close()
             raise
 
+    @both
+    def hello(self) -> None:
+        """Make sure that the host answers and knows this client."""
+        self.request("GET", "/api/v1/status")
+
+    @also_awaited
     def close(self) -> None:
         """Close the connections that are not in use."""
         with self._lock:

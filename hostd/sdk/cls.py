@@ -31,6 +31,9 @@ if TYPE_CHECKING:
 
     from hostd.sdk.client import Client
 
+OF_SERVICE = ("client", "get_dashboard_url", "hydrate", "object_id")
+"""What a class has as a function has it, unless the user's class has that name."""
+
 
 class Cls:
     """A class of an app; made by ``@app.cls()``. Type checkers see the user's own class."""
@@ -97,9 +100,16 @@ class Cls:
             hint=f"{self.__name__}(...).update_autoscaler(...)",
         )
 
+    @both
+    def _hydrate(self) -> Cls:
+        self.service.hydrate()
+        return self
+
     def __getattr__(self, name: str) -> Any:
         if name.startswith("__") or name in ("user_class", "service"):
             raise AttributeError(name)
+        if name in OF_SERVICE and not hasattr(self.user_class, name):
+            return self._hydrate if name == "hydrate" else getattr(self.service, name)
         found = getattr(self.user_class, name)
         if isinstance(found, Method):
             raise InvalidError(

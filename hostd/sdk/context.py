@@ -17,12 +17,20 @@ def is_local() -> bool:
     return os.environ.get(REMOTE_VARIABLE) != "1"
 
 
+def is_modal() -> bool:
+    """Whether this program runs under the name ``modal`` (``as_modal.py``)."""
+    return os.environ.get("HOSTD_AS_MODAL") == "1"
+
+
 def environment_of(name: str | None) -> str:
     """The environment that is meant: the argument, HOSTD_ENVIRONMENT, the context's, ``main``.
+
+    Under the name ``modal``, MODAL_ENVIRONMENT comes before HOSTD_ENVIRONMENT.
 
     Raises:
         InvalidError: it is no name.
     """
+    name = name or (os.environ.get("MODAL_ENVIRONMENT") if is_modal() else None)
     found = name or os.environ.get("HOSTD_ENVIRONMENT") or configured_environment() or "main"
     if not is_name(found):
         raise InvalidError(

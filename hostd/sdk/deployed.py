@@ -15,7 +15,6 @@ from hostd.sdk.context import current_input_id, environment_of, is_local
 from hostd.sdk.function import Function
 from hostd.sdk.options import check_name, whole_number
 from hostd.sdk.shared import shared_client, shared_stream
-from hostd.sdk.twin import both
 
 if TYPE_CHECKING:
     from typing import Any, NoReturn
@@ -73,12 +72,6 @@ class DeployedFunction(Function["Any", "Any", "Any"]):
             f"function {self.name} was found by name: its code is not here",
             hint=f"{self.name}.remote(...) runs it in a container",
         )
-
-    @both
-    def hydrate(self) -> DeployedFunction:
-        """Ask the host now whether the function exists; NotFoundError."""
-        self.info()
-        return self
 
     def info(self) -> dict[str, Any]:
         """What the host says of it; asked again when that is old."""

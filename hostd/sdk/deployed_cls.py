@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from hostd.errors import InvalidError, NotFoundError
+from hostd.sdk.cls import OF_SERVICE
 from hostd.sdk.deployed import DeployedFunction
 from hostd.sdk.function import Function
 from hostd.sdk.service import encoded
@@ -42,6 +43,22 @@ class DeployedCls:
         """The same class, its containers running several inputs side by side."""
         service = self._service.with_concurrency(max_inputs=max_inputs, target_inputs=target_inputs)
         return DeployedCls(service, self._known)
+
+    def with_batching(self, *, max_batch_size: int, wait_ms: int) -> DeployedCls:
+        """The same class, its one method getting lists of inputs."""
+        service = self._service.with_batching(max_batch_size=max_batch_size, wait_ms=wait_ms)
+        return DeployedCls(service, self._known)
+
+    @both
+    def hydrate(self) -> DeployedCls:
+        """Ask the host now whether the class exists; NotFoundError."""
+        self._known.hydrate()
+        return self
+
+    def __getattr__(self, name: str) -> Any:
+        if name not in OF_SERVICE:
+            raise AttributeError(f"Cls has no attribute {name!r}; its objects have the methods")
+        return getattr(self._service, name)
 
     def __repr__(self) -> str:
         return f"<hostd.Cls {self._known.name} of app {self._known.app.name}>"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from hostd.errors import InvalidError
+from hostd.sdk.arguments import refusing
 from hostd.sdk.objects import StoredObject, objects_of_class
 from hostd.sdk.twin import both, both_iterate
 
@@ -14,6 +15,7 @@ if TYPE_CHECKING:
 _NONE = object()
 
 
+@refusing("get_dashboard_url")
 class Dict(StoredObject):
     """Keys and values are anything that can be pickled; keys are the same when their pickles are.
 

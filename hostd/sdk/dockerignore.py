@@ -32,6 +32,7 @@ class FilePatternMatcher:
     def __init__(self, *patterns: str) -> None:
         if len(patterns) > PATTERNS_MAX:
             raise InvalidError(f"{len(patterns)} ignore patterns, the limit is {PATTERNS_MAX}")
+        self.patterns = list(patterns)
         self._rules = [rule for rule in map(_rule, patterns) if rule is not None]
         self._inverted = False
 
@@ -46,6 +47,10 @@ class FilePatternMatcher:
         """Whether nothing below an ignored directory can be kept."""
         return not self._inverted and not any(keep for keep, _ in self._rules)
 
+    def can_prune_directories(self) -> bool:
+        """Modal's name for ``may_prune``."""
+        return self.may_prune
+
     def __call__(self, path: PurePath) -> bool:
         """Whether the file is left out; the path is relative to the directory."""
         text = path.as_posix()
@@ -58,7 +63,7 @@ class FilePatternMatcher:
 
     def __invert__(self) -> FilePatternMatcher:
         twin = FilePatternMatcher()
-        twin._rules = self._rules
+        twin.patterns, twin._rules = self.patterns, self._rules
         twin._inverted = not self._inverted
         return twin
 
@@ -125,3 +130,6 @@ def _element(pattern: str, at: int) -> tuple[str, int]:
     if char == "\\" and at + 1 < len(pattern):
         return re.escape(pattern[at + 1]), at + 2
     return re.escape(char), at + 1
+
+
+NON_PYTHON_FILES = ~FilePatternMatcher("**/*.py")

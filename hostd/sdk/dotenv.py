@@ -1,13 +1,29 @@
-"""Read ``.env`` files: ``NAME=value`` lines, ``export``, quotes, comments."""
+"""Read ``.env`` files as python-dotenv does: ``export``, quotes, comments, ``${NAME}``."""
 
 from __future__ import annotations
 
 import os
+import re
 
 from hostd.errors import InvalidError
+from hostd.sdk.context import is_modal
+from hostd.sdk.differences import warn
 from hostd.sdk.text_files import read_text
 
-_ESCAPES = {"n": "\n", "r": "\r", "t": "\t", '"': '"', "\\": "\\", "$": "$"}
+_ESCAPES = {
+    '"': dict(zip("abfnrtv\\'\"", "\a\b\f\n\r\t\v\\'\"")),
+    "'": {"\\": "\\", "'": "'"},
+}
+"""By quotation mark: what a letter after a backslash means."""
+_SKIPPED = re.compile(r"(?:\s|#.*)*")
+_STATEMENT = re.compile(
+    r"""(?:export[^\S\n]+)? (?: '(?P<quoted_name>[^']+)' | (?P<name>[^\s=\#']+) ) [^\S\n]*
+    (?: = [^\S\n]* (?: (?P<mark>['"]) (?P<quoted> (?: \\[\s\S] | (?!(?P=mark)) [^\\] )* ) (?P=mark)
+                     | (?P<bare> [^\s'"] .* ) )? )?
+    [^\S\n]* (?:\#.*)? (?:\n|\Z)""",
+    re.VERBOSE,
+)
+_REFERENCE = re.compile(r"\$\{([^:}]*)(?::-([^}]*))?}")
 
 
 def find(start: str, filename: str) -> str:
@@ -30,48 +46,37 @@ def find(start: str, filename: str) -> str:
 
 
 def read(path: str) -> dict[str, str]:
-    """The variables of a file.
+    """The variables of a file; ``${NAME}`` is that of a line before, else of the environment.
 
     Raises:
-        InvalidError: it is no text, a line is no assignment, or a quotation has no end.
+        InvalidError: it is no text, or a line is no assignment. Under the name ``modal`` such a
+            line is left out with a warning.
     """
     text = read_text(path)
-    found = {}
-    position, number = 0, 0
-    while position < len(text):
-        number = text.count("\n", 0, position) + 1
-        end = text.find("\n", position)
-        end = len(text) if end < 0 else end
-        line = text[position:end].strip()
-        if not line or line.startswith("#"):
-            position = end + 1
-            continue
-        name, equals, _ = line.partition("=")
-        name = name.removeprefix("export ").strip() if equals else ""
-        if not (name.isidentifier() and name.isascii()):
-            raise InvalidError(f"{path}, line {number}: expected NAME=value")
-        begin = text.index("=", position) + 1
-        while text[begin : begin + 1] in (" ", "\t"):
-            begin += 1
-        if text[begin : begin + 1] in ("'", '"'):
-            value, position = _quoted(text, begin, f"{path}, line {number}")
+    found: dict[str, str] = {}
+
+    def expand(reference: re.Match[str]) -> str:
+        return found.get(reference[1], os.environ.get(reference[1], reference[2] or ""))
+
+    position = 0
+    while (skipped := _SKIPPED.match(text, position)) and skipped.end() < len(text):
+        statement = _STATEMENT.match(text, skipped.end())
+        name = (statement["name"] or statement["quoted_name"]) if statement else ""
+        if statement and name.isidentifier() and name.isascii():
+            found[name] = _REFERENCE.sub(expand, _value(statement))
         else:
-            value, position = text[begin:end].partition(" #")[0].strip(), end + 1
-        found[name] = value
+            number = text.count("\n", 0, skipped.end()) + 1
+            problem = f"{path}, line {number}: expected NAME=value, with all quotes closed"
+            if not is_modal():
+                raise InvalidError(problem)
+            warn(f"{problem}; it is left out")
+        position = statement.end() if statement else text.find("\n", skipped.end()) + 1 or len(text)
     return found
 
 
-def _quoted(text: str, begin: int, where: str) -> tuple[str, int]:
-    """A value in quotes, which may have several lines, and where the next line begins."""
-    quote, value, at = text[begin], [], begin + 1
-    while at < len(text) and text[at] != quote:
-        if text[at] == "\\" and quote == '"' and text[at + 1 : at + 2] in _ESCAPES:
-            at += 1
-            value.append(_ESCAPES[text[at]])
-        else:
-            value.append(text[at])
-        at += 1
-    if at >= len(text):
-        raise InvalidError(f"{where}: a quotation has no end")
-    end = text.find("\n", at)
-    return "".join(value), len(text) if end < 0 else end + 1
+def _value(statement: re.Match[str]) -> str:
+    if statement["mark"]:
+        escapes = _ESCAPES[statement["mark"]]
+        return re.sub(r"\\(.)", lambda pair: escapes.get(pair[1], pair[0]), statement["quoted"])
+    bare = statement["bare"] or ""
+    return re.split(r"\s#", bare, maxsplit=1)[0].rstrip()

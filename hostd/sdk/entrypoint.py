@@ -9,6 +9,7 @@ these.
 from __future__ import annotations
 
 from hostd.errors import InvalidError
+from hostd.sdk.arguments import refusing
 from hostd.sdk.generic import Generic, P, R_co
 
 TYPE_CHECKING = False
@@ -19,6 +20,7 @@ if TYPE_CHECKING:
     from hostd.sdk.app import App
 
 
+@refusing("info")
 class LocalEntrypoint(Generic[P, R_co]):
     """A function of the user's that runs on the client, while its app runs."""
 
@@ -114,6 +116,34 @@ def parameters_of(function: Callable[..., Any]) -> list[Parameter]:
         if parameter.kind is parameter.VAR_KEYWORD:
             continue
         found.append(_parameter(parameter, hints.get(parameter.name, parameter.empty)))
+    own = {parameter.name for parameter in found}
+    return found + [each for each in class_parameters(function) if each.name not in own]
+
+
+def class_parameters(function: Callable[..., Any]) -> list[Parameter]:
+    """Of a method: the declared parameters of its class, which are flags as well."""
+    from hostd.sdk.service import parameters_of as declared_by
+
+    if not getattr(function, "method_name", None):
+        return []
+    user_class = function.base.get_raw_f()  # type: ignore[attr-defined]  # a BoundMethod
+    hints, found = _hints(user_class), []
+    for name, each in declared_by(user_class).items():
+        try:
+            kind, choices = _type_of(name, hints.get(name), each.default, has_hint=name in hints)
+        except InvalidError:  # bytes: it keeps its default
+            continue
+        if each.in_constructor:
+            found.append(
+                Parameter(
+                    name,
+                    kind,
+                    default=each.default,
+                    is_required=not each.has_default,
+                    by_position=False,
+                    choices=choices,
+                )
+            )
     return found
 
 
@@ -124,6 +154,9 @@ def parse(function: Callable[..., Any], argv: Sequence[str]) -> tuple[list[Any],
         InvalidError: a flag is not known, a value is missing or of another type.
     """
     parameters = parameters_of(function)
+    if len(parameters) == 1 and parameters[0].is_variadic:  # It parses its flags itself.
+        first = next((word for word in argv if word.startswith("--")), "--")
+        argv = argv if first == "--" else ["--", *argv]
     given, rest = _split(parameters, list(argv))
     ordinary = [parameter for parameter in parameters if not parameter.is_variadic]
     for parameter in ordinary:

@@ -10,6 +10,7 @@ from hostd.sdk.client import Client
 from hostd.sdk.context import is_local
 from hostd.sdk.options import whole_number
 from hostd.sdk.sandbox_network import Tunnel, tunnel_of
+from hostd.sdk.twin import also_in_loops
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -44,6 +45,7 @@ class Forwarding:
         self.__exit__()
 
 
+@also_in_loops
 @checked
 def forward(port: int, *, unencrypted: bool = False, h2_enabled: bool = False) -> Forwarding:
     """Give a port of this container an address outside: ``with hostd.forward(8000) as tunnel:``.

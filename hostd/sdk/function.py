@@ -8,7 +8,7 @@ nothing.
 from __future__ import annotations
 
 from hostd.errors import InvalidError
-from hostd.sdk.arguments import checked
+from hostd.sdk.arguments import checked, refusing, with_modal_keywords
 from hostd.sdk.context import is_local
 from hostd.sdk.generic import Generic, L_co, P, R_co, Y_co, overload
 from hostd.sdk.twin import Both, both
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from hostd.sdk.logs import Logs
     from hostd.sdk.options import Request
     from hostd.sdk.retries import Retries
-    from hostd.sdk.variation import FunctionStats
+    from hostd.sdk.variation import FunctionAutoscalerManager, FunctionStats
 
     Inputs = Union[Iterable[Any], AsyncIterable[Any]]
 
@@ -45,6 +45,7 @@ CO_GENERATOR, CO_ASYNC_GENERATOR = 0x20, 0x200
 _LATER = frozenset(["keep_warm"])
 
 
+@refusing("from_id", "info", "metrics", "stats")
 class Function(Generic[P, R_co, L_co]):
     """A function of an app; made by ``@app.function()``."""
 
@@ -71,12 +72,15 @@ class Function(Generic[P, R_co, L_co]):
         self.includes_source = includes_source
         self.target: Target | None = None
         """Where calls go while the app runs."""
+        self.deployed_as: tuple[Client | None, str] | None = None
+        """Where they go otherwise, once ``app.deploy()`` has published it: client and id."""
         self.base: Function[Any, Any, Any] | None = None
         """Of a variant or a method: the function or class that it is one of."""
         self.remote: Remote[P, R_co] = Remote(self)
         self.map: Map[R_co] = Map(self)
         self.spawn: Spawn[P, R_co] = Spawn(self)
         self.spawn_map: SpawnMap[R_co] = SpawnMap(self)
+        self.experimental_spawn_map = self.spawn_map
         self.starmap: Starmap[R_co] = Starmap(self)
         self.for_each: ForEach = ForEach(self)
         for attribute in ("__module__", "__name__", "__qualname__", "__doc__"):
@@ -119,6 +123,42 @@ class Function(Generic[P, R_co, L_co]):
 
         return logs_of(self)
 
+    @property
+    def object_id(self) -> str:
+        """Its id, while its app runs or is deployed."""
+        from hostd.sdk.calling import target_of
+
+        return target_of(self).function_id
+
+    @property
+    def client(self) -> Client:
+        """Of the host that runs it."""
+        from hostd.sdk.calling import target_of
+        from hostd.sdk.variation import client_of
+
+        return client_of(target_of(self))
+
+    @property
+    def autoscaler(self) -> FunctionAutoscalerManager:
+        """How many containers it may have: ``settings()`` and ``update(…)``."""
+        from hostd.sdk.variation import FunctionAutoscalerManager
+
+        return FunctionAutoscalerManager(self)
+
+    @both
+    def hydrate(self) -> Any:
+        """Make sure now that it can be called; the function itself."""
+        _ = self.object_id, self.is_generator
+        return self
+
+    @both
+    def get_dashboard_url(self) -> str:
+        """Its page in the web UI."""
+        from hostd.sdk.dashboard import page_url
+
+        found = self.client.request("GET", f"/api/v1/functions/{self.object_id}")
+        return page_url(self.client, f"/apps/{found['app_id']}/{found['name']}")
+
     @staticmethod
     @checked
     def from_name(
@@ -143,13 +183,14 @@ class Function(Generic[P, R_co, L_co]):
 
         return web_url(self)
 
+    @with_modal_keywords
     def with_options(  # noqa: PLR0913 - Modal's keywords
         self,
         *,
         cpu: Request = None,
         memory: Request = None,
         gpu: str | Sequence[str] | None = None,
-        env: Mapping[str, str] | None = None,
+        env: Mapping[str, str | None] | None = None,
         secrets: Sequence[object] | None = None,
         volumes: Mapping[str, object] | None = None,
         retries: int | Retries | None = None,
@@ -370,6 +411,7 @@ class Map(_Method, Generic[R_co]):
         progress: bool = ...,
     ) -> Iterator[R_co | Exception]: ...
 
+    @with_modal_keywords
     def __call__(
         self,
         *input_iterators: Iterable[Any],
@@ -417,6 +459,7 @@ class Map(_Method, Generic[R_co]):
         return_exceptions: bool,
     ) -> AsyncIterator[R_co | Exception]: ...
 
+    @with_modal_keywords
     def aio(
         self,
         *input_iterators: Inputs,
@@ -462,6 +505,7 @@ class Starmap(_Method, Generic[R_co]):
         return_exceptions: bool,
     ) -> Iterator[R_co | Exception]: ...
 
+    @with_modal_keywords
     def __call__(
         self,
         input_iterator: Iterable[Iterable[Any]],
@@ -481,6 +525,7 @@ class Starmap(_Method, Generic[R_co]):
             return_exceptions=return_exceptions,
         )
 
+    @with_modal_keywords
     def aio(
         self,
         input_iterator: Inputs,

@@ -6,22 +6,25 @@ meanwhile is waited for: the call goes on without this process.
 
 from __future__ import annotations
 
+import enum
 import json
 import time
 
 from hostd.errors import (
     ConnectionError,
     DaemonStoppedError,
+    Error,
     InvalidError,
     OutputExpiredError,
     TimeoutError,
     from_problem,
 )
-from hostd.sdk.arguments import checked_class
+from hostd.sdk.arguments import checked, checked_class
 from hostd.sdk.context import current_input_id
 from hostd.sdk.generic import Generic, R_co
 from hostd.sdk.options import whole_number
-from hostd.sdk.twin import both, both_iterate, both_static
+from hostd.sdk.timeouts import for_caller
+from hostd.sdk.twin import also_awaited, both, both_iterate, both_static
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -43,6 +46,31 @@ INPUTS_MAX = 1 << 31
 """No call has as many."""
 GATHER_MAX = 500
 """Calls that one request asks for."""
+
+
+class InputStatus(enum.IntEnum):
+    """How far a call of a call graph is."""
+
+    PENDING = 0
+    SUCCESS = 1
+    FAILURE = 2
+    TERMINATED = 3
+    TIMEOUT = 4
+    INIT_FAILURE = 5
+
+
+class InputInfo(dict[str, "Any"]):
+    """A call of a call graph: the API's record, with Modal's names as attributes."""
+
+    def __init__(self, record: dict[str, Any]) -> None:
+        self.children = [InputInfo(each) for each in record["children"]]
+        super().__init__(record, children=self.children)
+        self.input_id = self.function_call_id = record["id"]
+        self.task_id = self.module_name = ""
+        self.function_name = record["function"]
+        self.status = InputStatus(
+            ("open", "succeeded", "failed", "cancelled").index(record["state"])
+        )
 
 
 @checked_class
@@ -70,7 +98,22 @@ class FunctionCall(Generic[R_co]):
 
         return Logs(self.object_id, self.client)
 
+    @both
+    def hydrate(self) -> FunctionCall[R_co]:
+        """Ask the host now whether the call exists; NotFoundError."""
+        self.num_inputs()
+        return self
+
+    @both
+    def get_dashboard_url(self) -> str:
+        """Its page in the web UI."""
+        from hostd.sdk.dashboard import page_url
+
+        return page_url(self.client, f"/calls/{self.object_id}")
+
+    @also_awaited
     @classmethod
+    @checked
     def from_id(cls, function_call_id: str, client: Client | None = None) -> FunctionCall[Any]:
         """The call with this id; asks nothing yet."""
         return cls(function_call_id, client=client)
@@ -85,6 +128,7 @@ class FunctionCall(Generic[R_co]):
 
         Raises:
             TimeoutError: it is not there yet.
+            FunctionTimeoutError: it ran too long. With ``timeout``, no TimeoutError of Python's.
             OutputExpiredError: it was, and has been deleted since.
             Exception: what the function raised.
         """
@@ -92,8 +136,8 @@ class FunctionCall(Generic[R_co]):
         wanted = {"call": self.object_id, "first": index, "end": index + 1}
         call, items = _ask(self.client, [wanted], timeout)
         if items:
-            return _value(items[0])  # type: ignore[no-any-return]  # a pickled R_co
-        raise _why_nothing(call[0], index)
+            return _value(items[0], is_polled=timeout is not None)  # type: ignore[no-any-return]  # a pickled R_co
+        raise _why_nothing(call[0], index, is_polled=timeout is not None)
 
     @both_iterate
     def iter(self, start: int = 0, end: int | None = None) -> Iterator[R_co]:
@@ -138,10 +182,10 @@ class FunctionCall(Generic[R_co]):
             self.client.request("POST", f"/api/v1/containers/{container}/stop")
 
     @both
-    def get_call_graph(self) -> list[dict[str, Any]]:
+    def get_call_graph(self) -> list[InputInfo]:
         """This call and those that its code made, each with its ``children``."""
         graph = self.client.request("GET", f"/api/v1/calls/{self.object_id}/graph")
-        return [graph]
+        return [InputInfo(graph)]
 
     @both
     def artifacts(self) -> list[Artifact]:
@@ -217,23 +261,22 @@ def _parse(data: bytes) -> tuple[list[dict[str, Any]], list[Item]]:
     return header["calls"], items
 
 
-def _value(item: Item) -> Any:
+def _value(item: Item, *, is_polled: bool = False) -> Any:
     from hostd.sdk.calling import failure_of
     from hostd.sdk.payload import unpack
 
     _, _, status, fields = item
     if status == "ok":
         return unpack(fields[0])
-    raise failure_of(status, fields)
+    raise failure_of(status, fields, is_polled=is_polled)
 
 
-def _why_nothing(call: dict[str, Any], index: int) -> Exception:
+def _why_nothing(call: dict[str, Any], index: int, *, is_polled: bool = False) -> Error:
     if call["is_expired"]:
-        return OutputExpiredError(
-            f"results of call {call['id']} are gone: hosts keep them for limits.results_days"
-        )
+        text = f"results of call {call['id']} are gone: hosts keep them for limits.results_days"
+        return for_caller(OutputExpiredError(text), is_polled=is_polled)
     if call["problem"]:
-        return from_problem(call["problem"])
+        return for_caller(from_problem(call["problem"]), is_polled=is_polled)
     if call["is_last"] and index >= call["inputs"]:
         return InvalidError(f"call {call['id']} has {call['inputs']} inputs, none at {index}")
     return TimeoutError(f"call {call['id']} has no result of input {index} yet")

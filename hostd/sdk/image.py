@@ -8,13 +8,14 @@ is ever resolved, so no method here touches a local file.
 from __future__ import annotations
 
 import os
+import sys
 
 from hostd.errors import InvalidError
-from hostd.sdk.arguments import checked_class
-from hostd.sdk.context import is_local
-from hostd.sdk.installers import Installers, python_steps, step_fields
-from hostd.sdk.options import check_env, flag
-from hostd.sdk.twin import both
+from hostd.sdk.arguments import checked, checked_class, refusing
+from hostd.sdk.context import is_local, is_modal
+from hostd.sdk.installers import Installers, conda_python, python_steps, step_fields
+from hostd.sdk.options import check_env, check_name, flag
+from hostd.sdk.twin import also_awaited, both
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -24,6 +25,7 @@ if TYPE_CHECKING:
     from typing import Any, Union
 
     from hostd.sdk.app import App
+    from hostd.sdk.client import Client
     from hostd.sdk.local_files import LocalStep
     from hostd.sdk.secrets import Secret
 
@@ -41,20 +43,14 @@ _PLAIN = dict.fromkeys(map(ord, "+-.:=_/"), "a")
 REQUIREMENTS_PATH = "/.hostd/requirements.txt"
 WORDS_LENGTH_MAX = 100_000
 """Of ``extra_options``."""
-_LATER = frozenset(
-    [
-        "pip_install_private_repos",
-        "publish",
-        "from_gcp",
-    ]
-)
 
 
+@refusing("from_aws_ecr", "from_gcp_artifact_registry", "logs", "objects")
 @checked_class
 class Image(Installers):
     """The steps of an image; every method returns a new Image with one more."""
 
-    __slots__ = ("attached", "force_all", "import_error", "steps")
+    __slots__ = ("_built_id", "attached", "force_all", "import_error", "steps")
 
     def __init__(
         self,
@@ -69,38 +65,52 @@ class Image(Installers):
         self.force_all = flag("force_build", force_all)
         self.import_error: Exception | None = None
         """What ``imports()`` caught."""
+        self._built_id: str | None = None
 
     @property
     def object_id(self) -> str | None:
-        """For ``from_id``, of a snapshot or another finished image; None: it has steps to build."""
+        """For ``from_id``, of a snapshot or another finished image; None: it was not built yet."""
         first = self.steps[0]
         name = str(first.get("image", "")) if isinstance(first, dict) else ""
         is_finished = len(self.steps) == 1 and not self.attached
-        return name if is_finished and name.startswith("im-") else None
+        return name if is_finished and name.startswith("im-") else self._built_id
+
+    @property
+    def client(self) -> Client:
+        """Of the host that ``build`` asks."""
+        from hostd.sdk.client import Client
+
+        return Client.shared()
 
     # --- where images begin -------------------------------------------------------------------
 
     @staticmethod
-    def debian_slim(python_version: str | None = None, *, force_build: bool = False) -> Image:
-        """Debian stable with Python and pip; a version other than its own is conda-forge's."""
-        if python_version not in (None, DEBIAN_PYTHON):
-            return Image.micromamba(python_version, force_build=force_build)
+    def debian_slim(python_version: str | None = None, force_build: bool = False) -> Image:
+        """Debian stable with Python and pip; a version other than its own is conda-forge's.
+
+        Under the name ``modal`` the default is the version of this program.
+        """
+        wanted = _default_python() if python_version is None else python_version
+        if wanted not in (None, DEBIAN_PYTHON):
+            return Image.micromamba(wanted, force_build=force_build)
         step: dict[str, object] = {"op": "from", "image": "debian_slim"}
         if python_version is not None:
             step["python_version"] = _python_version(python_version)
         return Image((step,), force_all=force_build)
 
     @staticmethod
-    def micromamba(python_version: str | None = None, *, force_build: bool = False) -> Image:
+    def micromamba(python_version: str | None = None, force_build: bool = False) -> Image:
         """Debian with a Python of conda-forge, or of the channel that the site names for it."""
-        wanted = "python" if python_version is None else f"python={_python_version(python_version)}"
-        return Image.debian_slim(force_build=force_build).micromamba_install(wanted, "pip")
+        version = _default_python() if python_version is None else python_version
+        wanted = "python" if version is None else conda_python(_python_version(version))
+        base = Image(_from("debian_slim").steps, force_all=force_build)
+        return base.micromamba_install(wanted, "pip")
 
     @staticmethod
     def from_registry(
         tag: str,
-        *,
         secret: Secret | None = None,
+        *,
         add_python: str | None = None,
         setup_dockerfile_commands: Sequence[str] = (),
         force_build: bool = False,
@@ -129,15 +139,17 @@ class Image(Installers):
         """A finished image, by its name; it is never built."""
         return _from(name)
 
+    @also_awaited
     @staticmethod
+    @checked
     def from_id(image_id: str) -> Image:
         """A finished image, by its id."""
         return _from(image_id)
 
     @staticmethod
-    def from_scratch() -> Image:
+    def from_scratch(force_build: bool = False) -> Image:
         """An empty image."""
-        return _from("scratch")
+        return Image(_from("scratch").steps, force_all=force_build)
 
     @staticmethod
     def from_dockerfile(
@@ -172,7 +184,7 @@ class Image(Installers):
         self,
         *packages: str | Sequence[str],
         force_build: bool = False,
-        env: Mapping[str, str] | None = None,
+        env: Mapping[str, str | None] | None = None,
         secrets: Sequence[object] = (),
         gpu: object = None,
     ) -> Image:
@@ -181,10 +193,9 @@ class Image(Installers):
         names = " ".join(_quoted(flat("apt_install", packages)))
         if not names:
             return self
-        command = (
-            "apt-get update && DEBIAN_FRONTEND=noninteractive apt-get install -y "
-            f"--no-install-recommends {names} && rm -rf /var/lib/apt/lists/*"
-        )
+        if not is_modal():  # Modal's brings what they recommend, and keeps the lists.
+            names = f"--no-install-recommends {names} && rm -rf /var/lib/apt/lists/*"
+        command = f"apt-get update && DEBIAN_FRONTEND=noninteractive apt-get install -y {names}"
         return self._then(run_step(command, force=force_build, **own))
 
     def pip_install(  # noqa: PLR0913 - Modal's keywords
@@ -196,7 +207,7 @@ class Image(Installers):
         pre: bool = False,
         extra_options: str = "",
         force_build: bool = False,
-        env: Mapping[str, str] | None = None,
+        env: Mapping[str, str | None] | None = None,
         secrets: Sequence[object] = (),
         gpu: object = None,
     ) -> Image:
@@ -211,14 +222,14 @@ class Image(Installers):
     def pip_install_from_requirements(  # noqa: PLR0913 - Modal's keywords
         self,
         requirements_txt: LocalPath,
-        *,
         find_links: str | None = None,
+        *,
         index_url: str | None = None,
         extra_index_url: str | None = None,
         pre: bool = False,
         extra_options: str = "",
         force_build: bool = False,
-        env: Mapping[str, str] | None = None,
+        env: Mapping[str, str | None] | None = None,
         secrets: Sequence[object] = (),
         gpu: object = None,
     ) -> Image:
@@ -233,23 +244,47 @@ class Image(Installers):
             run_step(command, force=force_build, **own),
         )
 
+    def pip_install_private_repos(
+        self, *repositories: str, git_user: str, secrets: Sequence[object] = (), **options: Any
+    ) -> Image:
+        """Install ``github.com/…`` or ``gitlab.com/…``; ``options`` as of ``pip_install``.
+
+        The secrets have ``GITHUB_TOKEN`` or ``GITLAB_TOKEN``.
+        """
+        hosts = sorted({each.partition("/")[0] for each in repositories})
+        if not secrets or not hosts or set(hosts) - {"github.com", "gitlab.com"}:
+            raise InvalidError(
+                f"pip_install_private_repos was given {repositories!r:.80}, expected github.com/…"
+                " or gitlab.com/…, and secrets= with GITHUB_TOKEN or GITLAB_TOKEN"
+            )
+        # git asks a helper for the token, which so stays out of pip's records in the image.
+        env = {**(options.pop("env", None) or {}), "GIT_CONFIG_COUNT": str(len(hosts))}
+        for number, host in enumerate(hosts):
+            answer = f'echo "password=${host[:-4].upper()}_TOKEN"'
+            env[f"GIT_CONFIG_KEY_{number}"] = f"credential.https://{host}.helper"
+            env[f"GIT_CONFIG_VALUE_{number}"] = f"!f() {{ {answer}; }}; f"
+        urls = [f"git+https://{git_user}@{each}" for each in repositories]
+        return self.apt_install("git").pip_install(urls, secrets=secrets, env=env, **options)
+
     def run_commands(
         self,
         *commands: str | Sequence[str],
         force_build: bool = False,
-        env: Mapping[str, str] | None = None,
+        env: Mapping[str, str | None] | None = None,
         secrets: Sequence[object] = (),
-        volumes: Mapping[str, object] | None = None,
+        volumes: Mapping[Any, object] | None = None,
         gpu: object = None,
     ) -> Image:
         """Run shell commands, one layer each."""
         own = step_fields("run_commands", env, secrets, volumes=volumes, gpu=gpu)
         lines = flat("run_commands", commands)
-        return self._then(*(run_step(line, force=force_build, **own) for line in lines))
+        image = self._with_uv(lines)
+        return image._then(*(run_step(line, force=force_build, **own) for line in lines))
 
     def dockerfile_commands(
         self,
         *commands: str | Sequence[str],
+        context_files: Mapping[str, LocalPath] | None = None,
         context_dir: LocalPath | None = None,
         ignore: Ignore | None = None,
         build_args: Mapping[str, str] | None = None,
@@ -266,10 +301,11 @@ class Image(Installers):
             context_dir=absolute(context_dir or "."),
             build_args=check_env("build_args", dict(build_args or {})),
             ignore=ignore,
+            files={name: absolute(path) for name, path in (context_files or {}).items()},
         )
         # A Dockerfile step cannot be forced itself; a forced step before it has the same effect.
         forced = (run_step(["true"], force=True),) if force_build else ()
-        return self._then(*forced, step)
+        return self._with_uv(lines)._then(*forced, step)
 
     # --- steps that change the configuration --------------------------------------------------
 
@@ -341,6 +377,31 @@ class Image(Installers):
 
         return _from(build_whole(Client.shared(), self, verbose=False))
 
+    @both
+    def hydrate(self) -> Image:
+        """Build it now, unless it was built; the image itself."""
+        if self.object_id is None:
+            self.build()
+        return self
+
+    @both
+    def publish(self, name: str, *, client: Client | None = None) -> None:
+        """Build it and give it a name, for ``from_name``."""
+        from hostd.sdk.building import build_whole
+
+        build_whole(client or self.client, self, verbose=False, name=check_name("image", name))
+
+    @both
+    def get_dashboard_url(self) -> str:
+        """Its page in the web UI; it is built for that."""
+        from hostd.sdk.dashboard import page_url
+
+        return page_url(None, f"/images/{self.hydrate().object_id}")
+
+    def pipe(self, func: Callable[..., Image], *args: Any, **kwargs: Any) -> Image:
+        """``func(image, *args, **kwargs)``, in a chain of calls."""
+        return func(self, *args, **kwargs)
+
     def imports(self) -> Imports:
         """Guard imports that only work in this image: ``with image.imports(): import torch``.
 
@@ -359,6 +420,15 @@ class Image(Installers):
             )
         return Image(self.steps + steps, force_all=self.force_all)
 
+    def _with_uv(self, lines: list[str]) -> Image:
+        """Modal's ``debian_slim`` has uv; ours gets it before the first command that names it."""
+        first = self.steps[0]
+        if not is_modal() or not isinstance(first, dict) or first["image"] != "debian_slim":
+            return self
+        words = {word for line in lines for word in line.replace(";", " ").split()}
+        step = run_step("command -v uv || python3 -m pip install uv", force=False)
+        return self._then(step) if words & {"uv", "uvx"} and step not in self.steps else self
+
     def _with_python(self, version: str | None) -> Image:
         if version is None:
             return self
@@ -368,11 +438,6 @@ class Image(Installers):
         if copy:
             return self._then(files)
         return Image(self.steps, (*self.attached, files), force_all=self.force_all)
-
-    def __getattr__(self, name: str) -> Any:
-        if name in _LATER:
-            raise AttributeError(f"Image.{name} is not supported yet")
-        raise AttributeError(f"Image has no attribute {name!r}")
 
     def __reduce__(self) -> tuple[Any, ...]:
         # In a pickle an image is only a mark; its local files stay on the client.
@@ -416,9 +481,13 @@ def _from(reference: str) -> Image:
     return Image(({"op": "from", "image": reference},))
 
 
+def _default_python() -> str | None:
+    return f"{sys.version_info[0]}.{sys.version_info[1]}" if is_modal() else None
+
+
 def _python_version(given: str) -> str:
-    parts = given.split(".") if isinstance(given, str) else []
-    if len(parts) != 2 or not all(part.isdigit() for part in parts):
+    parts = given.removesuffix("t").split(".") if isinstance(given, str) else []
+    if len(parts) not in (2, 3) or not all(part.isdigit() for part in parts):
         raise InvalidError(f'python_version is {given!r:.80}, expected a text such as "3.11"')
     return given
 

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 import os
 
-from hostd.errors import InvalidError
 from hostd.sdk.arguments import checked_class
 from hostd.sdk.attached import attached_fields
-from hostd.sdk.options import check_env, gpu_wishes
+from hostd.sdk.context import is_modal
+from hostd.sdk.options import check_env, gpu_wishes, ignore, number
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -28,6 +28,8 @@ PROJECT = "/.uv"
 """Where ``uv_sync`` puts the project's files and its environment."""
 CONDA = "/opt/conda"
 """Where ``micromamba_install`` puts its packages."""
+STEP_S_MAX = 3_600
+"""The longest that a host lets a build step run."""
 _TOOL = """set -e
 tag=$(%(python)s -c 'import sysconfig as s; print(s.get_config_var("SOABI"))')
 tool=${UV_CACHE_DIR:-/tmp/uv}-%(name)s-$tag
@@ -49,7 +51,7 @@ def step_fields(
         InvalidError: a keyword has a wrong value.
     """
     fields = attached_fields(what, secrets, volumes or {})
-    if gpu is not None:
+    if gpu is not None and (gpu or not is_modal()):
         fields["gpu"] = gpu_wishes(what, gpu)
     return {**fields, "env": check_env("env", env)} if env else fields
 
@@ -103,7 +105,7 @@ class Installers:
         extra_options: str = "",
         uv_version: str | None = None,
         force_build: bool = False,
-        env: Mapping[str, str] | None = None,
+        env: Mapping[str, str | None] | None = None,
         secrets: Sequence[object] = (),
         gpu: object = None,
     ) -> Self:
@@ -114,8 +116,8 @@ class Installers:
         own = step_fields("uv_pip_install", env, secrets, gpu=gpu)
         names = sorted(flat("uv_pip_install", packages))
         copies = []
-        for number, path in enumerate(requirements or ()):
-            remote = f"/.hostd/requirements-{number}.txt"
+        for place, path in enumerate(requirements or ()):
+            remote = f"/.hostd/requirements-{place}.txt"
             copies.append(LocalCopy.of_requirements(absolute(path), remote))
             names += ["-r", remote]
         if not names:
@@ -138,7 +140,7 @@ class Installers:
         frozen: bool = True,
         extra_options: str = "",
         uv_version: str | None = None,
-        env: Mapping[str, str] | None = None,
+        env: Mapping[str, str | None] | None = None,
         secrets: Sequence[object] = (),
         gpu: object = None,
     ) -> Self:
@@ -162,7 +164,7 @@ class Installers:
             LocalDockerfile(text=activate, context_dir="/", build_args={}, ignore=None),
         )
 
-    def pip_install_from_pyproject(
+    def pip_install_from_pyproject(  # noqa: PLR0913 - Modal's keywords
         self: Self,
         pyproject_toml: LocalPath,
         optional_dependencies: Sequence[str] = (),
@@ -173,6 +175,9 @@ class Installers:
         pre: bool = False,
         extra_options: str = "",
         force_build: bool = False,
+        env: Mapping[str, str | None] | None = None,
+        secrets: Sequence[object] = (),
+        gpu: object = None,
     ) -> Self:
         """Install the dependencies that a ``pyproject.toml`` lists, and those of its extras."""
         from hostd.sdk.image import absolute, pip_options
@@ -181,9 +186,10 @@ class Installers:
         options = pip_options(find_links, index_url, extra_index_url, pre=pre, extra=extra_options)
         path = absolute(pyproject_toml)
         extras = list(optional_dependencies)
-        return self._then(ProjectDependencies(path, extras, options, force=force_build))
+        own = step_fields("pip_install_from_pyproject", env, secrets, gpu=gpu)
+        return self._then(ProjectDependencies(path, extras, options, force=force_build, fields=own))
 
-    def poetry_install_from_file(
+    def poetry_install_from_file(  # noqa: PLR0913 - Modal's keywords
         self: Self,
         poetry_pyproject_toml: LocalPath,
         poetry_lockfile: LocalPath | None = None,
@@ -194,11 +200,15 @@ class Installers:
         without: Sequence[str] = (),
         only: Sequence[str] = (),
         poetry_version: str | None = None,
+        env: Mapping[str, str | None] | None = None,
+        secrets: Sequence[object] = (),
+        gpu: object = None,
     ) -> Self:
         """Install what a Poetry project depends on, without the project."""
         from hostd.sdk.image import absolute, run_step
         from hostd.sdk.local_files import LocalCopy
 
+        own = step_fields("poetry_install_from_file", env, secrets, gpu=gpu)
         project = absolute(poetry_pyproject_toml)
         copies = [LocalCopy.of_text(project, "/.poetry/pyproject.toml")]
         if not ignore_lockfile:
@@ -216,7 +226,9 @@ class Installers:
             *copies,
             run_step(uv_command(bring, None), force=force_build),
             run_step(
-                f"cd /.poetry && POETRY_VIRTUALENVS_CREATE=false {install}", force=force_build
+                f"cd /.poetry && POETRY_VIRTUALENVS_CREATE=false {install}",
+                force=force_build,
+                **own,
             ),
         )
 
@@ -226,7 +238,7 @@ class Installers:
         spec_file: LocalPath | None = None,
         channels: Sequence[str] = (),
         force_build: bool = False,
-        env: Mapping[str, str] | None = None,
+        env: Mapping[str, str | None] | None = None,
         secrets: Sequence[object] = (),
         gpu: object = None,
     ) -> Self:
@@ -255,13 +267,13 @@ class Installers:
         self: Self,
         raw_f: Callable[..., Any],
         *,
-        env: Mapping[str, str] | None = None,
+        env: Mapping[str, str | None] | None = None,
         secrets: Sequence[object] = (),
-        volumes: Mapping[str, object] | None = None,
+        volumes: Mapping[Any, object] | None = None,
         gpu: object = None,
         cpu: object = None,
         memory: object = None,
-        timeout: int | None = None,
+        timeout: float | None = None,
         force_build: bool = False,
         args: Sequence[Any] = (),
         kwargs: Mapping[str, Any] | None = None,
@@ -270,20 +282,33 @@ class Installers:
         """Call a function while the image is built: what it writes is a layer.
 
         It is called again when its source, a function or plain value of its module that it uses, or
-        an argument changes. ``cpu`` and ``memory`` change nothing: steps may use the whole host.
+        an argument changes. It fails after ``timeout`` seconds, and after an hour at the latest.
         """
         from hostd.sdk.build_call import BuildCall
 
+        ignore("run_function", cpu=cpu, memory=memory)
+        if not include_source or (timeout or 0) > STEP_S_MAX:
+            from hostd.sdk import differences
+
+            differences.ignore("run_function", include_source=include_source)
+            if (timeout or 0) > STEP_S_MAX:
+                differences.warn(f"run_function: timeout is {timeout}, a step has {STEP_S_MAX} s")
+        env = {**(env or {}), **({"HOSTD_AS_MODAL": "1"} if is_modal() else {})}
+        if timeout is not None and timeout < STEP_S_MAX:
+            env["HOSTD_STEP_TIMEOUT_S"] = str(number("timeout", timeout, 0.01, STEP_S_MAX))
         own = step_fields("run_function", env, secrets, volumes=volumes, gpu=gpu)
-        if timeout is not None and timeout > 3_600:
-            raise InvalidError(f"run_function: timeout is {timeout} s, a build step has 3,600 s")
         call = BuildCall(raw_f, tuple(args), dict(kwargs or {}), fields=own, force=force_build)
         return self._then(call)
 
 
+def conda_python(version: str) -> str:
+    """The package of a Python: ``3.12``, ``3.12.4``, or ``3.14t`` without the GIL."""
+    return f"python-freethreading={version[:-1]}" if version.endswith("t") else f"python={version}"
+
+
 def python_steps(wanted: str) -> tuple[dict[str, object], LocalDockerfile]:
     """Steps that install the distribution's Python; conda-forge's too if that is not the one."""
-    conda = conda_command([CONDA, "", "", f"python={wanted}", "pip"])
+    conda = conda_command([CONDA, "", "", conda_python(wanted), "pip"])
     return _conda_steps(_SYSTEM_PYTHON.replace("WANTED", wanted) + conda, "", force=False)
 
 

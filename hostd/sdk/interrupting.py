@@ -10,6 +10,7 @@ from __future__ import annotations
 import contextlib
 import socket
 import threading
+from collections.abc import Coroutine
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -125,3 +126,25 @@ async def in_thread(call: Callable[[], Any]) -> Any:
     if error is not None:
         raise error
     return result
+
+
+class AwaitedList(Coroutine["Any", "Any", "Any"]):
+    """A coroutine that gives a list, or its items to ``async for``."""
+
+    def __init__(self, work: Coroutine[Any, Any, Any]) -> None:
+        self._work = work
+
+    def send(self, value: Any) -> Any:
+        """As the coroutine."""
+        return self._work.send(value)
+
+    def throw(self, *error: Any) -> Any:
+        """As the coroutine."""
+        return self._work.throw(*error)
+
+    def __await__(self) -> Any:
+        return self._work.__await__()
+
+    async def __aiter__(self) -> Any:
+        for item in await self._work:
+            yield item

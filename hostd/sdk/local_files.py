@@ -88,7 +88,7 @@ class LocalCopy:
 class LocalDockerfile:
     """A Dockerfile, or some instructions of one, and the directory that COPY takes from."""
 
-    __slots__ = ("_build_args", "_context_dir", "_ignore", "_path", "_target", "_text")
+    __slots__ = ("_build_args", "_context_dir", "_files", "_ignore", "_path", "_target", "_text")
 
     def __init__(
         self,
@@ -99,7 +99,10 @@ class LocalDockerfile:
         build_args: dict[str, str],
         ignore: Ignore | None,
         target: str = "",
+        files: dict[str, str] | None = None,
     ) -> None:
+        self._files = files or {}
+        """More files of the context: their paths in it, and here."""
         self._path = path
         self._target = target
         self._text = text
@@ -118,7 +121,16 @@ class LocalDockerfile:
 
         if names is None:
             names = context_names(self._content())
-        return source.build_context(self._context_dir, self._path, self._ignore, names)
+        found = source.build_context(self._context_dir, self._path, self._ignore, names)
+        more = {name.lstrip("/"): local for name, local in self._files.items()}
+        found = [entry for entry in found if entry.remote not in more]
+        return found + [source.one_file(local, name) for name, local in more.items()]
+
+    @property
+    def is_configuring(self) -> bool:
+        """Whether it may give the image an entrypoint or a default command."""
+        words = self._text.upper().split()
+        return self._path is not None or any(w in words for w in ("FROM", "ENTRYPOINT", "CMD"))
 
     def resolve(self, contents: Contents, *, whole: bool = False) -> dict[str, object]:
         """The build step; the context's content is noted for upload.
@@ -152,9 +164,18 @@ class LocalDockerfile:
 class ProjectDependencies:
     """The dependencies that a ``pyproject.toml`` lists, installed with pip."""
 
-    __slots__ = ("_extras", "_force", "_options", "_path")
+    __slots__ = ("_extras", "_fields", "_force", "_options", "_path")
 
-    def __init__(self, path: str, extras: list[str], options: list[str], *, force: bool) -> None:
+    def __init__(
+        self,
+        path: str,
+        extras: list[str],
+        options: list[str],
+        *,
+        force: bool,
+        fields: dict[str, object],
+    ) -> None:
+        self._fields = fields
         self._path = path
         self._extras = extras
         self._options = options
@@ -178,7 +199,8 @@ class ProjectDependencies:
 
         names = project_dependencies(self._path, self._extras)
         command = ["python3", "-m", "pip", "install", *self._options, *names]
-        return {"op": "run", "args": command if names else ["true"], "force": self._force}
+        args = command if names else ["true"]
+        return {"op": "run", "args": args, "force": self._force, **self._fields}
 
 
 if TYPE_CHECKING:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import math
 import time
+from collections import deque
 from datetime import datetime, timezone
 from typing import TYPE_CHECKING, NamedTuple, Optional
 from urllib.parse import quote
@@ -12,11 +14,11 @@ from hostd.sdk.asking import PAUSE_S, ask
 from hostd.sdk.client import Client
 from hostd.sdk.interrupting import is_interrupted
 from hostd.sdk.options import whole_number
-from hostd.sdk.twin import both, both_iterate
+from hostd.sdk.twin import also_iterated, both, both_iterate
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
-    from typing import Any
+    from typing import Any, Literal
 
 LINES_MAX = 1_000_000
 SILENCE_S = 60.0
@@ -35,6 +37,13 @@ class LogEntry(NamedTuple):
     container_id: str
     call_id: Optional[str]
 
+    # Modal's names.
+    message = property(lambda self: f"{self.text}\n")
+    timestamp = property(lambda self: self.written_at)
+    source = property(lambda self: self.stream)
+    object_id = property(lambda self: self.container_id)
+    context_ids = property(lambda self: [*filter(None, (self.call_id, self.container_id))])
+
 
 class Logs:
     """The lines of an app, a function or a call, oldest first."""
@@ -43,32 +52,60 @@ class Logs:
         self._reference = reference
         self._client = client or Client.shared()
 
+    @also_iterated
     @both
-    def tail(self, n: int = 100) -> list[LogEntry]:
-        """The last lines."""
-        return list(self._lines(whole_number("n", n, 0, LINES_MAX), follow=False))
+    def tail(
+        self, n: int = 100, *, source: Literal["stdout", "stderr", "system"] | None = None
+    ) -> list[LogEntry]:
+        """The last lines, of one stream or of all."""
+        count = whole_number("n", n, 0, LINES_MAX)
+        lines = self._lines(count if source is None else LINES_MAX, follow=False)
+        return list(deque((each for each in lines if source in (None, each.stream)), count))
 
     @both_iterate
-    def fetch(self) -> Iterator[LogEntry]:
-        """All lines that the hosts still have."""
-        yield from self._lines(LINES_MAX, follow=False)
+    def fetch(
+        self,
+        *,
+        since: datetime | None = None,
+        until: datetime | None = None,
+        source: Literal["stdout", "stderr", "system"] | None = None,
+        search_text: str = "",
+    ) -> Iterator[LogEntry]:
+        """The lines that the hosts still have: all, or those of a time, a stream, with a text."""
+        first = 0 if since is None else since.timestamp()
+        last = math.inf if until is None else until.timestamp()
+        for each in self._lines(LINES_MAX, follow=False):
+            is_wanted = source in (None, each.stream) and search_text in each.text
+            if is_wanted and first <= each.written_at.timestamp() <= last:
+                yield each
 
     @both_iterate
-    def stream(self) -> Iterator[LogEntry]:
-        """New lines as they are written, until the app or the call has ended."""
-        yield from self._lines(0, follow=True)
+    def stream(self, timeout: float | None = None) -> Iterator[LogEntry]:
+        """New lines, until the app or the call has ended, or none came for ``timeout`` seconds."""
+        yield from self._lines(0, follow=True, quiet_s=timeout)
 
-    def _lines(self, tail: int, *, follow: bool) -> Iterator[LogEntry]:
-        for line in read_lines(self._client, self._reference, tail=tail, follow=follow):
+    def _lines(
+        self, tail: int, *, follow: bool, quiet_s: float | None = None
+    ) -> Iterator[LogEntry]:
+        client, reference = self._client, self._reference
+        for line in read_lines(client, reference, tail=tail, follow=follow, quiet_s=quiet_s):
             written_at = datetime.fromtimestamp(line["at_us"] / 1e6, tz=timezone.utc)
             call_id = line.get("call_id")
             yield LogEntry(line["text"], line["stream"], written_at, line["container_id"], call_id)
 
 
 def read_lines(
-    client: Client, reference: str, *, tail: int, follow: bool, text: str = ""
+    client: Client,
+    reference: str,
+    *,
+    tail: int,
+    follow: bool,
+    text: str = "",
+    quiet_s: float | None = None,
 ) -> Iterator[dict[str, Any]]:
     """LogLine records, none twice; following goes on through restarts and changes of the leader.
+
+    With ``quiet_s`` it ends when no line has come for so long.
 
     Raises:
         NotFoundError: no host has such a log.
@@ -86,14 +123,16 @@ def read_lines(
         ask(client, "GET", "/api/v1/calls?limit=1")  # Answered when somebody leads.
         known_us = dict(latest_us)
         try:
-            for line in client.lines("GET", asked, timeout=SILENCE_S):
+            for line in client.lines("GET", asked, timeout=quiet_s or SILENCE_S):
                 if line["at_us"] > known_us.get(line["container_id"], 0):
                     first_us = first_us if latest_us else line["at_us"]
                     latest_us[line["container_id"]] = line["at_us"]
                     yield line
-        except (ConnectionError, DaemonStoppedError, TimeoutError):
+        except (ConnectionError, DaemonStoppedError, TimeoutError) as error:
             if is_interrupted():
                 raise
+            if quiet_s is not None and isinstance(error, TimeoutError):
+                return
             since_us = max(first_us, max(latest_us.values(), default=0) - OVERLAP_US)
             asked = f"{path.format(LINES_MAX)}&since_us={since_us}"
             time.sleep(PAUSE_S)

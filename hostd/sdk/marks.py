@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from hostd.errors import InvalidError
 from hostd.sdk.arguments import checked
+from hostd.sdk.context import is_modal
 from hostd.sdk.generic import Generic, L_co, P, R_co, overload
 
 TYPE_CHECKING = False
@@ -230,6 +231,10 @@ def concurrency_fields(max_inputs: object, target_inputs: object) -> dict[str, o
     """``max_inputs`` and ``target_inputs`` as the API takes them."""
     from hostd.sdk.options import whole_number
 
+    if is_modal():  # Its client has no bound, and takes a target alone.
+        max_inputs = INPUTS_MAX if max_inputs is None and target_inputs else max_inputs
+        max_inputs = at_most("max_inputs", max_inputs)
+        target_inputs = at_most("target_inputs", target_inputs) or None
     if max_inputs is None:
         raise InvalidError("@concurrent has no max_inputs", hint="@concurrent(max_inputs=10)")
     most = whole_number("max_inputs", max_inputs, 1, INPUTS_MAX)
@@ -237,6 +242,16 @@ def concurrency_fields(max_inputs: object, target_inputs: object) -> dict[str, o
     if target_inputs is not None:
         fields["inputs_target"] = whole_number("target_inputs", target_inputs, 1, most)
     return fields
+
+
+def at_most(name: str, count: Any) -> Any:
+    """A number of inputs side by side, lowered with a warning to what a container takes."""
+    if not isinstance(count, int) or count <= INPUTS_MAX:
+        return count
+    from hostd.sdk.differences import warn
+
+    warn(f"{name} is {count}: a container takes {INPUTS_MAX} inputs at a time")
+    return INPUTS_MAX
 
 
 def batch_fields(max_batch_size: object, wait_ms: object) -> dict[str, object]:

@@ -7,11 +7,11 @@ module that containers import, too.
 from __future__ import annotations
 
 from hostd.errors import InvalidError, NotFoundError
-from hostd.sdk.arguments import checked_class
+from hostd.sdk.arguments import checked, checked_class
 from hostd.sdk.context import environment_of
 from hostd.sdk.generic import Generic
 from hostd.sdk.options import check_name, flag
-from hostd.sdk.twin import both, both_of_class
+from hostd.sdk.twin import also_in_loops, both, both_of_class
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -38,6 +38,10 @@ class ObjectInfo:
         from datetime import datetime, timezone
 
         self.name: str | None = None if record["is_ephemeral"] else record["name"]
+        self.environment_name: str = record["environment"]
+        self.created_by: str | None = record.get("owner") or None
+        self.last_used: datetime | None = None
+        """Not recorded."""
         self.created_at: datetime = datetime.fromtimestamp(
             record["created_at_us"] / 1e6, tz=timezone.utc
         )
@@ -103,9 +107,11 @@ class StoredObject:
         """The object with this id."""
         return cls(object_id=object_id, client=client)
 
+    @also_in_loops
     @classmethod
+    @checked
     def ephemeral(
-        cls, *, environment_name: str | None = None, client: Client | None = None
+        cls, client: Client | None = None, environment_name: str | None = None
     ) -> Ephemeral[Self]:
         """A new object without a name for a ``with`` or ``async with`` block."""
         return Ephemeral(cls, environment_name, client)
@@ -161,9 +167,14 @@ class StoredObject:
         return self._ids[place]
 
     @both
-    def info(self) -> ObjectInfo:
-        """Its name and when it was made."""
+    def info(self, refresh: bool = False) -> ObjectInfo:
+        """Its name and when it was made; the host is asked each time."""
         return ObjectInfo(self._ask("GET", f"/api/v1/objects/{self.object_id}"))
+
+    @property
+    def client(self) -> Client:
+        """Of the host that has it."""
+        return self._client
 
     @property
     def _client(self) -> Client:

@@ -10,7 +10,7 @@ import os
 from hostd.errors import InvalidError
 from hostd.sdk.arguments import NAME_LENGTH_MAX, PATH_LENGTH_MAX, is_name, is_path
 from hostd.sdk.attached import attached_fields
-from hostd.sdk.context import is_local
+from hostd.sdk.context import is_local, is_modal
 from hostd.sdk.retries import Retries, retries_of
 
 TYPE_CHECKING = False
@@ -30,9 +30,11 @@ MEMORY_MIB_MIN, MEMORY_MIB_MAX = 16, 1 << 24
 CONTAINERS_MAX = 10_000
 DISK_MIB_MAX = 1 << 30
 HOST_NAME_LENGTH_MAX, LABEL_LENGTH_MAX = 253, 63
-SCALEDOWN_S_MIN, SCALEDOWN_S_MAX = 2, 1_200
-GPU_PATTERN = r"([A-Za-z0-9]+(?:-[A-Za-z0-9]+)*)!?(?::([1-9][0-9]?))?"
-"""``H100!`` is Modal's for no better one instead; hostd never takes another."""
+SCALEDOWN_S_MIN, SCALEDOWN_S_MAX = 2, 3_600
+GPU_PATTERN = r"([A-Za-z0-9]+(?:-[A-Za-z0-9]+)*)([!+]?)(?::\s*0*([1-9][0-9]?))?"
+"""``H100!`` is Modal's for no better one instead; hostd never takes another. ``B200+`` allows the
+successor."""
+_SUCCESSORS = {"B200": "B300", "H100": "H200"}
 
 
 _OF_CLOUDS = ("cloud", "region", "routing_region", "proxy", "i6pn", "experimental_options")
@@ -52,8 +54,9 @@ def function_fields(
     Raises:
         InvalidError: a value is of a wrong type, or out of range.
     """
-    get = given.get
+    get = (_in_our_ranges(given) if is_modal() else given).get
     warn_of_clouds(what, [name for name in _OF_CLOUDS if get(name)])
+    ignore(what, enable_memory_snapshot=get("enable_memory_snapshot"))
     check_image(what, get("image"))
     fields = {
         **resource_fields(get("cpu"), get("memory")),
@@ -76,14 +79,37 @@ def function_fields(
         fields.update(schedule_fields(get("schedule")))
     if get("env") is not None:
         fields["env"] = check_env("env", get("env"))
-    if os.environ.get("HOSTD_AS_MODAL") == "1" and ("env" in fields or "image" in given):
+    if is_modal() and ("env" in fields or "image" in given):
         fields["env"] = {**check_env("env", get("env")), "HOSTD_AS_MODAL": "1"}
     for name, field in _FLAGS.items():
         if get(name) is not None:
             value = flag(name, get(name))
             if field is not None:
                 fields[field] = value
+    if get("max_inputs") is not None:  # Modal's older keyword; it takes no other number either.
+        fields["single_use"] = whole_number("max_inputs", get("max_inputs"), 1, 1) == 1
     return fields
+
+
+def _in_our_ranges(given: Mapping[str, Any]) -> dict[str, Any]:
+    """The keywords with what Modal takes for "none", or rounds up, in our terms."""
+    found = dict(given)
+    for name in ("cpu", "memory", "ephemeral_disk", "max_containers", "timeout", "gpu"):
+        found[name] = found.get(name) or None
+    memory = found["memory"]
+    if isinstance(memory, int) and memory > 0:
+        found["memory"] = max(memory, MEMORY_MIB_MIN)
+    elif isinstance(memory, tuple) and all(isinstance(each, int) for each in memory):
+        found["memory"] = tuple(max(each, MEMORY_MIB_MIN) for each in memory)
+    return found
+
+
+def ignore(what: str, **given: object) -> None:
+    """Warn of those of these keywords that are given; ``differences.py`` has the reasons."""
+    if any(given.values()) and is_local():
+        from hostd.sdk import differences
+
+        differences.ignore(what, **given)
 
 
 def _volumes(what: str, given: Mapping[str, Any]) -> Any:
@@ -121,17 +147,15 @@ _FLAGS = {
     "restrict_modal_access": "restrict_access",
     "single_use_containers": "single_use",
 }
-"""True or False, and the field that it becomes. Memory snapshots change nothing but the time of a
-start."""
+"""True or False, and the field that it becomes."""
 
 
-def warn_of_clouds(what: str, names: list[str], *, stacklevel: int = 4) -> None:
+def warn_of_clouds(what: str, names: list[str]) -> None:
     """Say that these keywords are ignored."""
     if names and is_local():
-        import warnings
+        from hostd.sdk.differences import warn
 
-        text = f"{what}: {', '.join(names)} has no meaning on hosts of your own and is ignored"
-        warnings.warn(text, stacklevel=stacklevel)
+        warn(f"{what}: {', '.join(names)} has no meaning on hosts of your own and is ignored")
 
 
 def check_image(what: str, image: Any) -> Any:
@@ -188,10 +212,9 @@ def refuse_unsupported(what: str, given: dict[str, object]) -> None:
     """
     for name, value in given.items():
         if value is not None and value is not False and value not in ((), [], {}, ""):
-            raise InvalidError(
-                f"{what}: {name}= is not supported yet (it is {value!r:.80})",
-                hint=f"leave {name}= out; docs/sdk.md lists what this version has",
-            )
+            from hostd.sdk.differences import refusal
+
+            raise refusal(what, name)
 
 
 def check_name(what: str, name: str) -> str:
@@ -242,20 +265,21 @@ def items_of(what: str, given: object) -> list[Any]:
     return list(given)
 
 
-def check_env(what: str, env: Mapping[str, str] | None) -> dict[str, str]:
-    """Environment variables: text to text.
+def check_env(what: str, env: Mapping[str, str | None] | None) -> dict[str, str]:
+    """Environment variables: text to text; those that are None are left out.
 
     Raises:
         InvalidError: a key or a value is something else.
     """
     if env is not None and not hasattr(env, "items"):
         raise InvalidError(f"{what} is {env!r:.80}, expected a dict of texts")
-    for key, value in (env or {}).items():
+    found = {key: value for key, value in (env or {}).items() if value is not None}
+    for key, value in found.items():
         if not isinstance(key, str) or not (key.isidentifier() and key.isascii()):
             raise InvalidError(f"{what}: {key!r:.80} is not the name of an environment variable")
         if not isinstance(value, str) or "\0" in value:
             raise InvalidError(f"{what}: {key} is {value!r:.80}, expected a str without NUL")
-    return dict(env or {})
+    return found
 
 
 def resource_fields(cpu: Request, memory: Request) -> dict[str, object]:
@@ -314,7 +338,10 @@ def gpu_wishes(what: str, given: Any) -> list[str]:
                 f"{what}: gpu is {text!r:.80}, expected a type and a number such as 'H100:2'",
                 hint="'any' takes every type, 'RTX-4090' one with these words in its name",
             )
-        wishes.append(f"{found[1].upper()}:{found[2] or 1}")
+        kind, count = found[1].upper(), found[3] or 1
+        wishes.append(f"{kind}:{count}")
+        if found[2] == "+" and kind in _SUCCESSORS:
+            wishes.append(f"{_SUCCESSORS[kind]}:{count}")
     return wishes
 
 
@@ -374,5 +401,25 @@ def _pair(name: str, given: object, low: float, high: float) -> tuple[float, flo
 def _within(name: str, value: object, low: float, high: float, *, whole: bool = False) -> float:
     kinds = (int,) if whole else (int, float)
     if isinstance(value, bool) or not isinstance(value, kinds) or not low <= value <= high:
-        raise InvalidError(f"{name} is {value!r:.80}, expected {low} to {high}")
+        raise InvalidError(
+            f"{name} is {value!r:.80}, expected {low} to {high}", hint=_as_number(name, value)
+        )
     return value
+
+
+def _as_number(name: str, value: object) -> str | None:
+    """What to write for an amount that was given as a text, such as ``"16G"`` or ``"2h"``."""
+    if not isinstance(value, str):
+        return None
+    keyword, text = name.split()[0], value.strip().lower()
+    amount = text.rstrip("abcdefghijklmnopqrstuvwxyz ")
+    units: dict[str, float] = {"": 1}
+    what = "a number"
+    if keyword in ("memory", "ephemeral_disk"):
+        what, units = "a number of MiB", {"": 1, "m": 1, "g": 1 << 10, "t": 1 << 20}
+    elif keyword.endswith(("timeout", "window")):
+        what, units = "a number of seconds", {"": 1, "s": 1, "m": 60, "h": 3_600, "d": 86_400}
+    factor = units.get(text[len(amount) :].strip()[:1])
+    if factor is None or not (amount.isascii() and amount.replace(".", "", 1).isdigit()):
+        return f"{keyword} is {what}, without quotes"
+    return f"{keyword} is {what}: write {keyword}={float(amount) * factor:.10g}"

@@ -32,6 +32,8 @@ class Probe:
         self._command = command
         self._port = port
         """Something must listen here; None: the command must succeed."""
+        self.tcp_port, self.interval_ms = port, interval_ms
+        self.exec_argv = command if port is None else None
         self._interval_s = number("interval_ms", interval_ms, 1, INTERVAL_MS_MAX) / 1000
 
     @staticmethod

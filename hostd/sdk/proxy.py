@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from hostd.sdk.arguments import checked_class
+from hostd.sdk.arguments import checked_class, refusing
 from hostd.sdk.options import check_name
 
 
+@refusing("client", "get_dashboard_url", "hydrate", "object_id")
 @checked_class
 class Proxy:
     """For ``proxy=``, which is ignored with a warning, as ``region=`` is."""

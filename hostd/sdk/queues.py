@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from hostd.errors import InvalidError, QueueFullError
+from hostd.sdk.arguments import refusing
 from hostd.sdk.objects import StoredObject, objects_of_class
 from hostd.sdk.options import number
 from hostd.sdk.twin import both, both_iterate
@@ -20,6 +21,7 @@ PARTITION_BYTES_MAX = 64
 WAITS_S_MAX = float("inf")
 
 
+@refusing("get_dashboard_url", "validate_partition_key")
 class Queue(StoredObject):
     """Items are anything that can be pickled; each goes to one consumer.
 

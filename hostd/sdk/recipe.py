@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import os
 from typing import TYPE_CHECKING
 
 from hostd.sdk.attached import resolved
-from hostd.sdk.context import environment_of
+from hostd.sdk.context import environment_of, is_modal
 from hostd.sdk.registries import references_of, registry_auth
 
 if TYPE_CHECKING:
@@ -39,6 +40,11 @@ def with_whole_context(
     return {**request, "recipe": {"steps": steps}}
 
 
+def _is_forced() -> bool:
+    given = (os.environ.get(name, "") for name in ("MODAL_FORCE_BUILD", "MODAL_IGNORE_CACHE"))
+    return is_modal() and any(text.lower() not in ("", "0", "false") for text in given)
+
+
 def build_request(
     image: Image,
     contents: Contents,
@@ -48,7 +54,7 @@ def build_request(
     """A BuildRequest record. The client is asked about the secrets and volumes that it names."""
     recipe = recipe_of(image, contents)
     steps: list[dict[str, object]] = recipe["steps"]  # type: ignore[assignment]  # see recipe_of
-    request: dict[str, object] = {"recipe": recipe, "force": image.force_all}
+    request: dict[str, object] = {"recipe": recipe, "force": image.force_all or _is_forced()}
     auth = registry_auth(references_of(steps))
     if auth:
         request["registry_auth"] = auth

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from hostd.errors import InvalidError
 from hostd.sdk.arguments import checked_class
+from hostd.sdk.context import is_modal
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Sequence
+
+RETRIES_MAX = 100
 
 
 @checked_class
@@ -40,7 +43,12 @@ class Retries:
         retry_for: Sequence[type[BaseException]] = (),
         no_retry_for: Sequence[type[BaseException]] = (),
     ) -> None:
-        _check("max_retries", max_retries, 0, 100)
+        if is_modal() and isinstance(max_retries, int) and max_retries > RETRIES_MAX:
+            from hostd.sdk.differences import warn
+
+            warn(f"max_retries is {max_retries}: an input is retried {RETRIES_MAX} times at most")
+            max_retries = RETRIES_MAX
+        _check("max_retries", max_retries, 0, RETRIES_MAX)
         _check("backoff_coefficient", backoff_coefficient, 1, 10)
         _check("initial_delay", initial_delay, 0, 60)
         _check("max_delay", max_delay, 1, 60)

@@ -18,13 +18,15 @@ from hostd.errors import (
     SandboxTerminatedError,
     SandboxTimeoutError,
 )
-from hostd.sdk.arguments import checked_class
+from hostd.sdk.arguments import checked_class, refusing
 from hostd.sdk.asking import ask
 from hostd.sdk.attached import attached_fields, resolved
 from hostd.sdk.building import build_whole
 from hostd.sdk.client import Client
-from hostd.sdk.context import environment_of
+from hostd.sdk.context import environment_of, is_modal
+from hostd.sdk.dashboard import page_url
 from hostd.sdk.image import Image
+from hostd.sdk.image_entrypoint import command_in
 from hostd.sdk.options import (
     check_absolute,
     check_env,
@@ -47,7 +49,8 @@ from hostd.sdk.sandbox_network import (
 )
 from hostd.sdk.sandbox_process import ContainerProcess, StreamReader, StreamType, StreamWriter
 from hostd.sdk.sandbox_snapshot import SandboxSnapshot, path_of
-from hostd.sdk.twin import both, both_iterate, both_static
+from hostd.sdk.timeouts import for_caller
+from hostd.sdk.twin import also_awaited, also_iterated, both, both_iterate, both_static
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
@@ -70,6 +73,7 @@ WORD_LENGTH_MAX = 131_071
 """Of an argument in Linux (MAX_ARG_STRLEN)."""
 
 
+@refusing("events", "logs", "processes", "set_outbound_policy", "status")
 @checked_class
 class Sandbox:
     """A running container; ``Sandbox.create`` starts one."""
@@ -92,9 +96,9 @@ class Sandbox:
         name: str | None = None,
         tags: Mapping[str, str] | None = None,
         image: Image | None = None,
-        env: Mapping[str, str] | None = None,
+        env: Mapping[str, str | None] | None = None,
         secrets: Sequence[object] = (),
-        timeout: float = 300,
+        timeout: float | None = 300,
         idle_timeout: float | None = None,
         workdir: str | None = None,
         gpu: Union[str, Sequence[str], None] = None,
@@ -107,7 +111,7 @@ class Sandbox:
         outbound_cidr_allowlist: Sequence[str] | None = None,
         outbound_domain_allowlist: Sequence[str] | None = None,
         inbound_cidr_allowlist: Sequence[str] | None = None,
-        volumes: Mapping[str, object] | None = None,
+        volumes: Mapping[Any, object] | None = None,
         pty: bool = False,
         encrypted_ports: Sequence[int] = (),
         h2_ports: Sequence[int] = (),
@@ -118,6 +122,7 @@ class Sandbox:
         readiness_probe: Probe | None = None,
         isolation: Literal["auto", "runc", "gvisor"] = "auto",
         enable_memory_snapshot: bool = False,
+        runtime: str | None = None,
         verbose: bool = False,
         environment_name: str | None = None,
         client: Client | None = None,
@@ -137,23 +142,26 @@ class Sandbox:
             InvalidError: a keyword is out of range or not supported.
             AlreadyExistsError: a running sandbox of the app has this name.
         """
-        refuse_unsupported("Sandbox.create", {"custom_domain": custom_domain})
+        refuse_unsupported(
+            "Sandbox.create",
+            {"custom_domain": custom_domain, "runtime": runtime != "gvisor" and runtime},
+        )
         of_clouds = {"cloud": cloud, "region": region, "proxy": proxy}
         ignored = [word for word, value in of_clouds.items() if value]
-        warn_of_clouds("Sandbox.create", ignored, stacklevel=5)
+        warn_of_clouds("Sandbox.create", ignored)
         environment = _environment(app, environment_name)
         request: dict[str, object] = {
             "environment": environment,
             "args": _words(args),
             "tags": dict(tags or {}),
             "env": check_env("env", dict(env or {})),
-            "timeout_s": number("timeout", timeout, 0.1, LIFE_S_MAX),
+            "timeout_s": _optional_s("timeout", timeout) or (LIFE_S_MAX if is_modal() else 300),
             "idle_timeout_s": _optional_s("idle_timeout", idle_timeout),
             "workdir": _workdir(workdir),
             "tty": flag("pty", pty),
             "block_network": flag("block_network", block_network),
             **port_fields(unencrypted_ports, encrypted_ports, h2_ports),
-            "isolation": isolation,
+            "isolation": runtime or isolation,
             "gpu": [] if gpu is None else gpu_wishes("Sandbox.create", gpu),
             "memory_snapshots": enable_memory_snapshot or _experimental_enable_snapshot,
             "identity_token": include_oidc_identity_token,
@@ -175,7 +183,9 @@ class Sandbox:
         request.update(
             resolved(attached_fields("Sandbox.create", secrets, volumes or {}), client, environment)
         )
-        request["image_id"] = build_whole(client, image or Image.debian_slim(), verbose=verbose)
+        image = image or Image.debian_slim()
+        request["image_id"] = image_id = build_whole(client, image, verbose=verbose)
+        request["args"] = command_in(client, image, image_id, _words(args))
         made = Sandbox(client, client.request("POST", BASE, request, timeout=START_TIMEOUT_S))
         made._probe = readiness_probe
         return made
@@ -202,19 +212,40 @@ class Sandbox:
             raise NotFoundError(f"no running sandbox of app {app_name} is named {name}")
         return found[0]
 
+    @also_iterated
     @both_static
     def list(
         *,
+        app_id: str | None = None,
         app: Union[App, str, None] = None,
         tags: Mapping[str, str] | None = None,
         client: Client | None = None,
     ) -> List[Sandbox]:
         """Running sandboxes, newest first: of an app, with all of these tags."""
+        client, environment = client or Client.shared(), None
+        if app_id is not None:
+            found = client.request("GET", f"/api/v1/apps/{quote(app_id, safe='')}")
+            app, environment = found["name"], found["environment"]
         words = [f"tag={quote(f'{key}={value}')}" for key, value in (tags or {}).items()]
-        words.append(f"environment={_environment(app, None)}")
+        words.append(f"environment={_environment(app, environment)}")
         if app is not None:
             words.append(f"app={quote(_app_name(app))}")
-        return _listed(client or Client.shared(), "&".join(words))
+        return _listed(client, "&".join(words))
+
+    @property
+    def client(self) -> Client:
+        """Of the host that has it."""
+        return self._client
+
+    @both
+    def hydrate(self) -> Sandbox:
+        """The sandbox itself: the host was asked when this object was made."""
+        return self
+
+    @both
+    def get_dashboard_url(self) -> str:
+        """Its page in the web UI."""
+        return page_url(self._client, f"/sandboxes/{self.object_id}")
 
     # --- its own command ----------------------------------------------------------------------
 
@@ -257,7 +288,7 @@ class Sandbox:
         if raise_on_termination and info["reason"] != "its command ended":
             text = f"sandbox {self.object_id} has ended: {info['reason']}"
             kind = SandboxTimeoutError if info["returncode"] == 124 else SandboxTerminatedError
-            raise kind(text, returncode=info["returncode"])
+            raise for_caller(kind(text, returncode=info["returncode"]))
         return int(info["returncode"])
 
     def _ask(self, wait_s: int) -> int | None:
@@ -302,6 +333,7 @@ class Sandbox:
         except ConflictError as error:
             raise RuntimeError(str(error)) from None
 
+    @also_awaited
     def detach(self) -> None:
         """Let go of it; it goes on, and ``from_id`` finds it again."""
         self._client.close()
@@ -316,7 +348,7 @@ class Sandbox:
         stderr: StreamType = StreamType.PIPE,
         timeout: float | None = None,
         workdir: str | None = None,
-        env: Mapping[str, str] | None = None,
+        env: Mapping[str, str | None] | None = None,
         secrets: Sequence[object] = (),
         text: bool = True,
         bufsize: int = -1,
@@ -388,7 +420,7 @@ class Sandbox:
         path = f"{self._path}/memory-snapshots"
         request = {"ttl_s": number("ttl", ttl, 0.1, TTL_S_MAX)}
         reply = self._client.request("POST", path, request, timeout=START_TIMEOUT_S)
-        return SandboxSnapshot(reply["id"])
+        return SandboxSnapshot(reply["id"], self._client)
 
     @both_static
     def from_snapshot(

@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
+import enum
+import errno
 import io
 import os
 from typing import TYPE_CHECKING, NamedTuple, Union
 from urllib.parse import quote
 
+from hostd import exception
 from hostd.errors import FileError, InvalidError, TimeoutError
-from hostd.sdk.arguments import checked_class
+from hostd.sdk.arguments import Refused, checked_class
+from hostd.sdk.context import is_modal
 from hostd.sdk.options import check_absolute
-from hostd.sdk.twin import both
+from hostd.sdk.twin import both, both_iterate
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterator, Sequence
     from typing import IO, Any
 
     from hostd.sdk.client import Client
@@ -23,6 +27,40 @@ MODES = frozenset(["r", "w", "a", "x", "r+", "w+", "a+", "x+"])
 
 WATCH_S_MAX = 7 * 86_400.0
 """A sandbox ends before."""
+
+
+_ERRORS = {
+    errno.ENOENT: exception.SandboxFilesystemNotFoundError,
+    errno.EEXIST: exception.SandboxFilesystemPathAlreadyExistsError,
+    errno.EISDIR: exception.SandboxFilesystemIsADirectoryError,
+    errno.ENOTDIR: exception.SandboxFilesystemNotADirectoryError,
+    errno.ENOTEMPTY: exception.SandboxFilesystemDirectoryNotEmptyError,
+    errno.EFBIG: exception.SandboxFilesystemFileTooLargeError,
+    errno.EACCES: exception.SandboxFilesystemPermissionError,
+    errno.EPERM: exception.SandboxFilesystemPermissionError,
+}
+
+
+class FileType(enum.Enum):
+    """Modal's names for ``FileInfo.kind``."""
+
+    FILE = "file"
+    DIRECTORY = "directory"
+    SYMLINK = "symlink"
+
+
+class FileWatchEventType(enum.Enum):
+    """Modal's names for ``FileWatchEvent.kind``."""
+
+    Unknown = "Unknown"
+    Access = "Access"
+    Create = "Create"
+    Modify = "Modify"
+    Remove = "Remove"
+
+
+_TYPES = {"dir": FileType.DIRECTORY, "symlink": FileType.SYMLINK}
+_EVENT_TYPES = {"created": "Create", "removed": "Remove", "lost": "Unknown"}
 
 
 class FileInfo(NamedTuple):
@@ -36,6 +74,19 @@ class FileInfo(NamedTuple):
     mode: int
     modified_at: float
     """Seconds since 1970."""
+
+    # Modal's names.
+    type = property(lambda self: _TYPES.get(self.kind, FileType.FILE))
+    size = property(lambda self: self.size_bytes)
+    permissions = property(lambda self: f"{self.mode & 0o7777:04o}")
+    modified_time = property(lambda self: self.modified_at)
+    owner = property(lambda _: _refuse("FileInfo.owner"))
+    group = property(lambda _: _refuse("FileInfo.group"))
+    symlink_target = property(lambda _: _refuse("FileInfo.symlink_target"))
+
+    def is_symlink(self) -> bool:
+        """Whether it is a symbolic link."""
+        return self.kind == "symlink"
 
     def is_dir(self) -> bool:
         """Whether it is a directory."""
@@ -52,6 +103,14 @@ class FileWatchEvent(NamedTuple):
     kind: str
     """``created``, ``modified``, ``removed``, ``moved``, ``attributes`` or ``lost``."""
     path: str
+
+    # Modal's names.
+    paths = property(lambda self: [self.path])
+    type = property(lambda self: FileWatchEventType(_EVENT_TYPES.get(self.kind, "Modify")))
+
+
+def _refuse(name: str) -> None:
+    Refused(name)()
 
 
 class _RemoteFile(io.BytesIO):
@@ -119,7 +178,7 @@ class SandboxFilesystem:
         except FileNotFoundError:
             return b""
         if kind == "x":
-            raise FileExistsError(17, os.strerror(17), path)
+            raise _error(errno.EEXIST, path)
         return content
 
     @both
@@ -135,7 +194,16 @@ class SandboxFilesystem:
 
     @both
     def write_bytes(self, data: bytes, remote_path: str) -> None:
-        """Make a file, or replace its content."""
+        """Make a file, or replace its content; under the name ``modal`` its directory too."""
+        try:
+            self._put(data, remote_path)
+        except FileNotFoundError:
+            if not is_modal():
+                raise
+            self.make_directory(os.path.dirname(remote_path))
+            self._put(data, remote_path)
+
+    def _put(self, data: bytes, remote_path: str) -> None:
         with _errors():
             for _ in self._client.chunks("PUT", self._at("file", remote_path), bytes(data)):
                 pass
@@ -154,6 +222,8 @@ class SandboxFilesystem:
     @both
     def copy_to_local(self, path: str, local_path: Union[str, os.PathLike[str]]) -> None:
         """Save a file of the sandbox here."""
+        if is_modal():
+            os.makedirs(os.path.dirname(os.path.abspath(local_path)), exist_ok=True)
         with _errors(), open(local_path, "wb") as file:
             for piece in self._client.chunks("GET", self._at("file", path)):
                 file.write(piece)
@@ -187,8 +257,14 @@ class SandboxFilesystem:
         there = check_absolute("target", target)
         self._change(op="rename", path=check_absolute("path", path), target=there)
 
+    @both_iterate
     def watch(
-        self, path: str, *, recursive: bool = False, timeout: float | None = None
+        self,
+        path: str,
+        *,
+        recursive: bool = False,
+        timeout: float | None = None,
+        filter: Sequence[FileWatchEventType] | None = None,
     ) -> Iterator[FileWatchEvent]:
         """Changes below a directory, as they happen. They are noticed from the call on.
 
@@ -196,13 +272,14 @@ class SandboxFilesystem:
             path: of the directory.
             recursive: also in the directories below it.
             timeout: stop after so many seconds without a change.
+            filter: only changes of these types.
         """
         flag = "&recursive=1" if recursive else ""
         with _errors():
             limit = WATCH_S_MAX if timeout is None else timeout
             lines = self._client.lines("GET", self._at("watch", path) + flag, timeout=limit)
             next(lines)  # It is watched now.
-        return _events(lines)
+        return (each for each in _events(lines) if not filter or each.type in filter)
 
     def _change(self, **request: object) -> None:
         with _errors():
@@ -230,7 +307,11 @@ class _errors:
         number = error.fields.get("errno") if isinstance(error, FileError) else None
         if isinstance(number, int):
             assert isinstance(error, FileError)
-            raise OSError(number, os.strerror(number), error.fields.get("path")) from None
+            raise _error(number, error.fields.get("path")) from None
+
+
+def _error(number: int, path: str | None) -> OSError:
+    return _ERRORS.get(number, exception.SandboxFilesystemError)(number, os.strerror(number), path)
 
 
 def _info(record: dict[str, Any]) -> FileInfo:

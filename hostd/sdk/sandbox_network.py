@@ -32,6 +32,16 @@ class Tunnel(NamedTuple):
         return f"{'https' if self.is_encrypted else 'http'}://{self.host}:{self.port}"
 
     @property
+    def unencrypted_host(self) -> str:
+        """Empty for an encrypted tunnel."""
+        return "" if self.is_encrypted else self.host
+
+    @property
+    def unencrypted_port(self) -> int:
+        """0 for an encrypted tunnel."""
+        return 0 if self.is_encrypted else self.port
+
+    @property
     def tcp_socket(self) -> tuple[str, int]:
         """Of an unencrypted tunnel, for ``socket.create_connection``."""
         if self.is_encrypted:

@@ -9,7 +9,9 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Union
 
 from hostd.errors import ConnectionError, Error, InvalidError, TimeoutError
+from hostd.sdk.arguments import refusing
 from hostd.sdk.asking import ask
+from hostd.sdk.options import whole_number
 from hostd.sdk.twin import both
 
 if TYPE_CHECKING:
@@ -36,6 +38,13 @@ class StreamType(enum.IntEnum):
     """It is dropped."""
 
 
+class _Subscriptable:
+    """Annotations written for Modal say ``ContainerProcess[str]``."""
+
+    def __class_getitem__(cls, _: object) -> type:
+        return cls
+
+
 class _Cursor:
     """A place in a stream. Apart from its reader, so that dropping that closes the connection."""
 
@@ -43,7 +52,7 @@ class _Cursor:
         self._client = client
         self._path = path
         self._kind = kind
-        self._taken = 0
+        self.taken = 0
 
     def pieces(self) -> Iterator[bytes]:
         """The bytes as they come; asks again after a long silence, or a restart of the host."""
@@ -54,8 +63,8 @@ class _Cursor:
             )
         while True:
             try:
-                for piece in self._client.chunks("GET", f"{self._path}?after={self._taken}"):
-                    self._taken += len(piece)
+                for piece in self._client.chunks("GET", f"{self._path}?after={self.taken}"):
+                    self.taken += len(piece)
                     yield piece
             except TimeoutError:
                 continue
@@ -68,7 +77,7 @@ class _Cursor:
             return
 
 
-class StreamReader:
+class StreamReader(_Subscriptable):
     """What a command writes on one stream: text, or bytes for commands with ``text=False``.
 
     Iterating gives lines as they come, with their newline. ``read`` waits for the end.
@@ -78,6 +87,7 @@ class StreamReader:
         self, client: Client, path: str, *, text: bool, kind: StreamType = StreamType.PIPE
     ) -> None:
         self._cursor = _Cursor(client, path, kind)
+        self.file_descriptor = 2 if path.endswith("stderr") else 1
         self._text = text
         self._rest = b""
         self._chunks: Iterator[bytes] | None = None
@@ -87,6 +97,30 @@ class StreamReader:
         """Everything that was not read yet, once the command has ended."""
         self._chunks = None
         return self._shown(b"".join([self._take_rest(), *self._cursor.pieces()]))
+
+    def tell(self) -> int:
+        """How many bytes were read."""
+        return self._cursor.taken - len(self._rest)
+
+    @both
+    def seek(self, offset: int) -> None:
+        """Go on reading at this byte."""
+        self._cursor.taken = whole_number("offset", offset, 0, 1 << 62)
+        self._chunks, self._rest = None, b""
+
+    @both
+    def close(self) -> None:
+        """Let go of the connection; reading again opens another."""
+        self._chunks = None
+
+    async def aclose(self) -> None:
+        """The same."""
+        self._chunks = None
+
+    async def __anext__(self) -> Any:
+        async for line in self._lines():
+            return line
+        raise StopAsyncIteration
 
     def __iter__(self) -> StreamReader:
         return self
@@ -138,7 +172,7 @@ class StreamWriter:
 
     def write(self, data: Text) -> None:
         """Put text or bytes into the input."""
-        if not isinstance(data, (str, bytes, bytearray)):
+        if not isinstance(data, (str, bytes, bytearray, memoryview)):
             raise InvalidError(f"write was given {data!r:.80}, expected a text or bytes")
         self._waiting += data.encode() if isinstance(data, str) else data
 
@@ -159,7 +193,8 @@ class StreamWriter:
             pass
 
 
-class ContainerProcess:
+@refusing("attach")
+class ContainerProcess(_Subscriptable):
     """A command that runs in a sandbox."""
 
     def __init__(
@@ -174,6 +209,7 @@ class ContainerProcess:
     ) -> None:
         self._client = client
         self._path = path
+        self.object_id = path.rpartition("/")[2]
         self._returncode = returncode
         self.stdout = StreamReader(client, f"{path}/stdout", text=text, kind=stdout)
         self.stderr = StreamReader(client, f"{path}/stderr", text=text, kind=stderr)

@@ -18,8 +18,12 @@ CRON_FIELDS = 5
 _CRON = (("minute", 0, 59), ("hour", 0, 23), ("day", 1, 31), ("month", 1, 12), ("weekday", 0, 7))
 
 
+class Schedule:
+    """What ``schedule=`` takes."""
+
+
 @checked_class
-class Cron:
+class Cron(Schedule):
     """By a cron expression: ``Cron("0 9 * * 1-5", timezone="Europe/Berlin")``.
 
     ``overlap`` says what happens when the call before still runs: ``skip`` leaves the new one out,
@@ -48,7 +52,7 @@ class Cron:
 
 
 @checked_class
-class Period:
+class Period(Schedule):
     """Every so often, counted from the deployment: ``Period(hours=4)``; see ``Cron`` for more."""
 
     def __init__(

@@ -5,8 +5,8 @@ from __future__ import annotations
 import os
 
 from hostd.errors import InvalidError, NotFoundError
-from hostd.sdk.arguments import checked_class
-from hostd.sdk.context import environment_of, is_local
+from hostd.sdk.arguments import checked_class, refusing
+from hostd.sdk.context import environment_of, is_local, is_modal
 from hostd.sdk.objects import ObjectManager, StoredObject
 from hostd.sdk.options import check_name, check_path
 from hostd.sdk.twin import both
@@ -56,6 +56,7 @@ class _objects:
         return _Secrets(Secret)
 
 
+@refusing("get_dashboard_url")
 @checked_class
 class Secret(StoredObject):
     """Made here from values, or by its name; given to functions as ``secrets=[…]``."""
@@ -107,14 +108,24 @@ class Secret(StoredObject):
             filename: of the file.
 
         Raises:
-            InvalidError: there is no such file, or a line of it is wrong.
+            InvalidError: there is no such file, or a line of it is wrong. Under the name ``modal``
+                both are warnings.
         """
         if not is_local():
             return cls.from_dict({})
+        from hostd.sdk.differences import warn
         from hostd.sdk.dotenv import find, read
 
         begin = check_path("path", path) if path is not None else os.getcwd()
-        return cls.from_dict(read(find(begin, check_path("filename", filename))))
+        check_path("filename", filename)
+        try:
+            file = find(begin, filename)
+        except InvalidError as error:
+            if not is_modal():
+                raise
+            warn(f"{error}: the secret is empty")
+            return cls.from_dict({})
+        return cls.from_dict(read(file))
 
     @classmethod
     def from_name(  # type: ignore[override]  # a secret cannot be made empty

@@ -6,16 +6,17 @@ To the host it is a concurrent class with one ``@web_server`` method, which is a
 from __future__ import annotations
 
 from hostd.errors import InvalidError
-from hostd.sdk.arguments import checked_class
+from hostd.sdk.arguments import checked_class, refusing
 from hostd.sdk.cls import Cls, class_fields
 from hostd.sdk.function import Function
-from hostd.sdk.marks import INPUTS_MAX, Method, own_notes
+from hostd.sdk.marks import INPUTS_MAX, Method, at_most, own_notes
 from hostd.sdk.naming import class_name
 from hostd.sdk.options import (
     TIMEOUT_S_MAX,
     check_name,
     flag,
     function_fields,
+    ignore,
     number,
     refuse_unsupported,
     whole_number,
@@ -31,15 +32,16 @@ if TYPE_CHECKING:
 
     from hostd.sdk.app import App
     from hostd.sdk.client import Client
+    from hostd.sdk.logs import Logs
 
 METHOD = "_server"
-WINDOW_S_MAX = 3_600
 OF_ENDPOINTS = ("label", "custom_domains", "rate_limit")
 """Keywords that are passed on to ``@web_server``."""
-OF_CALLS = frozenset(("retries", "single_use_containers"))
+OF_CALLS = frozenset(("retries", "single_use_containers", "max_inputs"))
 """Keywords of ``@app.cls`` that a server does not have."""
 
 
+@refusing("autoscaler", "from_id", "info", "metrics", "sessions", "stats")
 @checked_class
 class Server:
     """An HTTP server of an app; made by ``@app.server()``."""
@@ -86,6 +88,27 @@ class Server:
             buffer_containers=buffer_containers,
             scaledown_window=scaledown_window,
         )
+
+    @both
+    def hydrate(self) -> Server:
+        """Make sure now that it exists; the server itself."""
+        self._service.hydrate()
+        return self
+
+    @property
+    def name(self) -> str:
+        """In its app."""
+        return self._service.name
+
+    @property
+    def object_id(self) -> str:
+        """Its id, while its app runs or is deployed."""
+        return self._service.object_id
+
+    @property
+    def logs(self) -> Logs:
+        """What its containers wrote."""
+        return self._service.logs
 
     @property
     def app(self) -> App:
@@ -146,14 +169,15 @@ def server_decorator(app: App, given: Mapping[str, Any]) -> Callable[[type], Ser
 
 def _fields(app: App, given: Mapping[str, Any]) -> dict[str, object]:
     options = given["options"]
-    known = {*(type(app).cls.__kwdefaults__ or ()), *OF_ENDPOINTS, "compute_region"} - OF_CALLS
+    known = {*type(app).cls.__annotations__, *OF_ENDPOINTS, "compute_region"} - OF_CALLS
     if unknown := options.keys() - known:
-        raise InvalidError(
-            f"@app.server has no keyword {min(unknown):.80}", hint="docs/sdk.md lists all"
-        )
+        from hostd.sdk.differences import unknown_keyword
+
+        raise unknown_keyword("@app.server", min(unknown), sorted(known))
     refuse_unsupported("@app.server", {"h2_enabled": given["h2_enabled"]})
     for key in ("scaleup_window", "exit_grace_period"):
-        number(key, given[key] or 0, 0, WINDOW_S_MAX)
+        number(key, given[key] or 0, 0, TIMEOUT_S_MAX)
+        ignore("@app.server", **{key: given[key]})
     defaults = {
         "image": None,
         "region": options.get("compute_region"),
@@ -161,9 +185,12 @@ def _fields(app: App, given: Mapping[str, Any]) -> dict[str, object]:
         # Once for the hooks, once for the port: its error, which says what to do, comes first.
         "startup_timeout": min(2 * given["startup_timeout"], TIMEOUT_S_MAX),
     }
-    target = whole_number("target_concurrency", given["target_concurrency"] or 0, 0, INPUTS_MAX)
+    most = whole_number("max_concurrency", given["max_concurrency"] or 0, 0, 1 << 31)
+    most = at_most("max_concurrency", most or INPUTS_MAX)
+    target = number("target_concurrency", given["target_concurrency"] or 0, 0, 1 << 31)
+    target = min(at_most("target_concurrency", -int(-target // 1)) or most, most)
     fields = function_fields("@app.server", {**defaults, **options}, app)
-    return {**fields, "inputs_max": INPUTS_MAX, "inputs_target": target or INPUTS_MAX}
+    return {**fields, "inputs_max": most, "inputs_target": target}
 
 
 def _check_class(raw: type) -> None:

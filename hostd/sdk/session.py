@@ -16,6 +16,7 @@ from hostd.sdk.client import Client
 from hostd.sdk.context import environment_of
 from hostd.sdk.entry_module import bring_script, container_name
 from hostd.sdk.image import Image
+from hostd.sdk.image_entrypoint import warn_if_unused
 from hostd.sdk.output import default_observer
 from hostd.sdk.payload import pack_function
 from hostd.sdk.recipe import build_request
@@ -126,6 +127,7 @@ class Session:
         self.client = client
         self._observer = observer
         self._contents = Contents()
+        self._default_image = Image.debian_slim()
         self._functions = list(app.registered_functions.values())
         self._stream: SteadyStream | None = None
         self.app_id = ""
@@ -149,6 +151,11 @@ class Session:
 
     def prepare(self) -> list[dict[str, object]]:
         """Build images and upload code; what the host must know of the functions."""
+        for function in self._functions:
+            if "cluster_size" in function.fields:
+                from hostd.sdk.differences import refusal
+
+                raise refusal("clustered", "size")
         if any(f.includes_source and f.__module__ == "__main__" for f in self._functions):
             bring_script()
         image_ids = self._build_images()
@@ -188,9 +195,12 @@ class Session:
 
     # --- the steps of start -------------------------------------------------------------------
 
+    def _image_of(self, function: Function[Any, Any, Any]) -> Image:
+        return function.image or self._default_image
+
     def _build_images(self) -> dict[int, str]:
         """The id of every image in use, by the identity of its Image object."""
-        images = {id(image): image for image in map(_image_of, self._functions)}
+        images = {id(image): image for image in map(self._image_of, self._functions)}
         requests = {
             key: build_request(image, self._contents, self.client, self._environment)
             for key, image in images.items()
@@ -209,7 +219,10 @@ class Session:
                     image=len(built) + 1,
                     images=len(requests),
                 )
+                warn_if_unused(self.client, images[key], built[text])
             found[key] = built[text]
+            if not images[key].attached:
+                images[key]._built_id = built[text]
         return found
 
     def _spec(
@@ -220,7 +233,7 @@ class Session:
         spec: dict[str, object] = {
             **resolved(function.fields, self.client, self._environment),
             "name": function.name,
-            "image_id": image_ids[id(_image_of(function))],
+            "image_id": image_ids[id(self._image_of(function))],
             "is_generator": function.is_generator,
         }
         entries: list[Entry] = of_function(function)
@@ -285,10 +298,3 @@ def create_again(client: Client, request: dict[str, Any]) -> dict[str, Any]:
 def _reason(error: BaseException | None) -> str:
     """Why an app ends; without the message of an exception, which viewers would read."""
     return "completed" if error is None else f"its client ended with {type(error).__name__:.100}"
-
-
-_default_image = Image.debian_slim()
-
-
-def _image_of(function: Function[Any, Any, Any]) -> Image:
-    return function.image or _default_image

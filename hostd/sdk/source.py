@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple, Optional
 
 from hostd.errors import InvalidError
+from hostd.sdk.context import is_modal
 from hostd.sdk.context_names import EVERYTHING, is_named
 from hostd.sdk.dockerignore import FilePatternMatcher, matcher_of
 from hostd.sdk.entry_module import container_name, file_of
@@ -101,13 +102,19 @@ def of_function(function: Function[Any, Any, Any]) -> list[Entry]:
 
 
 def of_module(module_name: str) -> list[Entry]:
-    """A module's file, or the whole package that it is in; nothing for what is installed."""
+    """A module's file, or the whole package that it is in.
+
+    What is installed stays behind; under the name ``modal`` only Python's own and hostd's do.
+    """
     module = sys.modules.get(module_name)
     name = container_name(module_name)
     file = None if module is None else file_of(module)
-    if name is None or file is None or is_installed(file):
+    if name is None or file is None:
         return []
     top, _, rest = name.partition(".")
+    is_sent = is_modal() and top not in ("hostd", *getattr(sys, "stdlib_module_names", ()))
+    if is_installed(file) and not is_sent:
+        return []
     is_package = os.path.basename(file) == "__init__.py"
     if not rest and not is_package:
         return [one_file(file, f"{SOURCE_ROOT}/{name}.py")]

@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from typing_extensions import Concatenate, ParamSpec
 
     P = ParamSpec("P")
+    F = TypeVar("F")
     R = TypeVar("R")
     S = TypeVar("S")
 else:
@@ -35,8 +36,11 @@ def warn_if_in_loop(name: str, method: str) -> None:
         return
     import warnings
 
+    from hostd.exception import AsyncUsageWarning
+
     warnings.warn(
         f"{name}.{method}() blocks the running event loop: use {name}.{method}.aio()",
+        AsyncUsageWarning,
         stacklevel=4,
     )
 
@@ -44,6 +48,8 @@ def warn_if_in_loop(name: str, method: str) -> None:
 def _warn_user(method: Any) -> None:
     """Not of what the SDK calls on the way: nobody could follow that advice."""
     caller = sys._getframe(1).f_back  # None: the first call of a bare thread
+    if caller is not None and caller.f_code is _Twinned.__call__.__code__:
+        caller = caller.f_back
     if caller is not None and caller.f_globals.get("__package__") != __package__:
         name, _, own = getattr(method, "__qualname__", "").rpartition(".")
         warn_if_in_loop(name, own)
@@ -158,3 +164,50 @@ class both_static(Generic[P, R]):
     def __get__(self, owner: object, kind: Any = None) -> Both[P, R]:
         """The same from the class and from its objects."""
         return self._both
+
+
+def also_in_loops(function: F) -> F:
+    """Give ``aio`` to a function or method whose result serves ``async with`` as it is."""
+    return _Twinned(function, lambda bound: bound)  # type: ignore[return-value]  # called as it is
+
+
+def also_awaited(function: F) -> F:
+    """Give ``aio`` to a function or method that does not wait."""
+
+    def twin_of(bound: Any) -> Any:
+        async def aio(*args: Any, **kwargs: Any) -> Any:
+            return bound(*args, **kwargs)
+
+        return aio
+
+    return _Twinned(function, twin_of)  # type: ignore[return-value]  # called as it is
+
+
+def also_iterated(method: F) -> F:
+    """Let the ``aio`` twin of a method that gives a list serve ``async for`` as well."""
+
+    def twin_of(bound: Any) -> Any:
+        from hostd.sdk.interrupting import AwaitedList
+
+        return lambda *args, **kwargs: AwaitedList(bound.aio(*args, **kwargs))
+
+    return _Twinned(method, twin_of)  # type: ignore[return-value]  # called as it is
+
+
+class _Twinned:
+    """A function or descriptor, and what makes its ``aio`` twin."""
+
+    def __init__(self, function: Any, twin_of: Callable[[Any], Any]) -> None:
+        self.__wrapped__ = function
+        self.__doc__ = function.__doc__
+        self._twin_of = twin_of
+
+    @property
+    def aio(self) -> Any:
+        return self._twin_of(self.__wrapped__)
+
+    def __get__(self, owner: object, kind: Any = None) -> _Twinned:
+        return _Twinned(self.__wrapped__.__get__(owner, kind), self._twin_of)
+
+    def __call__(self, *args: Any, **kwargs: Any) -> Any:
+        return self.__wrapped__(*args, **kwargs)

@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import base64
 import json
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple, Optional
 
 from hostd.sdk.attached import resolved
 from hostd.sdk.calling import target_of
 from hostd.sdk.function import Function
 from hostd.sdk.logs import Logs
+from hostd.sdk.twin import both
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -32,6 +33,31 @@ class FunctionStats(NamedTuple):
     num_running_inputs: int
     input_headroom: int
     """Inputs that would begin at once."""
+
+
+class FunctionAutoscalerSettings(NamedTuple):
+    """How many containers a function may have."""
+
+    min_containers: int
+    max_containers: Optional[int]
+    scaledown_window: float
+    buffer_containers: int
+
+
+class FunctionAutoscalerManager:
+    """``function.autoscaler``."""
+
+    def __init__(self, function: Function[Any, Any, Any]) -> None:
+        self._function = function
+        self.update = function.update_autoscaler
+
+    @both
+    def settings(self) -> FunctionAutoscalerSettings:
+        """What holds now."""
+        function = self._function
+        found = function.client.request("GET", f"/api/v1/functions/{function.object_id}")
+        found["scaledown_window"] = found["scaledown_window_s"]
+        return FunctionAutoscalerSettings(*map(found.get, FunctionAutoscalerSettings._fields))
 
 
 class Variant(Function["Any", "Any", "Any"]):

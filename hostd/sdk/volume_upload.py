@@ -8,7 +8,7 @@ import stat
 from typing import TYPE_CHECKING, Union
 
 from hostd.errors import InvalidError
-from hostd.sdk.arguments import checked_class
+from hostd.sdk.arguments import Refused, checked_class
 from hostd.sdk.interrupting import in_thread
 from hostd.sdk.options import check_path, whole_number
 from hostd.sdk.output import default_observer
@@ -36,6 +36,8 @@ class BatchUpload:
         self._force = force
         self._contents = Contents()
         self._files: dict[str, dict[str, object]] = {}
+
+    resolve = Refused("VolumeUploadContextManager.resolve")
 
     def put_file(
         self,

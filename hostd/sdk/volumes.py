@@ -5,14 +5,16 @@ from __future__ import annotations
 import os
 
 from hostd.errors import AlreadyExistsError, ConflictError, InvalidError, NotFoundError
-from hostd.sdk.arguments import checked_class
+from hostd.sdk.arguments import checked, checked_class, refusing
+from hostd.sdk.context import is_modal
 from hostd.sdk.objects import StoredObject, objects_of_class
-from hostd.sdk.options import check_name, check_path, flag, items_of, whole_number
-from hostd.sdk.twin import both, both_iterate
+from hostd.sdk.options import check_name, check_path, flag, ignore, items_of, whole_number
+from hostd.sdk.twin import Both, also_in_loops, both, both_iterate, both_of_class
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
+    from pathlib import PurePath
     from typing import IO, Any
 
     from typing_extensions import Self
@@ -26,6 +28,39 @@ FILE_BYTES_MAX = VERSION_MAX = 1 << 62
 MODEL_CACHE = "model-cache"
 
 
+class _EntryType(str):
+    """A kind of entry: a text, with the name of Modal's enumeration."""
+
+    __slots__ = ()
+
+    @property
+    def name(self) -> str:
+        return self.upper()
+
+
+class FileEntryType:
+    """What ``FileEntry.type`` is compared with."""
+
+    FILE, DIRECTORY, SYMLINK = map(_EntryType, ("file", "directory", "symlink"))
+    UNSPECIFIED, FIFO, SOCKET = map(_EntryType, ("other", "fifo", "socket"))
+
+
+class _ReadOnly(int):
+    """A truth value, which programs written for Modal call as a method."""
+
+    volume: Volume
+
+    def __call__(self) -> Volume:
+        return self.volume.with_mount_options(read_only=True)
+
+
+class _renaming:
+    """``volume.rename(name)``, and Modal's ``Volume.rename(old_name, new_name)``."""
+
+    def __get__(self, volume: Volume | None, kind: type[Volume]) -> Both[..., None]:
+        return kind._rename_by_name if volume is None else volume._rename
+
+
 class FileEntry:
     """What ``listdir`` tells about a name."""
 
@@ -34,7 +69,7 @@ class FileEntry:
     def __init__(self, record: dict[str, Any]) -> None:
         self.path: str = record["path"]
         """Relative to the volume."""
-        self.type: str = record["type"]
+        self.type: str = _EntryType(record["type"])
         """``file``, ``directory``, ``symlink`` or ``other``."""
         self.size: int = record["size_bytes"]
         self.mtime: int = record["mtime_ns"] // 1_000_000_000
@@ -62,6 +97,7 @@ class VolumeVersion:
         return f"VolumeVersion(number={self.number}, committed_at={self.committed_at!r})"
 
 
+@refusing("get_dashboard_url")
 @checked_class
 class Volume(StoredObject):
     """Files under a name, for functions as ``volumes={"/data": volume}`` and for clients.
@@ -73,8 +109,19 @@ class Volume(StoredObject):
 
     _kind = "volume"
     objects = objects_of_class()
-    read_only = False
+    _is_read_only = False
     sub_path = ""
+
+    @property
+    def read_only(self) -> _ReadOnly:
+        """Whether it is mounted for reading only; ``read_only()`` gives one that is."""
+        answer = _ReadOnly(self._is_read_only)
+        answer.volume = self
+        return answer
+
+    @read_only.setter
+    def read_only(self, value: bool) -> None:
+        self._is_read_only = value
 
     @classmethod
     def from_name(
@@ -89,6 +136,7 @@ class Volume(StoredObject):
         """The volume with this name. ``version`` is Modal's format, 1 or 2: here they are one."""
         if version is not None:
             whole_number("version", version, 1, 2)
+            ignore("Volume.from_name", version=is_modal())
         return super().from_name(
             name,
             environment_name=environment_name,
@@ -106,7 +154,7 @@ class Volume(StoredObject):
         )
 
     def with_mount_options(
-        self, *, read_only: bool | None = None, sub_path: str | None = None
+        self, *, read_only: bool | None = None, sub_path: str | PurePath | None = None
     ) -> Self:
         """The same volume, to be mounted for reading only, or only one directory of it."""
         import copy
@@ -243,6 +291,8 @@ class Volume(StoredObject):
         except NotFoundError as error:
             raise _absent(error, dst_path) from None
 
+    @also_in_loops
+    @checked
     def batch_upload(self, force: bool = False) -> BatchUpload:
         """Upload files: ``with volume.batch_upload() as batch: batch.put_file("a.txt", "/a.txt")``.
 
@@ -269,8 +319,22 @@ class Volume(StoredObject):
             {"version": whole_number("version", version, 1, VERSION_MAX)},
         )
 
+    rename = _renaming()
+
+    @both_of_class
+    def _rename_by_name(
+        cls: type[Volume],
+        old_name: str,
+        new_name: str,
+        *,
+        client: Client | None = None,
+        environment_name: str | None = None,
+    ) -> None:
+        """Give the volume of this name another one."""
+        cls.from_name(old_name, environment_name=environment_name, client=client)._rename(new_name)
+
     @both
-    def rename(self, name: str) -> None:
+    def _rename(self, name: str) -> None:
         """Give it another name."""
         check_name("volume", name)
         self._ask("POST", f"/api/v1/objects/{self.object_id}/rename", {"name": name})
@@ -289,7 +353,7 @@ class Volume(StoredObject):
             "kind": "volume",
             "path": path,
             "volume_id": self.id_in(environment),
-            "read_only": self.read_only,
+            "read_only": self._is_read_only,
             "sub_path": self.sub_path,
         }
 

@@ -7,7 +7,7 @@ They note on the function what kind of web app it makes; the runner serves it
 from __future__ import annotations
 
 from hostd.errors import InvalidError
-from hostd.sdk.arguments import checked
+from hostd.sdk.arguments import checked, with_modal_keywords
 from hostd.sdk.marks import NOTES
 from hostd.sdk.options import flag, items_of, number, whole_number
 
@@ -33,6 +33,7 @@ def fastapi_endpoint(
     rate_limit: float | None = None,
 ) -> Callable[[F], F]:
     """Answer requests with what the function returns; needs FastAPI in the image."""
+    method = method.upper()
     if method not in METHODS:
         raise InvalidError(
             f"method is {method!r:.80}, expected one of {', '.join(sorted(METHODS))}"
@@ -70,6 +71,7 @@ def wsgi_app(
     return _decorator("wsgi_app", _missing_parentheses, fields)
 
 
+@with_modal_keywords
 def web_server(
     port: int,
     *,

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 from hostd.errors import ConflictError, InvalidError
 from hostd.sdk.calling import target_of
 from hostd.sdk.client import Client
+from hostd.sdk.context import is_modal
 
 if TYPE_CHECKING:
     from typing import Any
@@ -18,7 +19,7 @@ def web_url(function: Function[Any, Any, Any]) -> str:
     """The address of a function's web endpoint.
 
     Raises:
-        InvalidError: it is no web function, or its app does not run.
+        InvalidError: its app does not run, or it is no web function; as ``modal`` that gives None.
         ConflictError: the host serves no endpoints.
     """
     reference = target_of(function).function_id
@@ -28,6 +29,8 @@ def web_url(function: Function[Any, Any, Any]) -> str:
             if not endpoint["url"]:
                 raise ConflictError("the host serves no web endpoints: web.listen is empty")
             return str(endpoint["url"])
+    if is_modal():
+        return None  # type: ignore[return-value]  # as Modal's; programs for hostd get a text
     raise InvalidError(
         f"function {function.name} has no web endpoint",
         hint="@hostd.asgi_app() below @app.function() gives it one",

@@ -170,6 +170,8 @@ class WebServer:
         domain, path = self._config.domain, request.raw_path
         if not path.startswith("/"):
             return _plain(400, "the request names no path")
+        # Addresses end with a slash, and programs add both "x" and "/x" to them.
+        path = path[1:] if path.startswith("//") else path
         name = host_name_of(request)
         if "." in name and self._config.allows(name):
             endpoint = self._services.scheduler.endpoints.find(name)
@@ -181,12 +183,15 @@ class WebServer:
                 return self._place(label, path, "")
         if not path.startswith(BY_PATH):
             return _plain(404, "web endpoints are at /web/<label>/")
+        path, question, query = path.partition("?")
         label, slash, rest = path[len(BY_PATH) :].partition("/")
         if not slash:
-            label, question, query = label.partition("?")
+            if request.method != "GET" or "Upgrade" in request.headers:  # Few of these follow.
+                return self._place(label, f"/{question}{query}", f"{BY_PATH}{label}")
             location = f"{BY_PATH}{label}/{question}{query}"
             return web.Response(status=308, headers={"Location": location})
-        return self._place(label, "/" + rest, f"{BY_PATH}{label}")
+        target = f"/{rest.removeprefix('/')}{question}{query}"
+        return self._place(label, target, f"{BY_PATH}{label}")
 
     def _place(self, label: str, target: str, prefix: str) -> Place | web.Response:
         endpoint = self._services.scheduler.endpoints.find(label)

@@ -127,7 +127,7 @@ def test_unknown_keywords_are_errors() -> None:
         ({"gpu": ["any", 2]}, "gpu is 2, expected"),
         ({"timeout": 0}, r"timeout is 0, expected 0\.01 to 86400"),
         ({"timeout": 100_000}, "timeout is 100000"),
-        ({"scaledown_window": 1}, "scaledown_window is 1, expected 2 to 1200"),
+        ({"scaledown_window": 1}, "scaledown_window is 1, expected 2 to 3600"),
         ({"min_containers": 3, "max_containers": 2}, "min_containers is 3, max_containers is 2"),
         ({"max_containers": 0}, "max_containers is 0, expected 1"),
         ({"max_containers": 1.5}, r"max_containers is 1\.5"),
@@ -298,7 +298,7 @@ def test_errors_are_imported_from_their_module() -> None:
 
 def test_modals_names_catch_what_is_raised_here() -> None:
     assert issubclass(exception.FunctionTimeoutError, exception.ExecTimeoutError)
-    assert issubclass(FileNotFoundError, exception.SandboxFilesystemError)
+    assert issubclass(exception.SandboxFilesystemNotFoundError, FileNotFoundError)
     assert exception.RequestSizeError.code == "payload_too_large"
 
 

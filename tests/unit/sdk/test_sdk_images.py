@@ -47,7 +47,7 @@ def test_images_begin_from_a_base() -> None:
     assert steps_of(hostd.Image.from_scratch()) == [model.From(image="scratch")]
 
 
-@pytest.mark.parametrize("version", ["3", "3.11.2", "three", 3.11])
+@pytest.mark.parametrize("version", ["3", "3.11.2.1", "three", 3.11])
 def test_python_versions_are_checked(version: Any) -> None:
     with pytest.raises(exception.InvalidError, match="python_version is"):
         hostd.Image.debian_slim(version)

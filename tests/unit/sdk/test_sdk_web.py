@@ -35,7 +35,7 @@ async def coroutine():
         (lambda: hostd.web_server(0), "port is 0"),
         (lambda: hostd.web_server("80"), "port is '80'"),
         (lambda: hostd.web_server(80, startup_timeout=float("nan")), "startup_timeout is nan"),
-        (lambda: hostd.fastapi_endpoint(method="get"), "method is 'get'"),
+        (lambda: hostd.fastapi_endpoint(method="fetch"), "method is 'FETCH'"),
         (lambda: hostd.asgi_app(label="a/b"), "no part of a host name"),
         (lambda: hostd.asgi_app(label="x" * 60), "no part of a host name"),
         (lambda: hostd.asgi_app(custom_domains=["*.example"]), "expected a host name"),
