@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -57,6 +57,8 @@ class HostReport(msgspec.Struct, frozen=True, array_like=True):
     """Its daemon ends its containers, and starts no more."""
     sent_to_lab_bytes: int = 0
     """Of a guest, since its daemon started."""
+    saving: int = 0
+    """Containers that have ended, and whose last files and commits are not acknowledged yet."""
 
 
 class Reporter:
@@ -72,6 +74,7 @@ class Reporter:
         limits: LimitsConfig | None = None,
     ) -> None:
         self.is_stopping = False
+        self.saving: Collection[str] = ()
         self._allocations = allocations
         limits = limits or LimitsConfig()
         self._limits = {
@@ -111,6 +114,7 @@ class Reporter:
             limits=self._limits,
             allocations=held if with_allocations else None,
             is_stopping=self.is_stopping,
+            saving=len(self.saving),
         )
 
     def offer(self, peers: Peers) -> None:

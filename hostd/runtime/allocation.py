@@ -111,6 +111,8 @@ class Allocations:
     """Counts what each entry holds and uses."""
     on_released: Callable[[HeldAllocation], None] = lambda _: None
     """Called when an entry has left the table."""
+    saving: set[str] = field(default_factory=set)
+    """Allocations that have left the table and are not closed: their last files are being saved."""
     _table: dict[str, HeldAllocation] = field(default_factory=dict)
     """Oldest first."""
     _changed: asyncio.Event = field(default_factory=asyncio.Event)
@@ -177,6 +179,7 @@ class Allocation:
         self.stack = contextlib.AsyncExitStack()
         """What ``close`` undoes."""
         self._host = host
+        self._is_closed = False
 
     async def __aenter__(self) -> Allocation:
         return self
@@ -300,6 +303,8 @@ class Allocation:
 
     def release(self) -> None:
         """Leave the table, before the leader hears of the end; ``close`` does so otherwise."""
+        if not self._is_closed:
+            self._host.saving.add(self.id)
         self._host.release(self.id)
 
     async def detach_upper(self) -> None:
@@ -328,6 +333,8 @@ class Allocation:
         except Exception:  # the stack has tried every step, and other containers must go on
             log.exception("container not cleaned up", container=self.id)
         finally:
+            self._is_closed = True
+            self._host.saving.discard(self.id)
             self.release()
 
 
