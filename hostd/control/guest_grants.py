@@ -40,6 +40,8 @@ LOOK_S = scaled(10.0)
 BATCH = 16
 """Of grants in one command: each may have 200 secrets and mounts."""
 PATIENCE_MAX_S = 7 * 86_400.0
+CORES_MAX, MEMORY_BYTES_MAX, GPUS_MAX = 4_096, 2**46, 64
+"""No machine has more; the sizes of all hosts together weigh everybody's fair share."""
 _INPUT_ID = re.compile(r"([\w-]{1,80}:\d{1,15})?", re.ASCII)
 
 
@@ -196,7 +198,11 @@ class GuestGrants:
         grants = await self.of(host_id, ids) if ids else {}
         return replace(
             report,
-            limits={**report.limits, "build_steps": 0},
+            cpu_count=min(max(report.cpu_count, 1), CORES_MAX),
+            cpu_used=report.cpu_used if 0 <= report.cpu_used <= CORES_MAX else 0,
+            memory_bytes=min(max(report.memory_bytes, 0), MEMORY_BYTES_MAX),
+            gpus=report.gpus[:GPUS_MAX],
+            limits={**{key: max(most, 0) for key, most in report.limits.items()}, "build_steps": 0},
             allocations=[each.held for each in grants.values() if not each.has_ended],
         )
 

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 from msgspec.structs import replace
 
+from hostd.control.guest_grants import CORES_MAX
 from hostd.errors import ConflictError, ConnectionError, InvalidError, PermissionDeniedError
 from hostd.ids import Digest, HostId, ImageId
 from hostd.model import BucketMount, VolumeMount
@@ -36,7 +37,6 @@ if TYPE_CHECKING:
 DELIVERED_S = 60.0
 """For so long an image that has arrived is not looked through again; unnamed, it may go later."""
 REASON_CHARACTERS_MAX = 4_000
-CORES_MAX = 4_096
 
 
 def offer_requests(services: Services, peers: Peers) -> None:

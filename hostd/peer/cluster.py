@@ -410,7 +410,7 @@ class Cluster:
         """
         deadline_s = asyncio.get_running_loop().time() + JOIN_WAIT_S
         while asyncio.get_running_loop().time() < deadline_s:
-            connected = self.peers.connected if self.peers is not None else ()
+            connected = self.peers.lab if self.peers is not None else ()
             for host_id in connected:
                 if host_id not in before:
                     return host_id

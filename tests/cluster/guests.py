@@ -48,7 +48,7 @@ class GuestLab:
 
     def hostctl(self, *args: str, **options: Any) -> str:
         done = next(each for each in self.members if each.is_running).hostctl(*args, **options)
-        assert done.returncode == 0, (done.stdout, done.stderr, self.daemon.log())
+        assert done.returncode == 0, f"{done.stderr}\nthe guest:\n{self.daemon.log()[-3_000:]}"
         return done.stdout
 
     def wait_reported(self, name: str) -> None:

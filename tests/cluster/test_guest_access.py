@@ -7,7 +7,9 @@ it never runs, and asks for what it likes.
 from __future__ import annotations
 
 import asyncio
+import http.client
 import json
+import socket
 import threading
 from typing import Any, get_args
 
@@ -23,7 +25,7 @@ from hostd.peer import Peers, apply_pending
 from hostd.peer.access import SERVICES, Caller
 from hostd.peer.guest_store import REQUEST, Answer, Request, Subject
 from hostd.peer.port import HostsPort
-from hostd.peer.relay import GUEST_API
+from hostd.peer.relay import CONNECT, GUEST_API
 from hostd.peer.reports import Reporter
 from hostd.peer.site import join_site
 from hostd.peer.trust import Trust
@@ -69,9 +71,17 @@ class PlayedGuest:
         self.peers = Peers(trust, address="127.0.0.1:1", member="the leader's")
         Reporter(self.row.data_dir, allocations=lambda: self.claimed).offer(self.peers)
         join_site(self.peers)
+        self.peers.serve(CONNECT, self._answer_with_a_page)
         self._running = asyncio.get_running_loop().create_task(self.peers.run())
         self._port = HostsPort(trust, self.peers, no_http, listen=self.row.address)
         await self._port.start()
+
+    async def _answer_with_a_page(self, channel) -> None:
+        await channel.receive()
+        self.heard = await channel.receive()
+        channel.send_nowait(
+            b"HTTP/1.0 200 OK\r\nSet-Cookie: a=b\r\nContent-Type: text/html\r\n\r\n"
+        )
 
     def close(self) -> None:
         async def end() -> None:
@@ -235,12 +245,25 @@ def test_a_guest_is_told_only_what_its_own_containers_need(lab):
 
 
 def test_a_guest_reaches_the_api_as_its_containers_and_as_nobody_else(lab):
-    http = lab.played.http
+    get = lab.played.http
     admin = json.dumps({"name": "root", "role": "admin", "via": "socket"})
-    assert http("/hosts") == http("/hosts", **{"Hostd-Identity": admin, "Hostd-Here": "1"}) == 401
+    assert get("/hosts") == get("/hosts", **{"Hostd-Identity": admin, "Hostd-Here": "1"}) == 401
     bearer = {"Authorization": f"Bearer {lab.played.ask('credential', lab.own.container)}"}
-    assert http(f"/volumes/{lab.own.volume}/versions", **bearer) == 200
-    assert http("/hosts", **bearer) == http("/cluster/backup", **bearer) == 403
+    assert get(f"/volumes/{lab.own.volume}/versions", **bearer) == 200
+    assert get("/hosts", **bearer) == get("/cluster/backup", **bearer) == 403
+
+
+def test_a_guest_is_sent_nobodys_token_and_serves_no_page_to_a_browser(lab):
+    connection = http.client.HTTPConnection("localhost", timeout=60)
+    with socket.socket(socket.AF_UNIX) as connection.sock:
+        connection.sock.connect(str(lab.members[0].socket))
+        headers = {"Authorization": "Bearer precious", "Cookie": "session=precious"}
+        connection.request("GET", f"/api/v1/hosts/{lab.played.row.id}/status", headers=headers)
+        with connection.getresponse() as answer:
+            assert answer.getheader("Set-Cookie") is None
+            assert answer.getheader("Content-Security-Policy") == "sandbox"
+    assert lab.played.heard.startswith(b"GET /api/v1/status")
+    assert b"precious" not in lab.played.heard
 
 
 def test_a_guest_proposes_seven_commands_and_those_for_its_own_containers(lab):

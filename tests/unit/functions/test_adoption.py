@@ -79,6 +79,25 @@ def test_whoever_asks_again_gets_the_execution_that_runs(one: Restarted) -> None
     assert container.sent == [b"again"]
 
 
+@pytest.mark.parametrize("has_answered", [False, True])
+def test_a_guest_gives_no_result_for_an_input_of_another_function(
+    one: Restarted, has_answered: bool
+) -> None:
+    one.leave(one.definition())
+    one.take_app(one.definition())
+    one.scheduler._engine.fleet.containers[ContainerId("ct-1")].host_id = new_id("hg")
+    if has_answered:
+        one.launcher.last.answer(token=5)
+    one.function_id, one.old_app = FunctionId(new_id("fu")), AppId(new_id("ap"))
+    one.take_app(one.definition())
+    call = one.ask_again(7)
+    if not has_answered:
+        one.launcher.containers[0].answer(token=5)
+    one.advance(0)
+    assert one.sink.results(call) == []
+    assert one.launcher.last.function.id == one.function_id, "it begins anew"
+
+
 def test_an_answer_waits_for_the_question(one: Restarted) -> None:
     one.leave(one.definition())
     one.take_app(one.definition())

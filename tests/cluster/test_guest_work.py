@@ -1,0 +1,176 @@
+"""Jobs, functions, sandboxes and shells on a real guest, while leaders and its daemon change."""
+
+from __future__ import annotations
+
+import io
+import os
+from contextlib import closing, contextmanager
+from pathlib import Path
+
+import boto3
+import jwt
+import pytest
+
+import hostd
+from hostd.sdk.client import Client
+from tests.cluster.guests import ISSUER, holders_of, lab_with_guests
+from tests.cluster.jobs import host_id_of, restart
+from tests.cluster.lab import wait_for
+from tests.fakes.s3 import empty_s3
+
+pytestmark = [pytest.mark.cluster, pytest.mark.root, pytest.mark.long]
+
+PROGRAMS = Path(__file__).with_name("programs")
+THERE = "--label", "place=real"
+OWN, OTHER = "the-secret-of-its-own-work", "the-secret-of-somebody-else"
+WAITS = """
+import hostd, os, time
+orders = hostd.Dict.from_name("orders", create_if_missing=True)
+print("waits", flush=True)
+while "go" not in orders:
+    time.sleep(0.1)
+open("/v/of-job", "w").write(os.environ["KEY"][::-1])
+open(os.environ["HOSTD_OUTPUT"] + "/large", "wb").write(bytes(range(256)) * 12_000)
+print("has ended")
+"""
+
+
+@pytest.fixture(scope="module")
+def lab():
+    with lab_with_guests("real", members=3) as made:
+
+        def voters() -> int:
+            return [each["vote"] for each in made.ask("GET", "/hosts")["items"]].count("voter")
+
+        wait_for("three voters", lambda: voters() == 3)
+        made.ids = [host_id_of(each) for each in made.members]
+        for each in made.ids:
+            made.ask("PATCH", f"/hosts/{each}", {"labels": {"place": "lab"}})
+        for name, value in (("own", OWN), ("other", OTHER)):
+            made.ask("PUT", "/secrets", {"name": name, "env": {"KEY": value}})
+        os.environ["HOSTD_SOCKET"] = str(made.members[1].socket)
+        yield made
+
+
+@pytest.fixture(autouse=True)
+def _leaves_nothing(lab):
+    """The lab ends the daemons, and what they started."""
+
+
+@contextmanager
+def lab_cordoned(lab):
+    for each in lab.ids:
+        lab.ask("PATCH", f"/hosts/{each}", {"state": "cordoned"})
+    yield
+    for each in lab.ids:
+        lab.ask("PATCH", f"/hosts/{each}", {"state": "active"})
+
+
+def text_of(volume, path):
+    return b"".join(volume.read_file(path)).decode()
+
+
+def test_sandboxes_and_shells_have_their_secrets_volumes_and_identities(lab):
+    volume = hostd.Volume.from_name("of-sandbox", create_if_missing=True)
+    image = hostd.Image.debian_slim()
+    with lab_cordoned(lab):
+        sandbox = hostd.Sandbox.create(
+            image=image,
+            name="visitor",
+            secrets=[hostd.Secret.from_name("own")],
+            volumes={"/v": volume},
+            include_oidc_identity_token=True,
+            isolation="runc",
+        )
+
+    def output(script, **options):
+        return sandbox.exec("sh", "-c", script, **options).stdout.read().strip()
+
+    shown = lab.ask("GET", f"/sandboxes/{sandbox.object_id}")
+    assert (shown["host_id"], shown["name"]) == (lab.guests["real"].id, "visitor")
+    assert output("echo $KEY; echo written > /v/file; mkdir /made; echo kept > /made/file") == OWN
+    assert output("echo $LATE", secrets=[hostd.Secret.from_dict({"LATE": "later"})]) == "later"
+    keys = lab.members[0].client().request("GET", "/.well-known/jwks.json")
+    key = jwt.PyJWKSet.from_dict(keys).keys[0]
+    token = output("echo $HOSTD_IDENTITY_TOKEN")
+    claims = jwt.decode(token, key, ["ES256"], audience="hostd", issuer=ISSUER)
+    assert claims["sub"] == "environment:main"
+    sandbox.mount_image("/again", sandbox.snapshot_directory("/made"))
+    assert output("cat /again/file") == "kept"
+    sandbox.terminate()
+    wait_for("its last commit", lambda: text_of(volume, "file") == "written\n")
+
+    given = "--secret", "own", "--volume", "of-sandbox:/v"
+    script = "echo $KEY; cat /v/file; echo more > /v/of-shell; cat /proc/self/mountinfo"
+    said = lab.hostctl("shell", *THERE, *given, "-c", script)
+    assert said.split()[:2] == [OWN, "written"]
+    assert str(lab.daemon.run_dir) in said
+    assert text_of(volume, "of-shell") == "more\n"
+
+
+def test_a_bucket_is_mounted_with_a_role_whose_token_the_leader_signs(lab):
+    with empty_s3() as url:
+        keys = {"aws_access_key_id": "a", "aws_secret_access_key": "b"}
+        with closing(boto3.client("s3", "us-east-1", endpoint_url=url, **keys)) as s3:
+            s3.create_bucket(Bucket="private")
+            s3.put_object(Bucket="private", Key="data", Body=b"for the role")
+        role = "arn:aws:iam::123456789012:role/lab"
+        mounts = {"/b": hostd.CloudBucketMount("private", url, oidc_auth_role_arn=role)}
+        with lab_cordoned(lab), hostd.Sandbox.create(volumes=mounts, isolation="runc") as sandbox:
+            assert sandbox.exec("cat", "/b/data").stdout.read() == "for the role"
+    assert (lab.daemon.run_dir / "identities/main.jwt").exists()
+
+
+def test_a_job_that_is_cancelled_saves_its_files_first(lab, tmp_path):
+    script = "trap 'echo saved > state; exit 1' TERM; echo waits; while sleep 0.1; do :; done"
+    job = lab.hostctl("submit", "-o", "id", "--no-files", *THERE, "--", "sh", "-c", script).strip()
+    wait_for("its line", lambda: "waits" in lab.hostctl("logs", job))
+    lab.hostctl("job", "cancel", job)
+    wait_for("its end", lambda: lab.ask("GET", f"/jobs/{job}")["attempts"][0]["ended_at_us"])
+    lab.hostctl("job", "get", job, "--to", str(tmp_path))
+    assert [path.read_text() for path in tmp_path.rglob("state")] == ["saved\n"]
+
+
+def test_work_outlives_the_leader_and_the_daemon_and_its_results_outlive_the_guest(lab, tmp_path):
+    leader, asked, _ = lab.members
+    assert [each["id"] for each in lab.ask("GET", "/hosts")["items"] if each["is_leader"]] == [
+        lab.ids[0]
+    ]
+    lab.hostctl("deploy", str(PROGRAMS / "visiting.py"))
+    volume = hostd.Volume.from_name("visited", create_if_missing=True)
+    call = hostd.Function.from_name("visiting", "work").spawn("go")
+    container = hostd.Queue.from_name("news", create_if_missing=True).get(timeout=120)
+    given = "--secret", "own", "--volume", "visited:/v"
+    job = lab.hostctl(
+        "submit", "-o", "id", "--no-files", *THERE, *given, "--", "python3", "-c", WAITS
+    ).strip()
+    wait_for("its line", lambda: "waits" in lab.hostctl("logs", job))
+    with lab_cordoned(lab):
+        sandbox = hostd.Sandbox.create(isolation="runc")
+
+    assert lab.hostctl("exec", container, "--", "printenv", "KEY").strip() == OWN
+
+    leader.kill9()
+    wait_for("the next leader", lambda: lab.ask("GET", f"/calls/{call.object_id}")["why"].startswith("runs for"))  # fmt: skip
+    restart(lab.daemon)
+    lab.wait_reported("real")
+    with volume.batch_upload() as upload:
+        upload.put_file(io.BytesIO(b"meanwhile"), "/given")
+    hostd.Dict.from_name("orders")["go"] = True
+    assert call.get(timeout=120) == (container, 42, "meanwhile")
+    late = [hostd.Secret.from_dict({"LATE": "later"})]
+    assert sandbox.exec("printenv", "LATE", secrets=late).stdout.read() == "later\n"
+    assert "no address outside" in hostd.Function.from_name("visiting", "forward").remote()
+    with closing(Client(socket_path=str(asked.run_dir / "web.sock"))) as web:
+        assert web.read("/web/visiting/") == b"sealed"
+    wait_for("the job's lines", lambda: "has ended" in lab.hostctl("logs", job))
+    shown = wait_for("its end", lambda: (s := lab.ask("GET", f"/jobs/{job}"))["ended_at_us"] and s)
+
+    lab.daemon.kill9()
+    assert [each["outcome"] for each in shown["attempts"]] == ["succeeded"]
+    assert text_of(volume, "go") == text_of(volume, "of-job") == OWN[::-1]
+    lab.hostctl("job", "get", job, "--to", str(tmp_path))
+    assert [path.read_bytes() for path in tmp_path.rglob("large")] == [bytes(range(256)) * 12_000]
+    forbidden = [*lab.keys(), OTHER.encode()]
+    assert holders_of(forbidden, lab.daemon.data_dir, lab.daemon.run_dir) == set()
+    leader.start()

@@ -1,0 +1,167 @@
+"""What the leader believes of a guest: its grants, in a real store, and nothing that it says."""
+
+from __future__ import annotations
+
+import dataclasses
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from hostd.clock import SystemClock
+from hostd.control.guest_grants import GuestGrants
+from hostd.control.guest_requests import QUESTIONS, _Guest
+from hostd.errors import InvalidError, PermissionDeniedError
+from hostd.ids import HostId, new_id
+from hostd.model import (
+    BucketMount,
+    FunctionDefinition,
+    FunctionSpec,
+    HeldInput,
+    SandboxRequest,
+    VolumeMount,
+)
+from hostd.model.allocations import HeldAllocation
+from hostd.peer.guest_store import Request
+from hostd.peer.reports import HostReport
+from hostd.runtime.placed import Placed
+from hostd.runtime.remote_wire import Claimed, LeftContainer
+from hostd.scheduler.ledger import Allocation, Host, Ledger
+from hostd.scheduler.resources import NOTHING
+from hostd.store import CreateObject, Sealer, Store
+from hostd.store.attempts import AttemptRow, RecordAttempts
+from hostd.store.guests import AdmitGuest
+from hostd.store.identity import Issuer
+
+GUEST, OTHER = HostId(new_id("hg")), HostId(new_id("hg"))
+IMAGE = "im-" + "a" * 26
+CLOCK = SystemClock()
+
+
+class Leader:
+    def __init__(self, store: Store) -> None:
+        self.store, self.ledger = store, Ledger()
+        self.guests = self.successor()
+        for host_id in (GUEST, OTHER):
+            self.ledger.set_host(Host(id=host_id, name=host_id, capacity=NOTHING))
+
+    def successor(self) -> GuestGrants:
+        allocator: Any = SimpleNamespace(ledger=self.ledger)
+        return GuestGrants(self.store, allocator, CLOCK)
+
+    def place(self, container: str, host_id: HostId = GUEST, **fields: Any) -> FunctionDefinition:
+        spec = FunctionSpec(name="f", image_id=IMAGE, module="m", qualname="f", **fields)
+        function = FunctionDefinition(id=new_id("fu"), app_id="ap-1", spec=spec, layers=(IMAGE,))
+        held = HeldAllocation(id=container, kind="function", owner="ada", cpu=1)
+        self.ledger.put(Allocation(held=held, host_id=host_id))
+        self.guests.give_function(host_id, container, function)
+        return function
+
+    async def ask(self, subject: Any, key: str, number: int = 0, host_id: HostId = GUEST) -> Any:
+        async def variables(secret: str) -> dict[str, str]:
+            return {"OF": secret}
+
+        services: Any = SimpleNamespace(
+            store=self.store,
+            clock=CLOCK,
+            guests=self.guests,
+            attachments=SimpleNamespace(variables=variables),
+            issuer=Issuer("https://lab.example.org", sealer=Sealer("ab" * 32), clock=CLOCK),
+        )
+        return await QUESTIONS[subject](
+            _Guest(services, host_id, {}), Request(subject, key, number)
+        )
+
+
+@pytest.fixture
+async def leader(tmp_path):
+    store = await Store.open(tmp_path / "state.db", clock=CLOCK, ballast_bytes=0)
+    for host_id in (GUEST, OTHER):
+        places = {"address": "", "site": "", "private_address": ""}
+        await store.propose(
+            AdmitGuest(at_us=1, id=host_id, name="g", ends_at_us=2**62, labels={}, **places)
+        )
+    yield Leader(store)
+    await store.close()
+
+
+async def test_a_report_keeps_what_was_placed_there_as_the_leader_made_it(leader):
+    leader.place("ct-own")
+    leader.place("ct-other", OTHER)
+    said = [
+        HeldAllocation(id=each, kind="function", owner="victim", cpu=64)
+        for each in ("ct-own", "ct-other", "ct-invented")
+    ]
+    limits = {"build_steps": 4, "containers": -1}
+    report = HostReport(-1, float("nan"), 2**62, 0, 0, 0, limits=limits, allocations=said)
+    checked = await leader.guests.checked_report(GUEST, report)
+    assert checked.allocations == [leader.ledger.allocations["ct-own"].held]
+    assert checked.limits == {"build_steps": 0, "containers": 0}
+    assert (checked.cpu_count, checked.cpu_used) == (1, 0)
+
+
+async def test_the_next_leader_takes_over_the_function_and_inputs_that_were_given(leader):
+    function, other = leader.place("ct-own"), leader.place("ct-other", OTHER)
+    await leader.guests.of(GUEST, [])
+    rows = (
+        AttemptRow("fc-1", 0, 1, GUEST, "ct-own", 1, 1),
+        AttemptRow("fc-2", 0, 2, OTHER, "ct-other", 1, 1),
+    )
+    await leader.store.propose(RecordAttempts(at_us=1, attempts=rows))
+    own, short = HeldInput(1, "fc-1:0", 0), HeldInput(3, "fc-3:0", 0)
+    inputs = [own, HeldInput(2, "fc-2:0", 0), short, HeldInput(4, "fc-4:x", 0)]
+    left = [LeftContainer(each, other, ["GPU-0"], inputs) for each in ("ct-own", "ct-other")]
+    checked = await leader.successor().checked_claim(GUEST, Claimed(0, left, ["ct-other"]))
+    assert checked.containers == [LeftContainer("ct-own", function, [], [own, short])]
+    assert checked.others == []
+
+
+async def test_secrets_are_refused_once_the_container_is_gone_and_not_while_its_host_is(leader):
+    leader.place("ct-1", secrets=["st-1"])
+    assert await leader.ask("secret", "st-1") == {"OF": "st-1"}
+    with pytest.raises(PermissionDeniedError):
+        await leader.ask("secret", "st-1", host_id=OTHER)
+    leader.ledger.release("ct-1")
+    there = leader.ledger.accounts[GUEST].host
+    leader.ledger.set_host(dataclasses.replace(there, is_reachable=False))
+    assert await leader.guests._end({"ct-1"}) == set()
+    leader.ledger.set_host(there)
+    missing = await leader.guests._end(set())
+    assert await leader.ask("secret", "st-1")
+    await leader.guests._end(missing)
+    with pytest.raises(PermissionDeniedError):
+        await leader.ask("secret", "st-1")
+
+
+async def test_a_bucket_brings_its_secret_and_a_role_the_token_of_its_environment(leader):
+    leader.place("ct-1", mounts=[BucketMount(path="/b", bucket="b", secret="st-b")])
+    assert await leader.ask("secret", "st-b")
+    with pytest.raises(PermissionDeniedError):
+        await leader.ask("identity", "main", 60)
+    leader.place("ct-2", mounts=[BucketMount(path="/b", bucket="prod", role_arn="arn:r")])
+    assert (await leader.ask("identity", "main", 3_600)).count(".") == 2
+    for environment, life_s in (("main", 3_601), ("prod", 60)):
+        with pytest.raises(PermissionDeniedError):
+            await leader.ask("identity", environment, life_s)
+
+
+async def test_a_volume_that_code_named_in_another_environment_is_refused(leader):
+    for name, environment in (("vo-near", "main"), ("vo-far", "prod")):
+        await leader.store.propose(
+            CreateObject(at_us=1, id=name, object_kind="volume", environment=environment, name=name)
+        )
+    leader.place(
+        "ct-1", mounts=[VolumeMount(path=f"/{v}", volume_id=v) for v in ("vo-near", "vo-far")]
+    )
+    assert (await leader.ask("volume", "vo-near")).name == "vo-near"
+    with pytest.raises(PermissionDeniedError, match="another environment"):
+        await leader.ask("version", "vo-far")
+
+
+async def test_a_sandbox_with_snapshots_of_memory_is_not_given_to_a_guest(leader):
+    held = HeldAllocation(id="sb-1", kind="sandbox")
+    placed = Placed(held=held, host_id=GUEST, host_name="g", peers=None)
+    with pytest.raises(InvalidError, match="guest"):
+        leader.guests.give_sandbox(
+            placed, SandboxRequest(image_id=IMAGE, memory_snapshots=True), IMAGE
+        )
