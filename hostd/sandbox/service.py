@@ -223,7 +223,7 @@ class Sandboxes:
             await self._record(sandbox)
         except BaseException:
             del self._running[sandbox.id]
-            allocation.release()
+            await allocation.close()
             raise
         start = SandboxStart(self._parts, sandbox, origin).start
         self._tasks.create_task(self._live(sandbox, start), name=f"sandbox {sandbox.id}")
