@@ -11,10 +11,12 @@ import http.client
 import json
 import socket
 import threading
+from contextlib import ExitStack, suppress
 from typing import Any, get_args
 
 import msgspec
 import pytest
+import uvloop
 from msgspec.structs import replace
 
 from hostd.control.guest_requests import COMMANDS
@@ -57,7 +59,7 @@ class PlayedGuest:
     def __init__(self, lab) -> None:
         self.row, self.leader = lab.guests["played"], host_id_of(lab.members[0])
         self.claimed: list[HeldAllocation] = []
-        self._loop = asyncio.new_event_loop()
+        self._loop = uvloop.new_event_loop()
         self._thread = threading.Thread(target=self._loop.run_forever)
         self._thread.start()
         self.do(self._start())
@@ -89,6 +91,8 @@ class PlayedGuest:
             await asyncio.wait([self._running])
             await self._port.close()
 
+        with suppress(AssertionError):
+            wait_for("the daemons' ends", lambda: not self.peers.connected, deadline_s=30)
         self.do(end())
         self._loop.call_soon_threadsafe(self._loop.stop)
         self._thread.join()
@@ -145,21 +149,19 @@ class Work:
 
 @pytest.fixture(scope="module")
 def lab():
-    with lab_with_guests("real", "played") as made:
+    # The played guest ends last: until then the daemons would dial it again and again.
+    with ExitStack() as last, lab_with_guests("real", "played") as made:
         made.played = PlayedGuest(made)
-        try:
-            made.secrets = {
-                name: made.ask("PUT", "/secrets", {"name": name, "env": {"KEY": value}})["id"]
-                for name, value in SECRETS.items()
-            }
-            script = "echo $KEY | rev > /v/key; echo has run"
-            made.real = Work(made, "real", script)
-            made.wait_reported("played")
-            made.own = Work(made, "played", "true")
-            wait_for("the end of the job", lambda: made.real.shown()["ended_at_us"])
-            yield made
-        finally:
-            made.played.close()
+        last.callback(made.played.close)
+        made.secrets = {
+            name: made.ask("PUT", "/secrets", {"name": name, "env": {"KEY": value}})["id"]
+            for name, value in SECRETS.items()
+        }
+        made.real = Work(made, "real", "echo $KEY | rev > /v/key; echo has run")
+        made.wait_reported("played")
+        made.own = Work(made, "played", "true")
+        wait_for("the end of the job", lambda: made.real.shown()["ended_at_us"])
+        yield made
 
 
 @pytest.fixture(autouse=True)

@@ -29,6 +29,7 @@ from hostd.runtime.remote_wire import Claimed, LeftContainer
 from hostd.scheduler.ledger import Allocation, Host, Ledger
 from hostd.scheduler.resources import NOTHING
 from hostd.store import CreateObject, Sealer, Store
+from hostd.store.apps import CreateEnvironment
 from hostd.store.attempts import AttemptRow, RecordAttempts
 from hostd.store.guests import AdmitGuest
 from hostd.store.identity import Issuer
@@ -146,6 +147,7 @@ async def test_a_bucket_brings_its_secret_and_a_role_the_token_of_its_environmen
 
 
 async def test_a_volume_that_code_named_in_another_environment_is_refused(leader):
+    await leader.store.propose(CreateEnvironment(at_us=1, name="prod"))
     for name, environment in (("vo-near", "main"), ("vo-far", "prod")):
         await leader.store.propose(
             CreateObject(at_us=1, id=name, object_kind="volume", environment=environment, name=name)

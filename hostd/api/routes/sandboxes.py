@@ -82,12 +82,12 @@ def granting(record: type[ProcessRequest | ImageMountRequest]) -> Callable[[Hand
             ref = request.match_info["id"]
             row = None if HERE in request.headers else await services.store.sandboxes.find(ref)
             if row is not None and is_guest(row.host_id):
-                match await body_of(request, record):
-                    case ProcessRequest(secrets=[_, *_] as secrets):
-                        await services.guests.extend(row.host_id, row.id, secrets, ())
-                    case ImageMountRequest(image_id=str(name)):
-                        image = await known_image(services, name)
-                        await services.guests.extend(row.host_id, row.id, (), [image])
+                wanted: object = await body_of(request, record)
+                if isinstance(wanted, ProcessRequest) and wanted.secrets:
+                    await services.guests.extend(row.host_id, row.id, wanted.secrets, ())
+                elif isinstance(wanted, ImageMountRequest) and wanted.image_id is not None:
+                    image = await known_image(services, wanted.image_id)
+                    await services.guests.extend(row.host_id, row.id, (), [image])
             return await there(handler)(request)
 
         return answer
