@@ -106,7 +106,7 @@ class Cluster:
 async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
     launcher: Any = FakeLauncher()
     async with hosts(tmp_path, 3) as (first, second, worker):
-        here: Any = SimpleNamespace(term=2, leads=False)
+        here: Any = SimpleNamespace(term=2, leads=False, follow=lambda *_: None)
         ContainerService(Custody(launcher, RuntimeConfig(), tmp_path), here).offer(worker)
         meet(first, second, worker)
         for leader in (first, second):
