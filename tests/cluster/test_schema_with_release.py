@@ -59,6 +59,8 @@ def test_schema_3_begins_with_the_last_host_and_until_then_one_can_go_back(tmp_p
             assert job.returncode == 0, job.stderr
             call = job.stdout.strip()
             ended = f"SELECT answered - failed FROM calls WHERE id = '{call}'"
+            if name == "upgraded":
+                ended = f"SELECT state = 'succeeded' FROM jobs WHERE id = '{call}'"
             wait_for("all follow", lambda: everywhere(known) == everywhere(ended) == [[1]] * 3)
             return call
 
@@ -79,4 +81,4 @@ def test_schema_3_begins_with_the_last_host_and_until_then_one_can_go_back(tmp_p
             change(host, __version__)
         wait_for("schema 3", lambda: everywhere("PRAGMA user_version") == [[3]] * 3)
         call = work("upgraded")
-        assert everywhere(f"SELECT owner FROM owners WHERE subject = '{call}'") == [["root"]] * 3
+        assert everywhere(f"SELECT owner FROM jobs WHERE id = '{call}'") == [["root"]] * 3

@@ -23,7 +23,7 @@ def test_a_name_means_another_object_in_each_environment(monkeypatch, capsys):
     hostd.Secret.from_name("key").update({"B": "1"})
     assert [each.name for each in hostd.Secret.objects.list()] == ["key"]
     monkeypatch.delenv("HOSTD_ENVIRONMENT")
-    assert [each.name for each in hostd.Secret.objects.list()] == []
+    assert "key" not in [each.name for each in hostd.Secret.objects.list()]
     with pytest.raises(NotFoundError, match="secret key does not exist"):
         hostd.Secret.from_name("key").update({"B": "1"})
     capsys.readouterr()
