@@ -589,7 +589,9 @@ class Assembly:
             monitor=self.monitor,
             reporter=self.reporter,
             host_id=self.host_id,
+            path=self.data / "charts",
         )
+        self.builder.on_ended = self.history.record_build
         return Services(
             config=self.config,
             clock=self.clock,

@@ -38,6 +38,7 @@ from hostd.control.custom_domains import keep_certificates
 from hostd.control.draining import drain_hosts
 from hostd.control.holdings import StateRoots
 from hostd.control.notifier import notify_owners
+from hostd.control.problems import alert_owners
 from hostd.control.sandbox_places import keep_sandboxes
 from hostd.control.services import Services
 from hostd.control.usage import keep_usage, restore_usage
@@ -180,6 +181,7 @@ async def _work_as_leader(services: Services, ready: asyncio.Event) -> None:
             partial(carry_over_jobs, services),
             partial(callbacks.deliver, services),
             partial(notify_owners, services),
+            partial(alert_owners, services),
             partial(
                 keep_sandboxes,
                 services.store,

@@ -8,7 +8,7 @@ back goes on with what is there (its events' ``seq`` then jump).
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from typing import Any, Literal
 
 from hostd.clock import Clock
@@ -27,7 +27,9 @@ Kind = Literal["step", "cached", "line", "step_done", "agent", "done", "failed"]
 class EventLog:
     """Events of one build, the last ones of a long one."""
 
-    def __init__(self, clock: Clock) -> None:
+    def __init__(self, clock: Clock, seen: Callable[[BuildEvent], None] = lambda _: None) -> None:
+        """``seen`` is called with each event."""
+        self._seen = seen
         self._clock = clock
         self._events: list[BuildEvent] = []
         self._first = 0
@@ -43,6 +45,7 @@ class EventLog:
             kind=kind, seq=self._first + len(self._events), at_us=self._clock.wall_us(), **fields
         )
         self._events.append(event)
+        self._seen(event)
         self._bytes += len(event.text)
         self.is_closed = kind in ("done", "failed")
         if len(self._events) > EVENTS_MAX or self._bytes > BYTES_MAX:

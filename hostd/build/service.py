@@ -34,6 +34,7 @@ from hostd.build.recipe import request_key
 from hostd.build.repositories import Repositories
 from hostd.build.resolution import Bases
 from hostd.build.stage import Shop, step_of
+from hostd.build.summary import Summary
 from hostd.clock import Clock
 from hostd.config import BuildConfig
 from hostd.errors import (
@@ -49,6 +50,7 @@ from hostd.fs import CAS, ImageStore, RootFS, Tree
 from hostd.ids import BuildId, ImageId, new_id
 from hostd.log import get_logger
 from hostd.model import BuildEvent, BuildRequest, ImageConfig, PushRequest
+from hostd.model.builds import BuildInfo
 from hostd.runtime import ContainerSpec
 from hostd.runtime.allocation import Allocations
 from hostd.runtime.placed import Requester
@@ -69,12 +71,13 @@ Work = Callable[["Build"], Awaitable[ImageId]]
 class Build:
     """One running or finished build, or push: work whose log people follow."""
 
-    def __init__(self, key: str, work: Work, clock: Clock) -> None:
+    def __init__(self, key: str, work: Work, clock: Clock, owner: str = "") -> None:
         self.id = BuildId(new_id("bd"))
         self.key = key
         self.work = work
         self.image_id: ImageId | None = None
-        self.log = EventLog(clock)
+        self.summary = Summary(self.id, owner, clock.wall_us())
+        self.log = EventLog(clock, self.summary.add)
         self.agents = Agents(self.log, self.id)
         self.names: set[str] = set()
         """Names that the image gets in the end."""
@@ -142,6 +145,8 @@ class Builder:
         """``finished`` is awaited with each image before its build or import counts as done."""
         fs = allocations.fs
         self._finished_image = finished
+        self.on_ended: Callable[[BuildInfo], None] = lambda _: None
+        """Called with each build that ran a step or failed."""
         self._store = store
         self._clock = clock
         self._scratch = data_dir / "build"
@@ -218,13 +223,14 @@ class Builder:
             ConflictError: the builder does not run (any more).
         """
         key = request_key(request.recipe, force=request.force, pull=request.pull)
-        build = self._begin(key, lambda build: self._make(build, request, requester or Requester()))
+        who = requester or Requester()
+        build = self._begin(key, lambda build: self._make(build, request, who), who.owner)
         if request.name is not None:
             build.names.add(request.name)
         build.agents.offered.update(request.ssh)
         return build
 
-    def push(self, row: ImageRow, request: PushRequest) -> Build:
+    def push(self, row: ImageRow, request: PushRequest, owner: str = "") -> Build:
         """Begin to send an image to a registry, or join whoever does.
 
         Raises:
@@ -236,14 +242,14 @@ class Builder:
                 await self.exchange.push(row, request, output.text)
             return row.id
 
-        return self._begin(f"push {row.id} {request.reference} {request.compression}", work)
+        return self._begin(f"push {row.id} {request.reference} {request.compression}", work, owner)
 
-    def _begin(self, key: str, work: Work) -> Build:
+    def _begin(self, key: str, work: Work, owner: str) -> Build:
         build = self._running.get(key)
         if build is None:
             if self._group is None:
                 raise ConflictError("the builder does not run")
-            build = self._running[key] = Build(key, work, self._clock)
+            build = self._running[key] = Build(key, work, self._clock, owner)
             build.begin(self._group.create_task(self._run(build), name=f"build {build.id}"))
         return build
 
@@ -289,6 +295,10 @@ class Builder:
         if self._finished_image is not None:
             await self._finished_image(image)
 
+    def running(self) -> list[BuildInfo]:
+        """The builds that have begun a step and not ended, oldest first."""
+        return [each.summary.info for each in self._running.values() if each.summary.is_news]
+
     def find(self, build_id: BuildId) -> Build:
         """A build that runs or ended not long ago.
 
@@ -320,9 +330,12 @@ class Builder:
         # No await in here: a request that comes now begins a new build.
         del self._running[build.key]
         if problem is None:
-            build.log.add("done", image_id=build.image_id)
+            build.log.add("done", image_id=build.image_id, build_id=build.id)
         else:
-            build.log.add("failed", text=problem.text, problem=to_problem(problem))
+            told = to_problem(problem)
+            build.log.add("failed", text=problem.text, problem=told, build_id=build.id)
+        if build.summary.is_news:
+            self.on_ended(build.summary.info)
         build.end()
         self._finished[build.id] = build
         while len(self._finished) > FINISHED_MAX:

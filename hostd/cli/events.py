@@ -12,7 +12,7 @@ from hostd.cli.units import age
 COLUMNS: Columns = (
     (">AGE", lambda item: age(item["at_us"])),
     ("BY", lambda item: item["actor"]),
-    ("WHAT", lambda item: item["action"]),
+    ("WHAT", lambda item: item.get("text") or item["action"]),
     ("ON", lambda item: item["target"] or "-"),
     ("OUTCOME", lambda item: item["outcome"]),
 )

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Mapping
+from typing import Any
 from urllib.parse import quote
 
 import click
@@ -11,7 +13,7 @@ from hostd.cli.exchange import COMMANDS as EXCHANGE
 from hostd.cli.group import CommandGroup
 from hostd.cli.output import Columns, print_list, print_record
 from hostd.cli.settings import Settings, is_terminal
-from hostd.cli.units import age, moment, plain, size
+from hostd.cli.units import age, duration, moment, plain, size
 
 COLUMNS: Columns = (
     ("IMAGE", lambda item: item["id"]),
@@ -20,6 +22,20 @@ COLUMNS: Columns = (
     (">SIZE", lambda item: size(item["size_bytes"])),
     (">AGE", lambda item: age(item["created_at_us"])),
 )
+BUILDS: Columns = (
+    ("BUILD", lambda item: item["id"]),
+    ("OWNER", lambda item: item["owner"] or "-"),
+    ("STATE", lambda item: item["state"]),
+    (">AGE", lambda item: age(item["created_at_us"])),
+    (">TOOK", lambda item: _took(item)),
+    ("IMAGE", lambda item: item["image_id"] or "-"),
+    ("LAST STEP", lambda item: item["steps"][-1]["text"][:60] if item["steps"] else "-"),
+)
+
+
+def _took(build: Mapping[str, Any]) -> str:
+    ended_us = build["finished_at_us"]
+    return duration(ended_us - build["created_at_us"]) if ended_us else "-"
 
 
 def image_path(ref: str) -> str:
@@ -37,6 +53,16 @@ def command() -> None:
 def list_images(settings: Settings) -> None:
     """List images."""
     print_list(settings, settings.request("GET", "/api/v1/images"), COLUMNS)
+
+
+@command.command("builds")
+@click.option(
+    "--limit", type=click.IntRange(1, 1_000), default=50, metavar="N", help="How many (50)."
+)
+@click.pass_obj
+def list_builds(settings: Settings, limit: int) -> None:
+    """List the builds that ran a step or failed; explain and logs take their ids."""
+    print_list(settings, settings.request("GET", f"/api/v1/builds?limit={limit}"), BUILDS)
 
 
 @command.command("show")

@@ -16,6 +16,7 @@ from hostd.errors import ConfigError
 PAGES = {
     "ap-": "/apps/",
     "fc-": "/calls/",
+    "bd-": "/builds/",
     "ct-": "/containers/",
     "im-": "/images/",
     "sb-": "/sandboxes/",
@@ -41,10 +42,13 @@ def command(settings: Settings, ident: str, role: str | None, user: str, only_pr
     link = settings.client().request("POST", "/api/v1/session/links", {"role": role, "user": user})
     path, _, code = link["path"].partition("#")
     url = f"{_address(settings)}{path}{'?next=' + quote(page + ident) if ident else ''}#{code}"
+    if only_print and settings.output == "table":
+        print(url)
+        return
     print_record(
         settings, {"id": url, "url": url, "ends_at_us": link["ends_at_us"]}, [("open", url)]
     )
-    if not only_print and settings.output == "table" and is_terminal(sys.stdout):
+    if settings.output == "table" and is_terminal(sys.stdout):
         import webbrowser
 
         webbrowser.open(url)

@@ -29,12 +29,15 @@ COLUMNS: Columns = (
     ("WHEN", _when),
     ("NEXT", lambda item: moment(item["next_at_us"]) if item["next_at_us"] else "paused"),
     ("LAST CALL", lambda item: item["last_call_id"] or "-"),
+    ("STATE", lambda item: "failing" if item.get("is_failing") else "ok"),
 )
 FIRES: Columns = (
     ("DUE", lambda item: moment(item["due_at_us"])),
     (">AGE", lambda item: age(item["at_us"])),
     ("OUTCOME", lambda item: item["outcome"]),
     ("CALL", lambda item: item["id"] or "-"),
+    ("STATE", lambda item: item.get("state") or "-"),
+    ("ERROR", lambda item: item.get("error") or ""),
 )
 
 

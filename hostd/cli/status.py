@@ -8,6 +8,10 @@ from hostd.cli.group import Command
 from hostd.cli.output import print_record
 from hostd.cli.settings import Settings
 from hostd.cli.units import age, size
+from hostd.errors import Error, NotFoundError
+
+PROBLEMS_TIMEOUT_S = 3.0
+"""The leader knows them, and a host's status is wanted most when there is none."""
 
 
 @click.command(cls=Command)
@@ -24,4 +28,14 @@ def command(settings: Settings) -> None:
         ("machine", f"{record['cpu_count']} CPUs, {size(record['memory_bytes'])} memory"),
         ("disk free", f"{size(record['disk_free_bytes'])} at {record['data_dir']}"),
     ]
+    try:
+        answer = settings.client().request("GET", "/api/v1/problems", timeout=PROBLEMS_TIMEOUT_S)
+    except NotFoundError:  # The leader is of hostd 0.1.0.
+        pass
+    except Error as error:
+        lines.append(("apps", f"not known: {error.text}"))
+    else:
+        record["problems"] = answer["items"]
+        failing = [("failing", f"{each['function']}: {each['text']}") for each in answer["items"]]
+        lines += failing or [("apps", "no crash loop, no failing schedule")]
     print_record(settings, {"id": record["host_id"], **record}, lines)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 from typing import TYPE_CHECKING
 
 import hostd
@@ -31,9 +32,14 @@ def text_of(error: BaseException) -> str:
     """The traceback of an exception and of those behind it, the user's frames only."""
     import traceback
 
+    from hostd.sdk.mistakes import hint_local
+
+    if not is_remote(error):
+        hint_local(error)
     summary = traceback.TracebackException.from_exception(error)
     _trim(summary)
-    return "".join(summary.format())
+    notes = getattr(error, "__notes__", ()) if sys.version_info < (3, 11) else ()
+    return "".join([*summary.format(), *(f"{note}\n" for note in notes)])
 
 
 def is_remote(error: BaseException) -> bool:

@@ -10,6 +10,7 @@ import sys
 from collections.abc import Mapping
 
 from hostd.cli.units import duration
+from hostd.phase_names import PHASE_NAMES
 
 BAR_CELLS = 44
 _EIGHTHS = " ▏▎▍▌▋▊▉"
@@ -17,7 +18,9 @@ _EIGHTHS = " ▏▎▍▌▋▊▉"
 
 def waterfall(phases_us: Mapping[str, int], wall_us: int) -> list[str]:
     """One line per phase that took any time, then the wall time."""
-    present = {name: length for name, length in phases_us.items() if length > 0}
+    present = {
+        PHASE_NAMES.get(name, name): length for name, length in phases_us.items() if length > 0
+    }
     if not present:
         return []
     total = max(wall_us, sum(present.values()))

@@ -11,6 +11,8 @@ from hostd.control.registration import define_functions
 from hostd.control.services import Services
 from hostd.control.webhook import check_keys
 from hostd.errors import ConflictError, NotFoundError
+from hostd.functions.apps import APPS_STOPPED_MAX
+from hostd.functions.lookup import PREFIX_CHARS_MIN
 from hostd.ids import AppId, FunctionId, new_id
 from hostd.model import AppInfo, ClientAppRequest
 from hostd.store.apps import AppRow, TagApp
@@ -39,9 +41,22 @@ async def find_app(services: Services, ref: str) -> AppInfo:
     try:
         return await describe(services, services.scheduler.app(AppId(ref)))
     except NotFoundError:
-        if (job := await jobs_as_calls.find(services, ref)) is None:
+        if (job := await jobs_as_calls.find(services, ref)) is not None:
+            return jobs_as_calls.app_of(job.row)
+        if len(ref) < PREFIX_CHARS_MIN or (past := await services.history.app(ref)) is None:
             raise
-        return jobs_as_calls.app_of(job.row)
+        return await describe(services, _as_stopped(past))
+
+
+def _as_stopped(past: AppInfo) -> AppInfo:
+    """An app that only the history knows."""
+    idle = {"containers": 0, "inputs_queued": 0, "inputs_running": 0}
+    return msgspec.structs.replace(
+        past,
+        state="stopped",
+        reason=past.reason or "hostd was restarted, or its leader changed",
+        functions=[msgspec.structs.replace(each, **idle) for each in past.functions],
+    )
 
 
 async def tag(services: Services, app_id: AppId, tags: dict[str, str]) -> None:
@@ -56,7 +71,12 @@ async def tag(services: Services, app_id: AppId, tags: dict[str, str]) -> None:
 async def list_all(services: Services, *, with_jobs: bool = True) -> list[AppInfo]:
     """The apps that run, and those that stopped lately."""
     rows = {row.id: row for row in await services.store.apps.live()}
+    past = await services.history.apps(limit=APPS_STOPPED_MAX)
+    if not services.cluster.leads:  # It is asked only for its own history (``past.py``).
+        return past
     found = [_with_row(info, rows.get(AppId(info.id))) for info in services.scheduler.apps()]
+    known = {each.id for each in found}
+    found += [_as_stopped(each) for each in past if each.id not in known]
     if with_jobs and (jobs := await jobs_as_calls.apps(services)):
         return sorted([*found, *jobs], key=lambda app: (app.state != "running", -app.created_at_us))
     return found

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import Literal
 
 from msgspec.structs import asdict, replace
 
 from hostd.control import jobs, jobs_as_calls
+from hostd.control.apps import find_app
+from hostd.control.build_history import explain_build
+from hostd.control.call_states import state_of
 from hostd.control.job_views import find_job
+from hostd.control.problems import list_problems
 from hostd.control.services import Services
-from hostd.errors import CancelledError, NotFoundError
+from hostd.errors import NotFoundError
 from hostd.functions import CallFilter
 from hostd.functions.explain import attempt_line, past_call
 from hostd.functions.variants import Reference
@@ -50,15 +53,26 @@ async def list_calls(services: Services, wanted: CallFilter, *, limit: int) -> l
     """Open calls and jobs, then ended ones; newest first."""
     found = await services.scheduler.calls(wanted, limit=limit)
     # A host that follows is asked only for its own history (``past.py``).
-    if services.cluster.leads and (
-        of_jobs := await jobs_as_calls.calls(services, wanted, limit=limit)
-    ):
+    if not services.cluster.leads:
+        return found
+    found = [_without_traceback(each) for each in found]
+    if of_jobs := [
+        each
+        for each in await jobs_as_calls.calls(services, wanted, limit=limit)
+        if wanted.app_id in ("", each.app_id)
+    ]:
         found = sorted(
             [*found, *of_jobs],
             key=lambda each: (each.finished_at_us is None, each.created_at_us, each.id),
             reverse=True,
         )
     return found[:limit]
+
+
+def _without_traceback(call: CallInfo) -> CallInfo:
+    if call.error is None or "traceback" not in call.error:
+        return call
+    return replace(call, error={k: v for k, v in call.error.items() if k != "traceback"})
 
 
 async def explanation_of(services: Services, ref: str) -> Explanation:
@@ -69,10 +83,15 @@ async def explanation_of(services: Services, ref: str) -> Explanation:
     """
     if (job := await jobs_as_calls.find(services, ref)) is not None:
         return await jobs_as_calls.explanation(services, job)
+    if ref.startswith("bd-"):
+        return await explain_build(services, ref)
     if not ref.startswith("fc-"):
         try:
-            return await services.scheduler.explain(ref)
+            return await _with_problems(services, await services.scheduler.explain(ref))
         except NotFoundError as error:
+            if ref.startswith("ap-"):
+                app = await find_app(services, ref)
+                return Explanation(id=app.id, sentence=f"{app.id} {app.name} stopped: {app.reason}")
             return await explanation_of(services, await _job_meant(services, ref, error))
     call = await find_call(services, ref)
     try:
@@ -84,6 +103,19 @@ async def explanation_of(services: Services, ref: str) -> Explanation:
     return replace(found, lines=[*found.lines, *lines], attempts=attempts)
 
 
+async def _with_problems(services: Services, found: Explanation) -> Explanation:
+    """An app's or function's explanation, which begins with what keeps failing in it."""
+    is_app = found.id.startswith("ap-")
+    if not is_app and not found.id.startswith("fu-"):
+        return found
+    problems = await list_problems(services, found.id if is_app else "")
+    if not (problems := [each for each in problems if is_app or each.id == found.id]):
+        return found
+    first, *others = [f"{each.function} is failing: {each.text}" for each in problems]
+    see = [f"try     hostctl logs {each.see}" for each in problems]
+    return replace(found, sentence=first, lines=[*others, found.sentence, *found.lines, *see])
+
+
 async def _job_meant(services: Services, ref: str, otherwise: NotFoundError) -> str:
     """The id of the job with this name or container."""
     for attempt in await services.store.jobs.attempts_like(ref):
@@ -93,15 +125,6 @@ async def _job_meant(services: Services, ref: str, otherwise: NotFoundError) -> 
         return (await find_job(services, ref)).id
     except NotFoundError:
         raise otherwise from None
-
-
-def state_of(row: CallRow) -> Literal["open", "succeeded", "failed", "cancelled"]:
-    """How a durable call has ended, or that it has not."""
-    if not row.ended_at_us:
-        return "open"
-    if row.problem and row.problem.get("code") == CancelledError.code:
-        return "cancelled"
-    return "failed" if row.failed or row.problem else "succeeded"
 
 
 def stored_info(row: CallRow) -> CallInfo:

@@ -15,7 +15,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from hostd.control.calls import state_of
+from hostd.control.call_states import state_of
 from hostd.control.services import Services
 from hostd.control.validation import check_arguments, mismatch_of
 from hostd.control.webhook import signing_key

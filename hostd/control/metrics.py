@@ -1,20 +1,25 @@
-"""How busy the hosts are and were: one sample every two seconds, kept in two rings in memory.
+"""How busy the hosts are and were: one sample every two seconds, kept in two rings.
 
-The leader takes the samples, from what hosts report to it and from its scheduler. A new leader
-begins with empty rings: gaps are shown as gaps.
+The leader takes the samples, from what hosts report to it and from its scheduler. It writes the
+rings to a file each minute, and adds those of earlier leaders (``past.py``).
+Gaps are shown as gaps.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections import deque
-from dataclasses import astuple, dataclass, fields
+from dataclasses import dataclass, fields
+from operator import attrgetter
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from hostd.clock import Clock
 from hostd.errors import InvalidError
+from hostd.log import get_logger
 from hostd.model import HostUsage, MetricsHistory
 from hostd.peer.reports import EVERY_S, HostReport, Reporter
+from hostd.runtime.notes import read_note, write_note
 from hostd.scheduler.request import SLOTS
 
 if TYPE_CHECKING:
@@ -23,6 +28,9 @@ if TYPE_CHECKING:
     from hostd.scheduler.ledger import Ledger
     from hostd.scheduler.monitor import HostMonitor
 
+log = get_logger(__name__)
+
+SPANS_US = {"15m": 15 * 60 * 1_000_000, "24h": 86_400 * 1_000_000}
 RECENT = 15 * 60 // 2
 """15 minutes of samples as they are taken."""
 PER_MINUTE = 60 // 2
@@ -45,6 +53,7 @@ class Sample:
 
 
 SERIES = tuple(field.name for field in fields(Sample))
+_values = attrgetter(*SERIES)
 
 
 class Metrics:
@@ -59,7 +68,9 @@ class Metrics:
         monitor: HostMonitor,
         reporter: Reporter,
         host_id: HostId,
+        path: Path,
     ) -> None:
+        self._path = path
         self._clock = clock
         self._scheduler = scheduler
         self._ledger = ledger
@@ -70,12 +81,40 @@ class Metrics:
         self._recent: deque[tuple[int, Sample]] = deque(maxlen=RECENT)
         self._day: deque[tuple[int, Sample]] = deque(maxlen=DAY)
         self._minute: list[Sample] = []
+        self._rings = {"15m": self._recent, "24h": self._day}
+        for span, kept in (read_note(path, dict[str, MetricsHistory]) or {}).items():
+            self.merge(span, kept)
 
     async def run(self) -> None:
         """Take samples until cancelled."""
-        while True:
-            self.sample()
-            await asyncio.sleep(EVERY_S)
+        try:
+            while True:
+                self.sample()
+                if not self._minute:
+                    await asyncio.to_thread(self._write, self._histories())
+                await asyncio.sleep(EVERY_S)
+        finally:
+            self._write(self._histories())
+
+    def _histories(self) -> dict[str, MetricsHistory]:
+        return {span: self.history(span) for span in self._rings}
+
+    def _write(self, histories: dict[str, MetricsHistory]) -> None:
+        try:
+            write_note(self._path, histories)
+        except OSError as error:
+            log.warning("the charts will not outlive hostd", why=str(error))
+
+    def merge(self, span: str, other: MetricsHistory) -> None:
+        """Add the samples of an earlier daemon or leader."""
+        ring = self._rings[span]
+        columns = [other.series.get(name) or [0.0] * len(other.at_us) for name in SERIES]
+        rows = {
+            at_us: Sample(**dict(zip(SERIES, values, strict=True)))
+            for at_us, *values in zip(other.at_us, *columns, strict=False)
+        } | dict(ring)
+        ring.clear()
+        ring.extend(sorted(rows.items()))
 
     def sample(self) -> None:
         """Take one now."""
@@ -110,11 +149,12 @@ class Metrics:
         Raises:
             InvalidError: another span.
         """
-        rings = {"15m": self._recent, "24h": self._day}
+        rings = self._rings
         if span not in rings:
             raise InvalidError(f"span is {span[:20]!r}, there are {', '.join(rings)}")
-        rows = list(rings[span])
-        columns = zip(*(astuple(sample) for _, sample in rows), strict=True)
+        since_us = self._clock.wall_us() - SPANS_US[span]
+        rows = [row for row in rings[span] if row[0] >= since_us]
+        columns = zip(*(_values(sample) for _, sample in rows), strict=True)
         return MetricsHistory(
             at_us=[at_us for at_us, _ in rows],
             series=dict(zip(SERIES, map(list, columns), strict=False)),
@@ -122,5 +162,5 @@ class Metrics:
 
 
 def _mean(samples: list[Sample]) -> Sample:
-    sums = [sum(column) for column in zip(*map(astuple, samples), strict=True)]
+    sums = [sum(column) for column in zip(*map(_values, samples), strict=True)]
     return Sample(**{name: total / len(samples) for name, total in zip(SERIES, sums, strict=True)})

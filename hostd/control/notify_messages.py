@@ -34,21 +34,26 @@ class Message:
 
 def _line(event: Event) -> str:
     reason = " ".join(event.reason.split())
-    return f"Job {event.name} ({event.job_id}) {VERBS[event.event]}" + (reason and f": {reason}")
+    what = f"{event.subject.title()} {event.name} ({event.job_id})"
+    return f"{what} {VERBS[event.event]}" + (reason and f": {reason}")
 
 
 def message_of(event: Event) -> Message:
     """The message about one event."""
+    command = "job show" if event.subject == "job" else "explain"
     return Message(
-        f"Job {event.name} {VERBS[event.event]}",
-        f"{_line(event)}\nhostctl job show {event.job_id}",
+        f"{event.subject.title()} {event.name} {VERBS[event.event]}",
+        f"{_line(event)}\nhostctl {command} {event.job_id}",
         msgspec.structs.asdict(event),
     )
 
 
 def digest_of(first: Sequence[Event], counts: Mapping[str, int]) -> Message:
     """One message about many events, which names the first ones."""
-    subject = "Jobs: " + ", ".join(f"{counts[name]:,} {name}" for name in VERBS if name in counts)
+    what = " and ".join(sorted({f"{each.subject}s" for each in first}, reverse=True)).capitalize()
+    subject = f"{what}: " + ", ".join(
+        f"{counts[name]:,} {name}" for name in VERBS if name in counts
+    )
     rest = sum(counts.values()) - len(first)
     more = [f"and {rest:,} more: hostctl job list --mine --all"] if rest > 0 else []
     return Message(subject, "\n".join([subject, *(f"{_line(e):.300}" for e in first), *more]), {})

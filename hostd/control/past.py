@@ -1,4 +1,4 @@
-"""A leader learns what the other hosts remember: the latest calls and changes.
+"""A leader learns what the other hosts remember: the latest calls, apps, builds and charts.
 
 History is telemetry that each host writes for itself while it leads (``store/history.py``):
 without this, lists would begin anew with each leader. What a lost host alone knows comes when it is
@@ -8,6 +8,7 @@ back.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import itertools
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
@@ -16,9 +17,11 @@ import aiohttp
 import msgspec
 
 from hostd.control.host_client import session_with
+from hostd.control.metrics import SPANS_US
 from hostd.errors import Error
 from hostd.log import get_logger
-from hostd.model import CallInfo, EventInfo
+from hostd.model import AppInfo, CallInfo, EventInfo, MetricsHistory
+from hostd.model.builds import BuildInfo
 
 if TYPE_CHECKING:
     from hostd.control.services import Services
@@ -46,11 +49,24 @@ async def gather(services: Services) -> None:
             kinds, limit = (KINDS[1:], EVENTS_LATEST) if host_id in asked else (KINDS, LATEST)
             try:
                 await _copy(services, host_id, kinds, limit)
+                if host_id not in asked:
+                    await _copy_charts_and_lists(services, host_id)
             except (Error, aiohttp.ClientError, OSError, msgspec.MsgspecError) as error:
                 log.info("the past of a host is not known yet", host=host_id, error=str(error))
             else:
                 asked.add(host_id)
         await asyncio.sleep(LOOK_S)
+
+
+async def _copy_charts_and_lists(services: Services, host_id: HostId) -> None:
+    async with session_with(services, host_id, timeout_s=TIMEOUT_S) as session:
+        for span in SPANS_US:
+            async with session.get(f"http://localhost/api/v1/metrics?span={span}") as reply:
+                services.metrics.merge(
+                    span, msgspec.json.decode(await reply.read(), type=MetricsHistory)
+                )
+    with contextlib.suppress(aiohttp.ClientResponseError):  # hostd 0.1.0 lists no builds.
+        await _copy(services, host_id, (("apps", AppInfo), ("builds", BuildInfo)), LATEST)
 
 
 async def _copy(

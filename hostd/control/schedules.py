@@ -2,12 +2,19 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
+from hostd.control.call_states import state_of
 from hostd.control.repeats import repeatable
 from hostd.control.services import Services
-from hostd.errors import NotFoundError
+from hostd.errors import Error, NotFoundError
 from hostd.ids import CallId, FunctionId
-from hostd.model import ScheduleInfo
+from hostd.model import FireInfo, ScheduleInfo
+from hostd.store.calls import CallRow
 from hostd.store.schedules import PauseSchedule, ScheduleRow
+
+ERRORS_MAX = 20
+"""Of so many of a schedule's latest failures the error is looked up."""
 
 
 def info_of(services: Services, row: ScheduleRow) -> ScheduleInfo:
@@ -22,6 +29,42 @@ def info_of(services: Services, row: ScheduleRow) -> ScheduleInfo:
         next_at_us=None if row.is_paused else services.schedules.next_us(row),
         last_call_id=row.last_call_id,
     )
+
+
+async def list_all(services: Services) -> list[ScheduleInfo]:
+    """All schedules, by environment and name."""
+    failing = {row.function_id for row in await services.store.schedules.failing()}
+    return [
+        replace(info_of(services, row), is_failing=row.function_id in failing)
+        for row in await services.store.schedules.all()
+    ]
+
+
+async def fires_of(services: Services, function_id: str) -> list[FireInfo]:
+    """The last times at which a schedule was due and what came of them, newest first."""
+    fires = await services.store.schedules.fires(function_id)
+    calls = await services.store.calls.known([each.call_id for each in fires if each.call_id])
+    found, errors_left = [], ERRORS_MAX
+    for each in fires:
+        fire = FireInfo(
+            id=each.call_id or "", due_at_us=each.due_at_us, at_us=each.at_us, outcome=each.outcome
+        )
+        if (call := calls.get(fire.id)) is not None:
+            state = state_of(call)
+            fire = replace(fire, state="running" if state == "open" else state)
+            if state == "failed" and (errors_left := errors_left - 1) >= 0:
+                fire = replace(fire, error=await _error_of(services, call))
+        found.append(fire)
+    return found
+
+
+async def _error_of(services: Services, call: CallRow) -> str:
+    """Empty when only a host that is away knows it."""
+    try:
+        problem = call.problem or (await services.scheduler.call(call.id)).error or {}
+    except Error:
+        return ""
+    return str(problem.get("detail", "")).partition("\n")[0][:500]
 
 
 async def find(services: Services, function_id: str) -> ScheduleRow:

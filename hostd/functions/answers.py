@@ -16,6 +16,7 @@ from hostd.errors import CancelledError, Error, to_problem
 from hostd.functions import explain
 from hostd.functions.calls import Again, Call, CallState, Cause, Input, InputPhase, may_retry
 from hostd.functions.dispatch import Pool
+from hostd.functions.failures import raised_problem
 from hostd.functions.ports import LogWriter
 from hostd.functions.views import call_info
 from hostd.ids import CallId
@@ -112,15 +113,13 @@ class Answers:
 
     def raised(self, entry: Input, fields: Sequence[bytes]) -> None:
         """The user's function raised: try again, or answer with its exception."""
-        names, message = (field.decode(errors="replace") for field in fields[:2])
-        kind, *others = names.split("\0")
+        kind, *others = fields[0].decode(errors="replace").split("\0")
         policy = entry.call.pool.function.spec.retries
         if may_retry(policy, frozenset((kind, *others))) and self._tries_again(entry, Cause.RAISED):
             return
         fields = (kind.encode(), *fields[1:])
-        message = message[:ERROR_TEXT_MAX]
-        detail = f"{kind}: {message}" if message else kind
-        self._note_error(entry.call, {"code": "remote_raised", "detail": detail, "exception": kind})
+        if entry.call.error is None:
+            self._note_error(entry.call, raised_problem(fields, detail_chars=ERROR_TEXT_MAX))
         self.deliver(entry, "raised", fields, is_failure=True)
 
     def _tries_again(self, entry: Input, cause: Cause) -> bool:

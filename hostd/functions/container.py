@@ -44,6 +44,7 @@ class Container:
         "ready_us",
         "start_failure",
         "start_timer",
+        "states_us",
         "unsent",
     )
 
@@ -67,6 +68,8 @@ class Container:
         self.idle_us = 0
         self.ready_us = 0
         self.launch_phases_us: dict[str, int] = {}
+        self.states_us: dict[str, int] = {}
+        """When its start reached each state."""
         self.inputs_sent = 0
         self.inputs_done = 0
         self.has_succeeded = False

@@ -133,6 +133,10 @@ class Pool:
         self.retry_start_us = 0
         """No start before this time."""
         self.last_failure: Error | None = None
+        self.crashes = 0
+        """Containers that failed to start or died, since an input was last answered."""
+        self.last_crash: tuple[ContainerId, int, Error] | None = None
+        """Which one, when by the wall clock, and why."""
         self.is_closed = False
         self.successor: Pool | None = None
         """The pool of the app's newer version, which has this one's line."""

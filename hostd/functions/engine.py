@@ -28,6 +28,7 @@ from hostd.errors import (
     FunctionTimeoutError,
     ResourceExhaustedError,
 )
+from hostd.functions import call_phases
 from hostd.functions.adoption import Adoption, Unclaimed
 from hostd.functions.allocation import LAUNCHING, Advanced, BecameReady, Phase
 from hostd.functions.answers import Answers
@@ -37,11 +38,11 @@ from hostd.functions.calls import Call, Cause, Input, InputPhase
 from hostd.functions.container import Container
 from hostd.functions.dispatch import Pool
 from hostd.functions.explain import span
+from hostd.functions.failure_log import FailureLog
 from hostd.functions.fleet import Fleet
 from hostd.functions.nesting import Nesting
 from hostd.functions.ports import ContainerHandle, ContainerLauncher, LogWriter
 from hostd.functions.views import container_info
-from hostd.functions.waterfall import Start, waterfall
 from hostd.ids import ContainerId
 from hostd.log import get_logger
 from hostd.model import (
@@ -98,6 +99,7 @@ class Engine:
         # Containers of an earlier scheduler have inputs under its tokens.
         self._tokens = itertools.count(clock.wall_us())
         self.apps = Apps(logs)
+        self._failures = FailureLog(self.apps, logs, clock)
         self.answers = Answers(
             clock=clock,
             timers=timers,
@@ -333,8 +335,10 @@ class Engine:
             self.adoption.answered(container.in_flight[token], unclaimed)
         now_us = self._clock.monotonic_us()
         pool = container.pool
-        begun_us = container.begun_us.get(token, container.head_us)
         is_recorded = token in self.attempts.open
+        if (wanted := container.in_flight[token]).token == token:
+            call_phases.note_attempt(wanted, container, now_us, timings)
+            self._failures.answered(container, wanted, status, fields)
         if is_recorded or status != "ok":
             self._end_attempt(container, token, *_outcome(status, fields))
         if container.children:
@@ -343,12 +347,10 @@ class Engine:
         if container.children:
             self.nesting.look_at(container)
         pool.note_run(timings)
-        if pool.failures:
-            pool.failures = pool.retry_start_us = 0
-            pool.last_failure = None
+        if pool.failures or pool.crashes:
+            pool.failures = pool.crashes = pool.retry_start_us = 0
+            pool.last_failure = pool.last_crash = None
         container.inputs_done += 1
-        if entry is not None and entry.index == 0:
-            self._note_phases(entry, container, begun_us, now_us, timings)
         if pool.limits.single_use:
             container.has_succeeded = status == "ok"
         is_done = pool.limits.single_use or (container.is_closed and not container.in_flight)
@@ -418,35 +420,6 @@ class Engine:
         if not container.in_flight and not container.is_closed:
             self.fleet.watch_idle(pool)
 
-    def _note_phases(
-        self,
-        entry: Input,
-        container: Container,
-        begun_us: int,
-        now_us: int,
-        timings: InputTimings,
-    ) -> None:
-        """Keep where the time of a call's first input went."""
-        call = entry.call
-        is_cold = container.ready_us > entry.queued_us and container.inputs_done == 1
-        start = None
-        if is_cold:
-            start = Start(
-                decided_us=container.allocation.begun_us,
-                ready_us=container.ready_us,
-                phases_us=container.launch_phases_us,
-            )
-        call.start = "cold" if is_cold else "warm"
-        call.container_id = container.id
-        call.phases_us = waterfall(
-            queued_us=entry.queued_us,
-            begun_us=begun_us,
-            answered_us=now_us,
-            timings=timings,
-            start=start,
-            earlier_us=entry.spent_us,
-        )
-
     def container_state(self, container_id: ContainerId, state: str) -> None:
         """It reached a ``ContainerInfo.state``; those after its start are known here anyway."""
         container = self.fleet.containers.get(container_id)
@@ -455,7 +428,9 @@ class Engine:
             return
         if container.allocation.phase in (Phase.READY, Phase.DRAINING):
             return  # A late report; what matters came before it.
-        self.fleet.step(container, Advanced(at_us=self._clock.monotonic_us(), to=phase))
+        now_us = self._clock.monotonic_us()
+        container.states_us.setdefault(state, now_us)
+        self.fleet.step(container, Advanced(at_us=now_us, to=phase))
 
     def container_ready(self, container_id: ContainerId, phases_us: Mapping[str, int]) -> None:
         """It takes inputs."""
@@ -505,6 +480,10 @@ class Engine:
             before is Phase.READY and not container.inputs_done and not container.in_flight
         )
         self.adoption.gone(container)
+        if crash := container.start_failure or (
+            error if before in (*LAUNCHING, Phase.READY) else None
+        ):
+            self._failures.crashed(container, crash)
         absent = self._end_attempts(container, error, summary)
         entries = self.fleet.exited(container, summary)
         entries = [(entry, ran) for entry, ran in entries if entry not in absent]
@@ -524,6 +503,8 @@ class Engine:
         if failure is died and (error is None or "host_id" in error.fields):
             self.fleet.start_lost(pool)
         elif failure is not None and self.fleet.start_failed(pool, failure):
+            if not container.ready_us:
+                call_phases.note_failed_start(container, failure, self._clock.monotonic_us())
             self.refuse_waiting(pool, failure)
         self.pump(pool)
         self.fleet.scale(pool)
@@ -607,6 +588,8 @@ class Engine:
         else:
             self.fleet.drain(container, f"an input ran longer than {limit}")
         for each in late:
+            call_phases.note_attempt(each, container, self._clock.monotonic_us())
+            self._failures.timed_out(container, each, error)
             self._end_attempt(container, each.token, "timed_out", error.text)
             self._interrupt(container, each)
         self.take_back_waiting(container)

@@ -15,9 +15,11 @@ from hostd.functions.allocation import tell
 from hostd.functions.calls import Call, CallState, Input, InputPhase
 from hostd.functions.container import Container
 from hostd.functions.dispatch import Pool
+from hostd.functions.failures import headline
 from hostd.functions.waterfall import LAUNCH_PHASES
 from hostd.model import AttemptInfo, CallInfo, ContainerInfo, Explanation
 from hostd.model.allocations import WaitingRequest
+from hostd.phase_names import PHASE_NAMES
 from hostd.scheduler.reasons import ordinal
 from hostd.scheduler.request import title
 
@@ -107,7 +109,8 @@ def _where(phases_us: dict[str, int], start: str | None) -> str:
     if start == "cold" and start_us >= max(queue_us, run_us):
         most = max(LAUNCH_PHASES, key=lambda name: phases_us.get(name, 0))
         most_us = phases_us.get(most, 0)
-        return f", of which the start of a container {span(start_us)} ({most} {span(most_us)})"
+        part = f"{PHASE_NAMES[most]} {span(most_us)}"
+        return f", of which the start of a container {span(start_us)} ({part})"
     if queue_us > run_us:
         return f", of which {span(queue_us)} in the queue and {span(run_us)} running"
     return f", of which {span(run_us)} running in a {start} container"
@@ -197,7 +200,7 @@ def why_pool_waits(pool: Pool, host: HostView) -> str:
     most = pool.limits.max_containers
     if pool.is_held_by == "backoff" and pool.failures:
         wait = span(max(pool.retry_start_us - host.now_us, 0))
-        why = str(pool.last_failure).partition("\n")[0][:300]
+        why = headline(pool.last_failure) if pool.last_failure else ""
         return f"{pool.failures} container starts in a row failed, the next is in {wait} ({why})"
     if most is not None and len(pool.containers) >= most and pool.ready:
         return f"all {most} containers that max_containers allows are busy{_longest(pool, host)}"
@@ -308,8 +311,9 @@ def function(pool: Pool, host: HostView) -> Explanation:
         lines.append(f"usual   an input takes {span(pool.run_us)}")
     if pool.start_us is not None:
         lines.append(f"start   a container takes {span(pool.start_us)}")
-    if pool.last_failure is not None:
-        lines.append(f"error   {_first_line(str(pool.last_failure))}")
+    if (error := pool.last_crash[2] if pool.last_crash else pool.last_failure) is not None:
+        lines.append(f"error   {headline(error)}")
+        lines += [f"try     {error.hint}"] if error.hint else []
     return Explanation(id=pool.function.id, sentence=f"{pool.name}: {wanted}{why}", lines=lines)
 
 

@@ -59,6 +59,7 @@ class CallFilter:
     state: str = ""
     function: str = ""
     """A part of its name, in any case."""
+    app_id: str = ""
     before: tuple[int, str] | None = None
     """Ended calls that were made before the one with this time and id."""
 
@@ -68,6 +69,7 @@ class CallFilter:
         return (
             self.state in ("", call.state)
             and self.function.lower() in name.lower()
+            and self.app_id in ("", call.app_id)
             and (self.before is None or (call.created_at_us, call.id) < self.before)
         )
 
@@ -171,7 +173,11 @@ class Lookup:
         ended = {each.id: each for each in answers.recent.values() if wanted.fits(each)}
         if self._history is not None:
             past = await self._history.calls(
-                limit=left, before=wanted.before, state=wanted.state, function=wanted.function
+                limit=left,
+                app_id=wanted.app_id or None,
+                before=wanted.before,
+                state=wanted.state,
+                function=wanted.function,
             )
             # Another leader may have recorded the end of a call that goes on here.
             ended |= {each.id: each for each in past if each.id not in answers.calls}

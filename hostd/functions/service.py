@@ -27,7 +27,7 @@ from hostd.errors import (
     PayloadTooLargeError,
     ResourceExhaustedError,
 )
-from hostd.functions import tuning
+from hostd.functions import failures, tuning
 from hostd.functions.apps import App
 from hostd.functions.attempts import Attempts
 from hostd.functions.calls import Call
@@ -39,7 +39,7 @@ from hostd.functions.nesting import Parent
 from hostd.functions.ports import AppSink, CallSink, ContainerLauncher, LogWriter
 from hostd.functions.replacing import replace_pools
 from hostd.functions.variants import Variants, renewed
-from hostd.functions.views import SchedulerStatistics
+from hostd.functions.views import SchedulerStatistics, app_info
 from hostd.ids import AppId, CallId, ContainerId, FunctionId, HostId, made_at_us
 from hostd.log import get_logger
 from hostd.model import (
@@ -55,6 +55,7 @@ from hostd.model import (
     FunctionDetails,
     FunctionStats,
 )
+from hostd.model.problems import AppProblem
 from hostd.scheduler.loop import Allocator
 from hostd.scheduler.timers import GuardedTimers, LoopTimers, Timers
 from hostd.store import History
@@ -164,6 +165,7 @@ class Scheduler:
         if sink is not None:
             app.sinks.append(sink)
         apps.add(app)
+        self._record(app)
         if not is_watched:
             self._settle(app)
         for pool in pools.values():
@@ -355,6 +357,17 @@ class Scheduler:
             self._engine.fleet.close_pool(pool, f"app stopped: {reason}")
             self._engine.adoption.end(pool)
         self._engine.apps.stop(app, reason)
+        self._record(app)
+
+    def _record(self, app: App) -> None:
+        if self._history is not None:
+            self._history.record_app(app_info(app))
+
+    def crash_loops(self) -> list[AppProblem]:
+        """The functions of running apps whose containers crash again and again."""
+        now_us = self._clock.monotonic_us()
+        pools = (pool for pool in self._engine.apps.pools.values() if pool.crashes)
+        return [loop for pool in pools if (loop := failures.crash_loop(pool, now_us))]
 
     def _end_calls(self, app: App, error: Error) -> None:
         calls = self._engine.answers.calls

@@ -118,6 +118,7 @@ def call_info(call: Call, *, why: str) -> CallInfo:
         app_id=call.app_id,
         function_id=call.function_id,
         function=call.function_name,
+        app=call.pool.app_name,
         kind=call.kind,  # type: ignore[arg-type]  # checked where it came in (model.CallOpen)
         state=call.state.value,
         created_at_us=call.created_at_us,

@@ -64,6 +64,20 @@ def waterfall(
     return {name: phases[name] for name in PHASES if phases.get(name)}
 
 
+def broken_start(
+    decided_us: int, states_us: Mapping[str, int], ended_us: int, *, is_entering: bool
+) -> Start:
+    """A start that failed, which the launcher has not measured: each state counts as one phase."""
+    last = "enter" if is_entering else "import"
+    names = {"pulling": "mount", "creating": "runc_create", "starting": "boot", "warming": last}
+    ends_us = [*states_us.values(), ended_us][1:]
+    phases_us = {
+        names[state]: end_us - at_us
+        for (state, at_us), end_us in zip(states_us.items(), ends_us, strict=True)
+    }
+    return Start(decided_us=decided_us, ready_us=ended_us, phases_us=phases_us)
+
+
 def _launch(queued_us: int, start: Start) -> dict[str, int]:
     """The part of the start that the input waited for."""
     elapsed = start.ready_us - start.decided_us

@@ -82,6 +82,8 @@ class CallInfo(Reply, frozen=True, kw_only=True):
     """Who ran, submitted or deployed it, or its root call; empty: it is everybody's."""
     origin: str = ""
     """The call that this one goes on with after its client lost the leader; mostly empty."""
+    app: str = ""
+    """The name of its app, if the scheduler has had the call."""
 
 
 class CallbackInfo(Reply, frozen=True, kw_only=True):

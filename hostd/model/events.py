@@ -21,3 +21,5 @@ class EventInfo(Reply, frozen=True, kw_only=True):
     """``done``, or the code of the error."""
     request: str
     """Method and path; empty for a repair."""
+    text: str = ""
+    """What the actor did, as a person says it: ``submitted train.py``. Empty: see ``action``."""

@@ -211,7 +211,7 @@ class BuildEvent(Reply, frozen=True, kw_only=True):
     agent: str = ""
     """Which of the request's agents is asked."""
     build_id: str = ""
-    """Of ``agent`` events: where the answer goes."""
+    """Of the last event, and of ``agent`` events: where the answer goes."""
 
 
 class AgentAnswer(Record, frozen=True, kw_only=True):

@@ -38,6 +38,8 @@ class ScheduleInfo(Reply, frozen=True, kw_only=True):
     next_at_us: int | None
     """None while it is paused."""
     last_call_id: str | None
+    is_failing: bool = False
+    """The last of its calls that ran to an end has failed."""
 
 
 class FireInfo(Reply, frozen=True, kw_only=True):
@@ -48,3 +50,7 @@ class FireInfo(Reply, frozen=True, kw_only=True):
     due_at_us: int
     at_us: int
     outcome: Literal["started", "skipped", "by hand"]
+    state: Literal["running", "succeeded", "failed", "cancelled"] | None = None
+    """Of its call; None when it began none, or the call is forgotten."""
+    error: str = ""
+    """Of a call that has failed: the first line."""

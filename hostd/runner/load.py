@@ -94,7 +94,7 @@ def enter(request, user_class, finish):
         raise
     except BaseException as error:  # whatever the user's code raises is an answer
         text = "%s raised %s: %s" % (what, type(error).__name__, _text(error))
-        raise LoadError("enter_failed", text, error) from error
+        raise LoadError("enter_failed", text, error, _hint(error)) from error
     return service
 
 
@@ -165,11 +165,19 @@ def _import_error(request, error):
         return LoadError("function_import_failed", text, error, _install_hint(error.name))
     kind = type(error).__name__
     text = "importing module %s raised %s" % (request.module, kind)
-    return LoadError("function_import_failed", text, error)
+    return LoadError("function_import_failed", text, error, _hint(error))
 
 
 def _install_hint(module):
-    return "add it to the image, for example with .pip_install(%r)" % module.partition(".")[0]
+    from hostd.runner.missing import install_hint
+
+    return install_hint(module)
+
+
+def _hint(error):
+    from hostd.runner.missing import hint_for
+
+    return hint_for(type(error).__name__, _text(error))
 
 
 def _unpickled(request):

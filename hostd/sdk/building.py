@@ -106,12 +106,13 @@ def follow(
         elif kind == "done":
             return str(event["image_id"])
         elif kind == "failed":
-            raise _with_output(from_problem(event["problem"]), tail)
+            raise _with_output(from_problem(event["problem"]), tail, event.get("build_id"))
     raise ConnectionError("the log of a build ended without its result")
 
 
-def _with_output(error: Error, tail: list[str]) -> Error:
-    if not isinstance(error, ImageBuildError) or not tail:
+def _with_output(error: Error, tail: list[str], build_id: str | None) -> Error:
+    if not isinstance(error, ImageBuildError):
         return error
     text = "\n".join([error.text, *(f"    {line}" for line in tail)])
-    return ImageBuildError(text, hint=error.hint, **error.fields)
+    whole = f"hostctl logs {build_id} shows the whole build" if build_id else None
+    return ImageBuildError(text, hint=error.hint or whole, **error.fields)

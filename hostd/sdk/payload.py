@@ -26,6 +26,7 @@ from hostd.errors import (
 )
 from hostd.runner.envelope import LARGE_BYTES_MIN, pack
 from hostd.runner.envelope import unpack as unpack_envelope
+from hostd.runner.missing import package_of
 from hostd.sdk.entry_module import script_name
 from hostd.sdk.reference import ByValue, named_in_main, resolve, resolve_raw
 from hostd.sdk.remote_traceback import with_frames
@@ -162,6 +163,10 @@ def unpack_exception(fields: Sequence[Buffer]) -> Exception:
         error.__context__ = record.get("context")
         error.__suppress_context__ = bool(record.get("suppress_context"))
         frames: Frames = record.get("frames") or ()
+        if isinstance(error, (ImportError, FileNotFoundError)):
+            from hostd.sdk.mistakes import hint_remote
+
+            hint_remote(error)
         return with_frames(error, frames)
     except Exception as failure:  # noqa: BLE001 - a hostile class must not hide the failure
         return RemoteError(
@@ -251,5 +256,5 @@ def _too_large(what: str, size: int) -> PayloadTooLargeError:
 
 def _hint(error: Exception) -> str:
     if isinstance(error, ModuleNotFoundError) and error.name:
-        return f"install {error.name.partition('.')[0]} here, or return plain values"
+        return f"install {package_of(error.name)} here, or return plain values"
     return "return values whose classes can be imported here"

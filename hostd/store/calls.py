@@ -401,12 +401,16 @@ class Calls:
 
     async def find_all(self, call_ids: Sequence[str]) -> list[CallRow]:
         """Calls by their whole ids, in this order; see ``find``."""
+        found = await self.known(call_ids)
+        return [found.get(each) or await self.find(each) for each in call_ids]
+
+    async def known(self, call_ids: Sequence[str]) -> dict[str, CallRow]:
+        """Those of these calls that are not forgotten, by their whole ids."""
         rows = await self._reader.rows(
             _CALLS + "WHERE id IN (SELECT value FROM json_each(?))",  # noqa: S608 - a constant
             (_json(call_ids),),
         )
-        found = {row[1]: _call_row(row) for row in rows}
-        return [found.get(CallId(each)) or await self.find(each) for each in call_ids]
+        return {row[1]: _call_row(row) for row in rows}
 
     async def results(
         self, wanted: Sequence[tuple[str, int, int]], *, limit: int

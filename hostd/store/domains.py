@@ -12,6 +12,7 @@ import msgspec
 
 from hostd.store import (
     accounting,
+    alerts,
     apps,
     artifacts,
     attempts,
@@ -73,6 +74,7 @@ DOMAINS: tuple[Domain, ...] = (
     jobs.DOMAIN,
     policy.DOMAIN,
     notifications.DOMAIN,
+    alerts.DOMAIN,
     accounting.DOMAIN,
     cloud.DOMAIN,
     guests.DOMAIN,

@@ -1,4 +1,4 @@
-"""Telemetry of this host: calls, containers and changes of the past, in an SQLite file of its own.
+"""Telemetry of this host: past calls, containers, apps, builds and changes, in a file of its own.
 
 It is never replicated and may be lost: records wait in memory for a moment, go to the disk in
 batches from one thread with ``synchronous=NORMAL``, and are dropped (and counted) when the disk
@@ -23,7 +23,8 @@ import msgspec
 from hostd.clock import Clock, SystemClock
 from hostd.errors import ConflictError, VersionMismatchError
 from hostd.log import get_logger
-from hostd.model import CallInfo, ContainerInfo, EventInfo
+from hostd.model import AppInfo, CallInfo, ContainerInfo, EventInfo
+from hostd.model.builds import BuildInfo
 
 log = get_logger(__name__)
 
@@ -32,6 +33,7 @@ CALLS_MAX = 200_000
 """About 200 MB with typical phases; a month of a busy host."""
 CONTAINERS_MAX = 50_000
 EVENTS_MAX = 100_000
+APPS_MAX = BUILDS_MAX = 10_000
 AGE_MAX_US = 30 * 86_400 * 1_000_000
 BUFFER_MAX = 20_000
 """Records waiting for the disk; the oldest are dropped beyond it."""
@@ -76,7 +78,18 @@ PRAGMA user_version = {HISTORY_VERSION};
 """
 _MIGRATIONS = {0: _TABLES + _EVENTS + _PARENTS, 1: _EVENTS + _PARENTS, 2: _PARENTS}
 """Version of a file to what brings it to the newest."""
+_ADDED = """
+CREATE TABLE IF NOT EXISTS {name} (
+    id             TEXT PRIMARY KEY,
+    at_us          INTEGER NOT NULL,  -- when it was created
+    record         BLOB NOT NULL      -- JSON of model.AppInfo or model.builds.BuildInfo
+) STRICT;
+CREATE INDEX IF NOT EXISTS {name}_by_time ON {name} (at_us);
+"""
+"""For ``apps`` and ``builds``. They raise no version, so that hostd 0.1.0 still opens the file."""
 _PUT = {
+    AppInfo: "INSERT OR REPLACE INTO apps VALUES (?, ?, ?)",
+    BuildInfo: "INSERT OR REPLACE INTO builds VALUES (?, ?, ?)",
     CallInfo: "INSERT OR REPLACE INTO calls VALUES (?, ?, ?, ?, ?)",
     ContainerInfo: (
         "INSERT OR REPLACE INTO containers (id, at_us, app_id, record) VALUES (?, ?, ?, ?)"
@@ -84,10 +97,14 @@ _PUT = {
     EventInfo: "INSERT OR REPLACE INTO events (id, at_us, app_id, record) VALUES (?, ?, ?, ?)",
 }
 _BY_ID = {
+    AppInfo: "SELECT record FROM apps WHERE id >= ? AND id < ? ORDER BY id LIMIT 2",
+    BuildInfo: "SELECT record FROM builds WHERE id >= ? AND id < ? ORDER BY id LIMIT 2",
     CallInfo: "SELECT record FROM calls WHERE id >= ? AND id < ? ORDER BY id LIMIT 2",
     ContainerInfo: "SELECT record FROM containers WHERE id >= ? AND id < ? ORDER BY id LIMIT 2",
 }
 _LATEST = {
+    AppInfo: "SELECT record FROM apps ORDER BY at_us DESC, id DESC LIMIT ?",
+    BuildInfo: "SELECT record FROM builds ORDER BY at_us DESC, id DESC LIMIT ?",
     CallInfo: "SELECT record FROM calls ORDER BY at_us DESC, id DESC LIMIT ?",
     ContainerInfo: "SELECT record FROM containers ORDER BY at_us DESC, id DESC LIMIT ?",
     EventInfo: "SELECT record FROM events ORDER BY at_us DESC, id DESC LIMIT ?",
@@ -105,9 +122,11 @@ _LATEST_OF_APP = {
         "SELECT record FROM containers WHERE app_id = ? ORDER BY at_us DESC, id DESC LIMIT ?"
     ),
 }
-R = TypeVar("R", CallInfo, ContainerInfo, EventInfo)
-Past = CallInfo | ContainerInfo | EventInfo
+R = TypeVar("R", AppInfo, BuildInfo, CallInfo, ContainerInfo, EventInfo)
+Past = AppInfo | BuildInfo | CallInfo | ContainerInfo | EventInfo
 _PRUNE = (
+    ("DELETE FROM apps WHERE at_us < ?", "SELECT at_us FROM apps", APPS_MAX),
+    ("DELETE FROM builds WHERE at_us < ?", "SELECT at_us FROM builds", BUILDS_MAX),
     ("DELETE FROM calls WHERE at_us < ?", "SELECT at_us FROM calls", CALLS_MAX),
     ("DELETE FROM containers WHERE at_us < ?", "SELECT at_us FROM containers", CONTAINERS_MAX),
     ("DELETE FROM events WHERE at_us < ?", "SELECT at_us FROM events", EVENTS_MAX),
@@ -181,6 +200,14 @@ class History:
     def record_event(self, event: EventInfo) -> None:
         """Keep a change that somebody asked for."""
         self._record(event)
+
+    def record_app(self, app: AppInfo) -> None:
+        """Keep an app, when it begins and when it stops."""
+        self._record(app)
+
+    def record_build(self, build: BuildInfo) -> None:
+        """Keep a build that has ended."""
+        self._record(build)
 
     async def adopt(self, records: Sequence[Past]) -> None:
         """Keep what another host has recorded, unless it is known here."""
@@ -320,6 +347,22 @@ class History:
         """The latest changes, newest first."""
         return await asyncio.to_thread(self._latest, EventInfo, limit, None)
 
+    async def apps(self, *, limit: int) -> list[AppInfo]:
+        """The latest apps, newest first."""
+        return await asyncio.to_thread(self._latest, AppInfo, limit, None)
+
+    async def app(self, ref: str) -> AppInfo | None:
+        """The app with this id, or the only one whose id begins so; ConflictError."""
+        return await asyncio.to_thread(self._one, AppInfo, ref)
+
+    async def builds(self, *, limit: int) -> list[BuildInfo]:
+        """The latest builds that have ended, newest first."""
+        return await asyncio.to_thread(self._latest, BuildInfo, limit, None)
+
+    async def build(self, ref: str) -> BuildInfo | None:
+        """The build with this id, or the only one whose id begins so; ConflictError."""
+        return await asyncio.to_thread(self._one, BuildInfo, ref)
+
     def _latest(self, kind: type[R], limit: int, app_id: str | None) -> list[R]:
         if app_id is None:
             return self._select(kind, _LATEST[kind], (limit,))
@@ -365,6 +408,7 @@ def _connect(path: Path) -> sqlite3.Connection:
             )
         if version < HISTORY_VERSION:
             db.executescript(f"BEGIN IMMEDIATE; {_MIGRATIONS[version]} COMMIT;")
+        db.executescript(_ADDED.format(name="apps") + _ADDED.format(name="builds"))
     except BaseException:
         db.close()
         raise
@@ -372,6 +416,8 @@ def _connect(path: Path) -> sqlite3.Connection:
 
 
 def _row(record: Past) -> tuple[object, ...]:
+    if isinstance(record, AppInfo | BuildInfo):
+        return (record.id, record.created_at_us, msgspec.json.encode(record))
     if isinstance(record, EventInfo):
         return (record.id, record.at_us, "", msgspec.json.encode(record))
     if isinstance(record, CallInfo):

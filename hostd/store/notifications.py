@@ -7,7 +7,7 @@ event. The messages of one owner to one target are a *lane*: they go in order, a
 from __future__ import annotations
 
 import sqlite3
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 
 import msgspec
 
@@ -52,7 +52,7 @@ LOST_KEPT = 20
 
 
 class Event(msgspec.Struct, frozen=True):
-    """What has happened to a job."""
+    """What has happened to a job; or to a function, and ``job_id`` is its app's id."""
 
     event: JobEvent
     job_id: str
@@ -61,6 +61,7 @@ class Event(msgspec.Struct, frozen=True):
     reason: str
     exit_status: int | None
     at_us: int
+    subject: Literal["job", "function"] = "job"
 
 
 class SetNotifyDefault(Change, frozen=True, kw_only=True):

@@ -191,6 +191,16 @@ class FireRow:
     outcome: Outcome
 
 
+_LAST_FAILED = """
+SELECT s.function_id FROM schedules s WHERE (
+    SELECT c.failed OR c.problem IS NOT NULL FROM schedule_fires f JOIN calls c ON c.id = f.call_id
+    WHERE f.function_id = s.function_id AND c.ended_at_us
+        AND coalesce(json_extract(c.problem, '$.code'), '') != 'cancelled'
+    ORDER BY f.due_at_us DESC LIMIT 1
+)
+"""
+
+
 class Schedules:
     """What the state knows about schedules."""
 
@@ -215,6 +225,11 @@ class Schedules:
                 "SELECT * FROM schedules ORDER BY environment, function"
             )
         ]
+
+    async def failing(self) -> list[ScheduleRow]:
+        """Those whose last call that ran to an end has failed."""
+        ids = {row[0] for row in await self._reader.rows(_LAST_FAILED)}
+        return [row for row in await self.all() if row.function_id in ids] if ids else []
 
     async def fires(self, function_id: str) -> list[FireRow]:
         """The last times at which a schedule was due, newest first."""

@@ -23,8 +23,8 @@ export function Action(props) {
     ${open ? html`<${Question} ...${props} close=${() => setOpen(false)} />` : null}`;
 }
 
-/** @param {ActionProps} props */
-async function perform({ method = "POST", path, body, done, after }) {
+/** @param {ActionProps} props @param {(error: any) => void} refused */
+async function perform({ method = "POST", path, body, done, after }, refused = (error) => toast(error.message, { hint: error.hint, tone: "bad" })) {
   try {
     const reply = await request(method, path, body?.());
     if (done) toast(done);
@@ -32,7 +32,7 @@ async function perform({ method = "POST", path, body, done, after }) {
     changed(["state", "work"]);
     return true;
   } catch (/** @type {any} */ error) {
-    toast(error.message, { hint: error.hint, tone: "bad" });
+    refused(error);
     return false;
   }
 }
@@ -42,12 +42,13 @@ function Question(props) {
   const dialog = useRef(/** @type {HTMLDialogElement | null} */ (null));
   const [typed, setTyped] = useState("");
   const [busy, setBusy] = useState(false);
+  const [error, setError] = useState(/** @type {any} */ (null));
   useEffect(() => dialog.current?.showModal(), []);
   /** @param {Event} event */
   const submit = async (event) => {
     event.preventDefault();
     setBusy(true);
-    if (await perform(props)) props.close();
+    if (await perform(props, setError)) props.close();
     else setBusy(false);
   };
   return html`<dialog ref=${dialog} onClose=${props.close} aria-label=${props.what}>
@@ -57,6 +58,7 @@ function Question(props) {
       ${props.children}
       ${props.typed ? html`<label>Type <strong>${props.typed}</strong> to confirm <input value=${typed} onInput=${(/** @type {any} */ e) => setTyped(e.target.value)} autofocus /></label>` : null}
       ${props.command ? html`<p class="muted">On a command line: <code>${props.command}</code></p>` : null}
+      ${error ? html`<p role="alert"><span class="state bad">✕ ${error.message}</span>${error.hint ? html`<br /><small>${error.hint}</small>` : null}</p>` : null}
       <menu>
         <button type="button" class="quiet" onClick=${props.close}>Back</button>
         <button class=${props.danger ? "danger" : "primary"} disabled=${busy || (!!props.typed && typed !== props.typed)}>${props.text}</button>

@@ -83,7 +83,7 @@ const SHAPES = /** @type {Record<string, [string, string]>} */ ({
   idle: ["calm", "○"], cold: ["calm", "○"], succeeded: ["calm", "✓"], completed: ["calm", "✓"], cached: ["calm", "✓"],
   queued: ["wait", "◔"], pulling: ["wait", "◔"], creating: ["wait", "◔"], starting: ["wait", "◔"], warming: ["wait", "◔"], building: ["wait", "◔"],
   joining: ["wait", "◔"], stopping: ["wait", "◔"], draining: ["wait", "◔"], leaving: ["wait", "◔"], cordoned: ["wait", "◑"], paused: ["wait", "◑"], held: ["wait", "◑"], preempted: ["wait", "◑"], interrupted: ["wait", "◑"],
-  failed: ["bad", "✕"], error: ["bad", "✕"], unreachable: ["bad", "✕"], "timed-out": ["bad", "✕"], lost: ["bad", "✕"], "out-of-memory": ["bad", "✕"],
+  failed: ["bad", "✕"], failing: ["bad", "✕"], error: ["bad", "✕"], unreachable: ["bad", "✕"], "timed-out": ["bad", "✕"], lost: ["bad", "✕"], "out-of-memory": ["bad", "✕"],
 });
 
 /** A state as colour, shape and word. @param {{state: string}} props */

@@ -5,6 +5,7 @@ import { useResource } from "../lib/live.js";
 import { LogView } from "../lib/logview.js";
 import { notYours, whose } from "../lib/owners.js";
 import { Ago, Facts, Loaded, Page, State, Tabs } from "../lib/page.js";
+import { Problems, useProblems } from "../lib/problems.js";
 import { query, setQuery } from "../lib/router.js";
 import { Table } from "../lib/table.js";
 import { stateOf } from "./apps.js";
@@ -36,12 +37,14 @@ export default function App({ id }) {
   const shown = useResource(`/apps/${id}`, "work", "state");
   const app = shown.data;
   useJobPage(app && isJob(app.id, app.functions[0]?.id) && `fc${app.id.slice(2)}`);
+  const isFailing = useProblems().some((each) => each.app_id === app?.id);
   const tab = query("tab", "functions");
   const busy = (app?.functions ?? []).reduce((/** @type {number} */ sum, /** @type {any} */ each) => sum + each.inputs_running + each.inputs_queued, 0);
   const stop = app && app.state !== "stopped" && html`<${Action} text="Stop" danger path=${`/apps/${id}/stop`} what=${`Stop ${whose(app.owner, `app ${app.name}`)}?`} disabled=${notYours(app.owner)} done=${`${app.name} is stopped`} command=${`hostctl stop ${id}`}
     consequence=${busy ? `Its containers end, and ${busy} inputs are cancelled.` : "Its containers end. No input is waiting or running."} />`;
-  return html`<${Page} title=${app?.name ?? id} badge=${app && html`<${State} state=${stateOf(app)} />`} crumbs=${[["Apps", "/apps"]]} actions=${stop} command=${`hostctl app show ${id}`}>
+  return html`<${Page} title=${app?.name ?? id} badge=${app && html`<${State} state=${isFailing ? "failing" : stateOf(app)} />`} crumbs=${[["Apps", "/apps"]]} actions=${stop} command=${`hostctl app show ${id}`}>
     <${Loaded} of=${shown}>${() => html`
+      <${Problems} app=${app.id} />
       <${Facts} rows=${[["Id", html`<code>${app.id}</code>`], ["Kind", app.kind], ["Owner", app.owner], ["Environment", app.environment], ["Version", app.version], ["Begun", html`<${Ago} at=${app.created_at_us} />`], ["Tags", Object.entries(app.tags ?? {}).map((each) => each.join("=")).join(", ")], ["Why it stopped", app.reason]]} />
       <${Tabs} tabs=${[["functions", "Functions"], ...(app.version ? [["versions", "Versions"]] : []), ["logs", "Logs"]]} chosen=${tab} choose=${(/** @type {string} */ to) => setQuery({ tab: to })} />
       ${tab === "logs" ? html`<${LogView} of=${id} />` : tab === "versions" && app.version ? html`<${Versions} app=${app} />` : html`<${Table} rows=${app.functions} columns=${COLUMNS} name="functions" id=${(/** @type {any} */ each) => each.id} />`}`}<//>

@@ -1,11 +1,12 @@
 import { html } from "../vendor/preact.js";
 import { useResource } from "../lib/live.js";
 import { Ago, Empty, Page, State } from "../lib/page.js";
+import { useProblems } from "../lib/problems.js";
 import { query, setQuery } from "../lib/router.js";
 import { List, OWNER } from "../lib/table.js";
 
 /** Deployed apps run until somebody stops them, others as long as their script. @param {any} app */
-export const stateOf = (app) => (app.version && app.state === "running" ? "deployed" : app.state);
+export const stateOf = (app) => (app.is_failing ? "failing" : app.version && app.state === "running" ? "deployed" : app.state);
 
 /** @param {any} app @param {string} field */
 const sum = (app, field) => app.functions.reduce((/** @type {number} */ total, /** @type {any} */ each) => total + each[field], 0);
@@ -26,6 +27,7 @@ export default function Apps() {
   const box = html`<label class="check"><input type="checkbox" checked=${all} onChange=${() => setQuery({ all: all ? null : "1" })} />also stopped ones</label>`;
   const empty = html`<${Empty} title="No app runs" command="hostctl deploy app.py">An app is there while its script runs, or until you stop it when it is deployed.
     ${apps.data?.items.length ? html` <button class="quiet" onClick=${() => setQuery({ all: "1" })}>Show stopped ones</button>` : null}<//>`;
-  const rows = (/** @type {any} */ data) => (all ? data.items : data.items.filter((/** @type {any} */ app) => app.state !== "stopped"));
+  const failing = new Set(useProblems().map((each) => each.app_id));
+  const rows = (/** @type {any} */ data) => data.items.filter((/** @type {any} */ app) => all || app.state !== "stopped").map((/** @type {any} */ app) => (failing.has(app.id) ? { ...app, is_failing: true } : app));
   return html`<${Page} title="Apps" command="hostctl app list"><${List} resource=${apps} columns=${COLUMNS} name="apps" empty=${empty} filters=${box} rows=${rows} /><//>`;
 }

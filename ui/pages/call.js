@@ -21,7 +21,7 @@ export default function Call({ id }) {
   const call = shown.data;
   useJobPage(call && isJob(call.id, call.function_id) && call.id);
   const app = useResource(call ? `/apps/${call.app_id}` : null).data;
-  const tab = query("tab", "time");
+  const tab = query("tab", call?.error?.traceback ? "error" : "time");
   const open = call && !call.finished_at_us;
   const cancel = open && html`<${Action} text="Cancel" danger path=${`/calls/${id}/cancel`} what=${`Cancel ${whose(call.owner, `call of ${call.function}`)}?`} disabled=${notYours(app?.owner) && notYours(call.owner)} done="The call is cancelled" command=${`hostctl calls cancel ${id}`}
     consequence="Inputs that wait are dropped; those that run are interrupted." />`;
@@ -38,9 +38,9 @@ export default function Call({ id }) {
       ]} />
       ${why?.attempts?.length ? html`<${Attempts} attempts=${why.attempts} isMap=${call.kind === "map"} />` : null}
       <${Tabs} tabs=${[["time", "Where the time went"], ...(call.inputs_total > 1 ? [["inputs", "Inputs"]] : []), ["logs", "Logs"], ["graph", "Call graph"], ["artifacts", "Artifacts"], ...(call.error ? [["error", "Error"]] : [])]} chosen=${tab} choose=${(/** @type {string} */ to) => setQuery({ tab: to })} />
-      ${tab === "inputs" && call.inputs_total > 1 ? html`<${Grid} id=${call.id} />` : tab === "logs" ? html`<${LogView} of=${id} />` : tab === "error" && call.error ? html`<pre class="text">${call.error.traceback ?? call.error.detail}</pre>`
+      ${tab === "inputs" && call.inputs_total > 1 ? html`<${Grid} id=${call.id} />` : tab === "logs" ? html`<${LogView} of=${id} />` : tab === "error" && call.error ? html`<pre class="text" tabindex="0">${call.error.traceback || call.error.detail}</pre>${call.error.hint ? html`<p>Hint: ${call.error.hint}</p>` : null}`
         : tab === "graph" ? html`<${Graph} id=${call.id} />` : tab === "artifacts" ? html`<${Artifacts} id=${call.id} />`
-        : Object.keys(call.phases_us).length ? html`<${Times} call=${call} />` : html`<p class="muted">Its first input is not finished yet.</p>`}`}<//>
+        : Object.keys(call.phases_us).length ? html`<${Times} call=${call} />` : html`<p class="muted">${open ? "Its first input is not finished yet." : "Its first input has not run to an end."}</p>`}`}<//>
   <//>`;
 }
 
@@ -63,7 +63,7 @@ function Attempts({ attempts, isMap }) {
 /** Beside what other calls of the function took that began as this one did, cold or warm. @param {{call: any}} props */
 function Times({ call }) {
   const latest = useResource(`/calls?limit=100&state=succeeded&function=${encodeURIComponent(call.function)}`).data?.items ?? [];
-  const others = latest.filter((/** @type {any} */ each) => each.id !== call.id && each.function === call.function && each.start === call.start);
+  const others = latest.filter((/** @type {any} */ each) => each.id !== call.id && each.app === call.app && each.function === call.function && each.start === call.start);
   return html`<div class="panel"><${Waterfall} phases=${call.phases_us} others=${others.length < COMPARED_MIN ? null : usual(others)} /></div>`;
 }
 

@@ -7,10 +7,13 @@ import { List } from "../lib/table.js";
 /** Ids lead to what they name, while that is there. @param {string} target */
 const linked = (target) => target.split(" ").map((part) => html`${pageOf(part) ? html`<a class="mono" href=${pageOf(part)}>${part}</a>` : part} `);
 
+/** @param {any} each */
+const what = (each) => each.text || each.action;
+
 const COLUMNS = [
-  { name: "What", by: (/** @type {any} */ each) => each.action, of: (/** @type {any} */ each) => each.action },
-  { name: "On", wide: true, grow: true, by: (/** @type {any} */ each) => each.target, of: (/** @type {any} */ each) => html`<span title=${each.request}>${each.target ? linked(each.target) : "–"}</span>` },
   { name: "By", wide: true, by: (/** @type {any} */ each) => each.actor, of: (/** @type {any} */ each) => each.actor },
+  { name: "What", grow: true, by: what, of: (/** @type {any} */ each) => html`<span title=${what(each)}>${what(each)}</span>` },
+  { name: "On", wide: true, by: (/** @type {any} */ each) => each.target, of: (/** @type {any} */ each) => html`<span title=${each.request}>${each.target ? linked(each.target) : "–"}</span>` },
   { name: "Outcome", by: (/** @type {any} */ each) => each.outcome, of: (/** @type {any} */ each) => (each.outcome === "done" ? html`<span class="state calm">✓ done</span>` : html`<span class="state bad">✕ ${each.outcome}</span>`) },
   { name: "When", right: true, by: (/** @type {any} */ each) => each.at_us, of: (/** @type {any} */ each) => html`<${Ago} at=${each.at_us} />` },
 ];

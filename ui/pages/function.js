@@ -5,6 +5,7 @@ import { duration } from "../lib/fmt.js";
 import { useResource } from "../lib/live.js";
 import { notYours, whose } from "../lib/owners.js";
 import { Ago, Empty, Facts, Loaded, Page, State, Tabs } from "../lib/page.js";
+import { Problems } from "../lib/problems.js";
 import { query, setQuery } from "../lib/router.js";
 import { Strip } from "../lib/strip.js";
 import { Table } from "../lib/table.js";
@@ -15,13 +16,14 @@ export default function Function({ id, name }) {
   const app = useResource(`/apps/${id}`, "work", "state").data;
   const known = app?.functions.find((/** @type {any} */ each) => each.name === name);
   const shown = useResource(known && app.state === "running" ? `/functions/${known.id}` : null, "work");
-  const calls = useResource(`/calls?limit=200&function=${encodeURIComponent(name)}`, "work");
+  const calls = useResource(`/calls?limit=200&app=${app?.id ?? id}&function=${encodeURIComponent(name)}`, "work");
   const tab = query("tab", "calls");
   const ref = `${app?.name ?? id}.${name}`;
   const signatures = (app?.kind === "deployed" && shown.data?.signatures) || {};
   const canTry = Object.keys(signatures).length > 0;
   const isIts = (/** @type {any} */ call) => call.function.split(".")[0] === name;
   return html`<${Page} title=${ref} crumbs=${[["Apps", "/apps"], [app?.name ?? id, `/apps/${id}`]]} command=${tab === "try" && canTry ? `hostctl call ${ref}${signatures[""] ? "" : ".METHOD"} JSON -e ${app.environment}` : `hostctl function show ${ref}`} actions=${shown.data && html`<${Scale} of=${shown.data} name=${ref} owner=${app.owner} />`}>
+    <${Problems} app=${app?.id} name=${ref} />
     ${app && !shown.data && !shown.error ? html`<p class="muted">Its app has stopped.</p>` : html`<${Loaded} of=${shown}>${(/** @type {any} */ now) => html`<${About} of=${now} />`}<//>`}
     <${Strip} calls=${(calls.data?.items ?? []).filter(isIts)} />
     <${Tabs} tabs=${[["calls", "Latest calls"], ["errors", "Errors"], ...(canTry ? [["try", "Try it"]] : [])]} chosen=${tab} choose=${(/** @type {string} */ to) => setQuery({ tab: to })} />

@@ -15,5 +15,5 @@ const COLUMNS = [
 export default function Images() {
   const images = useResource("/images", "state");
   const empty = html`<${Empty} title="No images yet" command="hostctl build .">Images are built when a script needs them, or from a Dockerfile.<//>`;
-  return html`<${Page} title="Images" command="hostctl image list" actions=${html`<a class="button" href="/images/overlap">Compare images</a>`}><${List} resource=${images} columns=${COLUMNS} name="images" empty=${empty} /><//>`;
+  return html`<${Page} title="Images" command="hostctl image list" actions=${html`<a class="button" href="/builds">Builds</a><a class="button" href="/images/overlap">Compare images</a>`}><${List} resource=${images} columns=${COLUMNS} name="images" empty=${empty} /><//>`;
 }

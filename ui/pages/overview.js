@@ -5,6 +5,7 @@ import { bytes, count, digits, duration } from "../lib/fmt.js";
 import { isJob, pageOfCall } from "../lib/jobs.js";
 import { useResource } from "../lib/live.js";
 import { Ago, Empty, Loaded, Meter, Page, State, useSight } from "../lib/page.js";
+import { useProblems } from "../lib/problems.js";
 import { query, setQuery } from "../lib/router.js";
 import { who } from "../lib/session.js";
 import { Table } from "../lib/table.js";
@@ -54,13 +55,16 @@ function Attention() {
   const hosts = useResource("/hosts", "metrics", "state").data?.items ?? [];
   const checks = useResource("/cluster/check", "state").data?.items ?? [];
   const calls = useResource("/calls?limit=200", "work").data?.items ?? [];
+  const problems = useProblems();
+  const isTold = (/** @type {any} */ call) => problems.some((each) => each.id === call.function_id);
   const found = [
+    ...problems.map((each) => ["bad", `/apps/${each.app_id}`, each.function, each.text]),
     ...hosts.filter((/** @type {any} */ host) => !host.is_connected).map((/** @type {any} */ host) => ["bad", `/hosts/${host.id}`, host.name, "cannot be reached"]),
     ...hosts.filter((/** @type {any} */ { usage }) => usage && usage.disk_free_bytes < (1 - DISK_FULL) * usage.disk_bytes).map((/** @type {any} */ host) => ["wait", `/hosts/${host.id}?tab=store`, host.name, `has ${bytes(host.usage.disk_free_bytes)} of disk left`]),
     // One host alone cannot be safe: that is a first step, no news.
     ...checks.filter((/** @type {any} */ check) => check.status === "fail" || (check.status === "warn" && hosts.length > 1)).map((/** @type {any} */ check) => [check.status === "fail" ? "bad" : "wait", "/admin?tab=members", "The cluster", `${check.id}: ${check.found}`]),
     // A job that fails is its owner's business.
-    ...failures(calls.filter((/** @type {any} */ call) => !isJob(call.id, call.function_id) || call.owner === who.value?.name)),
+    ...failures(calls.filter((/** @type {any} */ call) => !isTold(call) && (!isJob(call.id, call.function_id) || call.owner === who.value?.name))),
   ];
   const line = (/** @type {string[]} */ [tone, to, name, text]) => html`<p><span class=${`state ${tone}`} aria-hidden="true">${tone === "bad" ? "✕" : "!"}</span> <a href=${to}>${name}</a> <span>${text}</span></p>`;
   const lines = found.sort(([a], [b]) => (a < b ? -1 : a > b ? 1 : 0)).map(line);
@@ -72,7 +76,7 @@ function Attention() {
 export function failures(calls) {
   /** @type {Map<string, any[]>} */
   const ended = new Map();
-  for (const call of calls) if (call.finished_at_us) ended.set(call.function, [...(ended.get(call.function) ?? []), call]);
+  for (const call of calls) if (call.finished_at_us) ended.set(`${call.app}.${call.function}`, [...(ended.get(`${call.app}.${call.function}`) ?? []), call]);
   return [...ended.values()].filter(([last]) => last.state === "failed").slice(0, 5).map((its) => {
     const since = its.findIndex((call) => call.state !== "failed");
     const times = since < 0 ? its.length : since;

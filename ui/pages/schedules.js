@@ -26,10 +26,13 @@ const when = ({ cron, timezone, months, seconds }) => (cron ? `${words(cron)} ($
 const actions = (each) => html`<${Action} text="Run now" path=${`/schedules/${each.id}/run`} done=${`${each.function} runs`} />
   ${each.is_paused ? html`<${Action} text="Resume" path=${`/schedules/${each.id}/resume`} done="It goes on" />` : html`<${Action} text="Pause" path=${`/schedules/${each.id}/pause`} done="It is paused" />`}`;
 
+/** @param {any} each */
+const stateOf = (each) => (each.is_paused ? "paused" : each.is_failing ? "failing" : "on");
+
 const COLUMNS = [
   { name: "Function", by: (/** @type {any} */ each) => each.function, of: (/** @type {any} */ each) => html`<a href=${`/apps/${each.app_id}`}>${each.function}</a>` },
   { name: "When", grow: true, by: (/** @type {any} */ each) => when(each.schedule), of: (/** @type {any} */ each) => html`<span title=${each.schedule.cron}>${when(each.schedule)}</span>` },
-  { name: "State", by: (/** @type {any} */ each) => (each.is_paused ? "paused" : "on"), of: (/** @type {any} */ each) => html`<${State} state=${each.is_paused ? "paused" : "on"} />` },
+  { name: "State", by: stateOf, of: (/** @type {any} */ each) => html`<${State} state=${stateOf(each)} />` },
   { name: "Next", right: true, by: (/** @type {any} */ each) => each.next_at_us ?? Infinity, of: (/** @type {any} */ each) => html`<${Until} at=${each.next_at_us} />` },
   { name: "Lately", wide: true, of: (/** @type {any} */ each) => html`<${Fires} id=${each.id} />` },
   { name: "Actions", silent: true, right: true, of: actions },
@@ -42,8 +45,9 @@ const FIRES = 10;
 function Fires({ id }) {
   const items = (useResource(`/schedules/${id}/fires`, "state").data?.items ?? []).slice(0, FIRES).reverse();
   return items.length ? html`<span class="fires">${items.map((/** @type {any} */ each) => {
-    const text = `${moment(each.due_at_us).slice(0, 16)}: ${each.outcome}`;
-    return each.id ? html`<a href=${`/calls/${each.id}`} title=${text} aria-label=${text}>${MARKS[each.outcome]}</a>` : html`<span title=${text}>${MARKS[each.outcome]}</span>`;
+    const text = `${moment(each.due_at_us).slice(0, 16)}: ${[each.outcome, each.state, each.error].filter(Boolean).join(", ")}`;
+    const hasFailed = each.state === "failed";
+    return each.id ? html`<a class=${hasFailed ? "state bad" : null} href=${`/calls/${each.id}`} title=${text} aria-label=${text}>${hasFailed ? "✕" : MARKS[each.outcome]}</a>` : html`<span title=${text}>${MARKS[each.outcome]}</span>`;
   })}</span>` : "–";
 }
 

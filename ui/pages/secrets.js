@@ -17,7 +17,7 @@ const COLUMNS = [
   SHARING,
   { name: "Environment", wide: true, by: (/** @type {any} */ each) => each.environment, of: (/** @type {any} */ each) => each.environment },
   { name: "Changed", right: true, by: (/** @type {any} */ each) => each.changed_at_us, of: (/** @type {any} */ each) => html`<${Ago} at=${each.changed_at_us} />` },
-  { name: "Actions", silent: true, right: true, of: (/** @type {any} */ each) => html`<${Sharing} kind="secret" of=${each} />${remove(each)}` },
+  { name: "Actions", silent: true, right: true, of: (/** @type {any} */ each) => html`<${Sharing} kind="secret" of=${each} /><${Replace} secret=${each} />${remove(each)}` },
 ];
 
 /** NAME=VALUE by line; "#" begins a comment. @param {string} text */
@@ -33,13 +33,24 @@ export function variables(text) {
 function Create() {
   const [name, setName] = useState("");
   const [text, setText] = useState("");
-  const body = () => ({ name, env: variables(text), mode: "replace" });
+  const body = () => ({ name, env: variables(text), mode: "new" });
   return html`<${Action} text="New secret" what="New secret" method="PUT" path="/secrets" body=${body} done=${`${name} is saved`} command=${`hostctl secret create ${name || "NAME"} KEY=VALUE`} after=${() => setText("")}
     consequence="Its variables become environment variables of containers. Nobody can read the values back.">
     <label>Name <input required pattern="[A-Za-z0-9_][A-Za-z0-9_.\\-]*" value=${name} onInput=${(/** @type {any} */ e) => setName(e.target.value)} /></label>
-    <label>Variables, one on each line <textarea required rows="5" class="mono" placeholder="API_KEY=…" spellcheck=${false} value=${text} onInput=${(/** @type {any} */ e) => setText(e.target.value)}></textarea></label>
+    <${Variables} text=${text} setText=${setText} />
   <//>`;
 }
+
+/** @param {{secret: any}} props */
+function Replace({ secret }) {
+  const [text, setText] = useState("");
+  const body = () => ({ name: secret.name, environment: secret.environment, env: variables(text), mode: "replace" });
+  return html`<${Action} text="Replace" what=${`Replace ${whose(secret.owner, `secret ${secret.name}`)}?`} disabled=${notYours(secret.owner)} method="PUT" path="/secrets" body=${body} done=${`${secret.name} is replaced`} command=${`hostctl secret create --force ${secret.name} KEY=VALUE`} after=${() => setText("")}
+    consequence=${`All that it holds (${secret.keys.join(", ")}) is lost for good.`}><${Variables} text=${text} setText=${setText} /><//>`;
+}
+
+/** @param {{text: string, setText: (text: string) => void}} props */
+const Variables = ({ text, setText }) => html`<label>Variables, one on each line <textarea required rows="5" class="mono" placeholder="API_KEY=…" spellcheck=${false} value=${text} onInput=${(/** @type {any} */ e) => setText(e.target.value)}></textarea></label>`;
 
 export default function Secrets() {
   const secrets = useResource("/secrets", "state");

@@ -8,10 +8,11 @@ from hostd.api.auth.admission import owner_of
 from hostd.api.auth.border import own_app
 from hostd.api.route import V1, Route, body_of, reply, reply_list
 from hostd.api.services import services_of
-from hostd.control import apps
+from hostd.control import apps, problems
 from hostd.control.apps import find_app, tag
 from hostd.ids import AppId
 from hostd.model import AppInfo, AppTags, ClientAppRequest
+from hostd.model.problems import AppProblem
 
 
 async def create_app(request: web.Request) -> web.Response:
@@ -32,6 +33,11 @@ async def show_app(request: web.Request) -> web.Response:
     return reply(await find_app(services_of(request), request.match_info["id"]))
 
 
+async def list_problems(request: web.Request) -> web.Response:
+    """GET /api/v1/problems."""
+    return reply_list(await problems.list_problems(services_of(request)))
+
+
 async def set_app_tags(request: web.Request) -> web.Response:
     """PUT /api/v1/apps/{id}/tags."""
     services = services_of(request)
@@ -41,6 +47,14 @@ async def set_app_tags(request: web.Request) -> web.Response:
 
 
 ROUTES = (
+    Route(
+        "GET",
+        V1 + "/problems",
+        list_problems,
+        "List functions whose containers crash in a loop, and schedules that fail",
+        reply=AppProblem,
+        many=True,
+    ),
     Route(
         "POST",
         V1 + "/apps",

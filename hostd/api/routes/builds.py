@@ -11,13 +11,16 @@ from aiohttp import web
 
 from hostd.api.auth.admission import caller_of, owner_of
 from hostd.api.auth.sandbox_border import plain_build
-from hostd.api.route import LINES, V1, Route, body_of, line_of, start_lines
+from hostd.api.route import LINES, V1, Route, body_of, line_of, reply, reply_list, start_lines
+from hostd.api.routes.calls import LIMIT_DEFAULT, LIMIT_MAX, number_of
 from hostd.api.services import services_of
 from hostd.build import Build
+from hostd.control import build_history
 from hostd.control.builds import with_secrets
 from hostd.errors import InvalidError
 from hostd.ids import BuildId
 from hostd.model import AgentAnswer, BuildEvent, BuildRequest
+from hostd.model.builds import BuildInfo
 from hostd.runtime.placed import Requester
 
 
@@ -30,6 +33,17 @@ async def build_image(request: web.Request) -> web.StreamResponse:
     requester = Requester(owner_of(request), parent=caller_of(request) or "")
     build = services.builder.build(await with_secrets(services, wanted), requester)
     return await follow(request, build)
+
+
+async def list_builds(request: web.Request) -> web.Response:
+    """GET /api/v1/builds."""
+    limit = number_of(request, "limit", LIMIT_DEFAULT, LIMIT_MAX)
+    return reply_list(await build_history.list_builds(services_of(request), limit=limit))
+
+
+async def show_build(request: web.Request) -> web.Response:
+    """GET /api/v1/builds/{id}."""
+    return reply(await build_history.find_build(services_of(request), request.match_info["id"]))
 
 
 async def answer_for_agent(request: web.Request) -> web.Response:
@@ -56,6 +70,16 @@ async def follow(request: web.Request, build: Build) -> web.StreamResponse:
 
 
 ROUTES = (
+    Route(
+        "GET",
+        V1 + "/builds",
+        list_builds,
+        "List builds that ran a step or failed, newest first",
+        reply=BuildInfo,
+        many=True,
+        query=(("limit", "how many, 1,000 at most"),),
+    ),
+    Route("GET", V1 + "/builds/{id}", show_build, "Show a build", reply=BuildInfo),
     Route(
         "POST",
         V1 + "/builds",

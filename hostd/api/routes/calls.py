@@ -34,6 +34,7 @@ async def list_calls(request: web.Request) -> web.Response:
     wanted = CallFilter(
         state=query.get("state", ""),
         function=query.get("function", ""),
+        app_id=query.get("app", ""),
         before=_place_of(query["cursor"]) if query.get("cursor") else None,
     )
     found = await calls.list_calls(services_of(request), wanted, limit=limit)
@@ -88,6 +89,7 @@ ROUTES = (
             ("cursor", "next_cursor of the reply before: ended calls that are older"),
             ("state", "only those that are so"),
             ("function", "only functions whose name contains this"),
+            ("app", "only those of the app with this id"),
         ),
     ),
     Route(

@@ -6,17 +6,21 @@ calls are in the history anyway.
 
 from __future__ import annotations
 
+import os
 from collections.abc import Mapping
 
 import msgspec
 from aiohttp import web
 
 from hostd.api.auth.admission import caller_of, identity_of
+from hostd.api.event_texts import text_of
 from hostd.api.problems import Handler, problem_of
 from hostd.api.route import V1, Route, reply_list
 from hostd.api.routes.calls import number_of
 from hostd.api.services import services_of
-from hostd.ids import new_id
+from hostd.control.objects import PREFIXES
+from hostd.control.services import Services
+from hostd.ids import HostId, new_id
 from hostd.model import EventInfo
 
 LIMIT_DEFAULT = 100
@@ -24,37 +28,53 @@ LIMIT_MAX = 10_000
 UNNOTED = ("/blobs", "/call/", "/dicts/", "/queues/", "/results", "/objects/heartbeat")
 """Paths below /api/v1 that carry data or keep something alive."""
 
-SUMMARIES: web.AppKey[Mapping[Handler, str]] = web.AppKey("summaries", dict)
-"""What each handler of a change does, in words."""
+SUMMARIES: web.AppKey[Mapping[Handler, Route]] = web.AppKey("summaries", dict)
+"""The route of each handler of a change."""
+COMMAND_CHARS_MAX = 80
+OBJECT_PREFIXES = tuple(f"{each}-" for each in PREFIXES.values())
 
 
 @web.middleware
 async def note_changes(request: web.Request, handler: Handler) -> web.StreamResponse:
     """Record the request and its outcome, when it changes something."""
-    action = request.app[SUMMARIES].get(request.match_info.handler)
-    if action is None or caller_of(request) is not None:
+    route = request.app[SUMMARIES].get(request.match_info.handler)
+    if route is None or caller_of(request) is not None:
         return await handler(request)
     outcome, target = "done", "/".join(request.match_info.values())
+    known, made = await _name_of(services_of(request), target), _Made()
     try:
         response = await handler(request)
-        target = target or _made(response)
+        made = _made(response)
         return response
     except Exception as error:
         outcome = problem_of(error).code
         raise
     finally:
         services, who = services_of(request), identity_of(request)
-        services.history.record_event(
-            EventInfo(
-                id=new_id("ev"),
-                at_us=services.clock.wall_us(),
-                actor=f"{who.name} ({who.via})",
-                action=action,
-                target=target,
-                outcome=outcome,
-                request=f"{request.method} {request.path}",
-            )
+        name = (
+            known or (made.name if target else made.title) or request.match_info.get("id", target)
         )
+        key = f"{route.method} {route.path.removeprefix(V1)}"
+        event = EventInfo(
+            id=new_id("ev"),
+            at_us=services.clock.wall_us(),
+            actor=f"{who.name} ({who.via})",
+            action=route.summary,
+            text=text_of(key, name, is_done=outcome == "done"),
+            target=target or " ".join(filter(None, (made.name, made.id))),
+            outcome=outcome,
+            request=f"{request.method} {request.path}",
+        )
+        if outcome != "done" or request.query.get("dry_run") != "1":
+            services.history.record_event(event)
+
+
+async def _name_of(services: Services, ident: str) -> str:
+    """Of a host or an object, which may be gone after the request; empty: it is something else."""
+    if ident.startswith("ho-") and (host := services.cluster.hosts.get(HostId(ident))):
+        return host.name
+    row = await services.store.objects.find(ident) if ident.startswith(OBJECT_PREFIXES) else None
+    return f"{row.kind} {row.name or row.id}" if row is not None else ""
 
 
 class _Made(msgspec.Struct):
@@ -62,22 +82,43 @@ class _Made(msgspec.Struct):
 
     id: str = ""
     name: str | None = None
+    kind: object = None
+    command: list[str] | None = None
+    app: _Made | str | None = None
+
+    @property
+    def title(self) -> str:
+        """What a person calls it."""
+        if isinstance(self.app, _Made):
+            return self.app.title
+        if self.command and self.id.startswith("fc-"):
+            return _command_text(self.command)
+        is_object = self.id.startswith(OBJECT_PREFIXES) and self.kind
+        return f"{self.kind} {self.name or self.id}" if is_object else self.name or self.id
 
 
-def _made(response: web.StreamResponse) -> str:
-    """Name and id of what a request made; empty: its reply does not say."""
+def _command_text(command: list[str]) -> str:
+    """A job's script with its arguments, without its interpreter."""
+    script = next((at for at, word in enumerate(command) if at and not word.startswith("-")), 0)
+    is_interpreter = os.path.basename(command[0]).startswith(("python", "bash", "sh"))
+    is_script = is_interpreter and not {"-c", "-m"} & set(command[:script])
+    first, *rest = command[script if is_script else 0 :]
+    return " ".join([os.path.basename(first), *rest])[:COMMAND_CHARS_MAX]
+
+
+def _made(response: web.StreamResponse) -> _Made:
+    """What a request made or changed, as far as its reply says."""
     body = response.body if isinstance(response, web.Response) else None
     try:
-        made = msgspec.json.decode(body, type=_Made) if isinstance(body, bytes) else _Made()
+        return msgspec.json.decode(body, type=_Made) if isinstance(body, bytes) else _Made()
     except msgspec.DecodeError:
-        return ""
-    return " ".join(filter(None, (made.name, made.id)))
+        return _Made()
 
 
-def summaries(routes: tuple[Route, ...]) -> dict[Handler, str]:
+def summaries(routes: tuple[Route, ...]) -> dict[Handler, Route]:
     """The handlers whose requests are noted."""
     return {
-        each.handler: each.summary
+        each.handler: each
         for each in routes
         if each.method != "GET"
         and not each.public

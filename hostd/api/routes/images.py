@@ -8,7 +8,7 @@ from contextlib import aclosing
 
 from aiohttp import web
 
-from hostd.api.auth.admission import request_id_of
+from hostd.api.auth.admission import owner_of, request_id_of
 from hostd.api.route import LINES, V1, Route, body_of, reply, reply_list
 from hostd.api.routes.builds import follow
 from hostd.api.services import services_of
@@ -82,7 +82,7 @@ async def push_image(request: web.Request) -> web.StreamResponse:
     services = services_of(request)
     row = await image_row(services, request.match_info["ref"])
     wanted = await body_of(request, PushRequest)
-    return await follow(request, services.builder.push(row, wanted))
+    return await follow(request, services.builder.push(row, wanted, owner_of(request)))
 
 
 async def compare_images(request: web.Request) -> web.Response:

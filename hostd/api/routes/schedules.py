@@ -14,26 +14,13 @@ from hostd.model import CallInfo, FireInfo, ScheduleInfo
 
 async def list_schedules(request: web.Request) -> web.Response:
     """GET /api/v1/schedules."""
-    services = services_of(request)
-    return reply_list(
-        [schedules.info_of(services, row) for row in await services.store.schedules.all()]
-    )
+    return reply_list(await schedules.list_all(services_of(request)))
 
 
 async def list_fires(request: web.Request) -> web.Response:
     """GET /api/v1/schedules/{id}/fires: newest first."""
     row = await schedules.find(services_of(request), request.match_info["id"])
-    return reply_list(
-        [
-            FireInfo(
-                id=each.call_id or "",
-                due_at_us=each.due_at_us,
-                at_us=each.at_us,
-                outcome=each.outcome,
-            )
-            for each in await services_of(request).store.schedules.fires(row.function_id)
-        ]
-    )
+    return reply_list(await schedules.fires_of(services_of(request), row.function_id))
 
 
 async def pause(request: web.Request) -> web.Response:

@@ -162,7 +162,7 @@ def test_explain_tells_where_the_time_of_a_call_went(daemon, hello):
     (call,) = json.loads(daemon.hostctl("calls", "list", "--json").stdout)["items"][:1]
     done = daemon.hostctl("explain", call["id"])
     assert done.returncode == 0, done.stderr
-    for phase in ("runc_create", "boot", "import", "run"):
+    for phase in ("creating the container", "starting Python", "importing", "running your"):
         assert phase in done.stdout
     spans, wall = call["phases_us"], call["finished_at_us"] - call["created_at_us"]
     assert abs(sum(spans.values()) - wall) <= max(0.02 * wall, 2_000)

@@ -240,3 +240,47 @@ def test_a_user_is_enabled_promoted_and_removed_and_the_admin_signs_out(tab, hos
     assert page.request.get(f"{one.base}/api/v1/calls").status == 401
     page.close()
     one.wrong.clear()  # the browser notes requests that were under way
+
+
+def test_a_new_secret_replaces_none(tab, host, api):
+    host.hostctl("secret", "create", "precious", "OLD=1", check=True)
+
+    def keys():
+        return next(each["keys"] for each in api("secrets")["items"] if each["name"] == "precious")
+
+    one = tab()
+    page = one.open("/secrets")
+    page.get_by_role("button", name="New secret").click()
+    dialog = page.get_by_role("dialog")
+    dialog.get_by_label("Name").fill("precious")
+    dialog.get_by_label("Variables").fill("NEW=2")
+    dialog.get_by_role("button", name="New secret").click()
+    expect(dialog).to_contain_text("exists")
+    assert keys() == ["OLD"]
+    one.wrong.clear()  # the browser notes the refusal
+    act(one.open("/secrets"), "Replace", row="precious", Variables="NEW=2")
+    assert keys() == ["NEW"]
+
+
+def test_a_failing_schedule_is_red_and_its_call_opens_on_its_traceback(tab, host, api, tmp_path):
+    for name in ("broken", "twin"):
+        (tmp_path / f"{name}.py").write_text(
+            f"import hostd\napp = hostd.App('{name}')\n"
+            f"@app.function(schedule=hostd.Cron('0 3 1 1 *'))\ndef sync(): assert {name == 'twin'}\n"
+        )
+        host.hostctl("deploy", str(tmp_path / f"{name}.py"), check=True)
+        host.hostctl("schedule", "run", f"{name}.sync", check=True)
+    [problem] = wait_for("it has failed", lambda: api("problems")["items"])
+    wait_for("its twin ran", lambda: api("calls?function=sync&state=succeeded")["items"])
+    one = tab()
+    row = one.open("/schedules").get_by_role("row").filter(has_text="broken.sync")
+    expect(row).to_contain_text("failing")
+    expect(row.get_by_role("link", name="failed")).to_have_text("✕")
+    for path in ("/", f"/apps/{problem['app_id']}", f"/apps/{problem['app_id']}/sync"):
+        page = one.open(path)
+        expect(page.get_by_label("Needs attention")).to_contain_text("scheduled call failed")
+    expect(page.get_by_role("row").filter(has_text="fc-")).to_have_count(1)
+    page.get_by_label("Needs attention").get_by_role("link").click()
+    expect(page.locator("pre.text")).to_contain_text("line 4, in sync")
+    for name in ("broken", "twin"):
+        host.hostctl("-y", "app", "stop", name, check=True)

@@ -58,6 +58,7 @@ def pages(host):
         "volume": "/volumes/"
         + client.request("GET", "/api/v1/objects?kind=volume")["items"][0]["id"],
         "images": "/images",
+        "builds": "/builds",
         "image": f"/images/{image}",
         "tree": f"/images/{image}?tab=tree&path=/usr",
         "reads": f"/images/{image}?tab=reads",

@@ -92,7 +92,7 @@ def test_moment_has_milliseconds():
 
 def test_waterfall_is_a_staircase_that_ends_at_the_wall_time():
     lines = waterfall({"queue": 1_000, "boot": 0, "import": 500_000, "run": 499_000}, 1_000_000)
-    assert [line.split()[0] for line in lines] == ["queue", "import", "run", "wall"]
+    assert [line.split()[0] for line in lines] == ["waiting", "importing", "running", "wall"]
     assert lines[0].endswith("0.1 %  ▏")
     first, second = lines[1], lines[2]
     assert "500 ms  50.0 %" in first

@@ -122,7 +122,7 @@ async def test_finished_calls_name_the_greatest_part(one: ClusterOfOne) -> None:
     one.clock.advance(2_000)
     container.answer(run_us=1_000)
     assert (await one.scheduler.call(cold)).why == (
-        "took 88.5 ms, of which the start of a container 83 ms (import 50 ms)"
+        "took 88.5 ms, of which the start of a container 83 ms (importing your module 50 ms)"
     )
     assert (await one.scheduler.call(warm)).why == (
         "took 5 ms, of which 5 ms running in a warm container"

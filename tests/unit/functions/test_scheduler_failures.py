@@ -34,7 +34,12 @@ async def test_exception_reaches_the_caller_as_it_is(one: ClusterOfOne) -> None:
     info = await one.scheduler.call(call)
     assert (info.state, info.error) == (
         "failed",
-        {"code": "remote_raised", "detail": "KeyError: 'a'", "exception": "KeyError"},
+        {
+            "code": "remote_raised",
+            "detail": "KeyError: 'a'",
+            "exception": "KeyError",
+            "traceback": "traceback",
+        },
     )
 
 

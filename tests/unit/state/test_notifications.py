@@ -215,7 +215,7 @@ def test_each_kind_of_target_gets_its_form_and_users_text_stays_text(lab, web):
     assert web.taken("/slack") == [{"mrkdwn": False, "text": text}]
     assert web.taken("/json") == [
         {"event": "failed", "job_id": job_id, "name": "train", "owner": "ada", "reason": reason,
-         "exit_status": 3, "at_us": 7, "text": text},
+         "exit_status": 3, "at_us": 7, "subject": "job", "text": text},
     ]  # fmt: skip
     [(to, mail)] = lab.box
     assert (to, mail["Subject"], mail["Bcc"]) == ([MAIL], "[hostd] Job train failed", None)

@@ -1,0 +1,55 @@
+"""Builds that run and those that have ended: the list, and what ``explain`` says of one."""
+
+from __future__ import annotations
+
+from hostd.control.services import Services
+from hostd.errors import NotFoundError
+from hostd.functions.explain import span
+from hostd.functions.lookup import whole_id
+from hostd.model import Explanation
+from hostd.model.builds import BuildInfo
+
+
+async def list_builds(services: Services, *, limit: int) -> list[BuildInfo]:
+    """Those that run, then those that have ended; newest first."""
+    ended = await services.history.builds(limit=limit)
+    if not services.cluster.leads:  # It is asked only for its own history (``past.py``).
+        return ended
+    known = {each.id for each in ended}
+    running = [each for each in services.builder.running() if each.id not in known]
+    return [*reversed(running), *ended][:limit]
+
+
+async def find_build(services: Services, ref: str) -> BuildInfo:
+    """A build by id or unique prefix; NotFoundError, ConflictError."""
+    running = {each.id: each for each in services.builder.running()}
+    if (found := whole_id(ref, running, "build")) is not None:
+        return running[found]
+    if (ended := await services.history.build(ref)) is None:
+        raise NotFoundError(f"build {ref} does not exist", hint="hostctl image builds lists them")
+    return ended
+
+
+async def explain_build(services: Services, ref: str) -> Explanation:
+    """Where a build is, where its time went, or why it has failed."""
+    build, now_us = await find_build(services, ref), services.clock.wall_us()
+    wall_us = (build.finished_at_us or now_us) - build.created_at_us
+    lines = []
+    for step in build.steps:
+        took_us = now_us - step.started_at_us if step.state == "running" else step.duration_us
+        took = "cached" if step.state == "cached" else f"{step.state}, {span(took_us)}"
+        lines.append(f"step    {step.text}: {took}")
+    lines += [f"output  {line}" for line in build.output]
+    lines += [f"try     {build.hint}"] if build.hint else []
+    sentence = f"{build.id} {_why(build, span(wall_us))}"
+    return Explanation(id=build.id, sentence=sentence, lines=lines, wall_us=wall_us)
+
+
+def _why(build: BuildInfo, took: str) -> str:
+    if build.state == "running":
+        steps = [each.text for each in build.steps if each.state == "running"]
+        return f"runs for {took}" + (f", at {' and '.join(steps)}" if steps else "")
+    if build.state != "succeeded":
+        return f"{build.state} after {took}: {build.error.partition(chr(10))[0]}"
+    longest = max(build.steps, key=lambda each: each.duration_us)
+    return f"made {build.image_id} in {took}, of which {span(longest.duration_us)} {longest.text}"

@@ -1,0 +1,23 @@
+import { html } from "../vendor/preact.js";
+import { duration, stepText } from "../lib/fmt.js";
+import { useResource } from "../lib/live.js";
+import { Ago, Empty, Page, State } from "../lib/page.js";
+import { List, OWNER } from "../lib/table.js";
+
+/** @param {any} build */
+const last = (build) => build.steps.at(-1)?.text ?? build.error;
+
+const COLUMNS = [
+  { name: "Build", by: (/** @type {any} */ each) => each.id, of: (/** @type {any} */ each) => html`<a class="mono" href=${`/builds/${each.id}`}>${each.id}</a>` },
+  OWNER,
+  { name: "State", by: (/** @type {any} */ each) => each.state, of: (/** @type {any} */ each) => html`<${State} state=${each.state} />` },
+  { name: "Last step", wide: true, grow: true, by: last, of: (/** @type {any} */ each) => html`<code title=${last(each)}>${stepText(last(each))}</code>` },
+  { name: "Took", wide: true, right: true, of: (/** @type {any} */ each) => duration(each.finished_at_us && each.finished_at_us - each.created_at_us) },
+  { name: "Begun", right: true, by: (/** @type {any} */ each) => each.created_at_us, of: (/** @type {any} */ each) => html`<${Ago} at=${each.created_at_us} />` },
+];
+
+export default function Builds() {
+  const builds = useResource("/builds?limit=200", "metrics");
+  const empty = html`<${Empty} title="No builds yet" command="hostctl build .">Builds that run a step or fail are listed here.<//>`;
+  return html`<${Page} title="Builds" crumbs=${[["Images", "/images"]]} command="hostctl image builds"><${List} resource=${builds} columns=${COLUMNS} name="builds" empty=${empty} /><//>`;
+}
