@@ -34,6 +34,7 @@ from hostd.clock import SystemClock
 from hostd.config import Config
 from hostd.control import callbacks, deployments, past
 from hostd.control.calls_as_jobs import carry_over_jobs
+from hostd.control.cloud_access import keep_credentials
 from hostd.control.custom_domains import keep_certificates
 from hostd.control.draining import drain_hosts
 from hostd.control.holdings import StateRoots
@@ -264,6 +265,7 @@ async def run_daemon(config: Config, orders: Orders, ready: Callable[[], None]) 
                 services.cluster.run,
                 services.tls.run,
                 services.upgrades.run,
+                partial(keep_credentials, services),
                 partial(lead, services, leads),
                 partial(leave, services, orders),
             ]

@@ -128,7 +128,9 @@ async def provider_of(services: Services, pool: Pool) -> Account:
 
 
 async def keep_credentials(services: Services) -> None:
-    """Have the files that the state names, and no others. For every host of the lab."""
+    """Have the files that the state names, and no others."""
+    if services.cluster.is_guest:
+        return
 
     def offer(peers: Peers) -> None:
         peers.answer(SERVICE, Copy, partial(_answer, services))

@@ -43,6 +43,7 @@ SERVICES: Mapping[str, Caller] = {
     # Needs the random key that came with a container's input.
     "web.take": _GUEST,
     "build.step": _LAB,
+    "cloud.credentials": _LAB,  # And there for members only.
     "cloud.lease": _LAB,
     "cloud.notice": _LAB,
     "cloud.seal": _LAB,

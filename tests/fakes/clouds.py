@@ -18,8 +18,8 @@ from hostd.model.cloud import Pool
 
 LAB_ADDRESS = "198.51.100.7"
 """What the stand-ins tell a lab that asks for its public address."""
-NOWHERE = ("127.0.0.1", "127.0.0.1")
-"""The addresses of a machine that no hook has made."""
+NOWHERE = ("", "")
+"""The addresses of a machine that no hook has made: nothing is dialled."""
 
 
 @dataclass
