@@ -394,6 +394,7 @@ class Assembly:
             self.allocations.held,
             config.limits,
         )
+        self.reporter.saving = self.allocations.saving
         self.allocator = Allocator(clock, preempt_after_s=config.limits.preempt_after_s)
         self.allocations.on_released = self._free_at_once
         self.placer = Placer(
