@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 from hostd.build import Builder
 from hostd.clock import Clock
 from hostd.config import Config
+from hostd.control.cloud_controller import Leading
 from hostd.control.waiting import Waiters
 from hostd.fs import CAS, FileSystem, ImageStore, StoreKeeper
 from hostd.functions import Scheduler
@@ -119,6 +120,8 @@ class Services:
     """Of this host to other versions of hostd."""
     restart: Callable[[], None]
     """End the daemon in order and start it again in its place."""
+    cloud: Leading = field(default_factory=Leading)
+    """The controller of cloud pools."""
     deploying: asyncio.Lock = field(default_factory=asyncio.Lock)
     """Held while an app is published, brought back or stopped."""
     restored: asyncio.Event = field(default_factory=asyncio.Event)

@@ -54,6 +54,9 @@ class LaunchRow(Struct, frozen=True, kw_only=True):
     user: str = ""
     phase: Phase = "wanted"
     reason: str = ""
+    """Why it was launched, or why it ends."""
+    trouble: str = ""
+    """Why the last call of the cloud, to launch or to terminate it, must be repeated."""
     phases: tuple[Moment, ...] = ()
     steps: tuple[Moment, ...] = ()
     asked_at_us: int = 0
@@ -74,7 +77,7 @@ class LaunchRow(Struct, frozen=True, kw_only=True):
     idle_since_us: int = 0
     """0: it has work, or is not ready."""
     stop_at_us: int = 0
-    """Draining: what still runs then is preempted; 0: it may finish."""
+    """Draining: its work is preempted, and must have left by then; 0: it may finish."""
     sent_to_lab_bytes: int = 0
 
     @property
