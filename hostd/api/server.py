@@ -31,6 +31,7 @@ from hostd.api.routes import (
     endpoints,
     events,
     functions,
+    gpu_names,
     host_details,
     hosts,
     identity,
@@ -126,6 +127,7 @@ ROUTES: tuple[Route, ...] = (
     *login.ROUTES,
     *users.ROUTES,
     *shares.ROUTES,
+    *gpu_names.ROUTES,
     *notifications.ROUTES,
     *identity.ROUTES,
 )

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import time
+from urllib.parse import quote
 
 import click
 
-from hostd.cli.group import Command
+from hostd.cli.group import CommandGroup
 from hostd.cli.output import Columns, Item, print_list
 from hostd.cli.settings import Settings
+from hostd.errors import InvalidError
 
 
 def _memory(item: Item) -> str:
@@ -43,8 +45,77 @@ COLUMNS: Columns = (
 )
 
 
-@click.command(cls=Command)
-@click.pass_obj
-def command(settings: Settings) -> None:
+NAME_COLUMNS: Columns = (
+    ("NAME", lambda item: item["id"]),
+    ("MEANS", lambda item: " or ".join(item["means"]) or "itself"),
+    ("MODELS", lambda item: ", ".join(item["models"]) or "none here"),
+)
+NAMES = "/api/v1/gpu-names"
+MEMORY_GB = {
+    "T4": 16,
+    "L4": 24,
+    "A10": 24,
+    "A10G": 24,
+    "L40S": 48,
+    "RTX-PRO-6000": 96,
+    "A100": 40,
+    "A100-40GB": 40,
+    "A100-80GB": 80,
+    "H100": 80,
+    "H200": 141,
+    "B200": 180,
+    "B300": 288,
+}
+"""Of the GPUs that programs written for Modal name."""
+
+
+@click.group(cls=CommandGroup, invoke_without_command=True)
+@click.pass_context
+def command(context: click.Context) -> None:
     """Show GPUs and who uses them."""
-    print_list(settings, settings.request("GET", "/api/v1/gpus"), COLUMNS)
+    if context.invoked_subcommand is None:
+        print_list(context.obj, context.obj.request("GET", "/api/v1/gpus"), COLUMNS)
+
+
+@command.command("names")
+@click.pass_obj
+def list_names(settings: Settings) -> None:
+    """List the names that mean other GPUs here."""
+    print_list(settings, settings.request("GET", NAMES), NAME_COLUMNS)
+
+
+@command.command("map")
+@click.argument("names", metavar="NAME[,NAME]...")
+@click.argument("means", nargs=-1, required=True, metavar="MEANING...")
+@click.pass_obj
+def map_names(settings: Settings, names: str, means: tuple[str, ...]) -> None:
+    """Give work that asks for a GPU by NAME other GPUs, the first MEANING that is free.
+
+    A MEANING is a type such as RTX-4090; any; 24GB for any with that much memory or more; or
+    same-memory for any with as much as NAME has.
+    """
+    wanted = {
+        name: [_meaning(name, each.upper()) for each in means] for name in names.upper().split(",")
+    }
+    items = [
+        settings.request("PUT", f"{NAMES}/{quote(name, safe='')}", {"means": kinds})
+        for name, kinds in wanted.items()
+    ]
+    print_list(settings, {"items": items}, NAME_COLUMNS)
+
+
+@command.command("unmap")
+@click.argument("names", metavar="NAME[,NAME]...")
+@click.pass_obj
+def unmap_names(settings: Settings, names: str) -> None:
+    """Let names mean themselves again."""
+    for name in names.upper().split(","):
+        settings.request("DELETE", f"{NAMES}/{quote(name, safe='')}")
+
+
+def _meaning(name: str, word: str) -> str:
+    if word != "SAME-MEMORY":
+        return "-".join(word.split())
+    if name not in MEMORY_GB:
+        raise InvalidError(f"the memory of {name:.80} is not known", hint="name it, such as 24GB")
+    return f"{MEMORY_GB[name]}GB"

@@ -49,7 +49,7 @@ def main() -> int:
         print(f"modal client version: {VERSION} (hostd)")
         return 0
     if not words or words[0] in ("-h", "--help"):
-        print(f"Usage: modal {'|'.join(SAME)} ...\n\nRuns hostctl; see docs/modal.md.")
+        print(f"Usage: modal {'|'.join(SAME)} ...\n\nRuns hostctl; see docs/coming-from-modal.md.")
         return 0
     os.environ[VARIABLE] = "1"
     try:

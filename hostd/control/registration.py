@@ -26,6 +26,8 @@ from hostd.model import (
 from hostd.runtime.bundle import INIT_TARGET
 from hostd.runtime.function_spec import API_TARGET, IO_TARGET, LIB_TARGET, OUTPUT_TARGET
 
+SCALEDOWN_S_OF_0_1 = 1_200
+
 
 async def digests_of(services: Services, names: Iterable[str]) -> dict[str, Digest]:
     """What the store has under names like ``sha256:…`` and ``blake3:…``; the rest is left out.
@@ -156,6 +158,12 @@ async def _define(
     spec: FunctionSpec,
     layers: tuple[ImageId, ...],
 ) -> FunctionDefinition:
+    if spec.scaledown_window_s > SCALEDOWN_S_OF_0_1 and not services.store.all_hosts_know(3):
+        raise InvalidError(
+            f"function {spec.name} has scaledown_window={spec.scaledown_window_s:g}, and hosts"
+            f" with hostd 0.1.0 take {SCALEDOWN_S_OF_0_1} at most",
+            hint="upgrade all hosts first",
+        )
     serialized = None
     if spec.serialized is not None:
         serialized = (await digests_of(services, [spec.serialized])).get(spec.serialized)

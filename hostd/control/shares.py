@@ -7,6 +7,7 @@ from dataclasses import replace
 
 import msgspec
 
+from hostd.control.gpu_names import kinds_by_name
 from hostd.control.services import Services
 from hostd.errors import InvalidError, NotFoundError
 from hostd.model.shares import GPU_HOURS_DAYS, ShareChange, ShareInfo, ShareKind
@@ -27,7 +28,10 @@ async def load_rules(services: Services) -> None:
         users, groups = await store.shares.rules("user"), await store.shares.rules("group")
         is_capped = any(each.gpu_hours_max for each in (*users.values(), *groups.values()))
         hours = await _gpu_hours(services) if is_capped else {}
-        rules = replace(allocator.rules, users=users, groups=groups, gpu_hours=hours)
+        names = await kinds_by_name(services)
+        rules = replace(
+            allocator.rules, users=users, groups=groups, gpu_hours=hours, gpu_names=names
+        )
         allocator.set_rules(replace(rules, preempts=store.policy.preemption))
 
 

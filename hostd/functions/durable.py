@@ -193,6 +193,7 @@ class DurableCalls:
         call_id = call_id or CallId(new_id("fc"))
         if call_id in self._running:
             return call_id  # The client repeats a request whose answer it did not get.
+        self._scheduler.check_variant(function)
         lane = self._lane(function_id)
         is_direct = (
             last and not lane.has_more and lane.active < ACTIVE_MAX

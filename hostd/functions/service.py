@@ -227,6 +227,11 @@ class Scheduler:
         for each in functions:
             self._engine.fleet.check_possible(each)
 
+    def check_variant(self, function: FunctionDefinition) -> None:
+        """Refuse a new call of a variant that no host or pool could run: NoCapacityError."""
+        if function.variant_of and not self._engine.apps.pools[function.id].containers:
+            self._engine.fleet.check_possible(function)
+
     def tag_app(self, app_id: AppId, tags: dict[str, str]) -> None:
         """Replace the tags of an app; NotFoundError."""
         self._engine.apps.find(app_id).tags = tags
@@ -414,6 +419,8 @@ class Scheduler:
         if call_id in engine.answers.calls or call_id in engine.answers.recent:
             raise AlreadyExistsError(f"call {call_id} exists already")
         _check_kind(pool, method, kind)
+        if not origin and stored_at_us is None:  # One that goes on waits for hosts that are away.
+            self.check_variant(pool.function)
         if origin:  # The client may have noticed the loss before this host.
             for each in tuple(engine.answers.calls.values()):
                 if each.origin == origin and each.pool is pool:

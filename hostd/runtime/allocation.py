@@ -115,6 +115,8 @@ class Allocations:
     """Allocations that have left the table and are not closed: their last files are being saved."""
     _table: dict[str, HeldAllocation] = field(default_factory=dict)
     """Oldest first."""
+    live: dict[str, Allocation] = field(default_factory=dict)
+    """The allocation of each entry."""
     _changed: asyncio.Event = field(default_factory=asyncio.Event)
 
     def held(self) -> list[HeldAllocation]:
@@ -124,7 +126,7 @@ class Allocations:
     def hold(self, held: HeldAllocation) -> Allocation:
         """Enter an allocation in the table; ``Allocation.close`` must follow."""
         self._table[held.id] = held
-        allocation = Allocation(self, held)
+        allocation = self.live[held.id] = Allocation(self, held)
         if self.meter is not None:
             self.meter.begin(allocation)
         return allocation
@@ -132,6 +134,7 @@ class Allocations:
     def release(self, allocation_id: str) -> None:
         """Take an entry out of the table; may be repeated."""
         if (held := self._table.pop(allocation_id, None)) is not None:
+            self.live.pop(allocation_id, None)
             self._changed.set()
             if self.meter is not None:
                 self.meter.end(allocation_id)

@@ -203,6 +203,28 @@ class Cgroup:
             pids=self._pids(),
         )
 
+    def members(self) -> list[int]:
+        """Host pids of the processes in its group for memory; cheaper than ``processes``."""
+        path = self._paths.get("memory") or self._paths.get(UNIFIED)
+        return [int(pid) for pid in (path / "cgroup.procs").read_bytes().split()] if path else []
+
+    def held_bytes(self) -> int:
+        """Its memory without the cache of files, which the kernel can take back."""
+        if (path := self._paths.get("memory")) is not None:
+            return sum(_read_field(path / "memory.stat", key) for key in ("rss", "shmem"))
+        path = self._paths.get(UNIFIED)
+        return (
+            sum(_read_field(path / "memory.stat", key) for key in ("anon", "shmem")) if path else 0
+        )
+
+    def limits_above(self) -> list[int]:
+        """The memory limits of the groups that it lies in, in bytes."""
+        path = self._paths.get("memory") or self._paths.get(UNIFIED)
+        name = "memory.limit_in_bytes" if "memory" in self._paths else "memory.max"
+        return [
+            limit for each in (path.parents if path else ()) if (limit := _read_int(each / name))
+        ]
+
     def oom_kills(self) -> int:
         """How many processes the kernel killed at the container's memory limit."""
         memory_v1 = self._paths.get("memory")

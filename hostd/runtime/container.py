@@ -235,6 +235,11 @@ class Container:
         """Call this when PID 1 has ended."""
         self._process.exited().add_done_callback(lambda _: callback())
 
+    @property
+    def cgroup(self) -> Cgroup:
+        """Its groups."""
+        return self._cgroup
+
     def others(self) -> set[int]:
         """The host's pids of all its processes but PID 1."""
         return self._cgroup.processes() - {self.pid}

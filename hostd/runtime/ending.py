@@ -98,10 +98,13 @@ def _how(exited: ContainerExit) -> dict[str, Any]:
 
 
 def _out_of_memory(exited: ContainerExit, *, who: str, limit_bytes: int | None) -> Error:
-    limit = f"its limit of {limit_bytes // MIB} MiB" if limit_bytes else "the limit of this host"
     peak = f" (peak {exited.peak_bytes // MIB} MiB)" if exited.peak_bytes else ""
+    text = f"{who} was killed by the kernel when its host ran out of memory{peak}"
+    if limit_bytes:
+        limit = f"its limit of {limit_bytes // MIB} MiB"
+        text = f"{who} used more memory than {limit}{peak} and was killed by the kernel"
     return OutOfMemoryError(
-        f"{who} used more memory than {limit}{peak} and was killed by the kernel",
+        text,
         hint="raise memory= of the function",
         limit_bytes=limit_bytes,
         peak_bytes=exited.peak_bytes,

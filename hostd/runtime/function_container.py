@@ -41,7 +41,7 @@ from hostd.ids import ContainerId
 from hostd.log import get_logger
 from hostd.model import FunctionDefinition, HeldInput, InputTimings, OutputStatus, RunnerInput
 from hostd.runner import wire
-from hostd.runtime import disk_use, web_hub
+from hostd.runtime import disk_use, oom_order, web_hub
 from hostd.runtime.allocation import Setup, Workload, finish_in_thread
 from hostd.runtime.attachments import Attached
 from hostd.runtime.ending import Stage, Tail, Verdict, exit_error, with_tail
@@ -486,6 +486,8 @@ class FunctionContainer(Workload):
             self._decide(Verdict(error=ContainerStartError(text), by_itself=True))
             return
         self._stage = Stage.LOADING
+        if self._function.spec.memory_mib and self._container is not None:
+            oom_order.rank([(self._container.cgroup, self._function.spec.memory_mib)])
         self._events.container_state(self.id, "warming")
         self._task(self._send_load)
 

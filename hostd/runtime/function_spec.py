@@ -139,9 +139,14 @@ def container_spec(
 
 
 def memory_limit_bytes(function: FunctionDefinition, default_mib: int) -> int | None:
-    """Where the kernel kills: the limit, else the request, else the host's default (0: none)."""
+    """Where the kernel kills: the limit, else the host's default (0: none), at least the request.
+
+    A job that runs as a call has its request as its limit, as every job has.
+    """
     spec = function.spec
-    limit_mib = spec.memory_limit_mib or spec.memory_mib or default_mib
+    if spec.module == JOB_MODULE:
+        default_mib = spec.memory_mib or default_mib
+    limit_mib = spec.memory_limit_mib or (default_mib and max(default_mib, spec.memory_mib or 0))
     return limit_mib * MIB if limit_mib else None
 
 

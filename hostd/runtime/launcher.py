@@ -22,6 +22,7 @@ from hostd.errors import AlreadyExistsError, DaemonStoppedError
 from hostd.ids import ContainerId
 from hostd.log import get_logger
 from hostd.model import FunctionDefinition
+from hostd.runtime import oom_order
 from hostd.runtime.allocation import Allocations
 from hostd.runtime.credentials import ContainerCredentials
 from hostd.runtime.events import ContainerEvents
@@ -45,6 +46,7 @@ STARTS_MAX = 8
 (2-4 per core are best, measured)."""
 CLEAN_UPS_MAX = 4
 """Ends are less urgent than starts."""
+RANK_EVERY_S = 2.0
 NOTE_EVERY_S = 0.25
 """How often inputs in containers are written down for the next daemon."""
 CLOSE_TIMEOUT_S = 20.0
@@ -126,6 +128,7 @@ class Launcher:
                 self.memory.start()
                 await asyncio.to_thread(self._prepare, list(self.survivors.values()))
                 self._shop.staged.set()
+                self._tasks.create_task(self._keep_ranks())
                 while True:
                     await asyncio.sleep(NOTE_EVERY_S)
                     self.note_inputs()
@@ -133,6 +136,18 @@ class Launcher:
                 self._end_survivors()
                 await self._end_all()
                 self.memory.close()
+
+    async def _keep_ranks(self) -> None:
+        """Keep the order in which the kernel would end containers, those of all kinds."""
+        while True:
+            await asyncio.sleep(RANK_EVERY_S)
+            running = [
+                (each.container.cgroup, each.held.memory_mib)
+                for each in self._shop.allocations.live.values()
+                if each.container is not None and each.container.is_running
+            ]
+            if any(request_mib for _, request_mib in running):
+                await asyncio.to_thread(oom_order.rank, running)
 
     async def wait_lib(self) -> Path:
         """The directory with the runner and the SDK, which ``run`` begins by making."""

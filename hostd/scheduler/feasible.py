@@ -108,7 +108,8 @@ def _too_small(
         there = "; ".join(dict.fromkeys(described(host.gpus) for host in hosts if host.gpus))
         return NoCapacityError(
             f"no host has gpu={' or '.join(demand.gpu)}, {asks} (there is {there or 'no GPU'})",
-            hint="ask for GPUs that one host has; hostctl host list shows them",
+            hint="ask for GPUs that one host has; hostctl host list shows them, and an operator"
+            " can let a name mean others: hostctl gpu map",
         )
     which = "no host with such GPUs has" if demand.gpu else "no host has"
     if demand.cpu > (most := max(host.cpu for host in equipped)):

@@ -18,7 +18,7 @@ from hostd.clock import Clock, scaled
 from hostd.errors import ConnectionError, ResourceExhaustedError
 from hostd.ids import HostId, is_guest
 from hostd.model.allocations import HeldAllocation, StartRange, WaitingRequest
-from hostd.scheduler import feasible, reasons
+from hostd.scheduler import feasible, gpu_names, reasons
 from hostd.scheduler.burst import CloudDemand, CloudPlan
 from hostd.scheduler.cloud_demand import DemandWatch
 from hostd.scheduler.fair_share import Standings, Usage
@@ -78,6 +78,8 @@ class Allocator:
         """Held by whoever reads the rules in order to set them."""
         self.on_preempt: Callable[[str, AllocationRequest], None] = lambda _id, _taker: None
         """Ends a container of a request with ``is_preemptible``, for the request that follows."""
+        self.gpu_memory_gib: dict[str, float] = {}
+        """By model, as drivers have said: it is still known while their hosts are away."""
         self.cloud = Cloud()
         """Changed through ``set_cloud``."""
         self.queue = Queue()
@@ -142,9 +144,12 @@ class Allocator:
         for host in tuple(self._guests.values()):
             self.set_host(host)
 
+    def _placed(self, request: AllocationRequest) -> AllocationRequest:
+        return self.cloud.placed(gpu_names.renamed(request, self.rules.gpu_names), self.rules)
+
     def _place_anew(self) -> None:
         for request in list(self.queue):
-            if (placed := self.cloud.placed(request, self.rules)) is not request:
+            if (placed := self._placed(request)) is not request:
                 self.queue.put(placed)
         self._changed()
 
@@ -183,12 +188,15 @@ class Allocator:
 
     def check_possible(self, request: AllocationRequest) -> None:
         """Refuse what no host or cap ever allows: NoCapacityError, ResourceExhaustedError."""
+        request = gpu_names.renamed(request, self.rules.gpu_names)
         feasible.check_possible(request, self.possible_hosts(request))
         check_caps(request, self.rules)
 
     def submission_notes(self, request: AllocationRequest) -> list[str]:
         """What the owner of a new request should know."""
-        return notes_for(request, self.queue, self.ledger, self.rules)
+        meanings = gpu_names.notes(request.demand.gpu, self.rules.gpu_names)
+        request = gpu_names.renamed(request, self.rules.gpu_names)
+        return meanings + notes_for(request, self.queue, self.ledger, self.rules)
 
     async def forecast(self, request_ids: Collection[str]) -> dict[str, StartRange]:
         """When those of the requests that wait are expected to start."""
@@ -216,7 +224,7 @@ class Allocator:
             on_start: called for each copy that may start, when that has left the queue. It calls
                 ``take`` for each container, unless it wants none any more.
         """
-        request, earlier = self.cloud.placed(request, self.rules), self.queue.get(request.id)
+        request, earlier = self._placed(request), self.queue.get(request.id)
         if earlier is not None and request.tier is Tier.FIRST:
             request = request.as_heir(min(earlier.heirs, request.copies))
         if earlier != request:

@@ -49,6 +49,8 @@ class Demand:
     memory_mib: int = 0
     gpu: tuple[str, ...] = ()
     """Wishes (``A100:2``); a later one counts when no host can fulfil those before it."""
+    gpu_as_asked: tuple[str, ...] = ()
+    """The owner's own wishes, where their names mean others here (``gpu_names.py``)."""
 
 
 class Constraints(NamedTuple):

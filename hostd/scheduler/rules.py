@@ -33,6 +33,8 @@ class Rules:
     groups: Mapping[str, ShareRule] = field(default_factory=dict)
     gpu_hours: Mapping[str, float] = field(default_factory=dict)
     """That each owner has held in the days that a cap counts."""
+    gpu_names: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+    """The kinds of GPUs that a name means here."""
     preempts: bool = True
     preempt_after_s: float = 600
     """A job that is no scavenger runs so long before it may be preempted."""

@@ -71,7 +71,7 @@ def _check_volumes(what: str, volumes: Mapping[str, object]) -> None:
 def resolved(
     fields: dict[str, object], client: Client, environment: str | None = None
 ) -> dict[str, object]:
-    """The fields with the objects as the API names them.
+    """The fields with the objects as the API names them; GPUs that mean others are told of.
 
     Args:
         fields: of a function or a sandbox.
@@ -83,6 +83,10 @@ def resolved(
     """
     environment = environment_of(environment)
     done = dict(fields)
+    if isinstance(wishes := done.get("gpu"), list):
+        from hostd.sdk.gpu_names import tell_meanings
+
+        tell_meanings(client, wishes)
     secrets = done.get("secrets")
     if isinstance(secrets, list):
         done["secrets"] = [secret.reference(client, environment) for secret in secrets]

@@ -1,8 +1,8 @@
 """What Modal's client has and hostd ignores or refuses, each with the sentence that a user gets.
 
 ``tests/modal_surface.py`` holds these tables against the real client, and makes the table of
-docs/modal.md from them. A name is ``Class.member``, ``submodule.name`` or ``submodule.*``; keywords
-follow in parentheses. This module is loaded when a program meets one of them.
+docs/coming-from-modal.md from them. A name is ``Class.member``, ``submodule.name`` or
+``submodule.*``; keywords follow in parentheses. This module is loaded when a program meets one.
 """
 
 from __future__ import annotations
@@ -209,7 +209,9 @@ def refusal(name: str, keyword: str = "") -> InvalidError:
     """The error for a name, or for a keyword of it."""
     sentence = _sentence(REFUSED, name, keyword) or _sentence(REFUSED, f"{name.split('.')[0]}.*")
     what = f"{name}: {keyword}=" if keyword else name
-    return InvalidError(f"{what} is not supported: {sentence}", hint="docs/modal.md lists all")
+    return InvalidError(
+        f"{what} is not supported: {sentence}", hint="docs/coming-from-modal.md lists all"
+    )
 
 
 def _asks_nothing(keyword: str, value: object) -> bool:

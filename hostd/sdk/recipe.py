@@ -59,7 +59,7 @@ def build_request(
     if auth:
         request["registry_auth"] = auth
     for number, step in enumerate(steps):
-        if client is not None and step.keys() & {"secrets", "mounts"}:
+        if client is not None and step.keys() & {"secrets", "mounts", "gpu"}:
             own = {"environment": environment_of(environment)}
             steps[number] = {**resolved(step, client, environment), **own}
     first = steps[0]

@@ -180,9 +180,8 @@ class Sandbox:
         if app is not None:
             request["app"] = _app_name(app)
         client = client or Client.shared()
-        request.update(
-            resolved(attached_fields("Sandbox.create", secrets, volumes or {}), client, environment)
-        )
+        request.update(attached_fields("Sandbox.create", secrets, volumes or {}))
+        request = resolved(request, client, environment)
         image = image or Image.debian_slim()
         request["image_id"] = image_id = build_whole(client, image, verbose=verbose)
         request["args"] = command_in(client, image, image_id, _words(args))

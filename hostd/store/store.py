@@ -47,6 +47,7 @@ from hostd.store.certificates import Certificates
 from hostd.store.change import Change
 from hostd.store.dicts import Dicts
 from hostd.store.disk import BALLAST_BYTES, Disk, Outcome
+from hostd.store.gpu_names import GPUNames
 from hostd.store.guests import Guests
 from hostd.store.hosts import Hosts
 from hostd.store.images import Images
@@ -118,6 +119,7 @@ class Store:
         self.notifications = Notifications(reader)
         self.usage = UsageRecords(reader)
         self.shares = Shares(reader)
+        self.gpu_names = GPUNames(reader)
         self.accounting = Accounting(reader)
         self.callbacks = Callbacks(reader)
         self.artifacts = Artifacts(reader)

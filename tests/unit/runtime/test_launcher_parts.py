@@ -171,11 +171,13 @@ def test_what_the_container_gets_is_read_only() -> None:
     [
         ({}, 0, None),
         ({}, 256, 256),
-        ({"memory_mib": 100}, 256, 100),
+        ({"memory_mib": 100}, 0, None),
+        ({"memory_mib": 100}, 256, 256),
+        ({"memory_mib": 300}, 256, 300),
         ({"memory_mib": 100, "memory_limit_mib": 200}, 256, 200),
     ],
 )
-def test_memory_limit_is_the_limit_then_the_request_then_the_default(
+def test_memory_limit_is_the_limit_else_the_default_and_never_a_request_alone(
     options: dict[str, int], default: int, limit_mib: int | None
 ) -> None:
     expected = None if limit_mib is None else limit_mib << 20

@@ -1,0 +1,271 @@
+"""Programs written for Modal, started in the ways that their authors start them."""
+
+import os
+import site
+import subprocess
+import sys
+import sysconfig
+import textwrap
+import venv
+from pathlib import Path
+
+import pytest
+
+import hostd
+from tests.cluster.lab import wait_for
+from tests.daemon_process import ROOT, DaemonProcess, free_port, shared_data_dir
+from tests.gpu_lab import give_gpus
+
+
+@pytest.fixture(scope="module")
+def daemon(tmp_path_factory):
+    """With four GPUs of 80 GB, and web endpoints."""
+    running = DaemonProcess(shared_data_dir(), **{"web.listen": f"127.0.0.1:{free_port()}"})
+    give_gpus(running, tmp_path_factory.mktemp("gpus"))
+    with pytest.MonkeyPatch.context() as patch, running as process:
+        patch.setenv("HOSTD_SOCKET", str(process.socket))
+        yield process
+
+
+class Laptop:
+    """A virtual environment that has hostd, and a project's directory."""
+
+    def __init__(self, daemon, directory: Path) -> None:
+        self.project, self.home = directory / "project", directory / "venv"
+        venv.create(self.home, symlinks=True)
+        self.packages = Path(sysconfig.get_path("purelib", "venv", {"base": str(self.home)}))
+        (self.packages / "hostd.pth").write_text("\n".join([str(ROOT), *site.getsitepackages()]))
+        self.env = {**daemon.environ, "PATH": f"{self.home}/bin:{os.defpath}", "PYTHONPATH": ""}
+        self.project.mkdir()
+
+    def write(self, name: str, text: str) -> None:
+        path = self.project / name
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(textwrap.dedent(text))
+
+    def sh(self, line: str, status: int = 0) -> subprocess.CompletedProcess:
+        done = subprocess.run(
+            line.replace("hostctl", "python -m hostd.cli"), shell=True, env=self.env,
+            cwd=self.project, capture_output=True, text=True, timeout=300,
+        )  # fmt: skip
+        assert done.returncode == status, done.stdout + done.stderr
+        return done
+
+
+@pytest.fixture
+def laptop(daemon, tmp_path):
+    return Laptop(daemon, tmp_path)
+
+
+def test_the_name_and_its_meanings_reach_every_place_where_the_program_runs(laptop):
+    laptop.write("mylib/__init__.py", "VALUE = 7")
+    laptop.write("enter.sh", 'export ENTERED=yes\nexec "$@"\n')
+    laptop.write("jobs/__init__.py", "raise SystemExit('a script is no part of its package')")
+    laptop.write("jobs/beside.py", "")
+    laptop.write("jobs/s.py", """
+        import os, subprocess, sys, time, urllib.request
+        import modal, mylib
+
+        def prepare():
+            open("/prepared", "w").write(modal.__name__)
+
+        image = (
+            modal.Image.debian_slim().add_local_python_source("mylib", copy=True)
+            .run_function(prepare).add_local_file("enter.sh", "/enter.sh", copy=True)
+            .entrypoint(["/bin/sh", "/enter.sh"])
+        )
+        app = modal.App("places", image=image)
+
+        def child(code):
+            return subprocess.check_output([sys.executable, "-c", code], text=True).strip()
+
+        @app.function()
+        def look():
+            said = child("import yarl, modal, mylib; print(modal.is_local(), mylib.VALUE)")
+            return open("/prepared").read(), os.environ["ENTERED"], said
+
+        @app.function(timeout=0.1, startup_timeout=120)
+        def slow():
+            time.sleep(600)
+
+        @app.function()
+        @modal.wsgi_app()
+        def site():
+            def answer(environ, start):
+                start("200 OK", [])
+                return [environ["PATH_INFO"].encode()]
+            return answer
+
+        @app.local_entrypoint()
+        def main():
+            import beside
+            call = slow.spawn()
+            assert look.remote() == ("modal", "yes", "False 7")
+            assert child("import modal; print(modal.App.__module__)") == "hostd.sdk.app"
+            url = site.get_web_url()
+            for address, path in ((url + "x", "/x"), (url + "/x", "/x"), (url[:-1] + "?a=/", "/")):
+                assert urllib.request.urlopen(address, b"").read().decode() == path
+            while True:
+                try:
+                    call.get(timeout=0.1)
+                except TimeoutError as error:
+                    assert "no result" in str(error)
+                except modal.exception.FunctionTimeoutError:
+                    break
+            for attempt in ("remote", "spawn"):
+                try:
+                    getattr(look.with_options(gpu="B200"), attempt)()
+                except modal.exception.ResourceExhaustedError as error:
+                    print(attempt, str(error)[:20])
+    """)  # fmt: skip
+    said = laptop.sh("hostctl run --modal jobs/s.py").stdout
+    assert said == "remote no host has gpu=B200\nspawn no host has gpu=B200\n"
+
+
+@pytest.mark.long
+def test_the_installed_name_and_command_take_modals_spelling(laptop):
+    laptop.write("s.py", """
+        import os, aiohttp, modal
+        lab, other = modal.App("spelling"), modal.App("not-deployed")
+
+        @lab.cls()
+        class Talker:
+            word: str = modal.parameter()
+            @modal.method()
+            def say(self, times: int = 1):
+                return self.word * times
+
+        @lab.function(name="renamed")
+        def where(*words):
+            return " ".join([os.environ["MODAL_ENVIRONMENT"], *words])
+
+        if __name__ == "__main__":
+            lab.deploy()
+            print(where.remote(), Talker(word="w").say.remote(), where.autoscaler.settings().min_containers)
+            print([each.name for each in modal.experimental.list_deployed_apps()])
+            lab.stop()
+    """)  # fmt: skip
+    laptop.sh("hostctl modal install && hostctl modal install && modal environment create dev")
+    laptop.sh("modal run -w out s.py::lab.Talker.say --word ab --times 2")
+    assert (laptop.project / "out").read_text() == "abab"
+    assert laptop.sh("modal run --env dev s.py::where --a 1").stdout == "dev --a 1\n"
+    assert (
+        laptop.sh("MODAL_ENVIRONMENT=dev python -m modal run s.py::lab.renamed").stdout == "dev\n"
+    )
+    assert laptop.sh("MODAL_ENVIRONMENT=dev python s.py").stdout == "dev w 0\n['spelling']\n"
+    assert "not-deployed" not in laptop.sh("modal deploy s.py::lab -e dev").stdout
+    laptop.sh("modal app stop spelling -y --env dev && modal serve --timeout 1 s.py::lab")
+    laptop.sh("hostctl modal uninstall && ! python -c 'import modal' && ! command -v modal")
+
+
+def test_the_real_client_is_not_overwritten(laptop):
+    (laptop.packages / "modal").mkdir()
+    (laptop.packages / "modal/__init__.py").write_text("")
+    assert "is not overwritten" in laptop.sh("hostctl modal install", 5).stderr
+    assert not (laptop.home / "bin/modal").exists()
+    assert not (laptop.packages / "modal.py").exists()
+
+
+@pytest.mark.long
+def test_installed_packages_go_along_and_scripts_run_as_scripts(laptop):
+    (laptop.packages / "labpkg").mkdir()
+    (laptop.packages / "labpkg/__init__.py").write_text(
+        "import modal\napp = modal.App()\n@app.function()\ndef f():\n    return __file__\n"
+    )
+    assert laptop.sh("hostctl run --modal -m labpkg").stdout == "/root/labpkg/__init__.py\n"
+    laptop.write("s.py", """
+        import sys, modal
+        from modal.exception import SandboxFilesystemNotFoundError
+        from modal.types import FileType
+        if __name__ == "__main__":
+            app = modal.App.lookup("boxes", create_if_missing=True)
+            image = modal.Image.debian_slim().entrypoint(["env", "A=entered"])
+            box = modal.Sandbox.create("sh", "-c", "echo $A; exec sleep 600", app=app, image=image)
+            box.filesystem.write_text("abc", "/new/file")
+            found = box.filesystem.stat(remote_path="/new/file")
+            assert (found.type, found.size) == (FileType.FILE, 3)
+            assert [each.object_id for each in modal.Sandbox.list(app_id=app.app_id)] == [box.object_id]
+            try:
+                box.filesystem.read_text("/none")
+            except SandboxFilesystemNotFoundError as error:
+                print(next(box.stdout).strip(), error.filename, sys.argv[1:], image.object_id[:3])
+            box.terminate()
+    """)  # fmt: skip
+    assert laptop.sh("hostctl run --modal s.py --x").stdout == "entered /none ['--x'] im-\n"
+
+
+@pytest.mark.long
+def test_an_entrypoint_and_a_steps_timeout_are_never_silent(laptop):
+    laptop.write("s.py", """
+        import hostd
+        app = hostd.App(image=hostd.Image.debian_slim().entrypoint(["false"]))
+        @app.function()
+        def f():
+            return "ran"
+    """)  # fmt: skip
+    done = laptop.sh("hostctl run s.py")
+    assert (done.stdout, "ENTRYPOINT ['false'] is ignored" in done.stderr) == ("ran\n", True)
+    assert "must exec its arguments" in laptop.sh("hostctl run --modal s.py", 10).stderr
+    laptop.write("slow.py", """
+        import time, hostd
+        def wait():
+            time.sleep(600)
+        if __name__ == "__main__":
+            hostd.Image.debian_slim().run_function(wait, timeout=0.2).build()
+    """)  # fmt: skip
+    assert "longer than its timeout of 0.2 s" in laptop.sh("python slow.py", 1).stderr
+
+
+@pytest.mark.long
+def test_a_mapped_gpu_is_given_and_told_of_once(laptop):
+    laptop.write("s.py", """
+        import glob, modal
+        app = modal.App()
+        @app.function(gpu="b200:2")
+        def f():
+            return len(glob.glob("/dev/nvidia[0-9]"))
+        @app.local_entrypoint()
+        def main():
+            print(f.remote(), f.with_options(gpu="B200").remote())
+    """)  # fmt: skip
+    assert "hostctl gpu map" in laptop.sh("hostctl run --modal s.py", 8).stderr
+    laptop.sh("hostctl gpu map B200,A10G same-memory && hostctl run --modal s.py", 8)
+    assert "H100" in laptop.sh("hostctl gpu map B200 48GB").stdout
+    done = laptop.sh("hostctl run --modal s.py")
+    assert done.stdout == "2 1\n"
+    assert done.stderr.count("gpu B200 means NVIDIA H100 80GB HBM3 here") == 1
+    laptop.sh("hostctl gpu unmap B200,A10G && hostctl run --modal s.py", 8)
+
+
+def test_memory_is_a_request_and_what_is_most_over_it_would_end_first(daemon):
+    app = hostd.App("memory")
+    large_mib = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") // 2**20 // 20
+
+    @app.function(serialized=True, memory=16)
+    def score(mib: int) -> int:
+        sys.kept = b"x" * (mib << 20)
+        return int(Path("/proc/self/oom_score").read_text())
+
+    with app.run():
+        over = score.remote(100)
+        within = score.with_options(memory=large_mib).remote(150)
+    assert over > within
+
+
+@pytest.mark.long
+def test_all_processes_of_a_container_count_towards_its_rank(daemon):
+    app = hostd.App("workers")
+    mib = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") // 2**20 // 200
+
+    @app.function(serialized=True, memory=16)
+    def adjustment(workers: int) -> int:
+        for _ in range(workers):
+            subprocess.Popen(
+                ["python3", "-c", f"x = b'x' * ({mib} << 20); import time; time.sleep(600)"]
+            )
+        return int(Path("/proc/self/oom_score_adj").read_text())
+
+    with app.run():
+        alone = adjustment.remote(0)
+        adjustment.remote(3)
+        wait_for("two workers beside the largest count", lambda: adjustment.remote(0) >= alone + 8)
