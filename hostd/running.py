@@ -35,6 +35,7 @@ from hostd.config import Config
 from hostd.control import callbacks, deployments, past
 from hostd.control.calls_as_jobs import carry_over_jobs
 from hostd.control.cloud_access import keep_credentials
+from hostd.control.cloud_lab import keep_cloud, restore_cloud
 from hostd.control.custom_domains import keep_certificates
 from hostd.control.draining import drain_hosts
 from hostd.control.holdings import StateRoots
@@ -163,6 +164,7 @@ async def lead(services: Services, ready: asyncio.Event) -> None:
 async def _work_as_leader(services: Services, ready: asyncio.Event) -> None:
     await asyncio.gather(services.monitor.rebuild(), services.attempts.begin())
     await restore_usage(services)
+    await restore_cloud(services)
     await deployments.restore(services)
     services.restored.set()
     ready.set()
@@ -174,6 +176,7 @@ async def _work_as_leader(services: Services, ready: asyncio.Event) -> None:
             services.sites.run,
             partial(drain_hosts, services.scheduler, services.cluster, services.clock),
             partial(keep_usage, services),
+            partial(keep_cloud, services),
             services.guests.run,
             services.durable.run,
             services.attempts.run,

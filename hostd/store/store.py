@@ -45,6 +45,7 @@ from hostd.store.callbacks import Callbacks
 from hostd.store.calls import Calls
 from hostd.store.certificates import Certificates
 from hostd.store.change import Change
+from hostd.store.cloud_records import CloudRecords
 from hostd.store.dicts import Dicts
 from hostd.store.disk import BALLAST_BYTES, Disk, Outcome
 from hostd.store.gpu_names import GPUNames
@@ -119,6 +120,7 @@ class Store:
         self.notifications = Notifications(reader)
         self.usage = UsageRecords(reader)
         self.shares = Shares(reader)
+        self.cloud = CloudRecords(reader)
         self.gpu_names = GPUNames(reader)
         self.accounting = Accounting(reader)
         self.callbacks = Callbacks(reader)

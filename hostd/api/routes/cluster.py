@@ -13,7 +13,7 @@ from aiohttp import web
 from hostd.api.forwarding import forward
 from hostd.api.route import V1, Route, body_of, reply, reply_list
 from hostd.api.services import services_of
-from hostd.control import cluster_check, policy
+from hostd.control import cloud, cluster_check, policy
 from hostd.control.services import Services
 from hostd.errors import ConflictError, InternalError, InvalidError
 from hostd.model import BackupInfo, DoctorCheck, LeaderChange, LeaderInfo, MemberInfo
@@ -78,7 +78,8 @@ async def check_cluster(request: web.Request) -> web.StreamResponse:
         return reply_list([failure])
     if not services.store.cluster.is_leader:
         return await forward(services, request, await services.cluster.wait_leader())
-    return reply_list(await cluster_check.findings(services.store))
+    found = await cluster_check.findings(services.store)
+    return reply_list([*found, *await cloud.findings(services)])
 
 
 async def show_policy(request: web.Request) -> web.Response:
