@@ -21,6 +21,7 @@ from hostd.store import (
     certificates,
     cloud,
     dicts,
+    former_workers,
     gpu_names,
     guests,
     hosts,
@@ -80,6 +81,7 @@ DOMAINS: tuple[Domain, ...] = (
     accounting.DOMAIN,
     cloud.DOMAIN,
     guests.DOMAIN,
+    former_workers.DOMAIN,
     once.domain(lambda db, index, data: apply(db, index, decode(data))),
 )
 

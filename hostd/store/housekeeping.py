@@ -12,6 +12,7 @@ from hostd.clock import Clock
 from hostd.errors import Error
 from hostd.log import get_logger
 from hostd.store.dicts import DropUnusedEntries
+from hostd.store.former_workers import ExpireWorkers
 from hostd.store.memory_snapshots import DropExpiredMemorySnapshots
 from hostd.store.objects import DropExpiredObjects
 from hostd.store.queues import DropExpiredPartitions
@@ -51,3 +52,5 @@ class Housekeeper:
             await store.propose(DropExpiredPartitions(at_us=now_us))
         if await store.memory_snapshots.has_expired(now_us):
             await store.propose(DropExpiredMemorySnapshots(at_us=now_us))
+        if store.all_hosts_know(3) and await store.former_workers.is_due(now_us):
+            await store.propose(ExpireWorkers(at_us=now_us))

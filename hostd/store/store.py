@@ -48,6 +48,7 @@ from hostd.store.change import Change
 from hostd.store.cloud_records import CloudRecords
 from hostd.store.dicts import Dicts
 from hostd.store.disk import BALLAST_BYTES, Disk, Outcome
+from hostd.store.former_workers import FormerWorkers
 from hostd.store.gpu_names import GPUNames
 from hostd.store.guests import Guests
 from hostd.store.hosts import Hosts
@@ -107,7 +108,7 @@ class StoreStatistics:
 class Store:
     """The state of this cluster. Open one per data directory; use it from one event loop."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0915 - a line for each domain
         self, disk: Disk, reader: Reader, *, clock: Clock, transport: Transport | None = None
     ) -> None:
         self._disk = disk
@@ -136,6 +137,7 @@ class Store:
         self.volumes = Volumes(reader)
         self.hosts = Hosts(reader)
         self.guests = Guests(reader)
+        self.former_workers = FormerWorkers(reader)
         self.users = Users(reader)
         self.certificates = Certificates(reader)
         self.proxy_tokens = ProxyTokens(reader)
