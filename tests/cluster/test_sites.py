@@ -1,0 +1,42 @@
+"""Real guests of one site: they find each other, share traces, and hold up no upgrade."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.cluster.guests import _daemon, lab_with_guests
+from tests.cluster.lab import wait_for
+
+pytestmark = [pytest.mark.cluster, pytest.mark.root, pytest.mark.long]
+
+IMPORTS = "import asyncio, decimal, email.parser, http.client, json, sqlite3, unittest"
+
+
+def test_the_second_guest_gets_a_jobs_first_reads_in_batches_and_upgrades_leave_guests_out():
+    with lab_with_guests("first", "second", "away") as lab:
+        first, second, _ = lab.guests.values()
+
+        def run_on(guest):
+            where = "--name", "train", "--label", f"place={guest.name}"
+            job = lab.hostctl(
+                "submit", "-o", "id", "--no-files", *where, "--", "python", "-c", IMPORTS
+            )
+            path = f"/jobs/{job.strip()}"
+            wait_for("its end", lambda: lab.ask("GET", path)["ended_at_us"])
+            assert lab.ask("GET", path)["state"] == "succeeded"
+            return lab.ask("GET", f"/hosts/{guest.id}/status")["statistics"]["fs"]["fetch"]
+
+        run_on(first)
+        wait_for("the trace", lambda: "trace recorded" in lab.daemon.log())
+        with _daemon(second.data_dir, second.address, log_level="debug") as neighbour:
+            lab.wait_reported("second")
+            wait_for("they meet", lambda: f"host={second.id}" in lab.daemon.log())
+            assert run_on(second)["batches"] > 0
+            assert "source='hosts of this site'" in neighbour.log()
+
+            leader = lab.members[0].client()
+            plan = leader.upload("/api/v1/upgrade/plan", iter([b""]))
+            assert (plan["hosts"], plan["away"]) == ([], [])
+            listed = {each["id"] for each in lab.ask("GET", "/upgrade")["items"]}
+            assert listed.isdisjoint(each.id for each in lab.guests.values())
+            assert "changed" in lab.hostctl("upgrade", "apply")
