@@ -57,6 +57,7 @@ COMMANDS: dict[str, tuple[str, str, str]] = {
     "fetch": ("fetch", "Put a model or data set of Hugging Face into the model cache.", "Things"),
     "secret": ("secret", "Keep environment variables for containers.", "Things"),
     "host": ("host", "Look at the cluster's hosts; add, rest and remove them.", "Things"),
+    "cloud": ("cloud", "Let the leader launch cloud instances when the lab is full.", "Things"),
     "user": ("user", "Decide who may use the cluster, and for what.", "Access"),
     "share": ("share", "See who is entitled to what; set groups, weights and caps.", "Access"),
     "token": ("token", "Let programs and laptops in, as a user.", "Access"),

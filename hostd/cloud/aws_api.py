@@ -155,7 +155,7 @@ class Api:
         except ParamValidationError as error:
             raise CloudError("setup", f"{operation} cannot be asked: {error}") from None
         except (BotoCoreError, ResponseParserError) as error:
-            text = f"AWS did not answer {operation}: {str(error)[:300]}"
+            text = f"AWS did not answer {operation}: {' '.join(str(error).split())[:300]}"
             raise CloudError("unknown", text, hint="can this host reach the cloud?") from None
 
     async def call(self, service: str, method: str, **arguments: Any) -> dict[str, Any]:

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import Any
 
+from hostd.clock import scaled
 from hostd.cloud.aws_api import Api, filters, tagged
 from hostd.cloud.aws_offers import subnets_of
 from hostd.cloud.common import CLUSTER_TAG, POOL_TAG, firewall_name
+from hostd.cloud.provider import CloudError
 from hostd.model.cloud import Pool
 
 Rule = tuple[str, int, int, str]
@@ -39,6 +42,19 @@ async def named_group(api: Api, pool: Pool) -> dict[str, Any]:
     return groups[0]
 
 
+async def _wait_known(api: Api, group_id: str) -> None:
+    """A new group is unknown to other calls for a moment."""
+    for _ in range(20):
+        try:
+            await api.call("ec2", "describe_security_groups", GroupIds=[group_id])
+        except CloudError as error:
+            if error.cause != "InvalidGroup.NotFound":
+                raise
+            await asyncio.sleep(scaled(0.5))
+        else:
+            return
+
+
 async def open_firewall(api: Api, pool: Pool, cluster: str) -> str:
     """See ``Account.open_firewall``."""
     name = firewall_name(cluster, pool)
@@ -57,6 +73,7 @@ async def open_firewall(api: Api, pool: Pool, cluster: str) -> str:
             VpcId=network,
             TagSpecifications=tagged({CLUSTER_TAG: cluster, POOL_TAG: pool.name}, "security-group"),
         )
+        await _wait_known(api, group["GroupId"])
     group_id: str = group["GroupId"]
     wanted: set[Rule] = {("-1", 0, 65_535, group_id)}
     for port in (pool.ssh_port, pool.peer_port):

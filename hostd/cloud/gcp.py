@@ -109,6 +109,7 @@ class GCE:
         is derived from that one, so that every leader comes to the same.
         """
         seed = body["name"]
+        operation: dict[str, Any] = {}
         for _ in range(50):
             request_id = str(uuid.uuid5(uuid.NAMESPACE_URL, seed))
             operation = await self._api.call("POST", path, body, requestId=request_id)
@@ -145,7 +146,7 @@ class GCE:
         labelled = f"labels.{CLUSTER_TAG}={label(self._cluster)}"
         pages = await self._api.pages("aggregated/instances", filter=labelled)
         own = re.compile(rf"{re.escape(self._pool.region)}(-[a-z0-9]+)?")
-        instances = []
+        instances: list[Instance] = []
         for page in pages:
             silent = [*page.get("unreachables", ())]
             for scope, found in page.get("items", {}).items():
