@@ -98,6 +98,8 @@ TEXTS: Mapping[str, str] = {
     "DELETE /tokens/{id}": "revoked token {}",
     "PATCH /shares/{kind}/{name}": "set the share of {}",
     "DELETE /shares/{kind}/{name}": "removed the share of {}",
+    "PUT /gpu-names/{name}": "mapped gpu {}",
+    "DELETE /gpu-names/{name}": "unmapped gpu {}",
     "PUT /notifications": "set where to be notified",
     "POST /notifications/test": "sent a test notification",
 }

@@ -28,7 +28,7 @@ def main():
     """Import the function and call it; an exception ends the step with its traceback."""
     source, module, name = sys.argv[1:4]
     # In place of this file's directory, whose modules are the runner's.
-    sys.path[0] = source
+    sys.path[0:1] = [source, "/root"]  # There lies what add_local_python_source has copied.
     sys.path.append(LIB)
     import pickle
 
