@@ -106,7 +106,7 @@ async def _raise(services: Services, key: str, problem: AppProblem) -> None:
                 at_us=command.at_us,
                 actor="hostd",
                 action="Report a function that fails",
-                text=f"found that {problem.function} fails: {problem.text}",
+                text=f"found that {problem.function} keeps failing",
                 target=problem.app_id,
                 outcome="done",
                 request="",

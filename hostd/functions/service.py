@@ -252,6 +252,11 @@ class Scheduler:
         """A function of a running app, by a reference (see ``variants``); NotFoundError."""
         return self._variants.find(function_id)[0].function
 
+    def function_name(self, function_id: FunctionId) -> str:
+        """``app.function``; empty when no running app has it."""
+        pool = self._engine.apps.pools.get(function_id)
+        return "" if pool is None else pool.name
+
     def function_of(self, container_id: ContainerId) -> FunctionDefinition:
         """What a live container runs.
 

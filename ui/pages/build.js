@@ -18,7 +18,7 @@ export default function Build({ id }) {
     <${Loaded} of=${shown}>${() => html`
       ${build.error ? html`<div class=${`explain ${build.state}`}><strong>${build.error}</strong>${build.hint ? html`<p>${build.hint}</p>` : null}</div>` : null}
       <${Facts} rows=${[["Owner", build.owner], ["Begun", html`<${Ago} at=${build.created_at_us} />`], ["Took", build.finished_at_us ? duration(build.finished_at_us - build.created_at_us) : "not finished"], ["Image", build.image_id && html`<a href=${`/images/${build.image_id}`}>${build.image_id}</a>`]]} />
-      ${build.steps.length ? html`<${Table} rows=${build.steps} columns=${STEPS} name="steps" id=${(/** @type {any} */ each) => `${each.started_at_us} ${each.text}`} />` : null}
+      ${build.steps.length ? html`<h2>Steps</h2><${Table} rows=${build.steps} columns=${STEPS} name="steps" id=${(/** @type {any} */ each) => `${each.started_at_us} ${each.text}`} />` : null}
       ${build.output.length ? html`<h2>Last output</h2><pre class="text" tabindex="0">${build.output.join("\n")}</pre>` : null}`}<//>
   <//>`;
 }

@@ -46,7 +46,7 @@ export default function Call({ id }) {
 
 /** Each time that an input ran. @param {{attempts: any[], isMap: boolean}} props */
 function Attempts({ attempts, isMap }) {
-  return html`<table class="attempts">
+  return html`<div class="sideways" tabindex="0"><table class="attempts">
     <caption>${isMap ? "Attempts of the first inputs, and of the first that had trouble" : "Attempts"}</caption>
     <thead><tr>${[...(isMap ? ["Input"] : []), "Attempt", "Host", "Started", "Ended", "Outcome", "Why"].map((name) => html`<th scope="col">${name}</th>`)}</tr></thead>
     <tbody>${attempts.map((each) => html`<tr>
@@ -57,7 +57,7 @@ function Attempts({ attempts, isMap }) {
       <td><${State} state=${each.waits_until_us ? "unreachable" : each.outcome.replace("_", "-")} /></td>
       <td class="why">${each.reason}</td>
     </tr>`)}</tbody>
-  </table>`;
+  </table></div>`;
 }
 
 /** Beside what other calls of the function took that began as this one did, cold or warm. @param {{call: any}} props */

@@ -12,8 +12,8 @@ const what = (each) => each.text || each.action;
 
 const COLUMNS = [
   { name: "By", wide: true, by: (/** @type {any} */ each) => each.actor, of: (/** @type {any} */ each) => each.actor },
-  { name: "What", grow: true, by: what, of: (/** @type {any} */ each) => html`<span title=${what(each)}>${what(each)}</span>` },
-  { name: "On", wide: true, by: (/** @type {any} */ each) => each.target, of: (/** @type {any} */ each) => html`<span title=${each.request}>${each.target ? linked(each.target) : "–"}</span>` },
+  { name: "What", by: what, of: (/** @type {any} */ each) => html`<span class="clipped" title=${what(each)}>${what(each)}</span>` },
+  { name: "On", wide: true, grow: true, by: (/** @type {any} */ each) => each.target, of: (/** @type {any} */ each) => html`<span title=${each.request}>${each.target ? linked(each.target) : "–"}</span>` },
   { name: "Outcome", by: (/** @type {any} */ each) => each.outcome, of: (/** @type {any} */ each) => (each.outcome === "done" ? html`<span class="state calm">✓ done</span>` : html`<span class="state bad">✕ ${each.outcome}</span>`) },
   { name: "When", right: true, by: (/** @type {any} */ each) => each.at_us, of: (/** @type {any} */ each) => html`<${Ago} at=${each.at_us} />` },
 ];

@@ -20,7 +20,7 @@ from hostd.api.routes.calls import number_of
 from hostd.api.services import services_of
 from hostd.control.objects import PREFIXES
 from hostd.control.services import Services
-from hostd.ids import HostId, new_id
+from hostd.ids import FunctionId, HostId, new_id
 from hostd.model import EventInfo
 
 LIMIT_DEFAULT = 100
@@ -70,9 +70,11 @@ async def note_changes(request: web.Request, handler: Handler) -> web.StreamResp
 
 
 async def _name_of(services: Services, ident: str) -> str:
-    """Of a host or an object, which may be gone after the request; empty: it is something else."""
+    """Of a host, function or object, which may be gone afterwards; empty: it is something else."""
     if ident.startswith("ho-") and (host := services.cluster.hosts.get(HostId(ident))):
         return host.name
+    if ident.startswith("fu-"):
+        return services.scheduler.function_name(FunctionId(ident))
     row = await services.store.objects.find(ident) if ident.startswith(OBJECT_PREFIXES) else None
     return f"{row.kind} {row.name or row.id}" if row is not None else ""
 
