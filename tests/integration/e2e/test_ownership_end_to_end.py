@@ -181,23 +181,24 @@ def test_every_route_that_changes_or_enters_her_work_refuses_another_user(people
 
 
 def test_owner_and_operator_may_and_so_may_everybody_when_all_is_shared(daemon, people, hers):
-    def change(person):
+    def change(person, priority):
         person.ask("PUT", f"/apps/{hers.app}/tags", {"tags": {}})
         person.ask("POST", f"/schedules/{hers.functions['yearly']}/pause")
         person.ask("PATCH", f"/functions/{hers.functions['work']}/autoscaler", {})
         person.ask("GET", f"/containers/{hers.container}/processes")
         wanted = {"args": ["true"], "secrets": [hers.secret]}
         person.ask("POST", f"/sandboxes/{hers.sandbox}/processes", wanted)
-        person.ask("POST", f"/jobs/{hers.job}/priority", {"priority": 1})
+        person.ask("POST", f"/jobs/{hers.job}/priority", {"priority": priority})
+        assert person.ask("GET", f"/jobs/{hers.job}")["priority"] == priority
 
     def policy(**wanted):
         daemon.client().request("PATCH", "/api/v1/cluster/policy", wanted)
 
-    change(people.ada)
-    change(people.olga)
+    change(people.ada, 1)
+    change(people.olga, 2)
     policy(ownership=False)
     try:
-        change(people.bob)
+        change(people.bob, 3)
     finally:
         policy(ownership=True)
 

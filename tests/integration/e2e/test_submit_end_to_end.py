@@ -80,7 +80,9 @@ def test_volumes_secrets_and_directories_of_the_host(hostctl):
 @pytest.mark.long
 def test_a_job_without_files_can_write_as_the_images_user(hostctl, tmp_path):
     (tmp_path / "Dockerfile").write_text("FROM debian_slim\nUSER nobody\n")
-    hostctl("submit", "--wait", "--no-files", "--image", "Dockerfile", "mkdir", "checkpoints")
+    command = "mkdir checkpoints && stat -c 'made by %U' checkpoints"
+    job = hostctl("submit", "--no-files", "--image", "Dockerfile", "sh", "-c", command)
+    assert "made by nobody" in hostctl("attach", job)
 
 
 @pytest.mark.long
