@@ -21,6 +21,11 @@ export function bytes(value) {
   return `${digits(value)} ${BYTES[unit]}`;
 }
 
+const DOLLARS = new Intl.NumberFormat("en", { style: "currency", currency: "USD" });
+
+/** To the cent; what costs anything is never shown as nothing. @param {number} value */
+export const dollars = (value) => (value > 0 && value < 0.005 ? "<$0.01" : DOLLARS.format(value));
+
 /** @param {number | null | undefined} us microseconds */
 export function duration(us) {
   if (us == null) return "–";

@@ -50,6 +50,7 @@ def pages(host):
         "endpoints": "/endpoints",
         "proxy-tokens": "/endpoints?tab=tokens",
         "gpus": "/gpus",
+        "cloud": "/cloud",
         "events": "/events",
         "users": "/admin",
         "tokens": "/admin?tab=tokens",

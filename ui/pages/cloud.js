@@ -1,0 +1,107 @@
+// Cloud pools: what runs and what it costs, against which budget, and why a pool launches nothing.
+import { html } from "../vendor/preact.js";
+import { Action } from "../lib/action.js";
+import { bytes, digits, dollars, duration } from "../lib/fmt.js";
+import { useResource } from "../lib/live.js";
+import { Ago, Empty, Loaded, Meter, Page, State, Tabs, Until } from "../lib/page.js";
+import { query, setQuery } from "../lib/router.js";
+import { Table } from "../lib/table.js";
+
+const TABS = [["pools", "Pools"], ["costs", "Costs"]];
+const ADD = "hostctl cloud add gpus --provider aws --region eu-central-1 --type g6.xlarge --max 2 --budget-month 200";
+const CLOUDS = /** @type {Record<string, string>} */ ({ aws: "EC2", gcp: "GCE" });
+
+export default function Cloud() {
+  // Costs grow without a change of the state.
+  const pools = useResource("/cloud/pools", "state", "metrics");
+  const tab = query("tab", "pools");
+  return html`<${Page} title="Cloud" command=${tab === "costs" ? "hostctl cloud costs" : "hostctl cloud list"}>
+    <${Loaded} of=${pools}>${(/** @type {any} */ { items }) => (items.length ? html`<${Totals} pools=${items} />
+      <${Tabs} tabs=${TABS} chosen=${tab} choose=${(/** @type {string} */ to) => setQuery({ tab: to })} />
+      ${tab === "costs" ? html`<${Costs} />` : items.map((/** @type {any} */ info) => html`<${Pool} key=${info.pool.name} info=${info} />`)}
+      <p class="muted">Costs are estimates: price times hours, by days and months of UTC. Disks, addresses and traffic are extra.</p>`
+      : html`<${Empty} title="No cloud pool" command=${ADD}>With one, work that would wait for the lab runs on instances of EC2 or GCE, within a budget.<//>`)}<//>
+  <//>`;
+}
+
+/** @param {{pools: any[]}} props */
+function Totals({ pools }) {
+  const sum = (/** @type {(info: any) => number} */ value) => pools.reduce((total, info) => total + value(info), 0);
+  const instances = sum((info) => info.instances);
+  const tiles = [[digits(instances), instances === 1 ? "instance" : "instances"], [dollars(sum((info) => info.price)), "an hour now"],
+    [dollars(sum((info) => info.day.spent)), "today"], [dollars(sum((info) => info.month.spent)), "this month"]];
+  return html`<div class="tiles now">${tiles.map(([figure, text]) => html`<div class="tile"><strong>${figure}</strong><span>${text}</span></div>`)}</div>`;
+}
+
+/** What stops launches is what is spent and reserved together. @param {any} use */
+const shareOf = (use) => (use.spent + use.reserved) / use.budget;
+
+/** @param {{name: string, use: any}} props */
+const Budget = ({ name, use }) => html`<div class="tile"><span>${name}</span>
+  <strong>${dollars(use.spent)} <small>${use.budget == null ? "no budget" : `of ${dollars(use.budget)}`}</small></strong>
+  ${use.budget == null ? null : html`<${Meter} share=${shareOf(use)} />`}
+  ${use.reserved ? html`<span>${dollars(use.reserved)} more reserved</span>` : null}
+</div>`;
+
+/** When it entered the phase that it is in. @param {any} launch */
+const sinceOf = (launch) => launch.phases.at(-1)?.at_us ?? launch.created_at_us;
+
+const INSTANCES = [
+  { name: "Instance", by: (/** @type {any} */ each) => each.id, of: (/** @type {any} */ each) => html`<a href=${`/cloud/${each.id}`} title=${each.id}>${each.offer.type} <span class="mono">${each.id.slice(-4)}</span></a>` },
+  { name: "Phase", by: (/** @type {any} */ each) => each.phase, of: (/** @type {any} */ each) => html`<${State} state=${each.phase} />` },
+  { name: "Since", wide: true, by: sinceOf, of: (/** @type {any} */ each) => html`<${Ago} at=${sinceOf(each)} />` },
+  { name: "Zone", wide: true, by: (/** @type {any} */ each) => each.offer.zone, of: (/** @type {any} */ each) => each.offer.zone },
+  { name: "For", wide: true, by: (/** @type {any} */ each) => each.user, of: (/** @type {any} */ each) => (each.purpose === "work" ? each.user || "–" : `cloud ${each.purpose}`) },
+  { name: "Why", wide: true, grow: true, by: (/** @type {any} */ each) => each.reason, of: (/** @type {any} */ each) => html`<span title=${each.reason}>${each.reason}</span>` },
+  { name: "Containers", wide: true, right: true, by: (/** @type {any} */ each) => each.containers, of: (/** @type {any} */ each) => (each.phase === "gone" ? "–" : each.containers) },
+  { name: "Cost", right: true, by: (/** @type {any} */ each) => each.cost, of: (/** @type {any} */ each) => dollars(each.cost) },
+];
+
+/** @param {{info: any}} props */
+function Pool({ info }) {
+  const { pool } = info;
+  const about = [`${CLOUDS[pool.provider]} ${pool.region}`, pool.is_spot ? "spot" : "on demand", pool.types.map((/** @type {any} */ type) => type.name).join(", ")];
+  return html`<section class="pool" aria-label=${`Pool ${pool.name}`}>
+    <header><h2>${pool.name} <${State} state=${info.state.replaceAll("_", " ")} /> <span class="muted">${about.join(" · ")}</span></h2><${Pause} info=${info} /></header>
+    ${info.reason ? html`<p class="banner warn">${info.reason}</p>` : null}
+    ${info.rests.length ? html`<ul class="checks panel" aria-label="Refused by the cloud">${info.rests.map((/** @type {any} */ rest) => html`<li><${State} state="warn" />
+      <div><strong>${[rest.type, rest.zone].filter(Boolean).join(" in ")}</strong> is tried again <${Until} at=${rest.until_us} /><p class="muted">${rest.reason}</p></div></li>`)}</ul>` : null}
+    <div class="tiles use">
+      <div class="tile"><span>Instances</span><strong>${info.instances} <small>of ${pool.max}</small></strong><${Meter} share=${info.instances / pool.max} calm /><span>ready in about ${duration(Math.round(info.boot_s) * 1e6)}</span></div>
+      <${Budget} name="Today" use=${info.day} /><${Budget} name="This month" use=${info.month} />
+    </div>
+    ${info.launches.length ? html`<${Table} rows=${info.launches} columns=${INSTANCES} name=${`instances of ${pool.name}`} id=${(/** @type {any} */ each) => each.id} />` : html`<p class="muted">It has launched nothing lately.</p>`}
+  </section>`;
+}
+
+/** @param {{info: any}} props */
+function Pause({ info }) {
+  const { name } = info.pool;
+  const change = { method: "PATCH", path: `/cloud/pools/${name}`, needs: "admin" };
+  if (info.state === "removing") return null;
+  return info.state === "paused"
+    ? html`<${Action} text="Resume" ...${change} body=${() => ({ is_paused: false })} what=${`Resume ${name}?`} done=${`${name} may launch again`} command=${`hostctl cloud resume ${name}`}
+        consequence="It launches instances again when work waits, within its budget." />`
+    : html`<${Action} text="Pause" ...${change} body=${() => ({ is_paused: true })} what=${`Pause ${name}?`} done=${`${name} launches nothing`} command=${`hostctl cloud pause ${name}`}
+        consequence="It launches nothing more. Its instances take no new work, and end after what they have." />`;
+}
+
+/** @param {string} name @param {string} period */
+const spent = (name, period) => ({
+  name, right: true, by: (/** @type {any} */ row) => row[period].spent,
+  of: (/** @type {any} */ { [period]: use }) => (use.budget == null ? dollars(use.spent) : html`<${Meter} share=${shareOf(use)} />${dollars(use.spent)} of ${dollars(use.budget)}`),
+});
+
+const POOL = { name: "Pool", by: (/** @type {any} */ row) => row.pool, of: (/** @type {any} */ row) => row.pool };
+const SPENDING = [POOL, { name: "User", by: (/** @type {any} */ row) => row.user, of: (/** @type {any} */ row) => row.user || html`<span class="muted">all</span>` }, spent("Today", "day"), spent("This month", "month")];
+const DAYS = [{ name: "Day", by: (/** @type {any} */ row) => row.day, of: (/** @type {any} */ row) => row.day }, POOL, { name: "Cost", right: true, by: (/** @type {any} */ row) => row.dollars, of: (/** @type {any} */ row) => dollars(row.dollars) }];
+
+function Costs() {
+  const costs = useResource("/cloud/costs", "state", "metrics");
+  return html`<${Loaded} of=${costs}>${(/** @type {any} */ data) => {
+    const sent = Object.entries(data.sent_to_lab_bytes).map(([pool, size]) => `${bytes(size)} by ${pool}`);
+    return html`<div class="spending"><${Table} rows=${data.spending} columns=${SPENDING} name="spending" id=${(/** @type {any} */ row) => `${row.pool} ${row.user}`} /></div>
+      ${sent.length ? html`<p>Sent to the lab this month: ${sent.join(", ")}.</p>` : null}
+      ${data.days.length ? html`<h2>By day</h2><${Table} rows=${[...data.days].reverse()} columns=${DAYS} name="days" id=${(/** @type {any} */ row) => `${row.pool} ${row.day}`} />` : null}`;
+  }}<//>`;
+}
