@@ -159,6 +159,7 @@ class EC2:
             ("rights", aws_check.may_terminate(api, pool, self._cluster)),
             ("quota", aws_check.quotas(api, pool, offers)),
             ("price", aws_check.prices(api, pool)),
+            ("network", aws_check.routes(api, pool)),
             ("image", aws_check.old_images(api)),
             *([("firewall", aws_check.firewall(api, pool))] if pool.firewall else []),
         ]

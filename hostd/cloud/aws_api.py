@@ -72,6 +72,9 @@ _HINTS = {
     **dict.fromkeys(_KINDS["quota"], QUOTA_HINT),
     "AuthFailure.ServiceLinkedRoleCreationNotPermitted": "the account has never used spot: run"
     " `aws iam create-service-linked-role --aws-service-name spot.amazonaws.com` once",
+    "InvalidGroup.NotFound": "give --firewall a group of this region, or '' for hostd's own",
+    "InvalidSubnetID.NotFound": "give --subnet the id of a subnet in this region",
+    "ParameterNotFound": "this region lacks the default image: give one with --image",
     "RequestExpired": "set this host's clock right",
     "OptInRequired": "accept the image's terms in the AWS Marketplace, or enable the region",
 }

@@ -8,9 +8,9 @@ from ipaddress import IPv4Network
 from typing import Any
 
 from hostd import __version__
-from hostd.cloud.aws_api import QUOTA_HINT, Api
+from hostd.cloud.aws_api import QUOTA_HINT, Api, filters
 from hostd.cloud.aws_firewall import named_group, rules_of
-from hostd.cloud.aws_offers import list_price, own_images
+from hostd.cloud.aws_offers import list_price, own_images, subnets_of
 from hostd.cloud.common import CLUSTER_TAG, failed, label, passed, quota_finding, warned
 from hostd.cloud.provider import CloudError
 from hostd.model.cloud import Finding, Offer, Pool
@@ -121,6 +121,26 @@ async def firewall(api: Api, pool: Pool) -> AsyncIterator[Finding]:
                 )
                 return
     yield passed("firewall", f"security group {pool.firewall} lets the lab in")
+
+
+async def routes(api: Api, pool: Pool) -> AsyncIterator[Finding]:
+    """An instance in a private subnet boots, is billed, and is never reached."""
+    subnets = await subnets_of(api, pool)
+    network = filters({"vpc-id": subnets[0]["VpcId"]})
+    tables = {
+        each.get("SubnetId") or ("main" if each.get("Main") else ""): table
+        for table in await api.every("describe_route_tables", "RouteTables", Filters=network)
+        for each in table["Associations"]
+    }
+    for subnet in (each["SubnetId"] for each in subnets):
+        table = tables.get(subnet) or tables["main"]
+        if not any(each.get("GatewayId", "").startswith("igw-") for each in table["Routes"]):
+            yield failed(
+                "network",
+                f"{subnet} has no route to an internet gateway, so the lab would not reach it",
+                "give public subnets with --subnet",
+            )
+            return
 
 
 async def old_images(api: Api) -> AsyncIterator[Finding]:

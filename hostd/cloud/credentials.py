@@ -15,9 +15,9 @@ import msgspec
 from hostd import ids
 from hostd.errors import InvalidError
 from hostd.model.cloud_setup import AccessKey, Credentials, ServiceAccount
+from hostd.peer.joining import CLOUD_CREDENTIALS
 from hostd.peer.trust import write_secret
 
-DIRECTORY = "cloud-credentials"
 PREFIX = "cc"
 UNNAMED_KEPT_US = 600 * 1_000_000
 """A file is written before the state names it."""
@@ -28,7 +28,7 @@ class CredentialFiles:
     """Those of one host. Blocking."""
 
     def __init__(self, data_dir: Path) -> None:
-        self._directory = data_dir / DIRECTORY
+        self._directory = data_dir / CLOUD_CREDENTIALS
 
     def _path(self, name: str) -> Path:
         if not re.fullmatch(f"{PREFIX}-[0-9a-z]+", name):

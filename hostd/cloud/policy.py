@@ -13,6 +13,7 @@ _EC2_DESCRIBED = (
     "InstanceTypeOfferings",
     "InstanceTypes",
     "Instances",
+    "RouteTables",
     "SecurityGroups",
     "SpotPriceHistory",
     "Subnets",

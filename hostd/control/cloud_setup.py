@@ -15,7 +15,7 @@ from hostd.cloud.common import failed, passed, warned
 from hostd.cloud.lab_address import public_address
 from hostd.cloud.provider import Account, CloudError
 from hostd.cloud.providers import open_provider
-from hostd.control import cloud, cloud_access, cloud_limits
+from hostd.control import cloud, cloud_access, cloud_limits, shares
 from hostd.control.services import Services
 from hostd.errors import AlreadyExistsError, ConflictError, ConnectionError, InvalidError
 from hostd.ids import new_id
@@ -59,6 +59,7 @@ async def add(services: Services, wanted: PoolRequest) -> PoolSetup:
         )
     await _check_free(services, pool.name)
     pool, findings = await _prepare(services, pool, credentials, opens_firewall=True)
+    findings += await _strangers(services, pool.users)
     await _check_free(services, pool.name)
     info = await cloud.put_pool(services, pool, is_new=True)
     return PoolSetup(name=pool.name, info=info, findings=findings)
@@ -91,6 +92,7 @@ async def change(services: Services, name: str, wanted: PoolChange) -> PoolSetup
         # A budget may be lowered as far as one likes: that stops the spending.
         said = cloud_limits.advice(pool, tuple(info.offers))
         findings = [replace(each, level="warning") for each in said if each.level != "ok"]
+    findings += await _strangers(services, fields.get("users", ()))
     if changed := {key: new for key, new in asdict(pool).items() if new != getattr(before, key)}:
         # The cloud took seconds, in which the pool may have been paused.
         now = (await cloud.show_pool(services, name)).pool
@@ -98,6 +100,16 @@ async def change(services: Services, name: str, wanted: PoolChange) -> PoolSetup
     if is_paused is not None:
         info = await cloud.pause_pool(services, name, is_paused=is_paused)
     return PoolSetup(name=name, info=info, findings=findings)
+
+
+async def _strangers(services: Services, users: Iterable[str]) -> list[Finding]:
+    """No errors: a user may be a Unix user who has not been here yet."""
+    known = {each.name for each in await services.store.users.all()}
+    known |= {"@" * (e.kind == "group") + e.name for e in await shares.list_all(services)}
+    hint = "`hostctl user list` and `hostctl share list` show users and @groups"
+    return [
+        warned("users", f"{each} is not known yet", hint) for each in users if each not in known
+    ]
 
 
 def _check_ports(before: Pool, pool: Pool, instances: int) -> None:

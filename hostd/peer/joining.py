@@ -46,6 +46,7 @@ TIMEOUT_S = 20.0
 REPLY_BYTES_MAX = 4 * 2**20
 PENDING = "join.json"
 PKI = "pki"
+CLOUD_CREDENTIALS = "cloud-credentials"
 SHARED_BY_ALL = ("api-token", "container-key", "secret-key")
 """Files in the data directory that every host of a cluster has."""
 LEAVING = "leaving"
@@ -229,7 +230,8 @@ def apply_leaving(data_dir: Path) -> bool:
     _put_state_aside(data_dir, "before-leave")
     for name in (*SHARED_BY_ALL, HOSTS, "host-id"):
         (data_dir / name).unlink(missing_ok=True)
-    shutil.rmtree(data_dir / PKI, ignore_errors=True)
+    for name in (PKI, CLOUD_CREDENTIALS):
+        shutil.rmtree(data_dir / name, ignore_errors=True)
     mark.unlink()
     return True
 

@@ -75,6 +75,9 @@ class FakeEC2(FakeCloud):
         self.tokens = {}
         self.pool_fields = {"provider": "aws", "region": self.region}
         self.pool_fields["types"] = (MachineType(name=self.type),)
+        network, gateway = self.backend.get_default_vpc(), self.backend.create_internet_gateway()
+        (self.routes,) = self.backend.describe_route_tables(filters={"vpc-id": [network.id]})
+        self.backend.create_route(self.routes.id, "0.0.0.0/0", gateway_id=gateway.id)
         for image, architecture in IMAGES.values():
             self.backend.amis[image] = Ami(
                 self.backend, image, name=image, owner_id="099720109477", architecture=architecture

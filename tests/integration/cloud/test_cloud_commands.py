@@ -120,8 +120,9 @@ def test_a_pool_that_could_not_launch_is_refused_and_leaves_nothing(admin, cloud
 
 @pytest.mark.parametrize("cloud", ["gcp"], indirect=True)
 def test_everybody_sees_pools_and_only_admins_touch_them(admin, daemon):
-    admin.add()
     daemon.client().request("POST", "/api/v1/users", {"name": "op", "role": "operator"})
+    said = admin.add("--user", "op,@op")
+    assert ("@op is not known" in said, " op is not known" in said) == (True, False)
     token = daemon.client().request("POST", "/api/v1/tokens", {"user": "op"})["token"]
     path = f"/api/v1/cloud/pools/{admin.pool}"
     with closing(Client(url=f"http://{daemon.settings['api.listen']}", token=token)) as client:

@@ -17,6 +17,9 @@ from tests.fakes.clouds import fake_cloud
 
 CLUSTER = new_id("cl")
 only_aws = pytest.mark.parametrize("cloud", ["aws"], indirect=True)
+long_on_aws = pytest.mark.parametrize(
+    "cloud", [pytest.param("aws", marks=pytest.mark.long), "gcp"], indirect=True
+)
 only_gcp = pytest.mark.parametrize("cloud", ["gcp"], indirect=True)
 
 
@@ -101,6 +104,7 @@ async def test_an_instance_lives_and_ends_with_the_rights_that_policy_prints(clo
     assert {each.state for each in await provider.list()} <= {"gone"}
 
 
+@long_on_aws
 async def test_offers_tell_size_gpus_image_and_price(cloud, connect):
     offers = await (await connect(types=priced(cloud.type, cloud.gpu_type))).offers()
     plain, gpu = (
@@ -173,6 +177,7 @@ async def test_each_refusal_has_its_kind_and_the_clouds_words(cloud, connect):
             assert cloud.machine(request.id).state == "gone"
 
 
+@long_on_aws
 async def test_a_listing_has_all_pages_or_fails(cloud, connect):
     provider = await connect()
     offer = (await provider.offers())[0]
@@ -185,6 +190,7 @@ async def test_a_listing_has_all_pages_or_fails(cloud, connect):
         assert (await refusal(provider.launch(wish(offer)))).kind == "unknown"
 
 
+@long_on_aws
 async def test_an_instance_that_powers_off_or_is_preempted_is_not_taken_for_running(cloud, connect):
     provider = await connect(is_spot=True)
     off, preempted = (wish(offer) for offer in (await provider.offers())[:2])
@@ -199,6 +205,7 @@ async def test_an_instance_that_powers_off_or_is_preempted_is_not_taken_for_runn
     )
 
 
+@long_on_aws
 async def test_an_instance_has_no_rights_and_no_disk_that_outlives_it(cloud, connect):
     provider = await connect()
     await provider.launch(request := wish((await provider.offers())[0]))
@@ -219,6 +226,7 @@ async def test_an_instance_has_no_rights_and_no_disk_that_outlives_it(cloud, con
         assert sent["scheduling"]["maxRunDuration"] == {"seconds": "3600"}
 
 
+@long_on_aws
 async def test_the_firewall_follows_the_pool_and_leaves_the_administrators_alone(cloud, connect):
     name = await (await connect()).open_firewall()
     assert cloud.open_ports() == {(7422, "198.51.100.7/32"), (7423, "198.51.100.7/32")}
@@ -231,6 +239,7 @@ async def test_the_firewall_follows_the_pool_and_leaves_the_administrators_alone
     assert cloud.open_ports() == {(443, "192.0.2.0/24"), (7423, "192.0.2.0/24")}
 
 
+@long_on_aws
 async def test_a_baked_image_is_offered_for_its_kind_and_version(cloud, connect, monkeypatch):
     cloud.allow_only(policy(cloud.provider, with_setup=True))
     provider = await connect(types=priced(cloud.type, cloud.gpu_type))
@@ -250,6 +259,7 @@ async def test_a_baked_image_is_offered_for_its_kind_and_version(cloud, connect,
     assert "still billed" in await problems(provider, "warning")
 
 
+@long_on_aws
 async def test_check_names_what_is_wrong_and_what_to_do(cloud, connect):
     is_aws = cloud.provider == "aws"
     if is_aws:
@@ -287,6 +297,7 @@ async def test_check_names_what_is_wrong_and_what_to_do(cloud, connect):
     assert cloud.machines == []
 
 
+@pytest.mark.long
 @only_aws
 async def test_ec2_is_asked_for_prices_and_a_figure_far_below_them_is_refused(cloud, connect):
     assert {each.price for each in await (await connect()).offers()} == {0.192}
@@ -295,6 +306,14 @@ async def test_ec2_is_asked_for_prices_and_a_figure_far_below_them_is_refused(cl
     assert "AWS lists $0.192" in await problems(cheap)
 
 
+@pytest.mark.long
+@only_aws
+async def test_a_subnet_that_the_lab_cannot_reach_is_found(cloud, connect):
+    cloud.backend.delete_route(cloud.routes.id, "0.0.0.0/0")
+    assert "no route to an internet gateway" in await problems(await connect())
+
+
+@pytest.mark.long
 @only_aws
 async def test_ec2_is_asked_with_nothing_of_the_hosts_own(cloud, connect, monkeypatch):
     from hostd.cloud import aws_api

@@ -4,12 +4,13 @@ import msgspec
 import pytest
 
 from hostd.clock import SystemClock
-from hostd.cloud.credentials import DIRECTORY, UNNAMED_KEPT_US, CredentialFiles
+from hostd.cloud.credentials import UNNAMED_KEPT_US, CredentialFiles
 from hostd.control.cloud_limits import advice, checked
 from hostd.errors import InvalidError
 from hostd.ids import new_id
 from hostd.model.cloud import MachineType, Offer, Pool
 from hostd.model.cloud_setup import AccessKey, PoolRequest
+from hostd.peer.joining import CLOUD_CREDENTIALS, apply_leaving, mark_leaving
 
 
 def pool(**changes):
@@ -75,15 +76,23 @@ def test_credentials_are_for_root_and_go_when_no_pool_names_them(tmp_path):
     for name in (kept, dropped):
         files.write(name, key)
     modes = [
-        path.stat().st_mode & 0o777 for path in (tmp_path / DIRECTORY / kept, tmp_path / DIRECTORY)
+        path.stat().st_mode & 0o777
+        for path in (tmp_path / CLOUD_CREDENTIALS / kept, tmp_path / CLOUD_CREDENTIALS)
     ]
     assert modes == [0o600, 0o700]
     files.keep_only({kept}, now_us := SystemClock().wall_us())
     assert files.read(dropped) == key
     files.keep_only({kept}, now_us + 2 * UNNAMED_KEPT_US)
     assert (files.read(kept), files.read(dropped)) == (key, None)
-    (tmp_path / DIRECTORY / kept).write_bytes(msgspec.json.encode(key)[:-3])
+    (tmp_path / CLOUD_CREDENTIALS / kept).write_bytes(msgspec.json.encode(key)[:-3])
     assert files.read(kept) is None
     assert "hush" not in repr(key)
     with pytest.raises(InvalidError):
         files.read("../api-token")
+
+
+def test_a_host_that_leaves_keeps_no_credentials(tmp_path):
+    CredentialFiles(tmp_path).write(new_id("cc"), AccessKey(id="A", secret="hush"))
+    mark_leaving(tmp_path)
+    assert apply_leaving(tmp_path)
+    assert not (tmp_path / CLOUD_CREDENTIALS).exists()
