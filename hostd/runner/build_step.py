@@ -36,6 +36,8 @@ def main():
         from hostd.sdk.as_modal import install
 
         install()
+        if os.getcwd() == "/" and os.access("/root", os.X_OK):
+            os.chdir("/root")  # As for every function.
     if "HOSTD_STEP_TIMEOUT_S" in os.environ:
         limit_time(name, float(os.environ["HOSTD_STEP_TIMEOUT_S"]))
     data = sys.stdin.buffer.read()

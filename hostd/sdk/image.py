@@ -464,8 +464,12 @@ class Imports:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> bool:
-        if not isinstance(error, ImportError):
+        if not isinstance(error, Exception if is_modal() else ImportError):
             return False
+        if not isinstance(error, ImportError):
+            from hostd.sdk.differences import warn
+
+            warn(f"image.imports() let {error!r} pass; it is raised in the image's containers")
         if not is_local():
             self._image.import_error = error
         return True
