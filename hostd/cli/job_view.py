@@ -160,6 +160,7 @@ def facts(job: Item) -> list[tuple[str, object]]:
         *((key, job[key]) for key in ("array", "dependency", "signal", "retries", "priority")),
         *job["task_states"],
         ("class", job["work_class"]),
+        ("cloud", job.get("cloud") != "auto" and job.get("cloud")),
         ("environment", job["environment"]),
         ("image", job["image_id"]),
         ("directory", job["directory"]),

@@ -34,6 +34,9 @@ SHELL = "if command -v bash >/dev/null; then exec bash; fi; exec sh"
 @click.option("--gpus", "--gpu", metavar="N|TYPE[:N]", help="2, H100:2, none; else the function's.")
 @click.option("--host", multiple=True, metavar="HOST", help="Run on one of these; repeatable.")
 @click.option("--label", multiple=True, metavar="KEY=VALUE", help="Of its host; repeatable.")
+@click.option(
+    "--cloud", metavar="never|auto|only", help="Use a cloud pool (auto: if the lab is full)."
+)
 @click.option("--time", metavar="TIME", help="End it after this long: 1h30m, 02:00:00.")
 @click.option("--volume", multiple=True, metavar="NAME[:PATH][:ro]", help="Mount it (/mnt/NAME).")
 @click.option("--host-dir", multiple=True, metavar="DIR[:PATH][:ro]", help="Mount the host's.")
@@ -77,6 +80,7 @@ def _resources(options: dict[str, Any]) -> dict[str, Any]:
         "memory_mib": job_options.mebibytes(options["memory"]),
         "hosts": job_options.hosts(options["host"]),
         "labels": job_options.labels(options["label"]),
+        "cloud": job_options.cloud(options["cloud"]),
         "time_s": options["time"] is not None and job_options.time_limit_s(options["time"]),
     }
     fields: dict[str, Any] = {key: value for key, value in given.items() if value}

@@ -89,6 +89,9 @@ def _warn(text: str) -> None:
 @click.option("--gpus", metavar="N|TYPE[:N]", help="GPUs for it alone: 2, A100, H100:2.")
 @click.option("--host", multiple=True, metavar="HOST", help="Run on one of these; repeatable.")
 @click.option("--label", multiple=True, metavar="KEY=VALUE", help="Of its host; repeatable.")
+@click.option(
+    "--cloud", metavar="never|auto|only", help="Use a cloud pool (auto: if the lab is full)."
+)
 @click.option("--time", metavar="TIME", help="Its limit: 1h30m, 3d, 02:00:00, 1-12:00:00 (24h).")
 @click.option("--grace", metavar="TIME", help="Between SIGTERM and SIGKILL at a stop (30s).")
 @click.option("--retries", type=click.IntRange(0, 100), default=0, help="After failures.")
@@ -177,7 +180,7 @@ def _show(settings: Settings, job: JobDraft) -> None:
         "directory": job.directory,
         **{key: options[key] for key in ("image", "requirements", "pip", "hold", *TEXTS)},
         **{key: values[key] for key in ("retries", "priority", "work_class")},
-        **{key: values[key] for key in ("cpu", "gpus", "host", "label", "secret")},
+        **{key: values[key] for key in ("cpu", "gpus", "host", "label", "cloud", "secret")},
         **{key: [each._asdict() for each in values[key]] for key in ("volume", "host_dir")},
         "memory_mib": values["memory"],
         "time_s": values["time"],

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from collections.abc import Sequence
 
 from hostd.cloud.boot import Target
 from hostd.control import cloud_views
@@ -11,13 +12,16 @@ from hostd.control.cloud_access import provider_of
 from hostd.control.cloud_controller import Controller
 from hostd.control.cloud_leases import NOTICE_US
 from hostd.control.services import Services
-from hostd.errors import ConflictError, NoCapacityError, NotFoundError
+from hostd.errors import ConflictError, NoCapacityError, NotFoundError, VersionMismatchError
 from hostd.model import DoctorCheck
 from hostd.model.cloud import Costs, LaunchInfo, Offer, Pool, PoolInfo, Purpose
+from hostd.scheduler.pools import is_meant
+from hostd.scheduler.request import CloudWish
 from hostd.store.change import Change
 from hostd.store.cloud import ChangePool, DropPool, PutPool
 from hostd.store.cloud_records import LaunchRow, PoolRow
 
+SCHEMA = 3
 RESTORED_S = 30.0
 _OF_OFFERS = ("credentials", "zones", "types", "is_spot", "image", "disk_gib", "subnets")
 
@@ -127,10 +131,22 @@ async def refresh_offers(services: Services, name: str) -> None:
     controller.changed()
 
 
-async def list_pools(services: Services) -> list[PoolInfo]:
-    """By name."""
+async def list_pools(
+    services: Services, cloud: str = "auto", regions: Sequence[str] = ()
+) -> list[PoolInfo]:
+    """By name: all, or those that a ``cloud=`` and ``region=`` mean.
+
+    Raises:
+        VersionMismatchError: a host is too old for pools, and for those keywords.
+    """
     controller, records = await _controller(services), services.store.cloud
-    rows = list(controller.books.pools.values())
+    if not services.store.all_hosts_know(SCHEMA):
+        raise VersionMismatchError(
+            "cloud pools need hostd 0.2.0 on all hosts",
+            hint="the administrator finishes the upgrade: hostctl upgrade status",
+        )
+    wish = CloudWish(cloud, tuple(regions))
+    rows = [each for each in controller.books.pools.values() if is_meant(each.pool, wish)]
     return [await cloud_views.pool_info(controller, records, each) for each in rows]
 
 

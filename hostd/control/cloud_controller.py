@@ -33,7 +33,7 @@ from hostd.store.cloud_spending import HOUR_US
 log = get_logger(__name__)
 
 TICK_S: Final = scaled(1.0)
-LIST_S: Final = 60.0
+LIST_S: Final = 30.0
 LIST_SOON_S: Final = scaled(2.0)
 """While an instance boots or ends, or its host is away."""
 SOON_US: Final = 600 * SECOND_US

@@ -279,6 +279,7 @@ async def details_of(services: Services, found: Found, *, forecasts: bool = True
         grace_s=row.program.grace_s,
         signal=signal_text(row.program.signal),
         retries=row.terms.retries,
+        cloud=row.terms.cloud,
         attempts=shown,
         task_states=_task_states(Job(row, tasks)) if is_whole_array else [],
     )

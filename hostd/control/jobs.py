@@ -26,6 +26,7 @@ from hostd.jobs.open_jobs import OpenJobs
 from hostd.jobs.options import Condition, parse_array, parse_dependency, parse_signal
 from hostd.jobs.waiting import request_of
 from hostd.model.jobs import TIME_S, JobDetails, JobProgram, JobTerms, NewJob
+from hostd.scheduler.bound_to_lab import cloud_mode
 from hostd.scheduler.request import AllocationRequest
 from hostd.store.job_records import JobRow
 from hostd.store.jobs import AddJob, JobStatus
@@ -96,6 +97,7 @@ async def _checked(services: Services, wanted: NewJob, owner: str) -> AddJob:
             gpu=tuple(wanted.gpu),
             hosts=tuple(wanted.hosts),
             labels=tuple(sorted(wanted.labels.items())),
+            cloud=cloud_mode(wanted.cloud, wanted.mounts),
             time_s=time_s,
             retries=wanted.retries,
             array=wanted.array.replace(" ", ""),

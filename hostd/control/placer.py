@@ -17,17 +17,28 @@ from hostd.model import HostMount, SandboxRequest, ShellRequest
 from hostd.model.allocations import AllocationKind
 from hostd.peer.people import is_beyond_loopback
 from hostd.runtime.placed import Placed, Requester
+from hostd.scheduler.bound_to_lab import cloud_mode, wish_of
 from hostd.scheduler.feasible import matches
 from hostd.scheduler.gpus import choose_first
 from hostd.scheduler.ledger import Host
 from hostd.scheduler.loop import Allocator
-from hostd.scheduler.request import SLOTS, AllocationRequest, Constraints, Demand, Tier
+from hostd.scheduler.request import (
+    NO_CLOUD,
+    SLOTS,
+    AllocationRequest,
+    CloudWish,
+    Constraints,
+    Demand,
+    Tier,
+)
 
 if TYPE_CHECKING:
     from hostd.peer import Cluster
 
 SANDBOX_WAIT_S = 120.0
 """In the queue; its client waits for 300 s in all."""
+BOOT_WAIT_S = 240.0
+"""The same for one that an instance may be launched for."""
 WAIT_S = 3_000.0
 """The same for a step or a shell; a client waits an hour for the next line of a build."""
 NAME_CHARACTERS_MAX = 60
@@ -51,30 +62,37 @@ class Placer:
         Args:
             origin: where the snapshot of memory was taken that it goes on from.
         """
-        constraints = Constraints()
+        constraints, cloud = Constraints(), wish_of(wanted, is_restored=origin is not None)
+        is_new = wanted.memory_mib or wanted.cloud or wanted.regions
         if wanted.tunnels and not is_beyond_loopback(self.web_listen):
             # On another host nobody could reach its ports.
             constraints = Constraints(only_host=self.cluster.host_id)
         elif origin is not None and self._has_sandbox_slot(origin):
             constraints = Constraints(hosts=(origin,))
-        elif wanted.memory_mib and len(new := self._upgraded()) < len(self._hosts()):
+        elif is_new and len(new := self._upgraded()) < len(self._hosts()):
             constraints = Constraints(hosts=tuple(host.id for host in new))  # Others refuse it.
         return self._allocate(
             "sandbox",
             requester,
             name=wanted.name or "",
             image=image,
-            demand=self._sandbox_demand(wanted, constraints),
+            demand=self._sandbox_demand(wanted, constraints, requester.owner, cloud),
             constraints=constraints,
+            cloud=cloud,
             time_limit_s=wanted.timeout_s,
         )
 
-    def _sandbox_demand(self, wanted: SandboxRequest, constraints: Constraints) -> Demand:
+    def _sandbox_demand(
+        self, wanted: SandboxRequest, constraints: Constraints, owner: str, cloud: CloudWish
+    ) -> Demand:
         """What it asks for, and at most all of the largest host: 0.1.0 let it ask for more."""
         cpu, memory_mib, gpu = wanted.cpu_asked, wanted.memory_asked_mib, tuple(wanted.gpu)
+        asking = AllocationRequest(
+            id="", kind="sandbox", owner=owner, name="", submitted_at_us=0, cloud=cloud
+        )
         sizes = [
             (min(memory_mib, host.capacity.memory_mib), min(cpu, host.capacity.cpu))
-            for host in self._hosts()
+            for host in self.allocator.possible_hosts(asking)
             if matches(constraints, host) and (not gpu or choose_first(gpu, host.capacity.gpus))
         ]
         memory_mib, cpu = max(sizes, default=(memory_mib, cpu))
@@ -101,6 +119,7 @@ class Placer:
             image=image,
             demand=Demand(gpu=gpu),
             constraints=constraints,
+            cloud=NO_CLOUD,
             time_limit_s=STEP_TIMEOUT_S,
             on_wait=on_wait,
         )
@@ -117,7 +136,7 @@ class Placer:
         constraints = Constraints(
             hosts=tuple(wanted.hosts), labels=tuple(sorted(wanted.labels.items()))
         )
-        if not (wanted.hosts or wanted.labels):
+        if not (wanted.hosts or wanted.labels or wanted.cloud == "only"):
             constraints = self._anywhere("shell", wanted.gpu, needs_leader=needs_leader)
         return self._allocate(
             "shell",
@@ -128,6 +147,7 @@ class Placer:
                 cpu=wanted.cpu or 0.0, memory_mib=wanted.memory_mib or 0, gpu=tuple(wanted.gpu)
             ),
             constraints=constraints,
+            cloud=CloudWish(cloud_mode(wanted.cloud, wanted.mounts)),
             time_limit_s=wanted.time_s,
             on_wait=on_wait,
         )
@@ -162,7 +182,7 @@ class Placer:
         return [host for host in self._hosts() if host.id not in old]
 
     @asynccontextmanager
-    async def _allocate(
+    async def _allocate(  # noqa: PLR0913 - the fields of a request
         self,
         kind: AllocationKind,
         requester: Requester,
@@ -171,6 +191,7 @@ class Placer:
         image: ImageId,
         demand: Demand,
         constraints: Constraints,
+        cloud: CloudWish,
         time_limit_s: float | None = None,
         on_wait: Callable[[str], None] | None = None,
     ) -> AsyncIterator[Placed]:
@@ -182,12 +203,16 @@ class Placer:
             submitted_at_us=self.clock.wall_us(),
             demand=demand,
             constraints=constraints,
+            cloud=cloud,
             tier=Tier.NESTED if requester.parent else Tier.FIRST,
             parent=requester.parent,
             image=image,
             time_limit_s=time_limit_s,
         )
-        timeout_s = SANDBOX_WAIT_S if kind == "sandbox" else WAIT_S
+        timeout_s = WAIT_S
+        if kind == "sandbox":
+            pools = self.allocator.cloud.usable(request, self.allocator.rules)
+            timeout_s = BOOT_WAIT_S if pools else SANDBOX_WAIT_S
         async with self.allocator.allocate(request, timeout_s=timeout_s, on_wait=on_wait) as given:
             yield Placed(
                 held=given.held,

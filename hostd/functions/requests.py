@@ -11,6 +11,7 @@ from hostd.functions.dispatch import Pool
 from hostd.model import FunctionDefinition, FunctionSpec
 from hostd.model.allocations import AllocationKind
 from hostd.model.apps import JOB_MODULE
+from hostd.scheduler.bound_to_lab import wish_of
 from hostd.scheduler.reclaim import Holder, Reclaimable, Stage
 from hostd.scheduler.request import AllocationRequest, Constraints, Demand, Tier
 
@@ -42,6 +43,7 @@ def request_of(
         constraints=Constraints(
             hosts=tuple(spec.hosts), labels=tuple(spec.labels.items()), disk_mib=spec.disk_mib or 0
         ),
+        cloud=wish_of(spec),
         tier=tier,
         copies=copies,
         image=function.layers[-1],

@@ -15,7 +15,7 @@ from hostd.jobs.job import Job
 from hostd.model.jobs import JobTerms
 from hostd.scheduler.loop import Allocator
 from hostd.scheduler.plan import Start
-from hostd.scheduler.request import AllocationRequest, Constraints, Demand
+from hostd.scheduler.request import AllocationRequest, CloudWish, Constraints, Demand
 from hostd.store.job_records import app_id_of
 
 WINDOW = 200
@@ -38,6 +38,7 @@ def request_of(
         app_id=app_id_of(job_id),
         demand=Demand(cpu=terms.cores, memory_mib=terms.memory_mib or 0, gpu=terms.gpu),
         constraints=Constraints(hosts=terms.hosts, labels=terms.labels),
+        cloud=CloudWish(terms.cloud, allows_spot=terms.work_class != "nonpreemptible"),
         priority=priority,
         work_class=terms.work_class,
         is_preemptible=True,
@@ -55,7 +56,7 @@ def request_for(job: Job, copies: int = 1) -> AllocationRequest:
 
 def _line_key(job: Job) -> tuple[object, ...]:
     terms = job.terms
-    size = terms.cores, terms.memory_mib, terms.gpu, terms.hosts, terms.labels
+    size = terms.cores, terms.memory_mib, terms.gpu, terms.hosts, terms.labels, terms.cloud
     return job.owner, terms.work_class, *size
 
 

@@ -5,13 +5,14 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Annotated, Literal
 
-from msgspec import Meta
+from msgspec import UNSET, Meta, UnsetType
 
 from hostd.ids import AppId, Digest, FunctionId, ImageId
 from hostd.model.base import CallbackURL, DigestText, EnvMap, Name, Record, Reply
+from hostd.model.cloud import CloudName, Regions
 from hostd.model.files import SourceFile
 from hostd.model.hosts import LabelMap
-from hostd.model.objects import Mount
+from hostd.model.objects import HostMount, Mount
 from hostd.model.schedules import Schedule
 from hostd.model.signatures import Signature
 
@@ -107,6 +108,11 @@ class FunctionSpec(Record, frozen=True, kw_only=True):
     """It runs on one of these, by name or id; none: on any."""
     labels: LabelMap = {}
     """Its host must have all of them."""
+    cloud: CloudName | UnsetType = UNSET
+    """``auto``, ``never`` or ``only`` as for jobs; or the provider or pool where it runs.
+    Absent: ``auto``, and not written, so that hosts that wait for their upgrade can read it."""
+    regions: Regions | UnsetType = UNSET
+    """It runs in a pool of one of these: ``eu``, ``us-east``, ``us-east-1``."""
     disk_mib: Annotated[int, Meta(ge=1, le=1 << 30)] | None = None
     """Free on its host when it starts, and the most that it may write outside of volumes."""
     pids_max: Annotated[int, Meta(ge=8, le=1 << 20)] = PIDS_OF_HOST
@@ -136,6 +142,10 @@ class FunctionSpec(Record, frozen=True, kw_only=True):
     """Ids, or variables that POST /api/v1/secrets/seal encrypted; later ones win, ``env`` last."""
     schedule: Schedule | None = None
     """When it runs by itself, in deployed apps."""
+
+    def __post_init__(self) -> None:
+        if self.cloud == "only" and any(isinstance(each, HostMount) for each in self.mounts):
+            raise ValueError("a function with a directory of the host cannot run only in the cloud")
 
 
 Tags = Annotated[dict[Name, Annotated[str, Meta(max_length=256)]], Meta(max_length=64)]

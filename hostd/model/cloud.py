@@ -131,6 +131,8 @@ Purpose = Literal["work", "check", "bake"]
 """Of a launch. Only the first gets work; a ``bake`` is not bootstrapped."""
 CloudMode = Literal["auto", "never", "only"]
 """Whether work runs on instances: when the lab is full, not at all, or nowhere else."""
+CloudName = Annotated[str, Meta(min_length=1, max_length=64)]
+Regions = Annotated[list[CloudName], Meta(max_length=100)]
 
 
 class Moment(Reply, frozen=True, kw_only=True):

@@ -9,6 +9,7 @@ from msgspec import Meta
 
 from hostd.model.apps import GPUWish
 from hostd.model.base import EnvMap, Name, Record, Reply
+from hostd.model.cloud import CloudMode
 from hostd.model.files import SourceFile
 from hostd.model.hosts import LabelMap
 from hostd.model.jobs import TIME_S_MAX
@@ -97,6 +98,7 @@ class ShellRequest(Record, frozen=True, kw_only=True):
     memory_mib: Annotated[int, Meta(ge=16, le=1 << 24)] | None = None
     hosts: Annotated[list[Annotated[str, Meta(max_length=253)]], Meta(max_length=100)] = []
     labels: LabelMap = {}
+    cloud: CloudMode = "auto"
     time_s: Annotated[float, Meta(ge=0.01, le=TIME_S_MAX)] | None = None
     """From its start; None: it lasts until its command ends."""
     tty: bool = True

@@ -13,6 +13,7 @@ from msgspec import Meta, Struct
 from hostd.model.allocations import StartRange, WorkClass
 from hostd.model.apps import GPUWish
 from hostd.model.base import AbsolutePath, EnvMap, Name, Record, Reply
+from hostd.model.cloud import CloudMode
 from hostd.model.files import SourceFile
 from hostd.model.hosts import LabelMap
 from hostd.model.objects import Mount
@@ -66,6 +67,7 @@ class NewJob(Record, frozen=True, kw_only=True):
     gpu: Annotated[list[GPUWish], Meta(max_length=20)] = []
     hosts: Annotated[list[Annotated[str, Meta(max_length=253)]], Meta(max_length=100)] = []
     labels: LabelMap = {}
+    cloud: CloudMode = "auto"
     time_s: Annotated[float, Meta(ge=0.01, le=TIME_S_MAX)] | None = None
     """Of each attempt. None: a day, or the administrator's ceiling if that is lower."""
     time_text: Annotated[str, Meta(max_length=64)] = ""
@@ -93,6 +95,7 @@ class JobTerms(Struct, frozen=True, kw_only=True, omit_defaults=True):
     gpu: tuple[str, ...] = ()
     hosts: tuple[str, ...] = ()
     labels: tuple[tuple[str, str], ...] = ()
+    cloud: CloudMode = "auto"
     image_id: str = ""
     time_s: float = TIME_S
     retries: int = 0
@@ -205,6 +208,7 @@ class JobDetails(JobInfo, frozen=True, kw_only=True):
     grace_s: float
     signal: str
     retries: int
+    cloud: CloudMode = "auto"
     attempts: list[JobAttemptInfo]
     """Oldest first; of a large array those that run or had trouble, and the first others."""
     task_states: list[tuple[JobState, str]] = []

@@ -8,6 +8,7 @@ from msgspec import UNSET, Meta, UnsetType
 
 from hostd.model.apps import GPUWish
 from hostd.model.base import AbsolutePath, EnvMap, Name, Record, Reply
+from hostd.model.cloud import CloudName, Regions
 from hostd.model.objects import Mount
 
 CIDR = Annotated[str, Meta(pattern=r"^[0-9.]{7,15}(/[0-9]{1,2})?$")]
@@ -61,6 +62,9 @@ class SandboxRequest(Record, frozen=True, kw_only=True):
     isolation: Isolation = "auto"
     gpu: Annotated[list[GPUWish], Meta(max_length=20)] = []
     """As in FunctionSpec; such a sandbox runs without gVisor."""
+    cloud: CloudName | UnsetType = UNSET
+    regions: Regions | UnsetType = UNSET
+    """Both as in FunctionSpec."""
     memory_snapshots: bool = False
     """Its memory can be saved; such a sandbox runs with gVisor."""
     identity_token: bool = False

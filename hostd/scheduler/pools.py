@@ -14,7 +14,7 @@ from hostd.model import GPU
 from hostd.model.cloud import Offer, Pool, Rest
 from hostd.scheduler import feasible
 from hostd.scheduler.ledger import Host
-from hostd.scheduler.request import ALL_POOLS, LAB, AllocationRequest
+from hostd.scheduler.request import ALL_POOLS, LAB, AllocationRequest, CloudWish
 from hostd.scheduler.resources import Resources
 from hostd.scheduler.rules import Rules
 
@@ -165,13 +165,7 @@ class Cloud:
         if request.work_class == "scavenger" and not wish.is_choice:
             return
         for state in self.pools.values():
-            pool = state.pool
-            if (
-                not state.is_removed
-                and wish.cloud in ("auto", "only", pool.provider, pool.name)
-                and (not wish.regions or any(is_in(pool.region, each) for each in wish.regions))
-                and (wish.allows_spot or not pool.is_spot)
-            ):
+            if not state.is_removed and is_meant(state.pool, wish):
                 yield state
 
     def usable(self, request: AllocationRequest, rules: Rules) -> list[PoolState]:
@@ -270,6 +264,15 @@ class Cloud:
 def first_cost(offer: Offer) -> float:
     """The dollars that a budget must have left for a launch."""
     return offer.price * FIRST_PAID_S / 3_600
+
+
+def is_meant(pool: Pool, wish: CloudWish) -> bool:
+    """Whether a wish allows a pool."""
+    return (
+        wish.cloud in ("auto", "only", pool.provider, pool.name)
+        and (not wish.regions or any(is_in(pool.region, each) for each in wish.regions))
+        and (wish.allows_spot or not pool.is_spot)
+    )
 
 
 def is_in(region: str, wanted: str) -> bool:

@@ -87,6 +87,10 @@ def resolved(
         from hostd.sdk.gpu_names import tell_meanings
 
         tell_meanings(client, wishes)
+    if "cloud" in done or "regions" in done:
+        from hostd.sdk.cloud_wishes import for_cluster
+
+        done = for_cluster(done, client)
     secrets = done.get("secrets")
     if isinstance(secrets, list):
         done["secrets"] = [secret.reference(client, environment) for secret in secrets]

@@ -22,6 +22,8 @@ def refuse_newer_options(job: JobDraft) -> None:
     newer = [f"--{key}" for key in (*TEXTS, "grace", "priority", "hold") if job.options[key]]
     if job.values["work_class"] != "normal":
         newer.append("--class")
+    if job.values["cloud"] == "only":
+        newer.append("--cloud only")
     if job.values["time"] > TIMEOUT_S_MAX:
         newer.append(f"--time {job.options['time']}, which is more than 24h")
     if newer:

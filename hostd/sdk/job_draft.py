@@ -18,6 +18,7 @@ VALUES: dict[str, Callable[[Any], Any]] = {
     "gpus": job_options.gpus,
     "host": job_options.hosts,
     "label": job_options.labels,
+    "cloud": job_options.cloud,
     "time": job_options.time_limit_s,
     "grace": job_options.grace_s,
     "env": job_options.variables,

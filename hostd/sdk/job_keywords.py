@@ -27,6 +27,7 @@ class _Parser(argparse.ArgumentParser):
             self.add_argument(f"--{name}", action="append", default=[])
         for name in _FLAGS:
             self.add_argument(f"--{name}", action="store_true")
+        self.add_argument("--cloud")
         self.add_argument("--cpu", type=float)
         self.add_argument("--retries", type=int)
         self.add_argument("--priority", type=int)

@@ -126,6 +126,16 @@ def work_class(text: str | None) -> str:
     return text or "normal"
 
 
+def cloud(text: str | None) -> str | None:
+    """``--cloud``."""
+    if text not in (None, "never", "auto", "only"):
+        raise InvalidError(
+            f"--cloud is {text!r:.80}, expected never, auto or only",
+            hint="--label pool=NAME chooses one pool",
+        )
+    return text
+
+
 def name(text: str | None) -> str | None:
     """``--name``."""
     from hostd.sdk.options import check_name

@@ -87,7 +87,9 @@ def _request(job: JobDraft, attached: dict[str, object]) -> dict[str, Any]:
     options, values = job.options, job.values
     given = {
         **{key: options[key] for key in TEXTS},
-        **{key: values[key] for key in ("cpu", "env", "retries", "priority", "work_class")},
+        **{
+            key: values[key] for key in ("cpu", "cloud", "env", "retries", "priority", "work_class")
+        },
         "name": job.name,
         "environment": environment_of(options["environment"]),
         "image_id": "",

@@ -37,7 +37,7 @@ successor."""
 _SUCCESSORS = {"B200": "B300", "H100": "H200"}
 
 
-_OF_CLOUDS = ("cloud", "region", "routing_region", "proxy", "i6pn", "experimental_options")
+_OF_CLOUDS = ("routing_region", "proxy", "i6pn", "experimental_options")
 """Wishes that mean nothing on hosts of one's own: scripts that have them run all the same."""
 
 
@@ -73,6 +73,10 @@ def function_fields(
     }
     if get("gpu") is not None:
         fields["gpu"] = gpu_wishes(what, get("gpu"))
+    if get("cloud") or get("region"):
+        from hostd.sdk.cloud_wishes import cloud_fields
+
+        fields.update(cloud_fields(what, get("cloud"), get("region")))
     if get("schedule") is not None:
         from hostd.sdk.schedules import schedule_fields
 

@@ -9,7 +9,7 @@ from hostd.sdk.options import check_name
 @refusing("client", "get_dashboard_url", "hydrate", "object_id")
 @checked_class
 class Proxy:
-    """For ``proxy=``, which is ignored with a warning, as ``region=`` is."""
+    """For ``proxy=``, which is ignored with a warning."""
 
     def __init__(self, name: str) -> None:
         self.name = check_name("proxy name", name)

@@ -146,9 +146,7 @@ class Sandbox:
             "Sandbox.create",
             {"custom_domain": custom_domain, "runtime": runtime != "gvisor" and runtime},
         )
-        of_clouds = {"cloud": cloud, "region": region, "proxy": proxy}
-        ignored = [word for word, value in of_clouds.items() if value]
-        warn_of_clouds("Sandbox.create", ignored)
+        warn_of_clouds("Sandbox.create", ["proxy"] if proxy else [])
         environment = _environment(app, environment_name)
         request: dict[str, object] = {
             "environment": environment,
@@ -175,6 +173,10 @@ class Sandbox:
                 hint="leave block_network out: an allow-list refuses all that it does not name",
             )
         request.update(policy)
+        if cloud or region:
+            from hostd.sdk.cloud_wishes import cloud_fields
+
+            request.update(cloud_fields("Sandbox.create", cloud, region))
         if name is not None:
             request["name"] = check_name("sandbox name", name)
         if app is not None:

@@ -29,7 +29,8 @@ def _flag(request: web.Request, name: str, *, default: bool) -> bool:
 
 async def list_pools(request: web.Request) -> web.Response:
     """GET /api/v1/cloud/pools."""
-    return reply_list(await cloud.list_pools(services_of(request)))
+    wish = request.query.get("cloud", "auto"), request.query.getall("region", [])
+    return reply_list(await cloud.list_pools(services_of(request), *wish))
 
 
 async def add_pool(request: web.Request) -> web.Response:
@@ -121,7 +122,15 @@ async def show_cloud_policy(request: web.Request) -> web.Response:
 
 
 ROUTES = (
-    Route("GET", POOLS, list_pools, "List cloud pools", reply=PoolInfo, many=True),
+    Route(
+        "GET",
+        POOLS,
+        list_pools,
+        "List cloud pools",
+        reply=PoolInfo,
+        many=True,
+        query=(("cloud", "only of this provider or name"), ("region", "only in it; repeatable")),
+    ),
     Route(
         "POST",
         POOLS,

@@ -481,7 +481,7 @@ def test_a_command_gets_secrets_and_its_output_is_printed_or_dropped(servers, ca
 def test_a_function_has_sandboxes_within_its_border(servers, daemon):
     import boxing
 
-    with pytest.warns(UserWarning, match="cloud, region has no meaning"):
+    with pytest.warns(UserWarning, match="no cloud pool for cloud=aws, region=eu"):
         far = hostd.Sandbox.create(
             environment_name="far", cloud="aws", region="eu", isolation="runc"
         )

@@ -102,9 +102,7 @@ def test_equal_images_are_built_once(api: FakeAPI) -> None:
 
 
 def test_wishes_for_clouds_are_ignored_with_a_warning() -> None:
-    with pytest.warns(
-        UserWarning, match="cloud, region, proxy has no meaning on hosts of your own"
-    ):
+    with pytest.warns(UserWarning, match="proxy has no meaning on hosts of your own"):
         new_app().function(
             cloud="aws", region="eu", proxy=hostd.Proxy.from_name("fixed"), nonpreemptible=True
         )(plain)
