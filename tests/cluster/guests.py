@@ -18,6 +18,7 @@ from hostd.clock import SystemClock
 from hostd.ids import GUEST_PREFIX, HostId, new_id
 from hostd.peer.guest_admission import admit_guest, make_request, save_admission
 from hostd.peer.joining import SHARED_BY_ALL
+from tests.cluster.jobs import host_id_of
 from tests.cluster.lab import wait_for
 from tests.daemon_process import CACHE, DaemonProcess, free_port, shared_data_dir
 from tests.unit.peer.one_host import one_host
@@ -114,10 +115,13 @@ def lab_with_guests(*names: str, members: int = 1) -> Iterator[GuestLab]:
         stack.callback(_stop, hosts)
         stack.callback(_stop, [daemon])
         list(pool.map(DaemonProcess.start, (daemon, *hosts)))
+        joined = {}
         for host in hosts[1:]:
             token = lab.ask("POST", "/host-tokens", {})["token"]
             order = {"address": hosts[0].settings["peer.listen"], "token": token}
-            host.client().request("POST", "/api/v1/join", order)
+            joined[host] = host.client().request("POST", "/api/v1/join", order)["id"]
+        for host, host_id in joined.items():
+            wait_for("its restart", lambda host=host, host_id=host_id: host_id_of(host) == host_id)
         lab.wait_reported(names[0])
         yield lab
 
