@@ -4,9 +4,32 @@ from __future__ import annotations
 
 import logging
 import sys
-from typing import Any, cast
+import threading
+from typing import Any, TextIO, cast
 
 import structlog
+
+
+class _Writer:
+    """Writes lines. One that a full disk or a closed pipe refuses is counted; nothing raises."""
+
+    def __init__(self, file: TextIO) -> None:
+        self._file = file
+        self._lock = threading.Lock()
+        self._lost = 0
+
+    def msg(self, line: str) -> None:
+        with self._lock:
+            gap = f"{self._lost} lines of this log may be lost\n" if self._lost else ""
+            try:
+                self._file.write(f"{gap}{line}\n")
+                self._file.flush()
+            except OSError:
+                self._lost += 1
+            else:
+                self._lost = 0
+
+    debug = info = warning = error = critical = exception = msg
 
 
 def configure(level: str = "info", *, as_json: bool = False) -> None:
@@ -16,6 +39,7 @@ def configure(level: str = "info", *, as_json: bool = False) -> None:
         if as_json
         else structlog.dev.ConsoleRenderer(colors=sys.stderr.isatty())
     )
+    writer = _Writer(sys.stderr)
     structlog.configure(
         processors=[
             structlog.contextvars.merge_contextvars,
@@ -28,7 +52,7 @@ def configure(level: str = "info", *, as_json: bool = False) -> None:
         wrapper_class=structlog.make_filtering_bound_logger(
             logging.getLevelNamesMapping()[level.upper()]
         ),
-        logger_factory=structlog.PrintLoggerFactory(file=sys.stderr),
+        logger_factory=lambda *_: writer,
         cache_logger_on_first_use=True,
     )
 
