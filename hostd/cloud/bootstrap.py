@@ -58,6 +58,7 @@ touch {_STARTED}
 """
 _CLEAN = f"""\
 if command -v cloud-init >/dev/null; then cloud-init clean --logs || true; fi
+rm -f /etc/ssh/ssh_host_*
 : >/etc/machine-id
 sync
 sh {SEAL_SCRIPT}
