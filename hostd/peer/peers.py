@@ -99,7 +99,7 @@ class Peers:
         self.host_id = trust.host_id
         self.is_guest = is_guest(self.host_id)
         self._trust = trust
-        self._is_removed = lambda host_id: is_removed(host_id) or host_id in self._banned
+        self._was_removed = is_removed
         self._banned: set[HostId] = set()
         self._random = randomness or random.Random()
         self._hello = Hello(
@@ -317,6 +317,9 @@ class Peers:
         self._banned.update(hosts)
         for host_id in self._banned & self._connections.keys():
             self._connections[host_id].close(ConnectionError(f"host {host_id} left the cluster"))
+
+    def _is_removed(self, host_id: HostId) -> bool:
+        return self._was_removed(host_id) or host_id in self._banned
 
     def _is_alien(self, host_id: HostId) -> bool:
         """Whether it is a guest that may not dial this host: only those of its site may."""
