@@ -319,12 +319,14 @@ class TimeoutError(Error):
     exit_status = 7
     http_status = 504
 
-    def __new__(cls, *args: Any, **_: Any) -> Any:
-        """Choose the class, and the layout in memory that belongs to it."""
-        kind = _NotReadyError if cls is TimeoutError else cls
-        if issubclass(kind, builtins.TimeoutError):
-            return builtins.TimeoutError.__new__(kind, *args)
-        return super().__new__(cls, *args)
+    if not TYPE_CHECKING:
+
+        def __new__(cls, *args: Any, **_: Any) -> Any:
+            """Choose the class, and the layout in memory that belongs to it."""
+            kind = _NotReadyError if cls is TimeoutError else cls
+            if issubclass(kind, builtins.TimeoutError):
+                return builtins.TimeoutError.__new__(kind, *args)
+            return super().__new__(cls, *args)
 
 
 class _NotReadyError(TimeoutError, builtins.TimeoutError):

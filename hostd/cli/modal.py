@@ -18,7 +18,9 @@ from hostd.sdk.as_modal import SHIM, VERSION
 
 MARK = "hostctl modal install"
 """In every file that is ours to replace."""
-PROBE_TIMEOUT_S = 30.0
+COMPANIONS = ("aiohttp", "rich")
+"""Come with Modal's client, so its users' programs import them without installing them."""
+PROBE_TIMEOUT_S, PIP_TIMEOUT_S = 30.0, 300.0
 _PROBE = """\
 import json, sys, sysconfig
 from importlib.util import find_spec
@@ -26,6 +28,7 @@ sys.path[:] = [path for path in sys.path if path and not path.endswith("/hostd/s
 modal = find_spec("modal")
 print(json.dumps({
     "python": sys.executable, "has_hostd": find_spec("hostd") is not None,
+    "lacking": [name for name in sys.argv[1:] if find_spec(name) is None],
     "modal": modal and modal.origin, **sysconfig.get_paths(),
 }))
 """
@@ -45,7 +48,8 @@ def command() -> None:
 def install(python: str | None) -> None:
     """Make `import modal` and the command `modal` mean hostd, in a Python environment.
 
-    It refuses where Modal's own client is installed. To pip it is the package modal.
+    It refuses where Modal's own client is installed. To pip it is the package modal. It brings
+    aiohttp and rich with pip, as that does.
     """
     found = _environment(python)
     if not found["has_hostd"]:
@@ -69,6 +73,17 @@ def install(python: str | None) -> None:
             f"{error.filename}: {error.strerror}", hint="activate a virtual environment of your own"
         ) from None
     print(f"import modal in {found['python']} and {found['scripts']}/modal mean hostd")
+    if found["lacking"] and not _pip_install(found["python"], found["lacking"]):
+        names = " ".join(found["lacking"])
+        print(f"warning: pip could not install {names}, which programs may import", file=sys.stderr)
+
+
+def _pip_install(python: str, names: list[str]) -> bool:
+    command = [python, "-m", "pip", "install", "-q", *names]
+    try:
+        return subprocess.run(command, timeout=PIP_TIMEOUT_S, check=False).returncode == 0
+    except subprocess.TimeoutExpired:
+        return False
 
 
 @command.command()
@@ -96,7 +111,10 @@ def _environment(python: str | None) -> dict[str, Any]:
     python = python or (f"{active}/bin/python" if active and not is_named else sys.executable)
     try:
         done = subprocess.run(
-            [python, "-c", _PROBE], capture_output=True, timeout=PROBE_TIMEOUT_S, check=True
+            [python, "-c", _PROBE, *COMPANIONS],
+            capture_output=True,
+            timeout=PROBE_TIMEOUT_S,
+            check=True,
         )
         return dict(json.loads(done.stdout.splitlines()[-1]))
     except (OSError, subprocess.SubprocessError, ValueError, IndexError):

@@ -15,6 +15,8 @@ from hostd.cli.settings import Settings, in_environment
 from hostd.cli.terminal import run_session, terminal_request
 from hostd.errors import InvalidError
 from hostd.sdk import job_options
+from hostd.sdk.context import is_modal
+from hostd.sdk.gpu_names import tell_meanings
 from hostd.sdk.image import SOURCE_ROOT, Image
 from hostd.sdk.job_image import job_image
 from hostd.sdk.options import gpu_wishes
@@ -58,13 +60,15 @@ def command(settings: Settings, /, place: str, text: str | None, **options: Any)
         fields.update({key: [*fields.get(key, []), *more] for key, more in named.items() if more})
         if not fields.get("gpu"):
             fields.pop("gpu", None)  # An older hostd refuses the field.
+        tell_meanings(settings.client(), fields.get("gpu", ()))
+        paths = f"{SOURCE_ROOT}:{LIB_ROOT}" + (f":{LIB_ROOT}/hostd/sdk/shim" if is_modal() else "")
         request: dict[str, object] = {
             "image_id": image_id,
             "source": source,
             **fields,
             "args": ["/bin/sh", "-c", SHELL if text is None else text],
             # Where the runner would find the function's module.
-            **terminal_request({"PYTHONPATH": f"{SOURCE_ROOT}:{LIB_ROOT}"} if source else {}),
+            **terminal_request({"PYTHONPATH": paths} if source else {}),
         }
         return run_session(settings.client().websocket("/api/v1/shell"), request)
 

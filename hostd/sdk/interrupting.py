@@ -142,6 +142,10 @@ class AwaitedList(Coroutine["Any", "Any", "Any"]):
         """As the coroutine."""
         return self._work.throw(*error)
 
+    def close(self) -> None:
+        """As the coroutine."""
+        self._work.close()
+
     def __await__(self) -> Any:
         return self._work.__await__()
 

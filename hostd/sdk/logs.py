@@ -37,12 +37,30 @@ class LogEntry(NamedTuple):
     container_id: str
     call_id: Optional[str]
 
-    # Modal's names.
-    message = property(lambda self: f"{self.text}\n")
-    timestamp = property(lambda self: self.written_at)
-    source = property(lambda self: self.stream)
-    object_id = property(lambda self: self.container_id)
-    context_ids = property(lambda self: [*filter(None, (self.call_id, self.container_id))])
+    @property
+    def message(self) -> str:
+        """The text with its newline."""
+        return f"{self.text}\n"
+
+    @property
+    def timestamp(self) -> datetime:
+        """Modal's name for ``written_at``."""
+        return self.written_at
+
+    @property
+    def source(self) -> str:
+        """Modal's name for ``stream``."""
+        return self.stream
+
+    @property
+    def object_id(self) -> str:
+        """Modal's name for ``container_id``."""
+        return self.container_id
+
+    @property
+    def context_ids(self) -> list[str]:
+        """Its call and its container."""
+        return [*filter(None, (self.call_id, self.container_id))]
 
 
 class Logs:

@@ -43,7 +43,7 @@ def clustered(
     whole_number("size", size, 1, CONTAINERS_MAX)
 
     def decorate(raw: Any) -> Any:
-        if size > 1:
+        if size > 1 or rdma:
             setattr(raw, NOTES, {**own_notes(raw), "cluster_size": size})
         return raw
 

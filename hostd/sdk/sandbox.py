@@ -377,7 +377,10 @@ class Sandbox:
         }
         info = self._client.request("POST", f"{self._path}/processes", request)
         path = f"{self._path}/processes/{info['id']}"
-        return ContainerProcess(self._client, path, text=text, stdout=stdout, stderr=stderr)
+        by_line = bufsize == 1 or not is_modal()
+        return ContainerProcess(
+            self._client, path, text=text, stdout=stdout, stderr=stderr, by_line=by_line
+        )
 
     @both
     def snapshot_filesystem(

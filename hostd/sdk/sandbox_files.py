@@ -75,14 +75,40 @@ class FileInfo(NamedTuple):
     modified_at: float
     """Seconds since 1970."""
 
-    # Modal's names.
-    type = property(lambda self: _TYPES.get(self.kind, FileType.FILE))
-    size = property(lambda self: self.size_bytes)
-    permissions = property(lambda self: f"{self.mode & 0o7777:04o}")
-    modified_time = property(lambda self: self.modified_at)
-    owner = property(lambda _: _refuse("FileInfo.owner"))
-    group = property(lambda _: _refuse("FileInfo.group"))
-    symlink_target = property(lambda _: _refuse("FileInfo.symlink_target"))
+    @property
+    def type(self) -> FileType:
+        """Modal's name for ``kind``."""
+        return _TYPES.get(self.kind, FileType.FILE)
+
+    @property
+    def size(self) -> int:
+        """Modal's name for ``size_bytes``."""
+        return self.size_bytes
+
+    @property
+    def permissions(self) -> str:
+        """In octal."""
+        return f"{self.mode & 0o7777:04o}"
+
+    @property
+    def modified_time(self) -> float:
+        """Modal's name for ``modified_at``."""
+        return self.modified_at
+
+    @property
+    def owner(self) -> None:
+        """Refused: the host does not tell it."""
+        _refuse("FileInfo.owner")
+
+    @property
+    def group(self) -> None:
+        """Refused: the host does not tell it."""
+        _refuse("FileInfo.group")
+
+    @property
+    def symlink_target(self) -> None:
+        """Refused: the host does not tell it."""
+        _refuse("FileInfo.symlink_target")
 
     def is_symlink(self) -> bool:
         """Whether it is a symbolic link."""
@@ -104,9 +130,15 @@ class FileWatchEvent(NamedTuple):
     """``created``, ``modified``, ``removed``, ``moved``, ``attributes`` or ``lost``."""
     path: str
 
-    # Modal's names.
-    paths = property(lambda self: [self.path])
-    type = property(lambda self: FileWatchEventType(_EVENT_TYPES.get(self.kind, "Modify")))
+    @property
+    def paths(self) -> list[str]:
+        """Modal's name for ``path``."""
+        return [self.path]
+
+    @property
+    def type(self) -> FileWatchEventType:
+        """Modal's name for ``kind``."""
+        return FileWatchEventType(_EVENT_TYPES.get(self.kind, "Modify"))
 
 
 def _refuse(name: str) -> None:

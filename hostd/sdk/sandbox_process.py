@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import codecs
 import enum
 import sys
 import threading
@@ -80,12 +81,20 @@ class _Cursor:
 class StreamReader(_Subscriptable):
     """What a command writes on one stream: text, or bytes for commands with ``text=False``.
 
-    Iterating gives lines as they come, with their newline. ``read`` waits for the end.
+    Iterating gives lines as they come, with their newline; without ``by_line`` also the beginning
+    of one, such as a prompt. ``read`` waits for the end.
     """
 
     def __init__(
-        self, client: Client, path: str, *, text: bool, kind: StreamType = StreamType.PIPE
+        self,
+        client: Client,
+        path: str,
+        *,
+        text: bool,
+        kind: StreamType = StreamType.PIPE,
+        by_line: bool = True,
     ) -> None:
+        self._by_line = by_line
         self._cursor = _Cursor(client, path, kind)
         self.file_descriptor = 2 if path.endswith("stderr") else 1
         self._text = text
@@ -146,6 +155,8 @@ class StreamReader(_Subscriptable):
         if self._chunks is None:
             self._chunks = self._cursor.pieces()
         while b"\n" not in self._rest:
+            if self._rest and not self._by_line and not (self._text and _is_cut(self._rest)):
+                return self._take_rest()
             piece = next(self._chunks, b"")
             if not piece:
                 return self._take_rest()
@@ -159,6 +170,11 @@ class StreamReader(_Subscriptable):
 
     def _shown(self, data: bytes) -> Text:
         return data.decode("utf-8", "replace") if self._text else data
+
+
+def _is_cut(data: bytes) -> bool:
+    """Whether UTF-8 ends inside a character."""
+    return codecs.utf_8_decode(data, "replace", False)[1] < len(data)
 
 
 class StreamWriter:
@@ -206,13 +222,18 @@ class ContainerProcess(_Subscriptable):
         returncode: int | None = None,
         stdout: StreamType = StreamType.PIPE,
         stderr: StreamType = StreamType.PIPE,
+        by_line: bool = True,
     ) -> None:
         self._client = client
         self._path = path
         self.object_id = path.rpartition("/")[2]
         self._returncode = returncode
-        self.stdout = StreamReader(client, f"{path}/stdout", text=text, kind=stdout)
-        self.stderr = StreamReader(client, f"{path}/stderr", text=text, kind=stderr)
+        self.stdout = StreamReader(
+            client, f"{path}/stdout", text=text, kind=stdout, by_line=by_line
+        )
+        self.stderr = StreamReader(
+            client, f"{path}/stderr", text=text, kind=stderr, by_line=by_line
+        )
         self.stdin = StreamWriter(client, f"{path}/stdin")
         self._printers = [
             threading.Thread(target=self._print, args=(name,), daemon=True)

@@ -189,6 +189,7 @@ def test_installed_packages_go_along_and_scripts_run_as_scripts(laptop):
                 box.filesystem.read_text("/none")
             except SandboxFilesystemNotFoundError as error:
                 print(next(box.stdout).strip(), error.filename, sys.argv[1:], image.object_id[:3])
+            assert next(box.exec("sh", "-c", "printf 'name? '; read name").stdout) == "name? "
             box.terminate()
     """)  # fmt: skip
     assert laptop.sh("hostctl run --modal s.py --x").stdout == "entered /none ['--x'] im-\n"
