@@ -21,7 +21,7 @@ FORMATTED := hostd tests benchmarks scripts examples
 # What `make test` leaves to `make test-slow` and `make test-vm`.
 QUICK := not long and not vm
 
-.PHONY: help setup demo bundle test test-fast fuzz test-root test-cluster test-slow test-vm soak sim mutants bench screenshots fmt lint type house check clean
+.PHONY: help setup demo demo-cloud bundle test test-fast fuzz test-root test-cluster test-slow test-vm soak sim mutants bench screenshots fmt lint type house check clean
 
 help: ## This list
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/\1\t\2/p' Makefile | expand -t 16
@@ -42,6 +42,10 @@ $(SLOW_READY): $(TEST_READY)
 
 demo: $(READY) ## The main job on this machine: a daemon, an image, a sweep, where the time went
 	sh scripts/demo.sh
+
+demo-cloud: $(READY) ## A full lab launches an instance of a fake cloud on this machine, and ends it
+	sh install.sh --demo-cloud-packages --yes
+	$(PYTHON) -m scripts.demo_cloud
 
 bundle: $(READY) ## One archive that runs on any host, and its install.sh: URL=where both will be served
 	$(PYTHON) -m scripts.bundle $(if $(URL),--url '$(URL)')

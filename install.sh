@@ -17,6 +17,7 @@ install.sh: installs hostd on this machine, as a service where systemd runs.
   sh install.sh --develop DIR     system packages, then an environment in DIR for work on hostd itself
   sh install.sh --test-packages   system packages, and those that only the tests need
   sh install.sh --slow-test-packages   the same, and those of make test-slow and make test-vm
+  sh install.sh --demo-cloud-packages  system packages, and those of make demo-cloud
   sh install.sh --uninstall       remove all of it; asks before it deletes the data
   sh install.sh --sweep DIR       remove what a killed daemon of this run directory left
 
@@ -138,6 +139,7 @@ parse() {
         --deps-only) action=packages ;;
         --test-packages) action=packages for_tests=1 ;;
         --slow-test-packages) action=packages for_tests=slow ;;
+        --demo-cloud-packages) action=packages for_tests=demo ;;
         --uninstall) action=uninstall ;;
         --keep-data) keep_data=1 ;;
         --yes | -y) yes=1 ;;
@@ -279,7 +281,9 @@ wanted_packages() {
 # What only the tests use: other people's tools to compare with, and a systemd to install under.
 test_packages() {
     [ "$packager" = apt ] || return 0
-    echo systemd systemd-container dbus chromium-headless-shell fonts-dejavu-core docker-registry skopeo umoci buildah podman runc runsc openssh-client pebble curl procps iptables
+    echo systemd systemd-container dbus
+    [ "$for_tests" != demo ] || return 0
+    echo chromium-headless-shell fonts-dejavu-core docker-registry skopeo umoci buildah podman runc runsc openssh-client pebble curl procps iptables
     [ "$for_tests" != slow ] || echo ufw firewalld qemu-system-x86 qemu-utils e2fsprogs prometheus
 }
 

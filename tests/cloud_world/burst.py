@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import hashlib
+import re
 import secrets
+import time
 from collections.abc import Callable
 from typing import Any
 
@@ -58,17 +60,18 @@ def burst(world: World, say: Callable[[str], None] = lambda _: None) -> dict[str
 
 
 def _follow(world: World, job: str, say: Callable[[str], None]) -> None:
-    """Until the job ends, say what ``explain`` says whenever the launch has come further."""
-    seen: list[object] = []
+    """Until the job ends, say each new step that ``explain`` tells."""
+    seen = set()
 
     def has_ended() -> bool:
-        launches, found = world.launches(), world.get(f"jobs/{job}")
-        failed = [each["reason"] for each in launches if each["phase"] == "gone"]
+        found = world.get(f"jobs/{job}")
+        failed = [each["reason"] for each in world.launches() if each["phase"] == "gone"]
         assert found["ended_at_us"] or not failed, failed
-        now = [found["state"], *((each["phase"], len(each["steps"])) for each in launches)]
-        if now != seen:
-            seen[:] = now
-            say(f"{found['state']}: {found['reason']}")
+        for part in found["reason"].split("; "):
+            if (words := re.sub(r"\d", "", part)) not in seen:
+                seen.add(words)
+                say(f"{found['state']}: {part}")
+        time.sleep(0.2)
         return bool(found["ended_at_us"])
 
     wait_for("the job ends", has_ended, deadline_s=600)

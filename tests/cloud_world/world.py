@@ -174,7 +174,7 @@ class World:
         """Let a job take all cores of a lab of one host for a day; its id."""
         usage = wait_for("the host reports", lambda: self.get("hosts")["items"][0]["usage"])
         cores = str(usage["cpu_count"])
-        job = self.submit("--cpu", cores, "--", "sleep", "1d")
+        job = self.submit("--cloud", "never", "--cpu", cores, "--", "sleep", "1d")
         wait_for("the lab is full", lambda: self.get(f"jobs/{job}")["state"] == "running")
         return job
 
