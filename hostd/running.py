@@ -36,6 +36,7 @@ from hostd.control import callbacks, deployments, past
 from hostd.control.calls_as_jobs import carry_over_jobs
 from hostd.control.cloud_access import keep_credentials
 from hostd.control.cloud_lab import keep_cloud, restore_cloud
+from hostd.control.cloud_trials import end_abandoned
 from hostd.control.custom_domains import keep_certificates
 from hostd.control.draining import drain_hosts
 from hostd.control.holdings import StateRoots
@@ -177,6 +178,7 @@ async def _work_as_leader(services: Services, ready: asyncio.Event) -> None:
             partial(drain_hosts, services.scheduler, services.cluster, services.clock),
             partial(keep_usage, services),
             partial(keep_cloud, services),
+            partial(end_abandoned, services),
             services.guests.run,
             services.durable.run,
             services.attempts.run,

@@ -224,3 +224,12 @@ async def _bake(services: Services, pool: Pool, trial: _Trial) -> None:
         await provider.close()
     await cloud.refresh_offers(services, pool.name)
     trial.found(passed("image", f"{image} is ready; its storage is billed until you delete it"))
+
+
+async def end_abandoned(services: Services) -> None:
+    """End the trials of earlier leaders at once: their requests were lost with them."""
+    begun_us = services.clock.wall_us()
+    for row in await services.store.cloud.live():
+        if row.purpose != "work" and row.created_at_us < begun_us:
+            with suppress(Error):  # The deadline ends it then.
+                await cloud.end_launch(services, row.id, f"the {row.purpose} has lost its leader")

@@ -158,3 +158,19 @@ def test_a_trial_tries_each_zone_and_fails_with_the_clouds_words(admin, cloud):
     cloud.refuse("setup")
     assert "hostctl cloud policy gcp" in admin.run("check", admin.pool, "--launch", status=10)
     assert cloud.machines == []
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("cloud", ["gcp"], indirect=True)
+def test_the_next_leader_ends_the_instance_of_a_bake(admin, cloud, daemon):
+    admin.add()
+    with daemon.begin("cloud", "bake", admin.pool) as client:
+        try:
+            (launch,) = wait_for("the instance", cloud.alive)
+            assert "bakes already" in admin.run("bake", admin.pool, status=5)
+        finally:
+            daemon.kill9()
+    daemon.start()
+    assert client.returncode == 6
+    wait_for("its end", lambda: not cloud.alive())
+    assert "has lost its leader" in admin.run("show", admin.pool, launch)
