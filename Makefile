@@ -21,7 +21,7 @@ FORMATTED := hostd tests benchmarks scripts examples
 # What `make test` leaves to `make test-slow` and `make test-vm`.
 QUICK := not long and not vm
 
-.PHONY: help setup demo demo-cloud bundle test test-fast fuzz test-root test-cluster test-slow test-vm soak sim mutants bench screenshots fmt lint type house check clean
+.PHONY: help setup demo demo-cloud bundle test test-fast fuzz test-root test-cluster test-slow test-vm soak sim sim-cloud mutants bench screenshots fmt lint type house check clean
 
 help: ## This list
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/\1\t\2/p' Makefile | expand -t 16
@@ -77,6 +77,9 @@ soak: $(TEST_READY) ## Real clusters under load and faults: MINUTES=10, HOSTS=3 
 
 sim: $(READY) ## Clusters under virtual time: SEEDS=5000 stories from seed FIRST=0
 	HOSTD_SIM_SEEDS=$(or $(SEEDS),5000) HOSTD_SIM_FIRST=$(or $(FIRST),0) $(PYTEST) --timeout=0 tests/sim/test_clusters.py -k story
+
+sim-cloud: $(READY) ## The laws of cloud pools under virtual time: SEEDS=10000 stories from seed FIRST=0
+	HOSTD_SIM_SEEDS=$(or $(SEEDS),10000) HOSTD_SIM_FIRST=$(or $(FIRST),0) HOSTD_SIM_KILLED=5 $(PYTEST) --timeout=0 tests/sim/test_cloud_laws.py
 
 mutants: $(READY) ## Deliberate bugs in the core of the store, each of which the tests must catch (weekly)
 	$(PYTHON) -m tests.sim.mutants

@@ -45,6 +45,7 @@ AGAIN_S, AGAIN_S_MAX = scaled(1.0), 20.0
 BOOT_S: Final = {True: 40.0, False: 90.0}
 """Expected of a pool that has launched nothing yet: with a baked image, and without."""
 WARN_AT: Final = 0.8
+WARN_S: Final = scaled(20.0)
 
 
 @dataclass(slots=True)
@@ -70,6 +71,7 @@ class Controller:
         self._slots = slots
         self._tick_s = tick_s
         self._wake = asyncio.Event()
+        self._warns_at_us = 0
         self._chores: dict[tuple[str, str], _Chore] = {}
         self._machines: dict[tuple[Pool, Offer], Machine] = {}
         self._sizes: dict[tuple[str, str, int], Host] = {}
@@ -107,13 +109,15 @@ class Controller:
             if (row := books.launches.get(drain.instance.id)) is not None:
                 await self.leases.drain(row, drain.reason)
         for each in plan.launches:
-            if each.pool in books.pools:
-                offer = each.machine.offer
+            offer = each.machine.offer
+            if await self.launches.can_boot(each.pool, offer) and each.pool in books.pools:
                 await self.launches.add(each.pool, offer, user=each.user, reason=each.reason)
         if plan.launches:
             allocator.set_cloud(self.present())
-        for pool in tuple(books.pools.values()):
-            await self._warn(pool)
+        if (now_us := self.parts.clock.monotonic_us()) >= self._warns_at_us:
+            self._warns_at_us = now_us + round(WARN_S * 1e6)
+            for pool in tuple(books.pools.values()):
+                await self._warn(pool)
 
     async def _warn(self, row: PoolRow) -> None:
         """One event for each budget of a day or month of which most is spent."""

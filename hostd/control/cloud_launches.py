@@ -57,6 +57,21 @@ class Launches:
         self._books = parts.books
         self._next_call_us = 0
 
+    async def can_boot(self, pool_name: str, offer: Offer) -> bool:
+        """Whether this leader could bring hostd onto such a machine; else the pool is paused."""
+        for each in await asyncio.to_thread(self._parts.boot.check, (offer,)):
+            if each.level == "error":
+                await self._pause(pool_name, words(Error(each.text, hint=each.hint)))
+                return False
+        return True
+
+    async def _pause(self, name: str, reason: str) -> None:
+        at_us = self._parts.clock.wall_us()
+        await self._books.write(
+            ChangePool(at_us=at_us, name=name, is_paused=True, pause_reason=reason)
+        )
+        self._parts.lab.event(f"Pause pool {name}: {reason}", name)
+
     async def add(
         self, pool_name: str, offer: Offer, *, user: str, reason: str, purpose: Purpose = "work"
     ) -> str:
@@ -133,11 +148,7 @@ class Launches:
         books, now_us, text = self._books, self._parts.clock.wall_us(), words(error)
         offer = row.request.offer
         if error.kind == "setup":
-            reason = f"the cloud refused a launch: {text}"
-            await books.write(
-                ChangePool(at_us=now_us, name=row.pool, is_paused=True, pause_reason=reason)
-            )
-            self._parts.lab.event(f"Pause pool {row.pool}: {reason}", row.pool)
+            await self._pause(row.pool, f"the cloud refused a launch: {text}")
         else:
             others = books.pools[row.pool].offers if error.kind == "quota" else ()
             until_us = now_us + round(REST_S[error.kind] * 1e6)

@@ -16,6 +16,8 @@ from hostd.store.cloud_records import LaunchRow
 
 UNLISTED_US: Final = 300 * SECOND_US
 """For so long after a call, a listing may lack the instance that it made."""
+OWED_US: Final = 60 * SECOND_US
+"""Booked at a time for an instance that runs although its switch should have ended it."""
 ABSENCES: Final = 2
 """Listings in a row that must lack an instance that was listed before."""
 
@@ -30,13 +32,13 @@ class Listings:
         self._books = parts.books
         self._launches = launches
         self._absences: Counter[str] = Counter()
-        self._terminated: set[str] = set()
-        """The launches whose termination the cloud has accepted."""
+        self._terminated: dict[str, bool] = {}
+        """The launches whose termination the cloud has accepted, and whether it knew them then."""
 
     def forget(self, launch_id: str) -> None:
         """A launch is gone."""
         self._absences.pop(launch_id, None)
-        self._terminated.discard(launch_id)
+        self._terminated.pop(launch_id, None)
 
     async def reconcile(self, name: str) -> None:
         """List a pool's region, and draw the consequences."""
@@ -45,7 +47,7 @@ class Listings:
         if (pool := books.pools.get(name)) is None:
             return
         rows, begun_us = books.of_pool(name), self._parts.clock.wall_us()
-        terminated = set(self._terminated)
+        terminated = dict(self._terminated)
         try:
             provider = await lab.provider(pool.pool)
             listed = await provider.list()
@@ -59,7 +61,7 @@ class Listings:
                 if found := next((each for each in alive if _is_of(each, row)), None):
                     await self._found(row, found)
                 else:
-                    await self._missed(row, begun_us, is_terminated=row.id in terminated)
+                    await self._missed(row, begun_us, terminated)
         if not await self._collect(provider, listed) and pool.removed_at_us and not rows:
             await books.write(DropPool(at_us=self._parts.clock.wall_us(), name=name))
 
@@ -74,7 +76,7 @@ class Listings:
             row = await books.change(row.id, row.phase, phase=phase, **known)
         if state in ("pending", "running"):
             if now_us > row.paid_until_us:
-                await books.pay(row.id, now_us, {}, is_owed=True)
+                await books.pay(row.id, now_us + OWED_US, {}, is_owed=True)
             return
         reason = f"the cloud reports it {state}{instance.reason and f': {instance.reason}'}"
         if not row.has_reached("ready") and not row.request.offer.is_spot:
@@ -84,13 +86,16 @@ class Listings:
         if state == "gone":
             await self._finish(row)
 
-    async def _missed(self, row: LaunchRow, begun_us: int, *, is_terminated: bool) -> None:
+    async def _missed(self, row: LaunchRow, begun_us: int, terminated: dict[str, bool]) -> None:
         """An instance is not listed: not yet, not by this server of the cloud, or no more."""
         self._absences[row.id] += 1
         is_missing = row.was_listed and self._absences[row.id] >= ABSENCES
         if row.phase == "terminating":
             is_old = begun_us >= row.asked_at_us + UNLISTED_US
-            if (is_terminated or row.instance is None) and (is_missing or is_old):
+            is_asked = row.id in terminated or row.instance is None
+            if (is_missing and terminated.get(row.id)) or (
+                is_old and is_asked and not row.was_listed
+            ):
                 await self._finish(row)
         elif is_missing and row.has_reached("ready") and not self._parts.is_reachable(row.host_id):
             reason = row.reason if row.stop_at_us else "the cloud reports it gone"
@@ -128,7 +133,7 @@ class Listings:
             if row.instance is not None:
                 provider = await parts.lab.provider(self._books.pools[row.pool].pool)
                 await provider.terminate(row.instance)
-                self._terminated.add(row.id)
+                self._terminated[row.id] = row.was_listed
         except CloudError as error:
             if parts.is_reachable(row.host_id):
                 with contextlib.suppress(Error):

@@ -180,15 +180,10 @@ class Burst:
         return None
 
     def _launchable(self, state: PoolState, user: str) -> list[Machine]:
-        """As far as pauses, refusals and budgets go."""
-        name = state.pool.name
-        left = min(state.left_to(key) - self._reserved.get((name, key), 0) for key in ("", user))
-        return [
-            each
-            for each in (() if state.halt else state.machines)
-            if (each.offer.type, each.offer.zone) not in state.rests
-            and first_cost(each.offer) <= left
-        ]
+        reserved, name = self._reserved, state.pool.name
+        return state.launchable(
+            min(state.left_to(e) - reserved.get((name, e), 0) for e in ("", user))
+        )
 
     def _launch(self, state: PoolState, machine: Machine, user: str, reason: str) -> _Room:
         name = state.pool.name

@@ -57,7 +57,7 @@ class DemandWatch:
         waits_s = {
             state.wait_s
             for name, state in cloud.pools.items()
-            if not state.halt
+            if state.launchable(state.left_to(""))
             and sum(not each.idle_since_us for each in cloud.of_pool(name)) < state.pool.max
         }
         if not (lines and waits_s) or self._clock.monotonic_us() < self._rests_until_us:

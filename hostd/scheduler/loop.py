@@ -169,8 +169,12 @@ class Allocator:
             self._note_demand(line[0].request)
         recent = [cloud.placed(each, self.rules) for each in watch.recent()]
         late = watch.late(cloud, self.queue, left)
-        self.run_pass(CloudDemand(cloud=cloud, late=late, recent=recent))
-        decided = self._plan.cloud
+        demand = CloudDemand(cloud=cloud, late=late, recent=recent)
+        if self._is_due:
+            self.run_pass(demand)
+            decided = self._plan.cloud
+        else:  # Nothing can start, so the pass need not look at the queue.
+            decided = self._planned(Queue(), demand).cloud
         if drained := {each.instance.id: each.reason for each in decided.drains}:
             self.set_cloud(cloud.draining(drained))
         return decided
@@ -519,15 +523,7 @@ class Allocator:
         self.passes += 1
         self._count_usage()
         try:
-            self._plan = plan(
-                self.queue,
-                self.ledger,
-                self.history,
-                self._reclaimable,
-                now_us=self._clock.wall_us(),
-                rules=self.rules,
-                cloud=cloud,
-            )
+            self._plan = self._planned(self.queue, cloud)
             for start in self._plan.starts:
                 self._start(start)
             for request_id, copies in self._plan.heirs().items():
@@ -541,6 +537,10 @@ class Allocator:
                     self.reclaimer.reclaim(each)
         finally:
             self._is_passing, self._places = False, None
+
+    def _planned(self, queue: Queue, cloud: CloudDemand | None) -> Plan:
+        known = self.ledger, self.history, self._reclaimable
+        return plan(queue, *known, now_us=self._clock.wall_us(), rules=self.rules, cloud=cloud)
 
     def _reclaimable(self) -> Sequence[Reclaimable]:
         return self.reclaimer.reclaimable() if self.reclaimer else ()

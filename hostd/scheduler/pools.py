@@ -93,6 +93,15 @@ class PoolState:
         """Of a user's budget, or of the pool's."""
         return self.left.get(user, self.user_budget if user else math.inf)
 
+    def launchable(self, dollars: float) -> list[Machine]:
+        """As far as pauses, refusals and so much money go."""
+        return [
+            each
+            for each in (() if self.halt else self.machines)
+            if (each.offer.type, each.offer.zone) not in self.rests
+            and first_cost(each.offer) <= dollars
+        ]
+
     def admits(self, owner: str, rules: Rules) -> bool:
         """Whether somebody is among its users."""
         users, top = self.pool.users, rules.top(owner)

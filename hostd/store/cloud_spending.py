@@ -5,6 +5,7 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Iterator
 from datetime import date, timedelta
+from functools import lru_cache
 from typing import Final, Literal, NamedTuple
 
 from hostd.model.cloud import Pool
@@ -28,11 +29,16 @@ def date_of(day: int) -> date:
     return _EPOCH + timedelta(day)
 
 
+@lru_cache(maxsize=64)
+def _month(day: int) -> tuple[int, int]:
+    first = day - date_of(day).day + 1
+    return first, first + 32 - date_of(first + 31).day
+
+
 def periods(pool: Pool, user: str, at_us: int) -> tuple[Period, Period]:
     """The day and the month of a time, with the budgets of a user; without one, of the pool."""
     day = at_us // DAY_US
-    first = day - date_of(day).day + 1
-    end = first + 32 - date_of(first + 31).day
+    first, end = _month(day)
     return (
         Period("day", day, day + 1, pool.user_budget_day if user else pool.budget_day),
         Period("month", first, end, pool.user_budget_month if user else pool.budget_month),
