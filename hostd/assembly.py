@@ -190,7 +190,7 @@ class Assembly:
         self._prepare_job_agent()
         self._prepare_images()
         self._offer()
-        services = self._services()
+        services = self.services = self._services()
         if self.lab is None:
             self.cluster.offer(partial(offer_requests, services))
         return services
@@ -576,7 +576,7 @@ class Assembly:
             clock=self.clock,
             tunnels=tunnels,
             survivors=self.sandboxes,
-            open_gate=open_gate,
+            open_gate=partial(open_gate, lambda: self.services),
         )
         return sandboxes, tunnels
 

@@ -104,9 +104,17 @@ TEXTS: Mapping[str, str] = {
     "POST /notifications/test": "sent a test notification",
 }
 """By method and path below /api/v1; ``{}`` is the thing's name. Each begins with a past tense."""
+OPENINGS: Mapping[str, str] = {
+    "GET /containers/{id}/exec": "ran a command in container {}",
+    "GET /shell": "opened a shell",
+    "GET /containers/{id}/ports/{port}": "connected to a port of container {}",
+    "GET /tunnels": "opened a tunnel to container {}",
+    "GET /cluster/backup": "downloaded a backup",
+}
+"""The same for routes that only GET, but lead into a container or give the state away."""
 
 
 def text_of(route: str, name: str, *, is_done: bool) -> str:
     """The words for one request; none for one that was refused, since nothing was done."""
-    text = TEXTS.get(route, "").format(name).strip()
+    text = (TEXTS.get(route) or OPENINGS.get(route, "")).format(name).strip()
     return text if is_done else ""

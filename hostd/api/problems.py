@@ -48,6 +48,12 @@ def problem_of(error: BaseException) -> Error:
         )
     if isinstance(error, web.HTTPRequestEntityTooLarge):
         return PayloadTooLargeError("the request body is larger than this route accepts")
+    if isinstance(error, OverflowError):
+        return InvalidError(f"a number of the request is out of range: {error}")
+    if isinstance(error, web.RequestPayloadError):
+        return InvalidError("the request body is cut off, or its encoding is wrong")
+    if isinstance(error, web.HTTPBadRequest):
+        return InvalidError(f"request: {error.text}")
     if isinstance(error, ClientConnectionResetError):
         return ConnectionError("the other side has hung up")
     trace_id = new_id("ev")
@@ -55,10 +61,23 @@ def problem_of(error: BaseException) -> Error:
     return unforeseen(error, f"unexpected {type(error).__name__}", trace_id=trace_id)
 
 
+def _check_address(request: web.Request) -> None:
+    """A partition of a queue is any text; no other name or path has a NUL."""
+    texts = (request.path, *(v for k, v in request.query.items() if k != "partition"))
+    try:
+        request.raw_path.encode()
+    except UnicodeError:
+        raise InvalidError("the address of the request is not UTF-8") from None
+    if any("\0" in text for text in texts):
+        raise InvalidError("the address of the request has a NUL character")
+
+
 @web.middleware
 async def answer_problems(request: web.Request, handler: Handler) -> web.StreamResponse:
     """Turn what a handler raises into a problem document."""
     try:
+        if "%00" in request.raw_path or not request.raw_path.isascii():
+            _check_address(request)
         return await handler(request)
     except web.HTTPNotFound:
         return problem_response(NotFoundError(f"no route {request.method} {request.path}"))

@@ -5,6 +5,7 @@ Each module of handlers ends with its ``ROUTES``; ``server.py`` joins them.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import KW_ONLY, dataclass
 from typing import Any, TypeVar
@@ -12,6 +13,7 @@ from typing import Any, TypeVar
 import msgspec
 from aiohttp import web
 
+from hostd.errors import InvalidError
 from hostd.ids import ContainerId
 from hostd.model import Record, Role
 
@@ -26,6 +28,11 @@ Guard = Callable[[web.Request, ContainerId], Awaitable[None]]
 
 JSON_BODY_BYTES_MAX = 64 * 2**20
 """A recipe may list every file of a large build context."""
+INTEGER_MAX = 2**63 - 1
+"""Of SQLite."""
+SEARCHED_BYTES_MAX = 2**20
+"""For such numbers, to name their field; further on, ``problems.py`` refuses what overflows."""
+_LONG_NUMBER = re.compile(rb"[:,\[\s-](?:9[0-9]{18}|[0-9]{20})")
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,7 +81,35 @@ def reply_list(records: list[Any], next_cursor: str | None = None) -> web.Respon
 
 async def body_of(request: web.Request, record: type[R]) -> R:
     """The request's body as a record; what does not fit is refused with its place."""
-    return msgspec.json.decode(await request.read(), type=record)
+    body = await request.read()
+    try:
+        wanted = msgspec.json.decode(body, type=record)
+    except (UnicodeError, RecursionError) as error:
+        raise InvalidError(f"request: this is no JSON that can be read: {error}") from None
+    if _LONG_NUMBER.search(body, 0, SEARCHED_BYTES_MAX):
+        _check_integers(wanted, "$")
+    return wanted
+
+
+def _check_integers(value: object, place: str) -> None:
+    """Refuse the fields of records that the state cannot hold; users' own JSON may have any."""
+    if isinstance(value, msgspec.Struct):
+        for name in value.__struct_fields__:
+            field = getattr(value, name)
+            if name not in ("args", "kwargs"):
+                _check_integers(field, f"{place}.{name}")
+    elif isinstance(value, list | tuple):
+        for at, item in enumerate(value):
+            _check_integers(item, f"{place}[{at}]")
+    elif isinstance(value, int) and abs(value) > INTEGER_MAX:
+        raise InvalidError(f"request: {place} is out of range, expected {INTEGER_MAX} at most")
+
+
+def whole_number(name: str, text: str, most: int = INTEGER_MAX) -> int:
+    """A parameter that is a whole number from 0 to ``most``; InvalidError."""
+    if not (text.isascii() and text.isdigit()) or len(text) > 40 or int(text) > most:
+        raise InvalidError(f"{name} is {text[:40]!r}, expected 0 to {most}")
+    return int(text)
 
 
 async def start_lines(

@@ -10,8 +10,9 @@ from aiohttp import web
 
 from hostd.api import openapi, webui
 from hostd.api.auth import owner_rules, proxy_auth, sessions
-from hostd.api.auth.admission import FOR_CONTAINERS, NEEDS, admit, needs
+from hostd.api.auth.admission import FOR_CONTAINERS, NEEDS, OPEN_ACCESS, SIGN_INS, admit, needs
 from hostd.api.auth.border import keep_border
+from hostd.api.auth.open_access import OpenAccess
 from hostd.api.forwarding import HANDLERS_HERE, HANDLERS_OF_STATE, pass_on
 from hostd.api.gateway import tunnels
 from hostd.api.problems import answer_problems
@@ -69,6 +70,8 @@ from hostd.api.routes import (
 from hostd.api.services import SERVICES
 from hostd.control.services import Services
 from hostd.errors import ConfigError
+from hostd.peer.listener import Listener
+from hostd.peer.pace import FailedSignIns
 
 SHUTDOWN_TIMEOUT_S = 2.0
 GROUP = "hostd"
@@ -165,10 +168,14 @@ def application(services: Services) -> web.Application:
         )
     )
     app[NEEDS] = needs(ROUTES)
+    app[OPEN_ACCESS] = OpenAccess(services)
+    app[SIGN_INS] = FailedSignIns(services.clock, lambda e: services.history.record_event(e))
     owner_rules.install(app, ROUTES)
     app[sessions.SESSIONS] = sessions.Sessions(services.token)
     app[status.ADDRESSES] = []
     app[events.SUMMARIES] = events.summaries(ROUTES)
+    app[events.OPENINGS] = events.openings(ROUTES)
+    app.on_response_prepare.append(events.note_opening)
     app[live.OPEN_WATCHES] = set()
     app[image_files.TOTALS] = image_files.ImageTotals()
     app.on_shutdown.append(live.end_watches)
@@ -188,6 +195,8 @@ class APIServer:
     def __init__(self, services: Services) -> None:
         self._services = services
         self._app = application(services)
+        self._listener: Listener | None = None
+        services.cluster.sign_ins = self._app[SIGN_INS]
         self._runner = web.AppRunner(
             self._app,
             handler_cancellation=True,
@@ -209,10 +218,11 @@ class APIServer:
         await self._listen_for_containers(config.container_socket)
         if not config.api.listen:
             return
-        host, _, port = config.api.listen.rpartition(":")
+        assert self._runner.server is not None
         try:
             context = await self._services.tls.context(config.api.listen)
-            await web.TCPSite(self._runner, host, int(port), ssl_context=context).start()
+            self._listener = Listener(self._runner.server, context)
+            await self._listener.start(config.api.listen)
         except OSError as error:
             raise ConfigError(
                 f"api.listen {config.api.listen} cannot be used: {error.strerror}",
@@ -220,7 +230,7 @@ class APIServer:
             ) from error
         # The port that the system chose, when the configuration left it open with 0.
         self._app[status.ADDRESSES].extend(
-            f"{address[0]}:{address[1]}" for address in self._runner.addresses if len(address) == 2
+            f"{host}:{port}" for host, port in self._listener.addresses if ":" not in host
         )
 
     async def _listen_for_containers(self, path: Path) -> None:
@@ -232,6 +242,8 @@ class APIServer:
 
     async def close(self) -> None:
         """Stop listening and end every request."""
+        if self._listener is not None:
+            await self._listener.close()
         await self._runner.cleanup()
         self._services.config.socket.unlink(missing_ok=True)
         self._services.config.container_socket.unlink(missing_ok=True)

@@ -61,6 +61,9 @@ def create(settings: Settings, user: str, name: str, days: float) -> None:
         record["command"], hint = f"{client['command']} {record['token']}", client["hint"]
         lines.append(("laptop", record["command"]))
     print_record(settings, record, lines)
+    lasts_s = (record["expires_at_us"] - record["created_at_us"]) / 1e6
+    if record["expires_at_us"] and not 0 < days * 86_400 < lasts_s + 60 and not settings.quiet:
+        print("note: it ends with your own token; make a lasting one on a host", file=sys.stderr)
     if hint and settings.output == "table" and not settings.quiet:
         print(f"hint: {hint}", file=sys.stderr)
 

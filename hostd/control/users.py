@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from hostd.control.repeats import repeatable
 from hostd.control.services import Services
+from hostd.control.standing import derive, end_within
 from hostd.errors import InvalidError, PermissionDeniedError
 from hostd.ids import new_id
 from hostd.model import (
@@ -93,7 +94,7 @@ async def delete(services: Services, request_id: str, ref: str) -> UserInfo:
 
 
 async def create_token(services: Services, who: Identity, wanted: TokenRequest) -> TokenInfo:
-    """Make a token: an admin for everybody, others for themselves."""
+    """Make a token: an admin for everybody, others for themselves. It ends with their access."""
     if not (wanted.user or who.user_id):
         raise InvalidError(
             f"{who.name} is no user of the cluster, so say whose token it shall be",
@@ -107,7 +108,7 @@ async def create_token(services: Services, who: Identity, wanted: TokenRequest) 
         )
     token, token_id = TOKEN_PREFIX + secrets.token_urlsafe(32), new_id("tk")
     now_us = services.clock.wall_us()
-    expires_at_us = now_us + round(wanted.valid_s * 1e6) if wanted.valid_s else 0
+    expires_at_us = end_within(who, now_us + round(wanted.valid_s * 1e6) if wanted.valid_s else 0)
     await services.store.propose(
         AddUserToken(
             at_us=now_us,
@@ -118,6 +119,7 @@ async def create_token(services: Services, who: Identity, wanted: TokenRequest) 
             expires_at_us=expires_at_us,
         )
     )
+    await derive(services, who, token_id, "viewer" if user.id == who.user_id else "admin")
     row = UserTokenRow(token_id, user.id, user.name, wanted.name, now_us, expires_at_us)
     return token_info(row, token)
 
@@ -130,6 +132,8 @@ async def revoke_token(services: Services, request_id: str, who: Identity, token
     is_own = any(row.id == token_id and row.user_id == who.user_id for row in rows)
     if who.role != "admin" and not is_own:
         raise PermissionDeniedError("only an admin may revoke tokens of others")
+    if who.role != "admin" and not may(who.role, (await find(services, who.user_id)).role):
+        raise PermissionDeniedError(f"{who.name}, as {who.role}, may not revoke their tokens")
     await services.store.propose_once(DropUserToken(at_us=now_us, id=token_id), request_id)
 
 
@@ -150,6 +154,7 @@ async def create_proxy_token(
             hash=hash_of(secret),
         )
     )
+    await derive(services, who, key, "viewer")
     return replace(await services.store.proxy_tokens.find(key), secret=secret)
 
 

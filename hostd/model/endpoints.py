@@ -44,5 +44,7 @@ class ProxyTokenInfo(Reply, frozen=True, kw_only=True):
     user: str
     """Who made it; empty: an admin of a host."""
     created_at_us: int
+    expires_at_us: int = 0
+    """With the token or session that made it; 0: never."""
     secret: str = ""
     """For the header Modal-Secret; told once, when it is made."""

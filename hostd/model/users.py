@@ -83,4 +83,6 @@ class Identity(Reply, frozen=True, kw_only=True):
     user_id: str = ""
     """Empty: root, a member of the group hostd, or whoever has the host's own token."""
     ends_at_us: int = 0
-    """Of a browser's session."""
+    """Of the token or the browser's session; 0: never."""
+    makers: dict[str, Role] = {}
+    """Ids of the tokens and users that it came from, each with the least role that they need."""

@@ -126,7 +126,12 @@ class BulkServer:
 
     def accept(self, connection: socket.socket) -> None:
         """Take over a connection that begins with GREETING, or will."""
-        if self.shelf is None or len(self._open) - self._swapped.total() >= CONNECTIONS_MAX:
+        is_full = len(self._open) - self._swapped.total() >= CONNECTIONS_MAX
+        strangers = [each for each, who in tuple(self._open.items()) if who is None]
+        if is_full and strangers:  # Whoever has not shown a certificate keeps no host out.
+            self._open.pop(strangers[0], None)
+            _shut(strangers[0])
+        if self.shelf is None or (is_full and not strangers):
             connection.close()
             return
         self._open[connection] = None

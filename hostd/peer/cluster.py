@@ -20,7 +20,14 @@ import msgspec
 from aiohttp import web
 
 from hostd import __version__
-from hostd.errors import ConflictError, ConnectionError, Error, NotFoundError, TimeoutError
+from hostd.errors import (
+    AuthError,
+    ConflictError,
+    ConnectionError,
+    Error,
+    NotFoundError,
+    TimeoutError,
+)
 from hostd.ids import HostId, is_guest, new_id
 from hostd.log import get_logger
 from hostd.peer import installer
@@ -33,6 +40,7 @@ from hostd.peer.joining import (
     advertised_address,
     own_address,
 )
+from hostd.peer.pace import FailedSignIns
 from hostd.peer.peers import Peers
 from hostd.peer.port import HostsPort
 from hostd.peer.relay import Relay
@@ -101,6 +109,8 @@ class Cluster:
         self._pki = config.data_dir / PKI
         self.trust: Trust | None = None
         """None while this host has always been alone."""
+        self.sign_ins = FailedSignIns(clock, lambda _: None)
+        """The API puts its own here, which records events."""
         self._port: HostsPort | None = None
         self._offers: list[Callable[[Peers], None]] = []
         self._removed: set[HostId] = set()
@@ -432,6 +442,12 @@ class Cluster:
         leader = await self.wait_leader()
         if leader != self.host_id:
             return await peers.request(leader, ADMIT, request, JoinReply)
+        if request.token_id not in {row.id for row in await self._store.hosts.tokens(0)}:
+            # Here, since a rejected command would stay in the log.
+            raise AuthError(
+                "the join token is unknown, or was used already",
+                hint="make a new one: hostctl host token",
+            )
         host_id = HostId(new_id("ho"))
         # Signed first: a request that cannot be signed must not cost a use of the token.
         certificate = trust.sign(request.signing_request, host_id, self._now())
@@ -514,7 +530,11 @@ class Cluster:
                 return web.FileResponse(kept.path)
             case "POST", "/join":
                 wish = msgspec.json.decode(await request.read(), type=JoinRequest)
-                reply = await self.admit(wish)
+                try:
+                    reply = await self.admit(wish)
+                except AuthError:
+                    await self.sign_ins.refuse(request.remote or "", "a join token", "POST /join")
+                    raise
                 return web.Response(
                     body=msgspec.json.encode(reply), content_type="application/json"
                 )

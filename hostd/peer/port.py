@@ -16,8 +16,7 @@ from __future__ import annotations
 import asyncio
 import socket
 import ssl
-from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any, cast
+from collections.abc import Awaitable, Callable
 
 import msgspec
 from aiohttp import web
@@ -25,6 +24,7 @@ from aiohttp import web
 from hostd.errors import ConfigError, Error, InternalError, InvalidError, to_problem
 from hostd.log import get_logger
 from hostd.peer.bulk import GREETING
+from hostd.peer.listener import Listener
 from hostd.peer.peers import Peers
 from hostd.peer.trust import PROTOCOL, Trust, host_of
 
@@ -32,33 +32,43 @@ log = get_logger(__name__)
 
 BODY_BYTES_MAX = 64 * 1024
 """Of a join request: a signing request is 400 bytes."""
-BACKLOG = 128
-HANDSHAKE_TIMEOUT_S = 10.0
-ACCEPT_PAUSE_S = 0.5
+_BAD_BODY = (
+    UnicodeError,
+    RecursionError,
+    ConnectionResetError,
+    web.RequestPayloadError,
+    web.HTTPRequestEntityTooLarge,
+)
 
 HTTPHandler = Callable[[web.BaseRequest], Awaitable[web.StreamResponse]]
 
 
-class _Door(asyncio.Protocol):
-    """Finds out who has come and hands the connection to the protocol that fits."""
-
-    def __init__(self, peers: Peers, http: web.Server) -> None:
-        self._peers = peers
-        self._http = http
+class _Refused(asyncio.Protocol):
+    """Speaks ``hostd/1`` and has no certificate."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        transport.close()
+
+
+class _Door(Listener):
+    """Finds out who has come and hands the connections of hosts to their protocols."""
+
+    def __init__(self, http: web.Server, trust: Trust, peers: Peers) -> None:
+        super().__init__(http, trust.server_context())
+        self._peers = peers
+
+    def takes(self, connection: socket.socket) -> bool:
+        if connection.recv(1, socket.MSG_PEEK) != GREETING[:1]:
+            return False
+        self._peers.bulk_server.accept(connection)
+        return True
+
+    def divert(self, transport: asyncio.BaseTransport) -> asyncio.BaseProtocol | None:
         tls: ssl.SSLObject = transport.get_extra_info("ssl_object")
-        host_id = host_of(transport.get_extra_info("peercert"))
-        protocol: asyncio.BaseProtocol
         if tls.selected_alpn_protocol() != PROTOCOL:
-            protocol = self._http()
-        elif host_id is not None:
-            protocol = self._peers.accept(host_id)
-        else:
-            cast("asyncio.Transport", transport).abort()
-            return
-        cast("asyncio.Transport", transport).set_protocol(protocol)
-        protocol.connection_made(transport)
+            return None
+        host_id = host_of(transport.get_extra_info("peercert"))
+        return _Refused() if host_id is None else self._peers.accept(host_id)
 
 
 class HostsPort:
@@ -66,20 +76,15 @@ class HostsPort:
 
     def __init__(self, trust: Trust, peers: Peers, http: HTTPHandler, *, listen: str) -> None:
         """``http`` answers those who are not hosts."""
-        self._trust = trust
-        self._peers = peers
-        self._http = web.Server(_answering(http))
+        self._http = web.Server(_answering(http), access_log=None, auto_decompress=False)
         self._listen = listen
-        self._context = trust.server_context()
-        self._listeners: list[socket.socket] = []
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._door = _Door(self._http, trust, peers)
 
     @property
     def port(self) -> int:
         """Where it listens."""
-        assert self._listeners, "not started"
-        port: int = self._listeners[0].getsockname()[1]
-        return port
+        assert self._door.addresses, "not started"
+        return self._door.addresses[0][1]
 
     async def start(self) -> None:
         """Listen.
@@ -87,86 +92,18 @@ class HostsPort:
         Raises:
             ConfigError: the port is taken.
         """
-        name, _, port = self._listen.rpartition(":")
-        loop = asyncio.get_running_loop()
         try:
-            places = await loop.getaddrinfo(
-                name.strip("[]") or None,
-                int(port),
-                type=socket.SOCK_STREAM,
-                flags=socket.AI_PASSIVE,
-            )
-            for family, _, _, _, address in places:
-                listener = socket.create_server(address[:2], family=family, backlog=BACKLOG)
-                listener.setblocking(False)
-                self._listeners.append(listener)
+            await self._door.start(self._listen)
         except OSError as error:
-            await self.close()
             raise ConfigError(
                 f"peer.listen {self._listen} cannot be used: {error.strerror or error}",
                 hint="another program has this port: choose another with --peer-listen",
             ) from error
-        for listener in self._listeners:
-            self._spawn(self._accept(listener))
-
-    def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
-        task = asyncio.get_running_loop().create_task(work)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-
-    async def _accept(self, listener: socket.socket) -> None:
-        loop = asyncio.get_running_loop()
-        while True:
-            try:
-                connection, _ = await loop.sock_accept(listener)
-            except OSError as error:  # Too many open files, or the caller is gone already.
-                log.warning("connection not accepted", why=str(error))
-                await asyncio.sleep(ACCEPT_PAUSE_S)
-                continue
-            self._spawn(self._admit(connection))
-
-    async def _admit(self, connection: socket.socket) -> None:
-        """Find out what comes, by its first byte, and hand the connection on."""
-        try:
-            async with asyncio.timeout(HANDSHAKE_TIMEOUT_S):
-                first = await _first_byte(connection)
-            if first == GREETING[:1]:
-                self._peers.bulk_server.accept(connection)
-                return
-            await asyncio.get_running_loop().connect_accepted_socket(
-                lambda: _Door(self._peers, self._http),
-                connection,
-                ssl=self._context,
-                ssl_handshake_timeout=HANDSHAKE_TIMEOUT_S,
-            )
-        except OSError as error:  # ssl.SSLError and builtins.TimeoutError are such.
-            log.debug("handshake failed", why=str(error))
-            connection.close()
-        except BaseException:
-            connection.close()
-            raise
 
     async def close(self) -> None:
         """Stop listening; connections of hosts are ended by ``Peers``."""
-        for task in tuple(self._tasks):
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
-        for listener in self._listeners:
-            listener.close()
+        await self._door.close()
         await self._http.shutdown(1.0)
-
-
-async def _first_byte(connection: socket.socket) -> bytes:
-    """Wait for it and leave it there."""
-    loop = asyncio.get_running_loop()
-    connection.setblocking(False)
-    readable = asyncio.Event()
-    loop.add_reader(connection, readable.set)
-    try:
-        await readable.wait()
-    finally:
-        loop.remove_reader(connection)
-    return connection.recv(1, socket.MSG_PEEK)
 
 
 def _answering(handler: HTTPHandler) -> HTTPHandler:
@@ -176,10 +113,10 @@ def _answering(handler: HTTPHandler) -> HTTPHandler:
         try:
             if (request.content_length or 0) > BODY_BYTES_MAX:
                 raise InvalidError(f"the body is over {BODY_BYTES_MAX} bytes")
-            return await handler(request)
+            return await handler(request.clone(client_max_size=BODY_BYTES_MAX))
         except Error as error:
             failure = error
-        except msgspec.MsgspecError as error:
+        except (msgspec.MsgspecError, *_BAD_BODY) as error:
             failure = InvalidError(f"request: {error}")
         except Exception:  # the root of a request: every error becomes an answer
             log.exception("request on the hosts' port failed", path=request.path)

@@ -27,6 +27,7 @@ from hostd.store import (
     hosts,
     images,
     jobs,
+    lineage,
     memory_snapshots,
     notifications,
     objects,
@@ -82,6 +83,7 @@ DOMAINS: tuple[Domain, ...] = (
     cloud.DOMAIN,
     guests.DOMAIN,
     former_workers.DOMAIN,
+    lineage.DOMAIN,
     once.domain(lambda db, index, data: apply(db, index, decode(data))),
 )
 

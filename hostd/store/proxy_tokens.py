@@ -81,7 +81,8 @@ class ProxyTokens:
     async def all(self) -> list[ProxyTokenInfo]:
         """Newest first."""
         rows = await self._reader.rows(
-            "SELECT t.id, t.name, group_concat(t.environment), u.name, t.created_at_us"
+            "SELECT t.id, t.name, group_concat(t.environment), u.name, t.created_at_us,"
+            " (SELECT max(ends_at_us) FROM lineage l WHERE l.id = t.id)"
             " FROM proxy_tokens t LEFT JOIN users u ON u.id = t.user_id"
             " GROUP BY t.id ORDER BY t.created_at_us DESC",
             (),
@@ -93,8 +94,9 @@ class ProxyTokens:
                 environments=sorted(environments.split(",")),
                 user=user or "",
                 created_at_us=at_us,
+                expires_at_us=ends_at_us or 0,
             )
-            for key, name, environments, user, at_us in rows
+            for key, name, environments, user, at_us, ends_at_us in rows
         ]
 
     async def find(self, key: str) -> ProxyTokenInfo:
@@ -108,12 +110,14 @@ class ProxyTokens:
                 return token
         raise _unknown(key)
 
-    async def opens(self, environment: str, *, key: str, secret: str) -> bool:
+    async def opens(self, environment: str, *, key: str, secret: str, now_us: int = 0) -> bool:
         """Whether this is a token for the environment, and whoever made it may still run code."""
         rows = await self._reader.rows(
             "SELECT t.hash FROM proxy_tokens t LEFT JOIN users u ON u.id = t.user_id"
             " WHERE t.id = ? AND t.environment = ?"
-            " AND (t.user_id = '' OR (NOT u.is_disabled AND u.role != 'viewer'))",
-            (key, environment),
+            " AND (t.user_id = '' OR (NOT u.is_disabled AND u.role != 'viewer'))"
+            " AND NOT EXISTS"
+            " (SELECT 1 FROM lineage l WHERE l.id = t.id AND l.ends_at_us BETWEEN 1 AND ?)",
+            (key, environment, now_us),
         )
         return bool(rows) and hmac.compare_digest(rows[0][0], hash_of(secret))

@@ -10,6 +10,7 @@ from typing import cast
 from hostd.errors import AlreadyExistsError, NotFoundError
 from hostd.model import Role
 from hostd.store.change import Change, Domain, Reject
+from hostd.store.lineage import end_orphans
 from hostd.store.reading import Reader
 
 TABLES = """
@@ -72,7 +73,7 @@ class DropUserToken(Change, frozen=True, kw_only=True):
 
 def hash_of(token: str) -> bytes:
     """What the state knows of a token."""
-    return hashlib.sha256(token.encode()).digest()
+    return hashlib.sha256(token.encode(errors="replace")).digest()
 
 
 def _require(db: sqlite3.Connection, user_id: str) -> None:
@@ -103,12 +104,14 @@ def _change(db: sqlite3.Connection, _index: int, command: ChangeUser) -> None:
         " WHERE id = ?",
         (command.role, command.is_disabled, command.id),
     )
+    end_orphans(db)
 
 
 def _delete(db: sqlite3.Connection, _index: int, command: DeleteUser) -> None:
     _require(db, command.id)
     db.execute("DELETE FROM user_tokens WHERE user_id = ?", (command.id,))
     db.execute("DELETE FROM users WHERE id = ?", (command.id,))
+    end_orphans(db)
 
 
 def _add_token(db: sqlite3.Connection, _index: int, command: AddUserToken) -> None:
@@ -130,6 +133,7 @@ def _add_token(db: sqlite3.Connection, _index: int, command: AddUserToken) -> No
 def _drop_token(db: sqlite3.Connection, _index: int, command: DropUserToken) -> None:
     if not db.execute("DELETE FROM user_tokens WHERE id = ?", (command.id,)).rowcount:
         raise Reject(NotFoundError(f"there is no token {command.id}"))
+    end_orphans(db)
 
 
 DOMAIN = Domain(
@@ -201,11 +205,11 @@ class Users:
         rows = await self._reader.rows(_USABLE + "ORDER BY t.created_at_us DESC", (now_us,))
         return [UserTokenRow(*row) for row in rows]
 
-    async def with_token(self, token: str, now_us: int) -> tuple[str, UserRow] | None:
-        """The token's id and whose it is; None: it is unknown, has ended, or they are shut out."""
+    async def with_token(self, token: str, now_us: int) -> tuple[UserTokenRow, UserRow] | None:
+        """The token and whose it is; None: it is unknown, has ended, or they are shut out."""
         rows = await self._reader.rows(_USABLE + "AND t.hash = ?", (now_us, hash_of(token)))
-        user = await self.behind(rows[0][0], now_us) if rows else None
-        return None if user is None else (str(rows[0][0]), user)
+        user = await self.behind(rows[0][1], now_us) if rows else None
+        return None if user is None else (UserTokenRow(*rows[0]), user)
 
     async def behind(self, ref: str, now_us: int) -> UserRow | None:
         """Whom the id of a user or of a token stands for, if that still counts."""

@@ -20,19 +20,26 @@ from pathlib import Path
 import msgspec
 from aiohttp import web
 
+from hostd.api.auth.open_access import OpenAccess
 from hostd.api.auth.sessions import COOKIE, check_own_page, session_of
 from hostd.api.problems import Handler
 from hostd.api.route import Guard, Route
 from hostd.api.services import services_of
+from hostd.clock import scaled
+from hostd.control.host_client import HERE
 from hostd.control.services import Services
-from hostd.errors import AuthError, PermissionDeniedError
+from hostd.control.standing import Standing
+from hostd.errors import AuthError, PayloadTooLargeError, PermissionDeniedError
 from hostd.ids import ContainerId
 from hostd.model import Identity, Role, may
+from hostd.peer.listener import welcome
+from hostd.peer.pace import PENALTY_S, FailedSignIns
 
 FORWARDED = "Hostd-Identity"
 """Who asked the host that passes a request on; believed from hostd itself alone."""
 IDEMPOTENCY_KEY = "Idempotency-Key"
 """The same in all attempts of one request."""
+PUBLIC_BODY_BYTES_MAX = 16 * 1024
 _CALLER = web.RequestKey("caller", str)
 _IDENTITY = web.RequestKey("identity", Identity)
 _UCRED = struct.Struct("3i")
@@ -48,7 +55,8 @@ async def admit(request: web.Request, handler: Handler) -> web.StreamResponse:
     services, route = services_of(request), request.match_info.handler
     scheme, _, given = request.headers.get("Authorization", "").partition(" ")
     token = given if scheme.lower() == "bearer" else ""
-    container = services.credentials.container_of(token) if token else None
+    is_plain = bool(token) and token.isascii()
+    container = services.credentials.container_of(token) if is_plain else None
     if container is not None:
         if route not in request.app[FOR_CONTAINERS]:
             raise PermissionDeniedError(
@@ -56,16 +64,44 @@ async def admit(request: web.Request, handler: Handler) -> web.StreamResponse:
                 hint="do it from a client: a laptop, or a shell on the host",
             )
         request[_CALLER] = container
+        welcome(request)
         return await handler(request)
     needed = request.app[NEEDS].get(route)
     if needed is None:
-        return await handler(request)
+        return await handler(_small(request))
     identity = _from_socket(request, services.config.socket)
     if identity is None:
-        identity = await (_with_token(services, token) if given else _with_session(request))
+        identity = await (_with_token(request, token) if given else _with_session(request))
+        welcome(request)
     _check(identity, needed)
     request[_IDENTITY] = identity
-    return await handler(request)
+    with request.app[OPEN_ACCESS].during(request, await _standing_of(request, identity)):
+        return await handler(request)
+
+
+def _small(request: web.Request) -> web.Request:
+    """The request of anybody, with the limit that its body has."""
+    if request.match_info.http_exception is not None:
+        raise request.match_info.http_exception
+    if (request.content_length or 0) > PUBLIC_BODY_BYTES_MAX:
+        raise PayloadTooLargeError(f"this route takes {PUBLIC_BODY_BYTES_MAX} bytes at most")
+    return request.clone(client_max_size=PUBLIC_BODY_BYTES_MAX) if request.body_exists else request
+
+
+async def _standing_of(request: web.Request, identity: Identity) -> Standing | None:
+    """What must hold while the request is open; None: nothing that this host has to watch.
+
+    The leader checks what a follower has admitted, whose copy of the state may be old.
+    """
+    services, standing = services_of(request), Standing.of(identity, identity.role)
+    if standing.is_lasting:
+        return None
+    if is_from_host(request):
+        if HERE in request.headers or not services.cluster.leads:
+            return None
+        if not await standing.is_confirmed(services):
+            raise AuthError(f"the access of {identity.name} has ended")
+    return standing
 
 
 def _peer_of(request: web.Request, path: Path) -> tuple[int, int] | None:
@@ -92,25 +128,36 @@ def _from_socket(request: web.Request, path: Path) -> Identity | None:
     return Identity(name=name, role="admin", via="socket")
 
 
-async def identity_with(services: Services, token: str) -> tuple[Identity, str] | None:
-    """Whose token this is, and its id: a person's, or the host's own, which may do everything."""
-    if hmac.compare_digest(token.encode(), services.token.encode()):
-        return Identity(name="api-token", role="admin", via="token"), ""
+async def identity_with(services: Services, token: str) -> Identity | None:
+    """Whose token this is: a person's, or the host's own, which may do everything."""
+    if hmac.compare_digest(token.encode(errors="replace"), services.token.encode()):
+        return Identity(name="api-token", role="admin", via="token")
     found = await services.store.users.with_token(token, services.clock.wall_us())
     if found is None:
         return None
-    token_id, user = found
-    return Identity(name=user.name, role=user.role, via="token", user_id=user.id), token_id
+    row, user = found
+    return Identity(
+        name=user.name,
+        role=user.role,
+        via="token",
+        user_id=user.id,
+        ends_at_us=row.expires_at_us,
+        makers={row.id: "viewer"},
+    )
 
 
-async def _with_token(services: Services, token: str) -> Identity:
-    found = await identity_with(services, token)
-    if found is None:
+async def _with_token(request: web.Request, token: str) -> Identity:
+    identity = await identity_with(services_of(request), token)
+    if identity is None:
+        asked = f"{request.method} {request.path}"
+        is_flood = request.app[SIGN_INS].note(request.remote or "", "a token", asked)
+        if is_flood and request.content.is_eof():  # The rest of a body would pile up meanwhile.
+            await asyncio.sleep(scaled(PENALTY_S))
         raise AuthError(
             "the bearer token is wrong, has ended, or was revoked",
             hint="hostctl token create makes one, on a host or with another token",
         )
-    return found[0]
+    return identity
 
 
 async def _with_session(request: web.Request) -> Identity:
@@ -170,6 +217,18 @@ async def request_id_of(request: web.Request) -> str:
     return services_of(request).sealer.sign("request", *parts)  # A body may hold a secret.
 
 
+def standing_of(request: web.Request, role: Role) -> Standing:
+    """With what a link or token that this request makes ends; a container's have no such end."""
+    identity = request.get(_IDENTITY)
+    return Standing() if identity is None else Standing.of(identity, role)
+
+
+def is_viewer(request: web.Request) -> bool:
+    """Whether who asks may only look."""
+    identity = request.get(_IDENTITY)
+    return identity is not None and identity.role == "viewer"
+
+
 def check_may(request: web.Request, needed: Role) -> None:
     """Refuse a part of what a route does to those whom the route itself admits.
 
@@ -200,6 +259,8 @@ def needs(routes: Sequence[Route]) -> dict[Handler, Role]:
     return {each.handler: each.needs for each in routes if not each.public}
 
 
+OPEN_ACCESS = web.AppKey("open_access", OpenAccess)
+SIGN_INS = web.AppKey("sign_ins", FailedSignIns)
 FOR_CONTAINERS: web.AppKey[Mapping[Handler, Guard]] = web.AppKey("for_containers", dict)
 """Handlers of the routes that containers may use, and what keeps them within their environment."""
 NEEDS: web.AppKey[Mapping[Handler, Role]] = web.AppKey("needs", dict)

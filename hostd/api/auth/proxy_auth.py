@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import hmac
 import re
+from dataclasses import dataclass, field
 
 from aiohttp import web
 from multidict import CIMultiDict
@@ -11,36 +13,56 @@ from multidict import CIMultiDict
 from hostd.api.auth.admission import identity_of, identity_with, request_id_of
 from hostd.api.route import V1, Route, body_of, reply, reply_list
 from hostd.api.services import services_of
+from hostd.clock import scaled
 from hostd.control import users
 from hostd.control.services import Services
 from hostd.control.users import TOKEN_PREFIX
 from hostd.errors import AuthError
 from hostd.model import ProxyTokenInfo, ProxyTokenRequest, may
+from hostd.peer.pace import PENALTY_S, FailedSignIns
 
 TOKEN_HEADERS = ("Hostd-Token", "Modal-Key", "Modal-Secret")
 PROXY_TOKEN = re.compile(r"(wk-[0-9a-z]+)\.(ws-[\w-]+)")
 """Key and secret as one text, for clients that can only send a bearer token."""
 
 
-async def check_proxy_auth(services: Services, request: web.BaseRequest, environment: str) -> None:
-    """Admit a proxy auth token of the environment, or an API token that may run code.
+@dataclass(frozen=True, slots=True)
+class Shown:
+    """A token that a request to an endpoint of this environment has."""
+
+    token: str = field(repr=False)
+    environment: str
+
+    async def holds(self, services: Services) -> bool:
+        """Whether it is a proxy auth token of the environment, or an API token that runs code."""
+        if pair := PROXY_TOKEN.fullmatch(self.token):
+            return await services.store.proxy_tokens.opens(
+                self.environment, key=pair[1], secret=pair[2], now_us=services.clock.wall_us()
+            )
+        found = await identity_with(services, self.token)
+        return found is not None and may(found.role, "user")
+
+
+async def check_proxy_auth(
+    services: Services, request: web.BaseRequest, environment: str, sign_ins: FailedSignIns
+) -> Shown:
+    """The token that admits a request to the endpoints of an environment.
 
     Raises:
-        AuthError: the request has neither.
+        AuthError: the request has none.
     """
     own, key, secret = (request.headers.get(name, "") for name in TOKEN_HEADERS)
     pair = f"{key}.{secret}" if secret.startswith("ws-") else secret
-    for token in (pair, own, _bearer(request.headers.get("Authorization", ""))):
-        if token and token.isascii() and await _opens(services, token, environment):
-            return
+    tokens = (pair, own, _bearer(request.headers.get("Authorization", "")))
+    for token in filter(None, tokens):
+        if token.isascii() and await (shown := Shown(token, environment)).holds(services):
+            return shown
+    if any(tokens):
+        # Without an address, another host has passed it on and added that of its client.
+        address = request.remote or request.headers.get("X-Forwarded-For", "").rpartition(" ")[2]
+        if sign_ins.note(address, "a proxy auth token", f"{request.method} {request.path}"):
+            await asyncio.sleep(scaled(PENALTY_S) if request.content.is_eof() else 0)
     raise AuthError("this endpoint needs a proxy auth token in Modal-Key and Modal-Secret")
-
-
-async def _opens(services: Services, token: str, environment: str) -> bool:
-    if pair := PROXY_TOKEN.fullmatch(token):
-        return await services.store.proxy_tokens.opens(environment, key=pair[1], secret=pair[2])
-    found = await identity_with(services, token)
-    return found is not None and may(found[0].role, "user")
 
 
 def _bearer(authorization: str) -> str:

@@ -19,6 +19,8 @@ import msgspec
 from aiohttp import web
 
 from hostd.api.services import services_of
+from hostd.control.services import Services
+from hostd.control.standing import Standing
 from hostd.errors import AuthError, PermissionDeniedError
 from hostd.model import ROLES, Identity, Role
 
@@ -38,6 +40,8 @@ class Statement(msgspec.Struct, frozen=True, array_like=True):
     name: str
     behind: str = ""
     """Id of the user, or of the token that was shown, which must still count; empty: nobody's."""
+    standing: Standing = Standing()
+    """Of who has made it: a session ends with that, at the latest."""
 
 
 class Sessions:
@@ -47,11 +51,9 @@ class Sessions:
         self._key = hashlib.sha256(b"hostd browser sessions\0" + token.encode()).digest()
         self._used: dict[str, int] = {}
 
-    def sign(
-        self, use: Literal["link", "session"], role: Role, ends_at_s: int, name: str, behind: str
-    ) -> str:
-        """A new statement as text for an address or a cookie."""
-        statement = Statement(use, role, ends_at_s, secrets.token_hex(8), name, behind)
+    def sign(self, statement: Statement) -> str:
+        """A statement, with a new nonce, as text for an address or a cookie."""
+        statement = msgspec.structs.replace(statement, nonce=secrets.token_hex(8))
         data = msgspec.json.encode(statement)
         return _text(data) + "." + _text(self._mac(data))
 
@@ -99,20 +101,28 @@ async def session_of(request: web.Request) -> Identity | None:
     now_us = services.clock.wall_us()
     text = request.cookies.get(COOKIE, "")
     session = request.app[SESSIONS].read(text, "session", now_us // 1_000_000)
-    if session is None:
+    return None if session is None else await identity_in(services, session)
+
+
+async def identity_in(services: Services, session: Statement) -> Identity | None:
+    """Who a statement stands for; None: their access, or that of who made it, has ended."""
+    if not await session.standing.holds(services):
         return None
-    role, user_id = session.role, ""
+    role, user_id, now_us = session.role, "", services.clock.wall_us()
+    makers = dict(session.standing.makers)
     if session.behind:
         user = await services.store.users.behind(session.behind, now_us)
         if user is None:
             return None
         role, user_id = min(role, user.role, key=ROLES.index), user.id
+        makers.setdefault(session.behind, "viewer")
     return Identity(
         name=session.name,
         role=role,
         via="browser",
         user_id=user_id,
         ends_at_us=session.ends_at_s * 1_000_000,
+        makers=makers,
     )
 
 

@@ -25,6 +25,7 @@ import msgspec
 from aiohttp import WSMsgType, web
 from multidict import CIMultiDict
 
+from hostd.api.auth.open_access import OpenAccess
 from hostd.api.auth.proxy_auth import check_proxy_auth, drop_tokens
 from hostd.api.forwarding import forward, leading, scheme_of, seen_from
 from hostd.api.gateway.custom_domains import host_name_of, serve_challenges
@@ -43,6 +44,8 @@ from hostd.control.services import Services
 from hostd.errors import ConfigError, Error, ResourceExhaustedError, to_problem
 from hostd.functions.endpoints import Endpoint
 from hostd.log import get_logger
+from hostd.peer.listener import Listener, welcome
+from hostd.peer.pace import FailedSignIns
 
 log = get_logger(__name__)
 
@@ -89,6 +92,9 @@ class WebServer:
         self._client = WebClient(services.launcher.web, services.scheduler)
         self._parked: dict[str, Parked] = {}
         self._rates = RateLimits()
+        self._access = OpenAccess(services)
+        self._sign_ins = FailedSignIns(services.clock, services.history.record_event)
+        self._listeners: list[Listener] = []
         self._tasks: asyncio.TaskGroup | None = None
         server = web.Server(self._serve, handler_cancellation=True, access_log=None)
         self._runner = web.ServerRunner(server, shutdown_timeout=SHUTDOWN_TIMEOUT_S)
@@ -121,13 +127,16 @@ class WebServer:
             context = self._services.certificates.context(context)
             if self._config.acme_directory:
                 await self._challenges.setup()
-                await _listen(self._challenges, "web.acme_listen", self._config.acme_listen, None)
-        await _listen(self._runner, "web.listen", self._config.listen, context)
+                plain = self._config.acme_listen
+                self._listeners += [await _listen(self._challenges, "web.acme_listen", plain, None)]
+        self._listeners += [await _listen(self._runner, "web.listen", self._config.listen, context)]
 
     async def close(self) -> None:
         """Stop listening and end every request."""
         for key in list(self._parked):
             self._drop(key, "hostd stops")
+        for listener in self._listeners:
+            await listener.close()
         await self._runner.cleanup()
         await self._challenges.cleanup()
         await self._client.close()
@@ -137,7 +146,10 @@ class WebServer:
     async def _serve(self, request: web.BaseRequest) -> web.StreamResponse:
         """Answer one request; an error before the app's own answer becomes a problem document."""
         try:
+            if request.body_exists and _is_small(request):
+                await request.read()  # In a stranger's time, and before anything is spent on it.
             if not self._services.cluster.leads:
+                welcome(request, is_signed_in=False)
                 leader = await self._services.cluster.wait_leader()
                 return await forward(self._services, request, leader, target="web")
             with leading(self._services, request):
@@ -146,6 +158,8 @@ class WebServer:
         except Error as error:
             log.info("a web request was not answered", path=request.path, why=error.text)
             return _problem(error)
+        except (web.RequestPayloadError, web.HTTPRequestEntityTooLarge):
+            return _plain(400, "the body of the request cannot be read")
         except (aiohttp.ClientError, ConnectionError) as error:
             log.info("a web function broke off", path=request.path, why=str(error))
             return _plain(502, "the function ended before it answered")
@@ -154,7 +168,17 @@ class WebServer:
         place = self._find(request)
         if isinstance(place, web.Response):
             return place
-        await self._admit(request, place.endpoint)
+        shown, endpoint = None, place.endpoint
+        if endpoint.spec.requires_proxy_auth:
+            environment = endpoint.pool.function.environment
+            shown = await check_proxy_auth(self._services, request, environment, self._sign_ins)
+        if endpoint.pool.queued >= WAITING_MAX:
+            raise ResourceExhaustedError(f"{WAITING_MAX} requests wait for {endpoint.name} already")
+        welcome(request, is_signed_in=shown is not None)
+        with self._access.during(request, shown):
+            return await self._serve_admitted(request, place)
+
+    async def _serve_admitted(self, request: web.BaseRequest, place: Place) -> web.StreamResponse:
         if (again := request.query.get(RESULT_PARAMETER)) is not None:
             return await self._take_up(request, again)
         if (rate := place.endpoint.spec.rate_limit) is not None:
@@ -198,13 +222,6 @@ class WebServer:
         if endpoint is None:
             return _plain(404, f"there is no web endpoint {label}")
         return Place(endpoint, target, prefix)
-
-    async def _admit(self, request: web.BaseRequest, endpoint: Endpoint) -> None:
-        if endpoint.spec.requires_proxy_auth:
-            await check_proxy_auth(self._services, request, endpoint.pool.function.environment)
-        if endpoint.pool.queued >= WAITING_MAX:
-            text = f"{WAITING_MAX} requests wait for {endpoint.name} already"
-            raise ResourceExhaustedError(text)
 
     async def _http(self, request: web.BaseRequest, place: Place) -> web.StreamResponse:
         headers = _request_headers(self._services, request, place)
@@ -328,16 +345,18 @@ WEBSOCKET_HEADERS = frozenset(
 
 async def _listen(
     runner: web.ServerRunner, setting: str, address: str, context: ssl.SSLContext | None
-) -> None:
-    host, _, port = address.rpartition(":")
+) -> Listener:
+    assert runner.server is not None, "not set up"
+    listener = Listener(runner.server, context)
     try:
-        await web.TCPSite(runner, host, int(port), ssl_context=context).start()
+        await listener.start(address)
     except OSError as error:
         flag = "--" + setting.replace(".", "-").replace("_", "-")
         raise ConfigError(
             f"{setting} {address} cannot be used: {error.strerror}",
             hint=f"another program has this port: choose another with {flag}",
         ) from error
+    return listener
 
 
 def _pairs(

@@ -6,13 +6,14 @@ import asyncio
 
 from aiohttp import web
 
-from hostd.api.auth.admission import is_on_own_socket
+from hostd.api.auth.admission import identity_of, is_on_own_socket
 from hostd.api.route import V1, Route, reply
 from hostd.api.routes.status import ADDRESSES
 from hostd.api.services import services_of
+from hostd.control import users
 from hostd.control.services import Services
-from hostd.errors import ConflictError, NotFoundError
-from hostd.model import ClientAccess, ClientCommand
+from hostd.errors import ConflictError, NotFoundError, PermissionDeniedError
+from hostd.model import ClientAccess, ClientCommand, TokenRequest
 from hostd.peer import installer
 from hostd.peer.people import ANY_ADDRESS, is_beyond_loopback, url_at
 
@@ -37,7 +38,22 @@ async def give_access(request: web.Request) -> web.Response:
             hint=OPEN_THE_API,
         )
     urls = _urls_of_hosts(services, port)
-    return reply(ClientAccess(urls=urls, ca=services.tls.ca_fingerprint, token=services.token))
+    token = await _token_for(request)
+    return reply(ClientAccess(urls=urls, ca=services.tls.ca_fingerprint, token=token))
+
+
+async def _token_for(request: web.Request) -> str:
+    """The cluster's token, which never ends, only for those whose own access never does."""
+    services, who = services_of(request), identity_of(request)
+    if who.user_id:
+        wanted = TokenRequest(name="host access", valid_s=None)
+        return (await users.create_token(services, who, wanted)).token
+    if who.ends_at_us:
+        raise PermissionDeniedError(
+            "a browser's session does not get the cluster's token",
+            hint="run hostctl host access on a host",
+        )
+    return services.token
 
 
 def _urls_of_hosts(services: Services, port: str) -> list[str]:

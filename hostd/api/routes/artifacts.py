@@ -7,7 +7,7 @@ from urllib.parse import urlencode
 
 from aiohttp import web
 
-from hostd.api.auth.admission import caller_of
+from hostd.api.auth.admission import OPEN_ACCESS, caller_of, standing_of
 from hostd.api.auth.border import own_call, unguarded
 from hostd.api.route import V1, Route, body_of, reply, reply_list
 from hostd.api.routes.job_files import send_file
@@ -15,10 +15,12 @@ from hostd.api.services import services_of
 from hostd.control import artifacts, job_files
 from hostd.control.calls import find_call
 from hostd.control.services import Services
+from hostd.control.standing import Standing
 from hostd.errors import NotFoundError, PermissionDeniedError
 from hostd.fs import Node
 from hostd.fs.tree import blob_file
 from hostd.model import ArtifactInfo, ArtifactLink, ArtifactLinkRequest, NewArtifacts
+from hostd.peer.listener import welcome
 from hostd.store.job_records import JobRow
 
 
@@ -83,22 +85,30 @@ async def link_artifact(request: web.Request) -> web.Response:
     wanted = await body_of(request, ArtifactLinkRequest)
     await _file(services, call_id, wanted.path)
     until_us = services.clock.wall_us() + wanted.expires_s * 1_000_000
-    signature = services.sealer.sign("artifact", call_id, wanted.path, str(until_us))
-    query = urlencode({"path": wanted.path, "until_us": until_us, "signature": signature})
+    standing = standing_of(request, "user")
+    until_us = min(until_us, standing.ends_at_us or until_us)
+    fields = {"path": wanted.path, "until_us": str(until_us)}
+    fields |= {} if standing.is_lasting else {"by": standing.text}
+    signature = services.sealer.sign("artifact", call_id, *fields.values())
+    query = urlencode(fields | {"signature": signature})
     return reply(ArtifactLink(path=f"{V1}/artifacts/{call_id}?{query}", ends_at_us=until_us))
 
 
 async def read_linked_artifact(request: web.Request) -> web.StreamResponse:
     """GET /api/v1/artifacts/{id}."""
     services, call_id = services_of(request), request.match_info["id"]
-    path, until_us, given = (
-        request.query.get(key, "") for key in ("path", "until_us", "signature")
+    path, until_us, by, given = (
+        request.query.get(key, "") for key in ("path", "until_us", "by", "signature")
     )
-    signature = services.sealer.sign("artifact", call_id, path, until_us)
-    is_signed = given.isascii() and hmac.compare_digest(given, signature)
-    if not is_signed or int(until_us) < services.clock.wall_us():
+    signature = services.sealer.sign("artifact", call_id, path, until_us, *filter(None, [by]))
+    is_signed = given.isascii() and hmac.compare_digest(given, signature) and until_us.isdecimal()
+    standing = Standing.parse(by if is_signed else "")
+    is_good = is_signed and int(until_us) >= services.clock.wall_us()
+    if not is_good or not await standing.holds(services):
         raise PermissionDeniedError("the link is wrong or has expired", hint="ask for a new one")
-    return await _send(request, call_id, path)
+    welcome(request, is_signed_in=False)
+    with request.app[OPEN_ACCESS].during(request, standing):
+        return await _send(request, call_id, path)
 
 
 async def _send(request: web.Request, call_id: str, path: str) -> web.StreamResponse:
@@ -148,7 +158,12 @@ ROUTES = (
         read_linked_artifact,
         "Download a file of a call by its public link",
         media="application/octet-stream",
-        query=(_PATH, ("until_us", "when the link expires"), ("signature", "of the link")),
+        query=(
+            _PATH,
+            ("until_us", "when the link expires"),
+            ("by", "with whose access it ends"),
+            ("signature", "of the link"),
+        ),
         public=True,
     ),
 )

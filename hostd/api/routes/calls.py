@@ -6,7 +6,7 @@ from aiohttp import web
 
 from hostd.api.auth.admission import owner_of
 from hostd.api.auth.border import own_call
-from hostd.api.route import V1, Route, reply, reply_list
+from hostd.api.route import V1, Route, reply, reply_list, whole_number
 from hostd.api.services import services_of
 from hostd.control import calls
 from hostd.errors import InvalidError
@@ -20,11 +20,7 @@ LIMIT_MAX = 1_000
 def number_of(request: web.Request, name: str, default: int, most: int) -> int:
     """A query parameter that is a whole number from 0 to ``most``."""
     text = request.query.get(name)
-    if text is None:
-        return default
-    if not text.isdigit() or int(text) > most:
-        raise InvalidError(f"{name} is {text[:40]!r}, expected 0 to {most}")
-    return int(text)
+    return default if text is None else whole_number(name, text, most)
 
 
 async def list_calls(request: web.Request) -> web.Response:
@@ -38,14 +34,14 @@ async def list_calls(request: web.Request) -> web.Response:
         before=_place_of(query["cursor"]) if query.get("cursor") else None,
     )
     found = await calls.list_calls(services_of(request), wanted, limit=limit)
-    is_whole = len(found) < max(limit, 1) or found[-1].finished_at_us is None
+    is_whole = not found or len(found) < limit or found[-1].finished_at_us is None
     last = None if is_whole else f"{found[-1].created_at_us}.{found[-1].id}"
     return reply_list(found, last)
 
 
 def _place_of(cursor: str) -> tuple[int, str]:
     at_us, _, call_id = cursor.partition(".")
-    if not at_us.isdigit():
+    if not (at_us.isascii() and at_us.isdigit() and len(at_us) < 19):
         raise InvalidError(f"cursor is {cursor[:40]!r}, expected the next_cursor of a reply")
     return int(at_us), call_id
 

@@ -5,14 +5,13 @@ from __future__ import annotations
 from aiohttp import web
 from msgspec.structs import replace
 
-from hostd.api.auth.admission import owner_of, request_id_of
+from hostd.api.auth.admission import check_may, owner_of, request_id_of
 from hostd.api.auth.border import check_environment, unguarded
-from hostd.api.route import V1, Route, body_of, reply, reply_list
+from hostd.api.route import V1, Route, body_of, reply, reply_list, whole_number
 from hostd.api.services import services_of
 from hostd.control import deployments, jobs, jobs_as_calls
 from hostd.control.apps import find_app
 from hostd.control.pinned import with_version
-from hostd.errors import InvalidError
 from hostd.ids import AppId
 from hostd.model import (
     AppEnd,
@@ -40,11 +39,11 @@ async def show_deployment(request: web.Request) -> web.Response:
     check_environment(request, environment)
     row = await services.store.apps.deployed(environment, request.match_info["name"])
     if text := request.query.get("version"):
-        if not (text.isascii() and text.isdigit()):
-            raise InvalidError(f"version is {text[:40]!r}, expected a whole number")
-        pinned = await with_version(services, row, int(text))
+        if (version := whole_number("version", text)) != row.version:
+            check_may(request, "user")  # Asking for an earlier version makes it run.
+        pinned = await with_version(services, row, version)
         found = await deployments.deployment_of(services, pinned, is_changed=False)
-        return reply(replace(found, version=int(text)))
+        return reply(replace(found, version=version))
     return reply(await deployments.deployment_of(services, row, is_changed=False))
 
 

@@ -1,25 +1,30 @@
 """Notes every change that a person or program asks for, and shows them.
 
 Code in containers is not noted: it works with dicts and queues thousands of times a second, and its
-calls are in the history anyway.
+calls are in the history anyway. Only the commands that it runs in sandboxes are.
 """
 
 from __future__ import annotations
 
+import contextlib
 import os
 from collections.abc import Mapping
 
 import msgspec
 from aiohttp import web
 
-from hostd.api.auth.admission import caller_of, identity_of
+from hostd.api import event_texts
+from hostd.api.auth.admission import caller_of, identity_of, is_from_host, owner_of
 from hostd.api.event_texts import text_of
 from hostd.api.problems import Handler, problem_of
 from hostd.api.route import V1, Route, reply_list
 from hostd.api.routes.calls import number_of
 from hostd.api.services import services_of
+from hostd.control.containers import container_info
+from hostd.control.host_client import HERE
 from hostd.control.objects import PREFIXES
 from hostd.control.services import Services
+from hostd.errors import Error
 from hostd.ids import FunctionId, HostId, new_id
 from hostd.model import EventInfo
 
@@ -30,6 +35,10 @@ UNNOTED = ("/blobs", "/call/", "/dicts/", "/queues/", "/results", "/objects/hear
 
 SUMMARIES: web.AppKey[Mapping[Handler, Route]] = web.AppKey("summaries", dict)
 """The route of each handler of a change."""
+OPENINGS: web.AppKey[Mapping[Handler, Route]] = web.AppKey("openings", dict)
+"""Those that are noted when their answer begins, since it may last for days."""
+_OPENED = web.RequestKey("opened", str)
+SANDBOX_EXEC = V1 + "/sandboxes/{id}/processes"
 COMMAND_CHARS_MAX = 80
 OBJECT_PREFIXES = tuple(f"{each}-" for each in PREFIXES.values())
 
@@ -37,8 +46,10 @@ OBJECT_PREFIXES = tuple(f"{each}-" for each in PREFIXES.values())
 @web.middleware
 async def note_changes(request: web.Request, handler: Handler) -> web.StreamResponse:
     """Record the request and its outcome, when it changes something."""
+    if request.match_info.handler in request.app[OPENINGS]:
+        return await _open(request, handler)
     route = request.app[SUMMARIES].get(request.match_info.handler)
-    if route is None or caller_of(request) is not None:
+    if route is None or (caller_of(request) is not None and not _is_exec_of_code(request, route)):
         return await handler(request)
     outcome, target = "done", "/".join(request.match_info.values())
     known, made = await _name_of(services_of(request), target), _Made()
@@ -50,23 +61,70 @@ async def note_changes(request: web.Request, handler: Handler) -> web.StreamResp
         outcome = problem_of(error).code
         raise
     finally:
-        services, who = services_of(request), identity_of(request)
         name = (
             known or (made.name if target else made.title) or request.match_info.get("id", target)
         )
-        key = f"{route.method} {route.path.removeprefix(V1)}"
-        event = EventInfo(
-            id=new_id("ev"),
-            at_us=services.clock.wall_us(),
-            actor=f"{who.name} ({who.via})",
-            action=route.summary,
-            text=text_of(key, name, is_done=outcome == "done"),
-            target=target or " ".join(filter(None, (made.name, made.id))),
-            outcome=outcome,
-            request=f"{request.method} {request.path}",
-        )
+        if not target and made.is_changed and isinstance(made.version, int) and made.version > 1:
+            name += f", replacing version {made.version - 1}"
         if outcome != "done" or request.query.get("dry_run") != "1":
-            services.history.record_event(event)
+            _record(request, route, name, target or made.target, outcome)
+
+
+def _is_exec_of_code(request: web.Request, route: Route) -> bool:
+    return route.path == SANDBOX_EXEC and HERE not in request.headers
+
+
+def _record(request: web.Request, route: Route, name: str, target: str, outcome: str) -> None:
+    services = services_of(request)
+    if (caller := caller_of(request)) is not None:
+        actor = f"{owner_of(request) or 'code'} ({caller})"
+    else:
+        actor = f"{identity_of(request).name} ({identity_of(request).via})"
+    key = f"{route.method} {route.path.removeprefix(V1)}"
+    event = EventInfo(
+        id=new_id("ev"),
+        at_us=services.clock.wall_us(),
+        actor=actor,
+        action=route.summary,
+        text=text_of(key, name, is_done=outcome == "done"),
+        target=target,
+        outcome=outcome,
+        request=f"{request.method} {request.path}",
+    )
+    services.history.record_event(event)
+
+
+async def _open(request: web.Request, handler: Handler) -> web.StreamResponse:
+    if caller_of(request) is not None or (HERE in request.headers and is_from_host(request)):
+        return await handler(request)
+    ref = request.match_info.get("id", request.query.get("container", ""))
+    with contextlib.suppress(Error):
+        ref = (await container_info(services_of(request), ref)).id if ref else ""
+    request[_OPENED] = ref
+    try:
+        return await handler(request)
+    except Exception as error:
+        _note_opened(request, problem_of(error).code)
+        raise
+
+
+def _note_opened(request: web.Request, outcome: str) -> None:
+    if (ref := request.pop(_OPENED, None)) is not None:
+        _record(request, request.app[OPENINGS][request.match_info.handler], ref, ref, outcome)
+
+
+async def note_opening(request: web.Request, response: web.StreamResponse) -> None:
+    """Record a shell, exec or tunnel whose answer begins."""
+    _note_opened(request, "done" if response.status < 400 else "refused")
+
+
+def openings(routes: tuple[Route, ...]) -> dict[Handler, Route]:
+    """The handlers for ``note_opening``."""
+    return {
+        each.handler: each
+        for each in routes
+        if f"{each.method} {each.path.removeprefix(V1)}" in event_texts.OPENINGS
+    }
 
 
 async def _name_of(services: Services, ident: str) -> str:
@@ -87,6 +145,15 @@ class _Made(msgspec.Struct):
     kind: object = None
     command: list[str] | None = None
     app: _Made | str | None = None
+    version: object = None
+    is_changed: object = None
+
+    @property
+    def target(self) -> str:
+        """Its name and id."""
+        if isinstance(self.app, _Made):
+            return self.app.target
+        return " ".join(filter(None, (self.name, self.id)))
 
     @property
     def title(self) -> str:

@@ -4,16 +4,19 @@ from __future__ import annotations
 
 from aiohttp import web
 
-from hostd.api.auth.admission import caller_of
+from hostd.api.auth.admission import caller_of, check_may
 from hostd.api.auth.border import unguarded
 from hostd.api.route import V1, Route, body_of, reply
 from hostd.api.services import services_of
+from hostd.functions.variants import Reference
 from hostd.model import AutoscalerUpdate, FunctionDetails, FunctionStats
 
 
 def _reference(request: web.Request) -> str:
     """The function that is meant; asking for a variant makes it."""
     reference = request.match_info["id"]
+    if Reference.parse(reference).difference:
+        check_may(request, "user")
     if (caller := caller_of(request)) is not None:
         services_of(request).scheduler.check_asked_in_container(reference, caller)
     return reference
@@ -21,7 +24,7 @@ def _reference(request: web.Request) -> str:
 
 async def show_function(request: web.Request) -> web.Response:
     """GET /api/v1/functions/{id}."""
-    return reply(services_of(request).scheduler.function_details(request.match_info["id"]))
+    return reply(services_of(request).scheduler.function_details(_reference(request)))
 
 
 async def show_function_stats(request: web.Request) -> web.Response:

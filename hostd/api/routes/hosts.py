@@ -6,11 +6,12 @@ import asyncio
 
 from aiohttp import web
 
-from hostd.api.auth.admission import request_id_of
+from hostd.api.auth.admission import identity_of, request_id_of
 from hostd.api.route import LINES, V1, Route, body_of, line_of, reply, reply_list, start_lines
 from hostd.api.services import services_of
 from hostd.control import hosts
 from hostd.control.gpus import gpus
+from hostd.control.standing import derive, end_within
 from hostd.errors import Error, to_problem
 from hostd.model import (
     GPUInfo,
@@ -84,15 +85,21 @@ async def make_token(request: web.Request) -> web.Response:
     """POST /api/v1/host-tokens."""
     services = services_of(request)
     wanted = await body_of(request, JoinTokenRequest)
+    who, now_us = identity_of(request), services.clock.wall_us()
+    expires_at_us = end_within(who, now_us + round(wanted.valid_s * 1e6))
     token, command = await services.cluster.make_token(
-        role=wanted.role, uses=wanted.uses, valid_s=wanted.valid_s, labels=wanted.labels
+        role=wanted.role,
+        uses=wanted.uses,
+        valid_s=(expires_at_us - now_us) / 1e6,
+        labels=wanted.labels,
     )
+    await derive(services, who, token.id, "admin")
     return reply(
         JoinTokenInfo(
             id=token.id,
             role=wanted.role,
             uses_left=wanted.uses,
-            expires_at_us=services.clock.wall_us() + round(wanted.valid_s * 1e6),
+            expires_at_us=expires_at_us,
             labels=wanted.labels,
             token=str(token),
             command=command,

@@ -8,12 +8,13 @@ import msgspec
 from aiohttp import web
 from msgspec import Meta
 
-from hostd.api.auth.admission import identity_of, identity_with
-from hostd.api.auth.sessions import COOKIE, SESSIONS, check_own_page
+from hostd.api.auth.admission import SIGN_INS, identity_of, identity_with
+from hostd.api.auth.sessions import COOKIE, SESSIONS, Statement, check_own_page, identity_in
 from hostd.api.route import V1, Route, body_of, reply
 from hostd.api.services import services_of
 from hostd.control.services import Services
-from hostd.errors import PermissionDeniedError
+from hostd.control.standing import Standing, end_within
+from hostd.errors import AuthError, PermissionDeniedError
 from hostd.model import ROLES, Identity, Record, Reply, Role, may
 
 LINK_LIFETIME_S = 15 * 60
@@ -59,31 +60,46 @@ async def make_link(request: web.Request) -> web.Response:
     role = wanted.role or most
     if not may(most, role):
         raise PermissionDeniedError(f"{name} is {most}, a link cannot make more of them")
-    ends_at_s = _now_s(services) + LINK_LIFETIME_S
-    code = request.app[SESSIONS].sign("link", role, ends_at_s, name, behind)
+    ends_at_s = end_within(who, (_now_s(services) + LINK_LIFETIME_S) * 1_000_000) // 1_000_000
+    standing = Standing.of(who, "viewer" if behind == who.user_id else "admin")
+    link = Statement("link", role, ends_at_s, "", name, behind, standing)
+    code = request.app[SESSIONS].sign(link)
     # After the "#" nothing is sent to servers or noted in their logs.
     return reply(LinkReply(path=f"/login#{code}", ends_at_us=ends_at_s * 1_000_000))
+
+
+async def _session_for(request: web.Request, code: str) -> tuple[Statement, Identity]:
+    """The session that a token or the code of a link begins; AuthError."""
+    services = services_of(request)
+    now_s = _now_s(services)
+    if (shown := await identity_with(services, code)) is not None:
+        standing, behind = Standing.of(shown, "viewer"), next(iter(shown.makers), "")
+        link = Statement("link", shown.role, now_s, "", shown.name, behind, standing)
+    else:
+        link = request.app[SESSIONS].redeem(code, now_s)
+    ends_at_s = now_s + SESSION_LIFETIME_S
+    ends_at_s = min(ends_at_s, link.standing.ends_at_us // 1_000_000 or ends_at_s)
+    session = msgspec.structs.replace(link, use="session", ends_at_s=ends_at_s)
+    if (identity := await identity_in(services, session)) is None:
+        raise AuthError("the access with which this link was made has ended")
+    return session, identity
 
 
 async def begin_session(request: web.Request) -> web.Response:
     """POST /api/v1/session."""
     check_own_page(request)
-    services, sessions = services_of(request), request.app[SESSIONS]
     code = (await body_of(request, SessionRequest)).code.strip()
-    now_s = _now_s(services)
-    if (shown := await identity_with(services, code)) is not None:
-        identity, behind = shown  # The session ends with the token.
-    else:
-        link = sessions.redeem(code, now_s)
-        identity, behind = Identity(name=link.name, role=link.role, via="browser"), link.behind
-    ends_at_s = now_s + SESSION_LIFETIME_S
-    response = reply(
-        msgspec.structs.replace(identity, via="browser", ends_at_us=ends_at_s * 1_000_000)
-    )
+    try:
+        session, identity = await _session_for(request, code)
+    except AuthError:
+        asked = f"{request.method} {request.path}"
+        await request.app[SIGN_INS].refuse(request.remote or "", "a link or token", asked)
+        raise
+    response = reply(identity)
     response.set_cookie(
         COOKIE,
-        sessions.sign("session", identity.role, ends_at_s, identity.name, behind),
-        max_age=SESSION_LIFETIME_S,
+        request.app[SESSIONS].sign(session),
+        max_age=session.ends_at_s - _now_s(services_of(request)),
         path="/",
         secure=True,
         httponly=True,

@@ -7,6 +7,7 @@ import os
 
 from aiohttp import web
 
+from hostd.api.auth.admission import is_viewer
 from hostd.api.auth.sandbox_border import for_code
 from hostd.api.route import Route, body_of, line_of, reply, reply_list, start_lines
 from hostd.api.routes.sandboxes import ONE, running_of, there
@@ -28,7 +29,8 @@ def absolute_path(request: web.Request) -> str:
 
 async def _files_of(request: web.Request) -> tuple[Files, str]:
     sandbox = await running_of(request)
-    sandbox.touch()
+    if not is_viewer(request):
+        sandbox.touch()
     assert sandbox.files is not None, sandbox.id
     return sandbox.files, absolute_path(request)
 

@@ -1,26 +1,33 @@
 """Routes for the network of a sandbox: its policy, its denials, and connect tokens.
 
 A connect token opens a *gate*: an HTTPS proxy to one port of one sandbox, on a port of its own, so
-that the sandbox's pages never have the origin of the web UI. A token is its metadata and a MAC by
-the sandbox's key; nothing is stored. Every request is checked, not only a connection's first.
+that the sandbox's pages never have the origin of the web UI. A token is its metadata, the standing
+of who made it, and a MAC by the sandbox's key; nothing is stored. Every request is checked, not
+only a connection's first.
 """
 
 from __future__ import annotations
 
 import contextlib
 import hmac
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass
+from functools import cached_property
 
 import aiohttp
 from aiohttp import web
 
+from hostd.api.auth.admission import standing_of
+from hostd.api.auth.open_access import OpenAccess
 from hostd.api.auth.sandbox_border import for_code
 from hostd.api.auth.sessions import COOKIE
 from hostd.api.forwarding import BEGUN, end_to_end, proxy
 from hostd.api.route import Route, body_of, reply, reply_list
 from hostd.api.routes.sandboxes import ONE, running_of, there
 from hostd.api.services import services_of
+from hostd.control.services import Services
+from hostd.control.standing import Standing
+from hostd.ids import is_guest
 from hostd.model import ConnectToken, ConnectTokenRequest, Denial, OutboundPolicy, Tunnel
 from hostd.runtime.tunnels import CONNECT_TIMEOUT_S, Tunnels
 from hostd.sandbox import Sandbox
@@ -34,17 +41,23 @@ SHUTDOWN_TIMEOUT_S = 0.1
 """For requests to a sandbox that has ended."""
 
 
-def _token(sandbox: Sandbox, port: int, metadata_hex: str) -> str:
-    mac = hmac.digest(sandbox.key, f"{port} {metadata_hex}".encode(), "sha256")
-    return mac.hex() + metadata_hex
+def _token(sandbox: Sandbox, port: int, content: str) -> str:
+    mac = hmac.digest(sandbox.key, f"{port} {content}".encode(), "sha256")
+    return mac.hex() + content
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class _Gate:
     sandbox: Sandbox
     policy: NetworkPolicy
     port: int
     session: aiohttp.ClientSession
+    services: Callable[[], Services]
+    """A gate that outlived a daemon is open before the next one has all its services."""
+
+    @cached_property
+    def _access(self) -> OpenAccess:
+        return OpenAccess(self.services())
 
     def _is_good(self, token: str) -> bool:
         return token.isascii() and hmac.compare_digest(
@@ -57,14 +70,24 @@ class _Gate:
         bearer = request.headers.get("Authorization", "").partition(" ")[2]
         given = (bearer, request.query.get(TOKEN, ""), request.cookies.get(TOKEN, ""))
         token = next(filter(self._is_good, given), None)
-        if token is None:
-            text = "the connect token is missing or wrong"
+        metadata, _, by = (token or "")[64:].partition(".")
+        standing = Standing.parse(by) if by else None
+        if token is None or (standing and not await standing.is_confirmed(self.services())):
+            text = "the connect token is missing, wrong, or has ended"
             return web.Response(status=401, text=text, headers={"WWW-Authenticate": "Bearer"})
         if self.session.closed:
             return web.Response(status=502, text="the sandbox has ended")
         self.sandbox.touch()
         url = f"http://{self.policy.address}:{self.port}/{request.path_qs.removeprefix('/')}"
-        headers = _headers(request, bytes.fromhex(token[64:]).decode())
+        headers = _headers(request, bytes.fromhex(metadata).decode())
+        if standing is None:
+            return await self._pass_on(request, url, headers)
+        with self._access.during(request, standing):
+            return await self._pass_on(request, url, headers)
+
+    async def _pass_on(
+        self, request: web.BaseRequest, url: str, headers: dict[str, str]
+    ) -> web.StreamResponse:
         try:
             return await proxy(
                 request, self.session, url=url, headers=headers, message_bytes_max=MESSAGE_BYTES_MAX
@@ -100,7 +123,9 @@ async def _refuse_redirect(*_: object) -> None:
 
 
 @contextlib.asynccontextmanager
-async def open_gate(tunnels: Tunnels, sandbox: Sandbox, port: int) -> AsyncIterator[Tunnel]:
+async def open_gate(
+    services: Callable[[], Services], tunnels: Tunnels, sandbox: Sandbox, port: int
+) -> AsyncIterator[Tunnel]:
     """Take connect tokens for a port of a sandbox as long as the block lasts."""
     name = f"{sandbox.id}/gate-{port}"
     trace = aiohttp.TraceConfig()
@@ -113,7 +138,7 @@ async def open_gate(tunnels: Tunnels, sandbox: Sandbox, port: int) -> AsyncItera
         skip_auto_headers=("Accept-Encoding", "Content-Type", "User-Agent"),
         trace_configs=[trace],
     ) as session:
-        gate = _Gate(sandbox, sandbox.networked(), port, session)
+        gate = _Gate(sandbox, sandbox.networked(), port, session, services)
         server = web.Server(
             gate.answer, handler_cancellation=True, access_log=None, auto_decompress=False
         )
@@ -129,8 +154,12 @@ async def create_connect_token(request: web.Request) -> web.Response:
     """POST /api/v1/sandboxes/{id}/tokens."""
     wanted = await body_of(request, ConnectTokenRequest)
     sandbox, port = await running_of(request), wanted.port
-    tunnel = await sandbox.gate(port, open_gate(services_of(request).tunnels, sandbox, port))
-    token = _token(sandbox, port, wanted.user_metadata.encode().hex())
+    services, content = services_of(request), wanted.user_metadata.encode().hex()
+    tunnel = await sandbox.gate(port, open_gate(lambda: services, services.tunnels, sandbox, port))
+    standing = standing_of(request, "user")
+    if not standing.is_lasting and not is_guest(services.host_id):  # A guest knows no users.
+        content += "." + standing.text
+    token = _token(sandbox, port, content)
     return reply(ConnectToken(tunnel=tunnel, token=token), status=201)
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import math
 import signal
 from typing import TYPE_CHECKING
 
@@ -13,7 +14,7 @@ from aiohttp import web
 from hostd.api.auth.border import check_environment, unguarded
 from hostd.api.auth.sandbox_border import for_code, new_mount, new_process
 from hostd.api.forwarding import ask_its_host
-from hostd.api.route import V1, Route, body_of, reply, reply_list
+from hostd.api.route import V1, Route, body_of, reply, reply_list, whole_number
 from hostd.api.services import services_of
 from hostd.control.host_client import HERE
 from hostd.control.registration import known_image
@@ -192,7 +193,9 @@ async def _wait(condition: object, request: web.Request) -> None:
     assert asyncio.iscoroutine(condition)
     try:
         wait_s = min(float(request.query.get("wait_s", "0")), WAIT_S_MAX)
-        async with asyncio.timeout(wait_s):
+        if math.isnan(wait_s):
+            raise ValueError(wait_s)
+        async with asyncio.timeout(max(wait_s, 0)):
             await condition
     except ValueError:
         condition.close()
@@ -230,13 +233,11 @@ async def read_process(request: web.Request) -> web.StreamResponse:
     spool = {"stdout": process.stdout, "stderr": process.stderr}.get(request.match_info["stream"])
     if spool is None:
         raise NotFoundError("a command has the streams stdout and stderr")
-    after = request.query.get("after", "0")
-    if not after.isdigit():
-        raise InvalidError(f"after is {after!r}, expected a number of bytes")
+    after = whole_number("after", request.query.get("after", "0"))
     response = web.StreamResponse(headers={"Cache-Control": "no-store"})
     response.content_type = "application/octet-stream"
     await response.prepare(request)
-    async for piece in spool.read(int(after)):
+    async for piece in spool.read(after):
         await response.write(piece)
     return response
 

@@ -27,6 +27,7 @@ from aiohttp import WSCloseCode, web
 
 from hostd.api.auth.admission import caller_of, owner_of
 from hostd.api.auth.border import check_apps, unguarded
+from hostd.api.auth.open_access import IS_ENDED
 from hostd.api.auth.ownership import check_callee, check_owner, check_variant, is_exempt
 from hostd.api.forwarding import RELAYED
 from hostd.api.problems import problem_of
@@ -395,6 +396,7 @@ class ClientStream:
     def _let_go(self) -> None:
         scheduler = self._services.scheduler
         is_cut = self._is_relayed and self._socket.close_code in (None, WSCloseCode.SERVICE_RESTART)
+        is_cut = is_cut and not self._request.get(IS_ENDED)
         for call_id in list(self._calls):
             if is_cut:
                 scheduler.release_call(call_id)

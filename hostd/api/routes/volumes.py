@@ -10,7 +10,7 @@ from aiohttp import web
 
 from hostd.api.auth.admission import caller_of, request_id_of
 from hostd.api.auth.border import own_object, unguarded
-from hostd.api.route import V1, Route, body_of, reply, reply_list
+from hostd.api.route import V1, Route, body_of, reply, reply_list, whole_number
 from hostd.api.services import services_of
 from hostd.control import volumes
 from hostd.control.objects import required
@@ -38,18 +38,12 @@ async def _tree(services: Services, request: web.Request) -> Tree:
     wanted = request.query.get("version", "")
     if not wanted:
         return await services.volumes.tree((await services.volumes.newest(row.id))[1])
-    version = await volumes.version_of(services, row, _whole("version", wanted))
+    version = await volumes.version_of(services, row, whole_number("version", wanted))
     return await services.volumes.tree(version.image_id)
 
 
 def _done(version: int) -> web.Response:
     return reply(VolumeDone(version=version))
-
-
-def _whole(name: str, text: str) -> int:
-    if not (text.isascii() and text.isdigit()):
-        raise InvalidError(f"{name} is {text[:40]!r}, expected a whole number")
-    return int(text)
 
 
 async def list_volume_files(request: web.Request) -> web.Response:
@@ -67,8 +61,8 @@ async def read_volume_file(request: web.Request) -> web.StreamResponse:
     node = find(await _tree(services, request), path)
     if node.is_dir:
         raise InvalidError(f"{path!r} is a directory")
-    start = min(node.size, _whole("offset", request.query.get("offset", "0")))
-    length = _whole("length", request.query.get("length", str(node.size)))
+    start = min(node.size, whole_number("offset", request.query.get("offset", "0")))
+    length = whole_number("length", request.query.get("length", str(node.size)))
     end = min(node.size, start + length)
     response = web.StreamResponse(headers={"Content-Type": "application/octet-stream"})
     response.content_length = end - start

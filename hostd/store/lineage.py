@@ -1,0 +1,69 @@
+"""What a credential was made with: it ends when that is revoked, removed or lowered.
+
+Credentials are tokens of users, proxy auth tokens and join tokens. One that was made on a host's
+socket or with ``api-token`` has no row here.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+
+from hostd.model import Role, may
+from hostd.store.change import Change, Domain
+
+TABLES = """
+CREATE TABLE lineage (
+    id          TEXT NOT NULL,      -- of the credential
+    maker       TEXT NOT NULL,      -- users.id or user_tokens.id
+    role        TEXT NOT NULL,      -- the least that the maker's user must stay
+    ends_at_us  INTEGER NOT NULL,   -- of what it was made with; 0: never
+    PRIMARY KEY (id, maker)
+) STRICT;
+"""
+_CREDENTIALS = ("user_tokens", "proxy_tokens", "join_tokens")
+_MAKERS = """
+SELECT l.id, l.role, u.role, u.is_disabled FROM lineage l
+LEFT JOIN user_tokens t ON t.id = l.maker
+LEFT JOIN users u ON u.id = coalesce(t.user_id, l.maker)
+WHERE l.maker != ''
+"""
+
+
+class Derive(Change, frozen=True, kw_only=True):
+    """Let a credential end with its makers; answers whether they all still count."""
+
+    id: str
+    makers: dict[str, Role]
+    ends_at_us: int
+
+
+def _derive(db: sqlite3.Connection, _index: int, command: Derive) -> bool:
+    makers = command.makers or {"": "viewer"}
+    db.executemany(
+        "INSERT OR REPLACE INTO lineage VALUES (?, ?, ?, ?)",
+        [(command.id, maker, role, command.ends_at_us) for maker, role in makers.items()],
+    )
+    end_orphans(db)
+    return db.execute("SELECT 1 FROM lineage WHERE id = ?", (command.id,)).fetchone() is not None
+
+
+def end_orphans(db: sqlite3.Connection) -> None:
+    """Delete the credentials whose makers count no longer, and those that were made with them.
+
+    What a disabled user has made for themselves only rests, since nothing of theirs is accepted.
+    """
+    living = " UNION ALL ".join(f"SELECT id FROM {table}" for table in _CREDENTIALS)  # noqa: S608
+    while True:
+        db.execute(f"DELETE FROM lineage WHERE id NOT IN ({living})")  # noqa: S608
+        orphans = [
+            (credential,)
+            for credential, least, role, is_disabled in db.execute(_MAKERS)
+            if role is None or not may(role, least) or (is_disabled and least == "admin")
+        ]
+        if not orphans:
+            return
+        for table in _CREDENTIALS:
+            db.executemany(f"DELETE FROM {table} WHERE id = ?", orphans)  # noqa: S608
+
+
+DOMAIN = Domain(tables=TABLES, commands={Derive: _derive}, since=3)
