@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from hostd.errors import ConflictError, InvalidError
 from hostd.sdk.calling import target_of
 from hostd.sdk.client import Client
-from hostd.sdk.context import is_modal
+from hostd.sdk.context import is_local, is_modal
 
 if TYPE_CHECKING:
     from typing import Any
@@ -28,6 +28,10 @@ def web_url(function: Function[Any, Any, Any]) -> str:
         if endpoint["function_id"] == reference:
             if not endpoint["url"]:
                 raise ConflictError("the host serves no web endpoints: web.listen is empty")
+            if is_modal() and not is_local():
+                from hostd.sdk.web_relay import offer
+
+                offer(endpoint["url"])
             return str(endpoint["url"])
     if is_modal():
         return None  # type: ignore[return-value]  # as Modal's; programs for hostd get a text

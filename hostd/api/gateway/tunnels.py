@@ -93,6 +93,16 @@ async def connect_to_port(request: web.Request) -> web.StreamResponse:
             f"port {port} of {container.id} takes no connection",
             hint="its server must listen on 0.0.0.0",
         ) from error
+    return await carry(request, socket, reader, writer)
+
+
+async def carry(
+    request: web.Request,
+    socket: web.WebSocketResponse,
+    reader: asyncio.StreamReader,
+    writer: asyncio.StreamWriter,
+) -> web.StreamResponse:
+    """Join a WebSocket to a connection until both directions have ended."""
     with contextlib.closing(writer):
         await socket.prepare(request)
         async with asyncio.TaskGroup() as tasks:

@@ -40,6 +40,7 @@ from hostd.api.gateway.web_exchange import (
     session_of,
     small_request,
 )
+from hostd.api.gateway.web_relay import relayed_from
 from hostd.control.services import Services
 from hostd.errors import ConfigError, Error, ResourceExhaustedError, to_problem
 from hostd.functions.endpoints import Endpoint
@@ -149,6 +150,8 @@ class WebServer:
             if request.body_exists and _is_small(request):
                 await request.read()  # In a stranger's time, and before anything is spent on it.
             if not self._services.cluster.leads:
+                if relayed_from(request) is not None:  # The next leader would not know whose it is.
+                    return _plain(503, "the leader has changed")
                 welcome(request, is_signed_in=False)
                 leader = await self._services.cluster.wait_leader()
                 return await forward(self._services, request, leader, target="web")
@@ -168,6 +171,8 @@ class WebServer:
         place = self._find(request)
         if isinstance(place, web.Response):
             return place
+        if relayed_from(request) not in (None, place.endpoint.pool.function.environment):
+            return _plain(403, "code in containers reaches the endpoints of its own environment")
         shown, endpoint = None, place.endpoint
         if endpoint.spec.requires_proxy_auth:
             environment = endpoint.pool.function.environment
@@ -407,7 +412,7 @@ def _request_headers(
 ) -> CIMultiDict[str]:
     headers = forwarded(mutable(request.headers), drop)
     drop_tokens(services, headers)
-    headers["X-Forwarded-For"] = seen_from(request)
+    headers["X-Forwarded-For"] = "127.0.0.1" if relayed_from(request) else seen_from(request)
     headers["X-Forwarded-Proto"] = scheme_of(request)
     headers.setdefault("X-Forwarded-Host", request.headers.get("Host", ""))
     headers.pop("X-Forwarded-Prefix", None)

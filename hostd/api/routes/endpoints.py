@@ -5,6 +5,7 @@ from __future__ import annotations
 from aiohttp import web
 
 from hostd.api.auth.border import check_environment, unguarded
+from hostd.api.gateway.web_relay import relay
 from hostd.api.route import V1, Route, reply, reply_list
 from hostd.api.services import services_of
 from hostd.config import WebConfig
@@ -85,5 +86,14 @@ ROUTES = (
     ),
     Route(
         "GET", V1 + "/endpoints/{label}", show_endpoint, "Show a web endpoint", reply=EndpointInfo
+    ),
+    Route(
+        "GET",
+        V1 + "/web-relay",
+        relay,
+        "For code in containers: a connection to the web endpoints of its environment (WebSocket)",
+        media="application/octet-stream",
+        role="user",
+        containers=unguarded,
     ),
 )

@@ -158,6 +158,38 @@ def test_the_installed_name_and_command_take_modals_spelling(laptop):
     laptop.sh("hostctl modal uninstall && ! python -c 'import modal' && ! command -v modal")
 
 
+@pytest.mark.long
+def test_a_function_reaches_the_endpoints_of_its_environment_and_no_others(laptop):
+    laptop.write("s.py", """
+        import urllib.error, urllib.request, modal
+        app = modal.App("reach")
+
+        @app.function()
+        @modal.wsgi_app()
+        def site():
+            def answer(environ, start):
+                start("200 OK", [])
+                return [environ["wsgi.input"].read(int(environ["CONTENT_LENGTH"]))]
+            return answer
+
+        @app.function()
+        def ask(url):
+            own, body = site.get_web_url(), b"x" * 1_000_000
+            try:
+                return urllib.request.urlopen(url or own, body if not url else b"").read() == body
+            except urllib.error.HTTPError as error:
+                return error.code
+
+        @app.local_entrypoint()
+        def main():
+            other = modal.Function.from_name("reach", "site", environment_name="other").get_web_url()
+            assert urllib.request.urlopen(other, b"a").read() == b"a"
+            print(ask.remote(""), ask.remote(other))
+    """)  # fmt: skip
+    laptop.sh("hostctl environment create other && hostctl deploy --modal --env other s.py")
+    assert laptop.sh("hostctl run --modal s.py").stdout == "True 403\n"
+
+
 def test_the_real_client_is_not_overwritten(laptop):
     (laptop.packages / "modal").mkdir()
     (laptop.packages / "modal/__init__.py").write_text("")
