@@ -5,12 +5,10 @@ from __future__ import annotations
 import hashlib
 import re
 import secrets
-import time
 from collections.abc import Callable
 from typing import Any
 
-from tests.cloud_world.world import POOL, World
-from tests.cluster.lab import wait_for
+from tests.cloud_world.world import POOL, World, wait_for
 
 JOB = """
 tr a-z A-Z </mnt/notes/question >/mnt/notes/answer
@@ -71,7 +69,6 @@ def _follow(world: World, job: str, say: Callable[[str], None]) -> None:
             if (words := re.sub(r"\d", "", part)) not in seen:
                 seen.add(words)
                 say(f"{found['state']}: {part}")
-        time.sleep(0.2)
         return bool(found["ended_at_us"])
 
-    wait_for("the job ends", has_ended, deadline_s=600)
+    wait_for("the job ends", has_ended)

@@ -12,6 +12,8 @@ from __future__ import annotations
 import datetime
 import shutil
 import tempfile
+import time
+from collections.abc import Callable
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
@@ -21,12 +23,17 @@ from urllib.parse import urlsplit
 from tests import census
 from tests.cloud_world.instance import Instance, sshd_packages
 from tests.cloud_world.network import LAB_ADDRESS, METADATA_ADDRESS, Forwarder, Network, serving
-from tests.cluster.lab import Lab, wait_for
+from tests.cluster import lab
 from tests.daemon_process import CACHE, DaemonProcess
 from tests.fakes.clouds import fake_cloud
 from tests.fakes.metadata import metadata_handler
 
 POOL = "burst"
+
+
+def wait_for(what: str, is_true: Callable[[], Any], *, deadline_s: float = 600) -> Any:
+    """That of the lab, with fewer looks: a boot needs the cores that they would take."""
+    return lab.wait_for(what, lambda: is_true() or time.sleep(0.2), deadline_s=deadline_s)
 
 
 class World:
@@ -48,7 +55,7 @@ class World:
         with ExitStack() as stack:
             self.directory = Path(tempfile.mkdtemp(prefix="cloud-", dir=CACHE))
             stack.callback(shutil.rmtree, self.directory)
-            self.lab = Lab(self._hosts)
+            self.lab = lab.Lab(self._hosts)
             router, *hosts = self.lab._names
             for host in self.lab.hosts:
                 host.prefix += ["env", "AWS_EC2_METADATA_DISABLED=true", "no_proxy=*"]
@@ -160,14 +167,14 @@ class World:
         """The id of a new job."""
         return self.hostctl("submit", "--no-files", *arguments).strip()
 
-    def wait_job(self, job: str, *, deadline_s: float = 600) -> dict[str, Any]:
+    def wait_job(self, job: str) -> dict[str, Any]:
         """The job when it has ended."""
 
         def ended() -> dict[str, Any] | None:
             found = self.get(f"jobs/{job}")
             return found if found["ended_at_us"] else None
 
-        found: dict[str, Any] = wait_for(f"job {job} ends", ended, deadline_s=deadline_s)
+        found: dict[str, Any] = wait_for(f"job {job} ends", ended)
         return found
 
     def fill_lab(self) -> str:
