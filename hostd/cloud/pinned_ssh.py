@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import io
 import logging
+import os
 import socket
 from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager
@@ -89,7 +90,7 @@ async def connect(address: str, port: int, keys: Keys) -> AsyncIterator[Session]
             async with asyncio.timeout(DIAL_S):
                 await asyncio.get_running_loop().sock_connect(sock, (address, port))
         except OSError as error:
-            why = error.strerror or "no answer"
+            why = os.strerror(error.errno) if error.errno else "no answer"
             raise ConnectionError(f"no sshd at {address}:{port}: {why}") from error
         transport = paramiko.Transport(sock)
         transport.set_log_channel(__name__)

@@ -46,7 +46,7 @@ async def _of_ec2(session: aiohttp.ClientSession, now_us: int) -> Notice | None:
         left_s = min(max(at.timestamp() - now_us / 1e6, 0.0), EC2_NOTICE_S)
     except (ValueError, KeyError, TypeError):
         left_s = 0.0  # It is a notice all the same.
-    return Notice(left_s=left_s, text="EC2 takes the spot instance back")
+    return Notice(left_s=left_s, text="EC2's interruption notice")
 
 
 async def _of_gce(session: aiohttp.ClientSession) -> Notice | None:
@@ -54,4 +54,4 @@ async def _of_gce(session: aiohttp.ClientSession) -> Notice | None:
     async with session.get(path, headers=headers, raise_for_status=True) as answer:
         if (await answer.text()).strip() != "TRUE":
             return None
-    return Notice(left_s=GCE_NOTICE_S, text="GCE takes the spot instance back")
+    return Notice(left_s=GCE_NOTICE_S, text="GCE's preemption notice")
