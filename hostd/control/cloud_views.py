@@ -81,6 +81,9 @@ async def costs(controller: Controller, records: CloudRecords, user: str | None)
     today = now_us // DAY_US
     booked = await records.booked(today - DAYS_SHOWN)
     sent = await records.sent_to_lab_bytes((today - date_of(today).day + 1) * DAY_US)
+    for live in books.launches.values():  # A row has the count of its last lease.
+        since = launch_info(controller, live).sent_to_lab_bytes - live.sent_to_lab_bytes
+        sent[live.pool] = sent.get(live.pool, 0) + since
     spending = []
     for name, row in books.pools.items():
         for each in books.users(name):

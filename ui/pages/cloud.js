@@ -8,7 +8,7 @@ import { query, setQuery } from "../lib/router.js";
 import { Table } from "../lib/table.js";
 
 const TABS = [["pools", "Pools"], ["costs", "Costs"]];
-const ADD = "hostctl cloud add gpus --provider aws --region eu-central-1 --type g6.xlarge --max 2 --budget-month 200";
+const ADD = ["hostctl cloud add gpus", "--provider aws", "--region eu-central-1", "--type g6.xlarge", "--max 2 --budget-month 200"].join(" \\\n  ");
 const CLOUDS = /** @type {Record<string, string>} */ ({ aws: "EC2", gcp: "GCE" });
 
 export default function Cloud() {
@@ -64,14 +64,22 @@ function Pool({ info }) {
   return html`<section class="pool" aria-label=${`Pool ${pool.name}`}>
     <header><h2>${pool.name} <${State} state=${info.state.replaceAll("_", " ")} /> <span class="muted">${about.join(" · ")}</span></h2><${Pause} info=${info} /></header>
     ${info.reason ? html`<p class="banner warn">${info.reason}</p>` : null}
-    ${info.rests.length ? html`<ul class="checks panel" aria-label="Refused by the cloud">${info.rests.map((/** @type {any} */ rest) => html`<li><${State} state="warn" />
-      <div><strong>${[rest.type, rest.zone].filter(Boolean).join(" in ")}</strong> is tried again <${Until} at=${rest.until_us} /><p class="muted">${rest.reason}</p></div></li>`)}</ul>` : null}
+    ${info.rests.length ? html`<${Refusals} rests=${info.rests} />` : null}
     <div class="tiles use">
-      <div class="tile"><span>Instances</span><strong>${info.instances} <small>of ${pool.max}</small></strong><${Meter} share=${info.instances / pool.max} calm /><span>ready in about ${duration(Math.round(info.boot_s) * 1e6)}</span></div>
+      <div class="tile"><span>Instances</span><strong>${info.instances} <small>of ${pool.max}</small></strong><${Meter} share=${info.instances / pool.max} calm /><span>a boot takes ${duration(Math.round(info.boot_s) * 1e6)}</span></div>
       <${Budget} name="Today" use=${info.day} /><${Budget} name="This month" use=${info.month} />
     </div>
     ${info.launches.length ? html`<${Table} rows=${info.launches} columns=${INSTANCES} name=${`instances of ${pool.name}`} id=${(/** @type {any} */ each) => each.id} />` : html`<p class="muted">It has launched nothing lately.</p>`}
   </section>`;
+}
+
+/** One line for each: a quota refuses many types and zones at once. @param {{rests: any[]}} props */
+function Refusals({ rests }) {
+  const names = (/** @type {any[]} */ its, /** @type {string} */ key) => [...new Set(its.map((rest) => rest[key]))].join(", ");
+  return html`<ul class="checks panel" aria-label="Refused by the cloud">${[...new Set(rests.map((rest) => rest.reason))].map((reason) => {
+    const its = rests.filter((rest) => rest.reason === reason);
+    return html`<li><${State} state="warn" /><div><strong>${names(its, "type")} in ${names(its, "zone")}</strong> is tried again <${Until} at=${Math.min(...its.map((rest) => rest.until_us))} /><p class="muted">${reason}</p></div></li>`;
+  })}</ul>`;
 }
 
 /** @param {{info: any}} props */

@@ -42,8 +42,12 @@ function Label({ host }) {
   <//>`;
 }
 
+/** A guest has the long id of its launch for a name. @param {any} host */
+const nameOf = ({ id, name, role }) => (role !== "guest" ? html`<a href=${`/hosts/${id}`}>${name}</a>`
+  : html`<a href=${`/hosts/${id}`} title=${name}>${name.replace(/^vm-\w{22}/, "vm-…")}</a> <a class="mark" href=${`/cloud/${name}`} aria-label=${`Cloud instance of ${name}`}>cloud</a>`);
+
 const COLUMNS = [
-  { name: "Host", by: (/** @type {any} */ host) => host.name, of: (/** @type {any} */ host) => html`<a href=${`/hosts/${host.id}`}>${host.name}</a>${host.role === "guest" ? html` <a class="mark" href=${`/cloud/${host.name}`} aria-label=${`Cloud instance of ${host.name}`}>cloud</a>` : null}` },
+  { name: "Host", by: (/** @type {any} */ host) => host.name, of: nameOf },
   { name: "State", by: stateOf, of: (/** @type {any} */ host) => html`<${State} state=${stateOf(host)} />` },
   { name: "CPU", right: true, by: (/** @type {any} */ host) => host.usage?.cpu_used ?? 0, of: (/** @type {any} */ host) => host.usage ? html`<${Meter} share=${host.usage.cpu_used / host.usage.cpu_count} calm />${host.usage.cpu_used.toFixed(1)} of ${host.usage.cpu_count}` : "–" },
   { name: "Memory free", wide: true, right: true, by: (/** @type {any} */ host) => host.usage?.memory_free_bytes ?? 0, of: (/** @type {any} */ host) => bytes(host.usage?.memory_free_bytes) },
