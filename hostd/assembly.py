@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from hostd.api.routes.sandbox_network import open_gate
+from hostd.backup.restoring import apply_restore, finish_restore
 from hostd.build import Builder
 from hostd.clock import Clock
 from hostd.cloud.bucket_mounts import BucketMounts
@@ -197,6 +198,7 @@ class Assembly:
 
     async def _open_state(self) -> None:
         data, clock = self.data, self.clock
+        apply_restore(data)
         if apply_leaving(data):
             log.info("this host left its cluster")
         if (joined := apply_pending(data)) is not None:
@@ -212,6 +214,7 @@ class Assembly:
         self.stack.push_async_callback(self.store.close)
         if not joins:
             await begin_policy(self.store, clock)
+            await finish_restore(self.store, data, self.host_id, clock)
         self.cluster = Cluster(
             config=self.config, store=self.store, host_id=self.host_id, clock=clock
         )
@@ -609,6 +612,7 @@ class Assembly:
             cas=self.cas,
             images=self.images,
             fs=self.fs,
+            fetcher=self.fetcher,
             keeper=self.keeper,
             runtime=self.runtime,
             launcher=self.launcher,

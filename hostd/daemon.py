@@ -10,6 +10,8 @@ import socket
 import sys
 import time
 from collections.abc import Sequence
+from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -20,12 +22,13 @@ if sys.version_info < (3, 11):  # noqa: UP036
         "hint: install hostd from a bundle, which has its own Python"
     )
 
-from hostd import __version__
+from hostd import __version__, restore
 from hostd.assembly import lock_directory
 from hostd.config import Config, known_keys, load
 from hostd.control.doctor import all_checks
 from hostd.errors import ConflictError, ConnectionError, Error, from_problem
 from hostd.log import configure
+from hostd.model import DoctorCheck
 from hostd.peer import JoinToken, request_join, save_pending
 from hostd.peer.upgrade import use_bundled_programs
 from hostd.running import agent
@@ -44,6 +47,10 @@ def show_doctor(config: Config, *, as_json: bool) -> int:
     """Print every check; the exit status is 1 when one failed."""
     configure("debug" if config.log_level == "debug" else "error")  # Findings say the rest.
     checks = all_checks(config)
+    with suppress(Error, OSError):  # Only a daemon that runs knows what the other hosts have.
+        if config.socket.exists():
+            found = ask_daemon(config, "GET", "/api/v1/cluster/check?fresh=1")["items"]
+            checks += [DoctorCheck(**each) for each in found if each["id"] in ("content", "keys")]
     if as_json:
         rows = [{name: getattr(c, name) for name in c.__struct_fields__} for c in checks]
         print(json.dumps({"items": rows, "next_cursor": None}))
@@ -198,6 +205,7 @@ def _parser() -> argparse.ArgumentParser:
         "doctor": "Check kernel, cgroups, FUSE, overlay, runc, network and disk; say how to fix.",
         "status": "Show this daemon's health without the network.",
         "recover": "Go on alone when most voters are gone for good; says first what may be lost.",
+        "restore": "Bring a lab back from its backups, onto this machine.",
         "join": "Make this machine a host of a cluster (hostctl host token shows how).",
         "leave": "Hand work, vote and content to the other hosts, and be a cluster of its own.",
     }
@@ -216,6 +224,8 @@ def _parser() -> argparse.ArgumentParser:
                 action="store_true",
                 help="do it: the other voters will never come back with their data",
             )
+        if name == "restore":
+            restore.add_options(command)
         if name == "leave":
             command.add_argument(
                 "--deadline-s",
@@ -264,6 +274,9 @@ def _run(config: Config, arguments: dict[str, Any]) -> int:
         return show_doctor(config, as_json=arguments["json"])
     if command == "recover":
         return recover(config, is_sure=arguments["i_lost_the_others"])
+    if command == "restore":
+        configure("debug" if config.log_level == "debug" else "error")
+        return restore.restore(config, argparse.Namespace(**arguments), partial(ask_daemon, config))
     if command == "leave":
         return leave(config, deadline_s=arguments["deadline_s"])
     if command == "join":

@@ -33,6 +33,7 @@ from hostd.assembly import Assembly
 from hostd.clock import SystemClock
 from hostd.config import Config
 from hostd.control import callbacks, deployments, past
+from hostd.control.backups import make_backups, schedule_backups
 from hostd.control.calls_as_jobs import carry_over_jobs
 from hostd.control.cloud_access import keep_credentials
 from hostd.control.cloud_lab import keep_cloud, restore_cloud
@@ -196,6 +197,7 @@ async def _work_as_leader(services: Services, ready: asyncio.Event) -> None:
                 services.attempts.patience_of,
             ),
             services.schedules.run,
+            partial(schedule_backups, services),
             services.metrics.run,
             partial(past.gather, services),
             Housekeeper(services.store, services.clock).run,
@@ -271,6 +273,7 @@ async def run_daemon(config: Config, orders: Orders, ready: Callable[[], None]) 
                 services.tls.run,
                 services.upgrades.run,
                 partial(keep_credentials, services),
+                partial(make_backups, services),
                 partial(lead, services, leads),
                 partial(leave, services, orders),
             ]

@@ -14,9 +14,10 @@ from aiohttp import web
 from hostd.api.server import application
 from hostd.clock import Clock, SystemClock
 from hostd.config import Config
+from hostd.control.content_check import ContentCheck
 from hostd.control.services import Services
 from hostd.control.waiting import Waiters
-from hostd.fs import CAS, ImageStore
+from hostd.fs import CAS, Fetcher, ImageStore
 from hostd.peer.copies import Copies
 from hostd.runtime.credentials import ContainerCredentials
 from hostd.runtime.volumes import VolumeWriter
@@ -37,6 +38,7 @@ class Alone:
     """The cluster of a host that always leads."""
 
     leads = is_alone = True
+    is_guest = False
     peers = None
 
 
@@ -90,6 +92,8 @@ class StateHost:
             "token": TOKEN,
             "credentials": ContainerCredentials(TOKEN),
             "fs": Local(),
+            "fetcher": Fetcher(cas, [], 20),
+            "content": ContentCheck(),
             "sealer": Sealer("5e" * 32),
             "allocator": Allocator(self.clock),
             "led": set(),

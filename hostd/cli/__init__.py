@@ -72,7 +72,7 @@ COMMANDS: dict[str, tuple[str, str, str]] = {
         "Change the version of hostd, host by host, while work goes on.",
         "Tools",
     ),
-    "backup": ("backup", "Copy the state of the cluster to a file, and back.", "Tools"),
+    "backup": ("backup", "Back up the whole lab to a directory or a bucket.", "Tools"),
     "cas": ("cas", "Look after the store of content: statistics, garbage, damage.", "Tools"),
     "doctor": ("doctor", "Check this machine and the host; say how to fix what is wrong.", "Tools"),
     "modal": ("modal", "Let programs written for Modal run here unchanged.", "Tools"),

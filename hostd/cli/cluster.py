@@ -88,7 +88,7 @@ def check_cluster(settings: Settings) -> int:
 
     Exit status 1 when a check failed.
     """
-    reply = settings.request("GET", "/api/v1/cluster/check")
+    reply = settings.request("GET", "/api/v1/cluster/check?fresh=1")
     if settings.output == "json":
         print(json.dumps(reply, indent=2))
     else:

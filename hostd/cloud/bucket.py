@@ -83,6 +83,13 @@ class Bucket:
             for each in page.get("Contents", ()):
                 yield each["Key"][len(self._options.key_prefix) :]
 
+    def sizes(self, directory: str) -> dict[str, int]:
+        """Of all files below a directory, by path."""
+        start = len(self._options.key_prefix)
+        pages = self._pages(Prefix=self._key(directory and directory + "/"))
+        found = (each for page in pages for each in page.get("Contents", ()))
+        return {each["Key"][start:]: each["Size"] for each in found if each["Key"][-1] != "/"}
+
     def entries(self, path: str) -> Iterator[Entry]:
         """What lies in a directory, by name."""
         prefix = self._key(path) + "/" if path else self._options.key_prefix

@@ -163,6 +163,8 @@ async def costs(services: Services, user: str | None = None) -> Costs:
 
 async def findings(services: Services) -> list[DoctorCheck]:
     """For ``cluster check``."""
+    if not await services.store.cloud.pools():
+        return []
     return cloud_views.findings(await _controller(services))
 
 

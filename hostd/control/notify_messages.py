@@ -40,10 +40,10 @@ def _line(event: Event) -> str:
 
 def message_of(event: Event) -> Message:
     """The message about one event."""
-    command = "job show" if event.subject == "job" else "explain"
+    commands = {"job": "job show {}", "function": "explain {}", "backup": "backup list"}
     return Message(
         f"{event.subject.title()} {event.name} {VERBS[event.event]}",
-        f"{_line(event)}\nhostctl {command} {event.job_id}",
+        f"{_line(event)}\nhostctl {commands[event.subject].format(event.job_id)}",
         msgspec.structs.asdict(event),
     )
 

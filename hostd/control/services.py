@@ -11,8 +11,9 @@ from hostd.build import Builder
 from hostd.clock import Clock
 from hostd.config import Config
 from hostd.control.cloud_controller import Leading
+from hostd.control.content_check import ContentCheck
 from hostd.control.waiting import Waiters
-from hostd.fs import CAS, FileSystem, ImageStore, StoreKeeper
+from hostd.fs import CAS, Fetcher, FileSystem, ImageStore, StoreKeeper
 from hostd.functions import Scheduler
 from hostd.functions.attempt_log import AttemptLog
 from hostd.functions.cluster_launcher import ClusterLauncher
@@ -76,6 +77,7 @@ class Services:
     cas: CAS
     images: ImageStore
     fs: FileSystem
+    fetcher: Fetcher
     keeper: StoreKeeper
     runtime: Runtime
     launcher: Launcher
@@ -122,6 +124,7 @@ class Services:
     """End the daemon in order and start it again in its place."""
     cloud: Leading = field(default_factory=Leading)
     """The controller of cloud pools."""
+    content: ContentCheck = field(default_factory=ContentCheck)
     deploying: asyncio.Lock = field(default_factory=asyncio.Lock)
     """Held while an app is published, brought back or stopped."""
     restored: asyncio.Event = field(default_factory=asyncio.Event)

@@ -15,8 +15,8 @@ from typing import Final
 from hostd.ids import Digest, ImageId
 from hostd.store.reading import Reader
 
-_APART: Final = ("layers", "uploads", "traces", "log", "answers")
-"""Caches; and the log and kept answers, which name what is long gone."""
+_APART: Final = ("layers", "uploads", "traces", "log", "answers", "backups")
+"""Caches; and the log, kept answers and reports of backups, which name what is long gone."""
 _NAME = re.compile(r"(?:blake3|sha256):[0-9a-f]{64}|im-[0-9a-z]{26}")
 
 

@@ -41,6 +41,7 @@ from hostd.store.accounting import Accounting
 from hostd.store.apps import Apps
 from hostd.store.artifacts import Artifacts
 from hostd.store.attempts import AttemptRecords
+from hostd.store.backups import Backups
 from hostd.store.callbacks import Callbacks
 from hostd.store.calls import Calls
 from hostd.store.certificates import Certificates
@@ -51,6 +52,7 @@ from hostd.store.disk import BALLAST_BYTES, Disk, Outcome
 from hostd.store.former_workers import FormerWorkers
 from hostd.store.gpu_names import GPUNames
 from hostd.store.guests import Guests
+from hostd.store.holders import Holders
 from hostd.store.hosts import Hosts
 from hostd.store.images import Images
 from hostd.store.job_records import JobRecords
@@ -134,6 +136,8 @@ class Store:
         self.sandboxes = SandboxRecords(reader)
         self.traces = Traces(reader)
         self.mentions = Mentions(reader)
+        self.holders = Holders(reader)
+        self.backups = Backups(reader)
         self.volumes = Volumes(reader)
         self.hosts = Hosts(reader)
         self.guests = Guests(reader)

@@ -13,7 +13,7 @@ from aiohttp import web
 from hostd.api.forwarding import forward
 from hostd.api.route import V1, Route, body_of, reply, reply_list
 from hostd.api.services import services_of
-from hostd.control import cloud, cluster_check, policy
+from hostd.control import backups, cloud, cluster_check, policy
 from hostd.control.services import Services
 from hostd.errors import ConflictError, InternalError, InvalidError
 from hostd.model import BackupInfo, DoctorCheck, LeaderChange, LeaderInfo, MemberInfo
@@ -79,6 +79,8 @@ async def check_cluster(request: web.Request) -> web.StreamResponse:
     if not services.store.cluster.is_leader:
         return await forward(services, request, await services.cluster.wait_leader())
     found = await cluster_check.findings(services.store)
+    found += await services.content.findings(services, is_fresh="fresh" in request.query)
+    found.append(backups.finding(await backups.show(services), services.clock.wall_us()))
     return reply_list([*found, *await cloud.findings(services)])
 
 
@@ -193,6 +195,7 @@ ROUTES = (
         "What the cluster can bear to lose, and what is wrong",
         reply=DoctorCheck,
         many=True,
+        query=(("fresh", "look for missing content now; else that may be a minute old"),),
         here=True,
     ),
     Route("GET", V1 + "/cluster/policy", show_policy, "Show the cluster's policy", reply=Policy),

@@ -16,7 +16,7 @@ from hostd.control.policy import begin_policy, findings
 from hostd.errors import PermissionDeniedError
 from hostd.ids import AppId, CallId, FunctionId
 from hostd.sdk.client import Client
-from hostd.store import SCHEMA_VERSION, recovery, snapshot
+from hostd.store import SCHEMA_VERSION, Sealer, recovery, snapshot
 from hostd.store.calls import ChangeCalls, NewCall
 from hostd.store.disk import Disk
 from hostd.store.versions import RaiseSchema
@@ -112,7 +112,28 @@ def restored_from_its_backup(data: Path) -> None:
     recovery.restore(data / "backup", data / "state.db")
 
 
-@pytest.mark.parametrize("way", [as_it_is, restored_from_its_backup])
+def restored_by_the_command(data: Path) -> None:
+    for path in data.glob("state.db*"):
+        path.unlink()
+    places = ["--config", os.devnull, "--data-dir", data, "--run-dir", "/run/hostd-none"]
+    command = [sys.executable, "-m", "hostd.daemon", "restore", data / "backup", *places]
+    subprocess.run(command, cwd=ROOT, env={}, check=True, timeout=120)
+
+
+def test_backup_of_the_release_on_an_empty_disk_has_its_losses_named(data, tmp_path):
+    recovery.restore(data / "backup", tmp_path / "state.db")
+    with (
+        StateHost(tmp_path, sealer=Sealer("00" * 32)) as host,
+        closing(Client(socket_path=str(host.socket))) as client,
+    ):
+        checks = client.request("GET", "/api/v1/cluster/check")["items"]
+    assert [each["found"] for each in checks if each["status"] == "fail"] == [
+        "on no host: content of volume v, app old",
+        "made with another key: secret s",
+    ]
+
+
+@pytest.mark.parametrize("way", [as_it_is, restored_from_its_backup, restored_by_the_command])
 def test_state_of_the_release_opens_whole_and_has_no_owners(data, way):
     way(data)
     with StateHost(data) as host:

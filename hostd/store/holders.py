@@ -1,0 +1,76 @@
+"""Which objects of the state are broken without which images and blobs.
+
+``mentions.py`` finds more: a digest in somebody's dict is worth keeping, and is not missed.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections import defaultdict
+from contextlib import closing
+from pathlib import Path
+from urllib.parse import quote
+
+from hostd.store.reading import Reader
+
+_OBJECT = "o.kind || ' ' || iif(o.environment = 'main', '', o.environment || '/') || o.name"
+_NEWEST = "(SELECT max(version) FROM volume_versions WHERE volume_id = o.id)"
+_VERSIONS = "FROM volume_versions v JOIN objects o ON o.id = volume_id"
+_QUERIES = (
+    f"SELECT image_id, {_OBJECT} {_VERSIONS} WHERE version = {_NEWEST}",
+    "SELECT DISTINCT t.atom,"
+    " 'app ' || iif(a.environment = 'main', '', a.environment || '/') || a.name"
+    " || iif(v.version = a.version, '', ' (version ' || v.version || ')')"
+    " FROM apps a JOIN app_versions v ON v.app_id = a.id, json_tree(CAST(definition AS TEXT)) t"
+    " WHERE a.state != 'stopped' AND t.path GLOB '*]' AND t.type = 'text'"
+    " AND t.key IN ('image_id', 'serialized', 'digest')"
+    " AND (t.key != 'image_id' OR v.version = a.version OR t.atom IN (SELECT id FROM images))",
+    "SELECT id, 'image ' || coalesce((SELECT min(name) FROM image_names WHERE image_id = id), id)"
+    " FROM images",
+    f"SELECT blob, {_OBJECT} FROM dict_entries JOIN objects o ON o.id = dict_id"  # noqa: S608
+    " WHERE blob NOT NULL",
+    f"SELECT blob, {_OBJECT} FROM queue_items JOIN objects o ON o.id = queue_id"  # noqa: S608
+    " WHERE blob NOT NULL",
+    "SELECT blob, 'call ' || call_id FROM call_inputs WHERE blob NOT NULL",
+    "SELECT blob, 'call ' || call_id FROM artifacts",
+    "SELECT t.atom, 'job ' || jobs.id FROM jobs, json_each(layers) t WHERE ended_at_us = 0"
+    " OR t.key < json_array_length(layers) - 1 OR t.atom IN (SELECT id FROM images)",
+    "SELECT files, 'job ' || job_id FROM job_tasks WHERE files != ''",
+    "SELECT t.atom, 'snapshot ' || m.id FROM memory_snapshots m, json_tree(snapshot) t"
+    " WHERE t.fullkey IN ('$.memory', '$.request.image_id') OR t.path = '$.mounted'",
+    f"SELECT image_id, {_OBJECT} || ' (version ' || version || ')' {_VERSIONS}"
+    f" WHERE version < {_NEWEST}",
+)
+"""Each gives an image id or a digest, and its holder as people call it; what matters most first.
+An image that somebody has deleted is not missed by earlier versions of apps, nor by ended jobs."""
+
+
+class Holders:
+    """Searches the state."""
+
+    def __init__(self, reader: Reader) -> None:
+        self._reader = reader
+
+    async def all(self) -> dict[str, list[str]]:
+        """For each image id and digest, the objects that need it."""
+        found = defaultdict(list)
+        for query in _QUERIES:
+            for name, holder in await self._reader.rows(query):
+                if name.startswith(("im-", "blake3:")):
+                    found[name].append(holder)
+        return dict(found)
+
+
+def is_used(path: Path) -> bool:
+    """Whether a state has anything of users, or other hosts; a damaged one counts as used."""
+    if not path.exists():
+        return False
+    tables = {"objects": 0, "apps": 0, "calls": 0, "images": 0, "jobs": 0, "users": 0, "hosts": 1}
+    try:
+        with closing(sqlite3.connect(f"file:{quote(str(path))}?mode=ro", uri=True)) as db:
+            return any(
+                db.execute(f"SELECT count(*) FROM {table}").fetchone()[0] > fresh  # noqa: S608
+                for table, fresh in tables.items()
+            )
+    except sqlite3.DatabaseError:
+        return True
