@@ -56,8 +56,8 @@ test: $(TEST_READY) ## All tests but those of test-slow and test-vm: WORKERS=4
 test-fast: $(TEST_READY) ## Tests that need neither root nor network
 	$(STRICT) $(PYTEST) $(SIDE_BY_SIDE) -m "not root and not cluster and $(QUICK)"
 
-fuzz: $(READY) ## Property tests with new random examples
-	HOSTD_TEST_FUZZ=1 $(PYTEST) tests/property
+fuzz: $(READY) ## Property tests, parsers and every route of the API, with new random examples
+	HOSTD_TEST_FUZZ=1 $(PYTEST) tests/property tests/integration/e2e/test_every_route_end_to_end.py
 
 test-root: $(TEST_READY) ## Tests with real runc, mounts and FUSE
 	$(STRICT) $(PYTEST) $(SIDE_BY_SIDE) -m "root and not cluster and $(QUICK)"

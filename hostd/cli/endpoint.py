@@ -10,7 +10,7 @@ import click
 from hostd.cli.group import CommandGroup
 from hostd.cli.output import Columns, Item, print_list, print_record
 from hostd.cli.settings import Settings
-from hostd.cli.units import age
+from hostd.cli.units import age, moment
 
 BASE = "/api/v1/endpoints"
 COLUMNS: Columns = (
@@ -90,6 +90,8 @@ def create_token(settings: Settings, environments: tuple[str, ...], name: str) -
     """Make a proxy auth token. Its secret is shown once."""
     record = settings.client().request("POST", TOKENS, {"environments": environments, "name": name})
     lines = [("Modal-Key", record["id"]), ("Modal-Secret", record["secret"])]
+    if ends_at_us := record.get("expires_at_us"):
+        lines.append(("ends", f"{moment(ends_at_us)}, with your own token"))
     print_record(settings, record, [*lines, ("environments", ", ".join(record["environments"]))])
 
 
