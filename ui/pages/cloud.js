@@ -8,7 +8,7 @@ import { query, setQuery } from "../lib/router.js";
 import { Table } from "../lib/table.js";
 
 const TABS = [["pools", "Pools"], ["costs", "Costs"]];
-const ADD = ["hostctl cloud add gpus", "--provider aws", "--region eu-central-1", "--type g6.xlarge", "--max 2 --budget-month 200"].join(" \\\n  ");
+const ADD = ["hostctl cloud add gpus", "--provider aws", "--region us-east-1", "--type g6.xlarge", "--max 2 --budget-month 200"].join(" \\\n  ");
 const CLOUDS = /** @type {Record<string, string>} */ ({ aws: "EC2", gcp: "GCE" });
 
 export default function Cloud() {
