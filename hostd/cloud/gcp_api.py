@@ -86,7 +86,8 @@ class Api:
     def __init__(self, pool: Pool, account: ServiceAccount, clock: Clock) -> None:
         self._pool, self._account, self._clock = pool, account, clock
         self._session: aiohttp.ClientSession | None = None
-        self._token, self._token_until_us = "", 0
+        self._token: str = ""
+        self._token_until_us = 0
 
     async def _send(self, method: str, url: str, **options: Any) -> tuple[int, Any]:
         """The status and the document of the answer; None for one that is no JSON."""
@@ -132,19 +133,18 @@ class Api:
             raise CloudError("setup", text, hint=_KEY_HINT)
         if status != 200:
             raise _refusal(status, "", "it gave no token")
-        self._token = said["access_token"]
+        self._token = str(said["access_token"])
         self._token_until_us = self._clock.monotonic_us() + int(said["expires_in"]) * 500_000
         return self._token
 
     async def _call(self, method: str, url: str, body: Any, query: dict[str, str]) -> Any:
-        # A token may end early, or while this host was suspended. Nothing was done then.
-        for may_renew in (self._token_until_us > 0, False):
-            headers = {"Authorization": f"Bearer {await self._bearer()}"}
-            status, said = await self._send(method, url, json=body, params=query, headers=headers)
-            if status == 401:
-                self._token_until_us = 0
-            if not (status == 401 and may_renew):
-                break
+        may_renew = self._token_until_us > 0
+        headers = {"Authorization": f"Bearer {await self._bearer()}"}
+        status, said = await self._send(method, url, json=body, params=query, headers=headers)
+        if status == 401:  # The token has ended early, or while this host was suspended.
+            self._token_until_us = 0
+            if may_renew:
+                return await self._call(method, url, body, query)
         if status == 200:
             return said
         error = said.get("error", {}) if isinstance(said, dict) else {}

@@ -71,9 +71,10 @@ async def _answer(services: Services, caller: HostId, copy: Copy) -> Copy:
 
 async def _ask(services: Services, host_id: HostId, copy: Copy) -> Copy | None:
     """None: that member was not reached."""
-    peers = services.cluster.peers
+    if (peers := services.cluster.peers) is None:
+        return None
     try:
-        return peers and await peers.request(host_id, SERVICE, copy, Copy, timeout_s=ASK_S)
+        return await peers.request(host_id, SERVICE, copy, Copy, timeout_s=ASK_S)
     except Error:
         return None
 

@@ -82,7 +82,7 @@ async def change(services: Services, name: str, wanted: PoolChange) -> PoolSetup
     fields, info = _given(wanted), await cloud.show_pool(services, name)
     asks_cloud = bool(fields.keys() & _OF_CLOUD)
     credentials, is_paused = fields.pop("credentials", None), fields.pop("is_paused", None)
-    before, findings = info.pool, []
+    before, findings = info.pool, list[Finding]()
     pool = cloud_limits.checked(replace(before, **fields))
     if asks_cloud:
         opens = bool(fields.keys() & _OF_FIREWALL)

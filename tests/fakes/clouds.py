@@ -125,7 +125,9 @@ class Lost(Exception):
 class _Handler(BaseHTTPRequestHandler):
     def answer(self):
         cloud = self.server.cloud
-        body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        length = int(self.headers.get("Content-Length", 0))
+        if len(body := self.rfile.read(length)) < length:
+            return  # A leader was killed.
         try:
             if cloud.page is not None:
                 status, content = 200, cloud.page

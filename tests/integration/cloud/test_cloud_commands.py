@@ -58,7 +58,19 @@ def admin(daemon, cloud, tmp_path, monkeypatch, capsys):
         monkeypatch.setenv(name, value)
     admin = Admin(words, capsys)
     yield admin
+    # Else the daemon would go on to ask a port that another test may get.
+    cloud.page = cloud.rights = None
     run_command_line(["cloud", "remove", admin.pool, "--yes"])
+    pools = "/api/v1/cloud/pools"
+    wait_for("the pool is gone", lambda: not daemon.client().request("GET", pools)["items"])
+
+
+def wait_listed(cloud):
+    """The one launch, when the leader has seen it listed: else it doubts its end for minutes."""
+    (launch,) = wait_for("the instance", cloud.alive)
+    before = cloud.calls.count("compute.instances.list")
+    wait_for("listings", lambda: cloud.calls.count("compute.instances.list") >= before + 2)
+    return launch
 
 
 def test_a_pool_is_added_changed_paused_and_removed(admin, cloud, daemon):
@@ -139,7 +151,7 @@ def test_the_instance_of_a_trial_ends_when_its_client_is_killed(admin, cloud, da
     admin.add()
     with daemon.begin("cloud", words[0], admin.pool, *words[1:]) as client:
         try:
-            (launch,) = wait_for("the instance", cloud.alive)
+            launch = wait_listed(cloud)
         finally:
             client.kill()
     assert "poweroff" in cloud.machine(launch).user_data
@@ -162,15 +174,17 @@ def test_a_trial_tries_each_zone_and_fails_with_the_clouds_words(admin, cloud):
 
 @pytest.mark.long
 @pytest.mark.parametrize("cloud", ["gcp"], indirect=True)
-def test_the_next_leader_ends_the_instance_of_a_bake(admin, cloud, daemon):
-    admin.add()
-    with daemon.begin("cloud", "bake", admin.pool) as client:
-        try:
-            (launch,) = wait_for("the instance", cloud.alive)
-            assert "bakes already" in admin.run("bake", admin.pool, status=5)
-        finally:
-            daemon.kill9()
-    daemon.start()
-    assert client.returncode == 6
-    wait_for("its end", lambda: not cloud.alive())
-    assert "has lost its leader" in admin.run("show", admin.pool, launch)
+def test_the_next_leader_ends_the_instance_of_a_bake(admin, cloud, tmp_path, monkeypatch):
+    with DaemonProcess(tmp_path / "data") as daemon, monkeypatch.context() as patch:
+        patch.setenv("HOSTD_SOCKET", str(daemon.socket))
+        admin.add()
+        with daemon.begin("cloud", "bake", admin.pool) as client:
+            try:
+                launch = wait_listed(cloud)
+                assert "bakes already" in admin.run("bake", admin.pool, status=5)
+            finally:
+                daemon.kill9()
+        daemon.start()
+        assert client.returncode == 6
+        wait_for("its end", lambda: not cloud.alive())
+        assert "has lost its leader" in admin.run("show", admin.pool, launch)
