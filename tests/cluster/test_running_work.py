@@ -350,6 +350,7 @@ def test_no_log_line_is_lost_or_doubled_by_faults_of_the_leader_and_the_network(
     shells = [
         p for p in psutil.process_iter(["cmdline"]) if p.info["cmdline"] == ["sh", "-c", COUNTS]
     ]
+    assert shells, host.hostctl("job", "show", work.id).stdout
     min(shells, key=psutil.Process.create_time).send_signal(signal.SIGUSR1)
     wait_for("its result", lambda: work.shown(host)["state"] == "succeeded")
     stored = read_lines(host.client(), work.id, tail=1_000_000, follow=False)
