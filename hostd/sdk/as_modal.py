@@ -170,6 +170,8 @@ def install(*, for_children: bool = True) -> None:
     paths = [path for path in os.environ.get("PYTHONPATH", "").split(os.pathsep) if path]
     if for_children and SHIM not in paths:
         os.environ["PYTHONPATH"] = os.pathsep.join([SHIM, *paths])
+    if for_children and SHIM not in sys.path:
+        sys.path.insert(1, SHIM)  # multiprocessing gives its children this path instead.
     if any(isinstance(each, _Finder) for each in sys.meta_path):
         return
     sys.meta_path.insert(0, _Finder())  # type: ignore[arg-type]  # a finder needs no base class

@@ -13,9 +13,10 @@ import socket
 from aiohttp import web
 
 from hostd.api.auth.admission import caller_of
-from hostd.api.gateway.tunnels import CHUNK_BYTES, carry
+from hostd.api.gateway.tunnels import carry
 from hostd.api.services import services_of
 from hostd.errors import PermissionDeniedError
+from hostd.runtime.tunnels import CHUNK_BYTES
 
 _PREFIX = b"\0hostd-web/"
 

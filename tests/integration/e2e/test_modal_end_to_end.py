@@ -20,7 +20,8 @@ from tests.gpu_lab import give_gpus
 @pytest.fixture(scope="module")
 def daemon(tmp_path_factory):
     """With four GPUs of 80 GB, and web endpoints."""
-    running = DaemonProcess(shared_data_dir(), **{"web.listen": f"127.0.0.1:{free_port()}"})
+    ports = {name: f"127.0.0.1:{free_port()}" for name in ("web.listen", "api.listen")}
+    running = DaemonProcess(shared_data_dir(), **ports)
     give_gpus(running, tmp_path_factory.mktemp("gpus"))
     with pytest.MonkeyPatch.context() as patch, running as process:
         patch.setenv("HOSTD_SOCKET", str(process.socket))
@@ -188,6 +189,72 @@ def test_a_function_reaches_the_endpoints_of_its_environment_and_no_others(lapto
     """)  # fmt: skip
     laptop.sh("hostctl environment create other && hostctl deploy --modal --env other s.py")
     assert laptop.sh("hostctl run --modal s.py").stdout == "True 403\n"
+
+
+@pytest.mark.long
+def test_modals_further_methods_and_commands_work(laptop):
+    laptop.write("note.txt", "noted")
+    laptop.write("s.py", """
+        import asyncio, datetime, multiprocessing, time, modal
+        from modal.call_graph import InputStatus
+        from modal.volume import FileEntryType
+
+        image = modal.Image.debian_slim().dockerfile_commands(
+            "COPY /n /note", context_files={"/n": "note.txt"}
+        ).pipe(lambda image, value: image.env({"A": value}), "a")
+        app = modal.App("further", image=image)
+
+        def is_local():
+            return modal.is_local()
+
+        @app.function()
+        def f():
+            print("said")
+            with multiprocessing.get_context("spawn").Pool(1) as pool:
+                return open("/note").read(), pool.apply_async(is_local).get(60), app.app_id
+
+        @app.function(serialized=True)
+        def by_value():
+            return modal.__name__
+
+        @app.local_entrypoint()
+        def main():
+            begun = datetime.datetime.now() - datetime.timedelta(minutes=1)
+            call = f.hydrate().spawn()
+            assert call.get() == ("noted", False, app.app_id)
+            assert by_value.remote() == "modal"
+            assert call.get_call_graph()[0].status in (InputStatus.SUCCESS, InputStatus.PENDING)
+            while not call.logs.tail(entries=1, source="stdout"):
+                time.sleep(0.1)
+            assert [each.message for each in call.logs.fetch(since=begun, search_text="sai")] == ["said\\n"]
+            assert "said" not in [each.text for each in app.logs.stream(timeout=0.5)]
+            assert f.get_dashboard_url().endswith(f"/apps/{app.app_id}/f")
+            f.autoscaler.update(scaledown_window=3600)
+            assert f.autoscaler.settings().scaledown_window == 3600
+            image.publish("further")
+            modal.Volume.rename("old", "new")
+            (entry,) = modal.Volume.from_name("new").listdir("/")
+            assert (entry.type, entry.type.name) == (FileEntryType.FILE, "FILE")
+            asyncio.run(in_a_loop())
+
+        async def in_a_loop():
+            async with modal.Dict.ephemeral.aio() as d:
+                await d.put.aio(1, 2)
+            box = await modal.Sandbox.create.aio(app=app, image=modal.Image.from_name("further"))
+            assert await box.filesystem.read_text.aio("/note") == "noted"
+            assert box.object_id in [each.object_id async for each in modal.Sandbox.list.aio()]
+            await box.terminate.aio()
+    """)  # fmt: skip
+    laptop.sh("hostctl modal install && modal volume create old && modal volume put old note.txt")
+    laptop.sh("modal run s.py")
+    assert laptop.sh("modal run -d s.py::by_value").stdout == "modal\n"
+    assert (
+        laptop.sh(
+            "modal shell s.py::f --cmd 'python -c \"import modal\" && echo $A' < /dev/null"
+        ).stdout
+        == "a\n"
+    )
+    assert "hostctl login" in laptop.sh("modal setup", 2).stderr
 
 
 def test_the_real_client_is_not_overwritten(laptop):
