@@ -39,6 +39,8 @@ class Snapshot:
     reclaimable: Sequence[Reclaimable]
     rules: Rules
     now_us: int
+    booting: Sequence[tuple[int, Host]] = ()
+    """Cloud instances, and when each is expected to be ready."""
 
 
 class Forecast(NamedTuple):
@@ -59,6 +61,7 @@ class Future:
         self._ledger = Ledger()
         for host in snapshot.hosts:
             self._ledger.set_host(replace(host, capacity=host.capacity._replace(starts=1 << 30)))
+        self._booting = list(snapshot.booting)
         self._ends: dict[str, float] = {}
         for each in snapshot.allocations:
             self._enter(each)
@@ -95,6 +98,7 @@ class Future:
 
         When told to stop, it goes by how long each has waited already.
         """
+        self._booting = []  # Whoever decides on launches counts their room.
         order, found, is_done = list(self._waiting), {}, True
         for wait_s in waits_s:
             while self._queue and (is_done := is_done and may_go_on()):
@@ -153,7 +157,7 @@ class Future:
         return allocation
 
     def _next_event_us(self) -> float:
-        times = list(self._ends.values())
+        times = [*self._ends.values(), *(at_us for at_us, _ in self._booting)]
         owners = {*self._ledger.held, *(owner for owner, _ in self._queue.lines)}
         if self._rules.preempts and len(owners) > 1:
             after_us = round(self._rules.preempt_after_s * 1e6)
@@ -170,6 +174,10 @@ class Future:
                 is_learned = self._history.durations.knows(ended.likeness)
                 self._learned += is_learned
                 self._unlearned += not is_learned
+        for host in (host for at_us, host in self._booting if at_us <= to_us):
+            self._ledger.set_host(replace(host, capacity=host.capacity._replace(starts=1 << 30)))
+            self._after = "when an instance has booted"
+        self._booting = [each for each in self._booting if each[0] > to_us]
         self._now_us = to_us
 
     def _note(self, request_id: str, at_us: float, cause: str, *, spread: float = SPREAD) -> None:

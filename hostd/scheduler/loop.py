@@ -139,6 +139,7 @@ class Allocator:
     def set_cloud(self, cloud: Cloud) -> None:
         """From now on there are these pools, and only their ready instances take work."""
         before, self.cloud = self.cloud, cloud
+        self._forecaster.is_stale |= len(before.instances) != len(cloud.instances)
         if before.terms != cloud.terms:
             self._place_anew()
         for host in tuple(self._guests.values()):
@@ -219,6 +220,7 @@ class Allocator:
             reclaimable=self._reclaimable(),
             rules=self.rules,
             now_us=self._clock.wall_us(),
+            booting=self.cloud.booting(),
         )
 
     def submit(self, request: AllocationRequest, on_start: Callable[[Start], None]) -> None:

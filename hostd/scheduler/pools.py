@@ -144,6 +144,17 @@ class Cloud:
         """All that decides where a request may run."""
         return [(p.pool, p.machines, p.is_removed, p.barred) for p in self.pools.values()]
 
+    def booting(self) -> list[tuple[int, Host]]:
+        """When each instance that boots is expected to be ready, and the host that it will be."""
+        return [
+            (
+                each.created_at_us + round(self.pools[each.pool].boot_s * 1e6),
+                replace(each.machine.host, id=each.host_id),
+            )
+            for each in self.instances
+            if each.stage == "booting"
+        ]
+
     def draining(self, reasons: Mapping[str, str]) -> Cloud:
         """The same, with these instances leaving."""
         instances = [

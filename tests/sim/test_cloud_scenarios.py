@@ -45,6 +45,9 @@ async def test_a_full_lab_launches_the_cheapest_type_that_fits_and_ends_it_when_
     second = world.submit(60, gpus=1)
     await world.wait(25)
     assert "instance booting, 25 s of about 40 (gpu of pool p" in world.why(second)
+    (start,) = (await world.allocator.forecast([second.request.id])).values()
+    assert start.cause == "when an instance has booted"
+    assert start.latest_us - world.loop.wall_us() == pytest.approx(75e6, abs=1e6)
     assert await world.wait(200, lambda: second.ends)
     await world.wait(90)
     assert len(world.region.running()) == 1
