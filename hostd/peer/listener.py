@@ -14,6 +14,7 @@ import resource
 import socket
 import ssl
 from collections.abc import Awaitable, Callable
+from itertools import takewhile
 from typing import Any, cast
 from weakref import WeakValueDictionary
 
@@ -26,7 +27,7 @@ from hostd.peer.pace import Pace, source_of
 log = get_logger(__name__)
 
 REQUEST_S = 15.0
-"""For the TLS handshake and a request's head; a stranger's body adds time by its bytes."""
+"""For the TLS handshake and a request's head; a body without a credential adds time by its bytes."""
 BODY_BYTES_PER_S_MIN = 500
 HEAD_BYTES_MAX = 64 * 1024
 IDLE_S = 75.0
@@ -77,10 +78,12 @@ class _Visit(asyncio.Protocol):
         self.cost = 0
         """Its part of the strangers' budget."""
         self._time = asyncio.get_running_loop().time
-        self.since_s = self._moved_s = self._time()
+        self.since_s = self.charged_s = self._moved_s = self._time()
         self._has_begun = True
         """Whether a head is due; otherwise the connection is between two requests."""
         self._head_bytes = self._body_bytes = self._unsent = self._requests = 0
+        self._read_s = self._waited_s = 0.0
+        """Of a request's time: what its body has taken, and what the handler has."""
         self._body: StreamReader | None = None
         self._http: web.RequestHandler
 
@@ -129,6 +132,7 @@ class _Visit(asyncio.Protocol):
         """A handler has the request, which is a stranger's whoever sent the one before."""
         self.is_busy, self.is_welcome, self._has_begun = True, False, False
         self._requests += 1
+        self._read_s = self._waited_s = 0.0
         self._body, self._head_bytes, self.patience_s = request.content, 0, 0.0
         self.since_s = self._moved_s = self._time()
 
@@ -159,8 +163,12 @@ class _Visit(asyncio.Protocol):
         if self.is_busy and not unsent:
             if self._body is None or self._body.is_eof() or not self.transport.is_reading():
                 self._moved_s = now_s  # It is the handler that takes its time.
-            elif not self.is_welcome:
-                return now_s - self.since_s > REQUEST_S + self._body_bytes / BODY_BYTES_PER_S_MIN
+                self._waited_s = now_s - self.since_s - self._read_s
+            elif not self.patience_s:
+                self._read_s = now_s - self.since_s - self._waited_s
+                free_s = STALL_S if self.is_welcome else REQUEST_S
+                if self._read_s > free_s + self._body_bytes / BODY_BYTES_PER_S_MIN:
+                    return True
         return now_s - self._moved_s > (self.patience_s or (STALL_S if self.is_busy else IDLE_S))
 
 
@@ -227,6 +235,8 @@ class Listener:
     def charge(self, visit: _Visit, extra: int) -> None:
         """Count a connection as a stranger's that holds so many bytes."""
         if visit in self._visits:
+            if not visit.cost:
+                visit.charged_s = asyncio.get_running_loop().time()
             self._strangers.setdefault(visit.source, {})[visit] = None
             self._used += self._base + extra - visit.cost
             visit.cost = self._base + extra
@@ -250,6 +260,15 @@ class Listener:
     def _victim(self) -> _Visit:
         return next(iter(max(self._strangers.values(), key=len)))
 
+    def _victim_for(self, source: str) -> _Visit | None:
+        """Who makes room for a newcomer from this address; None: nobody yet."""
+        crowd = max(self._strangers.values(), key=len)
+        if len(crowd) > 1 and crowd is not self._strangers.get(source):
+            return next(iter(crowd))
+        due_s = asyncio.get_running_loop().time() - GRACE_S
+        old = takewhile(lambda each: each.charged_s <= due_s, crowd)
+        return next((each for each in old if not each.is_busy or each.since_s <= due_s), None)
+
     def _evict(self, visit: _Visit) -> None:
         self._dropped += 1
         visit.drop()
@@ -259,10 +278,7 @@ class Listener:
             return
         async with self._turns.setdefault(source, asyncio.Lock()):
             while self._used + self._base > BUDGET_BYTES:
-                victim = self._victim()
-                age_s = asyncio.get_running_loop().time() - victim.since_s
-                is_crowd = len(self._strangers[victim.source]) > 1
-                if age_s >= GRACE_S or (victim.source != source and is_crowd):
+                if (victim := self._victim_for(source)) is not None:
                     self._evict(victim)
                 else:
                     await asyncio.sleep(0.02)

@@ -81,7 +81,7 @@ function AddToken() {
   const client = useResource("/client", "state").data?.command;
   const laptop = client ? `# On a laptop: install the client and log in\n${client} ${made}\n\n# Or, for a program\n` : "";
   return html`<${Action} text="New token" what="New token" needs="viewer" path="/tokens" body=${() => ({ user, name, valid_s: Number(days) * 86_400 || null })} after=${(/** @type {any} */ reply) => setMade(reply.token)}
-      command=${`hostctl token create${user && ` --user ${user}`} --for "${name}" --days ${days}`} consequence="Whoever has it is this user, on every host of the cluster.">
+      command=${`hostctl token create${user && ` --user ${user}`} --for "${name}" --days ${days}`} consequence="Whoever has it is this user, on every host of the cluster. It ends with your own sign-in at the latest, so within 7 days: for a lasting one, run the command on a host.">
       <label>User <select value=${user} onChange=${(/** @type {any} */ e) => setUser(e.target.value)}><option value="">you</option>${users.map((/** @type {any} */ each) => html`<option>${each.name}</option>`)}</select></label>
       <label>What it is for <input value=${name} placeholder="laptop" onInput=${(/** @type {any} */ e) => setName(e.target.value)} /></label>
       <label>Days until it ends, 0: never <input type="number" min="0" value=${days} onInput=${(/** @type {any} */ e) => setDays(e.target.value)} /></label>

@@ -161,7 +161,7 @@ class WebServer:
         except Error as error:
             log.info("a web request was not answered", path=request.path, why=error.text)
             return _problem(error)
-        except (web.RequestPayloadError, web.HTTPRequestEntityTooLarge):
+        except web.RequestPayloadError:
             return _plain(400, "the body of the request cannot be read")
         except (aiohttp.ClientError, ConnectionError) as error:
             log.info("a web function broke off", path=request.path, why=str(error))

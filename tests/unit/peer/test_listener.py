@@ -49,11 +49,12 @@ class Port:
 
     def is_late(self, after_s: float) -> bool:
         (visit,) = self.listener._visits
-        return visit.is_late(asyncio.get_running_loop().time() + after_s)
+        return visit.is_late(visit.since_s + after_s)
 
 
 @pytest.fixture
-async def port():
+async def port(monkeypatch):
+    monkeypatch.setattr(listener, "SWEEP_S", 3_600)
     async with AsyncExitStack() as stack:
         made = Port(stack)
         await made.listener.start("127.0.0.1:0")
@@ -92,7 +93,7 @@ async def test_a_request_that_does_not_end_is_dropped(port, monkeypatch, sent):
 @pytest.mark.parametrize(
     ("sent", "in_time_s", "late_s"),
     [
-        (head("/", 10**6) + bytes(50_000), 60, 200),
+        (head("/", 10**6) + bytes(10_000), 30, 50),
         (head("/app", 10**6), 20, 100),
         (head("/user", 10**6), 3_000, 4_000),
         (head("/"), 30, 100),
@@ -107,6 +108,16 @@ async def test_who_has_how_much_time(port, sent, in_time_s, late_s):
         await answered(reader)
         await port.until(lambda: not next(iter(port.listener._visits)).is_busy)
     assert [port.is_late(in_time_s), port.is_late(late_s)] == [False, True]
+
+
+async def test_an_upload_to_an_app_must_keep_a_pace(port):
+    await port.dial(head("/app", 10**6))
+    await port.begun.get()
+    (visit,) = port.listener._visits
+    visit._moved_s += 100  # A byte has just come.
+    assert port.is_late(100)
+    visit._body_bytes += 50_000
+    assert not port.is_late(100)
 
 
 async def test_a_handler_may_take_its_time(port):
