@@ -314,6 +314,8 @@ class BulkClient:
         self._is_guest = is_guest(trust.host_id)
         self._address_of = address_of
         self._ask = ask
+        self.is_over = False
+        """This host stops: a connection that arrives late is not kept."""
         self._threads = ThreadPoolExecutor(THREADS, "hostd-bulk")
         self._lock = threading.Condition()
         self._idle: dict[HostId, list[tuple[float, ssl.SSLSocket]]] = {}
@@ -377,6 +379,9 @@ class BulkClient:
     def give_back(self, host_id: HostId, tls: ssl.SSLSocket) -> None:
         """Keep a connection whose last answer was read to its end, or that the lab has dialled."""
         with self._lock:
+            if self.is_over:
+                tls.close()
+                return
             idle = self._idle.setdefault(host_id, [])
             idle.append((time.monotonic(), tls))
             if len(idle) > (THREADS if self.is_dialled_by(host_id) else IDLE_MAX):

@@ -350,7 +350,7 @@ class Peers:
 
     async def run(self) -> None:
         """Keep the connections until cancelled; then end them."""
-        self._loop = asyncio.get_running_loop()
+        self._loop, self.bulk.is_over = asyncio.get_running_loop(), False
         try:
             async with asyncio.TaskGroup() as self._tasks:
                 self._start_dialers()
@@ -360,6 +360,7 @@ class Peers:
             self._dialers.clear()
             for connection in tuple(self._connections.values()):
                 connection.close(ConnectionError(f"host {self.host_id} stops"))
+            self.bulk.is_over = True
             self.bulk.close()
             self.bulk_server.close()
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import datetime
+import threading
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
@@ -66,6 +67,9 @@ async def hosts(
             finally:
                 for task in running:
                     task.cancel()
+    for thread in threading.enumerate() if guests else ():
+        if thread.name == "hostd-bulk-out":  # Its last words are not the next test's.
+            await asyncio.to_thread(thread.join, 10)
 
 
 def meet(*everybody: Peers) -> None:
