@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import os
 import re
+import threading
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -12,7 +13,7 @@ from typing import BinaryIO, Protocol
 
 from hostd.errors import InvalidError
 from hostd.fs.batch import copy_sparse
-from hostd.fs.durable import sync_directory
+from hostd.fs.durable import sync_directory, syncfs
 
 BUCKET = "s3://"
 
@@ -29,11 +30,11 @@ class Place(Protocol):
         ...
 
     def write(self, path: str, data: bytes) -> None:
-        """Make or replace a small file; it is durable when this returns."""
+        """Make or replace a small file; it is durable when this returns, as are all uploads."""
         ...
 
     def upload(self, path: str, file: BinaryIO) -> None:
-        """The same for a file of any size."""
+        """Make or replace a file of any size; until the next ``write`` a crash may damage it."""
         ...
 
     def remove(self, path: str) -> None:
@@ -73,6 +74,8 @@ class Directory:
 
     def __init__(self, top: Path) -> None:
         self.top = top
+        self._has_unsynced = False
+        self._syncing = threading.Lock()
 
     def sizes(self, directory: str) -> dict[str, int]:
         """See ``Place``."""
@@ -95,12 +98,25 @@ class Directory:
 
     def write(self, path: str, data: bytes) -> None:
         """See ``Place``."""
-        self._put(path, lambda target: target.write(data))
+
+        def fill(file: BinaryIO) -> None:
+            with self._syncing:
+                if self._has_unsynced:
+                    syncfs(file.fileno())
+                    self._has_unsynced = False
+            file.write(data)
+            file.flush()
+            os.fsync(file.fileno())
+
+        self._put(path, fill)
+        sync_directory(str((self.top / path).parent))
 
     def upload(self, path: str, file: BinaryIO) -> None:
         """See ``Place``; holes stay holes."""
         size = os.fstat(file.fileno()).st_size
         self._put(path, lambda target: copy_sparse(file.fileno(), target.fileno(), size))
+        with self._syncing:
+            self._has_unsynced = True
 
     def remove(self, path: str) -> None:
         """See ``Place``."""
@@ -114,12 +130,10 @@ class Directory:
             descriptor = os.open(partial, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
             with os.fdopen(descriptor, "wb") as file:
                 fill(file)
-                file.flush()
-                os.fsync(descriptor)
             partial.rename(target)
-        finally:
+        except BaseException:
             partial.unlink(missing_ok=True)
-        sync_directory(str(target.parent))
+            raise
 
     def _make(self, directory: Path) -> None:
         """Never the top: a disk that was unmounted must not be replaced by the one below it."""

@@ -33,6 +33,8 @@ from hostd.store.reading import Reader
 
 SCRATCH = "backup-scratch"
 STATE_PIECE_BYTES = 1 << 20
+GROUP_BLOBS, GROUP_BLOB_BYTES_MAX = 512, 1 << 20
+"""Small blobs of other hosts are fetched together."""
 PASSES_MAX = 3
 NAMED_MAX = 20
 _LOST = (BlobError, NotFoundError, TimeoutError)
@@ -151,11 +153,29 @@ class Saver:
         except _LOST:
             return False
         manifest, size = await self._save_bytes(text)
+        await self._save_small_of_others(image, blobs)
         await self._save_blobs(blobs)
         contents.blobs.update({name: self._saved[name] for name in blobs - self._lost})
         contents.blobs[manifest] = size
         contents.images[image] = manifest
         return not blobs & self._lost
+
+    async def _save_small_of_others(self, image: ImageId, blobs: set[Digest]) -> None:
+        if not (new := blobs - self._saved.keys() - self._unread.keys() - self._lost):
+            return
+
+        def absent() -> list[Blob]:
+            sizes, cas = self._images.blob_sizes(image), self._images.cas
+            small = ((d, n) for d, n in sizes.items() if d in new and n <= GROUP_BLOB_BYTES_MAX)
+            return [blob for blob in small if not cas.has(blob[0])]
+
+        wanted: list[Blob] = []
+        with suppress(*_LOST):
+            wanted = await asyncio.to_thread(absent)
+        for start in range(0, len(wanted), GROUP_BLOBS):
+            group = wanted[start : start + GROUP_BLOBS]
+            await self._passing_fetcher.fetch_many(group)
+            await self._save_blobs(name for name, _ in group)
 
     async def _save_blobs(self, names: Iterable[Digest]) -> None:
         wanted = [name for name in names if name not in self._saved and name not in self._lost]
@@ -164,10 +184,11 @@ class Saver:
     async def _save_blob(self, name: Digest) -> None:
         if await self._is_there(name):
             return
+        cas = self._images.cas
         try:
             with suppress(BlobError):  # Absent or damaged here: others may have it.
-                if await asyncio.to_thread(self._images.cas.verify, name):
-                    return await self._upload(name, self._images.cas)
+                if cas.has(name) and await asyncio.to_thread(cas.verify, name):
+                    return await self._upload(name, cas)
             await self._save_from_others(name)
         except _LOST:
             self._lost.add(name)

@@ -186,8 +186,8 @@ def is_due(status: BackupStatus, now_us: int) -> bool:
     plan, last = status.plan, status.last
     if plan is None or plan.is_paused or not plan.every_s or status.running is not None:
         return False
-    if last is None:
-        return True
+    if last is None or not (last.problem or any(each.id == last.id for each in status.items)):
+        return True  # The first one, or the first after a restore.
     # abs: a clock that was set back must not hold up backups until it is there again.
     if last.problem:
         return abs(now_us - last.ended_at_us) >= min(plan.every_s, RETRY_S) * 1e6

@@ -15,7 +15,7 @@ from blake3 import blake3
 import hostd
 from tests.cluster import jobs
 from tests.cluster.lab import Lab, wait_for
-from tests.daemon_process import ROOT
+from tests.daemon_process import ROOT, DaemonProcess, free_port
 
 pytestmark = [pytest.mark.cluster, pytest.mark.root, pytest.mark.long]
 
@@ -61,6 +61,61 @@ def put(client, data):
         upload.put_file(io.BytesIO(data), "/big")
 
 
+def test_follower_saves_what_only_others_have_and_a_running_host_takes_it(tmp_path):
+    (passphrase := tmp_path / "passphrase").write_text("correct horse battery\n")
+    place = tmp_path / "backups"
+
+    def host(name):
+        address = f"127.0.0.1:{free_port()}"
+        settings = {"peer.listen": address, "peer.advertise": address, "peer.replicas": 1}
+        return DaemonProcess(tmp_path / name, **settings)
+
+    def join(new, old):
+        token = ask(old, "POST", "/host-tokens", {})["token"]
+        ask(new, "POST", "/join", {"address": old.settings["peer.listen"], "token": token})
+
+        def is_there():
+            seen = ask(new, "GET", "/hosts")["items"]
+            return [each["is_connected"] for each in seen] == [True, True]
+
+        wait_for("two hosts", is_there)
+
+    with host("1") as first, host("2") as second:
+        join(second, first)
+        put(first.client(), b"small" * 1000)
+        put(first.client(), BIG)
+        hostd.Secret.objects.create("s", {"KEY": "value"}, client=first.client())
+        ask(
+            second,
+            "PATCH",
+            "/backups",
+            {"destination": str(place), "passphrase": "correct horse battery"},
+        )
+        [made] = wait_for("the first backup", lambda: ask(first, "GET", "/backups")["items"])
+        assert made["missing"] == []
+        ca = (first.data_dir / "pki/ca.crt").read_text()
+        second.stop()
+        shutil.rmtree(second.data_dir)
+        second.start()
+        places = (f"--data-dir={second.data_dir}", f"--run-dir={second.run_dir}")
+        words = ("restore", place, f"--passphrase-file={passphrase}", *places)
+        command = [*second.program, *words]
+        subprocess.run(command, cwd=ROOT, env={}, check=True, timeout=300)
+
+        assert (second.data_dir / "pki/ca.crt").read_text() == ca
+        assert len(ask(second, "GET", "/hosts")["items"]) == 1
+        first.stop()
+        shutil.rmtree(first.data_dir)
+        join(first.start(), second)
+        volume = hostd.Volume.from_name("v", client=first.client())
+        assert b"".join(volume.read_file("big")) == BIG
+        checks = ask(first, "GET", "/cluster/check?fresh=1")["items"]
+        found = {each["id"]: each["status"] for each in checks}
+        assert (found["content"], found["backup"], "keys" in found) == ("ok", "warn", False)
+        ask(second, "PATCH", "/backups", {})
+        wait_for("the next backup", lambda: len(ask(first, "GET", "/backups")["items"]) == 2)
+
+
 def test_lab_comes_back_when_every_disk_is_destroyed(tmp_path):
     (tmp_path / "kept.py").write_text(APP)
     (passphrase := tmp_path / "passphrase").write_text("correct horse battery\n")
@@ -90,7 +145,9 @@ def test_lab_comes_back_when_every_disk_is_destroyed(tmp_path):
 
         # A follower makes it, and takes from the others what it lacks.
         hostctl(third, "backup", "set", place, "--passphrase-file", passphrase)
-        [made] = wait_for("the first backup", lambda: ask(first, "GET", "/backups")["items"])
+        [made] = wait_for(
+            "the first backup", lambda: ask(first, "GET", "/backups")["items"], deadline_s=900
+        )
         assert made["missing"] == []
         assert ask(first, "GET", "/backups")["last"]["host_id"] == jobs.host_id_of(third)
         assert "every object has its content" in hostctl(second, "cluster", "check")

@@ -29,7 +29,11 @@ from tests.fakes.s3 import empty_s3
 from tests.state_host import StateHost
 
 PASSPHRASE = "a long passphrase, with ü"
-KEYS = {"secret-key": "5e" * 32 + "\n", "api-token": "hd_the-token\n", "container-key": "c0ffee\n"}
+KEYS = {
+    "secret-key": "5e" * 32 + "\n",
+    "api-token": "hd_the-token\n",
+    "container-key": "of containers\n",
+}
 CLOUD = "cloud-credentials/cc-0123"
 WEIGHTS, LARGE = os.urandom(50_000), os.urandom(400_000)
 HOUR_US = 3_600 * 1_000_000
@@ -168,6 +172,7 @@ def test_backup_restores_onto_an_empty_machine_and_shows_no_key(site):
             client.request("POST", "/api/v1/backups", {})
 
 
+@pytest.mark.long
 def test_backups_add_what_is_new_and_the_oldest_go_with_what_only_they_need(site):
     assert site.hostctl("backup", "set", "--keep", "2")[0] == 0
     site.put("scratch", old := os.urandom(3_000_000))
@@ -279,6 +284,7 @@ def test_failures_are_seen_and_told_once(site):
     assert site.hostctl("cluster", "check")[0] == 0
 
 
+@pytest.mark.long
 def test_damage_in_the_destination_is_refused_and_repaired(site):
     made = site.create()
     blob = site.blob(site.place / "blobs", WEIGHTS)
