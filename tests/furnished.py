@@ -155,9 +155,8 @@ class Furnished:
             "POST", "/sandboxes", {"image_id": ids["images"], "timeout_s": 7200}
         )["id"]
         process = ask("POST", f"/sandboxes/{ids['sandboxes']}/processes", {"args": ["cat"]})
-        script = "echo 1 > $HOSTD_OUTPUT/f; sleep 3600"
         wanted = {"name": "hers", "image_id": ids["images"], "cpu": 0.1}
-        job = ask("POST", "/jobs", wanted | {"command": ["sh", "-c", script]})["id"]
+        job = ask("POST", "/jobs", wanted | {"command": ["sleep", "3600"]})["id"]
         wait_for("the job runs", lambda: ask("GET", f"/jobs/{job}")["state"] == "running")
         ids |= {"jobs": job, "process": process["id"], "objects": ids["volumes"], "users": "spare"}
         ids |= {"logs": job, "explain": job, "hosts": self.root("GET", "/hosts")["items"][0]["id"]}

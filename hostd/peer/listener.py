@@ -39,6 +39,7 @@ BUDGET_BYTES = 32 * 2**20
 PLAIN_BYTES, TLS_BYTES = 8 * 1024, 96 * 1024
 """What a connection takes before it has sent anything."""
 GRACE_S = 2.0
+TURN_S = 0.05
 WAITING_MAX = 4_096
 CONNECTIONS_MAX = 16_384
 REQUESTS_PER_S, REQUESTS_AT_ONCE = 500, 5_000
@@ -140,6 +141,11 @@ class _Visit(asyncio.Protocol):
         """The answer is written."""
         self.is_busy, self._body_bytes = False, 0
         self.since_s = self._moved_s = self._time()
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether it is between two requests."""
+        return not self.is_busy and not self._has_begun
 
     def drop(self) -> None:
         """End the connection now."""
@@ -280,8 +286,9 @@ class Listener:
             while self._used + self._base > BUDGET_BYTES:
                 if (victim := self._victim_for(source)) is not None:
                     self._evict(victim)
-                else:
-                    await asyncio.sleep(0.02)
+                # Replacing one stalled connection by the next would be all handshakes.
+                if victim is None or (victim.source == source and not victim.is_idle):
+                    await asyncio.sleep(TURN_S)
 
     # --- connections ---
 

@@ -162,7 +162,10 @@ def test_shells_tunnels_and_links_end_with_the_token_and_are_in_the_events(lab):
     ids, sleep = lab.ids, {"args": ["sleep", "3600"]}
     container = ids["containers"]
     gate = lab.ask("olga", "POST", f"/sandboxes/{ids['sandboxes']}/tokens", {})
-    link = lab.ask("olga", "POST", f"/calls/{ids['jobs']}/artifacts/links", {"path": "f"})["path"]
+    wanted = {"name": "writes", "image_id": ids["images"], "cpu": 0.1}
+    job = lab.root("POST", "/jobs", wanted | {"command": ["sh", "-c", "echo 1 > $HOSTD_OUTPUT/f"]})
+    wait_for("its file", lambda: lab.root("GET", f"/calls/{job['id']}/artifacts")["items"])
+    link = lab.ask("olga", "POST", f"/calls/{job['id']}/artifacts/links", {"path": "f"})["path"]
     proxy = lab.ask("olga", "POST", "/proxy-tokens", {})
     with ExitStack() as stack:
 
@@ -192,6 +195,11 @@ def test_shells_tunnels_and_links_end_with_the_token_and_are_in_the_events(lab):
 
     inside = f"/containers/{container}/processes"
     wait_for("the command ends", lambda: "sleep" not in str(lab.root("GET", inside)))
+    with lab.open("bob", "GET", f"{V1}/containers/{container}/exec", headers=UPGRADE) as (
+        answer,
+        _,
+    ):
+        assert answer.status == 403
     events = lab.root("GET", "/events?limit=10000")["items"]
     assert {
         f"ran a command in container {container}",
