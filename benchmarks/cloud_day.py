@@ -35,7 +35,8 @@ class Arrival(NamedTuple):
 
 def day(seed: int) -> list[Arrival]:
     """In their order."""
-    chance, at_s, jobs = random.Random(seed), 9.0 * HOUR_S, []
+    chance, at_s = random.Random(seed), 9.0 * HOUR_S
+    jobs: list[Arrival] = []
     while (at_s := at_s + chance.expovariate(12 / HOUR_S)) < 18 * HOUR_S:
         owner, run_s = f"user{chance.randrange(6)}", chance.lognormvariate(math.log(480), 0.8)
         count = chance.randint(4, 12) if chance.random() < 0.1 else 1
@@ -74,7 +75,7 @@ def figures(days: int, boot_s: float, spare: int | None) -> dict[str, Any]:
         "wait_mean_s": round(statistics.mean(waits)),
         "wait_p95_s": round(waits[int(0.95 * (len(waits) - 1))]),
         "launches": round(sum(len(world.region.machines) for _, world in played) / days),
-        "dollars": round(sum(sum(world.bill().values()) for _, world in played) / days, 2),
+        "dollars": round(sum(each for _, world in played for each in world.bill().values()) / days, 2),
     }
 
 

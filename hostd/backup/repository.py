@@ -17,7 +17,6 @@ import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, suppress
-from functools import partial
 from typing import Any, BinaryIO, TypeVar
 
 import msgspec
@@ -282,7 +281,7 @@ class Repository:
     async def contents(self, backup: Backup) -> Contents:
         """What a backup holds besides the state; errors as ``read``."""
         data = await self.get(backup.contents)
-        return await asyncio.to_thread(partial(msgspec.msgpack.decode, data, type=Contents))
+        return await asyncio.to_thread(lambda: msgspec.msgpack.decode(data, type=Contents))
 
     async def commit(self, backup: Backup, contents: Contents, manifest: Manifest) -> None:
         """Make a backup count, if all of its blobs are there.

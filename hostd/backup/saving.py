@@ -79,16 +79,23 @@ class Saver:
             self._passing.close()
             shutil.rmtree(self._scratch, ignore_errors=True)
 
+    async def _pass(self, copy: Path) -> tuple[int, Contents, set[str]]:
+        """Copy the state and save what it names: the time, the content, and what is missing."""
+        at_us = self._clock.wall_us()
+        await asyncio.to_thread(snapshot.copy_state, self._data_dir / "state.db", copy)
+        return at_us, *await self._save_content(copy)
+
     async def _save(self, key: PassphraseKey) -> BackupSummary:
         earlier = [backup for backup, _ in (await self._repository.backups())[0]]
         await self._look(earlier)
-        copy, missing = self._scratch / "state.db", set[str]()
-        for _ in range(PASSES_MAX):
-            at_us, before = self._clock.wall_us(), missing
-            await asyncio.to_thread(snapshot.copy_state, self._data_dir / "state.db", copy)
-            contents, missing = await self._save_content(copy)
+        copy = self._scratch / "state.db"
+        at_us, contents, missing = await self._pass(copy)
+        before = set[str]()
+        for _ in range(PASSES_MAX - 1):
             if not missing or missing == before:
                 break
+            before = missing
+            at_us, contents, missing = await self._pass(copy)
         await asyncio.to_thread(recovery.verify, copy)
         state = []
         with copy.open("rb") as file:

@@ -150,16 +150,19 @@ def create_backup(settings: Settings, file: str | None, verify: bool) -> None:
         _advise(settings, "this is the state alone, without content and keys: see backup set")
 
 
-def _make_full(settings: Settings, verify: bool) -> None:
+def _begin_full(settings: Settings, verify: bool) -> Any:
     while True:
         try:
-            run = settings.request("POST", BACKUPS, {"verify": verify})
-            break
+            return settings.request("POST", BACKUPS, {"verify": verify})
         except ConflictError as error:
             if not error.fields.get("running"):
                 raise
             _advise(settings, f"waiting: {error}")
             _wait(settings, error.fields["running"])
+
+
+def _make_full(settings: Settings, verify: bool) -> None:
+    run = _begin_full(settings, verify)
     _advise(settings, f"making backup {run['id']}; it goes on without this command")
     status = _wait(settings, run["id"])
     made = next((each for each in status["items"] if each["id"] == run["id"]), None)

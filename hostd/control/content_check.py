@@ -50,7 +50,7 @@ class ContentCheck:
 
 async def _content(services: Services) -> DoctorCheck:
     holders = await services.store.holders.all()
-    search, lacking, looked = _Search(services), [], 0
+    search, lacking, looked = _Search(services), list[str](), 0
     blobs = [Digest(name) for name in holders if not name.startswith("im-")]
     with suppress(builtins.TimeoutError):
         async with asyncio.timeout(LIMIT_S):

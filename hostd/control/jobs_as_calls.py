@@ -198,7 +198,8 @@ async def explanation(services: Services, found: Found) -> Explanation:
             span(max((at or 0) - now_us, 0)) for at in (start.earliest_us, start.latest_us)
         )
         when = f"{earliest} to {latest}" if start.latest_us else f"{earliest} or later"
-        lines.append(f"it may start in {when}" + (f", {start.cause}" if start.cause else ""))
+        if start.latest_us or (start.earliest_us or 0) > now_us:
+            lines.append(f"it may start in {when}" + (f", {start.cause}" if start.cause else ""))
     attempts = [_attempt(each) for each in job.attempts]
     notable = [each for each in attempts if not job.array or each.outcome != "succeeded"]
     phases_us = await _phases_us(services, job)

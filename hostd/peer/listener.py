@@ -27,7 +27,7 @@ from hostd.peer.pace import Pace, source_of
 log = get_logger(__name__)
 
 REQUEST_S = 15.0
-"""For the TLS handshake and a request's head; a body without a credential adds time by its bytes."""
+"""For the TLS handshake and a request's head; a body without a credential adds time by size."""
 BODY_BYTES_PER_S_MIN = 500
 HEAD_BYTES_MAX = 64 * 1024
 IDLE_S = 75.0
@@ -264,7 +264,8 @@ class Listener:
         self._waiting.pop(visit, None)
 
     def _victim(self) -> _Visit:
-        return next(iter(max(self._strangers.values(), key=len)))
+        most = max(self._strangers.values(), key=len)
+        return next(iter(most))
 
     def _victim_for(self, source: str) -> _Visit | None:
         """Who makes room for a newcomer from this address; None: nobody yet."""
