@@ -160,6 +160,8 @@ class Hostd:
         self._process = process
         self._directory = directory
         Path(directory, "job.sh").write_text(SCRIPT)
+        # Once after each boot a host hashes its images; else it would do so beside the array.
+        process.hostctl("cas", "verify", check=True)
 
     def _run(self, *words: str) -> hostd.Job:
         done = self._process.hostctl("-q", "submit", *words, cwd=self._directory, check=True)
