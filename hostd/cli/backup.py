@@ -41,7 +41,10 @@ COLUMNS: Columns = (
 
 @click.group(cls=CommandGroup)
 def command() -> None:
-    """Back up the whole lab to a directory or a bucket; hostd restore brings it back."""
+    """Back up the whole lab to a directory or a bucket.
+
+    hostd restore brings it back.
+    """
 
 
 @command.command("set")

@@ -16,7 +16,7 @@ from tests.sim.cloud_world import ViolationError
 
 SEEDS = int(os.environ.get("HOSTD_SIM_SEEDS", "300"))
 FIRST = int(os.environ.get("HOSTD_SIM_FIRST", "0"))
-PARTS = 3
+PARTS = 6
 KILLED = int(os.environ.get("HOSTD_SIM_KILLED", "1"))
 """Stories that are played once for each of their steps."""
 

@@ -45,7 +45,7 @@ async def test_first_reads_of_one_guest_are_sent_ahead_to_the_next(
         leader.opened = lambda channel: (trips.update([channel.service]), opened(channel))
         counts = []
         for peers in guests:  # One after the other: neither has a neighbour.
-            guest, traces = new_host(tmp_path / peers.host_id), LabTraces()
+            guest, traces = new_host(tmp_path / str(len(counts))), LabTraces()
             traces.offer(peers)
             BlobServer(guest.cas, guest.images, Fetcher(guest.cas, [], 60), None).offer(peers)
             meet(leader, peers)

@@ -109,7 +109,7 @@ async def test_hanging_source_ends_in_a_timeout_for_all_callers(cas: CAS) -> Non
     source.gate.clear()
     fetcher = Fetcher(cas, [source], 0.05)
     results = await asyncio.gather(*(fetcher.fetch(BLOB) for _ in range(3)), return_exceptions=True)
-    assert [type(result) for result in results] == [TimeoutError] * 3
+    assert [isinstance(result, TimeoutError) for result in results] == [True] * 3
     assert unfinished(cas) == []
 
 
