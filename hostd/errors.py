@@ -272,6 +272,11 @@ class ContainerStartError(ExecutionError):
 
     code = "container_start_failed"
 
+    def of_request(self) -> ContainerStartError:
+        """Itself, as the fault of the command or directory that was asked for: no server error."""
+        self.http_status = InvalidError.http_status
+        return self
+
 
 class FunctionImportError(ExecutionError):
     """The user's module raised when it was imported; the text holds its own traceback."""

@@ -289,7 +289,10 @@ class OCIRuntime:
         args = ["exec", "--detach", "--process", str(process), "--pid-file", str(pid_file)]
         if console is not None:
             args += ["--console-socket", str(console)]
-        await self._run([*args, container_id], log_path=log_path, stdio=stdio, parent=parent)
+        try:
+            await self._run([*args, container_id], log_path=log_path, stdio=stdio, parent=parent)
+        except ContainerStartError as error:
+            raise error.of_request() from None
         return int(pid_file.read_text())
 
     async def _run(

@@ -235,7 +235,7 @@ def _open_directory(root_fd: int, path: str, mode: int = 0o755, *, owner: int = 
     except OSError as error:
         raise ContainerStartError(
             f"{path} of the image is no directory: {error.strerror}"
-        ) from error
+        ).of_request() from error
     pure = PurePosixPath(_follow(root_fd, path))
     parent = _open_directory(root_fd, str(pure.parent), owner=owner)
     try:
@@ -248,7 +248,7 @@ def _open_directory(root_fd: int, path: str, mode: int = 0o755, *, owner: int = 
     except OSError as error:
         raise ContainerStartError(
             f"directory {path} cannot be made in the image: {error.strerror}"
-        ) from error
+        ).of_request() from error
     finally:
         os.close(parent)
 

@@ -178,7 +178,7 @@ def test_lab_comes_back_when_every_disk_is_destroyed(tmp_path):
         assert hostd.Queue.from_name("q", client=client).get() == LARGE[1:]
         call = hostd.FunctionCall.from_id(call.object_id, client=client)
         assert call.get(timeout=60) == LARGE
-        assert [each.read() for each in call.artifacts()] == [b"plot" * 1000]
+        assert [b"".join(each.read()) for each in call.artifacts()] == [b"plot" * 1000]
         hostctl(first, "job", "get", job, "--to", tmp_path / "files")
         assert (tmp_path / "files" / "numbers").read_text().split()[-1] == "5000"
         assert "staging" in hostctl(first, "environment", "list")
