@@ -39,6 +39,7 @@ def test_no_story_breaks_a_law(part):
 
 @pytest.mark.slow
 @pytest.mark.long
+@pytest.mark.timeout(3_600)
 @pytest.mark.parametrize("number", range(KILLED))
 def test_no_law_breaks_whichever_step_of_a_story_kills_the_leader(number):
     worlds = ((seed, play(seed)) for seed in range(FIRST + 20 * number, FIRST + 20 * number + 20))
