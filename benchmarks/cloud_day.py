@@ -75,7 +75,9 @@ def figures(days: int, boot_s: float, spare: int | None) -> dict[str, Any]:
         "wait_mean_s": round(statistics.mean(waits)),
         "wait_p95_s": round(waits[int(0.95 * (len(waits) - 1))]),
         "launches": round(sum(len(world.region.machines) for _, world in played) / days),
-        "dollars": round(sum(each for _, world in played for each in world.bill().values()) / days, 2),
+        "dollars": round(
+            sum(each for _, world in played for each in world.bill().values()) / days, 2
+        ),
     }
 
 
