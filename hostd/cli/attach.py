@@ -25,6 +25,8 @@ from hostd.sdk.job_routes import ENDED, details
 
 LOGS_JOIN_S = 2.0
 """After the result: for each of the last lines, which were written before it."""
+JOB_LOGS_JOIN_S = 30.0
+"""The same for a job, whose log ends by itself: a busy host may take seconds to send it."""
 
 
 @click.command(cls=Command)
@@ -69,7 +71,8 @@ def _follow_job(settings: Settings, job: dict[str, Any], tail: int) -> int:
     except KeyboardInterrupt:
         _say(settings, f"job {job['id']} goes on: hostctl attach follows it, hostctl stop ends it")
         raise
-    shown.finish()
+    if not shown.finish(JOB_LOGS_JOIN_S):
+        _say(settings, f"the end of its log has not come: hostctl logs {job['id']}")
     is_plain = settings.quiet and job["outcome"] == "failed"
     return _exit_status(job, is_told=is_plain or job["reason"] in shown.last_note)
 
@@ -144,12 +147,13 @@ class _Log:
         )
         self._thread.start()
 
-    def finish(self) -> None:
-        """Wait for the log's end, for as long as lines come."""
+    def finish(self, silence_s: float = LOGS_JOIN_S) -> bool:
+        """Wait for the log's end, for as long as lines come; whether it has ended."""
         seen = -1
         while self._thread.is_alive() and (seen != self._steps or seen % 2):
             seen = self._steps
-            self._thread.join(LOGS_JOIN_S)
+            self._thread.join(silence_s)
+        return not self._thread.is_alive()
 
     def _show(self, settings: Settings, ref: str, tail: int) -> None:
         from hostd.sdk.logs import read_lines
