@@ -23,7 +23,7 @@ log = get_logger(__name__)
 
 LOOK_S = scaled(5.0)
 QUIET_US = 12 * 3_600 * 1_000_000
-"""After an alert, the same problem of the same version is not told again for so long."""
+"""After an alert, the same problem of the same function is not told again for so long."""
 
 
 async def list_problems(services: Services, app_id: str = "") -> list[AppProblem]:
@@ -69,9 +69,9 @@ async def _alert(services: Services, told: dict[str, int]) -> dict[str, int]:
     """``told`` has the time of the failure with which each problem was last proposed."""
     now: dict[str, int] = {}
     for problem in await list_problems(services):
-        if (app := await services.store.apps.get(AppId(problem.app_id))) is None:
+        if await services.store.apps.get(AppId(problem.app_id)) is None:
             continue
-        key = f"{problem.id} {app.version} {problem.kind}"
+        key = f"{problem.id} {problem.kind}"
         if key in told and problem.at_us < told[key] + QUIET_US:
             now[key] = told[key]
         else:

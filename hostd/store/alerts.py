@@ -11,7 +11,7 @@ from hostd.store.notifications import Event
 
 TABLES = """
 CREATE TABLE alerts (
-    key    TEXT PRIMARY KEY,   -- function, version of its app, kind of problem
+    key    TEXT PRIMARY KEY,   -- function and kind of problem
     at_us  INTEGER NOT NULL    -- of the failure that was told
 ) STRICT, WITHOUT ROWID;
 """
