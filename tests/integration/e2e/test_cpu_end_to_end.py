@@ -29,7 +29,7 @@ def test_cpu_sizes_thread_pools_and_weighs(daemon):
 
     with app.run():
         assert cores(look.remote()) == ("2", "7", 1.5)
-    job = daemon.hostctl("submit", "--cpu", "0.5", "--wait", "--", "sh", "-c", LOOK)
+    job = daemon.hostctl("submit", "--no-files", "--cpu", "0.5", "--wait", "--", "sh", "-c", LOOK)
     assert cores(job.stdout) == ("1", "1", 0.5), job.stderr
     assert in_sandbox() == ("none", "none", 1)
     assert in_sandbox(cpu=2) == ("2", "2", 2)
