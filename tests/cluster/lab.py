@@ -76,6 +76,9 @@ class Lab:
         self._directory = Path(tempfile.mkdtemp(prefix="lab-", dir=CACHE))
         self.programs = self._directory / "opt"
         program = (install or installed)(self.programs)
+        self.shared = self._directory / "shared"
+        """A directory that all hosts let containers mount, like a lab's NFS."""
+        self.shared.mkdir()
         self.hosts: list[DaemonProcess] = []
         for number in range(1, count + 1):
             host = DaemonProcess(
@@ -84,6 +87,7 @@ class Lab:
                     "peer.advertise": self.address(number),
                     "peer.listen": "0.0.0.0:7901",
                     "api.listen": "0.0.0.0:7900",
+                    "runtime.host_directories": self.shared,
                 },
             )
             # Before other tests: a leader that waits for a core loses its place.

@@ -1,9 +1,10 @@
 """A mixed load on a cluster, as the programs on one client machine make it, and what they saw.
 
-    HOSTD_URL=… HOSTD_CA=… HOSTD_TOKEN=… python -m tests.cluster.load SEED FILE
+    HOSTD_URL=… HOSTD_CA=… HOSTD_TOKEN=… python -m tests.cluster.load SEED FILE SECONDS SHARED
 
 Runs until its standard input ends. Then it reads everything that was acknowledged through each of
-the hosts, and ends. The file gets one ``Event`` per line.
+the hosts, and ends. The file gets one ``Event`` per line. SECONDS is about how long it will run, and
+SHARED a directory that the hosts allow: there each job notes its own starts and ends.
 """
 
 from __future__ import annotations
@@ -15,9 +16,11 @@ import itertools
 import os
 import random
 import sys
+import tempfile
 import threading
 import time
 from collections.abc import Callable
+from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -34,19 +37,34 @@ FILE_BYTES = 400_000
 MAP_INPUTS = 100
 RESULT_S = 300.0
 """For what must succeed after the faults, on a machine that may be slow."""
+LASTING_JOBS = 3
+"""They run from the first fault to the last."""
+JOB_S = 15
+"""The longest of the others."""
+JOB = """echo start >> /shared/$0
+sleep $1
+while [ $2 = lasting ] && [ ! -e /shared/stop ]; do sleep 2; done
+until echo $0 > result; do sleep 1; done
+echo end >> /shared/$0"""
+
+Worker = Callable[[random.Random, int, int], None]
 
 
 class Load:
     """All workers; each has its own thread, numbers and chance."""
 
-    def __init__(self, seed: int, path: str) -> None:
+    def __init__(self, seed: int, path: str, seconds: float, shared: Path) -> None:
         self._seed = seed
+        self._seconds = seconds
+        self._shared = shared
         self._file = open(path, "wb", buffering=0)  # noqa: SIM115 - as long as the process
         self._stop = threading.Event()
         self.spawned: dict[str, int] = {}
         """Values of acknowledged calls by their id."""
         self.files: dict[str, str] = {}
         """Digests of acknowledged files by path."""
+        self.jobs: dict[str, str | None] = {}
+        """Ids of jobs by their names; None without an acknowledgement."""
 
     def note(
         self, subject: str, op: str, act: Callable[[], Any], *, key: str = "", value: Any = None
@@ -94,10 +112,13 @@ class Load:
 
     def run(self) -> None:
         """Everything at the same time, until the input ends; then the last reads."""
-        workers = [self.use_dict] * 4 + [self.hold_lease] * 2 + [self.use_queue] * 3
-        workers += [self.spawn, self.map, self.deploy, self.upload, self.commit]
+        # Each with its turns for the whole run: an hour must fit on the small disk.
+        workers: list[tuple[Worker, int]] = [(self.use_dict, 10_000)] * 4
+        workers += [(self.hold_lease, 3_000)] * 2 + [(self.use_queue, 10_000)] * 3
+        workers += [(self.spawn, 3_000), (self.map, 600), (self.deploy, 200)]
+        workers += [(self.upload, 400), (self.commit, 400), (self.submit, 800)]
         threads = [
-            threading.Thread(target=self._repeat, args=(worker, number), daemon=True)
+            threading.Thread(target=self._repeat, args=(*worker, number), daemon=True)
             for number, worker in enumerate(workers)
         ]
         for thread in threads:
@@ -107,16 +128,19 @@ class Load:
         for thread in threads:
             thread.join(RESULT_S)
             assert not thread.is_alive(), f"{thread.name} hangs"
+        (self._shared / "stop").touch()
+        self.read_jobs()
         self.read_all()
 
-    def _repeat(self, worker: Callable[[random.Random, int, int], None], number: int) -> None:
+    def _repeat(self, worker: Worker, turns: int, number: int) -> None:
+        pause_s = max(PAUSE_S, self._seconds / turns)
         chance = random.Random(f"{self._seed} {number}")
         try:
             for turn in itertools.count():
                 if self._stop.is_set():
                     return
                 worker(chance, number, turn)
-                self._stop.wait(chance.uniform(0, 2 * PAUSE_S))
+                self._stop.wait(chance.uniform(0, 2 * pause_s))
         except BaseException:  # noqa: BLE001 - reported, and the end of the process
             # No typed error: a bug. The process must not end as if all were well.
             threading.excepthook(threading.ExceptHookArgs((*sys.exc_info(), None)))  # type: ignore[arg-type]
@@ -205,6 +229,19 @@ class Load:
         asked = hostd.Function.from_name("release", "version")
         self.note("deploy", "get", asked.remote)
 
+    def submit(self, chance: random.Random, _: int, turn: int) -> None:
+        """Queue a job that tells of its own start and end, and leaves a file."""
+        name, kind = f"job-{turn}", "lasting" if turn < LASTING_JOBS else "short"
+        command = ("sh", "-c", JOB, name, str(chance.randint(0, JOB_S)), kind)
+        volumes = {"/shared": hostd.HostDirectory(str(self._shared))}
+
+        def queue() -> str:
+            return hostd.Job.submit(*command, cpu=0.1, volumes=volumes, no_files=True).object_id
+
+        self.jobs[name] = self.note("submit", "submit", queue, key=name)
+        if kind == "short":
+            self._stop.wait(1)
+
     # --- files ----------------------------------------------------------------------------------
 
     def upload(self, chance: random.Random, _: int, turn: int) -> None:
@@ -230,6 +267,26 @@ class Load:
             self.files[path] = digest
 
     # --- afterwards -----------------------------------------------------------------------------
+
+    def read_jobs(self) -> None:
+        """How each acknowledged job ended, and what every job has noted itself."""
+
+        def outcome(job: hostd.Job) -> dict[str, Any]:
+            info = job.wait(RESULT_S)
+            with tempfile.TemporaryDirectory() as directory:
+                job.download(directory)
+                files = [each.read_text().strip() for each in Path(directory).iterdir()]
+            attempts = [
+                (each["host"], each["outcome"], each["reason"]) for each in info["attempts"]
+            ]
+            return {"state": info["state"], "files": files, "attempts": attempts}
+
+        for name, job_id in self.jobs.items():
+            if job_id is not None:
+                job = hostd.Job.from_id(job_id)
+                self.read("job", "wait", lambda job=job: outcome(job), key=name, value=job_id)
+        for path in self._shared.glob("job-*"):
+            self.note("runs", "read", path.read_text().split, key=path.name)
 
     def read_all(self) -> None:
         """What was acknowledged, through each host."""
@@ -258,4 +315,4 @@ def prepare() -> None:
 if __name__ == "__main__":
     prepare()
     print("ready", flush=True)
-    Load(int(sys.argv[1]), sys.argv[2]).run()
+    Load(int(sys.argv[1]), sys.argv[2], float(sys.argv[3]), Path(sys.argv[4])).run()
