@@ -13,7 +13,7 @@ from hostd.cli.group import Command
 from hostd.cli.settings import Settings, environment_option
 from hostd.cli.units import plain, size
 from hostd.errors import ConnectionError, InvalidError, TimeoutError
-from hostd.sdk.job_draft import TEXTS, VALUES, JobDraft
+from hostd.sdk.job_draft import GANG, TEXTS, VALUES, JobDraft
 from hostd.sdk.job_options import CLASSES, GRACE_S
 from hostd.sdk.job_script import directives, find_script
 
@@ -87,6 +87,10 @@ def _warn(text: str) -> None:
 @click.option("--cpu", type=float, metavar="CORES", help="Cores asked for.")
 @click.option("--memory", metavar="SIZE", help="Memory asked for: 512M, 16G; MiB without a unit.")
 @click.option("--gpus", metavar="N|TYPE[:N]", help="GPUs for it alone: 2, A100, H100:2.")
+@click.option("--nodes", type=int, metavar="N", help="Run a gang of N ranks, each of that size.")
+@click.option("--ends-with", metavar="all|rank0", help="Whose success ends the gang (all).")
+@click.option("--network", metavar="own|host", help="The hosts' own, if they allow it (own).")
+@click.option("--rdma", is_flag=True, help="The hosts' InfiniBand devices and network.")
 @click.option("--host", multiple=True, metavar="HOST", help="Run on one of these; repeatable.")
 @click.option("--label", multiple=True, metavar="KEY=VALUE", help="Of its host; repeatable.")
 @click.option(
@@ -179,7 +183,7 @@ def _show(settings: Settings, job: JobDraft) -> None:
         "command": job.command,
         "directory": job.directory,
         **{key: options[key] for key in ("image", "requirements", "pip", "hold", *TEXTS)},
-        **{key: values[key] for key in ("retries", "priority", "work_class")},
+        **{key: values[key] for key in ("retries", "priority", "work_class", *GANG)},
         **{key: values[key] for key in ("cpu", "gpus", "host", "label", "cloud", "secret")},
         **{key: [each._asdict() for each in values[key]] for key in ("volume", "host_dir")},
         "memory_mib": values["memory"],

@@ -11,6 +11,7 @@ from hostd.model import ImageConfig
 from hostd.runtime import rootfs, syscalls
 from hostd.runtime.attachments import Attached
 from hostd.runtime.function_spec import API_TARGET, LIB_TARGET, OUTPUT_TARGET, allow_source
+from hostd.runtime.gang_variables import gang_defaults, gang_variables
 from hostd.runtime.spec import BindMount, ContainerSpec
 from hostd.runtime.staging import IMPORT_DIRECTORY
 from hostd.runtime.threads import with_thread_counts
@@ -48,7 +49,11 @@ def container_spec(
         "HOSTD_ATTEMPT": str(attempt.number),
         **({"HOSTD_ARRAY_INDEX": str(attempt.position)} if job.terms.array else {}),
     }
-    env = {"PYTHONUNBUFFERED": "1", **image.env, **attached.env, **job.program.env, **own}
+    defaults = {"PYTHONUNBUFFERED": "1", **image.env}
+    if attempt.gang is not None:
+        defaults |= gang_defaults(attempt.gang, attempt.container_id, gpus=len(attempt.gpus))
+        own |= gang_variables(attempt.gang, attempt.container_id)
+    env = {**defaults, **attached.env, **job.program.env, **own}
     return ContainerSpec(
         id=attempt.container_id,
         rootfs=root,

@@ -1,7 +1,7 @@
 """Batch jobs as they are submitted, stored and shown.
 
 A *job* has one *task*, or one for each index of its array. Each time that a task runs is an
-*attempt*, in a container of its own.
+*attempt*, in a container of its own, or with ``nodes`` in a gang of so many.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from hostd.model.apps import GPUWish
 from hostd.model.base import AbsolutePath, EnvMap, Name, Record, Reply
 from hostd.model.cloud import CloudMode
 from hostd.model.files import SourceFile
+from hostd.model.gangs import NODES_MAX, GangEnd, GangNetwork
 from hostd.model.hosts import LabelMap
 from hostd.model.objects import Mount
 
@@ -65,6 +66,12 @@ class NewJob(Record, frozen=True, kw_only=True):
     """None: it counts as one core."""
     memory_mib: Annotated[int, Meta(ge=16, le=1 << 24)] | None = None
     gpu: Annotated[list[GPUWish], Meta(max_length=20)] = []
+    nodes: Annotated[int, Meta(ge=1, le=NODES_MAX)] | None = None
+    """The ranks of its gang, each with the cores, memory and GPUs above. None: it is no gang."""
+    ends_with: GangEnd = "all"
+    network: GangNetwork = "own"
+    rdma: bool = False
+    """It has the InfiniBand devices of its hosts, and their network."""
     hosts: Annotated[list[Annotated[str, Meta(max_length=253)]], Meta(max_length=100)] = []
     labels: LabelMap = {}
     cloud: CloudMode = "auto"
@@ -93,6 +100,11 @@ class JobTerms(Struct, frozen=True, kw_only=True, omit_defaults=True):
     cpu: float | None = None
     memory_mib: int | None = None
     gpu: tuple[str, ...] = ()
+    nodes: int = 0
+    """0: it is no gang."""
+    ends_with: GangEnd = "all"
+    network: GangNetwork = "own"
+    rdma: bool = False
     hosts: tuple[str, ...] = ()
     labels: tuple[tuple[str, str], ...] = ()
     cloud: CloudMode = "auto"
@@ -142,6 +154,8 @@ class JobAttemptInfo(Reply, frozen=True, kw_only=True):
     """In the array."""
     number: int
     """Among the attempts of its task, from 1."""
+    rank: int | None = None
+    """In a gang, whose attempt has one of these records for each rank."""
     container_id: str
     host_id: str
     host: str
@@ -172,6 +186,8 @@ class JobInfo(Reply, frozen=True, kw_only=True):
     cpu: float
     memory_mib: int | None
     gpu: list[str]
+    nodes: int | None = None
+    """Of a gang; cores, memory and GPUs are those of each rank."""
     priority: int
     work_class: WorkClass
     submitted_at_us: int
@@ -209,6 +225,9 @@ class JobDetails(JobInfo, frozen=True, kw_only=True):
     signal: str
     retries: int
     cloud: CloudMode = "auto"
+    ends_with: GangEnd = "all"
+    network: GangNetwork = "own"
+    rdma: bool = False
     attempts: list[JobAttemptInfo]
     """Oldest first; of a large array those that run or had trouble, and the first others."""
     task_states: list[tuple[JobState, str]] = []

@@ -16,6 +16,10 @@ VALUES: dict[str, Callable[[Any], Any]] = {
     "cpu": job_options.cores,
     "memory": job_options.mebibytes,
     "gpus": job_options.gpus,
+    "nodes": job_options.nodes,
+    "ends_with": job_options.ends_with,
+    "network": job_options.network,
+    "rdma": bool,
     "host": job_options.hosts,
     "label": job_options.labels,
     "cloud": job_options.cloud,
@@ -30,6 +34,7 @@ VALUES: dict[str, Callable[[Any], Any]] = {
     "work_class": job_options.work_class,
 }
 """What reads each option that the client checks. The cluster checks ``TEXTS``."""
+GANG = ("nodes", "ends_with", "network", "rdma")
 TEXTS = ("array", "dependency", "signal", "notify")
 
 

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 _TEXTS = ("name", "image", "memory", "gpus", "time", "grace", "array", "dependency", "signal")
 _LISTS = ("pip", "requirements", "host", "label", "env", "secret", "volume", "host-dir", "notify")
-_FLAGS = ("hold", "gitignore", "no-files", "wait")
+_FLAGS = ("hold", "gitignore", "no-files", "wait", "rdma")
 
 
 class _Parser(argparse.ArgumentParser):
@@ -27,7 +27,9 @@ class _Parser(argparse.ArgumentParser):
             self.add_argument(f"--{name}", action="append", default=[])
         for name in _FLAGS:
             self.add_argument(f"--{name}", action="store_true")
-        self.add_argument("--cloud")
+        for name in ("--cloud", "--ends-with", "--network"):
+            self.add_argument(name)
+        self.add_argument("--nodes", type=int)
         self.add_argument("--cpu", type=float)
         self.add_argument("--retries", type=int)
         self.add_argument("--priority", type=int)

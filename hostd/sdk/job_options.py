@@ -13,7 +13,7 @@ from hostd.errors import InvalidError
 YEAR_S = 365 * 86_400
 GRACE_S, GRACE_S_MAX = 30.0, 3_600.0
 CLASSES = ("normal", "nonpreemptible", "scavenger", "urgent")
-PRIORITY_MAX, RETRIES_MAX = 1_000_000, 100
+PRIORITY_MAX, RETRIES_MAX, NODES_MAX = 1_000_000, 100, 250
 _UNITS_S = {"d": 86_400, "h": 3_600, "m": 60, "s": 1}
 _NUMBER = r"\d{1,12}(?:\.\d+)?"
 _PART = rf"({_NUMBER})\s*(d(?:ays?)?|h(?:ours?|rs?)?|m(?:in(?:ute)?s?)?|s(?:ec(?:ond)?s?)?)\s*"
@@ -103,6 +103,27 @@ def gpus(text: str | None) -> str | None:
     if not re.fullmatch(GPU_PATTERN, wish):
         raise InvalidError(f"--gpus is {text!r}, expected 0 to 99, a type, or both: A100, H100:2")
     return wish
+
+
+def nodes(count: int | None) -> int | None:
+    """``--nodes``."""
+    from hostd.sdk.options import whole_number
+
+    return None if count is None else whole_number("--nodes", count, 1, NODES_MAX)
+
+
+def ends_with(text: str | None) -> str | None:
+    """``--ends-with``."""
+    if text not in (None, "all", "rank0"):
+        raise InvalidError(f"--ends-with is {text!r:.80}, expected all or rank0")
+    return text
+
+
+def network(text: str | None) -> str | None:
+    """``--network``."""
+    if text not in (None, "own", "host"):
+        raise InvalidError(f"--network is {text!r:.80}, expected own or host")
+    return text
 
 
 def retries(count: int | None) -> int:

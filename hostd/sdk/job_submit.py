@@ -11,7 +11,7 @@ from hostd.sdk.asking import ask
 from hostd.sdk.attached import resolved
 from hostd.sdk.client import REQUEST_TIMEOUT_S
 from hostd.sdk.context import environment_of
-from hostd.sdk.job_draft import TEXTS
+from hostd.sdk.job_draft import GANG, TEXTS
 from hostd.sdk.job_routes import JOBS, has_no_jobs
 from hostd.sdk.options import gpu_wishes
 
@@ -90,6 +90,7 @@ def _request(job: JobDraft, attached: dict[str, object]) -> dict[str, Any]:
         **{
             key: values[key] for key in ("cpu", "cloud", "env", "retries", "priority", "work_class")
         },
+        **{key: values[key] for key in GANG},
         "name": job.name,
         "environment": environment_of(options["environment"]),
         "image_id": "",

@@ -10,6 +10,7 @@ import msgspec
 
 from hostd.errors import ConflictError, NotFoundError
 from hostd.ids import ContainerId, HostId, ImageId
+from hostd.model.gangs import Gang
 from hostd.model.jobs import JobOutcome, JobProgram, JobTerms, StopCause
 from hostd.store.jobs import JobStatus, TaskStatus
 from hostd.store.reading import Reader
@@ -61,6 +62,8 @@ class JobAttemptRow(msgspec.Struct, frozen=True, array_like=True):
     host_id: HostId
     gpus: tuple[str, ...]
     started_at_us: int
+    rank: int = 0
+    gang: Gang | None = None
     began_at_us: int = 0
     saved_at_us: int = 0
     stop: StopCause | None = None
@@ -229,7 +232,7 @@ class JobRecords:
             position,
             limit,
         )
-        return sorted(found, key=lambda each: (each.position, each.number))
+        return sorted(found, key=lambda each: (each.position, each.number, each.rank))
 
     async def unsettled(self) -> list[JobAttemptRow]:
         """The attempts that run, and those whose end the leader has not dealt with."""
@@ -261,5 +264,6 @@ class JobRecords:
 
     async def _attempts(self, where: str, *parameters: object) -> list[JobAttemptRow]:
         rows = await self._reader.rows(f"SELECT * FROM job_attempts WHERE {where}", parameters)  # noqa: S608
-        values = [(*row[:5], msgspec.json.decode(row[5]), *row[6:]) for row in rows]
+        decode = msgspec.json.decode
+        values = [(*r[:5], decode(r[5]), *r[6:8], r[8] and decode(r[8]), *r[9:]) for r in rows]
         return msgspec.convert(values, list[JobAttemptRow], strict=False)

@@ -15,6 +15,7 @@ from msgspec.structs import astuple
 
 from hostd.errors import ConflictError
 from hostd.ids import ContainerId, HostId, ImageId
+from hostd.model.gangs import Gang
 from hostd.model.jobs import JobEvent, JobOutcome, JobProgram, JobState, JobTerms, StopCause
 from hostd.store.change import Change, Domain, Reject
 
@@ -73,6 +74,8 @@ CREATE TABLE job_attempts (
     host_id        TEXT NOT NULL,
     gpus           TEXT NOT NULL,           -- JSON; their ids
     started_at_us  INTEGER NOT NULL,        -- when the leader gave it to its host
+    rank           INTEGER NOT NULL,        -- a gang's attempt has a row for each; else 0
+    gang           TEXT,                    -- JSON of model.Gang
     began_at_us    INTEGER NOT NULL DEFAULT 0,       -- when its command started
     saved_at_us    INTEGER NOT NULL DEFAULT 0,       -- when it last had new files
     stop           TEXT,                             -- model.StopCause: its host shall end it
@@ -142,6 +145,8 @@ class NewAttempt(msgspec.Struct, frozen=True, array_like=True):
     host_id: HostId
     gpus: tuple[str, ...]
     started_at_us: int
+    rank: int = 0
+    gang: Gang | None = None
 
 
 class AttemptEnd(msgspec.Struct, frozen=True, array_like=True):
@@ -214,6 +219,11 @@ def _status(status: JobStatus) -> tuple[object, ...]:
     return *astuple(status)[:-1], _json(status.counts)
 
 
+def _attempt(new: NewAttempt) -> tuple[object, ...]:
+    gang = new.gang and _json(new.gang)
+    return *astuple(new)[:5], _json(new.gpus), new.started_at_us, new.rank, gang
+
+
 def _add(db: sqlite3.Connection, _index: int, job: AddJob) -> None:
     fixed = job.id, job.name, job.owner, job.environment, job.at_us
     row = *fixed, *map(_json, (job.terms, job.program, job.layers)), job.dependency
@@ -247,8 +257,8 @@ def _change(db: sqlite3.Connection, _index: int, command: ChangeJobs) -> None:
     db.executemany(_SET_TASK, ((*key, *astuple(status)) for *key, status in command.tasks))
     db.executemany(
         "INSERT OR IGNORE INTO job_attempts (container_id, job_id, position, number, host_id,"
-        " gpus, started_at_us) VALUES (?, ?, ?, ?, ?, ?, ?)",
-        ((*astuple(each)[:5], _json(each.gpus), each.started_at_us) for each in command.attempts),
+        " gpus, started_at_us, rank, gang) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)",
+        map(_attempt, command.attempts),
     )
     db.executemany(
         f"UPDATE job_attempts SET stop = ?2, stop_reason = ?3 WHERE {_OPEN}",  # noqa: S608

@@ -1,0 +1,38 @@
+"""The variables by which a rank of a gang learns its place, and launchers need no flags. Pure."""
+
+from __future__ import annotations
+
+from hostd.model.gangs import Gang, rank_name
+
+INTERFACE = "gang0"
+
+
+def gang_defaults(gang: Gang, container_id: str, *, gpus: int) -> dict[str, str]:
+    """What a user's own variables replace."""
+    found = {
+        "MASTER_ADDR": rank_name(0),
+        "MASTER_PORT": str(gang.master_port),
+        "PET_MASTER_ADDR": rank_name(0),
+        "PET_MASTER_PORT": str(gang.master_port),
+        "PET_NNODES": str(len(gang.members)),
+        "PET_NPROC_PER_NODE": str(gpus or 1),
+        # By its own id, NCCL would take two containers of a host for one, with shared memory.
+        "NCCL_HOSTID": container_id,
+    }
+    if gang.network == "own":
+        found |= dict.fromkeys(
+            ("NCCL_SOCKET_IFNAME", "GLOO_SOCKET_IFNAME", "TP_SOCKET_IFNAME"), INTERFACE
+        )
+    return found
+
+
+def gang_variables(gang: Gang, container_id: str) -> dict[str, str]:
+    """What nothing replaces."""
+    rank, size = str(gang.rank_of(container_id)), len(gang.members)
+    return {
+        "NODE_RANK": rank,
+        "PET_NODE_RANK": rank,
+        "HOSTD_NODES": str(size),
+        "HOSTD_NODE_NAMES": ",".join(map(rank_name, range(size))),
+        "HOSTD_GANG_ID": gang.id,
+    }
