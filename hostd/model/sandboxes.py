@@ -138,6 +138,8 @@ class Tunnel(Reply, frozen=True, kw_only=True):
     kind: TunnelKind = "tcp"
     ca: str = ""
     """Who signed its certificate (PEM); empty: it has that of the site, or none."""
+    plain_port: int | None = None
+    """On the loopback, where TLS protects nothing, the same without it."""
 
 
 class ConnectToken(Reply, frozen=True, kw_only=True):

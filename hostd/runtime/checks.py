@@ -16,6 +16,7 @@ import asyncio
 import ctypes
 import os
 import platform
+import re
 import resource
 import shutil
 import tempfile
@@ -33,7 +34,7 @@ from hostd.runtime import syscalls
 from hostd.runtime.cgroup import CgroupTree
 from hostd.runtime.firewall_checks import check_firewall, check_host_firewalls
 from hostd.runtime.gpus import check_gpus
-from hostd.runtime.oci import find_programs, is_fixed_runc, version_numbers
+from hostd.runtime.oci import find_program, find_programs, is_fixed_runc, version_numbers
 from hostd.runtime.resolver import read_resolver
 from hostd.runtime.selftest import run_container, try_links
 from hostd.store.sqlite_version import require_sqlite
@@ -45,6 +46,8 @@ KERNEL_MIN = (5, 10)
 """Overlays with ``volatile`` and descriptors of processes; openat2 came with 5.6."""
 KERNEL_GOOD = (6, 12)
 """EROFS from plain files."""
+
+GVISOR_YEAR_MIN = 2023
 
 CONTROLLERS = frozenset({"cpu", "memory", "pids"})
 DISK_FAIL, DISK_WARN = 0.05, 0.15
@@ -231,6 +234,20 @@ def check_oci(config: Config) -> DoctorCheck:
     return _say("oci_runtime", "ok", found)
 
 
+def check_gvisor(_: Config) -> DoctorCheck:
+    """What sandboxes run on, where it is installed."""
+    if shutil.which("runsc") is None:
+        why = "sandboxes share the host's kernel, as functions do"
+        return _say("gvisor", "info", "not installed", why=why, fix="install the package runsc")
+    program = find_program("runsc")
+    found = f"runsc {program.version} at {program.path}"
+    if (year := re.search(r"(20\d\d)\d{4}", program.version)) and int(year[1]) < GVISOR_YEAR_MIN:
+        why = "`ls` of Debian 12 fails in every sandbox, and snapshots of memory are refused"
+        fix = "install runsc from bookworm-backports, then restart hostd"
+        return _say("gvisor", "warn", found, why=why, fix=fix)
+    return _say("gvisor", "ok", found)
+
+
 def check_init(_: Config) -> DoctorCheck:
     """PID 1 of containers: it must not need libraries of the image."""
     path = shutil.which("catatonit")
@@ -392,6 +409,7 @@ CHECKS: tuple[tuple[str, Callable[[Config], DoctorCheck]], ...] = (
     ("overlayfs", check_overlay),
     ("images", check_images),
     ("oci_runtime", check_oci),
+    ("gvisor", check_gvisor),
     ("catatonit", check_init),
     ("libseccomp", check_seccomp),
     ("nftables", check_firewall),

@@ -13,9 +13,12 @@ import ssl
 from collections.abc import AsyncIterator, Callable
 from typing import Protocol
 
+import msgspec
+
 from hostd.errors import ConflictError, ResourceExhaustedError
 from hostd.log import get_logger
 from hostd.model import Tunnel, TunnelKind
+from hostd.peer.people import is_beyond_loopback
 from hostd.runtime.shim import Shim
 
 log = get_logger(__name__)
@@ -68,10 +71,12 @@ class Tunnels:
         *,
         kind: TunnelKind,
         lasts_as: str = "",
+        counts: bool = True,
     ) -> AsyncIterator[Tunnel]:
         """Listen on a new port of the host as long as the block lasts; the caller ends connections.
 
         With ``lasts_as`` the shim keeps the port under this name: clients wait for the next daemon.
+        A tunnel's second port is not one that ``counts``.
 
         Raises:
             ResourceExhaustedError: TUNNELS_MAX are open.
@@ -79,9 +84,9 @@ class Tunnels:
         context, ca = (None, "") if kind == "tcp" else await self._certificates.for_tunnel()
         if context is not None and kind == "h2":
             context.set_alpn_protocols(["h2", "http/1.1"])
-        if self._count >= TUNNELS_MAX:
+        if counts and self._count >= TUNNELS_MAX:
             raise ResourceExhaustedError(f"{TUNNELS_MAX} tunnels are open, the most there may be")
-        self._count += 1
+        self._count += counts
         try:
             loop = asyncio.get_running_loop()
             if (held := self._shim.found.pop(lasts_as, None)) is not None:
@@ -95,7 +100,7 @@ class Tunnels:
                 chosen = server.sockets[0].getsockname()[1]
                 yield Tunnel(port=port, host=self._shown, host_port=chosen, kind=kind, ca=ca)
         finally:
-            self._count -= 1
+            self._count -= counts
             if lasts_as:
                 self._shim.drop(lasts_as)
 
@@ -139,7 +144,13 @@ class Tunnels:
 
         try:
             async with self.listen(protocol, port, kind=kind, lasts_as=lasts_as) as tunnel:
-                yield tunnel
+                if kind != "tls" or is_beyond_loopback(f"{self._host}:0"):
+                    yield tunnel
+                    return
+                name = lasts_as and f"{lasts_as}-plain"
+                second = self.listen(protocol, port, kind="tcp", lasts_as=name, counts=False)
+                async with second as plain:
+                    yield msgspec.structs.replace(tunnel, plain_port=plain.host_port)
         finally:
             is_open = False
             for client in clients:

@@ -185,6 +185,16 @@ class Sandboxes:
         """The running sandbox of this id."""
         return self._running.get(sandbox_id)
 
+    def has_tunnel(self, environment: str, host_port: int) -> bool:
+        """Whether a port of the host leads to a sandbox of the environment that admits anybody."""
+        return any(
+            host_port in (tunnel.host_port, tunnel.plain_port)
+            for sandbox in self._running.values()
+            if sandbox.request.environment == environment
+            and sandbox.request.inbound_cidr_allowlist is None
+            for tunnel in (*sandbox.tunnels, *sandbox.gates.values())
+        )
+
     def known(self, sandbox_id: str) -> Sandbox | None:
         """The same, or one that ended lately: its commands' output can still be read."""
         return self._running.get(sandbox_id) or self._ended.get(sandbox_id)

@@ -175,8 +175,12 @@ def install(*, for_children: bool = True) -> None:
     if any(isinstance(each, _Finder) for each in sys.meta_path):
         return
     sys.meta_path.insert(0, _Finder())  # type: ignore[arg-type]  # a finder needs no base class
-    if os.environ.get("HOSTD_IS_REMOTE") == "1" and LIBRARIES not in sys.path:
-        sys.path.append(LIBRARIES)
+    if os.environ.get("HOSTD_IS_REMOTE") == "1":
+        from hostd.sdk import loopback
+
+        loopback.install()
+        if LIBRARIES not in sys.path:
+            sys.path.append(LIBRARIES)
     # Only here: programs written for hostd may rely on these being apart.
     errors.ConflictError.__bases__ = (errors.InvalidError,)
     errors.ImageBuildError.__bases__ = (errors.RemoteError,)

@@ -584,7 +584,7 @@ def _workdir(path: str | None) -> str | None:
 def _environment(app: Union[App, str, None], name: str | None) -> str:
     """The one that is named, else that of an app that was looked up, else this program's."""
     deployment = getattr(app, "deployment", None) or {}
-    return environment_of(name or deployment.get("environment"))
+    return environment_of(name or deployment.get("app", {}).get("environment"))
 
 
 def _app_name(app: Union[App, str]) -> str:

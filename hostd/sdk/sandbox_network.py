@@ -6,6 +6,7 @@ import re
 from typing import TYPE_CHECKING, NamedTuple
 
 from hostd.errors import InvalidError
+from hostd.sdk.context import is_modal
 from hostd.sdk.options import check_networks, whole_number
 
 if TYPE_CHECKING:
@@ -73,6 +74,16 @@ class Tunnel(NamedTuple):
         return f"<hostd.Tunnel {self.url}>"
 
 
+class _LoopbackTunnel(Tunnel):
+    """An encrypted tunnel on the loopback whose ``url`` needs no trust in a certificate."""
+
+    plain_port = 0
+
+    @property
+    def url(self) -> str:
+        return f"http://{self.host}:{self.plain_port}"
+
+
 class SandboxConnectCredentials(NamedTuple):
     """What a client needs for an HTTP server in a sandbox."""
 
@@ -83,7 +94,11 @@ class SandboxConnectCredentials(NamedTuple):
 
 def tunnel_of(record: Mapping[str, Any]) -> Tunnel:
     """From the API's record."""
-    return Tunnel(record["host"], record["host_port"], record["kind"] != "tcp", record["ca"])
+    tunnel = Tunnel(record["host"], record["host_port"], record["kind"] != "tcp", record["ca"])
+    if is_modal() and tunnel.ca and record.get("plain_port"):
+        tunnel = _LoopbackTunnel(*tunnel)
+        tunnel.plain_port = record["plain_port"]
+    return tunnel
 
 
 def port_fields(plain: Sequence[int], tls: Sequence[int], h2: Sequence[int]) -> dict[str, object]:

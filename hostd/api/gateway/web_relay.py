@@ -1,7 +1,7 @@
-"""Connections of code in containers to web endpoints, which its network does not reach.
+"""Connections of code in containers to web endpoints and tunnels on the loopback of the leader.
 
-The bytes of a WebSocket go to the leader's socket for web requests. The name that this side of the
-connection is bound to tells ``web_server`` the one environment whose endpoints it may reach.
+The bytes of a WebSocket go to a tunnel, or to the socket for web requests. There the name that this
+side is bound to tells ``web_server`` the one environment whose endpoints it may reach.
 """
 
 from __future__ import annotations
@@ -14,25 +14,46 @@ from aiohttp import web
 
 from hostd.api.auth.admission import caller_of
 from hostd.api.gateway.tunnels import carry
+from hostd.api.route import whole_number
 from hostd.api.services import services_of
-from hostd.errors import PermissionDeniedError
+from hostd.errors import NotFoundError, PermissionDeniedError
+from hostd.peer.people import is_beyond_loopback
 from hostd.runtime.tunnels import CHUNK_BYTES
 
 _PREFIX = b"\0hostd-web/"
 
 
 async def relay(request: web.Request) -> web.StreamResponse:
-    """GET /api/v1/web-relay: binary messages; an empty one ends a direction."""
+    """GET /api/v1/web-relay: binary messages; an empty one ends a direction.
+
+    Without ``Upgrade`` it only tells whether the port leads somewhere.
+    """
     services, caller = services_of(request), caller_of(request)
     function = None if caller is None else services.scheduler.function_of(caller)
     if function is None or function.spec.block_network:
         raise PermissionDeniedError("only functions that have a network reach web endpoints so")
+    listen, port = (
+        services.config.web.listen,
+        whole_number("port", request.query.get("port", ""), 65_535),
+    )
+    is_web = listen.rpartition(":")[2] == str(port)
+    if is_beyond_loopback(listen) or not (
+        is_web or services.sandboxes.has_tunnel(function.environment, port)
+    ):
+        raise NotFoundError(f"port {port} of the loopback leads to no web endpoint and no sandbox")
+    carrier = web.WebSocketResponse(compress=False)
+    if not carrier.can_prepare(request):
+        return web.Response(status=204)
+    if not is_web:
+        host = listen.rpartition(":")[0] or "127.0.0.1"
+        streams = await asyncio.open_connection(host, port, limit=CHUNK_BYTES)
+        return await carry(request, carrier, *streams)
     with socket.socket(socket.AF_UNIX) as own:
         own.setblocking(False)
         own.bind(_PREFIX + f"{secrets.token_hex(8)}/{function.environment}".encode())
         await asyncio.get_running_loop().sock_connect(own, str(services.config.web_socket))
         streams = await asyncio.open_unix_connection(sock=own.dup(), limit=CHUNK_BYTES)
-    return await carry(request, web.WebSocketResponse(compress=False), *streams)
+    return await carry(request, carrier, *streams)
 
 
 def relayed_from(request: web.BaseRequest) -> str | None:

@@ -257,6 +257,48 @@ def test_modals_further_methods_and_commands_work(laptop):
     assert "hostctl login" in laptop.sh("modal setup", 2).stderr
 
 
+@pytest.mark.long
+def test_a_function_reaches_the_tunnels_of_its_environment_by_their_url_alone(laptop):
+    laptop.write("t.py", """
+        import asyncio, socket, urllib.request, modal
+        app = modal.App("tunnels")
+
+        def served(environment=None, **options):
+            owner = modal.App.lookup("tunnels", environment_name=environment, create_if_missing=True)
+            box = modal.Sandbox.create(
+                "python", "-m", "http.server", "8080", app=owner, encrypted_ports=[8080], timeout=120,
+                readiness_probe=modal.Probe.with_tcp(8080), **options)
+            box.wait_until_ready()
+            assert urllib.request.urlopen(box.tunnels()[8080].url).status == 200
+            return box
+
+        async def with_asyncio(port):
+            reader, writer = await asyncio.open_connection("127.0.0.1", port)
+            writer.write(b"GET / HTTP/1.0\\r\\n\\r\\n")
+            return int((await reader.readline()).split()[1])
+
+        @app.function(single_use_containers=True)
+        def ask(url, way):
+            try:
+                if way == "asyncio":
+                    return asyncio.run(with_asyncio(int(url.rpartition(":")[2])))
+                return urllib.request.urlopen(url, timeout=way).status
+            except OSError as error:
+                return type(getattr(error, "reason", error)).__name__
+
+        @app.local_entrypoint()
+        def main():
+            boxes = [served(), served("apart"), served(inbound_cidr_allowlist=["127.0.0.1/32"])]
+            for box in boxes:
+                print(*(ask.remote(box.tunnels()[8080].url, way) for way in (None, 60, "asyncio")))
+                box.terminate()
+    """)  # fmt: skip
+    laptop.sh("hostctl environment create apart")
+    refused = " ".join(["ConnectionRefusedError"] * 3)
+    lines = laptop.sh("hostctl run --modal t.py").stdout.splitlines()
+    assert lines == ["200 200 200", refused, refused]
+
+
 def test_the_real_client_is_not_overwritten(laptop):
     (laptop.packages / "modal").mkdir()
     (laptop.packages / "modal/__init__.py").write_text("")
