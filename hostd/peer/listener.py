@@ -40,6 +40,8 @@ PLAIN_BYTES, TLS_BYTES = 8 * 1024, 96 * 1024
 """What a connection takes before it has sent anything."""
 GRACE_S = 2.0
 TURN_S = 0.05
+CROWD, HANDSHAKE_S = 64, 0.025
+"""An address with so many strangers' connections gets a TLS handshake only this often."""
 WAITING_MAX = 4_096
 CONNECTIONS_MAX = 16_384
 REQUESTS_PER_S, REQUESTS_AT_ONCE = 500, 5_000
@@ -280,10 +282,16 @@ class Listener:
         self._dropped += 1
         visit.drop()
 
+    def _is_crowded(self, source: str) -> bool:
+        return self._context is not None and len(self._strangers.get(source, ())) >= CROWD
+
     async def _make_room(self, source: str) -> None:
-        if self._used + self._base <= BUDGET_BYTES and source not in self._turns:
+        has_room = self._used + self._base <= BUDGET_BYTES
+        if has_room and source not in self._turns and not self._is_crowded(source):
             return
         async with self._turns.setdefault(source, asyncio.Lock()):
+            if self._is_crowded(source):
+                await asyncio.sleep(HANDSHAKE_S)
             while self._used + self._base > BUDGET_BYTES:
                 if (victim := self._victim_for(source)) is not None:
                     self._evict(victim)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import ssl
 from contextlib import AsyncExitStack, closing, suppress
 
 import pytest
@@ -152,6 +153,19 @@ async def test_a_crowd_makes_room_for_others_and_never_ends_a_users_request(port
     for reader, writer in crowd[1:]:  # The rest of the crowd is served in turn.
         writer.write(b"st: h\r\nConnection: close\r\n\r\n")
         assert await answered(reader) == b"0\n"
+
+
+async def test_the_handshakes_of_a_crowd_wait_and_those_of_others_do_not(port, monkeypatch):
+    monkeypatch.setattr(listener, "CROWD", 2)
+    monkeypatch.setattr(listener, "HANDSHAKE_S", 3_600)
+    port.listener._context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    strangers, record_begun = port.listener._strangers, b"\x16"
+    for _ in range(4):
+        await port.dial(record_begun)
+    await port.until(lambda: "127.0.0.1" in port.listener._turns)
+    await port.dial(record_begun, "127.0.0.2")
+    await port.until(lambda: "127.0.0.2" in strangers)
+    assert (len(strangers["127.0.0.1"]), len(port.listener._waiting)) == (2, 2)
 
 
 async def test_connections_are_counted(port):
