@@ -71,9 +71,9 @@ test-slow: $(SLOW_READY) ## Long tests: the nemesis, repeated passes of the UI, 
 test-vm: $(SLOW_READY) ## From the piped install.sh to a job, in virtual machines
 	$(STRICT) $(PYTEST) -m vm --timeout=0 -s
 
-soak: $(TEST_READY) ## Real clusters under load and faults: MINUTES=10, HOSTS=3 or 5, SEED=1
+soak: $(TEST_READY) ## Real clusters under load and faults: MINUTES=10, HOSTS=3 or 5, SEED=1, ENGINE=embedded or etcd
 	HOSTD_SOAK_MINUTES=$(or $(MINUTES),10) HOSTD_SOAK_HOSTS=$(or $(HOSTS),3) HOSTD_SOAK_SEED=$(or $(SEED),1) \
-	$(STRICT) $(PYTEST) --timeout=0 -s tests/cluster/test_nemesis.py -k nothing_acknowledged
+	HOSTD_SOAK_ENGINE=$(or $(ENGINE),embedded) $(STRICT) $(PYTEST) --timeout=0 -s tests/cluster/test_nemesis.py -k nothing_acknowledged
 
 sim: $(READY) ## Clusters under virtual time: SEEDS=5000 stories from seed FIRST=0
 	HOSTD_SIM_SEEDS=$(or $(SEEDS),5000) HOSTD_SIM_FIRST=$(or $(FIRST),0) $(PYTEST) --timeout=0 tests/sim/test_clusters.py -k story

@@ -283,7 +283,7 @@ test_packages() {
     [ "$packager" = apt ] || return 0
     echo systemd systemd-container dbus
     [ "$for_tests" != demo ] || return 0
-    echo chromium-headless-shell fonts-dejavu-core docker-registry skopeo umoci buildah podman runc runsc openssh-client pebble curl procps iptables
+    echo chromium-headless-shell fonts-dejavu-core docker-registry skopeo umoci buildah podman runc runsc openssh-client pebble curl procps iptables etcd-server etcd-client
     [ "$for_tests" != slow ] || echo ufw firewalld qemu-system-x86 qemu-utils e2fsprogs prometheus
 }
 
@@ -321,6 +321,11 @@ install_packages() {
     case " $missing" in *" prometheus "*)
         # The tests need its promtool, and no server.
         [ "$has_systemd" = 0 ] || run_as_root systemctl mask --quiet prometheus.service
+        ;;
+    esac
+    case " $missing" in *" etcd-server "*)
+        # The tests start members of their own.
+        [ "$has_systemd" = 0 ] || run_as_root systemctl mask --quiet etcd.service
         ;;
     esac
     # shellcheck disable=SC2086  # a list of names on purpose

@@ -87,6 +87,7 @@ from hostd.sandbox.survivors import find_sandboxes
 from hostd.scheduler.loop import Allocator
 from hostd.scheduler.monitor import HostMonitor
 from hostd.store import History, Sealer, Store, recovery
+from hostd.store.etcd import EtcdStore
 from hostd.store.identity import Issuer
 
 if TYPE_CHECKING:
@@ -209,8 +210,7 @@ class Assembly:
         # A host that has joined a cluster waits with an empty state until the leader sends it.
         joins = (data / "hosts.json").exists()
         self.lab = Lab() if is_guest(self.host_id) else None
-        kind = Store if self.lab is None else GuestStore
-        self.store: Store = await kind.open(data / "state.db", clock=clock, joins=joins)
+        self.store = await self._open_store(joins=joins)
         self.stack.push_async_callback(self.store.close)
         if not joins:
             await begin_policy(self.store, clock)
@@ -233,6 +233,14 @@ class Assembly:
             self.lab.cluster = self.cluster
             self.store.follow(self.lab)
             self.issuer = LabIssuer(self.lab, sealer=self.sealer, clock=clock)
+
+    async def _open_store(self, *, joins: bool) -> Store:
+        path, clock = self.data / "state.db", self.clock
+        if self.lab is not None:
+            return await GuestStore.open(path, clock=clock, joins=joins)
+        if self.config.store.engine == "etcd":
+            return await EtcdStore.open_on(self.config.store, path, clock=clock, joins=joins)
+        return await Store.open(path, clock=clock, joins=joins)
 
     def _shared_key(self, name: str, make: Callable[[], str]) -> str:
         """One that all hosts of the lab have. A guest's opens nothing, and is not kept."""

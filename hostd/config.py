@@ -21,6 +21,17 @@ dotted name in upper case with ``_``; the flag is ``--`` and the dotted name wit
     bucket_endpoint = ""            URL of an S3 service that is not Amazon's
     bucket_counts = false           it is one of the replicas
 
+    [store]
+    engine = "embedded"             embedded | etcd: what orders the cluster's commands
+    endpoints = ""                  client URLs of etcd: "https://a:2379,https://b:2379"
+    ca_bundle = ""                  CA file to check etcd with; "": the system's CAs
+    certificate = ""                PEM file of this host's client certificate; "": none
+    key = ""                        PEM file of its key; "": it is in the same file
+    user = ""                       where etcd has authentication on; "": no login
+    password_file = ""              holds that user's password
+    prefix = "/hostd"               keys of a new log begin with it
+    compacts = true                 compact etcd's history; false when etcd or another client does
+
     [fs]
     mode = "auto"                   erofs | tmpfs | fuse | auto: how images are served
     fetch_timeout_s = 20.0          a missing blob becomes EIO after this time
@@ -126,6 +137,27 @@ class PeerConfig:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class StoreConfig:
+    """Section ``store``."""
+
+    engine: str = "embedded"
+    endpoints: str = ""
+    ca_bundle: str = ""
+    certificate: str = ""
+    key: str = ""
+    user: str = ""
+    password_file: str = ""
+    prefix: str = "/hostd"
+    compacts: bool = True
+
+    @property
+    def urls(self) -> list[str]:
+        """The endpoints, each once."""
+        urls = self.endpoints.replace(",", " ").split()
+        return list(dict.fromkeys(url.removesuffix("/") for url in urls))
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class FSConfig:
     """Section ``fs``."""
 
@@ -226,6 +258,7 @@ class Config:
     log_level: str = "info"
     api: APIConfig = field(default_factory=APIConfig)
     peer: PeerConfig = field(default_factory=PeerConfig)
+    store: StoreConfig = field(default_factory=StoreConfig)
     fs: FSConfig = field(default_factory=FSConfig)
     runtime: RuntimeConfig = field(default_factory=RuntimeConfig)
     build: BuildConfig = field(default_factory=BuildConfig)
@@ -253,6 +286,7 @@ class Config:
 SECTIONS: Mapping[str, type] = {
     "api": APIConfig,
     "peer": PeerConfig,
+    "store": StoreConfig,
     "fs": FSConfig,
     "runtime": RuntimeConfig,
     "build": BuildConfig,
@@ -406,6 +440,7 @@ def _convert_table(value: Any, problem: ConfigError) -> dict[str, str]:
 
 
 _CHOICES: Mapping[str, tuple[str, ...]] = {
+    "store.engine": ("embedded", "etcd"),
     "fs.mode": ("erofs", "tmpfs", "fuse", "auto"),
     "log_level": ("debug", "info", "warning", "error"),
     "mail.security": ("starttls", "tls", "none"),
@@ -457,6 +492,28 @@ def _check_patience(runtime: RuntimeConfig) -> None:
 def _check_bucket(address: str) -> None:
     if not re.fullmatch(r"(s3://[a-z0-9][a-z0-9.-]+(/.*)?)?", address):
         raise ConfigError(f"peer.bucket is {address!r}, expected s3://name or s3://name/prefix")
+
+
+def _check_store(store: StoreConfig) -> None:
+    if bool(store.urls) != (store.engine == "etcd"):
+        raise ConfigError(
+            'store.engine = "etcd" and store.endpoints are set together, or neither is'
+        )
+    for url in store.urls:
+        found = re.fullmatch(r"(https?)://([A-Za-z0-9.-]+|\[[0-9a-fA-F:]+\]):(\d{1,5})", url)
+        if found is None or int(found[3]) > PORT_MAX:
+            raise ConfigError(f"store.endpoints has {url!r}, expected https://host:port")
+        if found[1] == "http" and not re.fullmatch(r"localhost|127(\.\d+){3}|\[::1\]", found[2]):
+            raise ConfigError(
+                f"store.endpoints has {url!r}, expected https:// beyond the loopback",
+                hint="whoever can write to etcd controls the cluster",
+            )
+    if store.key and not store.certificate:
+        raise ConfigError("store.key needs store.certificate")
+    if bool(store.user) != bool(store.password_file):
+        raise ConfigError("store.user and store.password_file are set together, or neither is")
+    if not re.fullmatch(r"[A-Za-z0-9/._-]{1,200}", store.prefix):
+        raise ConfigError(f"store.prefix is {store.prefix!r}, expected a path such as /hostd")
 
 
 def _check_registries(build: BuildConfig) -> None:
@@ -523,6 +580,7 @@ def _check(config: Config) -> None:
     _check_api(config.api)
     _check_patience(config.runtime)
     _check_bucket(config.peer.bucket)
+    _check_store(config.store)
     _check_registries(config.build)
     _check_web(config.web)
     _check_mail(config.mail)

@@ -100,6 +100,8 @@ class Disk:
         """Schema version of the state as of ``applied``."""
         self.policy = Policy()
         """As of ``applied``."""
+        self.etcd_log = ""
+        """The name in etcd of the log that this state follows; empty: the embedded engine's."""
         self._joins = joins
         self._chain = bytes(16)  # of the last log row
         self._is_synced = True
@@ -158,6 +160,7 @@ class Disk:
         ).fetchone()
         self.schema = version_of(db)
         self.policy = policy_of(db)
+        self.etcd_log = schema.etcd_log_of(db)
         self._check_log()
         self._check_tail()
         self._applied_fd = os.open(self._applied_path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
@@ -204,6 +207,11 @@ class Disk:
         self.log_last, self._chain = previous, chain
 
     # --- what the Raft core starts from -----------------------------------------------------------
+
+    @property
+    def chain(self) -> bytes:
+        """The checksum of the last log entry."""
+        return self._chain
 
     def read(self, first: int, last: int) -> list[Entry]:
         """Log entries, both ends included."""
@@ -290,6 +298,7 @@ class Disk:
         self.applied, self.epoch = row
         self.schema = version_of(self._open_db())
         self.policy = policy_of(self._open_db())
+        self.etcd_log = schema.etcd_log_of(self._open_db())
         self._check_log()
         self._note_applied()
         self._checkpoint()
@@ -298,6 +307,20 @@ class Disk:
         """Belong to a cluster that was recovered so many times."""
         self._open_db().execute("UPDATE meta SET epoch = ?", (epoch,))
         self.epoch = epoch
+
+    def bind(self, etcd_log: str) -> None:
+        """Follow this log in etcd from now on; StorageFullError when that cannot be noted."""
+
+        def write(_: bool) -> None:
+            db = self._open_db()
+            db.execute("BEGIN IMMEDIATE")
+            db.execute(schema.ETCD_LOG)
+            db.execute("INSERT INTO etcd_log VALUES (?)", (etcd_log,))
+            db.execute("COMMIT")
+
+        self._sync(True)
+        self._transact(write)
+        self.etcd_log = etcd_log
 
     def _sync(self, is_synced: bool) -> None:
         if is_synced != self._is_synced:

@@ -55,6 +55,7 @@ async def tend_members(store: Store, hosts: Sequence[str], workers: Collection[s
         caught_up={each.member for each in states if each.is_well},
         leader=view.member,
         workers=workers,
+        on_etcd=store.engine == "etcd",
     )
     if new is None:
         return False

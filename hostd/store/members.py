@@ -3,7 +3,7 @@
 Votes cost time (a majority must write) and buy safety (any minority may die). One host: 1 voter.
 Two hosts: 1 voter and a learner, since two voters would both be needed for everything. Three or
 four hosts: 3 voters. Five and more: 5. All others follow as learners and take the place of a voter
-that stays away.
+that stays away. On etcd a vote is the right to lead and costs nothing: all but workers have one.
 """
 
 from __future__ import annotations
@@ -29,6 +29,7 @@ def next_membership(
     caught_up: Collection[str],
     leader: str,
     workers: Collection[str] = (),
+    on_etcd: bool = False,
 ) -> Membership | None:
     """The next step towards the right membership; None when it is right, or must wait.
 
@@ -39,6 +40,7 @@ def next_membership(
         caught_up: members whose log is nearly complete.
         leader: votes as long as it leads.
         workers: hosts that only follow, because they may not lead. One that votes yet is replaced.
+        on_etcd: no majority of the voters is needed.
     """
     voters, learners = list(now.voters), list(now.learners)
 
@@ -53,7 +55,7 @@ def next_membership(
             return Membership(now.voters, (*now.learners, host))
     staying = [host for host in hosts if host not in workers]
     good = [voter for voter in voters if voter in staying and not is_lost(voter)]
-    wanted = voters_wanted(len(staying))
+    wanted = len(staying) if on_etcd else voters_wanted(len(staying))
     able = [host for host in staying if host in learners]
     spare = [host for host in able if host in caught_up and not is_lost(host)]
     if len(good) < wanted and spare:
@@ -64,7 +66,7 @@ def next_membership(
     excess += [host for host in reversed(hosts) if host in good and host != leader]
     removed = [voter for voter in voters if voter not in hosts and voter != leader]
     gone = next(iter(removed or (excess if len(voters) > wanted else [])), None)
-    if gone is None or not _may_lose(voters, good, gone):
+    if gone is None or not (on_etcd or _may_lose(voters, good, gone)):
         return None
     voters.remove(gone)
     return Membership(tuple(voters), (*now.learners, gone) if gone in hosts else now.learners)

@@ -2,7 +2,8 @@
 
 Both make a new cluster of one member and a new *epoch*. Members of earlier epochs are not listened
 to: they may remember votes and entries that the new cluster lacks. They have to be wiped and
-added again. Everything here works on the files of a stopped daemon.
+added again. The new cluster may have either engine; in etcd it begins a new log.
+Everything here works on the files of a stopped daemon.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from pathlib import Path
 import msgspec
 
 from hostd.errors import InternalError, NotFoundError
-from hostd.store import snapshot
+from hostd.store import schema, snapshot
 from hostd.store.disk import Disk, chain_of
 from hostd.store.raft import Kind, Membership
 
@@ -37,6 +38,7 @@ class Survivor:
     last_term: int
     applied: int
     epoch: int
+    etcd_log: str
 
 
 def survey(path: Path) -> Survivor:
@@ -59,6 +61,7 @@ def survey(path: Path) -> Survivor:
             last_term=disk.terms()[-1][1],
             applied=disk.applied,
             epoch=disk.epoch,
+            etcd_log=disk.etcd_log,
         )
     finally:
         disk.close()
@@ -88,6 +91,7 @@ def recover(path: Path) -> Survivor:
             (index, found.term, Kind.MEMBERSHIP, alone, chain),
         )
         db.execute("UPDATE meta SET epoch = epoch + 1")
+        db.execute(schema.DROP_ETCD_LOG)
         db.execute("COMMIT")
     return survey(path)
 
@@ -127,6 +131,7 @@ def restore(copy: Path, path: Path) -> Survivor:
             "UPDATE meta SET identity = ?, vote = '', members = ?, epoch = epoch + 1",
             (identity, alone),
         )
+        db.execute(schema.DROP_ETCD_LOG)
     with new.open("rb") as file:
         os.fsync(file.fileno())
     for suffix in ("", "-wal", "-shm", ".applied"):

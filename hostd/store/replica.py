@@ -156,6 +156,8 @@ class Listener(Protocol):
 class Replica:
     """One member of the cluster. Everything but ``enqueue`` … ``close`` runs in its thread."""
 
+    core_kind: type[Raft] = Raft
+
     def __init__(
         self,
         disk: Disk,
@@ -196,7 +198,7 @@ class Replica:
 
     def _make_core(self) -> Raft:
         disk = self.disk
-        return Raft(
+        return self.core_kind(
             disk.identity,
             Log(disk, runs=disk.terms(), last=disk.log_last),
             term=disk.term,

@@ -49,12 +49,23 @@ CREATE TABLE meta (
 ) STRICT;
 """
 
+ETCD_LOG = "CREATE TABLE etcd_log (name TEXT NOT NULL) STRICT"
+"""One row, and only in a state whose log is in etcd: what its keys there begin with."""
+DROP_ETCD_LOG = "DROP TABLE IF EXISTS etcd_log"
+
 MIGRATIONS: dict[int, str] = {0: TABLES + domains.tables_new_in(1), 1: domains.tables_new_in(2)}
 """Version of a file to the statements that bring it to the next version."""
 ADDED_TABLES = re.sub(
     r"CREATE (TABLE|TRIGGER|(UNIQUE )?INDEX) ", r"\g<0>IF NOT EXISTS ", domains.tables_new_in(3)
 )
 """Statements that add the tables of schema 3 to a file, which may have them already."""
+
+
+def etcd_log_of(db: sqlite3.Connection) -> str:
+    """The name of the state's log in etcd; empty when it has none."""
+    if db.execute("SELECT 1 FROM sqlite_master WHERE name = 'etcd_log'").fetchone() is None:
+        return ""
+    return str(db.execute("SELECT name FROM etcd_log").fetchone()[0])
 
 
 def migrate(db: sqlite3.Connection, *, identity: str, joins: bool = False) -> None:

@@ -24,6 +24,7 @@ import msgspec
 
 from hostd.clock import Clock
 from hostd.errors import (
+    ConfigError,
     ConflictError,
     ConnectionError,
     Error,
@@ -91,6 +92,7 @@ SNAPSHOT_RETRY_S = 2.0
 """Before a copy of the state is made again for a member that did not take it."""
 HAND_OVER_S = 1.0
 """A leader that is closed waits so long for its successor."""
+MOVE_HINT = "a cluster moves to the other engine by backup and restore (docs/etcd.md)"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -109,6 +111,9 @@ class StoreStatistics:
 
 class Store:
     """The state of this cluster. Open one per data directory; use it from one event loop."""
+
+    engine = "embedded"
+    """As ``store.engine`` names it."""
 
     def __init__(  # noqa: PLR0915 - a line for each domain
         self, disk: Disk, reader: Reader, *, clock: Clock, transport: Transport | None = None
@@ -161,10 +166,21 @@ class Store:
         self._view_changed = asyncio.Event()
         # Elections must not fall together on hosts that start together.
         chance = random.Random(os.urandom(16))
-        self._replica = Replica(disk, self, clock=clock, draw=chance.randrange)
+        self._replica = self._make_replica(clock, chance.randrange)
         if transport is not None:
             self.connect(transport)
         self._replica.start()
+
+    def _make_replica(self, clock: Clock, draw: Callable[[int], int]) -> Replica:
+        return Replica(self._disk, self, clock=clock, draw=draw)
+
+    @classmethod
+    def _check_engine(cls, disk: Disk) -> None:
+        if disk.etcd_log:
+            raise ConfigError(
+                "store.engine is embedded, but this host's cluster has its log in etcd",
+                hint=f'set store.engine = "etcd"; {MOVE_HINT}',
+            )
 
     @classmethod
     async def open(
@@ -189,10 +205,12 @@ class Store:
             VersionMismatchError: a newer hostd wrote it.
             StorageFullError: there is no space to open it.
             InternalError: it is damaged.
+            ConfigError: its cluster has the other engine.
         """
         disk = Disk(path, ballast_bytes=ballast_bytes, joins=joins)
         await asyncio.to_thread(disk.open)
         try:
+            cls._check_engine(disk)
             reader = await Reader.open(path)
         except BaseException:
             disk.close()
@@ -255,10 +273,16 @@ class Store:
 
     async def close(self) -> None:
         """Hand the leadership over, write what is queued, close the file. Idempotent."""
+        await self._hand_over()
+        await self._close_files()
+
+    async def _hand_over(self) -> None:
         if self._view.is_leader and len(self._view.membership.voters) > 1:
             with contextlib.suppress(Error, builtins.TimeoutError):
                 async with asyncio.timeout(HAND_OVER_S):
                     await self.transfer_leadership()
+
+    async def _close_files(self) -> None:
         await asyncio.to_thread(self._replica.close)
         await self._reader.close()
         await asyncio.to_thread(self._disk.close)
@@ -355,6 +379,10 @@ class Store:
     def cluster(self) -> ClusterView:
         """Who leads and who belongs to the cluster, as far as this member knows."""
         return self._view
+
+    def voters_needed(self, voters: int) -> int:
+        """How many of so many voters must be there for the cluster to go on."""
+        return voters // 2 + 1
 
     def connect(self, transport: Transport) -> None:
         """Speak with other members from now on. For a host that was alone until now."""

@@ -10,6 +10,7 @@ from tests.cluster.lab import Lab
 @pytest.fixture(scope="module")
 def lab(request):
     count = getattr(request, "param", int(os.environ.get("HOSTD_SOAK_HOSTS", "3")))
-    with Lab(count, small_disk_mib=1_500, clocks=True) as made:
+    engine = os.environ.get("HOSTD_SOAK_ENGINE", "embedded")
+    with Lab(count, small_disk_mib=1_500, clocks=True, engine=engine) as made:
         made.join_all()
         yield made

@@ -31,6 +31,7 @@ from hostd import __version__
 from hostd.errors import Error
 from tests.base_image import copy_base_image
 from tests.daemon_process import CACHE, ROOT, DaemonProcess, record_layers
+from tests.etcd import Etcd
 
 DEADLINE_S = 180.0
 """See ``daemon_process.READY_TIMEOUT_S``."""
@@ -60,6 +61,7 @@ class Lab:
         small_disk_mib: int = 0,
         clocks: bool = False,
         install: Callable[[Path], list[str]] | None = None,
+        engine: str = "embedded",
     ) -> None:
         """Prepare the hosts.
 
@@ -68,6 +70,7 @@ class Lab:
             small_disk_mib: the last host's data directory is a file system of this size.
             clocks: let ``set_clock`` change what time it is on a host.
             install: in place of ``installed``.
+            engine: of the log; with etcd, the first three hosts have a member each, with TLS.
         """
         self._names = [f"ht{os.getpid() % 100_000}-{number}" for number in range(count + 1)]
         self._net = f"10.{64 + os.getpid() % 32}.{os.getpid() // 32 % 256}"
@@ -79,6 +82,11 @@ class Lab:
         self.shared = self._directory / "shared"
         """A directory that all hosts let containers mount, like a lab's NFS."""
         self.shared.mkdir()
+        assert engine in ("embedded", "etcd"), engine
+        self.etcd: Etcd | None = None
+        if engine == "etcd":
+            places = {self.address(n): self._inside(n) for n in range(1, min(count, 3) + 1)}
+            self.etcd = Etcd(self._directory / "etcd", places=places, tls=True)
         self.hosts: list[DaemonProcess] = []
         for number in range(1, count + 1):
             host = DaemonProcess(
@@ -89,9 +97,9 @@ class Lab:
                     "api.listen": "0.0.0.0:7900",
                     "runtime.host_directories": self.shared,
                 },
+                **(self.etcd.settings(first=number - 1) if self.etcd else {}),
             )
-            # Before other tests: a leader that waits for a core loses its place.
-            host.prefix = ["nice", "-n", "-10", *_in_netns(self._names[number])]
+            host.prefix = self._inside(number)
             host.program = program
             if clocks:
                 library, clock = self._directory / "clock.so", self._directory / f"clock-{number}"
@@ -102,6 +110,10 @@ class Lab:
             source = str(Path(__file__).with_name("clock.c"))
             _run("cc", "-O2", "-shared", "-fPIC", "-o", str(self._directory / "clock.so"), source)
         self._small_disk_mib = small_disk_mib
+
+    def _inside(self, number: int) -> list[str]:
+        # Before other tests: a leader that waits for a core loses its place.
+        return ["nice", "-n", "-10", *_in_netns(self._names[number])]
 
     def address(self, number: int) -> str:
         """Of a host; they are numbered from 1."""
@@ -121,6 +133,8 @@ class Lab:
     def __enter__(self) -> Lab:
         try:
             self._connect()
+            if self.etcd is not None:
+                self.etcd.start()
             if self._small_disk_mib:
                 self._make_small_disk(self.hosts[-1].data_dir)
             asyncio.run(give_base_image(self.hosts[0].data_dir))
@@ -136,6 +150,8 @@ class Lab:
         # Together: one that is left alone would wait for a majority.
         with ThreadPoolExecutor(len(self.hosts)) as pool:
             ends = [pool.submit(host.__exit__) for host in self.hosts if host.process is not None]
+        if self.etcd is not None:
+            self.etcd.kill()
         for host in self.hosts:
             shutil.rmtree(host.run_dir, ignore_errors=True)
         _ip(*(f"netns del {name}" for name in self._names), check=False)
@@ -229,6 +245,11 @@ class Lab:
             f"--data-dir={host.data_dir}",
             f"--run-dir={host.run_dir}",
             f"--peer-advertise={host.settings['peer.advertise']}",
+            *(
+                f"--{key.replace('.', '-').replace('_', '-')}={value}"
+                for key, value in host.settings.items()
+                if key.startswith("store.")
+            ),
         ]
         done = subprocess.run(
             [*host.prefix, sys.executable, "-m", "hostd.daemon", command, *settings, *arguments],

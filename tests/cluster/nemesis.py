@@ -12,6 +12,7 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext
 from hostd.log import get_logger
 from tests.cluster.lab import Lab, wait_for
 from tests.daemon_process import DaemonProcess
+from tests.etcd import Etcd, EtcdMember
 
 log = get_logger(__name__)
 
@@ -38,6 +39,8 @@ class Nemesis:
             self.fill_disk,
             self.set_clock,
         ]
+        if lab.etcd is not None:  # Its members share the faults of their hosts' network.
+            self._faults += [self.kill_etcd, self.stop_etcd, self.kill_all_etcd, self.compact_etcd]
 
     def run(self, seconds: float) -> None:
         """One fault after the other, each kind once before any comes again."""
@@ -128,6 +131,42 @@ class Nemesis:
         self._lab.set_clock(number, self._chance.choice((-SKEW_S, SKEW_S)))
         yield
         self._lab.set_clock(number, 0)
+
+    @property
+    def _etcd(self) -> Etcd:
+        assert self._lab.etcd is not None
+        return self._lab.etcd
+
+    def _etcd_member(self, number: int) -> EtcdMember:
+        """The one that a host asks first."""
+        return self._etcd.members[(number - 1) % len(self._etcd.members)]
+
+    @contextmanager
+    def kill_etcd(self, number: int) -> Iterator[None]:
+        """kill -9 of a member of etcd."""
+        self._etcd_member(number).kill()
+        yield
+        self._etcd_member(number).start()
+
+    @contextmanager
+    def stop_etcd(self, number: int) -> Iterator[None]:
+        """A member of etcd takes connections and says nothing; later it does what it was asked."""
+        with self._etcd_member(number).stopped():
+            yield
+
+    @contextmanager
+    def kill_all_etcd(self, _: int) -> Iterator[None]:
+        """No etcd at all."""
+        self._etcd.kill()
+        yield
+        self._etcd.start()
+
+    @contextmanager
+    def compact_etcd(self, number: int) -> Iterator[None]:
+        """etcd forgets all its history while a host is stopped."""
+        with self.stop(number):
+            yield
+            self._etcd.compact()
 
 
 def revive(lab: Lab) -> None:
