@@ -118,7 +118,11 @@ def join(config: Config, address: str, token: str, *, discard_state: bool) -> in
             ) from None
         peer = config.peer
         pending = request_join(
-            address, JoinToken.parse(token), listen=peer.listen, advertise=peer.advertise
+            address,
+            JoinToken.parse(token),
+            listen=peer.listen,
+            advertise=peer.advertise,
+            engine=config.store.engine,
         )
         save_pending(config.data_dir, pending)
         print(f"admitted as host {pending.reply.host_id}; it joins when hostd starts")
@@ -177,7 +181,12 @@ def recover(config: Config, *, is_sure: bool) -> int:
         f"member {found.member}: log ends at entry {found.log_last} of term {found.last_term},"
         f" {found.applied} applied; other voters: {', '.join(others) or 'none'}"
     )
-    if not others and found.member in found.membership.voters:
+    if found.etcd_log:
+        print(
+            f"its log is {found.etcd_log} in etcd. While etcd has it, any one voter goes on by"
+            " itself.\nRecovering begins a new log, and leaves that one in etcd."
+        )
+    elif not others and found.member in found.membership.voters:
         print("this host decides alone already: there is nothing to recover")
         return 0
     if not is_sure:
@@ -204,7 +213,7 @@ def _parser() -> argparse.ArgumentParser:
         "agent": "Run the daemon (systemd does this).",
         "doctor": "Check kernel, cgroups, FUSE, overlay, runc, network and disk; say how to fix.",
         "status": "Show this daemon's health without the network.",
-        "recover": "Go on alone when most voters are gone for good; says first what may be lost.",
+        "recover": "Go on alone when most voters or etcd's data are gone; says first what is lost.",
         "restore": "Bring a lab back from its backups, onto this machine.",
         "join": "Make this machine a host of a cluster (hostctl host token shows how).",
         "leave": "Hand work, vote and content to the other hosts, and be a cluster of its own.",

@@ -1,16 +1,20 @@
-"""All checks of ``doctor``: the runtime's, and whether the builder can have its base image."""
+"""All checks of ``doctor``: the runtime's, the builder's base image, and etcd if it is used."""
 
 from __future__ import annotations
+
+import asyncio
 
 from hostd.build import base, base_archive
 from hostd.config import Config
 from hostd.model import DoctorCheck
 from hostd.runtime.checks import check_host
+from hostd.store.etcd import health
 
 
 def all_checks(config: Config) -> list[DoctorCheck]:
     """Every finding, in the order in which a person reads them. Blocks."""
-    return [*check_host(config), check_base_image(config)]
+    etcd = asyncio.run(health.findings(config.store)) if config.store.engine == "etcd" else []
+    return [*check_host(config), check_base_image(config), *etcd]
 
 
 def check_base_image(config: Config) -> DoctorCheck:

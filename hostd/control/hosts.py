@@ -139,7 +139,12 @@ async def join(services: Services, order: JoinOrder) -> JoinOutcome:
     token = JoinToken.parse(order.token)
     peer = services.config.peer
     pending = await asyncio.to_thread(
-        request_join, order.address, token, listen=peer.listen, advertise=peer.advertise
+        request_join,
+        order.address,
+        token,
+        listen=peer.listen,
+        advertise=peer.advertise,
+        engine=services.store.engine,
     )
     await asyncio.to_thread(save_pending, services.config.data_dir, pending)
     services.restart()

@@ -127,7 +127,7 @@ async def _refuse_if_needed(services: Services, host: HostRow) -> None:
         return
     states = [each for each in await services.store.member_states() if each.member in voters]
     away = [each.member for each in states if not each.is_well and each.member != host.member]
-    if len(voters) - len(away) - 1 <= len(voters) // 2:
+    if len(voters) - len(away) - 1 < services.store.voters_needed(len(voters)):
         raise ConflictError(
             f"host {host.id} must stay: without it and {', '.join(away)} most voters would be gone",
             hint="hostctl cluster check says what is wrong with them",

@@ -39,6 +39,7 @@ from hostd.peer.joining import (
     JoinRequest,
     advertised_address,
     own_address,
+    require_engine,
 )
 from hostd.peer.pace import FailedSignIns
 from hostd.peer.peers import Peers
@@ -338,9 +339,11 @@ class Cluster:
                     is_removed=True,
                 )
             if asyncio.get_running_loop().time() > deadline_s:
+                text = f"host {self.host_id} reaches no leader of the cluster"
+                if (problem := self._store.problem) is not None:
+                    raise ConnectionError(f"{text}: {problem}", hint=problem.hint)
                 raise ConnectionError(
-                    f"host {self.host_id} reaches no leader of the cluster",
-                    hint="hostctl host list on another host shows who is there",
+                    text, hint="hostctl host list on another host shows who is there"
                 )
             await asyncio.sleep(LOOK_S)
         return leader
@@ -435,6 +438,7 @@ class Cluster:
 
         Raises:
             AuthError: the token does not admit it.
+            ConflictError: it has the other engine.
         """
         trust, peers = self.trust, self.peers
         assert trust is not None, "a host without a certificate was asked to admit another"
@@ -448,6 +452,7 @@ class Cluster:
                 "the join token is unknown, or was used already",
                 hint="make a new one: hostctl host token",
             )
+        require_engine(request.engine, self._store.engine)
         host_id = HostId(new_id("ho"))
         # Signed first: a request that cannot be signed must not cost a use of the token.
         certificate = trust.sign(request.signing_request, host_id, self._now())
@@ -473,6 +478,7 @@ class Cluster:
             certificate=certificate,
             hosts={row.id: row.address for row in self.hosts.values() if row.address},
             files={name: path.read_text() for name, path in paths.items() if path.exists()},
+            engine=self._store.engine,
         )
 
     async def remove(self, host: HostRow, request_id: str = "", answer: object = None) -> None:

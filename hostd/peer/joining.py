@@ -25,7 +25,7 @@ from pathlib import Path
 
 import msgspec
 
-from hostd.errors import ConnectionError, Error, InternalError, from_problem
+from hostd.errors import ConflictError, ConnectionError, Error, InternalError, from_problem
 from hostd.ids import HostId
 from hostd.peer.token import JoinToken
 from hostd.peer.trust import (
@@ -64,6 +64,8 @@ class JoinRequest(msgspec.Struct, frozen=True, kw_only=True):
     name: str
     address: str
     """Where the other hosts can dial it."""
+    engine: str = "embedded"
+    """Its ``store.engine``."""
 
 
 class JoinReply(msgspec.Struct, frozen=True, kw_only=True):
@@ -77,6 +79,8 @@ class JoinReply(msgspec.Struct, frozen=True, kw_only=True):
     """Where the others are."""
     files: dict[str, str] = {}
     """Secrets that all hosts of this role share, by their path in the data directory."""
+    engine: str = "embedded"
+    """The cluster's."""
 
 
 class Pending(msgspec.Struct, frozen=True, kw_only=True):
@@ -116,16 +120,30 @@ def own_address(toward: str) -> str:
             return socket.gethostname()
 
 
-def request_join(address: str, token: JoinToken, *, listen: str, advertise: str = "") -> Pending:
+def require_engine(own: str, clusters: str) -> None:
+    """Refuse, by ConflictError, a machine whose ``store.engine`` is not the cluster's."""
+    if own != clusters:
+        raise ConflictError(
+            f"the cluster has store.engine {clusters}, the machine that joins has {own}",
+            hint="give it the cluster's [store] settings in /etc/hostd/hostd.toml, restart hostd,"
+            " and join again",
+        )
+
+
+def request_join(
+    address: str, token: JoinToken, *, listen: str, advertise: str = "", engine: str = "embedded"
+) -> Pending:
     """Ask a cluster for admission. Blocks.
 
     Args:
         address: of any host of the cluster.
         listen: where this machine will listen for hosts.
         advertise: its address for them; empty: the one that it reaches the cluster from.
+        engine: its ``store.engine``.
 
     Raises:
         AuthError: the cluster refused, or is not the one that made the token.
+        ConflictError: it has the other engine.
         ConnectionError: nobody answers at the address.
     """
     name, there = parse_address(address)
@@ -152,6 +170,7 @@ def request_join(address: str, token: JoinToken, *, listen: str, advertise: str 
             signing_request=signing_request(key),
             name=socket.gethostname(),
             address=advertised_address(listen, advertise or sock.getsockname()[0]),
+            engine=engine,
         )
         connection.request("POST", "/join", msgspec.json.encode(request))
         reply = msgspec.json.decode(_content(connection), type=JoinReply)
@@ -164,6 +183,7 @@ def request_join(address: str, token: JoinToken, *, listen: str, advertise: str 
         ) from error
     finally:
         connection.close()
+    require_engine(engine, reply.engine)  # hostd 0.1.0 does not look.
     return Pending(reply=reply, ca_certificate=ca_certificate, key=key_text(key))
 
 

@@ -251,6 +251,16 @@ class Store:
         """Why the store stopped for good, or None. The daemon must restart to use it again."""
         return self._failure
 
+    @property
+    def etcd_log(self) -> str:
+        """What the keys of this cluster's log in etcd begin with; empty when it has none."""
+        return self._disk.etcd_log
+
+    @property
+    def problem(self) -> Error | None:
+        """Why this host cannot use its engine at the moment, if that is known."""
+        return None
+
     def statistics(self) -> StoreStatistics:
         """Counters since the store was opened."""
         return StoreStatistics(

@@ -78,7 +78,7 @@ async def check_cluster(request: web.Request) -> web.StreamResponse:
         return reply_list([failure])
     if not services.store.cluster.is_leader:
         return await forward(services, request, await services.cluster.wait_leader())
-    found = await cluster_check.findings(services.store)
+    found = await cluster_check.findings(services.store, services.config.store)
     found += await services.content.findings(services, is_fresh="fresh" in request.query)
     found.append(backups.finding(await backups.show(services), services.clock.wall_us()))
     return reply_list([*found, *await cloud.findings(services)])

@@ -6,6 +6,8 @@ A request may reach etcd more than once, and after its caller gave up: send only
 from __future__ import annotations
 
 import builtins
+import contextlib
+import os
 import ssl
 from collections.abc import AsyncGenerator
 from pathlib import Path
@@ -93,6 +95,7 @@ class Gateway:
         """Read the certificates; ConfigError when they are unusable."""
         self._config = config
         self._endpoints = config.urls
+        self._tls_made = _changed_at(config)
         self._tls = _tls_context(config)
         self._password = _password(config)
         self._token = ""
@@ -112,6 +115,9 @@ class Gateway:
             self.endpoint = self._endpoints[after % len(self._endpoints)]
             if self._watched is not None:
                 self._watched.close()
+        if (changed := _changed_at(self._config)) != self._tls_made:  # They were renewed.
+            with contextlib.suppress(ConfigError):  # Half of them, so far.
+                self._tls, self._tls_made = _tls_context(self._config), changed
 
     async def ask(self, path: str, request: object, kind: type[T]) -> T:
         """Put a request to one endpoint after the other, until one answers.
@@ -197,6 +203,14 @@ class Gateway:
                     line += rest
         except (aiohttp.ClientError, OSError, msgspec.DecodeError):
             return  # Requests meet the same fault, and tell it.
+
+
+def _changed_at(config: StoreConfig) -> list[int]:
+    try:
+        files = (config.ca_bundle, config.certificate, config.key)
+        return [os.stat(name).st_ctime_ns for name in files if name]
+    except OSError:
+        return []
 
 
 def _tls_context(config: StoreConfig) -> ssl.SSLContext:

@@ -111,11 +111,6 @@ class EtcdStore(Store):
             await asyncio.sleep(0.01)
 
     @property
-    def log_name(self) -> str:
-        """What the keys of this cluster's log begin with; empty while this host waits for it."""
-        return self._disk.etcd_log
-
-    @property
     def problem(self) -> Error | None:
         """Why this host cannot use etcd at the moment; None when it can."""
         return self._follower.problem or self._follower.write_problem
