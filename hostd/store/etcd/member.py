@@ -47,11 +47,11 @@ class Wishes(Protocol):
 class Member(Raft):
     """One member; ``begin`` comes first."""
 
-    def begin(self, wishes: Wishes, *, chain: bytes, wants_copy: bool) -> None:
+    def begin(self, wishes: Wishes, *, chain: bytes) -> None:
         """Take up a state whose log ends with this chain."""
         self._wishes = wishes
         self.chain = chain
-        self.wants_copy = wants_copy
+        self.wants_copy = not self.membership.everyone
         """The log in etcd does not go on from this state."""
         self._given = 0  # as leader: index of the last entry that was handed to etcd
         self._change_at = 0

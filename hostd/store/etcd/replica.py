@@ -37,7 +37,7 @@ class EtcdReplica(Replica):
     def begin(self, wishes: Wishes) -> None:
         """Before ``start``."""
         self._fed: list[Future[None]] = []
-        self.core.begin(wishes, chain=self.disk.chain, wants_copy=not self.disk.etcd_log)
+        self.core.begin(wishes, chain=self.disk.chain)
         self._publish()
 
     def feed(self, function: Callable[[], None]) -> Future[None]:

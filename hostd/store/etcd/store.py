@@ -104,10 +104,13 @@ class EtcdStore(Store):
                 raise self._failure
             problem = self.problem
             is_lasting = problem is not None and not isinstance(problem, builtins.ConnectionError)
-            if is_lasting or self._loop.time() > deadline_s:
-                raise problem or ConflictError(
-                    "the log in etcd does not go on from this host's state", hint=RECOVER
-                )
+            if problem is not None and (is_lasting or self._loop.time() > deadline_s):
+                raise problem
+            if self._replica.core.wants_copy:
+                text = "this host's state is older than what etcd has left of its log"
+                raise ConflictError(text, hint=RECOVER)
+            if self._loop.time() > deadline_s + START_S:
+                raise TimeoutError("another host with this host's state leads its log in etcd")
             await asyncio.sleep(0.01)
 
     @property
