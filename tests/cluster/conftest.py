@@ -9,8 +9,11 @@ from tests.cluster.lab import Lab
 
 @pytest.fixture(scope="module")
 def lab(request):
-    count = getattr(request, "param", int(os.environ.get("HOSTD_SOAK_HOSTS", "3")))
-    engine = os.environ.get("HOSTD_SOAK_ENGINE", "embedded")
-    with Lab(count, small_disk_mib=1_500, clocks=True, engine=engine) as made:
+    chosen = (
+        os.environ.get("HOSTD_SOAK_HOSTS", "3"),
+        os.environ.get("HOSTD_SOAK_ENGINE", "embedded"),
+    )
+    count, engine = getattr(request, "param", chosen)
+    with Lab(int(count), small_disk_mib=1_500, clocks=True, engine=engine) as made:
         made.join_all()
         yield made

@@ -9,17 +9,20 @@ import asyncio
 import json
 import sys
 import time
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import uvloop
 
 from hostd.clock import SystemClock
+from hostd.config import StoreConfig
 from hostd.errors import Error
 from hostd.ids import AppId, CallId, FunctionId, ImageId, new_id
 from hostd.log import configure
 from hostd.store import RecordLayer, Store
 from hostd.store.calls import ChangeCalls, NewCall, NewInputs, Payload
+from hostd.store.etcd import EtcdStore
 from hostd.store.raft import Membership
 from tests.fakes.socket_transport import SocketTransport
 
@@ -76,9 +79,10 @@ async def load(store: Store, in_flight: int, seconds: float) -> list[float]:
     return latencies
 
 
-async def serve(folder: Path, name: str, *, joins: bool) -> None:
+async def serve(folder: Path, name: str, etcd: str, *, joins: bool) -> None:
     (folder / name).mkdir(exist_ok=True)
-    store = await Store.open(
+    on_etcd = partial(EtcdStore.open_on, StoreConfig(engine="etcd", endpoints=etcd))
+    store = await (on_etcd if etcd else Store.open)(
         folder / name / "state.db",
         clock=SystemClock(),
         transport=SocketTransport(folder),
@@ -108,4 +112,4 @@ async def serve(folder: Path, name: str, *, joins: bool) -> None:
 
 if __name__ == "__main__":
     configure("info")
-    uvloop.run(serve(Path(sys.argv[1]), sys.argv[2], joins="joins" in sys.argv[3:]))
+    uvloop.run(serve(Path(sys.argv[1]), *sys.argv[2:4], joins="joins" in sys.argv[4:]))

@@ -27,8 +27,8 @@ class RefusedError(Exception):
 class Process:
     """One member: its process, and one connection to it."""
 
-    def __init__(self, folder: Path, name: str) -> None:
-        self.folder, self.name = folder, name
+    def __init__(self, folder: Path, name: str, etcd: str) -> None:
+        self.folder, self.name, self.etcd = folder, name, etcd
         self.process: subprocess.Popen[bytes] | None = None
         self._ids = itertools.count()
         self._waiting: dict[int, asyncio.Future[Any]] = {}
@@ -39,7 +39,7 @@ class Process:
         command = [sys.executable, "-m", "tests.cluster.member", str(self.folder), self.name]
         with (self.folder / f"{self.name}.log").open("ab") as log:
             self.process = subprocess.Popen(  # noqa: ASYNC220 - milliseconds, in a test
-                command + ["joins"] * joins,
+                [*command, self.etcd] + ["joins"] * joins,
                 cwd=TOP,
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
@@ -121,14 +121,14 @@ class Process:
 class Cluster:
     """Several members; the first founds the cluster, the others are added."""
 
-    def __init__(self, folder: Path) -> None:
-        self.folder = folder
+    def __init__(self, folder: Path, etcd: str) -> None:
+        self.folder, self.etcd = folder, etcd
         self.members: list[Process] = []
 
     async def grow(self, count: int) -> None:
         """Start processes until there are so many, each a voter."""
         while len(self.members) < count:
-            member = Process(self.folder, f"m{len(self.members)}")
+            member = Process(self.folder, f"m{len(self.members)}", self.etcd)
             self.members.append(member)
             await member.start(joins=len(self.members) > 1)
             if len(self.members) > 1:
@@ -201,9 +201,9 @@ async def until(holds: Callable[[], Any]) -> None:
 
 
 @contextlib.asynccontextmanager
-async def cluster(folder: Path, count: int) -> AsyncIterator[Cluster]:
-    """A running cluster of so many voters, killed at the end."""
-    made = Cluster(folder)
+async def cluster(folder: Path, count: int, etcd: str = "") -> AsyncIterator[Cluster]:
+    """A running cluster of so many voters, killed at the end; on the etcd of this URL, if any."""
+    made = Cluster(folder, etcd)
     try:
         await made.grow(count)
         yield made

@@ -42,9 +42,14 @@ def test_nothing_acknowledged_is_lost_or_seen_twice(lab: Lab, tmp_path: Path) ->
     assert_faultless(*history_under_faults(lab, SEED, tmp_path))
 
 
-@pytest.mark.parametrize("lab", [5], indirect=True)
+@pytest.mark.parametrize("lab", [(5, "embedded")], indirect=True, ids=["5"])
 def test_nor_with_five_hosts_of_which_two_fail_at_once(lab: Lab, tmp_path: Path) -> None:
     assert_faultless(*history_under_faults(lab, SEED + 1, tmp_path))
+
+
+@pytest.mark.parametrize("lab", [(3, "etcd")], indirect=True, ids=["etcd"])
+def test_nor_on_etcd_whose_members_fail_too(lab: Lab, tmp_path: Path) -> None:
+    assert_faultless(*history_under_faults(lab, SEED + 2, tmp_path))
 
 
 def assert_faultless(events: Sequence[Event], faults: Sequence[str]) -> None:

@@ -15,6 +15,7 @@ import pytest
 
 from tests.cluster.processes import Cluster, Process, RefusedError, cluster, until
 from tests.cluster.register_history import Operation, why_not_linearizable
+from tests.etcd import Etcd
 
 pytestmark = pytest.mark.cluster
 
@@ -27,6 +28,16 @@ def folder() -> Iterator[Path]:
     """Short: the path of a Unix socket has 107 characters at most."""
     with tempfile.TemporaryDirectory(prefix="hostd-store-") as path:
         yield Path(path)
+
+
+@pytest.fixture(params=["embedded", pytest.param("etcd", marks=pytest.mark.long)])
+def etcd(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[str]:
+    """Its URL; empty for the embedded engine."""
+    if request.param == "embedded":
+        yield ""
+    else:
+        with Etcd(tmp_path) as running:
+            yield running.members[0].url
 
 
 class Client:
@@ -95,8 +106,8 @@ async def same_count_everywhere(members: list[Process], least: int) -> None:
 
 
 @pytest.mark.long
-async def test_history_is_linearizable_while_any_two_of_five_die(folder: Path) -> None:
-    async with cluster(folder, 5) as made:
+async def test_history_is_linearizable_while_any_two_of_five_die(folder: Path, etcd: str) -> None:
+    async with cluster(folder, 5, etcd) as made:
         clients = [Client(made.members, number) for number in range(CLIENTS)]
         stop = asyncio.Event()
         async with asyncio.TaskGroup() as tasks:
@@ -111,8 +122,8 @@ async def test_history_is_linearizable_while_any_two_of_five_die(folder: Path) -
             assert why_not_linearizable(history) is None, key
 
 
-async def test_nothing_is_lost_when_all_die_and_a_disk_is_wiped(folder: Path) -> None:
-    async with cluster(folder, 3) as made:
+async def test_nothing_is_lost_when_all_die_and_a_disk_is_wiped(folder: Path, etcd: str) -> None:
+    async with cluster(folder, 3, etcd) as made:
         first = made.members[0]
         written = 0
 

@@ -43,6 +43,14 @@ def test_flag_beats_environment_beats_file(tmp_path):
         ("data_dir = 'here'", "expected an absolute path"),
         ("[api]\nlisten = '7900'", "expected host:port"),
         ("= 1", "is not TOML"),
+        ("[store]\nengine = 'consul'", "expected embedded or etcd"),
+        ("[store]\nengine = 'etcd'", "set together"),
+        ("[store]\nendpoints = 'https://a:2379'", "set together"),
+        ("[store]\nengine = 'etcd'\nendpoints = 'a:2379'", "expected https://host:port"),
+        ("[store]\nengine = 'etcd'\nendpoints = 'http://a:2379'", "https:// beyond the loopback"),
+        ("[store]\nkey = '/k.pem'", "needs store.certificate"),
+        ("[store]\nuser = 'lab'", "set together"),
+        ("[store]\nprefix = ''", "expected a path"),
     ],
 )
 def test_a_wrong_file_is_refused_with_its_place(tmp_path, text, said):
