@@ -23,6 +23,7 @@ from hostd.clock import Clock
 from hostd.errors import BlobError, NotFoundError, TimeoutError
 from hostd.fs import CAS, Fetcher, ImageStore
 from hostd.fs.arrival import have_index
+from hostd.fs.census import Census
 from hostd.fs.chunks import ChunkStore
 from hostd.ids import Digest, ImageId, digest
 from hostd.model.backups import BackupRun, BackupSummary
@@ -145,18 +146,19 @@ class Saver:
         await self._save_blobs(named.blobs)
         whole -= self._lost
         contents.blobs = {name: self._saved[name] for name in named.blobs - self._lost}
+        census = Census(self._images, contents.blobs.__contains__)
         # Build steps too: without them every image would be built from its beginning.
         for image in sorted(named.images | named.cached_images):
-            if await self._save_image(image, contents):
+            if await self._save_image(image, contents, census):
                 whole.add(image)
         return contents, {holder for name in holders.keys() - whole for holder in holders[name]}
 
-    async def _save_image(self, image: ImageId, contents: Contents) -> bool:
+    async def _save_image(self, image: ImageId, contents: Contents, census: Census) -> bool:
         """Save as much of it as there is; whether that is all."""
         try:
             await have_index(self._images, self._fetcher, image)
             text = await asyncio.to_thread(self._images.text, image)
-            blobs = await asyncio.to_thread(lambda: set(self._images.blobs(image)))
+            blobs = await asyncio.to_thread(lambda: set(self._images.blobs(image, census)))
         except _LOST:
             return False
         manifest, size = await self._save_bytes(text)

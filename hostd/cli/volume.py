@@ -34,6 +34,7 @@ USAGE: Columns = (
     ("NAME", lambda item: item["name"] or "(no owner)"),
     (">LOGICAL", lambda item: size(item["logical_bytes"])),
     (">PHYSICAL", lambda item: size(item["physical_bytes"])),
+    (">GARBAGE", lambda item: size(item.get("garbage_bytes", 0))),
     (">QUOTA", lambda item: size(item["quota_bytes"])),
 )
 
@@ -199,6 +200,7 @@ def usage(settings: Settings, names: tuple[str, ...], by_user: bool, environment
     """Show what volumes take.
 
     LOGICAL is the size of the files now. PHYSICAL has all versions, and equal content once.
+    GARBAGE is what dropped versions take until it is collected, after a day.
     """
     if by_user:
         if names:

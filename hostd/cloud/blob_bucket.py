@@ -20,6 +20,7 @@ from hostd.cloud.bucket import Bucket, BucketError
 from hostd.cloud.bucket_options import BucketOptions
 from hostd.errors import BlobMissingError, StorageFullError
 from hostd.fs import CAS, ImageStore
+from hostd.fs.census import Census
 from hostd.fs.sources import Bytes, Gate, Sink
 from hostd.ids import Digest, ImageId, hex_of
 
@@ -55,6 +56,7 @@ class BlobBucket:
         self._known: set[str] | None = None
         """Paths of what is there; None: nobody has looked yet."""
         self._looking = asyncio.Lock()
+        self._census = Census(images, lambda d: _blob(d) in (self._known or ()))
 
     def close(self) -> None:
         """Let its threads end."""
@@ -73,7 +75,9 @@ class BlobBucket:
             wanted = list(blobs)
             for image in images:
                 if _manifest(image) not in known:
-                    wanted += await self._in_thread(partial(list, self._images.blobs(image)))
+                    wanted += await self._in_thread(
+                        partial(list, self._images.blobs(image, self._census))
+                    )
             await self._upload_blobs([d for d in dict.fromkeys(wanted) if _blob(d) not in known])
             for image in images:
                 if (path := _manifest(image)) not in known:

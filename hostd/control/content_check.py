@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 from hostd.backup.restoring import named
 from hostd.errors import Error, InvalidError
 from hostd.fs.arrival import have_index
+from hostd.fs.census import Census
 from hostd.fs.sources import BATCH_BLOBS_MAX
 from hostd.ids import Digest, ImageId, hex_of, is_guest
 from hostd.model import DoctorCheck
@@ -92,12 +93,13 @@ class _Search:
     def __init__(self, services: Services) -> None:
         self._services = services
         self._found: set[Digest] = set()
+        self._census = Census(services.images, self._found.__contains__)
 
     async def is_whole(self, image: ImageId) -> bool:
         images = self._services.images
         try:
             await have_index(images, self._services.fetcher, image)
-            blobs = await asyncio.to_thread(lambda: set(images.blobs(image)))
+            blobs = await asyncio.to_thread(lambda: set(images.blobs(image, self._census)))
         except Error:
             return False
         return not await self.absent(blobs)

@@ -14,7 +14,7 @@ from hostd.control.services import Services
 from hostd.errors import NotFoundError
 from hostd.fs import Node, directory, symlink
 from hostd.fs.volumes import with_copies, with_files, without
-from hostd.ids import Digest
+from hostd.ids import Digest, ImageId
 from hostd.model import (
     SourceFile,
     VolumeCopy,
@@ -52,18 +52,18 @@ async def usage(
     services: Services, volumes: Sequence[ObjectRow], *, subject: str, name: str
 ) -> VolumeUsage:
     """What these volumes take together, and the quota of ``subject``: a volume or a user."""
-    logical_bytes = 0
-    blobs: dict[Digest, int] = {}
+    logical_bytes, kept = 0, dict[ImageId, None]()
     for volume in volumes:
         versions = await services.store.volumes.versions(volume.id)
         logical_bytes += versions[0].size_bytes if versions else 0
-        for image in {version.image_id for version in versions}:
-            blobs |= await services.volumes.blob_sizes(image)
+        kept |= dict.fromkeys(version.image_id for version in versions)
+    space = await services.volumes.space({volume.id for volume in volumes}, kept)
     return VolumeUsage(
         id=subject,
         name=name,
         logical_bytes=logical_bytes,
-        physical_bytes=sum(blobs.values()),
+        physical_bytes=space.kept_bytes,
+        garbage_bytes=space.garbage_bytes,
         quota_bytes=(await services.store.volumes.quotas()).get(subject),
     )
 

@@ -3,17 +3,22 @@
 from __future__ import annotations
 
 import asyncio
+import functools
+import struct
 
-from hostd.errors import NotFoundError
+from hostd.errors import BlobCorruptError, InvalidError, NotFoundError
 from hostd.fs.fetch import Fetcher
 from hostd.fs.image import ImageStore
+from hostd.fs.patches import Patches, composed, pieced
+from hostd.fs.patching import check_patch
+from hostd.fs.tree import directory
 from hostd.ids import Digest, ImageId
 
 
 async def have_index(
     images: ImageStore, fetcher: Fetcher, image: ImageId, *, is_suspect: bool = False
 ) -> None:
-    """Make sure that an image's manifest and index are here and whole; from a source if need be.
+    """Make sure that an image's manifest, index and patches are here and whole; else fetch them.
 
     The form of an index is checked when it is fetched; if it ``is_suspect``, also when it is here.
 
@@ -29,6 +34,9 @@ async def have_index(
             raise
         text = await fetcher.fetch_manifest(image)
         manifest = await asyncio.to_thread(images.adopt, image, text)
+    if manifest.patches:
+        await _have_patches(images, fetcher, image, manifest.patches, is_suspect=is_suspect)
+        return
     index = Digest(manifest.index)
     if await asyncio.to_thread(images.cas.is_whole, index) and not is_suspect:
         return
@@ -36,3 +44,39 @@ async def have_index(
     # The kernel parses it: nothing but what our own writer makes may come from elsewhere.
     reader = await asyncio.to_thread(images.open_index, image)
     await asyncio.to_thread(reader.validate)
+
+
+async def _have_patches(
+    images: ImageStore, fetcher: Fetcher, image: ImageId, patches: Patches, *, is_suspect: bool
+) -> None:
+    for name in await asyncio.to_thread(
+        lambda: images.cas.invalid(images.manifest(image).own_blobs()[1:])
+    ):
+        await fetcher.fetch(name)
+    base = await asyncio.to_thread(images.base_of, image)
+    await have_index(images, fetcher, base, is_suspect=is_suspect and base not in images.checked)
+    if is_suspect:
+        images.checked.add(base)
+        await asyncio.to_thread(_check_patches, images, image, patches)
+
+
+def _check_patches(images: ImageStore, image: ImageId, patches: Patches) -> None:
+    for patch in patches.parts:
+        if patch.digest not in images.checked:
+            try:
+                check_patch(images.patches.layer(patch))
+            except (InvalidError, RecursionError, struct.error) as error:
+                raise BlobCorruptError(f"image {image} has a patch that is none: {error}") from None
+            if patch.digest is not None:
+                images.checked.add(patch.digest)
+
+
+async def have_pieces(images: ImageStore, fetcher: Fetcher, image: ImageId) -> None:
+    """Have what its files in pieces are made of, as far as they are files of the image."""
+
+    def absent() -> list[Digest]:
+        patch = functools.reduce(composed, images.patches_of(image), directory())
+        return images.cas.invalid(each.digest for each in pieced(patch) if each.digest)
+
+    for name in await asyncio.to_thread(absent):
+        await fetcher.fetch(name)

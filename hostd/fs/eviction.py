@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Final
 
 from hostd.errors import BlobMissingError, NotFoundError
+from hostd.fs.census import Census
 from hostd.fs.fetch import Fetcher
 from hostd.fs.image import ImageStore
 from hostd.fs.sources import KEEP_S
@@ -113,11 +114,12 @@ class Evictor:
         """Blobs, complete or not, with their space; first those that no image here has."""
         used_ns: dict[Digest, int] = {}
         indexes: set[Digest] = set()
-        for image in self._images.list():
+        census = Census(self._images, used_ns.__contains__)
+        for image in sorted(self._images.list(), key=self._images.saved_at_ns, reverse=True):
             at_ns = self._images.saved_at_ns(image)
             try:
-                indexes.add(Digest(self._images.manifest(image).index))
-                for d in self._images.blobs(image):
+                indexes.update(self._images.manifest(image).own_blobs())
+                for d in self._images.blobs(image, census):
                     used_ns[d] = max(at_ns, used_ns.get(d, 0))
             except (NotFoundError, BlobMissingError):
                 continue

@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import os
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final, Protocol
@@ -19,6 +19,7 @@ from typing import Final, Protocol
 from hostd.errors import BlobMissingError, NotFoundError
 from hostd.fs.arrival import have_index
 from hostd.fs.cas import CAS
+from hostd.fs.census import Census
 from hostd.fs.eviction import is_open
 from hostd.fs.fetch import Fetcher
 from hostd.fs.image import ImageStore
@@ -107,14 +108,18 @@ class Collector:
         """In a thread."""
         before_ns = time.time_ns() - int(age_s * 1e9)
         marked = set(blobs)
-        dropped = 0
+        census = Census(self._images, marked.__contains__)
+        unwanted, bases = set[ImageId](), set[ImageId]()
         for image in self._images.list():
             if image in images or self._images.saved_at_ns(image) > before_ns:
-                marked.update(self._blobs_of(image))
+                with suppress(NotFoundError, BlobMissingError):
+                    marked.update(self._images.blobs(image, census))
+                    bases.add(self._images.base_of(image))
             else:
-                dropped += 1
-                if not dry_run:
-                    self._images.delete(image)
+                unwanted.add(image)
+        dropped = len(unwanted - bases)
+        for image in () if dry_run else unwanted - bases:
+            self._images.delete(image)
         count = size = kept = young = 0
         for name, status in _files(self._cas):
             if name in marked:
@@ -129,12 +134,6 @@ class Collector:
         if not dry_run:
             self._sweep_sides(marked, before_ns)
         return Collected(blobs=count, bytes=size, images=dropped, kept=kept, young=young)
-
-    def _blobs_of(self, image: ImageId) -> Iterable[Digest]:
-        try:
-            return list(self._images.blobs(image))
-        except (NotFoundError, BlobMissingError):
-            return ()
 
     def _sweep_sides(self, marked: set[Digest], before_ns: int) -> None:
         """Incomplete blobs that nobody needs or that are here whole, and old quarantined ones."""

@@ -5,6 +5,10 @@
 
 The same tree with the same configuration is the same image on every host. A manifest is written
 after everything it refers to, so an image that is there is there with its index.
+
+A *patched* image is a plain one with changes (``patches.py``). hostd 0.1.0 would take it for the
+plain one, so none is made while a host has that version. It is read through ``patching.py``, and
+mounted through ``flats.py``.
 """
 
 from __future__ import annotations
@@ -24,11 +28,13 @@ from blake3 import blake3
 
 from hostd.errors import BlobCorruptError, InvalidError, NotFoundError
 from hostd.fs.cas import CAS
+from hostd.fs.census import Census
 from hostd.fs.chunks import BIG_BLOB_MIN, ChunkList, ChunkStore
 from hostd.fs.durable import storage_errors, sync_directory
 from hostd.fs.erofs import write_index
-from hostd.fs.erofs_format import INLINE_MAX, is_file_with_blob
+from hostd.fs.erofs_format import INLINE_MAX, SUPER_OFFSET, is_file_with_blob
 from hostd.fs.index import IndexReader
+from hostd.fs.patches import Patches, PatchStore
 from hostd.fs.tree import Node, Tree, blob_file, directory, place, small_file, symlink
 from hostd.ids import Digest, ImageId, hex_of, image_id
 from hostd.model import ImageConfig
@@ -44,6 +50,8 @@ SOURCE_MTIME_NS: Final = 1_577_836_800_000_000_000
 that zip files can hold it."""
 MTIME_SPREAD_HEX: Final = 5
 """Hexadecimal digits of a file's digest that are added as seconds: up to 12 days."""
+_LABEL_OFFSET: Final = SUPER_OFFSET + 64
+"""Of ``volume_name`` in the superblock, 16 bytes."""
 _V = TypeVar("_V")
 _ID: Final = re.compile(r"im-[0-9a-z]{26}")
 
@@ -78,6 +86,17 @@ class ImageManifest(msgspec.Struct, frozen=True, kw_only=True):
     config: ImageConfig = ImageConfig()
     python: str | None = None
     """``major.minor`` of the interpreter that functions get, if the image has one."""
+    patches: Patches | msgspec.UnsetType = msgspec.UNSET
+    """``entries`` and ``size_bytes`` count them; the other fields are those of the image below."""
+    volume: str | msgspec.UnsetType = msgspec.UNSET
+    """Of which it is, or was, a version."""
+
+    def own_blobs(self) -> list[Digest]:
+        """The blobs that tell what files it has."""
+        names: list[str | None] = [self.index]
+        if self.patches:
+            names += [self.patches.base, *(each.digest for each in self.patches.parts)]
+        return [Digest(name) for name in names if name]
 
 
 def source_mtime_ns(digest: Digest) -> int:
@@ -95,6 +114,9 @@ class ImageStore:
     def __init__(self, cas: CAS, root: Path) -> None:
         self.cas = cas
         self.chunks = ChunkStore(cas)
+        self.patches = PatchStore(cas, self.chunks)
+        self.checked: set[str] = set()
+        """Patches, and images below them, that were found to be in our form."""
         self.root = root
         root.mkdir(mode=0o700, parents=True, exist_ok=True)
         self._lock = threading.Lock()
@@ -103,7 +125,14 @@ class ImageStore:
         self._trees: OrderedDict[ImageId, Tree] = OrderedDict()
 
     def save(
-        self, tree: Tree, config: ImageConfig, *, python: str | None = None, sync: bool = True
+        self,
+        tree: Tree,
+        config: ImageConfig,
+        *,
+        python: str | None = None,
+        sync: bool = True,
+        volume: str = "",
+        label: bytes = b"",
     ) -> ImageId:
         """Store an image whose blobs are stored already. The tree must not be changed any more.
 
@@ -112,14 +141,27 @@ class ImageStore:
             sync: the image is on disk when this returns; False leaves that to a later
                 ``CAS.sync``, for steps on the way to an image. A power failure may then cost the
                 image (``manifest`` or ``open_index`` say so), but gives no wrong one.
+            volume: of which it is a version.
+            label: up to 16 bytes for its index; no other host takes such a one.
 
         Raises:
             InvalidError: the tree cannot be an image.
             StorageFullError: no space is left.
         """
         data = write_index(tree)
+        if label:
+            data = b"".join((data[:_LABEL_OFFSET], label, data[_LABEL_OFFSET + len(label) :]))
         index = self.cas.put_bytes(data, sync=sync)
         manifest = self._describe(tree, index, len(data), config, python)
+        manifest = msgspec.structs.replace(manifest, volume=volume or msgspec.UNSET)
+        name = self.save_manifest(manifest, sync=sync)
+        if not label:  # The tree from which the next one is made shall stay.
+            with self._lock:
+                self._remember_tree(name, tree)
+        return name
+
+    def save_manifest(self, manifest: ImageManifest, *, sync: bool = True) -> ImageId:
+        """Store an image of which all else is stored already; StorageFullError."""
         text = msgspec.json.encode(manifest, order="deterministic")
         name = image_id(blake3(text).digest())
         if _content_of(self._path(name)) == text:
@@ -128,7 +170,6 @@ class ImageStore:
             self._write(name, text, sync=sync)
         with self._lock:
             _remember(self._manifests, name, manifest, MANIFESTS_MAX)
-            self._remember_tree(name, tree)
         return name
 
     def adopt(self, name: ImageId, text: bytes) -> ImageManifest:
@@ -170,6 +211,29 @@ class ImageStore:
             raise NotFoundError(f"image {name} is not on this host")
         return text
 
+    def base_of(self, name: ImageId) -> ImageId:
+        """The plain image below the patches of an image; a plain one itself.
+
+        Raises:
+            NotFoundError, BlobMissingError, BlobCorruptError: its manifest is not here.
+        """
+        manifest = self.manifest(name)
+        if not manifest.patches:
+            return name
+        text = Digest(manifest.patches.base)
+        base = image_id(bytes.fromhex(hex_of(text)))
+        if not self._path(base).exists():
+            self.adopt(base, self.cas.read(text))
+            os.utime(self._path(base), ns=(1, 1))  # Its replaced files are not wanted again.
+        if self.manifest(base).patches or self.manifest(base).index != manifest.index:
+            raise BlobCorruptError(f"image {name} does not fit the image below it")
+        return base
+
+    def patches_of(self, name: ImageId) -> Sequence[Node]:
+        """The patches of an image as layers, oldest first; errors as ``open_index``."""
+        patches = self.manifest(name).patches
+        return [self.patches.layer(each) for each in patches.parts] if patches else []
+
     def index_path(self, name: ImageId) -> Path:
         """The EROFS file of an image, for mount(2) or :class:`IndexReader`."""
         return self.cas.path(Digest(self.manifest(name).index))
@@ -182,6 +246,8 @@ class ImageStore:
             BlobMissingError: its index is gone.
             BlobCorruptError: its index is damaged, and is in quarantine now.
         """
+        if self.manifest(name).patches:
+            raise InvalidError(f"image {name} is a version of a volume or of a job's files")
         index = Digest(self.manifest(name).index)
         with self._lock:
             reader = self._readers.get(name)
@@ -206,13 +272,22 @@ class ImageStore:
             self._remember_tree(name, tree)
         return tree
 
-    def blobs(self, name: ImageId) -> Iterator[Digest]:
-        """Every blob an image needs, its index first; for ``CAS.invalid``, prefetch, clean-up."""
-        yield Digest(self.manifest(name).index)
-        yield from self.open_index(name).digests()
+    def blobs(self, name: ImageId, census: Census | None = None) -> Iterator[Digest]:
+        """Every blob an image needs, its index first; for ``CAS.invalid``, prefetch, clean-up.
+
+        With a census, those that its caller has may be left out.
+        """
+        manifest = self.manifest(name)
+        yield Digest(manifest.index)
+        if manifest.patches:
+            yield from (census or Census(self, lambda _: False)).lacking(name)
+        else:
+            yield from self.open_index(name).digests()
 
     def blob_sizes(self, name: ImageId) -> dict[Digest, int]:
         """The blobs of its files, with their sizes."""
+        if self.manifest(name).patches:
+            return Census(self, lambda _: False).lacking(name)
         index = self.open_index(name)
         found = {}
         for _, nid in index.walk():

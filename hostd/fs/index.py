@@ -11,6 +11,7 @@ methods may raise ``struct.error``, ``IndexError`` or ``KeyError``, and ``walk``
 
 from __future__ import annotations
 
+import bisect
 import mmap
 import os
 import stat
@@ -91,6 +92,25 @@ class IndexReader:
     def lookup(self, nid: int, name: bytes) -> int | None:
         """The nid of a name in a directory, or None; knows ``.`` and ``..``."""
         entry = (self._names.get(nid) or self._load(nid)).get(name)
+        return None if entry is None else entry[0]
+
+    def search(self, nid: int, name: bytes) -> int | None:
+        """As ``lookup``, but it reads a few blocks of the directory and keeps nothing."""
+        _, _, _, _, size, first = _HEAD.unpack_from(self._map, nid * erofs.SLOT)
+        blocks = (size - 1) // erofs.BLOCK + 1
+        if blocks == 1 or nid in self._names:
+            return self.lookup(nid, name)
+
+        def block(number: int) -> bytes:
+            length = min(erofs.BLOCK, size - number * erofs.BLOCK)
+            start = (first + number) * erofs.BLOCK
+            if number == blocks - 1 and self._layout(nid) == erofs.LAYOUT_INLINE:
+                count = _HEAD.unpack_from(self._map, nid * erofs.SLOT)[1]
+                start = nid * erofs.SLOT + erofs.INODE_BYTES + _xattr_bytes(count)
+            return self._map[start : start + length]
+
+        after = bisect.bisect_right(range(blocks), name, key=lambda n: _first_name(block(n)))
+        entry = dict(_parse_block(block(max(after - 1, 0)))).get(name)
         return None if entry is None else entry[0]
 
     def stat(self, nid: int) -> Attributes:
@@ -336,6 +356,13 @@ def _parse_xattrs(area: bytes) -> Iterator[tuple[bytes, bytes]]:
         end = value_at + value_length
         yield erofs.PREFIX_OF[number] + area[name_at:value_at], area[value_at:end]
         position = (end + 3) & -4
+
+
+def _first_name(block: bytes) -> bytes:
+    start = erofs.DIRENT.unpack_from(block)[1]
+    is_alone = start == erofs.DIRENT.size
+    end = len(block) if is_alone else erofs.DIRENT.unpack_from(block, erofs.DIRENT.size)[1]
+    return block[start:end].rstrip(b"\0")
 
 
 def _parse_block(block: bytes) -> Iterator[tuple[bytes, tuple[int, int]]]:

@@ -117,9 +117,7 @@ class _Walk:
         xattrs, opaque = _directory_xattrs(fd, is_upper=self.is_upper)
         children: dict[bytes, Node] = {}
         if status.st_dev == self._device:
-            with os.scandir(b"/proc/self/fd/%d" % fd) as entries:
-                found = [(entry.name, _kind(entry)) for entry in entries]
-            for name, kind in found:
+            for name, kind in self.names_in(fd, path):
                 below = path + b"/" + name
                 if below in self.drop:
                     self.disturbed.add(path or b"/")
@@ -134,6 +132,11 @@ class _Walk:
             children=children,
             opaque=opaque,
         )
+
+    def names_in(self, fd: int, path: bytes) -> list[tuple[bytes, int]]:
+        """What is read of an open directory: names, with their kinds as ``_kind`` gives them."""
+        with os.scandir(b"/proc/self/fd/%d" % fd) as entries:
+            return [(entry.name, _kind(entry)) for entry in entries]
 
     def _entry(
         self, parent: int, name: bytes, kind: int, real: bytes, path: bytes, depth: int

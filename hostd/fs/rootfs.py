@@ -38,13 +38,16 @@ from hostd.errors import (
     ContainerStartError,
     Error,
     InvalidError,
+    NotFoundError,
     StorageFullError,
     is_disk_full,
 )
 from hostd.fs import mounting, survivors
-from hostd.fs.arrival import have_index
+from hostd.fs.arrival import have_index, have_pieces
 from hostd.fs.cas import CAS
+from hostd.fs.census import Census
 from hostd.fs.fetch import Fetcher, FetchStatistics
+from hostd.fs.flats import Flats
 from hostd.fs.garbage import Needed
 from hostd.fs.image import ImageStore
 from hostd.fs.index import Attributes
@@ -161,6 +164,10 @@ class FileSystem:
         self._xattr_lock = asyncio.Lock()
         self._has_xattr_server = False
         self._tracer = Tracer(images, fetcher, self._supervisor, traces or NoTraces())
+        self._census = Census(images, cas.has)
+        self._flats = Flats(
+            images, fetcher, in_use=self._in_use, forget=self.forget_image, deleted=self._unwatch
+        )
         self._findings: Findings | None = None
         self._layers: ImageLayers | None = None
         self._roots: dict[str, RootFS] = {}
@@ -306,6 +313,9 @@ class FileSystem:
             NotFoundError, BlobCorruptError, BlobMissingError, ContainerStartError: as
                 ``mount_rootfs``.
         """
+        with contextlib.suppress(NotFoundError):
+            if self._images.manifest(image).patches:
+                return  # Only a copy is mounted, when somebody needs it.
         try:
             await self._ready_layers.ensure(image, self._way(1, plain_upper=False).mode)
         except OSError as error:
@@ -327,12 +337,23 @@ class FileSystem:
             NotFoundError, BlobCorruptError, BlobMissingError: it cannot be had whole.
         """
         await self.have_index(image)
-        sizes = await asyncio.to_thread(self._images.blob_sizes, image)
+        is_patched = self._images.manifest(image).patches
+        look = self._census.lacking if is_patched else self._images.blob_sizes
+        sizes = await asyncio.to_thread(look, image)
         lacking = [(d, size) for d, size in sizes.items() if not self._cas.has(d)]
         random.shuffle(lacking)  # Hosts that begin together then have something for each other.
         await self._fetcher.fetch_many(lacking)
         for d, _ in lacking:  # Big ones, and those that did not come with the others.
             await self._fetcher.fetch(d)
+
+    async def plain_image(self, image: ImageId) -> ImageId:
+        """An image that may be patched, as one that can be mounted; see ``Flats.of``."""
+        await self.have_index(image)
+        return await self._flats.of(image)
+
+    async def have_pieces(self, image: ImageId) -> None:
+        """Have all that a new index of a patched image needs; errors as ``have_blob``."""
+        await have_pieces(self._images, self._fetcher, image)
 
     async def mount_rootfs(
         self,
@@ -423,11 +444,17 @@ class FileSystem:
 
     async def needed(self) -> Needed:
         """What the present roots are made of must not be collected (``GarbageRoots``)."""
-        images = (image for root in self._roots.values() for image in root.images)
-        return Needed(cached_images=frozenset(images))
+        return Needed(cached_images=self._in_use())
+
+    def _in_use(self) -> frozenset[ImageId]:
+        return frozenset(image for root in self._roots.values() for image in root.images)
 
     def expect_deletions(self) -> None:
         """Blobs were deleted on purpose: no reason to look at every image again."""
+        self._census.forget()
+        self._unwatch()
+
+    def _unwatch(self) -> None:
         if self._layers is not None:
             self._layers.expect_deletions()
 

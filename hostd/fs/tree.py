@@ -28,6 +28,14 @@ SYMLINKS_MAX = 40
 """Links followed while one path is resolved, as in Linux (path_resolution(7))."""
 
 
+class Piece(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A part of a file's content: a blob, or the bytes themselves."""
+
+    size: int
+    digest: Digest | None
+    data: bytes = b""
+
+
 class Node(msgspec.Struct, frozen=True, eq=False, gc=False, kw_only=True):
     """One inode. Equal by identity: two names are hard links if they hold the same object.
 
@@ -51,6 +59,8 @@ class Node(msgspec.Struct, frozen=True, eq=False, gc=False, kw_only=True):
     """Regular files up to 1 KiB: the content itself."""
     size: int = 0
     """Of regular files, in bytes."""
+    pieces: tuple[Piece, ...] = ()
+    """Layers only: the content of a file that grows, whose ``digest`` may name no blob."""
     children: dict[bytes, Node] = {}
     """Of directories, by name."""
     opaque: bool = False
@@ -77,7 +87,7 @@ class Node(msgspec.Struct, frozen=True, eq=False, gc=False, kw_only=True):
 
     def replace(self, **changes: Any) -> Node:
         """The same inode with other attributes; a directory gets its own dict of children."""
-        if self.children and "children" not in changes:
+        if "children" not in changes and self.children:
             changes["children"] = dict(self.children)
         return msgspec.structs.replace(self, **changes)
 
@@ -105,6 +115,12 @@ def blob_file(digest: Digest, size: int, mode: int = 0o644, **attributes: Any) -
 def whiteout() -> Node:
     """The mark in a layer that a name is gone."""
     return Node(mode=stat.S_IFCHR, rdev=0)
+
+
+def facts_of(node: Node) -> tuple[object, ...]:
+    """All of a node but its children and marks, to be compared; its time comes first."""
+    content = (node.target, node.digest, node.inline, node.size if node.digest else 0, node.rdev)
+    return node.mtime_ns, node.mode, node.uid, node.gid, node.xattrs, *content
 
 
 def split(path: bytes) -> list[bytes]:

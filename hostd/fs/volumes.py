@@ -11,25 +11,17 @@ from __future__ import annotations
 import os
 import stat
 from collections.abc import Iterable, Iterator, Sequence
-from pathlib import Path
 from typing import Final
 
 import msgspec
 
 from hostd.errors import AlreadyExistsError, InvalidError, NotFoundError
-from hostd.fs.batch import Batch
-from hostd.fs.cas import CAS
-from hostd.fs.erofs_format import INLINE_MAX
-from hostd.fs.ingest import UpperWalk, file_xattrs
-from hostd.fs.tree import Node, Tree, directory, merge_layer, place, split, whiteout
+from hostd.fs.tree import Node, Tree, directory, facts_of, place, split, whiteout
 
 ROOT_MODE: Final = 0o777
 """Of an empty volume: containers run as any user."""
 SETTLED_NS: Final = 50_000_000
 """A file written so shortly before it was read may change again within the same time stamp."""
-
-Known = dict[tuple[int, int, int, int], Node]
-"""Files that were read already, by inode, size, time of the content and of the attributes."""
 
 
 def empty_volume() -> Tree:
@@ -40,61 +32,10 @@ def empty_volume() -> Tree:
 # --- what a container changed ---------------------------------------------------------------------
 
 
-def read_layer(upper: Path, cas: CAS, known: Known, *, now_ns: int) -> Node:
-    """The writable layer of a container; its blobs are on disk when this returns.
-
-    Args:
-        upper: the directory.
-        cas: takes the content.
-        known: of earlier reads of this layer; files that did not change since are not read again.
-        now_ns: the wall clock.
-
-    Raises:
-        StorageFullError: no space is left.
-    """
-    with Batch(cas, move=False) as batch:
-        walk = _LiveWalk(batch, known, now_ns)
-        walk.start(os.fsencode(upper))
-        batch.commit()
-    return walk.root
-
-
-class _LiveWalk(UpperWalk):
-    """Reads files that others may be writing: it stores a copy, hashed after it was made."""
-
-    def __init__(self, batch: Batch, known: Known, now_ns: int) -> None:
-        super().__init__(batch)
-        self._known = known
-        self._now_ns = now_ns
-
-    def regular(self, fd: int, status: os.stat_result, real: bytes) -> Node:
-        key = (status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns)
-        node = self._known.get(key)
-        if node is not None:
-            return node
-        names = os.listxattr(fd)
-        data = os.read(fd, INLINE_MAX + 1)
-        is_small = len(data) <= INLINE_MAX
-        digest, size = (None, len(data)) if is_small else self.batch.add_copy(fd)
-        node = Node(
-            mode=status.st_mode,
-            uid=status.st_uid,
-            gid=status.st_gid,
-            mtime_ns=status.st_mtime_ns,
-            xattrs=file_xattrs(fd, names) if names else {},
-            inline=data if is_small else None,
-            digest=digest,
-            size=size,
-        )
-        if status.st_ctime_ns < self._now_ns - SETTLED_NS:
-            self._known[key] = node
-        return node
-
-
 def changes_between(before: Node | None, after: Node) -> Node | None:
     """What a layer has that an earlier state of it had not, as a layer; None: nothing."""
     if before is None or not (before.is_dir and after.is_dir):
-        return None if before is not None and _facts(before) == _facts(after) else after
+        return None if before is not None and facts_of(before) == facts_of(after) else after
     if after.opaque and not before.opaque:
         return after
     children = {}
@@ -106,7 +47,7 @@ def changes_between(before: Node | None, after: Node) -> Node | None:
         # What lay in the layer only leaves no mark there when it is deleted.
         if name not in after.children and not node.is_whiteout:
             children[name] = whiteout()
-    if not children and _facts(before)[1:] == _facts(after)[1:]:
+    if not children and facts_of(before)[1:] == facts_of(after)[1:]:
         return None
     return after.replace(children=children, opaque=False)
 
@@ -126,11 +67,6 @@ def unflattened(rows: Sequence[tuple[int, bytes, Node]]) -> Node:
     for parent, name, node in rows[1:]:
         rows[parent][2].children[name] = node
     return rows[0][2]
-
-
-def _facts(node: Node) -> tuple[object, ...]:
-    content = (node.target, node.digest, node.inline, node.size if node.digest else 0, node.rdev)
-    return node.mtime_ns, node.mode, node.uid, node.gid, node.xattrs, *content
 
 
 # --- what clients ask for -------------------------------------------------------------------------
@@ -207,8 +143,8 @@ def _described(path: bytes, node: Node) -> FileFacts:
     )
 
 
-def with_files(tree: Tree, files: Iterable[tuple[str, Node]], *, force: bool, now_ns: int) -> Tree:
-    """The tree with these files in it; directories on the way are made.
+def with_files(tree: Tree, files: Iterable[tuple[str, Node]], *, force: bool, now_ns: int) -> Node:
+    """The layer that puts these files into a tree; directories on the way are made.
 
     Raises:
         AlreadyExistsError: a file is there already, and ``force`` is not set.
@@ -226,7 +162,7 @@ def with_files(tree: Tree, files: Iterable[tuple[str, Node]], *, force: bool, no
             raise InvalidError(f"volume has a directory at {path!r}, expected a file or nothing")
         _check_way(tree, inside)
         place(layer, inside, node)
-    return merge_layer(tree, Tree(_timed(layer, now_ns)))
+    return _timed(layer, now_ns)
 
 
 def _check_way(tree: Tree, path: bytes) -> None:
@@ -245,8 +181,8 @@ def _timed(node: Node, now_ns: int) -> Node:
     return node.replace(children=children, mtime_ns=node.mtime_ns or now_ns)
 
 
-def without(tree: Tree, path: str, *, recursive: bool) -> Tree:
-    """The tree without this file or directory.
+def without(tree: Tree, path: str, *, recursive: bool) -> Node:
+    """The layer that removes this file or directory from a tree.
 
     Raises:
         NotFoundError: nothing is there.
@@ -263,17 +199,17 @@ def without(tree: Tree, path: str, *, recursive: bool) -> Tree:
     node = tree.lookup(inside)
     if node is None:
         raise NotFoundError(f"volume has no {path!r}", path=path)
-    if node.children and not recursive:
+    if not recursive and node.children:
         raise InvalidError(f"{path!r} is a directory with files", hint="recursive=True removes it")
     layer = directory(implicit=True)
     place(layer, inside, whiteout())
-    return merge_layer(tree, Tree(layer))
+    return layer
 
 
 def with_copies(
     tree: Tree, sources: Sequence[str], target: str, *, recursive: bool, now_ns: int
-) -> Tree:
-    """The tree with copies of these files, in the way of ``cp``: into a directory, or as a name.
+) -> Node:
+    """The layer with copies of these files, in the way of ``cp``: into a directory, or as a name.
 
     Raises:
         NotFoundError: a source is not there, or several go to what is no directory.

@@ -339,5 +339,7 @@ class VolumeUsage(Reply, frozen=True, kw_only=True):
     logical_bytes: int
     """Sizes of the files in the newest versions."""
     physical_bytes: int
-    """Blobs of all versions that are kept, each counted once, without replicas."""
+    """Disk space of all versions that are kept, each blob counted once, without replicas."""
     quota_bytes: int | None
+    garbage_bytes: int = 0
+    """What dropped versions and copies for mounts take on the leader's disk until collected."""

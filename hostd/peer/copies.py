@@ -120,6 +120,7 @@ class Copies:
             got = Content([], [])
             for image in wanted.images:
                 with _unless_lost(image):
+                    await self._fs.have_index(image)
                     await self._fs.prepare_image(image)
                     await self._fs.complete_image(image)
                     got.images.append(image)

@@ -17,12 +17,11 @@ import asyncio
 import errno
 import os
 import time
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
-
-import msgspec
 
 from hostd.clock import Clock, scaled
 from hostd.errors import (
@@ -33,14 +32,13 @@ from hostd.errors import (
     NotFoundError,
     QuotaExceededError,
 )
-from hostd.fs import Node, Tree, merge_layer
-from hostd.fs.tree import directory
-from hostd.fs.volumes import Known, changes_between, flattened, read_layer, unflattened
+from hostd.fs.writable import LayerReader, changes_of
+from hostd.ids import ImageId
 from hostd.log import get_logger
 from hostd.model import VolumeMount
 from hostd.runtime import rootfs as roots
+from hostd.runtime.committed import Committed
 from hostd.runtime.live_mount import LiveMount, change_inside
-from hostd.runtime.notes import read_note, write_note
 from hostd.runtime.spec import BindMount
 from hostd.runtime.volumes import VolumeWriter
 
@@ -67,46 +65,13 @@ class VolumeParts:
     clock: Clock
 
 
-class _Committed(msgspec.Struct, frozen=True):
-    """What the next daemon must know of an overlay."""
-
-    seen: int
-    told: list[tuple[int, bytes, Node]]
-
-
-@dataclass(slots=True)
+@dataclass(frozen=True, slots=True)
 class _Overlay:
     """One version of the volume below a writable layer."""
 
     root: RootFS
-    seen: int
-    """The version that it shows; -1: its own changes over an older one."""
-    told: Node = field(default_factory=lambda: directory(implicit=True))
-    """The writable layer as the last commit found it."""
-    known: Known = field(default_factory=dict)
-    is_noted: bool = True
-    """False: the note is older than the last commit."""
-
-    @classmethod
-    def read(cls, root: RootFS) -> _Overlay:
-        """As an earlier daemon left it; blocking."""
-        noted = read_note(root.upper.with_name("committed"), _Committed)
-        return cls(root, -1) if noted is None else cls(root, noted.seen, unflattened(noted.told))
-
-    def note(self) -> None:
-        """Write it down for the next daemon; blocking."""
-        noted = _Committed(self.seen, flattened(self.told))
-        write_note(self.root.upper.with_name("committed"), noted)
-
-    async def renew_note(self) -> None:
-        """After a commit, which stands also when this fails: the next one then tries again."""
-        self.is_noted = False
-        try:
-            await asyncio.to_thread(self.note)
-        except OSError as error:
-            log.warning("commit not noted for the next daemon", error=str(error))
-        else:
-            self.is_noted = True
+    committed: Committed
+    reader: LayerReader
 
 
 class AttachedVolume:
@@ -161,26 +126,37 @@ class AttachedVolume:
         for serial in sorted(int(n.removeprefix(prefix)) for n in roots if n.startswith(prefix)):
             self._roots_made = serial
             if (root := self._parts.fs.adopt_rootfs(f"{prefix}{serial}")) is not None:
-                self._overlays.append(await asyncio.to_thread(_Overlay.read, root))
+                committed = await asyncio.to_thread(Committed.read, root.upper)
+                self._overlays.append(self._overlay(root, root.images[0], committed))
         return bool(self._overlays)
 
     @property
     def _seen(self) -> int:
         """The version that the container sees; -1: none exactly."""
-        return self._overlays[0].seen if len(self._overlays) == 1 else -1
+        return self._overlays[0].committed.seen if len(self._overlays) == 1 else -1
 
     async def _mounted(self) -> _Overlay:
         version, image = await self._parts.writer.newest(self.mount.volume_id)
         self._roots_made += 1
         name = f"{self._name}-{self._roots_made}"
+        plain = await self._parts.fs.plain_image(image)
         root = await self._parts.fs.mount_rootfs(
-            name, [image], plain_upper=True, is_shifted=self._is_shifted
+            name, [plain], plain_upper=True, is_shifted=self._is_shifted
         )
-        return _Overlay(root, version)
+        return self._overlay(root, image, Committed(root.upper, version))
+
+    def _overlay(self, root: RootFS, image: ImageId, committed: Committed) -> _Overlay:
+        below = partial(self._parts.writer.node_at, image)
+        return _Overlay(root, committed, LayerReader(root.upper, self._parts.cas, below))
+
+    @property
+    def uppers(self) -> list[Path]:
+        """Its writable layers."""
+        return [overlay.root.upper for overlay in self._overlays]
 
     def _source(self, overlay: _Overlay) -> Path:
         """Prepare the directory of the volume that the container gets; blocking."""
-        overlay.note()
+        overlay.committed.note()
         root = overlay.root
         if not self.mount.sub_path:
             return root.path
@@ -213,24 +189,23 @@ class AttachedVolume:
         return version
 
     async def _commit_overlay(self, overlay: _Overlay, *, is_draft: bool) -> int:
-        upper, now_ns = overlay.root.upper, self._parts.clock.wall_us() * 1000
+        committed, now_ns = overlay.committed, self._parts.clock.wall_us() * 1000
         started = time.monotonic()
-        layer = await asyncio.to_thread(
-            read_layer, upper, self._parts.cas, overlay.known, now_ns=now_ns
-        )
+        update = await asyncio.to_thread(overlay.reader.read, committed.told, now_ns=now_ns)
+        changes = await asyncio.to_thread(changes_of, committed.told, update)
         took_s = time.monotonic() - started
         self.due_at = time.monotonic() + max(COMMIT_EVERY_S, READ_SHARE * took_s)
-        changes = changes_between(overlay.told, layer)
-        if changes is None or (not changes.children and overlay.told.implicit):
-            if not overlay.is_noted:
-                await overlay.renew_note()
-            return overlay.seen
+        if changes is None or (not changes.children and committed.told.implicit):
+            overlay.reader.confirm()
+            if not committed.is_noted:
+                await asyncio.to_thread(committed.renew_note)
+            return committed.seen
         done = await self._parts.writer.change(
-            self.mount.volume_id, _over(changes), writer=self._container_id, is_draft=is_draft
+            self.mount.volume_id, lambda _: changes, writer=self._container_id, is_draft=is_draft
         )
-        overlay.told = layer
-        overlay.seen = done.version if done.base == overlay.seen else -1
-        await overlay.renew_note()
+        committed.advance(update, done.version if done.base == committed.seen else -1)
+        overlay.reader.confirm()
+        await asyncio.to_thread(committed.renew_note)
         return done.version
 
     async def close(self) -> list[str]:
@@ -245,7 +220,7 @@ class AttachedVolume:
 
     async def _commit_at_last(self) -> bool:
         for overlay in self._overlays:
-            overlay.known = {}  # What a mapped file got last does not always show in its times.
+            overlay.reader.finish()  # A mapped file's last writes may not show in its times.
         for attempt in range(LAST_TRIES):
             try:
                 await self._commit()
@@ -293,6 +268,7 @@ class AttachedVolume:
             if not self.mount.read_only:
                 # Written between the commit and the swap: committed now, seen at the next reload.
                 await self._commit_overlay(self._overlays[0], is_draft=False)
+            self._overlays[0].reader.finish()
             await self._parts.fs.unmount_rootfs(self._overlays.pop(0).root)
 
     def _replace_mount(self, pid: int, new: RootFS, source: Path) -> None:
@@ -320,10 +296,6 @@ def _not_reloaded(pid: int, target: str, error: OSError) -> Error:
         f"{text}: {error.strerror}",
         hint="mount it at a path without links and apart from other mounts, such as /data",
     )
-
-
-def _over(changes: Node) -> Callable[[Tree], Tree]:
-    return lambda tree: merge_layer(tree, Tree(changes))
 
 
 def open_below(pid: int, directory: str) -> str:

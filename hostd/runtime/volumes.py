@@ -1,25 +1,26 @@
-"""New versions of volumes: a change of the newest tree, stored and then told to the state."""
+"""New versions of volumes: a change of the newest one, stored and then told to the state."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, TypeVar
+from functools import partial
+from typing import TYPE_CHECKING
 
 from hostd.clock import Clock
-from hostd.errors import BlobMissingError, ConflictError, NotFoundError
-from hostd.fs import Tree
+from hostd.errors import ConflictError, Error
+from hostd.fs import Node, Tree
+from hostd.fs.patching import change_of, save_patched, view_of, whole_tree
+from hostd.fs.volume_space import Space, measure
 from hostd.fs.volumes import empty_volume
-from hostd.ids import Digest, ImageId
+from hostd.ids import ImageId
 from hostd.model import ImageConfig
 from hostd.store import CommitVolume, Store, VersionRow
 from hostd.store.objects import missing
 
 if TYPE_CHECKING:
     from hostd.fs import FileSystem, ImageStore
-
-T = TypeVar("T")
 
 TRIES = 50
 """Of a commit that others overtake. Each try means that another one succeeded."""
@@ -69,28 +70,31 @@ class VolumeWriter:
         return 0, await asyncio.to_thread(self._images.save, empty_volume(), ImageConfig())
 
     async def tree(self, image: ImageId) -> Tree:
-        """The files of a version, which may have been written on another host."""
-        return await self._read(self._images.tree, image)
+        """The files of a version, which may have been written on another host; read on demand."""
+        await self._have(image)
+        return (await asyncio.to_thread(view_of, self._images, image)).tree
 
-    async def blob_sizes(self, image: ImageId) -> dict[Digest, int]:
-        """All that a version takes in the content store: its index holds the small files."""
-        sizes = await self._read(self._images.blob_sizes, image)
-        manifest = self._images.manifest(image)
-        return {**sizes, Digest(manifest.index): manifest.index_bytes}
-
-    async def _read(self, read: Callable[[ImageId], T], image: ImageId) -> T:
+    def node_at(self, image: ImageId, path: bytes) -> Node | None:
+        """What a version has at a path, if this host can tell; blocking."""
         try:
-            return await asyncio.to_thread(read, image)
-        except (NotFoundError, BlobMissingError):
-            if self._fs is None:
-                raise
-            await self._fs.prepare_image(image)
-            return await asyncio.to_thread(read, image)
+            return view_of(self._images, image).tree.lookup(path)
+        except Error:
+            return None
+
+    async def space(self, volumes: Collection[str], kept: Collection[ImageId]) -> Space:
+        """What these volumes take, whose versions those are."""
+        for image in kept:
+            await self._have(image)
+        return await asyncio.to_thread(measure, self._images, volumes, kept)
+
+    async def _have(self, image: ImageId) -> None:
+        if self._fs is not None:
+            await self._fs.have_index(image)
 
     async def change(
         self,
         volume_id: str,
-        edit: Callable[[Tree], Tree],
+        edit: Callable[[Tree], Node],
         *,
         writer: str = "",
         is_draft: bool = False,
@@ -100,7 +104,7 @@ class VolumeWriter:
 
         Args:
             volume_id: of the volume.
-            edit: makes the change; called again, in a thread, when another commit was faster.
+            edit: gives the change as a layer; called again, in a thread, when another was faster.
             writer: the container that commits, or nothing.
             is_draft: the same writer's next commit takes the place of this one.
             request_id: of a request that may be repeated; see ``Store.propose_once``.
@@ -108,12 +112,46 @@ class VolumeWriter:
         Raises:
             NotFoundError: there is no such volume; or what ``edit`` raises.
         """
+        make = partial(self._changed, volume_id, edit)
+        return await self._commit(volume_id, make, writer, request_id, is_draft=is_draft)
+
+    async def _changed(
+        self, volume_id: str, edit: Callable[[Tree], Node], image: ImageId
+    ) -> ImageId:
+        images = self._images
+        may_patch = self._store.all_hosts_know(3)
+
+        def patch() -> ImageId | Node:
+            view = view_of(images, image)
+            change = change_of(view, edit(view.tree))
+            if change.patch is None:
+                return image
+            return (may_patch and save_patched(images, image, change, volume_id)) or change.patch
+
+        def rewrite(layer: Node) -> ImageId:
+            tree = whole_tree(images, image, layer, sync=True)
+            return images.save(tree, ImageConfig(), volume=volume_id)
+
+        await self._have(image)
+        done = await asyncio.to_thread(patch)
+        if not isinstance(done, Node):
+            return done
+        if self._fs is not None:
+            await self._fs.have_pieces(image)
+        return await asyncio.to_thread(rewrite, done)
+
+    async def _commit(
+        self,
+        volume_id: str,
+        make: Callable[[ImageId], Awaitable[ImageId]],
+        writer: str,
+        request_id: str,
+        *,
+        is_draft: bool,
+    ) -> Committed:
         for _ in range(TRIES):
             base, image = await self.newest(volume_id)
-            before = await self.tree(image)
-            changed = await asyncio.to_thread(
-                lambda tree: self._images.save(edit(tree), ImageConfig()), before
-            )
+            changed = await make(image)
             if changed == image:
                 return Committed(base, image, base)
             try:
@@ -126,8 +164,12 @@ class VolumeWriter:
 
     async def restore(self, volume_id: str, row: VersionRow, *, request_id: str = "") -> Committed:
         """Make an earlier version the newest again."""
-        tree = await self.tree(row.image_id)
-        return await self.change(volume_id, lambda _: tree, request_id=request_id)
+
+        async def earlier(_: ImageId) -> ImageId:
+            await self._have(row.image_id)
+            return row.image_id
+
+        return await self._commit(volume_id, earlier, "", request_id, is_draft=False)
 
     async def _append(
         self,

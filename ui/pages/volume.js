@@ -102,5 +102,5 @@ function Versions({ id, thing }) {
 /** Asked for once: the host reads the index of every version for it. @param {{id: string}} props */
 function Usage({ id }) {
   return html`<${Loaded} of=${useResource(`/volumes/${id}/usage`)}>${(/** @type {any} */ use) => html`<${Facts} rows=${[
-    ["Newest version", bytes(use.logical_bytes)], ["All versions on disk", bytes(use.physical_bytes)], ["Quota", use.quota_bytes === null ? "none" : bytes(use.quota_bytes)]]} />`}<//>`;
+    ["Newest version", bytes(use.logical_bytes)], ["All versions on disk", bytes(use.physical_bytes)], ["Garbage", bytes(use.garbage_bytes)], ["Quota", use.quota_bytes === null ? "none" : bytes(use.quota_bytes)]]} />`}<//>`;
 }

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+from contextlib import ExitStack
 
 import msgspec
 from aiohttp import web
@@ -17,6 +18,8 @@ from hostd.control.objects import required
 from hostd.control.services import Services
 from hostd.errors import InvalidError
 from hostd.fs import Tree
+from hostd.fs.pieces import pieces_of
+from hostd.fs.tree import Piece
 from hostd.fs.volumes import find, listing
 from hostd.ids import ContainerId
 from hostd.model import (
@@ -66,21 +69,32 @@ async def read_volume_file(request: web.Request) -> web.StreamResponse:
     end = min(node.size, start + length)
     response = web.StreamResponse(headers={"Content-Type": "application/octet-stream"})
     response.content_length = end - start
-    if node.digest is None:
+    wanted, at = [], 0
+    for piece in pieces_of(node):
+        if max(start, at) < min(end, at + piece.size):
+            wanted.append((piece, max(start - at, 0), min(end - at, piece.size)))
+        at += piece.size
+    with ExitStack() as stack:
+        # All are opened first: what is missing is an error, and no answer that breaks off.
+        files = [await _opened(services, piece, stack) for piece, _, _ in wanted]
         await response.prepare(request)
-        await response.write((node.inline or b"")[start:end])
-        return response
-    await services.fs.have_blob(node.digest)
-    descriptor = await asyncio.to_thread(services.cas.open, node.digest)
-    try:
-        await response.prepare(request)
-        while start < end:
-            size = min(READ_BYTES, end - start)
-            await response.write(await asyncio.to_thread(os.pread, descriptor, size, start))
-            start += size
-        return response
-    finally:
-        os.close(descriptor)
+        for file, (piece, first, last) in zip(files, wanted, strict=True):
+            if file is None:
+                await response.write(piece.data[first:last])
+                continue
+            for offset in range(first, last, READ_BYTES):
+                size = min(READ_BYTES, last - offset)
+                await response.write(await asyncio.to_thread(os.pread, file, size, offset))
+    return response
+
+
+async def _opened(services: Services, piece: Piece, stack: ExitStack) -> int | None:
+    if piece.digest is None:
+        return None
+    await services.fs.have_blob(piece.digest)
+    descriptor = await asyncio.to_thread(services.cas.open, piece.digest)
+    stack.callback(os.close, descriptor)
+    return descriptor
 
 
 async def upload_volume_files(request: web.Request) -> web.Response:

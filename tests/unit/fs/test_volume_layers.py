@@ -2,14 +2,24 @@
 
 from __future__ import annotations
 
+import mmap
 import os
+import random
+import shutil
 import time
 from pathlib import Path
 
 import pytest
 
-from hostd.fs import CAS, Tree, directory, merge_layer
-from hostd.fs.volumes import changes_between, empty_volume, read_layer
+from hostd.fs import CAS, Tree, layer_watch, merge_layer, writable
+from hostd.fs.ingest import ingest_directory
+from hostd.fs.pieces import joined
+from hostd.fs.tree import differences
+from hostd.fs.volumes import empty_volume
+from hostd.fs.writable import LayerReader, changes_of
+from hostd.runtime.committed import Committed
+
+watched = pytest.mark.skipif(not layer_watch.is_supported(), reason="needs Linux 6.5")
 
 
 class Writer:
@@ -17,20 +27,34 @@ class Writer:
 
     def __init__(self, upper: Path, cas: CAS) -> None:
         self.upper, self.cas = upper, cas
-        self.told, self.known = directory(implicit=True), {}
-        upper.mkdir()
+        self.committed, self.reader = Committed(upper, 0), LayerReader(upper, cas, lambda _: None)
+        upper.mkdir(parents=True)
 
     def commit(self, tree: Tree) -> Tree:
-        later_ns = time.time_ns() + 10**9
-        layer = read_layer(self.upper, self.cas, self.known, now_ns=later_ns)
-        changes = changes_between(self.told, layer)
-        self.told = layer
-        return tree if changes is None else merge_layer(tree, Tree(changes))
+        update = self.reader.read(self.committed.told, now_ns=time.time_ns())
+        changes = changes_of(self.committed.told, update)
+        self.reader.confirm()
+        if changes is None:
+            return tree
+        self.committed.advance(update, 1)
+        self.committed.renew_note()
+        return merge_layer(tree, Tree(joined(self.cas, changes, sync=False)))
 
 
 @pytest.fixture
 def cas(tmp_path):
     return CAS(tmp_path / "cas")
+
+
+@pytest.fixture
+def large(tmp_path, cas, monkeypatch):
+    """A layer that is watched, and its first commit."""
+    monkeypatch.setattr(writable, "WATCH_FROM", 20)
+    writer = Writer(tmp_path / "1" / "upper", cas)
+    for number in range(50):
+        (writer.upper / f"f{number}").write_text("x")
+    yield writer, writer.commit(empty_volume())
+    writer.reader.finish()
 
 
 def names(tree):
@@ -63,5 +87,81 @@ def test_unchanged_layer_has_nothing_to_tell(tmp_path, cas):
     writer = Writer(tmp_path / "1", cas)
     (writer.upper / "big").write_bytes(b"b" * 5000)
     tree = writer.commit(empty_volume())
-    assert len(writer.known) == 1
     assert writer.commit(tree) is tree
+
+
+@watched
+def test_of_a_large_layer_only_what_was_touched_is_read_and_noted(large):
+    writer, tree = large
+    note = writer.upper.with_name("committed")
+    before = note.read_bytes()
+    (writer.upper / "f7").write_text("new")
+    tree = writer.commit(tree)
+    assert (writer.reader.names_read, names(tree)["/f7"]) == (1, b"new")
+    assert note.read_bytes() == before
+    assert (writer.commit(tree), writer.reader.names_read) == (tree, 0)
+
+
+@watched
+def test_writes_through_a_mapping_or_another_name_are_found(large):
+    writer, tree = large
+    with (writer.upper / "f1").open("r+b") as file, mmap.mmap(file.fileno(), 1) as mapped:
+        tree = writer.commit(writer.commit(tree))
+        mapped[0:1] = b"m"
+        tree = writer.commit(tree)
+        assert names(tree)["/f1"] == b"m"
+    os.link(writer.upper / "f2", writer.upper / "twin")
+    (writer.upper / "twin").write_text("both")
+    assert names(writer.commit(tree))["/f2"] == b"both"
+
+
+@watched
+def test_a_reading_that_was_not_committed_is_made_again(large):
+    writer, tree = large
+    (writer.upper / "f1").unlink()
+    writer.reader.read(writer.committed.told, now_ns=0)
+    assert "/f1" not in names(writer.commit(tree))
+
+
+@watched
+def test_lost_events_make_it_read_everything(large):
+    writer, tree = large
+    for number in range(int(Path("/proc/sys/fs/inotify/max_queued_events").read_text()) + 9):
+        os.close(os.open(writer.upper / f"f{number % 2}", os.O_RDONLY))
+    (writer.upper / "f9").write_text("late")
+    assert names(writer.commit(tree))["/f9"] == b"late"
+
+
+@watched
+@pytest.mark.parametrize("seed", range(3))
+def test_commits_and_their_notes_follow_whatever_happens_in_a_watched_layer(large, cas, seed):
+    (writer, tree), dice = large, random.Random(seed)
+
+    def some() -> Path:
+        return writer.upper.joinpath(*dice.choices("abc", k=dice.randint(1, 3)))
+
+    def append() -> None:
+        with some().open("ab") as file:
+            file.write(dice.randbytes(dice.choice((9, 700, 3000))))
+
+    steps = (
+        *[append, lambda: some().mkdir(parents=True)] * 2,
+        lambda: some().rename(some()),
+        lambda: some().unlink(),
+        lambda: shutil.rmtree(some()),
+        lambda: some().chmod(dice.choice((0o700, 0o755))),
+        lambda: some().symlink_to("nowhere/at/all"),
+    )
+    for _ in range(40):
+        for step in dice.choices(steps, k=6):
+            try:
+                step()
+            except OSError:
+                continue
+        tree = writer.commit(tree)
+        noted = Committed.read(writer.upper).told
+        assert differences(Tree(noted), Tree(writer.committed.told)) == []
+        copy = shutil.copytree(writer.upper, writer.upper.with_name("copy"), symlinks=True)
+        writer.reader.watch.take(None)  # The copy has opened every file.
+        assert differences(tree, ingest_directory(copy, cas, sync=False)) == []
+        shutil.rmtree(copy)

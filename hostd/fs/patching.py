@@ -1,0 +1,177 @@
+"""Changing an image at the cost of the change: by a patch, and now and then by a new index.
+
+The newest patches are merged whenever one is less than twice as long as the next, so there are few.
+A new index is written when the patches have grown to a quarter of the old one. Both cost about as
+much as the changes that led there, times the logarithm of their number.
+"""
+
+from __future__ import annotations
+
+import stat
+from dataclasses import dataclass, field
+from typing import Final
+
+import msgspec
+
+from hostd.fs.erofs import write_index
+from hostd.fs.image import ImageStore
+from hostd.fs.patches import INLINE_BYTES_MAX, Patch, Patches, composed
+from hostd.fs.pieces import joined
+from hostd.fs.tree import Node, Tree, facts_of, merge_layer
+from hostd.fs.view import View
+from hostd.ids import ImageId
+from hostd.model import ImageConfig
+
+PATCHED_BYTES_MIN: Final = 16 << 10
+"""Patches may be so long whatever the index is."""
+ROW_BYTES_MIN: Final = 32
+
+
+@dataclass(slots=True)
+class Change:
+    """A layer, reduced to what it changes in an image."""
+
+    patch: Node | None = None
+    """None: nothing."""
+    entries: int = 0
+    size_bytes: int = 0
+    """By how much the image grows."""
+    has_hard_links: bool = False
+    """A patch can neither hold nor count them."""
+    placed: set[int] = field(default_factory=set)
+    """Identities of the nodes that are no directories."""
+
+
+def view_of(images: ImageStore, image: ImageId) -> View:
+    """The files of an image, plain or patched."""
+    return View(images.open_index(images.base_of(image)), images.patches_of(image))
+
+
+def change_of(view: View, layer: Node) -> Change:
+    """What a layer does to an image."""
+    change = Change()
+    change.patch = _reduced(view.tree.root, layer, change)
+    change.has_hard_links |= view.saw_hard_link
+    return change
+
+
+def _reduced(old: Node | None, new: Node, change: Change) -> Node | None:
+    if old is not None and not (old.is_dir and new.is_dir and not new.opaque):
+        if not new.is_dir and facts_of(old) == facts_of(new) and id(new) not in change.placed:
+            return None
+        for _, gone in Tree(old).walk():
+            _count(gone, change, -1)
+        return new if new.is_whiteout else _reduced(None, new, change)
+    if new.is_whiteout:
+        return None
+    if old is None:
+        _count(new, change, 1)
+    if not new.is_dir:
+        change.has_hard_links |= id(new) in change.placed
+        change.placed.add(id(new))
+        return new
+    children = {}
+    for name, node in new.children.items():
+        below = None if old is None else old.children.get(name)
+        if (reduced := _reduced(below, node, change)) is not None:
+            children[name] = reduced
+    top = old if old is not None and new.implicit else new
+    if old is not None and not children and facts_of(old) == facts_of(top):
+        return None
+    return top.replace(children=children, opaque=old is None, implicit=False, packed=None)
+
+
+def _count(node: Node, change: Change, sign: int) -> None:
+    change.entries += sign
+    change.size_bytes += sign * node.size if stat.S_ISREG(node.mode) else 0
+
+
+def save_patched(images: ImageStore, image: ImageId, change: Change, volume: str) -> ImageId | None:
+    """Store an image with a change as a patch; None: it is time for a new index.
+
+    Raises:
+        InvalidError: the change cannot be in an image.
+        StorageFullError: no space is left.
+    """
+    assert change.patch is not None, image
+    manifest = images.manifest(image)
+    parts = list(manifest.patches.parts) if manifest.patches else []
+    entries, base = manifest.entries + change.entries, images.manifest(images.base_of(image))
+
+    def is_too_long(size: int, *others: Patch) -> bool:
+        whole_bytes = manifest.index_bytes + sum(each.pieced_bytes for each in (*parts, *others))
+        return size + sum(each.size for each in parts) > max(PATCHED_BYTES_MIN, whole_bytes // 4)
+
+    has_shrunk = entries < base.entries // 2
+    if change.has_hard_links or has_shrunk or is_too_long(ROW_BYTES_MIN * len(change.placed)):
+        return None
+    check_patch(layer := change.patch)
+    top = images.patches.encode(layer)
+    while parts and parts[-1].size < max(2 * top.size, INLINE_BYTES_MAX):
+        layer = composed(images.patches.layer(parts.pop()), layer)
+        top = images.patches.encode(layer)
+    if is_too_long(top.size, top):
+        return None
+    below = manifest.patches.base if manifest.patches else images.cas.put_bytes(images.text(image))
+    return images.save_manifest(
+        msgspec.structs.replace(
+            manifest,
+            entries=entries,
+            size_bytes=manifest.size_bytes + change.size_bytes,
+            big_files=(),
+            patches=Patches(below, (*parts, images.patches.store(top, layer))),
+            volume=volume or msgspec.UNSET,
+        )
+    )
+
+
+def check_patch(layer: Node) -> None:
+    """InvalidError unless an index could hold all that it brings."""
+    write_index(merge_layer(Tree(), Tree(layer)))
+
+
+def whole_tree(images: ImageStore, image: ImageId, *more: Node, sync: bool) -> Tree:
+    """All files of an image with further layers, as an index takes them; its pieces must be here.
+
+    Raises:
+        BlobMissingError, BlobCorruptError: of a piece.
+    """
+    tree, patch = images.tree(images.base_of(image)), None
+    for layer in (*images.patches_of(image), *more):
+        patch = composed(patch, layer)
+    return tree if patch is None else merge_layer(tree, Tree(joined(images.cas, patch, sync=sync)))
+
+
+def save_with_pieces(images: ImageStore, tree: Tree, config: ImageConfig) -> ImageId:
+    """As ``ImageStore.save``, for a tree in which files may have pieces: those become a patch."""
+    plain, patch = _split(tree.root)
+    image = images.save(Tree(plain), config)
+    if patch is None:
+        return image
+    manifest = images.manifest(image)
+    files = [node for _, node in Tree(patch).walk() if node.pieces]
+    top = images.patches.store(images.patches.encode(patch), patch)
+    return images.save_manifest(
+        msgspec.structs.replace(
+            manifest,
+            entries=manifest.entries + len(files),
+            size_bytes=manifest.size_bytes + top.pieced_bytes,
+            big_files=(),
+            patches=Patches(images.cas.put_bytes(images.text(image)), (top,)),
+        )
+    )
+
+
+def _split(node: Node) -> tuple[Node, Node | None]:
+    """A directory without its files that have pieces, and one with only those."""
+    plain, patch = {}, {}
+    for name, child in node.children.items():
+        if child.is_dir:
+            plain[name], below = _split(child)
+            if below is not None:
+                patch[name] = below
+        else:
+            (patch if child.pieces else plain)[name] = child
+    if not patch:
+        return node, None
+    return node.replace(children=plain), node.replace(children=patch, packed=None)

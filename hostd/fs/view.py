@@ -1,0 +1,79 @@
+"""An index and its patches as a tree whose nodes are read when they are asked for."""
+
+from __future__ import annotations
+
+import stat
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Final, cast
+
+import msgspec
+
+from hostd.fs.index import IndexReader
+from hostd.fs.tree import Node, Tree
+
+SEARCHES_MAX: Final = 64
+"""In one directory; for more names it is quicker to read all of it."""
+
+
+class View:
+    """For one reader and a short time: it keeps every node that it has made."""
+
+    def __init__(self, index: IndexReader, patches: Sequence[Node]) -> None:
+        """``patches`` come oldest first."""
+        self.index = index
+        self.saw_hard_link = False
+        """A file that was asked for has several names."""
+        self.tree = Tree(_directory(self, patches[::-1], index.root_nid))
+
+
+def _directory(view: View, layers: Sequence[Node], nid: int | None) -> Node:
+    """``layers`` are the same directory in the patches, newest first; ``nid`` in the index."""
+    top = layers[0] if layers else view.index.node(cast(int, nid))
+    children = cast(dict[bytes, Node], _Children(view, layers, nid))
+    return msgspec.structs.replace(top, children=children, opaque=False)
+
+
+class _Children(Mapping[bytes, Node]):
+    def __init__(self, view: View, layers: Sequence[Node], nid: int | None) -> None:
+        self._view = view
+        self._layers = layers
+        self._nid = nid
+        self._found: dict[bytes, Node | None] = {}
+
+    def __getitem__(self, name: bytes) -> Node:
+        if name not in self._found:
+            self._found[name] = self._find(name)
+        if (node := self._found[name]) is None:
+            raise KeyError(name)
+        return node
+
+    def _find(self, name: bytes) -> Node | None:
+        layers: list[Node] = []
+        for node in (each.children[name] for each in self._layers if name in each.children):
+            if not node.is_dir:
+                return None if node.is_whiteout else node
+            layers.append(node)
+            if node.opaque:
+                return _directory(self._view, layers, None)
+        index, nid = self._view.index, None
+        if self._nid is not None:
+            is_busy = len(self._found) > SEARCHES_MAX
+            nid = (index.lookup if is_busy else index.search)(self._nid, name)
+        if nid is None or stat.S_ISDIR((attributes := index.stat(nid)).mode):
+            return _directory(self._view, layers, nid) if layers or nid is not None else None
+        if layers:
+            return _directory(self._view, layers, None)
+        self._view.saw_hard_link |= attributes.nlink > 1
+        return index.node(nid)
+
+    def __iter__(self) -> Iterator[bytes]:
+        is_there: dict[bytes, bool] = {}
+        if self._nid is not None:
+            self._view.index.lookup(self._nid, b".")  # It keeps the names.
+            is_there = {name: True for name, _, _ in self._view.index.readdir(self._nid)}
+        for layer in reversed(self._layers):
+            is_there.update((name, not node.is_whiteout) for name, node in layer.children.items())
+        return (name for name, there in is_there.items() if there)
+
+    def __len__(self) -> int:
+        return sum(1 for _ in self)
