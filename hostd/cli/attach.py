@@ -15,7 +15,7 @@ import click
 
 from hostd.cli.group import Command
 from hostd.cli.job_refs import find_job, is_whole_array
-from hostd.cli.logs import task_prefix
+from hostd.cli.logs import prefix
 from hostd.cli.settings import Settings
 from hostd.cli.units import plain
 from hostd.cli.user_code import UserCodeError, text_of
@@ -164,7 +164,7 @@ class _Log:
                 self._steps += 1
                 self.last_note = line["text"] if line["stream"] == "system" else self.last_note
                 target = sys.stdout if line["stream"] == "stdout" else sys.stderr
-                print(task_prefix(line) * self._is_array + line["text"], file=target, flush=True)
+                print(prefix(line, task=self._is_array) + line["text"], file=target, flush=True)
                 self._steps += 1
 
 

@@ -29,7 +29,7 @@ def is_whole_array(job: dict[str, Any]) -> bool:
 
 
 def container_id(settings: Settings, ref: str) -> str:
-    """The container in which a job runs; any other id as it is.
+    """The container in which a job runs, of a gang the first; any other id as it is.
 
     Raises:
         ConflictError: the job does not run, or runs in several.
@@ -40,9 +40,9 @@ def container_id(settings: Settings, ref: str) -> str:
     running = [each for each in job["attempts"] if each["outcome"] == "running"]
     if not running:
         raise ConflictError(f"job {job['id']} does not run: it is {job['state']}")
-    if len(running) > 1:
+    if (tasks := len({each["index"] for each in running})) > 1:
         raise ConflictError(
-            f"{len(running)} tasks of job {job['id']} run",
+            f"{tasks} tasks of job {job['id']} run",
             hint=f"name one: {job['id']}_{running[0]['index']}",
         )
     return str(running[0]["container_id"])

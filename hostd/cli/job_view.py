@@ -38,8 +38,8 @@ def span(seconds: float | None) -> str:
 
 
 def resources(job: Item) -> str:
-    """What each of its tasks holds: ``2gpu,8cpu,16G``."""
-    parts = []
+    """What each of its tasks holds: ``2gpu,8cpu,16G``; of a gang ``4nodes,2gpu,8cpu``."""
+    parts = [f"{job['nodes']}nodes"] if (job.get("nodes") or 1) > 1 else []
     if job["gpu"]:
         kind, _, count = job["gpu"][0].rpartition(":")
         parts.append(f"{count}gpu" if kind == "ANY" else f"{count}x{kind}")
@@ -155,6 +155,8 @@ def facts(job: Item) -> list[tuple[str, object]]:
         ("exit status", None if job["exit_status"] is None else str(job["exit_status"])),
         ("hosts", ", ".join(job["hosts"])),
         ("resources", resources(job)),
+        ("ends with", job.get("nodes") and job["ends_with"]),
+        ("network", job.get("network") == "host" and "host" + ", RDMA" * job["rdma"]),
         ("time", f"limit {span(job['time_s'])}, grace {span(job['grace_s'])}{ran}"),
         *((key, (at_us := job[f"{key}_at_us"]) and moment(at_us)) for key in times),
         *((key, job[key]) for key in ("array", "dependency", "signal", "retries", "priority")),
@@ -182,5 +184,6 @@ def _attempts(job: Item) -> Iterator[tuple[str, str]]:
             each["container_id"],
         )
         task = "" if each["index"] is None else f"task {each['index']}, "
-        yield f"{task}attempt {each['number']}", ", ".join(filter(None, parts))
+        rank = "" if each.get("rank") is None else f", rank {each['rank']}"
+        yield f"{task}attempt {each['number']}{rank}", ", ".join(filter(None, parts))
         yield "", each["reason"]

@@ -13,7 +13,8 @@ from hostd.cli.app import app_or_job_id
 from hostd.cli.group import Command
 from hostd.cli.job_refs import find_job, is_whole_array
 from hostd.cli.settings import Settings
-from hostd.cli.units import moment
+from hostd.cli.units import moment, plain
+from hostd.errors import InvalidError
 
 TAIL_DEFAULT = 100
 PREFIXES = ("ap-", "fc-", "ct-", "bd-", "sb-")
@@ -32,9 +33,16 @@ PREFIXES = ("ap-", "fc-", "ct-", "bd-", "sb-")
 )
 @click.option("-t", "--timestamps", is_flag=True, help="Show when each line was written.")
 @click.option("--grep", default="", metavar="TEXT", help="Only lines that contain this.")
+@click.option("--rank", type=click.IntRange(0), metavar="N", help="Only this rank of a gang.")
 @click.pass_obj
 def command(
-    settings: Settings, id: str, follow: bool, tail: int, timestamps: bool, grep: str
+    settings: Settings,
+    id: str,
+    follow: bool,
+    tail: int,
+    timestamps: bool,
+    grep: str,
+    rank: int | None,
 ) -> None:
     """Show or follow logs of a job, app, call, container or build.
 
@@ -46,17 +54,22 @@ def command(
     ref = id if id.startswith(PREFIXES) else app_or_job_id(settings, id)
     job = find_job(settings, ref) if ref.startswith("fc-") else None
     is_array = job is not None and is_whole_array(job)
-    for line in read_lines(settings.client(), ref, tail=tail, follow=follow, text=grep):
-        if is_array and settings.output == "table":
-            line["text"] = task_prefix(line) + line["text"]
+    if rank is not None and job is None:
+        raise InvalidError(f"--rank is for a job, which {plain(id)} is not")
+    lines = read_lines(settings.client(), ref, tail=tail, follow=follow, text=grep, rank=rank)
+    for line in lines:
+        if settings.output == "table":
+            line["text"] = prefix(line, task=is_array, rank=rank is None) + line["text"]
         print(_text(settings, line, timestamps))
         if follow:
             sys.stdout.flush()
 
 
-def task_prefix(line: Mapping[str, Any]) -> str:
-    """What stands before a line in the log of an array: ``[7] `` for task 7."""
-    return "" if line.get("input") is None else f"[{line['input']}] "
+def prefix(line: Mapping[str, Any], *, task: bool, rank: bool = True) -> str:
+    """What stands before a line: ``[7] `` for task 7 of an array, ``[rank 2] `` in a gang."""
+    parts = [str(line["input"])] if task and line.get("input") is not None else []
+    parts += [f"rank {line['rank']}"] if rank and "rank" in line else []
+    return f"[{', '.join(parts)}] " if parts else ""
 
 
 def _text(settings: Settings, line: Mapping[str, Any], timestamps: bool) -> str:

@@ -1,7 +1,8 @@
 """The files of a job as its owner sees them: from the layers that ``jobs/saving.py`` makes.
 
 The changes of the working directory and ``$HOSTD_OUTPUT`` both lie at the top. An output whose name
-the working directory has too lies in ``hostd-output``. A job that runs as a call has artifacts.
+the working directory has too lies in ``hostd-output``. The files of a gang's ranks lie together:
+one that differs from a lower rank's lies in ``hostd-rank-N``. A job that is a call has artifacts.
 """
 
 from __future__ import annotations
@@ -9,7 +10,8 @@ from __future__ import annotations
 import asyncio
 import os
 import stat
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import PurePosixPath
 from typing import NamedTuple
 
 from hostd.control.services import Services
@@ -66,6 +68,10 @@ async def entries(
         tasks = await services.store.jobs.tasks([job.id])
     else:
         tasks = [task] if (task := await services.store.jobs.task(job.id, index)) else []
+    if job.terms.nodes > 1:
+        return await _of_gangs(
+            services, job, [each.position for each in tasks], is_whole, names, outputs
+        )
     layers = {task.position: task.files for task in tasks if task.files is not None}
     if not layers and job.terms.function_id:
         return await _artifacts(services, job, "/".join(names))
@@ -75,6 +81,46 @@ async def entries(
         folder = str(position) if is_whole else ""
         found += await asyncio.to_thread(_of_layer, services, layer, folder, names, outputs)
     return found
+
+
+async def _of_gangs(
+    services: Services,
+    job: JobRow,
+    positions: Sequence[int],
+    is_whole: bool,
+    names: Sequence[str],
+    outputs: bool,
+) -> list[Entry]:
+    found: list[Entry] = []
+    for position in positions:
+        ranks = {}
+        for rank, layer in (await services.store.jobs.files_by_rank(job.id, position)).items():
+            await services.fs.have_index(layer)
+            ranks[rank] = await asyncio.to_thread(_of_layer, services, layer, "", (), outputs)
+        folder = f"{position}/" if is_whole else ""
+        merged = await asyncio.to_thread(_merged, ranks)
+        found += (each._replace(path=folder + each.path) for each in merged)
+    return [each for each in found if each.path.split("/")[: len(names)] == list(names)]
+
+
+def _merged(ranks: Mapping[int, Sequence[Entry]]) -> list[Entry]:
+    found: dict[str, Entry] = {}
+    for rank, own in ranks.items():
+        moved: set[str] = set()
+        for each in own:
+            path, taken = each.path, found.get(each.path)
+            if os.path.dirname(path) in moved or (taken and _content(taken) != _content(each)):
+                moved.add(path)
+                path = f"hostd-rank-{rank}/{path}"
+                for parent in map(str, PurePosixPath(path).parents[:-1]):
+                    found.setdefault(parent, Entry(parent, directory(), each.is_output))
+            found.setdefault(path, each._replace(path=path))
+    return sorted(found.values(), key=lambda each: each.path.split("/"))
+
+
+def _content(entry: Entry) -> object:
+    node = entry.node
+    return stat.S_IFMT(node.mode), node.digest, node.inline, node.target
 
 
 def _of_layer(

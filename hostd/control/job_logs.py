@@ -1,4 +1,4 @@
-"""The log of a job, of one task of an array, or of one attempt.
+"""The log of a job, of one task of an array, of one rank, or of one attempt.
 
 A container's lines have rising times, so its id and a time name a line on every host.
 """
@@ -30,6 +30,21 @@ class JobLog(NamedTuple):
     job: JobRow
     position: int | None = None
     container_id: str = ""
+    rank: int | None = None
+
+    @property
+    def is_in_turn(self) -> bool:
+        """Whether its containers ran one after the other."""
+        terms = self.job.terms
+        is_one_task = self.position is not None or not terms.array
+        return is_one_task and (self.rank is not None or terms.nodes <= 1)
+
+    def of_rank(self, rank: int) -> JobLog:
+        """The part of one rank; NotFoundError."""
+        if rank >= (count := self.job.terms.nodes or 1):
+            has = f"its ranks are 0 to {count - 1}" if count > 1 else "it has one container"
+            raise NotFoundError(f"job {self.job.name} has no rank {rank}: {has}")
+        return self._replace(rank=rank)
 
 
 async def find_log(services: Services, ref: str) -> JobLog | None:
@@ -81,9 +96,8 @@ async def read(
     while True:
         names = await _containers(services, log)
         fresh = [n for n in names if services.logs.has_more(n, cursors.get(n, Cursor()))]
-        is_in_turn = log.position is not None or not log.job.terms.array
         lines: list[LogLine] = []
-        for name in fresh[:1] if is_in_turn else fresh:
+        for name in fresh[:1] if log.is_in_turn else fresh:
             lines, cursors[name] = await services.logs.read_on(name, cursors.get(name, Cursor()))
             yield [e for e in lines if e.at_us >= wanted.since_us and text in e.text.lower()]
             heard_s = time.monotonic()
@@ -105,17 +119,17 @@ async def _containers(services: Services, log: JobLog) -> list[str]:
     """Those that may have lines on this host, oldest first."""
     if log.container_id:
         return [log.container_id]
-    if log.position is None and log.job.terms.array:
+    if log.position is None and log.job.terms.array and log.rank is None:
         return sorted(services.logs.containers_of(log.job.id))
     attempts = await services.store.jobs.attempts(log.job.id, log.position, limit=ATTEMPTS_MAX)
-    return [each.container_id for each in attempts]
+    return [each.container_id for each in attempts if log.rank in (None, each.rank)]
 
 
 def _merged(log: JobLog, count: int, parts: Iterable[Iterable[LogLine]]) -> list[LogLine]:
     """A task's attempts follow each other, whatever the clocks of their hosts say."""
     lines = {(line.container_id, line.at_us): line for part in parts for line in part}
     found = [lines[key] for key in sorted(lines)]
-    if log.position is None and log.job.terms.array:
+    if not log.is_in_turn:
         found.sort(key=lambda line: line.at_us)
     return found[max(len(found) - count, 0) :]
 

@@ -20,6 +20,7 @@ from hostd.store.job_records import JobAttemptRow, JobRow, TaskRow
 
 NAMESAKES_SHOWN = 20
 HOSTS_NAMED = 3
+ATTEMPTS_SHOWN = 200
 
 
 class Found(NamedTuple):
@@ -97,6 +98,7 @@ class _Present:
             cpu=terms.cores,
             memory_mib=terms.memory_mib,
             gpu=list(terms.gpu),
+            nodes=terms.nodes or None,
             priority=status.priority,
             work_class=terms.work_class,
             submitted_at_us=row.submitted_at_us,
@@ -149,6 +151,8 @@ class _Present:
         name = self._services.jobs.host(running.row.host_id).name
         left_s = ((running.waits_until_us or 0) - self.now_us) / 1e6
         then = f"for {left_s:.0f} s more" if left_s > 0 else "until another host has room"
+        if running.ranks:
+            then = f"for {max(left_s, 0):.0f} s more"
         return f"it waits for host {name}, which does not answer and may still run it, {then}"
 
     def _wait(self, job: Job, position: int | None) -> tuple[int | None, str]:
@@ -180,6 +184,7 @@ class _Present:
         return JobAttemptInfo(
             index=row.position if is_of_array else None,
             number=row.number,
+            rank=row.rank if row.gang is not None else None,
             container_id=row.container_id,
             host_id=row.host_id,
             host=self._services.jobs.host(row.host_id).name,
@@ -256,7 +261,8 @@ async def details_of(services: Services, found: Found, *, forecasts: bool = True
     """A job or task as the store has it now."""
     records, position = services.store.jobs, found.position
     row = await records.get(found.row.id) or found.row
-    attempts = await records.attempts(row.id, position) if row.status.counts else []
+    most = ATTEMPTS_SHOWN + 2 * row.terms.nodes
+    attempts = await records.attempts(row.id, position, limit=most) if row.status.counts else []
     task = await records.task(row.id, position) if position is not None else None
     is_whole_array = bool(row.terms.array) and position is None
     tasks = await records.tasks([row.id]) if is_whole_array else []
@@ -280,6 +286,10 @@ async def details_of(services: Services, found: Found, *, forecasts: bool = True
         signal=signal_text(row.program.signal),
         retries=row.terms.retries,
         cloud=row.terms.cloud,
+        spread=row.terms.spread,
+        ends_with=row.terms.ends_with,
+        network=row.terms.network,
+        rdma=row.terms.rdma,
         attempts=shown,
         task_states=_task_states(Job(row, tasks)) if is_whole_array else [],
     )

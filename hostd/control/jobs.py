@@ -77,6 +77,10 @@ async def _checked(services: Services, wanted: NewJob, owner: str) -> AddJob:
         raise InvalidError("the command is empty, or it or a variable has a NUL character")
     if sum(map(len, texts)) > PROGRAM_BYTES_MAX:
         raise InvalidError("the command and variables have more than 1 MB", hint="use a file")
+    if wanted.nodes is None and (wanted.spread or wanted.ends_with != "all"):
+        raise InvalidError("--spread and --ends-with are for a gang", hint="add --nodes N")
+    if wanted.cloud == "only" and (wanted.nodes or 1) > 1:
+        raise InvalidError("a gang runs on the lab's hosts", hint="leave out --cloud only")
     time_s, signal = _time_limit_s(services, wanted), parse_signal(wanted.signal)
     if signal is not None and signal.before_s >= time_s:
         raise InvalidError(
@@ -96,6 +100,7 @@ async def _checked(services: Services, wanted: NewJob, owner: str) -> AddJob:
             memory_mib=wanted.memory_mib,
             gpu=tuple(wanted.gpu),
             nodes=wanted.nodes or 0,
+            spread=wanted.spread,
             ends_with=wanted.ends_with,
             network="host" if wanted.rdma else wanted.network,
             rdma=wanted.rdma,

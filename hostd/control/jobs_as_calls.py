@@ -57,6 +57,7 @@ _STATES: tuple[JobState, ...] = ("queued", "held", "running", "succeeded", "fail
 _OUTCOMES: dict[JobOutcome, AttemptOutcome] = {
     "out_of_memory": "failed",
     "preempted": "interrupted",
+    "stopped": "interrupted",
 }
 _SUCCESS = b"c%s\nExitStatus\n)R." % JOB_MODULE.encode()
 """A pickle of ``ExitStatus()``, written by hand: the daemon does not import the SDK."""
@@ -162,7 +163,7 @@ def _attempt(each: JobAttemptInfo) -> AttemptInfo:
 
 async def _phases_us(services: Services, job: JobDetails) -> dict[str, int]:
     """Of the first task that has started, up to the end of its last attempt, or until now."""
-    own = [each for each in job.attempts if each.index == job.attempts[0].index]
+    own = [each for each in job.attempts if each.index == job.attempts[0].index and not each.rank]
     last = await services.store.jobs.attempt(own[-1].container_id) if own else None
     if last is None:
         return {}
@@ -185,7 +186,7 @@ async def call_details(services: Services, found: Found) -> CallDetails:
     fields = asdict(_call(services, row, job))
     fields["phases_us"] = await _phases_us(services, job)
     if job.attempts and not (job.array and found.position is None):
-        fields["container_id"] = job.attempts[-1].container_id
+        fields["container_id"] = [e for e in job.attempts if not e.rank][-1].container_id
     return CallDetails(**fields, attempts=[_attempt(each) for each in job.attempts])
 
 
@@ -385,7 +386,7 @@ async def container(services: Services, ref: str) -> ContainerInfo | None:
     attempts = [
         e for e in await records.attempts(found.row.id, found.position) if not e.ended_at_us
     ]
-    if len(attempts) != 1:
+    if len({each.position for each in attempts}) != 1:  # Of a gang its first rank.
         hint = f"name one task: {found.row.task_id(attempts[0].position)}" if attempts else None
         raise NotFoundError(f"{found.title} runs in {len(attempts)} containers", hint=hint)
     return (await _containers(services, attempts))[0]

@@ -20,6 +20,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from hostd.clock import Clock, scaled
@@ -40,6 +41,7 @@ from hostd.jobs.saving import Saver
 from hostd.log import get_logger
 from hostd.model import LogLine
 from hostd.model.allocations import HeldAllocation
+from hostd.model.gangs import needs_of
 from hostd.model.jobs import JobOutcome
 from hostd.runtime.allocation import Allocations, Setup, Workload, finish_in_thread
 from hostd.runtime.attachments import Attached
@@ -111,6 +113,7 @@ class Attempt(Workload):
         """What fails now is the job's fault."""
         self._paths: SavedPaths | None = None
         self._earlier: ImageId | None = None
+        self._of_other_ranks: tuple[ImageId, ...] = ()
         self._lib = Path()
         self._last_us = max(row.started_at_us, parts.logs.last_at_us(self.id))
         self._has_written = False
@@ -229,17 +232,18 @@ class Attempt(Workload):
             self._say(f"attempt {row.number} starts on host {parts.host_name()}")
         try:
             async with asyncio.timeout(0 if self._stop else None) as self._starting:
-                task = await parts.store.jobs.task(job.id, row.position)
-                self._earlier = task.files if task is not None else None
+                earlier = await self._earlier_files()
                 self._lib = Path(os.path.realpath(await parts.wait_lib()))
                 setup = Setup(
-                    layers=[self._earlier, *job.layers] if self._earlier else job.layers,
+                    layers=[*earlier, *job.layers],
                     # In the lab a trace saves less than it costs a short job.
                     function=f"job {job.name}" if is_guest(row.host_id) else None,
                     environment=job.environment,
                     secrets=job.program.secrets,
                     mounts=job.program.mounts,
                     gpu_wait_s=None,
+                    gang=row.gang,
+                    needs=needs_of(job.terms.network, rdma=job.terms.rdma),
                 )
                 await self._allocation.start(setup, self)
         except (Error, OSError) as error:
@@ -254,6 +258,17 @@ class Attempt(Workload):
         finally:
             self._starting = None
         return None
+
+    async def _earlier_files(self) -> list[ImageId]:
+        """Of earlier attempts, top first: a rank has its own over those of the others."""
+        records, row = self._parts.store.jobs, self._row
+        if self._job.terms.nodes > 1:
+            layers = await records.files_by_rank(row.job_id, row.position)
+            self._earlier = layers.pop(row.rank, None)
+            self._of_other_ranks = tuple(layers.values())
+        elif (task := await records.task(row.job_id, row.position)) is not None:
+            self._earlier = task.files
+        return list(dict.fromkeys(filter(None, (self._earlier, *self._of_other_ranks))))
 
     @property
     def _memory_limit_mib(self) -> int:
@@ -301,6 +316,7 @@ class Attempt(Workload):
             lib=str(self._lib),
             paths=paths,
             earlier=self._earlier,
+            of_other_ranks=self._of_other_ranks,
             memory_limit_mib=self._memory_limit_mib,
             deadline_s=time.monotonic() + self._job.terms.time_s,
         )
@@ -443,6 +459,7 @@ class Attempt(Workload):
             text=text.decode(errors="replace"),
             call_id=self._job.id,
             input=self._row.position if self._job.terms.array else None,
+            rank=self._row.rank if self._job.terms.nodes > 1 else UNSET,
         )
         self._parts.logs.append(line, self._job.app_id)
 

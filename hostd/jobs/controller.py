@@ -21,6 +21,7 @@ from hostd.jobs.job import Job
 from hostd.jobs.open_jobs import HostState, OpenJobs
 from hostd.jobs.wakeups import Wakeups
 from hostd.log import get_logger
+from hostd.peer.joining import parse_address
 from hostd.runtime.patience import Patience
 from hostd.scheduler.loop import Allocator
 from hostd.store import EMPTIED, Store
@@ -173,6 +174,7 @@ class JobController:
             and row is not None
             and row.drain_until_us <= self._clock.wall_us(),
             patience_s=self._patience_of(host_id).wait_s,
+            address="" if row is None else parse_address(row.address)[0],
         )
 
     # --- its life --------------------------------------------------------------------------------
@@ -231,7 +233,8 @@ class JobController:
             if read_at != (applied := self._store.statistics().applied):
                 read_at = applied
                 for row in await self._store.jobs.just_ended():
-                    if row.outcome == "interrupted" and row.stop is None:
+                    is_news = row.container_id in jobs.running  # A rank waits for its gang.
+                    if row.outcome == "interrupted" and row.stop is None and is_news:
                         self._refused(row.host_id)  # It may be stopping.
                     jobs.settle(row)
                 self._allocator.flush()

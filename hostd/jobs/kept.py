@@ -56,6 +56,8 @@ class KeptAttempt(msgspec.Struct, kw_only=True):
     paths: SavedPaths
     earlier: ImageId | None
     """The files with which it began."""
+    of_other_ranks: tuple[ImageId, ...] = ()
+    """Their files, which lie below those."""
     memory_limit_mib: int
     deadline_s: float
     """On the host's monotonic clock."""

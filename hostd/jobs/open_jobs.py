@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import Counter, deque
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from msgspec.structs import astuple, replace
@@ -17,12 +17,14 @@ from hostd.clock import Clock, scaled
 from hostd.ids import ContainerId, HostId, new_id
 from hostd.jobs.decisions import Decisions
 from hostd.jobs.dependencies import Dependencies
+from hostd.jobs.gang_ends import end_of_gang, ends_gang
 from hostd.jobs.job import Job
 from hostd.jobs.options import parse_dependency
 from hostd.jobs.waiting import WaitingJobs, request_for
 from hostd.model.jobs import JobEvent, StopCause
 from hostd.scheduler.loop import Allocator
 from hostd.scheduler.plan import Placement, Start
+from hostd.scheduler.ranks import form_gang
 from hostd.scheduler.request import AllocationRequest
 from hostd.store.job_records import JobAttemptRow
 from hostd.store.jobs import AttemptEnd, NewAttempt
@@ -42,16 +44,20 @@ class HostState(NamedTuple):
     """The deadline of its drain is over."""
     patience_s: Callable[[float], float]
     """How long work of an age is waited for."""
+    address: str = ""
+    """Without a port."""
 
 
 @dataclass(slots=True, eq=False)
 class Running:
-    """An attempt that is not settled."""
+    """An attempt that is not settled, or one rank of it that has not ended."""
 
     job: Job
     row: JobAttemptRow
     waits_until_us: int | None = None
     """Its host is away: from then on it runs elsewhere as soon as there is room."""
+    ranks: list[Running] = field(default_factory=list)
+    """Of a gang all, in their order. They are settled together, when the last has ended."""
 
 
 class OpenJobs:
@@ -106,10 +112,11 @@ class OpenJobs:
         self.counts[job.owner] += 1
         self.dependencies.add(job, targets)
         now_us = self._clock.wall_us()
+        self._follow(job, attempts)
         for row in attempts:
-            self.running[row.container_id] = Running(job, row)
             if row.host_id in self._allocator.ledger.accounts and not row.ended_at_us:
-                placement, age_us = Placement(row.host_id, row.gpus), now_us - row.started_at_us
+                placement = Placement(row.host_id, row.gpus, gang=row.gang.id if row.gang else "")
+                age_us = now_us - row.started_at_us
                 self._allocator.adopt(row.container_id, request_for(job), placement, age_us=age_us)
                 if row.stop is not None:
                     self._allocator.mark_stopping(row.container_id)
@@ -121,31 +128,51 @@ class OpenJobs:
         else:
             self.waiting.update(job)
 
+    def _follow(self, job: Job, attempts: Sequence[JobAttemptRow]) -> None:
+        gangs: dict[str, list[Running]] = {}
+        for row in sorted(attempts, key=lambda each: each.rank):
+            running = self.running[row.container_id] = Running(job, row)
+            if row.gang is not None:
+                running.ranks = gangs.setdefault(row.gang.id, [])
+                running.ranks.append(running)
+
     def settle(self, row: JobAttemptRow) -> None:
         """An attempt has ended; nothing if it was settled before."""
         if (running := self.running.get(row.container_id)) is None:
             return
         job, told = running.job, running.row
-        self._settle(running, replace(row, stop=told.stop, stop_reason=told.stop_reason))
+        end = self._settle(running, replace(row, stop=told.stop, stop_reason=told.stop_reason))
+        if end is None:
+            return
         task = job.task(row.position)
-        is_worth_a_pause = task.losses or (row.outcome != "preempted" and not job.terms.array)
-        if task.state == "queued" and told.stop is None and is_worth_a_pause:
+        is_worth_a_pause = task.losses or (end.outcome != "preempted" and not job.terms.array)
+        if task.state == "queued" and end.stop is None and is_worth_a_pause:
             pause_us = round(PAUSE_S * 2 ** max(task.losses - 1, 0) * 1e6)
             self._paused[job] = self._clock.wall_us() + pause_us
         self.changed(job)
 
-    def _settle(self, running: Running, row: JobAttemptRow) -> None:
+    def _settle(self, running: Running, row: JobAttemptRow) -> JobAttemptRow | None:
+        """The end of the whole attempt; None: other ranks still run."""
         job = running.job
         del self.running[row.container_id]
         self._set_overdue(running, is_overdue=False)
-        if row.outcome == "succeeded":
+        if row.outcome == "succeeded" and not row.rank:
             self._allocator.finished(row.container_id)
         self._allocator.release(row.container_id)
+        running.row = row
+        if others := [each.row for each in running.ranks if each.row.container_id in self.running]:
+            if ends_gang(row, job.terms.ends_with):
+                reason = f"was ended: rank {row.rank} {row.reason}"
+                self.stop(others[0].container_id, "stopped", reason)
+            return None
+        if running.ranks:
+            row = end_of_gang([each.row for each in running.ranks], job.terms.ends_with)
         job.settle(row)
-        self.decisions.settled.append(row.container_id)
+        self.decisions.settled += (each.row.container_id for each in running.ranks or [running])
         if row.outcome == "preempted" and job.task(row.position).state == "queued":
             task = f"task {row.position} " if job.terms.array else ""
             self.decisions.notices.append((job.id, "preempted", task + row.reason))
+        return row
 
     def note_saved(self, row: JobAttemptRow) -> None:
         """Take what the host of a running attempt has reported."""
@@ -186,9 +213,14 @@ class OpenJobs:
         self.changed(job)
 
     def stop(self, container_id: ContainerId, cause: StopCause, reason: str) -> None:
-        """Tell the host of an attempt to end it. Only a cancellation replaces an earlier cause."""
-        running = self.running.get(container_id)
-        if running is None or running.row.stop == "cancelled":
+        """Tell the hosts of an attempt to end it; only a cancellation replaces an earlier cause."""
+        if (running := self.running.get(container_id)) is not None:
+            for each in running.ranks or [running]:
+                self._stop(each, cause, reason)
+
+    def _stop(self, running: Running, cause: StopCause, reason: str) -> None:
+        container_id = running.row.container_id
+        if container_id not in self.running or running.row.stop == "cancelled":
             return
         if running.row.stop is None or cause == "cancelled":
             running.row = replace(running.row, stop=cause, stop_reason=reason)
@@ -219,14 +251,24 @@ class OpenJobs:
             else:
                 self._lose(absent, f"its host {host.name} did not answer", now_us)
         if job.wanted:
-            (placement,), container_id = start.placements, ContainerId(new_id("ct"))
+            self._begin(job, start, now_us)
+        self.changed(job)
+
+    def _begin(self, job: Job, start: Start, now_us: int) -> None:
+        gang, placements = None, list(start.placements)
+        if job.terms.nodes:
+            gang, placements = form_gang(
+                placements, job.terms.network, lambda host_id: self._host(host_id).address
+            )
+        task, attempts = job.start(now_us), []
+        for rank, placement in enumerate(placements):
+            container_id = gang.members[rank].container_id if gang else ContainerId(new_id("ct"))
             self._allocator.take(container_id, start.request, placement)
             where = placement.host_id, tuple(placement.gpus)
-            attempt = NewAttempt(container_id, job.id, *job.start(now_us), *where, now_us)
-            self.running[container_id] = Running(job, JobAttemptRow(*astuple(attempt)))
-            self.decisions.attempts.append(attempt)
+            attempts.append(NewAttempt(container_id, job.id, *task, *where, now_us, rank, gang))
             self.decisions.hosts.add(placement.host_id)
-        self.changed(job)
+        self.decisions.attempts += attempts
+        self._follow(job, [JobAttemptRow(*astuple(each)) for each in attempts])
 
     # --- time ------------------------------------------------------------------------------------
 
@@ -255,7 +297,7 @@ class OpenJobs:
         is_overdue = running.waits_until_us is not None and running.waits_until_us <= now_us
         if host.is_removed:
             self._lose(running, "its host was removed from the cluster")
-        elif is_overdue and (row.stop is not None or job.status.is_held):
+        elif is_overdue and (row.stop is not None or job.status.is_held or running.ranks):
             self._lose(running, f"its host {host.name} did not answer")
         elif not self._set_overdue(running, is_overdue=is_overdue):
             return

@@ -41,7 +41,7 @@ class Saver:
         """``layers`` are the job's own, below the files of earlier attempts."""
         paths = kept.paths
         self._images = images
-        self._layers = layers
+        self._layers = [*kept.of_other_ranks, *layers]
         self._earlier = kept.earlier
         self._config = ImageConfig(workdir=paths.directory, env={"HOSTD_OUTPUT": paths.output})
         self._reader = ChangeReader(

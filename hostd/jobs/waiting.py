@@ -12,6 +12,7 @@ from itertools import islice
 from operator import itemgetter
 
 from hostd.jobs.job import Job
+from hostd.model.gangs import needs_of
 from hostd.model.jobs import JobTerms
 from hostd.scheduler.loop import Allocator
 from hostd.scheduler.plan import Start
@@ -37,11 +38,17 @@ def request_of(
         submitted_at_us=at_us,
         app_id=app_id_of(job_id),
         demand=Demand(cpu=terms.cores, memory_mib=terms.memory_mib or 0, gpu=terms.gpu),
-        constraints=Constraints(hosts=terms.hosts, labels=terms.labels),
+        constraints=Constraints(
+            hosts=terms.hosts,
+            labels=terms.labels,
+            needs=needs_of(terms.network, rdma=terms.rdma),
+            is_spread=terms.spread,
+        ),
         cloud=CloudWish(terms.cloud, allows_spot=terms.work_class != "nonpreemptible"),
         priority=priority,
         work_class=terms.work_class,
         is_preemptible=True,
+        count=terms.nodes or 1,
         copies=copies,
         image=terms.image_id,
         time_limit_s=terms.time_s,
@@ -57,7 +64,7 @@ def request_for(job: Job, copies: int = 1) -> AllocationRequest:
 def _line_key(job: Job) -> tuple[object, ...]:
     terms = job.terms
     size = terms.cores, terms.memory_mib, terms.gpu, terms.hosts, terms.labels, terms.cloud
-    return job.owner, terms.work_class, *size
+    return job.owner, terms.work_class, *size, terms.nodes, terms.spread, terms.network, terms.rdma
 
 
 class WaitingJobs:

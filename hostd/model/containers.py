@@ -68,6 +68,8 @@ class LogLine(Reply, frozen=True, kw_only=True):
     text: str
     call_id: str | None = None
     input: int | None = None
+    rank: int | msgspec.UnsetType = msgspec.UNSET
+    """In a gang of several."""
 
 
 class ExecRequest(Record, frozen=True, kw_only=True):

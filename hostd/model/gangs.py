@@ -15,6 +15,9 @@ MASTER_PORT = 29_500
 HOST_PORTS = range(20_000, 29_000)
 """Of which a gang on the hosts' network has one in its place; below the kernel's own choices."""
 
+HOST_NETWORK, RDMA = "runtime.host_network", "runtime.rdma_devices"
+"""The settings by which a host gives leave."""
+
 GangNetwork = Literal["own", "host"]
 """host: the ranks are in the network namespaces of their hosts."""
 GangEnd = Literal["all", "rank0"]
@@ -53,6 +56,16 @@ class Gang(Struct, frozen=True, array_like=True):
 def digest(text: str) -> bytes:
     """Bytes that all hosts derive alike from an id."""
     return hashlib.sha256(text.encode()).digest()
+
+
+def needs_of(network: GangNetwork, *, rdma: bool) -> tuple[str, ...]:
+    """The settings that the hosts of such work must have."""
+    return (HOST_NETWORK, RDMA) if rdma else (HOST_NETWORK,) if network == "host" else ()
+
+
+def rank_address(rank: int, family: int) -> str:
+    """In the gang's own network; the range of IPv4 is routed nowhere (RFC 2544)."""
+    return f"198.19.0.{rank + 1}" if family == 4 else f"fd68:6f73:7464::{rank + 1:x}"
 
 
 def rank_name(rank: int) -> str:

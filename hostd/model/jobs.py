@@ -26,8 +26,8 @@ _Short = Annotated[str, Meta(max_length=4_096)]
 
 JobState = Literal["queued", "held", "running", "succeeded", "failed", "cancelled"]
 """Of a job or a task. An array runs while one of its tasks does, and fails if one has failed."""
-StopCause = Literal["cancelled", "preempted", "interrupted"]
-"""Why the leader tells a host to end an attempt."""
+StopCause = Literal["cancelled", "preempted", "stopped", "interrupted"]
+"""Why the leader tells a host to end an attempt. stopped: another rank has ended its gang."""
 JobOutcome = Literal[
     "running",
     "succeeded",
@@ -35,6 +35,7 @@ JobOutcome = Literal[
     "out_of_memory",
     "timed_out",
     "cancelled",
+    "stopped",
     "preempted",
     "interrupted",
     "lost",
@@ -68,6 +69,8 @@ class NewJob(Record, frozen=True, kw_only=True):
     gpu: Annotated[list[GPUWish], Meta(max_length=20)] = []
     nodes: Annotated[int, Meta(ge=1, le=NODES_MAX)] | None = None
     """The ranks of its gang, each with the cores, memory and GPUs above. None: it is no gang."""
+    spread: bool = False
+    """Each rank is on a host of its own."""
     ends_with: GangEnd = "all"
     network: GangNetwork = "own"
     rdma: bool = False
@@ -102,6 +105,7 @@ class JobTerms(Struct, frozen=True, kw_only=True, omit_defaults=True):
     gpu: tuple[str, ...] = ()
     nodes: int = 0
     """0: it is no gang."""
+    spread: bool = False
     ends_with: GangEnd = "all"
     network: GangNetwork = "own"
     rdma: bool = False
@@ -225,6 +229,7 @@ class JobDetails(JobInfo, frozen=True, kw_only=True):
     signal: str
     retries: int
     cloud: CloudMode = "auto"
+    spread: bool = False
     ends_with: GangEnd = "all"
     network: GangNetwork = "own"
     rdma: bool = False

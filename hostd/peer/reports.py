@@ -59,6 +59,8 @@ class HostReport(msgspec.Struct, frozen=True, array_like=True):
     """Of a guest, since its daemon started."""
     saving: int = 0
     """Containers that have ended, and whose last files and commits are not acknowledged yet."""
+    offers: tuple[str, ...] = ()
+    """Its settings that let containers have its network or devices."""
 
 
 class Reporter:
@@ -75,6 +77,7 @@ class Reporter:
     ) -> None:
         self.is_stopping = False
         self.saving: Collection[str] = ()
+        self.offers: Callable[[], Sequence[str]] = tuple
         self._allocations = allocations
         limits = limits or LimitsConfig()
         self._limits = {
@@ -115,6 +118,7 @@ class Reporter:
             allocations=held if with_allocations else None,
             is_stopping=self.is_stopping,
             saving=len(self.saving),
+            offers=tuple(self.offers()),
         )
 
     def offer(self, peers: Peers) -> None:

@@ -35,12 +35,16 @@ class KeptContainer(msgspec.Struct, frozen=True, kw_only=True):
     interface: str | None
     is_held: bool = False
     """The shim has its PID 1, running or as a zombie."""
+    is_on_host_network: bool = False
+    gang_hosts: tuple[str, ...] = ()
 
 
 def namespace_of(kept: KeptContainer) -> NetworkNamespace:
     """Its network."""
     address = IPv4Address(kept.address) if kept.address is not None else None
-    return NetworkNamespace(Path(kept.netns), address, kept.interface)
+    return NetworkNamespace(
+        Path(kept.netns), address, kept.interface, kept.is_on_host_network, kept.gang_hosts
+    )
 
 
 def is_alive(kept: KeptContainer, places: Places) -> bool:
@@ -75,7 +79,7 @@ def made_before(
             process=process,
             cgroup=cgroup,
             user=kept.user,
-            address=kept.address,
+            address=namespace_of(kept).reached_at,
             output=open_output(places.bundles / kept.id),
             master=None,
         )

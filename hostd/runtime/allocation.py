@@ -1,6 +1,7 @@
 """Starts, adopts and ends every container of this host, and keeps the table of what they hold.
 
     start:  GPUs free -> root -> secrets and volumes -> driver -> network, cgroup, runc -> running
+            a rank of a gang meets the others first, and waits for them before it runs
     adopt:  root -> volumes -> container, as an earlier daemon left them
     close:  all that was made, in reverse order, however far the start came
 
@@ -18,7 +19,7 @@ import itertools
 import signal
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, TypeVar
 
 from hostd.errors import (
@@ -31,10 +32,13 @@ from hostd.ids import ImageId
 from hostd.log import get_logger
 from hostd.model import Mount
 from hostd.model.allocations import HeldAllocation
+from hostd.model.gangs import Gang
 from hostd.runtime.adoption import KeptContainer
 from hostd.runtime.attachments import Attached, Attachments
 from hostd.runtime.container import KILL_TIMEOUT_S, Container
+from hostd.runtime.gang_meeting import meeting_of
 from hostd.runtime.gpus import HostGPUs
+from hostd.runtime.host_access import with_access
 from hostd.runtime.spec import ContainerExit, ContainerSpec, OutputSink, Silence
 
 if TYPE_CHECKING:
@@ -65,6 +69,10 @@ class Setup:
     """Who has named the mounts; None: the allocation's owner."""
     gpu_wait_s: float | None = GPU_RELEASE_S
     """For earlier holders of its GPUs to end; None: the caller bounds the whole start."""
+    gang: Gang | None = None
+    """Of which it is a rank; the caller bounds the wait for the others."""
+    needs: Sequence[str] = ()
+    """Settings by which the host gives it its network or devices (``host_access``)."""
 
 
 class Workload(ABC):
@@ -196,7 +204,10 @@ class Allocation:
         Raises:
             Error: of the GPUs, ``mount_rootfs``, ``attach``, ``Runtime.create``, or a hook.
         """
-        host, gpus = self._host, self.held.gpus
+        host, gpus, meeting = self._host, self.held.gpus, None
+        if setup.gang is not None:
+            joining = meeting_of(setup.gang, self.id, host.runtime.network)
+            meeting = await self.stack.enter_async_context(joining)
         if gpus:
             await host.wait_gpus(self.held, setup.gpu_wait_s)
         async with workload.start_turn():
@@ -212,12 +223,25 @@ class Allocation:
             attached = await self._attach(setup, root)
             workload.on_attached(root)
             spec = await workload.make_spec(root, attached)
+            if meeting is not None:
+                spec = replace(
+                    spec,
+                    hostname=spec.hostname or meeting.name,
+                    names={**meeting.names, **spec.names},
+                )
+            if setup.needs:
+                spec = with_access(spec, setup.needs, host.runtime.config)
             self.spec = (
                 await finish_in_thread(lambda: host.gpus.equip(spec, gpus)) if gpus else spec
             )
-            container = await host.runtime.create(self.spec, workload.output)
+            prepared = () if meeting is None else (meeting.namespace,)
+            container = await host.runtime.create(self.spec, workload.output, *prepared)
             self._own(container, workload)
-            await workload.run(container)
+            if meeting is None:
+                await workload.run(container)
+                return container
+        await meeting.wait_all()  # Without its turn, which another rank may need.
+        await workload.run(container)
         return container
 
     async def _attach(self, setup: Setup, root: RootFS) -> Attached:

@@ -19,7 +19,7 @@ import functools
 import ipaddress
 import re
 import subprocess
-from collections.abc import Iterable
+from collections.abc import Iterable, Set
 from dataclasses import dataclass
 
 from hostd.errors import InvalidError
@@ -40,6 +40,12 @@ higher bits."""
 _ADMIT = f"meta mark set meta mark | {MARK_TO_HOST:#x} accept"
 _FORWARD = f"meta mark set meta mark & {0xFFFF_FFFF ^ MARK_FORWARD:#x} accept"
 _REFUSE = "reject with icmpx type admin-prohibited"
+
+GANG_PORT = 7_901
+"""UDP, of the gangs' networks. While this host has a rank, it takes packets there from the hosts of
+its gangs alone, and its containers send none there: they would have its address."""
+GANG_SOURCE_PORTS = range(512, 1_024)
+"""Which the users of those hosts cannot send from."""
 
 CLOSED_IPV4 = (
     "0.0.0.0/8",
@@ -132,7 +138,13 @@ class Rules:
 
     def limit(self, source: ipaddress.IPv4Address, old: Limit | None, new: Limit | None) -> str:
         """Commands that change the limit of one container; None is no limit."""
-        before, after = _elements(source, old), _elements(source, new)
+        return self._changes(_elements(source, old), _elements(source, new))
+
+    def admit_gangs(self, old: Set[str], new: Set[str]) -> str:
+        """Commands that change the hosts whose packets for gangs are taken."""
+        return self._changes(_gang_elements(old), _gang_elements(new))
+
+    def _changes(self, before: set[str], after: set[str]) -> str:
         return "".join(
             f"{verb} element inet {self.table} {element}\n"
             for verb, elements in (("delete", before - after), ("add", after - before))
@@ -150,6 +162,8 @@ class Rules:
             f" elements = {{ {', '.join(CLOSED_IPV4)} }}; }}\n"
             f"  set dns4 {{ type ipv4_addr;{filled} }}\n"
             "  set opened4 { type ipv4_addr . ipv4_addr; }\n"
+            "  set gang_hosts4 { type ipv4_addr; }\n"
+            "  set gang_ports { type inet_service; }\n"
             "  set limited4 { type ipv4_addr; }\n"
             "  set allowed4 { type ipv4_addr . ipv4_addr; flags interval; }\n"
             "  map filtered4 { type ipv4_addr : inet_service; }\n"
@@ -176,6 +190,7 @@ class Rules:
     oifname "{self.bridge}" drop
     ip saddr != {self.pool} drop
     meta nfproto ipv6 drop
+    udp dport @gang_ports {_REFUSE}
     ct state established,related {_FORWARD}
     ip daddr @dns4 udp dport 53 {_FORWARD}
     ip daddr @dns4 tcp dport 53 {_FORWARD}
@@ -199,6 +214,8 @@ class Rules:
             )
         return f"""  chain to_host {{
     type filter hook input priority -10; policy accept;
+    udp dport @gang_ports ip saddr != @gang_hosts4 drop
+    udp dport @gang_ports udp sport > {GANG_SOURCE_PORTS[-1]} drop
     iifname != "{self.bridge}" accept
     ip saddr @limited4 ip daddr {self.gateway} meta l4proto udp ct status dnat {_ADMIT}
     ip saddr @limited4 ct direction original goto deny
@@ -242,6 +259,11 @@ def _elements(source: ipaddress.IPv4Address, limit: Limit | None) -> set[str]:
     if limit.dns_port is not None:
         found.add(f"filtered4 {{ {source} : {limit.dns_port} }}")
     return found
+
+
+def _gang_elements(hosts: Set[str]) -> set[str]:
+    found = {f"gang_hosts4 {{ {each} }}" for each in hosts}
+    return found and {*found, f"gang_ports {{ {GANG_PORT} }}"}
 
 
 def unload(table: str) -> str:

@@ -9,7 +9,7 @@ with every version of nft.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Set
 from ipaddress import IPv4Address
 from pathlib import Path
 
@@ -53,6 +53,8 @@ class FirewallKeeper:
         self._rules: Rules | None = None
         self._opened: dict[IPv4Address, tuple[IPv4Address, ...]] = {}
         self._limited: dict[IPv4Address, Limit] = {}
+        self.gang_hosts: Set[str] = frozenset()
+        """Whose packets for gangs are taken; set before ``start``, then by ``admit_gangs``."""
         self._has_gate = False
         self._is_damaged = False
         self._is_unsure = False
@@ -93,7 +95,7 @@ class FirewallKeeper:
     def load(self, rules: Rules) -> None:
         """Make the table anew, in one transaction: no container is ever without its limit."""
         self._note(own=0)
-        commands = [rules.load()]
+        commands = [rules.load(), rules.admit_gangs(frozenset(), self.gang_hosts)]
         commands += [rules.limit(source, None, each) for source, each in self._limited.items()]
         commands += [rules.open_addresses(source, each) for source, each in self._opened.items()]
         self._nft.run("".join(commands))
@@ -124,6 +126,11 @@ class FirewallKeeper:
             self._limited.pop(source, None)
         else:
             self._limited[source] = limit
+
+    def admit_gangs(self, hosts: Set[str]) -> None:
+        """Replace ``gang_hosts``; after an error the old ones hold."""
+        self._change(self.rules.admit_gangs(self.gang_hosts, hosts))
+        self.gang_hosts = hosts
 
     def forget(self, source: IPv4Address) -> None:
         """Remove all that was opened or limited for an address."""

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 from hostd.model.gangs import Gang, rank_name
-
-INTERFACE = "gang0"
+from hostd.runtime.gang_network import INTERFACE
 
 
 def gang_defaults(gang: Gang, container_id: str, *, gpus: int) -> dict[str, str]:

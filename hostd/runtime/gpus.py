@@ -153,7 +153,9 @@ class HostGPUs:
         nodes += [node for address in own for node in nvidia_nodes.render_nodes(root, address)]
         env = {**spec.env, "NVIDIA_VISIBLE_DEVICES": ",".join(ids)}
         return with_driver(
-            replace(spec, env=env, devices=nodes), find_driver(root), [*own.values()]
+            replace(spec, env=env, devices=[*spec.devices, *nodes]),
+            find_driver(root),
+            [*own.values()],
         )
 
 

@@ -13,6 +13,7 @@ import contextlib
 import ipaddress
 import os
 import socket
+from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -50,6 +51,15 @@ class NetworkNamespace:
     path: Path
     address: ipaddress.IPv4Address | None = None
     interface: str | None = None
+    is_host: bool = False
+    """It is the host's own, and has no ``address`` either."""
+    gang_hosts: tuple[str, ...] = ()
+    """Of a rank: the addresses from which its gang's packets come."""
+
+    @property
+    def reached_at(self) -> str | None:
+        """Where this host finds the ports of its programs."""
+        return "127.0.0.1" if self.is_host else str(self.address) if self.address else None
 
 
 class NamespaceMaker:
@@ -87,6 +97,26 @@ class NamespaceMaker:
             self.delete(path)
             raise
         return NetworkNamespace(path, attachment.address.ip, attachment.host_interface)
+
+    def pin_home(self, name: str) -> NetworkNamespace:
+        """The host's own namespace, as one that can be deleted like the others; OSError."""
+        path = self._directory / name
+        path.touch(0o600, exist_ok=False)
+        syscalls.mount("/proc/thread-self/ns/net", path, flags=syscalls.MS_BIND)
+        return NetworkNamespace(path, is_host=True)
+
+    @contextlib.contextmanager
+    def entered(self, path: Path) -> Iterator[int]:
+        """This thread is in a namespace during the block, which gets its descriptor; OSError."""
+        inside = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+        try:
+            syscalls.setns(inside, syscalls.CLONE_NEWNET)
+            try:
+                yield inside
+            finally:
+                syscalls.setns(self._home, syscalls.CLONE_NEWNET)
+        finally:
+            os.close(inside)
 
     def _open_port(self, name: str) -> None:
         """Bring the host's end up, as a port that reaches no other container's port."""
@@ -141,27 +171,13 @@ class NamespaceMaker:
 
         A container with a user namespace may not do it itself, since the namespace is this host's.
         """
-        inside = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
-        try:
-            syscalls.setns(inside, syscalls.CLONE_NEWNET)
-            try:
-                syscalls.mount("sysfs", target, "sysfs", _SYSFS_FLAGS)
-            finally:
-                syscalls.setns(self._home, syscalls.CLONE_NEWNET)
-        finally:
-            os.close(inside)
+        with self.entered(path):
+            syscalls.mount("sysfs", target, "sysfs", _SYSFS_FLAGS)
 
     def is_unused(self, path: Path) -> bool:
         """Whether nothing was ever sent in a namespace, not even to its loopback; OSError."""
-        inside = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
-        try:
-            syscalls.setns(inside, syscalls.CLONE_NEWNET)
-            try:
-                devices = small_files.read_text("/proc/thread-self/net/dev").splitlines()[2:]
-            finally:
-                syscalls.setns(self._home, syscalls.CLONE_NEWNET)
-        finally:
-            os.close(inside)
+        with self.entered(path):
+            devices = small_files.read_text("/proc/thread-self/net/dev").splitlines()[2:]
         return all(line.partition(":")[2].split()[_PACKETS_SENT] == "0" for line in devices)
 
     @staticmethod

@@ -16,13 +16,14 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TypeVar
 
 from hostd.errors import ConfigError, ContainerStartError, ResourceExhaustedError
 from hostd.log import get_logger
-from hostd.runtime import rtnetlink
+from hostd.model.gangs import Gang
+from hostd.runtime import gang_network, rtnetlink
 from hostd.runtime.firewall import Limit, Nft, Rules, openable
 from hostd.runtime.firewall_keeper import FirewallKeeper
 from hostd.runtime.firewall_watch import FirewallWatch
@@ -156,6 +157,8 @@ class Network:
         self._nft: Nft | None = None
         self._firewall: FirewallKeeper | None = None
         self._addresses: _Addresses | None = None
+        self._gang_hosts: dict[Path, tuple[str, ...]] = {}
+        """By namespace."""
         self._bridge_index = 0
         self._mtu = MTU_DEFAULT
 
@@ -231,7 +234,7 @@ class Network:
         """A namespace for one container; give it to ``release`` in the end.
 
         Args:
-            kind: connected to the bridge, or with a loopback device only.
+            kind: connected to the bridge, with a loopback device only, or the host's own.
             opened: addresses in closed ranges that it may reach.
             recycled: one from ``recycle`` will do.
 
@@ -244,13 +247,14 @@ class Network:
         ready = (
             self._recycled
             if recycled and kind == "bridge" and self._recycled
-            else self._ready[kind]
+            else self._ready.get(kind)
         )
         try:
             namespace = ready.popleft() if ready else await self._call(lambda: self._make(kind))
         except OSError as error:
             raise ContainerStartError(f"network namespace cannot be made: {error}") from error
-        self._refill(kind)
+        if kind != "host":
+            self._refill(kind)
         source = namespace.address
         if source is not None and targets:
             try:
@@ -260,8 +264,45 @@ class Network:
                 raise
         return namespace
 
+    async def join(
+        self, namespace: NetworkNamespace, gang: Gang, rank: int, underlay: gang_network.Underlay
+    ) -> NetworkNamespace:
+        """Connect a namespace of the bridge to its gang's network too; it takes that one's place.
+
+        Raises:
+            ContainerStartError: the kernel or nft refused.
+        """
+        joined = replace(namespace, gang_hosts=tuple(sorted(set(map(str, underlay.hosts)))))
+
+        def connect() -> None:
+            assert self._maker is not None
+            self._gang_hosts[joined.path] = joined.gang_hosts
+            self._admit_gangs()
+            with self._maker.entered(joined.path) as fd:
+                self._maker.outside.run([gang_network.new_device(gang, rank, underlay, fd)])
+                gang_network.configure(gang, rank, underlay, self._keeper().rules.gateway)
+
+        try:
+            await self._call(connect)
+        except OSError as error:
+            raise ContainerStartError(
+                f"the gang's network cannot be made: {error}",
+                hint="the kernel needs its module vxlan",
+            ) from error
+        return joined
+
+    async def socket_in(self, namespace: NetworkNamespace) -> socket.socket:
+        """A TCP socket of a namespace that does not block. OSError."""
+
+        def make() -> socket.socket:
+            assert self._maker is not None
+            with self._maker.entered(namespace.path):
+                return socket.socket(type=socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+
+        return await self._call(make)
+
     def release(self, namespace: NetworkNamespace) -> None:
-        """Delete a namespace, soon."""
+        """Delete a namespace, soon; may be repeated."""
         with contextlib.suppress(RuntimeError):  # The thread is gone: so is the namespace.
             self._thread.submit(self._delete, namespace)
 
@@ -358,6 +399,8 @@ class Network:
         self._firewall = FirewallKeeper(
             self._names, self._nft, restored=self._report, others_changed=self._watch.others_changed
         )
+        self._gang_hosts = {each.path: each.gang_hosts for each in kept if each.gang_hosts}
+        self._firewall.gang_hosts = frozenset[str]().union(*self._gang_hosts.values())
         alive = {each.address for each in kept}
         limits = {source: each for source, each in self._kept_limits.items() if source in alive}
         self._firewall.start(self._rules_for(read_resolver()), limits, adopts=block is not None)
@@ -435,6 +478,8 @@ class Network:
         name = self._names.netns(self._serial)
         if kind == "none":
             return self._maker.make(name, None)
+        if kind == "host":
+            return self._maker.pin_home(name)
         assert self._addresses is not None
         block = self._addresses.block
         address = self._addresses.take()
@@ -459,8 +504,16 @@ class Network:
         except OSError:
             log.exception("rules of an address not removed", source=str(source))
 
+    def _admit_gangs(self) -> None:
+        self._keeper().admit_gangs(frozenset[str]().union(*self._gang_hosts.values()))
+
     def _delete(self, namespace: NetworkNamespace) -> None:
+        if not namespace.path.exists():
+            return
         NamespaceMaker.delete(namespace.path)
+        if self._gang_hosts.pop(namespace.path, None) and self._firewall is not None:
+            with contextlib.suppress(OSError):  # The next change makes up for it.
+                self._admit_gangs()
         if namespace.address is not None and self._addresses is not None:
             self._close(namespace.address)
             self._addresses.give_back(namespace.address)

@@ -1,4 +1,4 @@
-"""Routing netlink, as far as containers need it: links, veth pairs, bridges, addresses, routes.
+"""Routing netlink, as far as containers need it: links, tunnels, addresses, neighbours, routes.
 
 An ``ip`` process costs several times the work itself, and a host may lack the program.
 Messages are built by pure functions (rtnetlink(7), ``linux/if_link.h``) and sent through
@@ -14,6 +14,7 @@ import socket
 import struct
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from typing import NamedTuple
 
 RTM_NEWLINK = 16
 RTM_DELLINK = 17
@@ -23,12 +24,14 @@ RTM_NEWADDR = 20
 RTM_GETADDR = 22
 RTM_NEWROUTE = 24
 RTM_GETROUTE = 26
+RTM_NEWNEIGH = 28
 
 _NLMSG_ERROR = 2
 _NLMSG_DONE = 3
 _REQUEST = 0x001
 _ACK = 0x004
 _DUMP = 0x300
+_REPLACE = 0x100
 _CREATE = 0x400
 _EXCLUSIVE = 0x200
 _NESTED = 0x8000
@@ -48,12 +51,18 @@ _BRPORT_ISOLATED = 33
 _BRIDGE_MCAST_SNOOPING = 23
 _INET6_ADDR_GEN_MODE = 8
 _ADDR_GEN_NONE = 1
+_VXLAN_ID, _VXLAN_LOCAL, _VXLAN_LEARNING, _VXLAN_PORT_RANGE, _VXLAN_PORT = 1, 4, 7, 10, 15
+_NDA_DST, _NDA_LLADDR, _NDA_VNI = 1, 2, 7
+_NUD_PERMANENT = 0x80
+_NTF_SELF = 2
+_IFA_F_NODAD = 2
 
 _IFA_ADDRESS = 1
 _IFA_LOCAL = 2
 _RTA_DST = 1
 _RTA_OIF = 4
 _RTA_GATEWAY = 5
+_RTA_PREFSRC = 7
 _TABLE_MAIN = 254
 _PROTOCOL_STATIC = 4
 _IFF_UP = 1
@@ -64,6 +73,7 @@ RECEIVE_TIMEOUT_S = 5.0
 _HEADER = struct.Struct("=IHHII")
 _IFINFO = struct.Struct("=BxHiII")
 _IFADDR = struct.Struct("=BBBBI")
+_NDMSG = struct.Struct("=BxxxiHBB")
 _RTMSG = struct.Struct("=BBBBBBBBI")
 
 
@@ -130,6 +140,48 @@ def new_veth(name: str, *, peer: str, peer_netns_fd: int, bridge: int, mtu: int)
     return Message(RTM_NEWLINK, _CREATE | _EXCLUSIVE, body + info, name)
 
 
+class Tunnel(NamedTuple):
+    """The outer side of a VXLAN device."""
+
+    vni: int
+    local: ipaddress.IPv4Address
+    port: int
+    source_ports: range
+
+
+def new_vxlan(name: str, *, netns_fd: int, mtu: int, mac: bytes, tunnel: Tunnel) -> Message:
+    """Make a VXLAN device that learns nothing, down, in a namespace."""
+    ports = tunnel.source_ports
+    data = _nested(
+        _INFO_DATA,
+        _u32(_VXLAN_ID, tunnel.vni),
+        _attribute(_VXLAN_LOCAL, tunnel.local.packed),
+        _attribute(_VXLAN_LEARNING, b"\0"),
+        _attribute(_VXLAN_PORT_RANGE, struct.pack("!HH", ports[0], ports[-1])),
+        _attribute(_VXLAN_PORT, struct.pack("!H", tunnel.port)),
+    )
+    body = _IFINFO.pack(0, 0, 0, 0, 0) + _text(_IFLA_IFNAME, name) + _u32(_IFLA_MTU, mtu)
+    body += _attribute(_IFLA_ADDRESS, mac) + _u32(_IFLA_NET_NS_FD, netns_fd)
+    info = _nested(_IFLA_LINKINFO, _text(_INFO_KIND, "vxlan"), data)
+    return Message(RTM_NEWLINK, _CREATE | _EXCLUSIVE, body + info, f"VXLAN device {name}")
+
+
+def add_remote(index: int, mac: bytes, host: ipaddress.IPv4Address, vni: int) -> Message:
+    """Tell a VXLAN device where frames for an address go."""
+    body = _NDMSG.pack(socket.AF_BRIDGE, index, _NUD_PERMANENT, _NTF_SELF, 0)
+    body += _attribute(_NDA_LLADDR, mac) + _attribute(_NDA_DST, host.packed) + _u32(_NDA_VNI, vni)
+    return Message(RTM_NEWNEIGH, _CREATE | _EXCLUSIVE, body, f"remote {host}")
+
+
+def add_neighbour(index: int, address: str, mac: bytes) -> Message:
+    """Tell a link the MAC address of an IPv4 or IPv6 address, for good."""
+    ip = ipaddress.ip_address(address)
+    family = socket.AF_INET if ip.version == 4 else socket.AF_INET6
+    body = _NDMSG.pack(family, index, _NUD_PERMANENT, 0, 0)
+    body += _attribute(_NDA_DST, ip.packed) + _attribute(_NDA_LLADDR, mac)
+    return Message(RTM_NEWNEIGH, _CREATE | _REPLACE, body, f"neighbour {address}")
+
+
 def without_ipv6(name: str) -> Message:
     """Give a link no link-local address; must come before it is up.
 
@@ -161,6 +213,20 @@ def add_address(index: int, address: ipaddress.IPv4Interface) -> Message:
     body = _IFADDR.pack(socket.AF_INET, address.network.prefixlen, 0, 0, index)
     body += _attribute(_IFA_LOCAL, address.ip.packed) + _attribute(_IFA_ADDRESS, address.ip.packed)
     return Message(RTM_NEWADDR, _CREATE | _EXCLUSIVE, body, str(address))
+
+
+def add_address6(index: int, address: ipaddress.IPv6Interface) -> Message:
+    """Give a link an IPv6 address that can be used at once."""
+    body = _IFADDR.pack(socket.AF_INET6, address.network.prefixlen, _IFA_F_NODAD, 0, index)
+    body += _attribute(_IFA_ADDRESS, address.ip.packed)
+    return Message(RTM_NEWADDR, _CREATE | _EXCLUSIVE, body, str(address))
+
+
+def set_default_source(gateway: ipaddress.IPv4Address, source: ipaddress.IPv4Address) -> Message:
+    """Replace the default route by one that sends from this address."""
+    route = add_default_route(gateway)
+    body = route.body + _attribute(_RTA_PREFSRC, source.packed)
+    return Message(RTM_NEWROUTE, _REPLACE, body, route.about)
 
 
 def add_default_route(gateway: ipaddress.IPv4Address) -> Message:

@@ -54,6 +54,7 @@ from hostd.runtime.oci import (
 from hostd.runtime.orphans import OrphanReaper
 from hostd.runtime.output import ContainerOutput
 from hostd.runtime.pty import console_socket
+from hostd.runtime.resolver import RESOLV_CONF
 from hostd.runtime.shim import HELD_CONTAINERS, Shim
 from hostd.runtime.spawn import Process, Stdio, adopt_orphans
 from hostd.runtime.spec import BindMount, ContainerSpec, Isolation, OutputSink, Silence
@@ -121,6 +122,11 @@ class Runtime:
     def program(self) -> RuntimeProgram:
         """The OCI runtime in use."""
         return self._ready().oci.program
+
+    @property
+    def config(self) -> RuntimeConfig:
+        """The host's settings."""
+        return self._config
 
     @property
     def network(self) -> Network:
@@ -303,10 +309,13 @@ class Runtime:
         os.close(self._lock_fd)
         self._lock_fd = -1
 
-    async def create(self, spec: ContainerSpec, output: OutputSink) -> Container:
+    async def create(
+        self, spec: ContainerSpec, output: OutputSink, namespace: NetworkNamespace | None = None
+    ) -> Container:
         """Make a container up to the point where only ``Container.start`` is missing.
 
-        When this raises or is cancelled, nothing is left of the container.
+        When this raises or is cancelled, nothing is left of the container. ``namespace`` is one
+        from ``network`` that the caller has prepared.
 
         Raises:
             ContainerStartError: the rootfs, the user or the OCI runtime.
@@ -324,7 +333,7 @@ class Runtime:
         self._ids.add(spec.id)
         try:
             async with self._creating:
-                container = await self._create_warm(spec, output, host)
+                container = await self._create_warm(spec, output, host, namespace)
         except BaseException:
             self._failed += 1
             self._ids.discard(spec.id)
@@ -343,8 +352,10 @@ class Runtime:
             cwd=container.spec.cwd,
             profile=container.spec.profile,
             netns=str(namespace.path),
-            address=container.address,
+            address=str(namespace.address) if namespace.address is not None else None,
             interface=namespace.interface,
+            is_on_host_network=namespace.is_host,
+            gang_hosts=namespace.gang_hosts,
         )
 
     async def adopt(
@@ -403,12 +414,20 @@ class Runtime:
                     placed.append(linker_cache.PATH)
         return (*mount_targets(spec), *placed)
 
-    async def _create_warm(self, spec: ContainerSpec, output: OutputSink, host: Host) -> Container:
+    async def _create_warm(
+        self,
+        spec: ContainerSpec,
+        output: OutputSink,
+        host: Host,
+        namespace: NetworkNamespace | None,
+    ) -> Container:
         if not self._in_creation:
             self._executor.submit(host.places.tree.warm_up)
         self._in_creation += 1
         try:
-            namespace = await self._network.take(spec.network, spec.opened, recycled=spec.is_held)
+            namespace = namespace or await self._network.take(
+                spec.network, spec.opened, recycled=spec.is_held
+            )
             try:
                 container = await self._create(spec, output, host, namespace)
             except BaseException:
@@ -512,7 +531,7 @@ class Runtime:
             process=Process(pid),
             cgroup=cgroup,
             user=user,
-            address=str(namespace.address) if namespace.address is not None else None,
+            address=namespace.reached_at,
             output=output,
             master=master,
         )
@@ -525,10 +544,14 @@ class Runtime:
         bundle = host.places.bundles / spec.id
         bundle.mkdir(mode=0o700)
         hosts = bundle / "hosts"
-        small_files.write_bytes(hosts, _hosts(spec.node_name, namespace).encode())
+        small_files.write_bytes(hosts, _hosts(spec, namespace).encode())
         hosts.chmod(0o644)
+        has_own = namespace.is_host and RESOLV_CONF.exists()
         files = [
-            BindMount(source=self._network.resolv_conf, target="/etc/resolv.conf"),
+            BindMount(
+                source=RESOLV_CONF if has_own else self._network.resolv_conf,
+                target="/etc/resolv.conf",
+            ),
             BindMount(source=hosts, target="/etc/hosts"),
         ]
         if spec.init:
@@ -585,9 +608,11 @@ class Runtime:
         self._containers.pop(container.id, None)
         self._ids.discard(container.id)
         namespace = self._namespaces.pop(container.id, None)
-        if namespace is not None and container.spec.is_held and namespace.address is not None:
+        if namespace is None:
+            return
+        if container.spec.is_held and namespace.address is not None and not namespace.gang_hosts:
             self._network.recycle(namespace)
-        elif namespace is not None:
+        else:
             self._network.release(namespace)
 
     def _ready(self) -> Host:
@@ -604,9 +629,14 @@ def _check(spec: ContainerSpec) -> None:
     rootfs.check_cwd(spec.cwd)
 
 
-def _hosts(hostname: str, namespace: NetworkNamespace) -> str:
-    own = f"{namespace.address or '127.0.1.1'} {hostname}\n"
-    return f"127.0.0.1 localhost\n::1 localhost ip6-localhost ip6-loopback\n{own}"
+def _hosts(spec: ContainerSpec, namespace: NetworkNamespace) -> str:
+    text = "127.0.0.1 localhost\n::1 localhost ip6-localhost ip6-loopback\n"
+    own = {spec.node_name: str(namespace.address or "127.0.1.1")}
+    if namespace.is_host:  # Its name is the host's or a rank's.
+        own = {}
+        with contextlib.suppress(OSError):
+            text = Path("/etc/hosts").read_text(errors="replace") + "\n"
+    return text + "".join(f"{ip} {name}\n" for name, ip in {**own, **spec.names}.items())
 
 
 def _as_json(config: object) -> bytes:

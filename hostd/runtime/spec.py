@@ -17,7 +17,7 @@ from hostd.runtime.spawn import Stdio
 
 Profile = Literal["function", "build", "shell"]
 Isolation = Literal["oci", "gvisor"]
-NetworkMode = Literal["bridge", "none"]
+NetworkMode = Literal["bridge", "none", "host"]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -69,7 +69,9 @@ class ContainerSpec:
         cpu_limit: in cores; None: no limit.
         memory_limit_bytes: the kernel kills at this limit; swap is not added to it.
         pids_max: processes and threads; None: the host's ``runtime.pids_max``.
-        network: ``bridge``: own address, internet through NAT; ``none``: a loopback device only.
+        network: ``bridge``: own address, internet through NAT; ``none``: a loopback device only;
+            ``host``: the host's own, without any limit.
+        names: more lines of ``/etc/hosts``: names with their addresses.
         opened: IPv4 addresses in closed ranges that this container may reach all the same: the
             site's proxy and package mirrors for a build step. Never link-local ones.
         isolation: ``gvisor``: a kernel of its own between its programs and this host's
@@ -105,6 +107,7 @@ class ContainerSpec:
     memory_limit_bytes: int | None = None
     pids_max: int | None = None
     network: NetworkMode = "bridge"
+    names: Mapping[str, str] = field(default_factory=dict)
     opened: Sequence[str] = ()
     isolation: Isolation = "oci"
     first_id: int = 0

@@ -23,6 +23,7 @@ def matches(constraints: Constraints, host: Host) -> bool:
             not constraints.hosts or host.name in constraints.hosts or host.id in constraints.hosts
         )
         and all(host.labels.get(key) == value for key, value in constraints.labels)
+        and (not constraints.needs or all(each in host.offers for each in constraints.needs))
     )
 
 
@@ -65,7 +66,7 @@ def wanted_host(constraints: Constraints) -> str:
     """For people: ``name gpu1 or gpu2 and scratch=nvme``; empty without constraints."""
     names = [f"name {' or '.join(constraints.hosts)}"] if constraints.hosts else []
     disk = [f"{constraints.disk_mib} MiB of free disk"] if constraints.disk_mib else []
-    return " and ".join([*names, *_pairs(constraints.labels), *disk])
+    return " and ".join([*names, *_pairs(constraints.labels), *constraints.needs, *disk])
 
 
 def check_possible(request: AllocationRequest, hosts: Collection[Host]) -> None:
@@ -91,8 +92,8 @@ def check_possible(request: AllocationRequest, hosts: Collection[Host]) -> None:
 
 def _how_many(shape: Shape, free: Resources) -> int:
     """Containers of this shape that fit there, up to the number that start together."""
-    count = 0
-    while count < shape.members and fits(shape, free):
+    count, most = 0, 1 if shape.constraints.is_spread else shape.members
+    while count < most and fits(shape, free):
         count, free = count + 1, free.minus(share(shape, free))
     return count
 
@@ -123,9 +124,11 @@ def _too_small(
             f"{which} memory={demand.memory_mib} MiB, {asks} (the largest has {most})",
             hint="ask for less memory",
         )
+    apart = ", each on its own" if request.constraints.is_spread else ""
+    most = sum(_how_many(request.shape, host) for host in hosts)
     return NoCapacityError(
-        f"the hosts have no room for {request.count} such containers at once, {asks}",
-        hint="ask for fewer or smaller ones",
+        f"the hosts have no room for {request.count} such containers at once{apart}, {asks}",
+        hint=f"ask for fewer or smaller ones: {most} of these fit",
     )
 
 
@@ -138,9 +141,12 @@ def _no_such_host(constraints: Constraints, hosts: Collection[Host], asks: str) 
         for match in difflib.get_close_matches(word, known, n=1)
     ]
     guess = f"did you mean {', '.join(nearest)}? " if nearest else ""
+    hint = f"{guess}hostctl host list shows names and labels"
+    if lacking := set(constraints.needs).difference(*(host.offers for host in hosts)):
+        hint = f"the administrator allows it by {' and '.join(sorted(lacking))} in hostd.toml"
     return NoCapacityError(
         f"no host has {wanted_host(constraints) or f'id {constraints.only_host}'}, {asks}",
-        hint=f"{guess}hostctl host list shows names and labels",
+        hint=hint,
     )
 
 

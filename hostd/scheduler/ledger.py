@@ -37,6 +37,8 @@ class Host:
     capacity: Resources
     """NOTHING until it has reported."""
     labels: Mapping[str, str] = field(default_factory=dict)
+    offers: tuple[str, ...] = ()
+    """Its settings that let containers have its network or devices."""
     site: str = LAB
     """Of a cloud instance its pool; ALL_POOLS if it has none."""
     closed: str = ""
@@ -65,6 +67,8 @@ class Placement:
     host_id: HostId
     gpus: tuple[str, ...]
     lease: Lease | None = None
+    gang: str = ""
+    """Its id: the tasks of an array are gangs of one request."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -80,6 +84,7 @@ class Allocation:
     request: AllocationRequest | None = None
     """None: it was found in a host's report."""
     lease: Lease | None = None
+    gang_id: str = ""
     saved_at_us: int = 0
     """When it last saved its files."""
     is_stopping: bool = False
@@ -106,6 +111,7 @@ class Allocation:
             likeness=request.likeness,
             request=request,
             lease=placement.lease,
+            gang_id=placement.gang,
         )
 
     @property
@@ -126,7 +132,9 @@ class Allocation:
     @property
     def gang(self) -> str:
         """The same for all of those."""
-        return self.request.id if self.request and self.request.count > 1 else self.id
+        if self.request is None or self.request.count == 1:
+            return self.id
+        return self.gang_id or self.request.id
 
     @property
     def is_scavenger(self) -> bool:

@@ -13,6 +13,7 @@ from hostd.errors import Error
 from hostd.ids import HostId, is_guest
 from hostd.log import get_logger
 from hostd.model.allocations import HeldAllocation
+from hostd.model.gangs import HOST_NETWORK, RDMA
 from hostd.peer.reports import EVERY_S, REPORT, Ask, HostReport
 from hostd.scheduler.ledger import Host
 from hostd.scheduler.loop import Allocator
@@ -157,6 +158,7 @@ class HostMonitor:
             id=host_id,
             name=row.name if row is not None else "this host" if is_here else host_id,
             labels=row.labels if row is not None else {},
+            offers=report.offers if report is not None else (HOST_NETWORK, RDMA),  # It may.
             capacity=self._capacity(report) if report is not None else NOTHING,
             closed=closed or absence,
             is_reachable=not absence,

@@ -326,9 +326,13 @@ class _Pass:
 
     def _start(self, request: AllocationRequest, shape: Shape, bound: _Bound) -> bool:
         """Place all containers of the request, or none."""
-        free, shares = self._free, []
+        free = self._free
+        shares: list[tuple[HostId, Resources]] = []
         for _ in range(request.count):
-            chosen = rank.best(shape, request.image, self._candidates(request, free, bound))
+            candidates = self._candidates(request, free, bound)
+            if request.constraints.is_spread:
+                candidates = _without(candidates, {key for key, _ in shares})
+            chosen = rank.best(shape, request.image, candidates)
             if chosen is None:
                 return False
             host_id, share = chosen[0].host.id, feasible.share(shape, chosen[1])
@@ -400,6 +404,8 @@ class _Pass:
         hosts: list[Account] = []
         for _ in range(request.count):
             candidates = self._candidates(request, soon, bound)
+            if request.constraints.is_spread:
+                candidates = _without(candidates, {each.host.id for each in hosts})
             tries = (self._options(request, shape, candidates, victims, t) for t in (None, *takers))
             options = next(filter(None, tries), None)
             if not options:
@@ -439,6 +445,10 @@ class _Pass:
             self.plan.reclaims.append(Reclaim(each.id, request, is_preemption=True))
             if not each.is_scavenger:
                 self._shares.add(each.held.owner, self._ledger.amounts(each), -1)
+
+
+def _without(candidates: list[Candidate], hosts: set[HostId]) -> list[Candidate]:
+    return [each for each in candidates if each[0].host.id not in hosts]
 
 
 def _price(victims: Sequence[Reclaimable]) -> _Price:

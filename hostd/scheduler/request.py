@@ -65,6 +65,10 @@ class Constraints(NamedTuple):
     """hostd's own choice, for work that needs something of that host. A cordon does not stop it."""
     avoided: tuple[str, ...] = ()
     """Sites. The allocator works them out from the request's ``cloud`` and the pools."""
+    needs: tuple[str, ...] = ()
+    """Settings by which the host gives leave: ``Host.offers``."""
+    is_spread: bool = False
+    """No two of its ``count`` containers share a host."""
 
 
 class CloudWish(NamedTuple):

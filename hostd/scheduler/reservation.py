@@ -102,7 +102,9 @@ def reserve(
         chosen.append(found)
         host_id = found.host_id
         shares[host_id] = shares.get(host_id, NOTHING).plus(share(shape, found.free))
-        if request.count > 1:
+        if request.constraints.is_spread:
+            outlooks[host_id] = None
+        elif request.count > 1:
             outlooks[host_id] = _outlook(shape, *hosts[host_id], ends_at_us, shares[host_id])
     awaited = [allocation for each in chosen for allocation in each.ended]
     return Reservation(

@@ -17,6 +17,7 @@ VALUES: dict[str, Callable[[Any], Any]] = {
     "memory": job_options.mebibytes,
     "gpus": job_options.gpus,
     "nodes": job_options.nodes,
+    "spread": bool,
     "ends_with": job_options.ends_with,
     "network": job_options.network,
     "rdma": bool,
@@ -34,7 +35,7 @@ VALUES: dict[str, Callable[[Any], Any]] = {
     "work_class": job_options.work_class,
 }
 """What reads each option that the client checks. The cluster checks ``TEXTS``."""
-GANG = ("nodes", "ends_with", "network", "rdma")
+GANG = ("nodes", "spread", "ends_with", "network", "rdma")
 TEXTS = ("array", "dependency", "signal", "notify")
 
 

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 _TEXTS = ("name", "image", "memory", "gpus", "time", "grace", "array", "dependency", "signal")
 _LISTS = ("pip", "requirements", "host", "label", "env", "secret", "volume", "host-dir", "notify")
-_FLAGS = ("hold", "gitignore", "no-files", "wait", "rdma")
+_FLAGS = ("hold", "gitignore", "no-files", "wait", "spread", "rdma")
 
 
 class _Parser(argparse.ArgumentParser):

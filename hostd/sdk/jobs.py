@@ -49,6 +49,12 @@ class Job:
 
         return Logs(self.object_id, self.client)
 
+    def logs_of(self, rank: int) -> Logs:
+        """What one rank of its gang wrote."""
+        from hostd.sdk.logs import Logs
+
+        return Logs(self.object_id, self.client, rank)
+
     @both_static
     def submit(  # noqa: PLR0913 - the options of hostctl submit
         *command: str,
@@ -60,6 +66,7 @@ class Job:
         memory: int | str | None = None,
         gpu: int | str | None = None,
         nodes: int | None = None,
+        spread: bool | None = None,
         ends_with: str | None = None,
         network: str | None = None,
         rdma: bool | None = None,
@@ -114,6 +121,7 @@ class Job:
             "memory": _text(memory),
             "gpus": _text(gpu),
             "nodes": nodes,
+            "spread": spread,
             "ends_with": ends_with,
             "network": network,
             "rdma": rdma,

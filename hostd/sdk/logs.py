@@ -66,7 +66,8 @@ class LogEntry(NamedTuple):
 class Logs:
     """The lines of an app, a function or a call, oldest first."""
 
-    def __init__(self, reference: str, client: Client | None) -> None:
+    def __init__(self, reference: str, client: Client | None, rank: int | None = None) -> None:
+        self._rank = rank
         self._reference = reference
         self._client = client or Client.shared()
 
@@ -106,7 +107,10 @@ class Logs:
         self, tail: int, *, follow: bool, quiet_s: float | None = None
     ) -> Iterator[LogEntry]:
         client, reference = self._client, self._reference
-        for line in read_lines(client, reference, tail=tail, follow=follow, quiet_s=quiet_s):
+        lines = read_lines(
+            client, reference, tail=tail, follow=follow, quiet_s=quiet_s, rank=self._rank
+        )
+        for line in lines:
             written_at = datetime.fromtimestamp(line["at_us"] / 1e6, tz=timezone.utc)
             call_id = line.get("call_id")
             yield LogEntry(line["text"], line["stream"], written_at, line["container_id"], call_id)
@@ -120,6 +124,7 @@ def read_lines(
     follow: bool,
     text: str = "",
     quiet_s: float | None = None,
+    rank: int | None = None,
 ) -> Iterator[dict[str, Any]]:
     """LogLine records, none twice; following goes on through restarts and changes of the leader.
 
@@ -131,6 +136,7 @@ def read_lines(
     """
     path = f"/api/v1/logs/{quote(reference, safe='')}?tail={{}}&follow={int(follow)}"
     path += f"&text={quote(text, safe='')}" if text else ""
+    path += "" if rank is None else f"&rank={rank}"
     if not follow:
         yield from client.lines("GET", path.format(tail))
         return

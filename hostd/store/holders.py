@@ -36,6 +36,7 @@ _QUERIES = (
     "SELECT t.atom, 'job ' || jobs.id FROM jobs, json_each(layers) t WHERE ended_at_us = 0"
     " OR t.key < json_array_length(layers) - 1 OR t.atom IN (SELECT id FROM images)",
     "SELECT files, 'job ' || job_id FROM job_tasks WHERE files != ''",
+    "SELECT files, 'job ' || job_id FROM job_rank_files",
     "SELECT t.atom, 'snapshot ' || m.id FROM memory_snapshots m, json_tree(snapshot) t"
     " WHERE t.fullkey IN ('$.memory', '$.request.image_id') OR t.path = '$.mounted'",
     f"SELECT image_id, {_OBJECT} || ' (version ' || version || ')' {_VERSIONS}"

@@ -200,6 +200,16 @@ class JobRecords:
         """One task; None: it has not started."""
         return next(iter(await self._tasks("job_id = ? AND position = ?", job_id, position)), None)
 
+    async def files_by_rank(self, job_id: str, position: int) -> dict[int, ImageId]:
+        """The layers of those ranks of a task that have written something, in their order."""
+        rows = await self._reader.rows(
+            "SELECT 0, files FROM job_tasks WHERE job_id = ?1 AND position = ?2 AND files != ''"
+            " UNION SELECT rank, files FROM job_rank_files WHERE job_id = ?1 AND position = ?2"
+            " ORDER BY 1",
+            (job_id, position),
+        )
+        return {row[0]: row[1] for row in rows}
+
     async def attempt(self, container_id: str) -> JobAttemptRow | None:
         """The attempt that a container is or was."""
         return next(iter(await self._attempts("container_id = ?", container_id)), None)
@@ -227,7 +237,8 @@ class JobRecords:
         """Of a job or one task, oldest first; beyond the limit first those without success."""
         found = await self._attempts(
             "job_id = ?1 AND position BETWEEN coalesce(?2, 0) AND coalesce(?2, 1e18)"
-            " ORDER BY ended_at_us > 0, outcome = 'succeeded', position, number DESC LIMIT ?3",
+            " ORDER BY ended_at_us > 0, outcome = 'succeeded', position, number DESC, rank"
+            " LIMIT ?3",
             job_id,
             position,
             limit,

@@ -66,6 +66,14 @@ CREATE TABLE job_tasks (                    -- those that have started or were c
     PRIMARY KEY (job_id, position)
 ) STRICT, WITHOUT ROWID;
 
+CREATE TABLE job_rank_files (               -- as job_tasks.files, of a gang's ranks after the first
+    job_id    TEXT NOT NULL,
+    position  INTEGER NOT NULL,
+    rank      INTEGER NOT NULL,
+    files     TEXT NOT NULL,
+    PRIMARY KEY (job_id, position, rank)
+) STRICT, WITHOUT ROWID;
+
 CREATE TABLE job_attempts (
     container_id   TEXT PRIMARY KEY,
     job_id         TEXT NOT NULL,
@@ -287,7 +295,12 @@ def _report(db: sqlite3.Connection, _index: int, command: ReportJobAttempts) -> 
     db.executemany(f"UPDATE job_attempts SET began_at_us = ?2 WHERE {_OPEN}", command.begun)  # noqa: S608
     db.executemany(
         "UPDATE job_tasks SET files = ?2 WHERE (job_id, position) IN"  # noqa: S608
-        f" (SELECT job_id, position FROM job_attempts WHERE {_OPEN})",
+        f" (SELECT job_id, position FROM job_attempts WHERE {_OPEN} AND rank = 0)",
+        command.files,
+    )
+    db.executemany(
+        "INSERT OR REPLACE INTO job_rank_files"  # noqa: S608
+        f" SELECT job_id, position, rank, ?2 FROM job_attempts WHERE {_OPEN} AND rank > 0",
         command.files,
     )
     db.executemany(
@@ -308,7 +321,7 @@ def _expire(db: sqlite3.Connection, _index: int, command: ExpireJobs) -> int:
         " AND id NOT IN (SELECT value FROM json_each(?)) ORDER BY ended_at_us, number LIMIT ?",
         (command.before_us, _json(command.kept), command.limit),
     ).fetchall()
-    for table in ("job_attempts", "job_tasks"):
+    for table in ("job_attempts", "job_rank_files", "job_tasks"):
         db.executemany(f"DELETE FROM {table} WHERE job_id = ?", ids)  # noqa: S608 - constants
     db.executemany("DELETE FROM jobs WHERE id = ?", ids)
     return len(ids)

@@ -50,7 +50,8 @@ class UsageRecords:
         rows = await self._reader.rows(
             "SELECT id, name, owner, terms, attempt.ended_at_us - attempt.started_at_us"
             " FROM job_attempts AS attempt CROSS JOIN jobs ON id = job_id"
-            " WHERE attempt.outcome = 'succeeded' ORDER BY attempt.rowid DESC LIMIT ?",
+            " WHERE attempt.outcome = 'succeeded' AND rank = 0"
+            " ORDER BY attempt.rowid DESC LIMIT ?",
             (limit,),
         )
         decode = msgspec.json.Decoder(JobTerms).decode

@@ -112,6 +112,8 @@ async def _of_earlier_leaders(request: web.Request) -> list[list[LogLine]]:
 
 async def _send_job_log(request: web.Request, log: job_logs.JobLog) -> web.StreamResponse:
     services = services_of(request)
+    if "rank" in request.query:
+        log = log.of_rank(number_of(request, "rank", 0, 2**31))
     wanted = Lines(
         count=number_of(request, "tail", TAIL_DEFAULT, TAIL_MAX),
         since_us=number_of(request, "since_us", 0, 2**62),
@@ -167,6 +169,7 @@ ROUTES = (
             ("since_us", "only lines from then on: to follow again after a break"),
             ("until_us", "only lines until then, that moment included: for earlier pages"),
             ("text", "only lines that contain this, in any case"),
+            ("rank", "of a job with several nodes: only the lines of this rank"),
         ),
     ),
 )
