@@ -69,6 +69,7 @@ from hostd.runtime.attachments import Attachments, read_mounts
 from hostd.runtime.credentials import ContainerCredentials
 from hostd.runtime.custody import Custody
 from hostd.runtime.gpus import HostGPUs
+from hostd.runtime.host_access import offered
 from hostd.runtime.launcher import Launcher
 from hostd.runtime.logstore import LogStore
 from hostd.runtime.meter import Meter
@@ -405,6 +406,7 @@ class Assembly:
             self.allocations.held,
             config.limits,
         )
+        self.reporter.offers = lambda: offered(config.runtime)
         self.reporter.saving = self.allocations.saving
         self.allocator = Allocator(clock, preempt_after_s=config.limits.preempt_after_s)
         self.allocations.on_released = self._free_at_once

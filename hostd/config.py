@@ -181,6 +181,8 @@ class RuntimeConfig:
     patience_min_s: float = 60.0
     patience_max_s: float = 1_800.0
     host_directories: str = ""
+    host_network: bool = False
+    rdma_devices: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -2,15 +2,16 @@
 
 Each rank has a VXLAN id and a MAC address that follow from its container's id, and fixed entries
 for its peers. Nothing is learned or flooded, and no bridge or route of the host is involved: ranks
-share no state, and the device ends with its namespace. Between two ranks of a host the kernel hands
-frames over without wrapping them.
+share no state, and the device ends with its namespace.
+
+Between two ranks of a host the kernel hands frames over without wrapping them. One that still has
+the route of its sender is dropped then, so such ranks send through a veth pair and a bridge.
 """
 
 from __future__ import annotations
 
 import contextlib
 import socket
-from collections.abc import Sequence
 from ipaddress import IPv4Address, IPv4Interface, IPv6Interface
 from pathlib import Path
 from typing import NamedTuple
@@ -22,6 +23,7 @@ from hostd.runtime.firewall import GANG_PORT, GANG_SOURCE_PORTS, Nft
 from hostd.runtime.netns import INNER_NAME
 
 INTERFACE = "gang0"
+_TUNNEL, _BRIDGE, _PORT = "tunnel0", "bridge0", "port0"
 HEADER_BYTES = 50
 MTU_MAX = 9_000
 LOOPBACK = IPv4Address("127.0.0.1")
@@ -86,23 +88,32 @@ def _mac(container_id: str) -> bytes:
     return b"\x02" + digest(container_id)[3:8]
 
 
+def _is_alone(gang: Gang, rank: int) -> bool:
+    return sum(each.host_id == gang.members[rank].host_id for each in gang.members) == 1
+
+
 def new_device(gang: Gang, rank: int, underlay: Underlay, netns_fd: int) -> rtnetlink.Message:
     """Sent in the host's namespace, where the device's socket stays."""
-    own = gang.members[rank].container_id
+    own, is_alone = gang.members[rank].container_id, _is_alone(gang, rank)
     return rtnetlink.new_vxlan(
-        INTERFACE,
+        INTERFACE if is_alone else _TUNNEL,
         netns_fd=netns_fd,
         mtu=underlay.mtu,
-        mac=_mac(own),
+        mac=_mac(own if is_alone else _TUNNEL),
         tunnel=rtnetlink.Tunnel(_vni(own), underlay.hosts[rank], GANG_PORT, GANG_SOURCE_PORTS),
     )
 
 
-def configure(gang: Gang, rank: int, underlay: Underlay, gateway: IPv4Address) -> None:
-    """Give the device its addresses and peers; in the rank's namespace. OSError."""
-    index, families = socket.if_nametoindex(INTERFACE), [4]
-    own = IPv4Interface(f"{rank_address(rank, 4)}/24")
+def configure(
+    gang: Gang, rank: int, underlay: Underlay, netns_fd: int, gateway: IPv4Address
+) -> None:
+    """Give the rank its addresses and peers; in its namespace. OSError."""
+    own, families = IPv4Interface(f"{rank_address(rank, 4)}/24"), [4]
     with contextlib.closing(rtnetlink.RouteSocket()) as inside:
+        tunnel = socket.if_nametoindex(INTERFACE if _is_alone(gang, rank) else _TUNNEL)
+        if not _is_alone(gang, rank):
+            _bridge(inside, tunnel, _mac(gang.members[rank].container_id), underlay.mtu, netns_fd)
+        index = socket.if_nametoindex(INTERFACE)
         inside.run([rtnetlink.add_address(index, own)])
         with contextlib.suppress(FileNotFoundError):  # A kernel without IPv6.
             Path(f"/proc/sys/net/ipv6/conf/{INTERFACE}/disable_ipv6").write_text("0")
@@ -110,21 +121,23 @@ def configure(gang: Gang, rank: int, underlay: Underlay, gateway: IPv4Address) -
             inside.run([rtnetlink.without_ipv6(INTERFACE), rtnetlink.add_address6(index, own6)])
             families.append(6)
         inside.run([rtnetlink.set_up(index), rtnetlink.set_default_source(gateway, own.ip)])
-        for peer in range(len(gang.members)):
+        for peer, member in enumerate(gang.members):
+            mac, vni = _mac(member.container_id), _vni(member.container_id)
+            known = [rtnetlink.add_neighbour(index, rank_address(peer, n), mac) for n in families]
             if peer != rank:
-                inside.run(_peer(gang, peer, underlay, index, families))
+                inside.run([rtnetlink.add_remote(tunnel, mac, underlay.hosts[peer], vni), *known])
     with contextlib.closing(Nft()) as nft:
         nft.run(_rules(own.ip))
 
 
-def _peer(
-    gang: Gang, rank: int, underlay: Underlay, index: int, families: Sequence[int]
-) -> list[rtnetlink.Message]:
-    peer = gang.members[rank].container_id
-    return [
-        rtnetlink.add_remote(index, _mac(peer), underlay.hosts[rank], _vni(peer)),
-        *(rtnetlink.add_neighbour(index, rank_address(rank, n), _mac(peer)) for n in families),
-    ]
+def _bridge(
+    inside: rtnetlink.RouteSocket, tunnel: int, mac: bytes, mtu: int, netns_fd: int
+) -> None:
+    inside.run([rtnetlink.new_bridge(_BRIDGE, mtu=mtu, mac=_mac(_BRIDGE))])
+    bridge = socket.if_nametoindex(_BRIDGE)
+    pair = rtnetlink.new_veth(_PORT, peer=INTERFACE, peer_netns_fd=netns_fd, bridge=bridge, mtu=mtu)
+    inside.run([pair, rtnetlink.set_bridge(tunnel, bridge), rtnetlink.set_mac(INTERFACE, mac)])
+    inside.run([rtnetlink.set_up(each) for each in (tunnel, bridge, socket.if_nametoindex(_PORT))])
 
 
 def _rules(own: IPv4Address) -> str:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from hostd.model.gangs import Gang, rank_name
+from hostd.model.gangs import Gang, rank_address, rank_name
 from hostd.runtime.gang_network import INTERFACE
 
 
@@ -28,10 +28,14 @@ def gang_defaults(gang: Gang, container_id: str, *, gpus: int) -> dict[str, str]
 def gang_variables(gang: Gang, container_id: str) -> dict[str, str]:
     """What nothing replaces."""
     rank, size = str(gang.rank_of(container_id)), len(gang.members)
-    return {
+    found = {
         "NODE_RANK": rank,
         "PET_NODE_RANK": rank,
         "HOSTD_NODES": str(size),
         "HOSTD_NODE_NAMES": ",".join(map(rank_name, range(size))),
+        "HOSTD_NODE_CONTAINERS": ",".join(each.container_id for each in gang.members),
         "HOSTD_GANG_ID": gang.id,
     }
+    if gang.network == "own":
+        found["HOSTD_NODE_IPV6"] = ",".join(rank_address(each, 6) for each in range(size))
+    return found

@@ -280,7 +280,7 @@ class Network:
             self._admit_gangs()
             with self._maker.entered(joined.path) as fd:
                 self._maker.outside.run([gang_network.new_device(gang, rank, underlay, fd)])
-                gang_network.configure(gang, rank, underlay, self._keeper().rules.gateway)
+                gang_network.configure(gang, rank, underlay, fd, self._keeper().rules.gateway)
 
         try:
             await self._call(connect)

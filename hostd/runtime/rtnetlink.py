@@ -198,6 +198,18 @@ def isolate_port(index: int) -> Message:
     return Message(RTM_SETLINK, 0, body, f"link {index}")
 
 
+def set_bridge(index: int, bridge: int) -> Message:
+    """Make a link a port of a bridge."""
+    body = _IFINFO.pack(0, 0, index, 0, 0) + _u32(_IFLA_MASTER, bridge)
+    return Message(RTM_SETLINK, 0, body, f"link {index}")
+
+
+def set_mac(name: str, mac: bytes) -> Message:
+    """Give a link another MAC address."""
+    body = _IFINFO.pack(0, 0, 0, 0, 0) + _text(_IFLA_IFNAME, name) + _attribute(_IFLA_ADDRESS, mac)
+    return Message(RTM_SETLINK, 0, body, name)
+
+
 def set_up(index: int) -> Message:
     """Bring a link up."""
     return Message(RTM_NEWLINK, 0, _IFINFO.pack(0, 0, index, _IFF_UP, _IFF_UP), f"link {index}")
