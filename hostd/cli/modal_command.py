@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
+import io
+import json
 import os
 import signal
 import sys
@@ -9,6 +12,7 @@ import sys
 import click
 
 from hostd.cli.group import run_command_line
+from hostd.cli.modal_lists import KEYS
 from hostd.sdk.as_modal import VARIABLE, VERSION
 
 SAME = (
@@ -62,7 +66,18 @@ def main() -> int:
     if words[0] == "serve" and (limit := os.environ.get("MODAL_SERVE_TIMEOUT")):
         signal.signal(signal.SIGALRM, _end)
         signal.setitimer(signal.ITIMER_REAL, float(limit))
+    if "--json" in words and not {"-h", "--help"} & {*words} and tuple(words[:2]) in KEYS:
+        return _print_array(words)
     return run_command_line(words)
+
+
+def _print_array(words: list[str]) -> int:
+    with contextlib.redirect_stdout(io.StringIO()) as printed:
+        status = run_command_line(words)
+    if status == 0:
+        items, more = json.loads(printed.getvalue())["items"], KEYS[tuple(words[:2])]
+        print(json.dumps([{**item, **more(item)} for item in items], indent=2))
+    return status
 
 
 def translated(words: list[str]) -> list[str]:

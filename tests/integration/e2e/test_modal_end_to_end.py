@@ -1,5 +1,6 @@
 """Programs written for Modal, started in the ways that their authors start them."""
 
+import json
 import os
 import site
 import subprocess
@@ -155,6 +156,10 @@ def test_the_installed_name_and_command_take_modals_spelling(laptop):
     )
     assert laptop.sh("MODAL_ENVIRONMENT=dev python s.py").stdout == "dev w 0\n['spelling']\n"
     assert "not-deployed" not in laptop.sh("modal deploy s.py::lab -e dev").stdout
+    [version] = json.loads(laptop.sh("modal app history spelling --json --env dev").stdout)
+    apps = json.loads(laptop.sh("modal app list --json --env dev").stdout)
+    assert version["version"] == "v1"
+    assert ("spelling", "deployed") in [(each["description"], each["state"]) for each in apps]
     laptop.sh("modal app stop spelling -y --env dev && modal serve --timeout 1 s.py::lab")
     laptop.sh("hostctl modal uninstall && ! python -c 'import modal' && ! command -v modal")
 
