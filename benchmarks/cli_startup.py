@@ -1,6 +1,7 @@
-"""Start-up of hostctl: ``--help``, and a whole ``hostctl run`` of a trivial function, image cached.
+"""Start-up of hostctl: ``--help``, ``submit``, and a whole ``run`` of a trivial function, image cached.
 
-The floor of the same run is a bare interpreter, and one that imports click.
+The floor of the same run is a bare interpreter, one that imports click, and one that imports all
+libraries that ``submit`` needs. Its job is held, so that no container starts beside the next command.
 """
 
 from __future__ import annotations
@@ -39,12 +40,18 @@ def main() -> None:
 
         def run(*command: str) -> None:
             subprocess.run(
-                [sys.executable, *command], env=process.environ, check=True, capture_output=True
+                [sys.executable, *command],
+                cwd=folder,
+                env={**process.environ, "PYTHONPATH": str(Path(__file__).parents[1])},
+                check=True,
+                capture_output=True,
             )
 
         cases = {
             "python": ("-c", "pass"),
             "python_click": ("-c", "import click"),
+            "python_libraries": ("-c", "import click, hashlib, http.client, json"),
+            "submit": ("-m", "hostd.cli", "submit", "--hold", "python", file.name),
             "help": ("-m", "hostd.cli", "--help"),
             "version": ("-m", "hostd.cli", "--version"),
             "run_trivial": ("-m", "hostd.cli", "run", str(file)),
@@ -59,9 +66,12 @@ def main() -> None:
         "cli_startup",
         {
             **figures,
-            "help_vs_bare_python": ratio(
-                figures["help"]["median_ms"], figures["python"]["median_ms"]
-            ),
+            **{
+                f"{name}_vs_bare_python": ratio(
+                    figures[name]["median_ms"], figures["python"]["median_ms"]
+                )
+                for name in ("help", "python_libraries", "submit")
+            },
             "bars": {"help_median_ms": "< 100", "run_trivial_median_ms": "<= 500"},
         },
     )

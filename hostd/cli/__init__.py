@@ -103,7 +103,14 @@ def main() -> int:
 
     gc.freeze()
     gc.enable()
-    return run_command_line(sys.argv[1:])
+    if sys.argv[1:2] != ["submit"]:
+        return run_command_line(sys.argv[1:])
+    # It is called in loops and runs no code of the user's, whose garbage would have to be closed.
+    gc.set_threshold(100_000)
+    try:
+        return run_command_line(sys.argv[1:])
+    finally:
+        gc.freeze()
 
 
 __all__ = ["main"]
