@@ -2,6 +2,7 @@
 
 Needs root, and uvicorn (pip install uvicorn). Prints one JSON line: requests/s with 1 and 16 clients on kept
 connections, p50 in ms with 1, and what hostd adds to it. uvicorn runs in a process of its own on this host.
+With 16 clients it also gives the processor time that a request takes of each process.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ import time
 from pathlib import Path
 
 import aiohttp
+import psutil
 
 sys.path.insert(0, str(Path(__file__).parent.parent))
 
@@ -75,10 +77,27 @@ async def load(url: str, clients: int, count: int) -> tuple[float, float]:
     return len(times) / took, statistics.median(times) * 1e3
 
 
-def measure(url: str) -> dict[str, float]:
+def measure(url: str, **pids: int) -> dict[str, object]:
+    processes = {name: psutil.Process(pid) for name, pid in {"client": os.getpid(), **pids}.items()}
+
+    def spent_s() -> dict[str, float]:
+        return {name: sum(each.cpu_times()[:2]) for name, each in processes.items()}
+
     one, p50 = asyncio.run(load(url, 1, COUNT))
-    many, _ = asyncio.run(load(url, 16, COUNT))
-    return {"per_s_1": round(one), "per_s_16": round(many), "p50_ms": round(p50, 3)}
+    before = spent_s()
+    many, _ = asyncio.run(load(url, 16, 5 * COUNT))
+    cpu_us = {name: round((s - before[name]) * 1e6 / (5 * COUNT)) for name, s in spent_s().items()}
+    rates = {"per_s_1": round(one), "per_s_16": round(many)}
+    return {**rates, "p50_ms": round(p50, 3), "cpu_us": cpu_us}
+
+
+def runner_pid(daemon: DaemonProcess) -> int:
+    """Of the interpreter in the daemon's one container, once it runs."""
+    found = (each for each in psutil.Process(daemon.process.pid).children(recursive=True))
+    return max(
+        (each for each in found if "/run/hostd/" in " ".join(each.cmdline())),
+        key=lambda each: each.memory_info().rss,
+    ).pid
 
 
 def main() -> None:
@@ -100,12 +119,19 @@ def main() -> None:
                 bench_app.app.run(),
             ):
                 try:
-                    ours = measure(bench_app.serve.get_web_url())
-                    theirs = measure(f"http://127.0.0.1:{port}/")
+                    url = bench_app.serve.get_web_url()
+                    asyncio.run(load(url, 1, 1))
+                    ours = measure(url, daemon=daemon.process.pid, runner=runner_pid(daemon))
+                    theirs = measure(f"http://127.0.0.1:{port}/", uvicorn=uvicorn.pid)
                 finally:
                     uvicorn.terminate()
     added = round(ours["p50_ms"] - theirs["p50_ms"], 3)
-    print(json.dumps({"n": COUNT, "hostd": ours, "uvicorn": theirs, "added_p50_ms": added}))
+    both = {"hostd": ours, "uvicorn": theirs, "added_p50_ms": added}
+    print(
+        json.dumps(
+            {"n": COUNT, **both, "ratio_16": round(ours["per_s_16"] / theirs["per_s_16"], 2)}
+        )
+    )
 
 
 if __name__ == "__main__":

@@ -43,9 +43,10 @@ def _base32(value: int, length: int) -> str:
 def new_id(prefix: str) -> str:
     """Make an id such as ``fc-01j9…``; later ids of this process are greater."""
     now_ms = time.time_ns() // 1_000_000
-    tail = int.from_bytes(os.urandom(10), "big")
     if now_ms <= _last[0]:
         now_ms, tail = _last[0], _last[1] + 1
+    else:
+        tail = int.from_bytes(os.urandom(10), "big")
     _last[0], _last[1] = now_ms, tail
     return f"{prefix}-{_base32((now_ms << 80) | (tail & ((1 << 80) - 1)), 26)}"
 

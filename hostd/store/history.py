@@ -14,6 +14,7 @@ from collections import deque
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from itertools import chain, groupby
 from pathlib import Path
 from typing import TypeVar
 from urllib.parse import quote
@@ -38,6 +39,7 @@ AGE_MAX_US = 30 * 86_400 * 1_000_000
 BUFFER_MAX = 20_000
 """Records waiting for the disk; the oldest are dropped beyond it."""
 BATCH_MAX = 2_000
+ROWS_AT_ONCE = 50
 GATHER_S = 0.2
 """How long the first record of a batch waits for others: a busy host writes 5 times a second."""
 PRUNE_EVERY = 2_000
@@ -270,14 +272,22 @@ class History:
         db = self._db
         db.execute("BEGIN IMMEDIATE")
         try:
-            for record in batch:
-                db.execute(_PUT[type(record)], _row(record))
+            for kind, records in groupby(batch, type):
+                self._put(_PUT[kind], [_row(record) for record in records])
             self._prune(len(batch))
             db.execute("COMMIT")
         except BaseException:
             if db.in_transaction:
                 db.execute("ROLLBACK")
             raise
+
+    def _put(self, statement: str, rows: Sequence[Sequence[object]]) -> None:
+        """Many rows in one statement: each takes the interpreter's lock from the event loop."""
+        whole = len(rows) - len(rows) % ROWS_AT_ONCE
+        many = statement + f", {statement.partition('VALUES ')[2]}" * (ROWS_AT_ONCE - 1)
+        for first in range(0, whole, ROWS_AT_ONCE):
+            self._db.execute(many, [*chain(*rows[first : first + ROWS_AT_ONCE])])
+        self._db.executemany(statement, rows[whole:])
 
     def _prune(self, added: int) -> None:
         """Delete what is too old or too much."""

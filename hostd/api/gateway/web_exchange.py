@@ -134,8 +134,41 @@ class Exchange:
         self._ended: asyncio.Future[Error | None] = loop.create_future()
         self._begun: asyncio.Future[None] = loop.create_future()
         """Something came: a connection, a response, or the end."""
+        self._is_called = False
+        self._waiter: asyncio.Future[None] | None = None
         self._response: SmallResponse | None = None
         self.call_id = CallId(new_id("fc"))
+
+    def begin(self) -> asyncio.Future[None]:
+        """Make the call, once; done when a response, a connection or the end has come.
+
+        Raises:
+            Error: the call is refused.
+        """
+        if not self._is_called:
+            self._is_called = True
+            scheduler, call_id = self._client.scheduler, self.call_id
+            scheduler.open_call(call_id, self._function_id, "unary", self, session=self._session)
+            scheduler.add_inputs(call_id, [_arguments(self._key, self._small)], last=True)
+            self._coming.add_done_callback(self._begin)
+        return self._begun
+
+    async def response_within(self, limit_s: float | None) -> SmallResponse | None:
+        """The response if it comes whole and in time: the usual case, which needs no task."""
+        begun, loop = self.begin(), asyncio.get_running_loop()
+        self._waiter = loop.create_future()
+        timer = None if limit_s is None else loop.call_later(limit_s, self._wake)
+        try:
+            if not begun.done():
+                await self._waiter
+        finally:
+            if timer is not None:
+                timer.cancel()
+        return self._response
+
+    def _wake(self) -> None:
+        if self._waiter is not None and not self._waiter.done():
+            self._waiter.set_result(None)
 
     async def connect(self) -> str:
         """Wait until a container takes the request up.
@@ -146,11 +179,7 @@ class Exchange:
         Raises:
             Error: none will; what the call ended with.
         """
-        scheduler = self._client.scheduler
-        scheduler.open_call(self.call_id, self._function_id, "unary", self, session=self._session)
-        scheduler.add_inputs(self.call_id, [_arguments(self._key, self._small)], last=True)
-        self._coming.add_done_callback(self._begin)
-        await self._begun
+        await self.begin()
         if self._response is not None:
             return ""
         if not self._coming.done():
@@ -194,6 +223,7 @@ class Exchange:
     def _begin(self, _: object = None) -> None:
         if not self._begun.done():
             self._begun.set_result(None)
+        self._wake()
 
     def end(self, reason: str) -> None:
         """Nobody waits for it any more; nothing when it has ended."""

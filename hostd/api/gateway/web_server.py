@@ -238,10 +238,20 @@ class WebServer:
         exchange = Exchange(
             self._client, place.endpoint.reference, small, session=session_of(request)
         )
+        if small:
+            try:
+                whole = await exchange.response_within(self._config.redirect_after_s or None)
+            except BaseException:
+                exchange.end("the client has gone")
+                raise
+            if whole is not None:
+                return _whole(whole)
         assert self._tasks is not None
         response = self._tasks.create_task(
             _quietly(exchange.request(request.method, place.target, headers, body))
         )
+        if small and not exchange.begin().done():
+            return self._park(request, exchange, response)
         return await self._answer(request, exchange, response)
 
     async def _answer(
@@ -261,12 +271,7 @@ class WebServer:
             if isinstance(result, Exception):
                 raise await exchange.why() or result
             if isinstance(result, SmallResponse):
-                return web.Response(
-                    status=result.status,
-                    reason=result.reason,
-                    headers=result.headers,
-                    body=result.body,
-                )
+                return _whole(result)
             async with result:
                 return await _pass_on(request, result)
         except BaseException:
@@ -433,6 +438,12 @@ async def _pass_on(request: web.BaseRequest, answer: aiohttp.ClientResponse) -> 
         await response.write(piece)
     await response.write_eof()
     return response
+
+
+def _whole(small: SmallResponse) -> web.Response:
+    return web.Response(
+        status=small.status, reason=small.reason, headers=small.headers, body=small.body
+    )
 
 
 def _plain(status: int, text: str) -> web.Response:
