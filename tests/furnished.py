@@ -147,6 +147,8 @@ class Furnished:
             wanted = {"kind": kind, "name": "hers", "create": "new", "is_private": kind == "volume"}
             ids[kind + "s"] = ask("POST", "/objects", wanted)["id"]
         ask("POST", f"/volumes/{ids['volumes']}/upload", {"files": [DIRECTORY]})
+        gone = ask("POST", "/objects", {"kind": "volume", "name": "gone", "create": "new"})["id"]
+        ids["deleted-volumes"] = ask("DELETE", f"/objects/{gone}")["id"]
         call = ask("POST", "/call/main/hers/work", {"args": [3600], "wait_s": 0})["id"]
         wait_for("the call runs", lambda: ask("GET", f"/calls/{call}")["state"] == "running")
         container = wait_for("its container", lambda: ask("GET", "/containers")["items"])[0]

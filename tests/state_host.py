@@ -34,6 +34,13 @@ class Local:
         pass
 
 
+class NoContainers:
+    """The attachments of a host without containers."""
+
+    def users_of(self, volume_id: str) -> list[str]:
+        return []
+
+
 class Alone:
     """The cluster of a host that always leads."""
 
@@ -92,6 +99,7 @@ class StateHost:
             "token": TOKEN,
             "credentials": ContainerCredentials(TOKEN),
             "fs": Local(),
+            "attachments": NoContainers(),
             "fetcher": Fetcher(cas, [], 20),
             "content": ContentCheck(),
             "sealer": Sealer("5e" * 32),

@@ -92,6 +92,8 @@ TEXTS: Mapping[str, str] = {
     "POST /volumes/{id}/reload": "reloaded {}",
     "PUT /volumes/{id}/quota": "set the quota of {}",
     "PUT /users/{id}/quota": "set the quota of user {}",
+    "POST /deleted-volumes/{id}/undelete": "brought back volume {}",
+    "DELETE /deleted-volumes/{id}": "gave up deleted volume {}",
     "POST /volumes/{id}/prune": "dropped earlier versions of {}",
     "POST /session/links": "made a link to sign in",
     "POST /users": "added user {}",

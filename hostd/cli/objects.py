@@ -45,8 +45,13 @@ def delete(settings: Settings, kind: str, names: tuple[str, ...], environment: s
         record = find(settings, kind, name, environment)
         if is_terminal(sys.stdin) and not settings.yes:
             click.confirm(f"Delete {kind} {name} and all it holds?", abort=True, err=True)
-        settings.change("DELETE", f"/api/v1/objects/{record['id']}")
-        print_record(settings, record, [("deleted", f"{name} ({record['id']})")])
+        record = settings.change("DELETE", f"/api/v1/objects/{record['id']}")
+        lines = [("deleted", f"{name} ({record['id']})")]
+        if record.get("kept_until_us"):
+            lines.append(("for a day", f"hostctl volume undelete {record['id']} brings it back"))
+        elif kind == "volume":
+            lines.append(("for good", "it was ephemeral, or a host has hostd 0.1.0"))
+        print_record(settings, record, lines)
 
 
 def add_shared_commands(group: CommandGroup, kind: str, *, can_create: bool = True) -> None:

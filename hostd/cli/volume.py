@@ -5,13 +5,13 @@ from __future__ import annotations
 import os
 import re
 import sys
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from hostd.cli.group import CommandGroup
 from hostd.cli.objects import add_shared_commands, environment_option
-from hostd.cli.output import Columns, print_list
+from hostd.cli.output import Columns, print_list, print_record
 from hostd.cli.settings import Settings, is_terminal
 from hostd.cli.units import age, moment, size
 
@@ -29,6 +29,14 @@ VERSIONS: Columns = (
     (">SIZE", lambda item: size(item["size_bytes"])),
     ("WRITER", lambda item: item["writer"] or "client"),
     (">AGE", lambda item: age(item["at_us"])),
+)
+DELETED: Columns = (
+    ("NAME", lambda item: item["name"]),
+    ("ID", lambda item: item["id"]),
+    ("OWNER", lambda item: item["owner"] or "-"),
+    (">SIZE", lambda item: size(item["size_bytes"])),
+    (">DELETED", lambda item: age(item["deleted_at_us"])),
+    (">KEPT UNTIL", lambda item: moment(item["kept_until_us"]).partition(".")[0]),
 )
 USAGE: Columns = (
     ("NAME", lambda item: item["name"] or "(no owner)"),
@@ -189,6 +197,52 @@ def restore(settings: Settings, name: str, version: int, environment: str) -> No
     if is_terminal(sys.stdin) and not settings.yes:
         click.confirm(f"Give volume {name} the files of version {version}?", abort=True, err=True)
     _volume(settings, name, environment).restore(version)
+
+
+@command.command("deleted")
+@environment_option
+@click.pass_obj
+def list_deleted(settings: Settings, environment: str) -> None:
+    """List the deleted volumes that can be brought back."""
+    path = f"/api/v1/deleted-volumes?environment={environment}"
+    print_list(settings, settings.request("GET", path), DELETED)
+
+
+def _deleted(settings: Settings, ref: str, environment: str) -> Any:
+    """The one with this id, or the last that had this name."""
+    from hostd.errors import NotFoundError
+
+    for each in settings.request("GET", "/api/v1/deleted-volumes")["items"]:
+        if ref == each["id"] or (ref, environment) == (each["name"], each["environment"]):
+            return each
+    raise NotFoundError(
+        f"no volume {ref} was deleted within the last day",
+        hint="hostctl volume deleted lists those that can be brought back",
+    )
+
+
+@command.command("undelete")
+@click.argument("name", metavar="NAME|ID")
+@click.option("--as", "new_name", metavar="NAME", help="Give it another name.")
+@environment_option
+@click.pass_obj
+def undelete(settings: Settings, name: str, new_name: str | None, environment: str) -> None:
+    """Bring back a volume that was deleted within the last day, with all its versions."""
+    path = f"/api/v1/deleted-volumes/{_deleted(settings, name, environment)['id']}/undelete"
+    record = settings.change("POST", path, {"name": new_name})
+    print_record(settings, record, [("name", record["name"]), ("id", record["id"])])
+
+
+@command.command("purge")
+@click.argument("name", metavar="NAME|ID")
+@environment_option
+@click.pass_obj
+def purge(settings: Settings, name: str, environment: str) -> None:
+    """Give up a deleted volume before its day is over, so that its space can be freed."""
+    found = _deleted(settings, name, environment)
+    if is_terminal(sys.stdin) and not settings.yes:
+        click.confirm(f"Give up deleted volume {found['name']} for good?", abort=True, err=True)
+    settings.change("DELETE", f"/api/v1/deleted-volumes/{found['id']}")
 
 
 @command.command("du")

@@ -5,12 +5,17 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+from msgspec.structs import replace
+
 from hostd.control.repeats import repeatable
 from hostd.control.services import Services
+from hostd.control.volume_users import check_unused
 from hostd.errors import AlreadyExistsError, InvalidError, NotFoundError, VersionMismatchError
 from hostd.ids import new_id
 from hostd.model import ObjectInfo, ObjectKind, ObjectRequest
 from hostd.store import CreateObject, DeleteObject, KeepObjects, ObjectRow, RenameObject
+from hostd.store.change import Change
+from hostd.store.deleted_volumes import KEPT_US, DeleteVolume
 from hostd.store.objects import missing
 from hostd.store.owners import ShareObject
 
@@ -110,9 +115,20 @@ async def _create(
 
 @repeatable
 async def delete(services: Services, request_id: str, object_id: str) -> ObjectInfo:
-    """Delete an object with everything it holds."""
-    info = object_info(await required(services, object_id))
-    command = DeleteObject(at_us=services.clock.wall_us(), id=info.id)
+    """Delete an object with everything it holds; a volume with a name can be brought back.
+
+    Raises:
+        ConflictError: such a volume is mounted. An ephemeral one ends with its holder's block.
+    """
+    row = await required(services, object_id)
+    info, is_kept = object_info(row), row.kind == "volume" and not row.expires_at_us
+    if is_kept:
+        await check_unused(services, row)
+    now_us = services.clock.wall_us()
+    command: Change = DeleteObject(at_us=now_us, id=info.id)
+    if is_kept and services.store.all_hosts_know(3):
+        command = DeleteVolume(at_us=now_us, id=row.id, owner=row.owner_name)
+        info = replace(info, kept_until_us=now_us + KEPT_US)
     await services.store.propose_once(command, request_id, info)
     return info
 

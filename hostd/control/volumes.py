@@ -7,15 +7,16 @@ import functools
 import os
 from collections.abc import Sequence
 
-from hostd.control.objects import required
+from hostd.control.objects import object_info, required
 from hostd.control.registration import digests_of
 from hostd.control.repeats import repeatable
 from hostd.control.services import Services
-from hostd.errors import NotFoundError
+from hostd.errors import AlreadyExistsError, NotFoundError
 from hostd.fs import Node, directory, symlink
 from hostd.fs.volumes import with_copies, with_files, without
 from hostd.ids import Digest, ImageId
 from hostd.model import (
+    ObjectInfo,
     SourceFile,
     VolumeCopy,
     VolumeRemove,
@@ -23,7 +24,9 @@ from hostd.model import (
     VolumeUpload,
     VolumeUsage,
 )
+from hostd.model.objects import DeletedVolume, VolumeUndelete
 from hostd.store import ObjectRow, VersionRow
+from hostd.store.deleted_volumes import DropDeletedVolumes, UndeleteVolume, not_deleted
 from hostd.store.volumes import PruneVolume, SetQuota
 
 
@@ -143,3 +146,41 @@ async def prune(services: Services, request_id: str, volume_id: str) -> int:
     dropped = await services.store.propose_once(command, request_id)
     assert isinstance(dropped, int), dropped
     return dropped
+
+
+async def _deleted(services: Services, volume_id: str) -> DeletedVolume:
+    for found in await services.store.deleted_volumes.all(
+        services.clock.wall_us(), volume_id=volume_id
+    ):
+        return found
+    raise not_deleted(volume_id)
+
+
+async def undelete(
+    services: Services, request_id: str, volume_id: str, wanted: VolumeUndelete
+) -> ObjectInfo:
+    """Bring a deleted volume back."""
+    await _undelete(services, request_id, volume_id, wanted)
+    return object_info(await required(services, volume_id, "volume"))
+
+
+@repeatable
+async def _undelete(
+    services: Services, request_id: str, volume_id: str, wanted: VolumeUndelete
+) -> None:
+    name = wanted.name or (await _deleted(services, volume_id)).name
+    command = UndeleteVolume(at_us=services.clock.wall_us(), id=volume_id, name=name)
+    try:
+        await services.store.propose_once(command, request_id)
+    except AlreadyExistsError as error:
+        hint = f"give it another name: hostctl volume undelete {volume_id} --as NAME"
+        raise AlreadyExistsError(error.text, hint=hint) from None
+
+
+@repeatable
+async def purge(services: Services, request_id: str, volume_id: str) -> DeletedVolume:
+    """Give up a deleted volume before its day is over."""
+    found = await _deleted(services, volume_id)
+    command = DropDeletedVolumes(at_us=services.clock.wall_us(), id=volume_id)
+    await services.store.propose_once(command, request_id, found)
+    return found

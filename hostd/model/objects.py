@@ -55,6 +55,8 @@ class ObjectInfo(Reply, frozen=True, kw_only=True):
     owner: str = ""
     """Of a secret or volume; empty: it is everybody's."""
     is_private: bool = False
+    kept_until_us: int | None = None
+    """Of a volume that was just deleted: until when it can be brought back."""
 
 
 class ObjectSharing(Record, frozen=True, kw_only=True):
@@ -316,6 +318,25 @@ class VolumeRestore(Record, frozen=True, kw_only=True):
     """Make an earlier version the newest."""
 
     version: int
+
+
+class DeletedVolume(Reply, frozen=True, kw_only=True):
+    """A deleted volume that can be brought back."""
+
+    id: str
+    name: str
+    environment: str
+    owner: str
+    size_bytes: int
+    deleted_at_us: int
+    kept_until_us: int
+
+
+class VolumeUndelete(Record, frozen=True, kw_only=True):
+    """Bring a deleted volume back."""
+
+    name: Name | None = None
+    """None: the one it had."""
 
 
 class VolumeDone(Reply, frozen=True, kw_only=True):

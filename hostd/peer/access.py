@@ -67,6 +67,7 @@ SERVICES: Mapping[str, Caller] = {
     "upgrade.change": _LAB,
     "upgrade.install": _LAB,
     "upgrade.tell": _LAB,
+    "volume.users": _LAB,
 }
 
 

@@ -135,6 +135,8 @@ class Attachments:
         """Where directories of the host are bound; swept with the roots of containers."""
         self._allowed = allowed_directories(host_directories)
         self._held: dict[str, _Held] = {}
+        self._closing: dict[str, _Held] = {}
+        """Of containers that have ended, until their last commits are done."""
         self._ended: list[str] = []
         """Containers of an earlier daemon that did not go on."""
 
@@ -157,6 +159,19 @@ class Attachments:
     def is_whole(self, container_id: str) -> bool:
         """Whether a container that has mounts still has all of them."""
         return container_id in self._held and self._held[container_id].is_whole
+
+    def users_of(self, volume_id: str) -> list[str]:
+        """The containers that have a volume mounted, or whose last commit of it is under way."""
+        return [
+            container_id
+            for container_id, held in (self._held | self._closing).items()
+            if any(each.mount.volume_id == volume_id for each in held.volumes)
+        ]
+
+    def uppers_of(self, container_id: str) -> list[Path]:
+        """The writable layers of a container's volumes."""
+        volumes = self._held.get(container_id, _Held()).volumes
+        return [upper for volume in volumes for upper in volume.uppers]
 
     def _note(self, container_id: str, held: _Held, is_shifted: bool) -> None:
         kept = KeptMounts(
@@ -239,9 +254,13 @@ class Attachments:
         held = self._held.pop(container_id, None)
         if held is None:
             return []
-        for place in held.directories:
-            await asyncio.to_thread(unbind_directory, place)
-        left = [path for volume in held.volumes for path in await volume.close()]
+        self._closing[container_id] = held
+        try:
+            for place in held.directories:
+                await asyncio.to_thread(unbind_directory, place)
+            left = [path for volume in held.volumes for path in await volume.close()]
+        finally:
+            del self._closing[container_id]
         for path in held.buckets:
             assert self._buckets is not None
             await self._buckets.release(path)

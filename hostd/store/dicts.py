@@ -38,6 +38,25 @@ CREATE TRIGGER dict_entries_go AFTER DELETE ON objects WHEN old.kind = 'dict' BE
 END;
 """
 
+LENGTHS = """
+CREATE TABLE dict_lengths (
+    dict_id  TEXT PRIMARY KEY,         -- objects.id
+    entries  INTEGER NOT NULL          -- its rows in dict_entries; a dict without any has no row
+) STRICT, WITHOUT ROWID;
+INSERT INTO dict_lengths SELECT dict_id, count(*)
+    FROM (SELECT dict_id FROM dict_entries LIMIT iif(EXISTS (SELECT 1 FROM dict_lengths), 0, -1))
+    GROUP BY dict_id;
+CREATE TRIGGER dict_lengths_grow AFTER INSERT ON dict_entries BEGIN
+    INSERT INTO dict_lengths VALUES (new.dict_id, 1)
+        ON CONFLICT (dict_id) DO UPDATE SET entries = entries + 1;
+END;
+CREATE TRIGGER dict_lengths_shrink AFTER DELETE ON dict_entries BEGIN
+    UPDATE dict_lengths SET entries = entries - 1 WHERE dict_id = old.dict_id;
+    DELETE FROM dict_lengths WHERE dict_id = old.dict_id AND entries = 0;
+END;
+"""
+"""Run whenever a state is opened; it counts the entries of one that hostd 0.1.0 wrote."""
+
 # --- commands -------------------------------------------------------------------------------------
 
 
@@ -148,6 +167,8 @@ DOMAIN = Domain(
     },
 )
 
+LENGTHS_DOMAIN = Domain(tables=LENGTHS, commands={}, since=3)
+
 # --- queries --------------------------------------------------------------------------------------
 
 
@@ -175,9 +196,11 @@ class Dicts:
         return FoundEntry(Value(data=rows[0][0], blob=rows[0][1]), rows[0][2]) if rows else None
 
     async def length(self, dict_id: str, *, now_us: int) -> int:
-        """How many entries there are."""
+        """How many entries there are; it counts only those that wait to be dropped."""
         rows = await self._reader.rows(
-            "SELECT count(*) FROM dict_entries WHERE dict_id = ? AND used_at_us >= ?",
+            "SELECT coalesce((SELECT entries FROM dict_lengths WHERE dict_id = ?1), 0) - count(*)"
+            " FROM dict_entries INDEXED BY dict_entries_by_use"
+            " WHERE used_at_us < ?2 AND dict_id = ?1",
             (dict_id, now_us - UNUSED_US_MAX),
         )
         return int(rows[0][0])

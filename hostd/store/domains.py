@@ -21,6 +21,7 @@ from hostd.store import (
     calls,
     certificates,
     cloud,
+    deleted_volumes,
     dicts,
     former_workers,
     gpu_names,
@@ -86,6 +87,8 @@ DOMAINS: tuple[Domain, ...] = (
     guests.DOMAIN,
     former_workers.DOMAIN,
     lineage.DOMAIN,
+    dicts.LENGTHS_DOMAIN,
+    deleted_volumes.DOMAIN,
     once.domain(lambda db, index, data: apply(db, index, decode(data))),
 )
 

@@ -111,10 +111,15 @@ _LATEST = {
     ContainerInfo: "SELECT record FROM containers ORDER BY at_us DESC, id DESC LIMIT ?",
     EventInfo: "SELECT record FROM events ORDER BY at_us DESC, id DESC LIMIT ?",
 }
+_STATE = "json_extract(CAST(record AS TEXT), '$.state')"
+_BY_STATE = f"""
+CREATE INDEX IF NOT EXISTS calls_by_state ON calls ({_STATE}, at_us);
+CREATE INDEX IF NOT EXISTS calls_by_app_and_state ON calls (app_id, {_STATE}, at_us);
+"""
+"""They raise no version either."""
 _CALLS_PAGE = """
 SELECT record FROM calls
-WHERE (at_us, id) < (?1, ?2) AND (?3 IS NULL OR app_id = ?3)
-    AND (?4 = '' OR json_extract(CAST(record AS TEXT), '$.state') = ?4)
+WHERE (at_us, id) < (?1, ?2) AND {of_app} AND {of_state}
     AND (?5 = '' OR instr(lower(json_extract(CAST(record AS TEXT), '$.function')), lower(?5)))
 ORDER BY at_us DESC, id DESC LIMIT ?6
 """
@@ -325,7 +330,12 @@ class History:
             return await asyncio.to_thread(self._latest, CallInfo, limit, app_id)
         at_us, call_id = before or (2**62, "")
         parameters = (at_us, call_id, app_id, state, function, limit)
-        return await asyncio.to_thread(self._select, CallInfo, _CALLS_PAGE, parameters)
+        # An index is used only for a condition that always holds.
+        sql = _CALLS_PAGE.format(
+            of_app="1" if app_id is None else "app_id = ?3",
+            of_state=f"{_STATE} = ?4" if state else "1",
+        )
+        return await asyncio.to_thread(self._select, CallInfo, sql, parameters)
 
     async def call(self, ref: str) -> CallInfo | None:
         """The call with this id, or the only one whose id begins so.
@@ -418,7 +428,7 @@ def _connect(path: Path) -> sqlite3.Connection:
             )
         if version < HISTORY_VERSION:
             db.executescript(f"BEGIN IMMEDIATE; {_MIGRATIONS[version]} COMMIT;")
-        db.executescript(_ADDED.format(name="apps") + _ADDED.format(name="builds"))
+        db.executescript(_ADDED.format(name="apps") + _ADDED.format(name="builds") + _BY_STATE)
     except BaseException:
         db.close()
         raise

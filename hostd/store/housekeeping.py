@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 from hostd.clock import Clock
 from hostd.errors import Error
 from hostd.log import get_logger
+from hostd.store.deleted_volumes import DropDeletedVolumes
 from hostd.store.dicts import DropUnusedEntries
 from hostd.store.former_workers import ExpireWorkers
 from hostd.store.memory_snapshots import DropExpiredMemorySnapshots
@@ -52,5 +53,7 @@ class Housekeeper:
             await store.propose(DropExpiredPartitions(at_us=now_us))
         if await store.memory_snapshots.has_expired(now_us):
             await store.propose(DropExpiredMemorySnapshots(at_us=now_us))
+        if store.all_hosts_know(3) and await store.deleted_volumes.has_expired(now_us):
+            await store.propose(DropDeletedVolumes(at_us=now_us))
         if store.all_hosts_know(3) and await store.former_workers.is_due(now_us):
             await store.propose(ExpireWorkers(at_us=now_us))

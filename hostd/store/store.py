@@ -48,6 +48,7 @@ from hostd.store.calls import Calls
 from hostd.store.certificates import Certificates
 from hostd.store.change import Change
 from hostd.store.cloud_records import CloudRecords
+from hostd.store.deleted_volumes import DeletedVolumes
 from hostd.store.dicts import Dicts
 from hostd.store.disk import BALLAST_BYTES, Disk, Outcome
 from hostd.store.former_workers import FormerWorkers
@@ -144,6 +145,7 @@ class Store:
         self.holders = Holders(reader)
         self.backups = Backups(reader)
         self.volumes = Volumes(reader)
+        self.deleted_volumes = DeletedVolumes(reader)
         self.hosts = Hosts(reader)
         self.guests = Guests(reader)
         self.former_workers = FormerWorkers(reader)

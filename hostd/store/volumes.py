@@ -91,12 +91,25 @@ def _check_quotas(db: sqlite3.Connection, command: CommitVolume) -> None:
         total = db.execute(_USED, (subject,)).fetchone()[0] + growth
         if growth > 0 and total > limit:
             what = f"volume {volume}" if subject == command.volume_id else f"the volumes of {user}"
-            raise Reject(
-                QuotaExceededError(
-                    f"{what} would have {total:,} bytes, the quota is {limit:,}",
-                    hint="remove files, or ask an operator for more: hostctl volume quota",
-                )
-            )
+            raise _over_quota(what, total, limit)
+
+
+def check_owners_quota(db: sqlite3.Connection, user_id: str, growth: int) -> None:
+    """Reject a command that adds so many bytes to the volumes of a user, beyond their quota."""
+    sql = "SELECT size_bytes, name FROM quotas JOIN users ON id = subject WHERE id = ?"
+    for limit, user in db.execute(sql, (user_id,)).fetchall():
+        total = db.execute(_USED, (user_id,)).fetchone()[0] + growth
+        if growth > 0 and total > limit:
+            raise _over_quota(f"the volumes of {user}", total, limit)
+
+
+def _over_quota(what: str, total: int, limit: int) -> Reject:
+    return Reject(
+        QuotaExceededError(
+            f"{what} would have {total:,} bytes, the quota is {limit:,}",
+            hint="remove files, or ask an operator for more: hostctl volume quota",
+        )
+    )
 
 
 def _set_quota(db: sqlite3.Connection, _index: int, command: SetQuota) -> None:

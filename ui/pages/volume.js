@@ -23,7 +23,7 @@ export default function Volume({ id }) {
   const name = volume?.name || id;
   const thing = whose(volume?.owner, `volume ${name}`);
   const remove = volume && html`<${Action} text="Delete" danger method="DELETE" path=${`/objects/${id}`} what=${`Delete ${thing}?`} disabled=${notYours(volume.owner)} typed=${name} done="The volume is deleted" after=${() => go("/volumes")}
-    consequence="All its files and versions are lost." command=${`hostctl volume delete ${name}`} />`;
+    consequence="For a day it can be brought back; then all its files and versions are lost." command=${`hostctl volume delete ${name}`} />`;
   return html`<${Page} title=${name} crumbs=${[["Volumes", "/volumes"]]} actions=${volume && html`<${Sharing} kind="volume" of=${volume} />${remove}`} command=${`hostctl volume ls ${name} /${query("path")}`}>
     <${Loaded} of=${shown}>${() => html`
       <${Facts} rows=${[["Owner", volume.owner || "everybody"], ["Access", volume.is_private ? "private" : "shared"]]} />

@@ -242,6 +242,13 @@ async def _used_object(request: web.Request) -> None:
         check_use(request, row)
 
 
+async def _deleted_volume(request: web.Request) -> None:
+    services, volume_id = services_of(request), request.match_info["id"]
+    now_us = services.clock.wall_us()
+    for row in await services.store.deleted_volumes.all(now_us, volume_id=volume_id):
+        check_owner(request, row.owner, f"volume {row.name}")
+
+
 async def _secret(request: web.Request) -> None:
     wanted = await body_of(request, SecretPut)
     row = await services_of(request).store.objects.named("secret", wanted.name, wanted.environment)
@@ -274,6 +281,7 @@ _BY_ROUTE: Mapping[str, Rule | None] = {
     "POST /sandboxes/{id}/processes": _process,
     "POST /memory-snapshots/{snapshot}/sandboxes": _restored_sandbox,
     "DELETE /objects/{id}": _object,
+    "DELETE /deleted-volumes/{id}": _deleted_volume,
     "PUT /secrets": _secret,
     "GET /secrets/{id}": _used_object,
     "POST /volumes/{id}/restore": _object,
@@ -288,6 +296,7 @@ _BELOW: Mapping[str, Rule] = {
     "sandboxes": _sandbox,
     "objects": _object,
     "volumes": _used_object,
+    "deleted-volumes": _deleted_volume,
 }
 """For all other routes below ``/KIND/{id}/``, so that a new one has a rule from the start."""
 

@@ -1,0 +1,75 @@
+"""Queries whose steps in SQLite's virtual machine must not grow with the rows."""
+
+from __future__ import annotations
+
+import asyncio
+import sqlite3
+
+import pytest
+
+from hostd.store import History, schema
+from hostd.store.dicts import UNUSED_US_MAX, Dicts
+
+SIZES = (200, 10_000)
+
+
+class Counting:
+    """A ``Reader`` that counts the steps of its queries."""
+
+    def __init__(self, db: sqlite3.Connection) -> None:
+        self.db, self.steps = db, 0
+
+    def run(self, sql, parameters):
+        self.db.set_progress_handler(self._step, 1)
+        rows = self.db.execute(sql, tuple(parameters)).fetchall()
+        self.db.set_progress_handler(None, 1)
+        return rows
+
+    async def rows(self, sql, parameters=()):
+        return self.run(sql, parameters)
+
+    def _step(self) -> None:
+        self.steps += 1
+
+
+def state() -> sqlite3.Connection:
+    db = sqlite3.connect(":memory:", isolation_level=None)
+    schema.migrate(db, identity="me")
+    return db
+
+
+def test_length_of_a_dict_follows_every_change_at_a_fixed_cost():
+    steps = []
+    for size in SIZES:
+        reader = Counting(db := state())
+        db.executescript("DROP TRIGGER dict_lengths_grow; DROP TABLE dict_lengths")  # As 0.1.0.
+        put = "INSERT INTO dict_entries VALUES (NULL, ?, ?, x'', NULL, ?)"
+        db.executemany(put, (("di-1", b"%d" % n, 9) for n in range(size)))
+        for _ in range(2):
+            schema.migrate(db, identity="me")
+        db.executemany(put, [("di-1", b"old", 1), ("di-1", b"new", 9), ("di-2", b"other", 1)])
+        db.execute("DELETE FROM dict_entries WHERE key IN (x'30', x'31')")
+        assert asyncio.run(Dicts(reader).length("di-1", now_us=UNUSED_US_MAX + 5)) == size - 1
+        steps.append(reader.steps)
+        assert asyncio.run(Dicts(reader).length("di-3", now_us=0)) == 0
+    assert steps[0] == steps[1]
+
+
+@pytest.mark.parametrize("app_id", [None, "ap-1"])
+@pytest.mark.parametrize(("state", "count"), [("failed", 3), ("succeeded", 20), ("cancelled", 0)])
+def test_calls_of_a_state_are_found_at_a_fixed_cost(tmp_path, monkeypatch, app_id, state, count):
+    steps = []
+    for size in (200, 2_000):
+        history = History(path := tmp_path / f"{size}.db")
+        history.close()
+        reader = Counting(db := sqlite3.connect(path, check_same_thread=False))
+        rows = (
+            (f"fc-{n}", n, b'{"state":"%s"}' % (b"failed" if n < 3 else b"succeeded"))
+            for n in range(size)
+        )
+        db.executemany("INSERT INTO calls VALUES (?, ?, 'ap-1', ?, NULL)", rows)
+        monkeypatch.setattr(history, "_select", lambda _, *query, run=reader.run: run(*query))
+        assert len(asyncio.run(history.calls(limit=20, state=state, app_id=app_id))) == count
+        steps.append(reader.steps)
+        db.close()
+    assert steps[0] == steps[1]
