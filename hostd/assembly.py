@@ -260,6 +260,7 @@ class Assembly:
         sandboxes = await asyncio.to_thread(find_sandboxes, self.runtime, self.host_id)
         self.kept_attempts = await asyncio.to_thread(find_attempts, self.run, self.runtime.shim)
         containers = [each.container for each in found] + [each.container for each in sandboxes]
+        containers += {each.template.id: each.template for each in found if each.template}.values()
         of_jobs = [each.container for each in self.kept_attempts]
         live = await self.runtime.start(containers + of_jobs)
         # What a job has written is saved also when its container is gone.

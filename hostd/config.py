@@ -49,6 +49,8 @@ dotted name in upper case with ``_``; the flag is ``--`` and the dotted name wit
     patience_min_s = 60.0           work on this host is waited for as long as it has run when the
     patience_max_s = 1800.0         host falls silent: at least and at most so long
     host_directories = ""           what containers may mount: "/nfs/data:ro,/scratch"
+    templates = true                fork the containers of functions with enable_memory_snapshot
+    template_idle_s = 600.0         a template ends so long after its last container
 
     [build]
     inherit_site = true             give build steps the host's pip, apt, proxy and CA settings
@@ -181,6 +183,8 @@ class RuntimeConfig:
     patience_min_s: float = 60.0
     patience_max_s: float = 1_800.0
     host_directories: str = ""
+    templates: bool = True
+    template_idle_s: float = 600.0
     host_network: bool = False
     rdma_devices: str = ""
 
@@ -451,6 +455,7 @@ _RANGES: Mapping[str, tuple[float, float]] = {
     "fs.fetch_timeout_s": (0.001, 60),
     "runtime.stop_grace_s": (0, 86_400),
     "runtime.pids_max": (0, 1 << 22),
+    "runtime.template_idle_s": (0, 30 * 86_400),
     "runtime.outlive_s": (0, 7 * 86_400),
     "runtime.patience_min_s": (5, 7 * 86_400),
     "runtime.patience_max_s": (5, 7 * 86_400),

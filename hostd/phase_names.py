@@ -5,6 +5,7 @@ PHASE_NAMES = {
     "queue": "waiting for a container",
     "place": "choosing where it runs",
     "cloud_launch": "starting a machine",
+    "template": "preparing the memory snapshot",
     "image_index": "opening the image's index",
     "mount": "mounting the image",
     "overlay": "making a private root",

@@ -6,7 +6,7 @@ are needs, pool, host, start, story, inputs, attempt, error and try.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from itertools import islice
@@ -25,6 +25,8 @@ from hostd.scheduler.request import title
 
 LINE_MAX = 1_000
 """Waiting inputs that are looked through to find a place in line, for each call of a list."""
+SLOW_LOAD_US = 200_000
+"""Imports and enter hooks that take less are not worth a template."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -116,6 +118,27 @@ def _where(phases_us: dict[str, int], start: str | None) -> str:
     return f", of which {span(run_us)} running in a {start} container"
 
 
+def snapshot_lines(phases_us: Mapping[str, int]) -> list[str]:
+    """What to try when loading the function took most of the time."""
+    imports_us, hooks_us, template_us = (
+        phases_us.get(n, 0) for n in ("import", "enter", "template")
+    )
+    load_us, whole_us = imports_us + hooks_us + template_us, sum(phases_us.values())
+    if load_us < SLOW_LOAD_US or 2 * load_us < whole_us:
+        return []
+    if not template_us:
+        hooks = " and @enter(snap=True)" if hooks_us > imports_us else ""
+        return [
+            f"try     enable_memory_snapshot=True{hooks}: loading took {span(load_us)}, and would"
+            " be done once for all containers of a host"
+        ]
+    if imports_us >= SLOW_LOAD_US / 10:  # A copy imports nothing.
+        return ["start   no memory snapshot could be used; the log of its container says why"]
+    if hooks_us > template_us:
+        return ["try     @enter(snap=True) for what needs no GPU: it runs once for all containers"]
+    return ["start   it waited for its host's memory snapshot; the next containers there do not"]
+
+
 def past_call(info: CallInfo) -> Explanation:
     """A call that has ended, from its record."""
     wall_us = sum(info.phases_us.values())
@@ -127,6 +150,8 @@ def past_call(info: CallInfo) -> Explanation:
         lines.append(f"error   {_detail(info.error)}")
         if info.error.get("hint"):
             lines.append(f"try     {info.error['hint']}")
+    else:
+        lines += snapshot_lines(info.phases_us)
     return Explanation(
         id=info.id,
         sentence=f"{info.id} {info.function} {info.why}",
@@ -267,6 +292,7 @@ def live_container(container: Container, host: HostView) -> Explanation:
             f"inputs  {container.inputs_done} done",
             f"pool    {_containers(pool)}, {pool.queued} inputs waiting",
             f"story   {tell(container.allocation)}",
+            *snapshot_lines(container.launch_phases_us),
         ],
         phases_us=dict(container.launch_phases_us),
         wall_us=age_us,

@@ -204,8 +204,10 @@ class Fleet:
         self.starting += 1
         self.started += 1
         pool.launched(container)
+        # An ordinary start may follow that of a template.
+        limit_s = pool.startup_timeout_s * (2 if pool.function.spec.has_memory_snapshot else 1)
         container.start_timer = self._timers.call_later(
-            pool.startup_timeout_s + START_SLACK_S, lambda: self._start_timed_out(container)
+            limit_s + START_SLACK_S, lambda: self._start_timed_out(container)
         )
         if self._logs is not None:
             self._logs.begin(container_id, pool.function.app_id, pool.function.base_id)

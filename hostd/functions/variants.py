@@ -30,6 +30,7 @@ from hostd.functions.dispatch import Pool
 from hostd.functions.engine import Engine
 from hostd.ids import FunctionId, derived_id
 from hostd.model import BucketMount, FunctionDefinition, FunctionSpec, FunctionVariant, HostMount
+from hostd.model.apps import MEMORY_SNAPSHOT
 from hostd.store.sealing import PREFIX as SEALED
 
 VARIANTS_MAX = 10_000
@@ -72,6 +73,8 @@ def variant_of(base: FunctionDefinition, difference: str) -> FunctionDefinition:
             raise InvalidError(f"{', '.join(sorted(fixed))} of a function cannot be changed")
         # A minimum is a promise for the function itself, not for each set of parameters.
         fields = {**msgspec.to_builtins(base.spec), "min_containers": 0, **change.options}
+        if base.spec.has_memory_snapshot and isinstance(fields["env"], dict):
+            fields["env"] = {MEMORY_SNAPSHOT: "1", **fields["env"]}
         if change.parameters:
             fields["parameters"] = msgspec.json.encode(change.parameters).decode()
         spec = msgspec.convert(fields, FunctionSpec)

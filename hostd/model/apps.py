@@ -64,6 +64,9 @@ PIDS_OF_HOST = 1024
 """The ``pids_max`` of a function that names none, as clients send it and states have it."""
 JOB_MODULE = "hostd.sdk.job"
 """Of the function that runs a job as a call."""
+MEMORY_SNAPSHOT = "HOSTD_MEMORY_SNAPSHOT"
+"""1 in a function's ``env``: its containers are forked from a template. No field of its own, which
+hosts that wait for their upgrade would refuse."""
 
 
 class FunctionSpec(Record, frozen=True, kw_only=True):
@@ -146,6 +149,11 @@ class FunctionSpec(Record, frozen=True, kw_only=True):
     def __post_init__(self) -> None:
         if self.cloud == "only" and any(isinstance(each, HostMount) for each in self.mounts):
             raise ValueError("a function with a directory of the host cannot run only in the cloud")
+
+    @property
+    def has_memory_snapshot(self) -> bool:
+        """Whether it asks for ``enable_memory_snapshot``."""
+        return self.env.get(MEMORY_SNAPSHOT) == "1"
 
 
 Tags = Annotated[dict[Name, Annotated[str, Meta(max_length=256)]], Meta(max_length=64)]

@@ -14,6 +14,7 @@ PHASES = (
     "queue",
     "place",
     "cloud_launch",
+    "template",
     "image_index",
     "mount",
     "overlay",

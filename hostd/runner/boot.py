@@ -21,7 +21,10 @@ if __name__ == "__main__":
     if sys.path[0] == here:  # not so under PYTHONSAFEPATH
         del sys.path[0]
     sys.path.insert(0, own)
-    from hostd.runner.serve import main
+    if sys.argv[2:] == ["template"]:
+        from hostd.runner.template import main
+    else:
+        from hostd.runner.serve import main
 
     sys.path[0] = "/root"
     sys.path.append(own)

@@ -41,8 +41,8 @@ class Request:
         """Whether the function turned out to be a web app."""
 
 
-def load(request):
-    """The user's function.
+def find(request):
+    """What the user's module or pickle has under the function's name.
 
     Raises:
         LoadError: see the module.
@@ -56,6 +56,15 @@ def load(request):
     else:
         found = _imported(request)
     context.app = getattr(found, "app", None)
+    return found
+
+
+def load(request, found):
+    """The user's function, of what ``find`` gave.
+
+    Raises:
+        LoadError: see the module.
+    """
     try:
         raw = getattr(found, "_hostd_raw", found)
     except BaseException as error:  # an import that Image.imports() let pass is due now
@@ -70,8 +79,10 @@ def load(request):
     return found if request.flags & wire.FLAG_CLASS else raw
 
 
-def enter(request, user_class, finish):
+def enter(request, user_class, finish, service=None, is_template=False):
     """Make the object of a class whose methods are to be called, and run its enter hooks.
+
+    A template stops after those with ``snap=True``; its copies go on with that ``service``.
 
     Raises:
         LoadError: the constructor or a hook raised.
@@ -80,10 +91,13 @@ def enter(request, user_class, finish):
 
     what = "making an object of %s" % request.name
     try:
-        service = open_service(user_class, request.parameters)
-        for hook in service.enter_hooks:
+        done = service.snap_count if service else 0
+        service = service or open_service(user_class, request.parameters)
+        for hook in service.enter_hooks[done : service.snap_count if is_template else None]:
             what = "%s.%s(), an enter hook," % (request.name, hook.__name__)
             finish(hook())
+        if is_template:
+            return service
         what = "making a web app of %s" % request.name
         for name, (method, _) in service.methods.items():
             if "web" in getattr(method, "_hostd_notes", ()):

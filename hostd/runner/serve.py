@@ -29,11 +29,39 @@ class Runner:
         self._service = None
         """Of a class: its object's methods and hooks."""
         self._request = None
+        self._preloaded = None
+        """From the template: what it found, and the service that it began."""
         self._parallel = None
         self.loop = None
         """The event loop, when something needed one."""
         self.name = ""
         self.output = OutputDirectory()
+
+    def _find(self, request):
+        from hostd.runner import load
+
+        self._cancel.install()  # before user code, which may put its own handlers in their place
+        if request.source:
+            sys.path[0] = request.source
+        sys.argv[:] = [request.name]
+        return load.find(request)
+
+    def preload(self, fields):
+        """In a template: import, and run the hooks with ``snap=True``; LoadError."""
+        from hostd.runner import load
+
+        request = load.Request(fields)
+        found, service = self._find(request), None
+        if request.flags & wire.FLAG_CLASS:
+            found = load.load(request, found)
+            service = load.enter(request, found, self._finish, is_template=True)
+        self._preloaded = found, service
+
+    def move_to(self, connection):
+        """In a copy of the template: answer on this connection; returns the cancellation."""
+        self._connection, self._pid = connection, getpid()
+        self._cancel.refresh()
+        return self._cancel
 
     def load(self, fields):
         """Load the function and say READY; or say LOAD_FAILED and return False."""
@@ -43,17 +71,14 @@ class Runner:
         self._request = request = load.Request(fields)
         self.name = request.name
         self._streams = bool(request.flags & wire.FLAG_GENERATOR)
-        self._cancel.install()  # before user code, which may put its own handlers in their place
         writes = sys.dont_write_bytecode
         sys.dont_write_bytecode = True  # the container's own files are thrown away with it
         try:
-            if request.source:
-                sys.path[0] = request.source
-            sys.argv[:] = [request.name]
-            found = load.load(request)
+            found, service = self._preloaded or (self._find(request), None)
+            found = load.load(request, found)
             loaded = monotonic_ns()
             if request.flags & wire.FLAG_CLASS:
-                self._service = load.enter(request, found, self._finish)
+                self._service = load.enter(request, found, self._finish, service)
             else:
                 self._function = found
                 if request.is_web:
@@ -294,8 +319,11 @@ def flush():
             continue
 
 
-def main(directory, started_ns):
-    """Connect, load, serve. ``directory`` holds ``runner.sock``, ``cancel`` and ``lease``."""
+def main(directory, started_ns, runner=None):
+    """Connect, load, serve. ``directory`` holds ``runner.sock``, ``cancel`` and ``lease``.
+
+    A copy of a template brings its ``runner``.
+    """
     connecting_ns = monotonic_ns()
     path = directory + "/runner.sock"
     connection = wire.connect(path)
@@ -314,9 +342,12 @@ def main(directory, started_ns):
             sys.implementation.name.encode(),
         ),
     )
-    faulthandler.enable()  # a crash in an extension module leaves a traceback in the log
-    cancel = Cancellation(directory + "/cancel")
-    runner = Runner(connection, cancel, path)
+    if runner is None:
+        faulthandler.enable()  # a crash in an extension module leaves a traceback in the log
+        cancel = Cancellation(directory + "/cancel")
+        runner = Runner(connection, cancel, path)
+    else:
+        cancel = runner.move_to(connection)
     try:
         frame = connection.receive()
         if frame is not None and runner.load(frame[2]):

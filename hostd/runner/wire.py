@@ -80,6 +80,21 @@ LEASE = Struct(">Q")
 """The file ``lease`` beside the socket, of exclusive functions only: CLOCK_MONOTONIC in ns at which
 the container must have ended."""
 
+ORDER = Struct(">I")
+"""To a template (``template.py``): a child's pid to collect; 0 with a socket: fork."""
+DONE = b"\0"
+"""Between the daemon and a template's child: a step is done. Anything else tells what has failed."""
+NAMESPACES = {
+    "mnt": 0x0002_0000,
+    "net": 0x4000_0000,
+    "ipc": 0x0800_0000,
+    "uts": 0x0400_0000,
+    "cgroup": 0x0200_0000,
+}
+"""Those that the child enters, in this order, and their flags for setns(2)."""
+REASON_BYTES_MAX = 1_000
+VARIABLES_BYTES_MAX = 64 * 1024
+
 LENGTHS = tuple(Struct(">%dI" % count) for count in range(FIELDS_MAX + 1))
 
 MEMORY_MAGIC = b"\xffhsm"

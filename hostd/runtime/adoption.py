@@ -12,6 +12,7 @@ from ipaddress import IPv4Address
 from pathlib import Path
 
 import msgspec
+from msgspec.structs import replace
 
 from hostd.runtime.container import Made
 from hostd.runtime.netns import NetworkNamespace
@@ -35,6 +36,8 @@ class KeptContainer(msgspec.Struct, frozen=True, kw_only=True):
     interface: str | None
     is_held: bool = False
     """The shim has its PID 1, running or as a zombie."""
+    helper_pid: int = 0
+    """Has its environment, which the PID 1 of a template's copy has not."""
     is_on_host_network: bool = False
     gang_hosts: tuple[str, ...] = ()
 
@@ -67,8 +70,11 @@ def made_before(
     process = Process(kept.pid)
     try:
         environ = b""
+        has_helper = kept.helper_pid and is_alive(replace(kept, pid=kept.helper_pid), places)
         with contextlib.suppress(ProcessLookupError):  # A zombie has none.
-            environ = Path(f"/proc/{kept.pid}/environ").read_bytes()
+            environ = Path(
+                f"/proc/{kept.helper_pid if has_helper else kept.pid}/environ"
+            ).read_bytes()
         items = environ.decode(errors="surrogateescape").split("\0")
         cgroup = places.tree.of_process(kept.pid, places.names.cgroup)
         if kept.is_held and (not environ or not cgroup):  # A zombie has left its groups.

@@ -191,6 +191,7 @@ class Allocation:
         """What ``close`` undoes."""
         self._host = host
         self._is_closed = False
+        self._is_resetting = False
 
     async def __aenter__(self) -> Allocation:
         return self
@@ -306,7 +307,7 @@ class Allocation:
 
     def _own(self, container: Container, workload: Workload) -> None:
         self.container = container
-        self.stack.callback(self.release)  # The last commit of its volumes may take long.
+        self.stack.callback(self._release_early)  # The last commit of its volumes may take long.
         self.stack.push_async_callback(container.delete)
         workload.on_created(container)
 
@@ -333,6 +334,19 @@ class Allocation:
         if not self._is_closed:
             self._host.saving.add(self.id)
         self._host.release(self.id)
+
+    def _release_early(self) -> None:
+        if not self._is_resetting:
+            self.release()
+
+    async def reset(self) -> None:
+        """Undo a start that has failed, and stay in the table for another one."""
+        self._is_resetting = True
+        try:
+            await _finish(asyncio.create_task(self.stack.aclose()))  # noqa: TID251 - as in close
+        finally:
+            self._is_resetting = False
+            self.root = self.spec = self.container = None
 
     async def detach_upper(self) -> None:
         """End the container and unmount its root; the writable layer stays until ``close``.

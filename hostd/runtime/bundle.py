@@ -40,6 +40,11 @@ FUNCTION_CAPABILITIES = (
 BUILD_CAPABILITIES = (*FUNCTION_CAPABILITIES, "CAP_SYS_CHROOT")
 """The ten that package managers need."""
 
+TEMPLATE_CAPABILITIES = ("CAP_SETPCAP", "CAP_SYS_CHROOT", "CAP_SYS_ADMIN")
+"""What a template has besides, in its own user namespace: for ``setns``, and to drop them. Never
+CAP_SYS_PTRACE or CAP_NET_ADMIN: its root is the host's uid 0."""
+ALL_IDS = 2**32 - 1
+
 MASKED_PATHS = (
     "/proc/acpi",
     "/proc/asound",
@@ -161,6 +166,8 @@ class Placement:
     """Of that namespace, mounted already; None: the runtime mounts it."""
     files: tuple[BindMount, ...] = ()
     """resolv.conf, hosts and the init, bound before the mounts of the spec."""
+    nodes: Path | None = None
+    """Has the spec's devices, named by their positions; None: the runtime makes them."""
 
 
 def make_config(spec: ContainerSpec, placement: Placement, limits: HostLimits) -> dict[str, Any]:
@@ -171,16 +178,17 @@ def make_config(spec: ContainerSpec, placement: Placement, limits: HostLimits) -
         "root": {"path": str(spec.rootfs), "readonly": False},
         "hostname": spec.node_name,
         "mounts": [
-            *_base_mounts(placement.sysfs),
+            *_base_mounts(placement.sysfs, hides=spec.profile == "template"),
+            *_bound_nodes(spec, placement.nodes),
             _shm(spec),
             *_own_mounts(spec, placement),
         ],
         "linux": {
             "cgroupsPath": placement.cgroup,
-            "devices": [_device(node) for node in spec.devices],
+            "devices": [] if placement.nodes else [_device(node) for node in spec.devices],
             "resources": _resources(spec, limits),
-            "namespaces": _namespaces(placement.netns, has_user=spec.first_id > 0),
-            **_id_mappings(spec.first_id),
+            "namespaces": _namespaces(spec, placement.netns),
+            **_id_mappings(spec),
             **({"rootfsPropagation": "rslave"} if spec.follows else {}),
             "seccomp": oci_profile(spec.profile),
             "maskedPaths": [*MASKED_PATHS, *limits.thermal_paths],
@@ -234,6 +242,11 @@ def process_object(
         "noNewPrivileges": profile != "build",
         "oomScoreAdj": OOM_SCORE,
     }
+    if profile == "template":
+        sets, own = process["capabilities"], list(TEMPLATE_CAPABILITIES)
+        process["capabilities"] = {name: [*names, *own] for name, names in sets.items()}
+        if user.uid != 0:
+            process["capabilities"] |= {"inheritable": own, "ambient": own}
     if user.groups:
         process["user"]["additionalGids"] = list(user.groups)
     if tty is not None:
@@ -281,7 +294,17 @@ def _bind(mount: BindMount) -> dict[str, Any]:
     return _mount(mount.target, "bind", "rbind", propagation, *access, source=str(mount.source))
 
 
-def _base_mounts(sysfs: Path | None) -> Sequence[dict[str, Any]]:
+def _bound_nodes(spec: ContainerSpec, nodes: Path | None) -> list[dict[str, Any]]:
+    return [
+        _mount(node.path, "bind", "bind", "nosuid", "noexec", source=f"{nodes}/{number}")
+        for number, node in enumerate(spec.devices if nodes else ())
+    ]
+
+
+def _base_mounts(sysfs: Path | None, *, hides: bool) -> Sequence[dict[str, Any]]:
+    if hides:  # The OCI runtime's process in a new copy would show the host's mounts.
+        proc, *others = BASE_MOUNTS
+        return [{**proc, "options": [*proc["options"], "hidepid=4"]}, *others]
     if sysfs is None:
         return BASE_MOUNTS
     options = ("rbind", "ro", "nosuid", "noexec", "nodev")
@@ -294,18 +317,20 @@ def _device(node: DeviceNode) -> dict[str, Any]:
     return {"path": node.path, "type": "c", **numbers, "fileMode": 0o666, "uid": 0, "gid": 0}
 
 
-def _namespaces(netns: Path | None, *, has_user: bool) -> list[dict[str, str]]:
-    network = {"type": "network"}
-    if netns is not None:
-        network["path"] = str(netns)
-    kinds = ("pid", "mount", "ipc", "uts", "cgroup", *(("user",) if has_user else ()))
-    return [network, *({"type": kind} for kind in kinds)]
+def _namespaces(spec: ContainerSpec, netns: Path | None) -> list[dict[str, str]]:
+    paths = {"network": str(netns)} if netns is not None else {}
+    if spec.joins is not None:
+        paths |= {"user": spec.joins.user, "pid": spec.joins.pid}
+    kinds = ["network", "pid", "mount", "ipc", "uts", "cgroup"]
+    kinds += ["user"] if spec.first_id or spec.is_of_template else []
+    return [{"type": kind, **({"path": paths[kind]} if kind in paths else {})} for kind in kinds]
 
 
-def _id_mappings(first_id: int) -> dict[str, Any]:
-    if not first_id:
+def _id_mappings(spec: ContainerSpec) -> dict[str, Any]:
+    if not (spec.first_id or spec.is_of_template):
         return {}
-    mapping = [{"containerID": 0, "hostID": first_id, "size": IDS}]
+    size = IDS if spec.first_id else ALL_IDS
+    mapping = [{"containerID": 0, "hostID": spec.first_id, "size": size}]
     return {"uidMappings": mapping, "gidMappings": mapping}
 
 
@@ -322,7 +347,8 @@ def _resources(spec: ContainerSpec, limits: HostLimits) -> dict[str, Any]:
     }
     if spec.memory_limit_bytes:
         resources["memory"] = {"limit": spec.memory_limit_bytes}
-        if limits.pure_v2:  # The whole container ends at its limit, not one process of it.
+        # The whole container ends at its limit, not one process of it; but no template does.
+        if limits.pure_v2 and spec.profile != "template":
             resources["unified"] = {"memory.oom.group": "1"}
         if limits.swap_accounting:
             resources["memory"]["swap"] = spec.memory_limit_bytes

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal
 
-from hostd.runtime.small_files import read_text
+from hostd.runtime.small_files import read_text, write_bytes
 from hostd.runtime.spec import Usage
 
 MOUNTINFO = "/proc/self/mountinfo"
@@ -216,6 +216,13 @@ class Cgroup:
         return (
             sum(_read_field(path / "memory.stat", key) for key in ("anon", "shmem")) if path else 0
         )
+
+    def raise_memory_limit(self, limit_bytes: int) -> None:
+        """Let it use more; OSError."""
+        path = self._paths.get("memory") or self._paths.get(UNIFIED)
+        for name in ("memory.memsw.limit_in_bytes", "memory.limit_in_bytes", "memory.max"):
+            if path is not None and (path / name).exists():
+                write_bytes(path / name, b"%d" % limit_bytes)
 
     def limits_above(self) -> list[int]:
         """The memory limits of the groups that it lies in, in bytes."""

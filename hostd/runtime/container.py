@@ -70,6 +70,8 @@ class Made:
     address: str | None
     output: ContainerOutput | None
     master: int | None
+    helper: Process | None = None
+    """Of a copy of a template: the OCI runtime's process, which is not its PID 1."""
 
 
 class ExecProcess:
@@ -172,6 +174,9 @@ class Container:
         self.terminal: Streams | None = None
         self._host = host
         self._process = made.process
+        self._helper = made.helper or made.process
+        self.helper_pid = self._helper.pid
+        self._helper.exited()  # PID 1 cannot end before it is reaped.
         self._cgroup = made.cgroup
         self.user = made.user
         self._output = made.output
@@ -205,8 +210,10 @@ class Container:
         Raises:
             ContainerStartError: it cannot be executed (no such file, no such user's right, …).
         """
+        if self._started:
+            return
         if checkpoint is None:
-            await self._host.oci.start(self.id, self._bundle, exited=self._process.exited())
+            await self._host.oci.start(self.id, self._bundle, exited=self._helper.exited())
         else:
             await self._host.oci.restore(self.id, self._bundle, directory=checkpoint)
         self._started = True

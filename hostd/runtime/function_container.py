@@ -19,7 +19,6 @@ import shutil
 import signal
 import socket
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -42,29 +41,23 @@ from hostd.log import get_logger
 from hostd.model import FunctionDefinition, HeldInput, InputTimings, OutputStatus, RunnerInput
 from hostd.runner import wire
 from hostd.runtime import disk_use, oom_order, web_hub
-from hostd.runtime.allocation import Setup, Workload, finish_in_thread
+from hostd.runtime.allocation import Workload, finish_in_thread
 from hostd.runtime.attachments import Attached
 from hostd.runtime.ending import Stage, Tail, Verdict, exit_error, with_tail
 from hostd.runtime.events import LOST, ContainerEvents
-from hostd.runtime.function_spec import (
-    allow_source,
-    container_spec,
-    entrypoint_of,
-    held_by,
-    is_modal,
-    memory_limit_bytes,
-)
+from hostd.runtime.function_spec import entrypoint_of, held_by, memory_limit_bytes, setup_of
 from hostd.runtime.job_spec import end_within_s, in_job_terms
 from hostd.runtime.phases import PhaseTimer
-from hostd.runtime.runner_link import Hello, Load, Ready, RunnerLink, RunnerSocket
+from hostd.runtime.runner_link import Hello, Ready, RunnerLink, RunnerSocket
 from hostd.runtime.spec import ContainerExit, ContainerSpec, Usage
-from hostd.runtime.staging import stage_for_modal
 from hostd.runtime.survivors import Notes, Survivor, streaming_methods
 from hostd.runtime.workshop import Workshop
 
 if TYPE_CHECKING:
     from hostd.fs import RootFS
     from hostd.runtime.container import Container
+    from hostd.runtime.template import Template
+    from hostd.runtime.templates import Templates
 
 log = get_logger(__name__)
 
@@ -83,6 +76,7 @@ class FunctionContainer(Workload):
         function: FunctionDefinition,
         events: ContainerEvents,
         workshop: Workshop,
+        templates: Templates,
         gpus: Sequence[str] = (),
         survivor: Survivor | None = None,
     ) -> None:
@@ -90,6 +84,10 @@ class FunctionContainer(Workload):
         self._function = function
         self._events = events
         self._shop = workshop
+        self._templates = templates
+        self._template: Template | None = None
+        """Of which it is a copy."""
+        self._is_creating = False
         self._allocation = workshop.allocations.hold(held_by(container_id, function, gpus))
         self.output = self
         self._loop = asyncio.get_running_loop()
@@ -186,8 +184,6 @@ class FunctionContainer(Workload):
 
     async def live(self) -> None:
         """Run it from beginning to end; never raises, whatever happens to the container."""
-        limit_s = self._function.spec.startup_timeout_s or self._function.spec.timeout_s
-        deadline = self._call_later(limit_s, lambda: self._on_deadline(limit_s))
         exited: ContainerExit | None = None
         if self._survivor is None:
             self._shop.under_way.begin(self.id)
@@ -209,7 +205,6 @@ class FunctionContainer(Workload):
                 unforeseen(error, f"{self.who} was lost: {error}"), "lost by a bug of hostd"
             )
         finally:
-            deadline.cancel()
             for timer in self._timers:
                 timer.cancel()
             self._shop.under_way.end(self.id)
@@ -234,19 +229,26 @@ class FunctionContainer(Workload):
     async def _start(self) -> None:
         """Bring it up, then wait for its end."""
         function, attachments = self._function, self._shop.allocations.attachments
+        deadline = self._set_deadline()
         await self._shop.staged.wait()
         if attachments is not None:
             await attachments.check_environment(function)
-        setup = Setup(
-            layers=function.layers,
-            function=function.spec.name,
-            environment=function.environment,
-            secrets=function.spec.secrets,
-            mounts=function.spec.mounts,
-            author=function.author,
-            gpu_wait_s=None,
-        )
-        await self._allocation.start(setup, self)
+        if function.spec.has_memory_snapshot:
+            self._tell_creating()
+
+            def set_waiting(is_waiting: bool) -> None:
+                """A template has a deadline of its own, so that an ordinary start can follow."""
+                nonlocal deadline
+                deadline.cancel()
+                self._phases.end("template")
+                if not is_waiting:
+                    deadline = self._set_deadline()
+
+            self._template = await self._templates.start_copy(
+                self._allocation, function, self, set_waiting
+            )
+        if self._template is None:
+            await self._allocation.start(setup_of(function), self)
         await self._wait_end()
 
     async def _wait_end(self) -> None:
@@ -289,7 +291,8 @@ class FunctionContainer(Workload):
         """Only so many functions' containers start at a time."""
         async with self._shop.starts:
             self._phases.end("place")
-            self._events.container_state(self.id, "pulling")
+            if not self._is_creating:
+                self._events.container_state(self.id, "pulling")
             yield
 
     def on_mounted(self, root: RootFS) -> None:
@@ -298,8 +301,13 @@ class FunctionContainer(Workload):
 
     async def make_spec(self, root: RootFS, attached: Attached) -> ContainerSpec:
         """The container that runs the runner."""
-        self._events.container_state(self.id, "creating")
+        self._tell_creating()
         return await finish_in_thread(lambda: self._prepare(root.path, attached))
+
+    def _tell_creating(self) -> None:
+        if not self._is_creating:
+            self._is_creating = True
+            self._events.container_state(self.id, "creating")
 
     def on_created(self, container: Container) -> None:
         """Signals can reach the container."""
@@ -315,28 +323,13 @@ class FunctionContainer(Workload):
 
     def _prepare(self, root: Path, attached: Attached) -> ContainerSpec:
         """In a thread: what reads or writes files."""
-        shop = self._shop
-        image = self._function.layers[-1]
-        config = shop.images.manifest(image).config
+        shop, function = self._shop, self._function
         directory = shop.run_dir / "ct" / self.id / "io"
-        allow_source(root, config.user)
-        self._listen(directory)
-        shop.memory.show_in(directory)
-        if is_modal(self._function):
-            stage_for_modal(shop.lib)
-        self._entrypoint = entrypoint_of(self._function, config)
-        made = container_spec(
-            self.id,
-            self._function,
-            config,
-            root=root,
-            # By name after an entrypoint, which may change PATH to choose another.
-            python="python3" if self._entrypoint else shop.python(image, root, config.env),
-            shares=shop.shares(self.id, directory),
-            attached=attached,
-            memory_limit_bytes=self._memory_limit_bytes,
-        )
-        return replace(made, outlives=self._wait_s > 0)
+        if self._socket is None:  # Not again after a copy that has failed.
+            self._listen(directory)
+            shop.memory.show_in(directory)
+        self._entrypoint = entrypoint_of(function, shop.images.manifest(function.layers[-1]).config)
+        return shop.runner_spec(self.id, function, root, attached, directory)
 
     # --- its runner ----------------------------------------------------------------------------
 
@@ -363,26 +356,8 @@ class FunctionContainer(Workload):
         await self._socket.accept(self._link)
 
     async def _send_load(self) -> None:
-        """Tell the runner what to load; a serialized function is read from the store first."""
-        spec, blob = self._function.spec, b""
-        if self._function.serialized is not None:
-            await self._shop.allocations.fs.have_blob(self._function.serialized)
-            blob = await asyncio.to_thread(self._shop.cas.read, self._function.serialized)
-        self._link.send_load(
-            Load(
-                name=spec.name,
-                module=spec.module,
-                qualname=spec.qualname,
-                is_generator=spec.is_generator,
-                serialized=blob,
-                python_version=spec.python_version or "",
-                is_class=spec.is_class,
-                is_batched=spec.batch_size_max > 0,
-                inputs_max=spec.inputs_max,
-                wait_s=self._wait_s,
-                parameters=spec.parameters,
-            )
-        )
+        is_copy = self._template is not None
+        self._link.send_load(await self._shop.load_of(self._function, is_copy=is_copy))
 
     # --- its end -------------------------------------------------------------------------------
 
@@ -458,6 +433,10 @@ class FunctionContainer(Workload):
         if self._tasks is not None and not self._verdict.done():
             self._steps.append(self._tasks.create_task(self._guarded(step)))
 
+    def _set_deadline(self) -> asyncio.TimerHandle:
+        limit_s = self._function.spec.startup_timeout_s or self._function.spec.timeout_s
+        return self._call_later(limit_s, lambda: self._on_deadline(limit_s))
+
     def _on_deadline(self, limit_s: float) -> None:
         if self._stage is Stage.READY:
             return
@@ -511,6 +490,7 @@ class FunctionContainer(Workload):
                 function=self._function,
                 gpus=list(self._allocation.held.gpus),
                 lib=os.path.realpath(self._shop.lib),
+                template=self._template.keepsake() if self._template is not None else None,
             )
             self._notes.write_container(survivor)
             self.note_inputs()

@@ -13,6 +13,7 @@ from hostd.model import FunctionDefinition, ImageConfig
 from hostd.model.allocations import HeldAllocation
 from hostd.model.apps import JOB_MODULE, PIDS_OF_HOST
 from hostd.runtime import rootfs, syscalls
+from hostd.runtime.allocation import Setup
 from hostd.runtime.attachments import Attached
 from hostd.runtime.spec import BindMount, ContainerSpec
 from hostd.runtime.threads import with_thread_counts
@@ -66,6 +67,19 @@ def held_by(
         cpu=spec.cpu or 0.0,
         memory_mib=spec.memory_mib or 0,
         gpus=tuple(gpus),
+    )
+
+
+def setup_of(function: FunctionDefinition) -> Setup:
+    """What a function's container is made of."""
+    return Setup(
+        layers=function.layers,
+        function=function.spec.name,
+        environment=function.environment,
+        secrets=function.spec.secrets,
+        mounts=function.spec.mounts,
+        author=function.author,
+        gpu_wait_s=None,
     )
 
 

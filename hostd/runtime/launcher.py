@@ -31,6 +31,7 @@ from hostd.runtime.function_spec import held_by
 from hostd.runtime.shared_memory import SharedMemory
 from hostd.runtime.staging import stage
 from hostd.runtime.survivors import Survivor, remove_others
+from hostd.runtime.templates import Templates
 from hostd.runtime.web_hub import WebHub
 from hostd.runtime.workshop import StartsUnderWay, Workshop
 
@@ -108,10 +109,13 @@ class Launcher:
             memory=self.memory,
             pythons={},
         )
+        self.templates = Templates(self._shop)
+        """From which containers are forked."""
         self.survivors = {each.id: each for each in survivors}
         """Of an earlier daemon; nobody has resumed them yet."""
         for each in survivors:
             allocations.hold(held_by(each.id, each.function, each.gpus))
+        self.templates.expect(survivors)
         self._containers: dict[ContainerId, FunctionContainer] = {}
         self._tasks: asyncio.TaskGroup | None = None
         self._launched = 0
@@ -122,6 +126,7 @@ class Launcher:
     async def run(self) -> None:
         """Keep containers running until cancelled; then end them all."""
         async with asyncio.TaskGroup() as self._tasks:
+            self.templates.begin(self._tasks)
             for container in self._containers.values():
                 self._tasks.create_task(self._live(container))
             try:
@@ -194,7 +199,9 @@ class Launcher:
             raise DaemonStoppedError("hostd is stopping and starts no more containers")
         if container_id in self._containers:
             raise AlreadyExistsError(f"container {container_id} exists")
-        container = FunctionContainer(container_id, function, events, self._shop, gpus)
+        container = FunctionContainer(
+            container_id, function, events, self._shop, self.templates, gpus
+        )
         self._launched += 1
         self._begin(container)
         return container
@@ -203,7 +210,13 @@ class Launcher:
         """Go on with one of ``survivors``; it is ready and has its inputs."""
         survivor = self.survivors.pop(container_id)
         container = FunctionContainer(
-            container_id, survivor.function, events, self._shop, survivor.gpus, survivor
+            container_id,
+            survivor.function,
+            events,
+            self._shop,
+            self.templates,
+            survivor.gpus,
+            survivor,
         )
         self._begin(container)
         return container

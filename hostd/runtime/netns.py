@@ -98,6 +98,21 @@ class NamespaceMaker:
             raise
         return NetworkNamespace(path, attachment.address.ip, attachment.host_interface)
 
+    def reserve(self, name: str, attachment: Attachment | None) -> NetworkNamespace:
+        """The place for a namespace that the OCI runtime will make: ``take_over`` follows."""
+        path = self._directory / name
+        path.touch(0o600, exist_ok=False)
+        if attachment is None:
+            return NetworkNamespace(path)
+        return NetworkNamespace(path, attachment.address.ip, attachment.host_interface)
+
+    def take_over(self, pid: int, path: Path, attachment: Attachment | None) -> None:
+        """Pin the empty namespace of a process, and make of it what ``make`` makes; OSError."""
+        with self.entered(Path(f"/proc/{pid}/ns/net")):
+            self._furnish(path, attachment)
+        if attachment is not None:
+            self._open_port(attachment.host_interface)
+
     def pin_home(self, name: str) -> NetworkNamespace:
         """The host's own namespace, as one that can be deleted like the others; OSError."""
         path = self._directory / name
@@ -132,17 +147,21 @@ class NamespaceMaker:
     def _make_at(self, path: Path, attachment: Attachment | None) -> None:
         syscalls.unshare(syscalls.CLONE_NEWNET)
         try:
-            syscalls.mount("/proc/thread-self/ns/net", path, flags=syscalls.MS_BIND)
-            inside = rtnetlink.RouteSocket()
-            try:
-                _set_defaults()
-                inside.run([rtnetlink.set_up(_LOOPBACK_INDEX)])
-                if attachment is not None:
-                    self._connect(attachment, inside)
-            finally:
-                inside.close()
+            self._furnish(path, attachment)
         finally:
             syscalls.setns(self._home, syscalls.CLONE_NEWNET)
+
+    def _furnish(self, path: Path, attachment: Attachment | None) -> None:
+        """Pin and set up the namespace that this thread is in."""
+        syscalls.mount("/proc/thread-self/ns/net", path, flags=syscalls.MS_BIND)
+        inside = rtnetlink.RouteSocket()
+        try:
+            _set_defaults()
+            inside.run([rtnetlink.set_up(_LOOPBACK_INDEX)])
+            if attachment is not None:
+                self._connect(attachment, inside)
+        finally:
+            inside.close()
 
     def _connect(self, attachment: Attachment, inside: rtnetlink.RouteSocket) -> None:
         fd = os.open("/proc/thread-self/ns/net", os.O_RDONLY | os.O_CLOEXEC)

@@ -264,6 +264,22 @@ class Network:
                 raise
         return namespace
 
+    async def reserve(self, kind: NetworkMode) -> NetworkNamespace:
+        """As ``take``, for a container whose user namespace must own it; ``take_over`` follows."""
+        self._refresh_resolver()
+        return await self._call(lambda: self._make(kind, is_reserved=True))
+
+    async def take_over(self, namespace: NetworkNamespace, pid: int) -> None:
+        """Make the empty namespace of a process the one that was reserved. OSError."""
+
+        def connect() -> None:
+            assert self._maker is not None
+            address, interface = namespace.address, namespace.interface
+            attachment = self._attachment(address, interface) if address and interface else None
+            self._maker.take_over(pid, namespace.path, attachment)
+
+        await self._call(connect)
+
     async def join(
         self, namespace: NetworkNamespace, gang: Gang, rank: int, underlay: gang_network.Underlay
     ) -> NetworkNamespace:
@@ -472,29 +488,33 @@ class Network:
         except OSError:
             log.exception("name servers of containers not updated")
 
-    def _make(self, kind: NetworkMode) -> NetworkNamespace:
+    def _make(self, kind: NetworkMode, *, is_reserved: bool = False) -> NetworkNamespace:
         assert self._maker is not None
+        make = self._maker.reserve if is_reserved else self._maker.make
         self._serial += 1
         name = self._names.netns(self._serial)
         if kind == "none":
-            return self._maker.make(name, None)
+            return make(name, None)
         if kind == "host":
             return self._maker.pin_home(name)
         assert self._addresses is not None
-        block = self._addresses.block
         address = self._addresses.take()
         try:
-            attachment = Attachment(
-                host_interface=self._names.veth(self._serial),
-                bridge_index=self._bridge_index,
-                mtu=self._mtu,
-                address=ipaddress.IPv4Interface((int(address), block.prefixlen)),
-                gateway=block.network_address + 1,
-            )
-            return self._maker.make(name, attachment)
+            return make(name, self._attachment(address, self._names.veth(self._serial)))
         except BaseException:
             self._addresses.give_back(address)
             raise
+
+    def _attachment(self, address: ipaddress.IPv4Address, interface: str) -> Attachment:
+        assert self._addresses is not None
+        block = self._addresses.block
+        return Attachment(
+            host_interface=interface,
+            bridge_index=self._bridge_index,
+            mtu=self._mtu,
+            address=ipaddress.IPv4Interface((int(address), block.prefixlen)),
+            gateway=block.network_address + 1,
+        )
 
     def _close(self, source: ipaddress.IPv4Address) -> None:
         if self._firewall is None:

@@ -461,10 +461,14 @@ class RunnerSocket:
 
     async def accept(self, link: RunnerLink) -> None:
         """Wait for the one connection and give it to the link; later ones are refused."""
-        loop = asyncio.get_running_loop()
-        connection, _ = await loop.sock_accept(self._listener)
+        connection = await self.accept_plain()
+        await asyncio.get_running_loop().connect_accepted_socket(lambda: link, connection)
+
+    async def accept_plain(self) -> socket.socket:
+        """The same, for a caller that speaks on it by itself."""
+        connection, _ = await asyncio.get_running_loop().sock_accept(self._listener)
         self._listener.close()
-        await loop.connect_accepted_socket(lambda: link, connection)
+        return connection
 
     def mark_cancelled(self, token: int) -> None:
         """Write the token into the cell; the runner looks when it gets SIGUSR1."""

@@ -79,6 +79,10 @@ GVISOR_NETWORKS = ("sandbox", "host")
 SYSFS = "sys"
 """In a bundle: where the sysfs for a container with a user namespace is mounted."""
 
+NODES = "dev"
+"""In a bundle: where devices are made for a container in a template's user namespace. The OCI
+runtime would bind the host's nodes, with their owners and modes."""
+
 _ID = re.compile(r"[a-z0-9][a-z0-9-]{0,63}")
 
 
@@ -354,6 +358,7 @@ class Runtime:
             netns=str(namespace.path),
             address=str(namespace.address) if namespace.address is not None else None,
             interface=namespace.interface,
+            helper_pid=container.helper_pid if container.spec.joins else 0,
             is_on_host_network=namespace.is_host,
             gang_hosts=namespace.gang_hosts,
         )
@@ -425,6 +430,8 @@ class Runtime:
             self._executor.submit(host.places.tree.warm_up)
         self._in_creation += 1
         try:
+            if spec.is_of_template:
+                namespace = await self._network.reserve(spec.network)
             namespace = namespace or await self._network.take(
                 spec.network, spec.opened, recycled=spec.is_held
             )
@@ -444,6 +451,11 @@ class Runtime:
         loop = asyncio.get_running_loop()
         prepare = partial(self._prepare_container, spec, host, namespace)
         user = await loop.run_in_executor(self._executor, prepare)
+        if spec.is_of_template and spec.devices:
+            try:
+                return await self._create_prepared(spec, sink, host, namespace, user)
+            finally:
+                syscalls.unmount(host.places.bundles / spec.id / NODES)  # The container has them.
         if not spec.first_id:
             return await self._create_prepared(spec, sink, host, namespace, user)
         sysfs = host.places.bundles / spec.id / SYSFS
@@ -482,6 +494,8 @@ class Runtime:
             )
             if spec.is_held:
                 self._hold(spec.id, pid, output)
+            if spec.is_of_template:
+                await self._network.take_over(namespace, pid)
             return self._adopt(spec, user, pid, namespace, host, output=output, master=None)
         except BaseException:
             output.discard()
@@ -528,7 +542,8 @@ class Runtime:
         if not cgroup:  # It has ended already: a zombie is in no group.
             cgroup = host.places.tree.named(self._names.cgroup, spec.id)
         made = Made(
-            process=Process(pid),
+            process=spec.joins.init if spec.joins else Process(pid),
+            helper=Process(pid) if spec.joins else None,
             cgroup=cgroup,
             user=user,
             address=namespace.reached_at,
@@ -582,7 +597,10 @@ class Runtime:
         placement = Placement(
             cgroup=f"/{self._names.cgroup}/{spec.id}",
             user=user,
-            netns=namespace.path,
+            netns=None if spec.is_of_template else namespace.path,
+            nodes=_make_nodes(bundle / NODES, spec)
+            if spec.is_of_template and spec.devices
+            else None,
             sysfs=sysfs if spec.first_id else None,
             files=tuple(files),
         )
@@ -637,6 +655,16 @@ def _hosts(spec: ContainerSpec, namespace: NetworkNamespace) -> str:
         with contextlib.suppress(OSError):
             text = Path("/etc/hosts").read_text(errors="replace") + "\n"
     return text + "".join(f"{ip} {name}\n" for name, ip in {**own, **spec.names}.items())
+
+
+def _make_nodes(directory: Path, spec: ContainerSpec) -> Path:
+    """On a tmpfs of their own: the run directory's may forbid devices."""
+    directory.mkdir()
+    syscalls.mount("tmpfs", directory, "tmpfs", syscalls.MS_NOSUID | syscalls.MS_NOEXEC)
+    for number, node in enumerate(spec.devices):
+        os.mknod(directory / str(number), stat.S_IFCHR, os.makedev(node.major, node.minor))
+        (directory / str(number)).chmod(0o666)
+    return directory
 
 
 def _as_json(config: object) -> bytes:

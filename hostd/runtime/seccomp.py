@@ -20,6 +20,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from functools import cache
 from typing import Any
 
+from hostd.runner.wire import NAMESPACES
 from hostd.runtime.spec import Profile
 
 ARCHITECTURES: Mapping[str, str] = {
@@ -89,6 +90,11 @@ MESSAGES = """
 BUILD_ONLY = "chroot"
 """Package managers run maintainer scripts in a changed root."""
 
+NOT_FOR_TEMPLATES = ("ioctl", "listmount", "statmount")
+"""With CAP_SYS_ADMIN they reach other mount namespaces of the same user namespace, such as that of
+a copy while it still has the host's files. ``ioctl`` is allowed for all but namespaces."""
+NAMESPACE_IOCTLS, CLONE_NEWPID = 0xB700, 0x2000_0000
+
 ADDRESS_FAMILIES: Mapping[str, int] = {"AF_UNIX": 1, "AF_INET": 2, "AF_INET6": 10, "AF_NETLINK": 16}
 """What ``socket`` may open. Compared with all 64 bits of the argument, so an odd upper half is
 refused, not passed."""
@@ -108,7 +114,7 @@ def allowed_names(profile: Profile) -> list[str]:
     text = " ".join((FILES, MEMORY, PROCESSES, SIGNALS_AND_TIME, WAITING, MESSAGES))
     if profile == "build":
         text += " " + BUILD_ONLY
-    return sorted(set(text.split()))
+    return sorted(set(text.split()).difference(NOT_FOR_TEMPLATES if profile == "template" else ()))
 
 
 @cache
@@ -116,7 +122,7 @@ def oci_profile(profile: Profile, machine: str | None = None) -> Mapping[str, An
     """The list in the form of the OCI runtime specification; the same object each time.
 
     Args:
-        profile: builds may also ``chroot``.
+        profile: builds may also ``chroot``; templates enter namespaces, and make those of PIDs.
         machine: as ``platform.machine()`` says it; None: this one.
     """
     architecture = ARCHITECTURES.get(machine or platform.machine())
@@ -131,8 +137,19 @@ def oci_profile(profile: Profile, machine: str | None = None) -> Mapping[str, An
             *(_rule(["socket"], args=[_equals(0, n)]) for n in ADDRESS_FAMILIES.values()),
             _rule(["socketpair"], args=[_equals(0, ADDRESS_FAMILIES["AF_UNIX"])]),
             *(_rule(["personality"], args=[_equals(0, n)]) for n in PERSONALITIES),
+            *(_template_rules() if profile == "template" else ()),
         ],
     }
+
+
+def _template_rules() -> list[dict[str, Any]]:
+    kinds = (*NAMESPACES.values(), CLONE_NEWPID)
+    type_bits = [1 << n for n in range(8, 16)]  # A request passes if one of them differs.
+    return [
+        _rule(["unshare"], args=[_equals(0, CLONE_NEWPID)]),
+        *(_rule(["setns"], args=[_equals(1, kind)]) for kind in kinds),
+        *(_rule(["ioctl"], args=[_masked(1, bit, bit & ~NAMESPACE_IOCTLS)]) for bit in type_bits),
+    ]
 
 
 def _rule(

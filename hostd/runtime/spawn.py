@@ -116,6 +116,14 @@ class Process:
         """Whether it was not reaped yet."""
         return self._pidfd >= 0
 
+    def exists(self) -> bool:
+        """Whether its pid still means this process, be it a zombie."""
+        try:
+            compat.pidfd_send_signal(self._pidfd, 0)
+        except OSError:
+            return False
+        return True
+
     def signal(self, number: int) -> None:
         """Send a signal; nothing happens when it has ended. Never hits another process."""
         if self._pidfd >= 0:

@@ -13,9 +13,9 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Literal, Protocol
 
-from hostd.runtime.spawn import Stdio
+from hostd.runtime.spawn import Process, Stdio
 
-Profile = Literal["function", "build", "shell"]
+Profile = Literal["function", "build", "shell", "template"]
 Isolation = Literal["oci", "gvisor"]
 NetworkMode = Literal["bridge", "none", "host"]
 
@@ -47,6 +47,15 @@ class DeviceNode:
     path: str
     major: int
     minor: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Joined:
+    """The child of a template (``fork``): the PID 1 of a container, and paths of its namespaces."""
+
+    init: Process
+    user: str
+    pid: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -88,6 +97,7 @@ class ContainerSpec:
         outlives: it goes on when the daemon is gone, and the next one finds it (``Runtime.adopt``).
         is_held: with ``outlives``: the shim keeps its exit status and its last output, so that it
             may also end meanwhile.
+        joins: it is made around this process, and ``args`` only keep it open for the OCI runtime.
     """
 
     id: str
@@ -119,6 +129,12 @@ class ContainerSpec:
     outlives: bool = False
     is_held: bool = False
     follows: bool = False
+    joins: Joined | None = None
+
+    @property
+    def is_of_template(self) -> bool:
+        """Whether it is in a template's user namespace, which maps every id to itself."""
+        return self.profile == "template" or self.joins is not None
 
     @property
     def node_name(self) -> str:

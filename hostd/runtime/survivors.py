@@ -48,6 +48,8 @@ class Survivor(msgspec.Struct, frozen=True, kw_only=True):
     lib: str
     """The directory that it has as ``/run/hostd/lib``: its runner may still load modules."""
     inputs: list[HeldInput] = []
+    template: KeptContainer | None = None
+    """Of which it is a copy: it ends with that one's PID 1."""
 
     @property
     def id(self) -> ContainerId:

@@ -5,18 +5,30 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from hostd.clock import Clock
 from hostd.config import Config
 from hostd.ids import ContainerId, ImageId
+from hostd.model import FunctionDefinition
 from hostd.runtime.allocation import Allocations
+from hostd.runtime.attachments import Attached
 from hostd.runtime.credentials import ContainerCredentials
-from hostd.runtime.function_spec import Shares
+from hostd.runtime.function_spec import (
+    Shares,
+    allow_source,
+    container_spec,
+    entrypoint_of,
+    is_modal,
+    memory_limit_bytes,
+)
 from hostd.runtime.interpreter import find_python
+from hostd.runtime.runner_link import Load
 from hostd.runtime.shared_memory import SharedMemory
+from hostd.runtime.spec import ContainerSpec
+from hostd.runtime.staging import stage_for_modal
 from hostd.runtime.web_hub import WebHub
 
 if TYPE_CHECKING:
@@ -97,6 +109,55 @@ class Workshop:
             io=io,
             api=self.config.container_socket.parent,
             credential=self.credentials.issue(container_id),
+        )
+
+    def runner_spec(
+        self,
+        container_id: ContainerId,
+        function: FunctionDefinition,
+        root: Path,
+        attached: Attached,
+        io: Path,
+    ) -> ContainerSpec:
+        """The container that runs the runner, in a mounted root; blocking."""
+        image, settings = function.layers[-1], self.config.runtime
+        config = self.images.manifest(image).config
+        allow_source(root, config.user)
+        if is_modal(function):
+            stage_for_modal(self.lib)
+        made = container_spec(
+            container_id,
+            function,
+            config,
+            root=root,
+            # By name after an entrypoint, which may change PATH to choose another.
+            python="python3"
+            if entrypoint_of(function, config)
+            else self.python(image, root, config.env),
+            shares=self.shares(container_id, io),
+            attached=attached,
+            memory_limit_bytes=memory_limit_bytes(function, settings.memory_default_mib),
+        )
+        return replace(made, outlives=settings.outlive_s > 0)
+
+    async def load_of(self, function: FunctionDefinition, *, is_copy: bool = False) -> Load:
+        """What a runner must load; a serialized function is read from the store, but for a copy."""
+        spec, blob = function.spec, b""
+        if function.serialized is not None and not is_copy:
+            await self.allocations.fs.have_blob(function.serialized)
+            blob = await asyncio.to_thread(self.cas.read, function.serialized)
+        return Load(
+            name=spec.name,
+            module=spec.module,
+            qualname=spec.qualname,
+            is_generator=spec.is_generator,
+            serialized=blob,
+            python_version=spec.python_version or "",
+            is_class=spec.is_class,
+            is_batched=spec.batch_size_max > 0,
+            inputs_max=spec.inputs_max,
+            wait_s=self.config.runtime.outlive_s,
+            parameters=spec.parameters,
         )
 
     def python(self, image: ImageId, root: Path, env: Mapping[str, str]) -> str:

@@ -26,9 +26,6 @@ IGNORED = {
         Function.with_options(routing_region) Cls.with_options(routing_region)
         Sandbox.create(proxy,experimental_options) Image.run_function(cloud,region)
         Image.publish(experimental_options) Proxy.from_name(client)""",
-    "every container of a function runs its imports and enter hooks": """
-        App.function(enable_memory_snapshot) App.cls(enable_memory_snapshot)
-        App.server(enable_memory_snapshot)""",
     "containers start as soon as they are needed": """
         App.server(scaleup_window) Server.update_autoscaler(scaleup_window)""",
     "scaling down and rolling deployments wait for all requests": "App.server(exit_grace_period)",

@@ -165,7 +165,8 @@ def concurrent(
 def enter(_missing_parentheses: object = None, /, *, snap: bool = False) -> Callable[[F], F]:
     """Run a method once per container, before its first input.
 
-    With ``snap=True`` it runs before the others: what a snapshot of the memory would hold.
+    With ``snap=True`` it runs before the others; with ``enable_memory_snapshot``, once for all
+    containers of a host.
     """
     refuse_bare("enter", _missing_parentheses)
     if not isinstance(snap, bool):

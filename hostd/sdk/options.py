@@ -56,7 +56,6 @@ def function_fields(
     """
     get = (_in_our_ranges(given) if is_modal() else given).get
     warn_of_clouds(what, [name for name in _OF_CLOUDS if get(name)])
-    ignore(what, enable_memory_snapshot=get("enable_memory_snapshot"))
     check_image(what, get("image"))
     fields = {
         **resource_fields(get("cpu"), get("memory")),
@@ -90,6 +89,8 @@ def function_fields(
             value = flag(name, get(name))
             if field is not None:
                 fields[field] = value
+    if get("enable_memory_snapshot"):
+        fields["env"] = {**fields.get("env", {}), "HOSTD_MEMORY_SNAPSHOT": "1"}  # type: ignore[dict-item]
     if get("max_inputs") is not None:  # Modal's older keyword; it takes no other number either.
         fields["single_use"] = whole_number("max_inputs", get("max_inputs"), 1, 1) == 1
     return fields

@@ -28,10 +28,10 @@ class Service:
         """What can be called, and whether it streams values."""
         for name, each in methods_of(user_class).items():
             self.methods[name] = (each.raw.__get__(instance), streams(each))
-        self.enter_hooks = [
-            *hooks_of(user_class, instance, "enter_snap"),
-            *hooks_of(user_class, instance, "enter"),
-        ]
+        snap_hooks = hooks_of(user_class, instance, "enter_snap")
+        self.snap_count = len(snap_hooks)
+        """So many of the enter hooks run in a template."""
+        self.enter_hooks = [*snap_hooks, *hooks_of(user_class, instance, "enter")]
         self.exit_hooks = hooks_of(user_class, instance, "exit")
 
 

@@ -6,6 +6,7 @@ import { duration } from "./fmt.js";
 const PHASES = /** @type {Record<string, [string, string]>} */ ({
   earlier_attempts: ["wait", "earlier attempts"],
   queue: ["wait", "waiting for a container"], place: ["wait", "choosing where it runs"], cloud_launch: ["wait", "starting a machine"],
+  template: ["code", "preparing the memory snapshot"],
   image_index: ["start", "opening the image's index"], mount: ["start", "mounting the image"], overlay: ["start", "making a private root"],
   runc_create: ["start", "creating the container"], boot: ["start", "starting Python"], connect: ["start", "connecting to the host"],
   fetch_code: ["code", "getting your code"], import: ["code", "importing your module"], enter: ["code", "running enter hooks"],

@@ -87,7 +87,6 @@ def test_as_modal_a_wrong_line_or_no_file_is_a_warning(tmp_path, as_modal):
 @pytest.mark.parametrize(
     ("keyword", "call"),
     [
-        ("enable_memory_snapshot", lambda app: app.function(enable_memory_snapshot=True)),
         ("routing_region", lambda app: app.cls(routing_region="eu")),
         ("i6pn", lambda app: app.function(i6pn=True)),
         ("experimental_options", lambda app: app.server(experimental_options={"a": 1})),
