@@ -178,6 +178,12 @@ class Etcd:
         revision = json.loads(self.ctl("get", "-w", "json", "none"))["header"]["revision"]
         self.ctl("compact", "--physical", str(revision))
 
+    def free(self) -> None:
+        """What its administrator does when it is over its quota."""
+        self.compact()
+        self.ctl("defrag")
+        self.ctl("alarm", "disarm")
+
     def restore(self, snapshot: Path) -> None:
         """Go back to what ``etcdctl snapshot save`` wrote."""
         self.kill()

@@ -166,9 +166,7 @@ def test_daemon_outlasts_an_etcd_that_is_over_its_quota(tmp_path):
         assert "quota" in checks(host)["log"]
 
         def is_freed():
-            etcd.compact()
-            etcd.ctl("defrag")
-            etcd.ctl("alarm", "disarm")
+            etcd.free()
             return kept.put("after", 2)
 
         wait_for("etcd takes writes", is_freed)

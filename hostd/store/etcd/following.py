@@ -49,6 +49,7 @@ class Follower:
         self._term: tuple[Term, asyncio.Task[None]] | None = None
         self._succeeds = -1
         self._due = asyncio.Event()
+        self._taking = asyncio.Lock()
         self._barriers: list[asyncio.Future[None]] = []
 
     # --- for the store ----------------------------------------------------------------------------
@@ -126,7 +127,7 @@ class Follower:
             return False
         keys = self._keys or await self._open(before)
         endpoint, now = self._gateway.endpoint, before
-        while (seen := await keys.read(now.index + 1)).has_more:
+        while (seen := await keys.read(now.index + 1)).has_more:  # Without progress: a gap.
             if (after := await self._take(keys, seen.batches)).index == now.index:
                 await self._feed(partial(self._replica.core.see, Head(now.index + 1, b""), None))
                 return False
@@ -161,12 +162,14 @@ class Follower:
     async def _take(self, keys: Keys, pairs: Sequence[Pair]) -> Position:
         batches: list[Batch] = []
         size = 0
-        for count, pair in enumerate(pairs, 1):
-            batches.append(await keys.batch(pair))
-            size += sum(len(entry.data) for entry in batches[-1].entries)
-            if size >= TAKE_BYTES or count == len(pairs):
-                await self._feed(partial(self._replica.core.take, batches))
-                batches, size = [], 0
+        async with self._taking:  # Or watch and look would both fetch the parts of a batch.
+            new = [pair for pair in pairs if keys.first_of(pair) > self._replica.position.index]
+            for pair in new:
+                batches.append(await keys.batch(pair))
+                size += sum(len(entry.data) for entry in batches[-1].entries)
+                if size >= TAKE_BYTES or pair is new[-1]:
+                    await self._feed(partial(self._replica.core.take, batches))
+                    batches, size = [], 0
         return self._replica.position
 
     async def _check(self, keys: Keys, head: Head | None, before: Position, now: Position) -> Head:

@@ -9,6 +9,7 @@ import builtins
 import contextlib
 import os
 import ssl
+import time
 from collections.abc import AsyncGenerator
 from pathlib import Path
 from typing import Generic, TypeVar
@@ -31,7 +32,11 @@ T = TypeVar("T")
 
 SILENT_S = 1.5
 """An endpoint that says nothing for so long is left: the next must be reached within a lease."""
-REQUEST_S = 60.0
+SLOW_S = 20.0
+SLOW_FOR_S = 60.0
+"""When all endpoints take a request and stay silent, etcd may be slow: for so long, they are given
+twice the time, up to SLOW_S. Otherwise a large request might never get through."""
+REQUEST_S = 120.0
 WATCH_SILENT_S = 60.0
 """A watch without events is made anew, since its connection may be dead."""
 _HEADERS = {"Content-Type": "application/json", "Grpc-Metadata-hasleader": "true"}
@@ -99,6 +104,7 @@ class Gateway:
         self._tls = _tls_context(config)
         self._password = _password(config)
         self._token = ""
+        self._patience = SILENT_S, 0.0  # how long, and until when
         self._watched: aiohttp.ClientResponse | None = None
         self._session = aiohttp.ClientSession(headers=_HEADERS, read_bufsize=2**20)
         self.endpoint = self._endpoints[0]
@@ -137,8 +143,16 @@ class Gateway:
             except ConnectionError as error:
                 failures[endpoint] = error
                 self.leave(endpoint)
+        if all(
+            isinstance(each.__cause__, aiohttp.SocketTimeoutError) for each in failures.values()
+        ):
+            self._patience = min(2 * self._silent_s, SLOW_S), time.monotonic() + SLOW_FOR_S
         text = "; ".join(map(str, failures.values()))
         raise ConnectionError(f"etcd does not answer: {text}", hint=failures[endpoint].hint)
+
+    @property
+    def _silent_s(self) -> float:
+        return self._patience[0] if time.monotonic() < self._patience[1] else SILENT_S
 
     async def ask_one(self, endpoint: str, path: str, request: object, kind: type[T]) -> T:
         """``ask`` of this endpoint alone."""
@@ -158,7 +172,7 @@ class Gateway:
         self._token = (await self._exchange(endpoint, "auth/authenticate", request, Answer)).token
 
     async def _exchange(self, endpoint: str, path: str, request: object, kind: type[T]) -> T:
-        timeout = aiohttp.ClientTimeout(total=REQUEST_S, connect=SILENT_S, sock_read=SILENT_S)
+        timeout = aiohttp.ClientTimeout(total=REQUEST_S, connect=SILENT_S, sock_read=self._silent_s)
         try:
             async with await self._post(endpoint, path, request, timeout) as response:
                 body = await response.read()
@@ -258,6 +272,9 @@ def _refusal(endpoint: str, status: int, body: bytes) -> Error:
         return PayloadTooLargeError(f"etcd refuses a request: {text}")
     if "lease not found" in text or "has been compacted" in text:
         return NotFoundError(text)
+    if "handshake failed" in text:  # The gateway is a client of its own member.
+        hint = "etcd's own certificate must be valid for clients too, and by a CA that etcd trusts"
+        return ConnectionError(f"{endpoint}: {text}", hint=hint)
     if status in (401, 403) or any(word in text for word in ("auth", "user name", "CommonName")):
         return AuthError(
             f"etcd refuses this host: {text}",

@@ -26,8 +26,8 @@ from hostd.store.raft import Entry
 PART_BYTES = 2**19
 """Of one request; etcd takes 1.5 MiB unless it is told otherwise. Halved when it refuses."""
 PART_BYTES_MIN = 2**12
-PAGE = 64
-"""Batches of one read."""
+PAGE_MIN, PAGE_MAX = 2, 64
+"""Keys of one read. etcd cannot limit its bytes, so the number follows the sizes that came."""
 TRIM_PAGE = 5_000
 KEY_BYTES = 512
 """What a batch costs in etcd beside its entries, roughly."""
@@ -105,6 +105,7 @@ class Keys:
         self._gateway = gateway
         self._head, self._leader = self._key("now/head"), self._key("now/leader")
         self._part_bytes = PART_BYTES
+        self._page = PAGE_MIN
         self.watched = self._key("log/"), self._key("now0")
         """The range of batches, head and leader."""
 
@@ -120,6 +121,10 @@ class Keys:
         """Whether a key of ``watched`` was given a batch."""
         return bool(pair.value) and pair.key < self._head
 
+    def first_of(self, pair: Pair) -> int:
+        """The index at which the batch of this key begins."""
+        return int(pair.key.split(b"/")[-2])
+
     def is_leader(self, pair: Pair) -> bool:
         """Whether it is the leader's key."""
         return pair.key == self._leader
@@ -127,7 +132,10 @@ class Keys:
     async def read(self, first: int) -> Reading:
         """The log from this index on. Linearizable."""
         key = self._key(f"log/{first:020}")
-        answer = await self._ask("kv/range", key=key, range_end=self.watched[1], limit=PAGE)
+        page, self._page = self._page, PAGE_MIN  # If it fails, it may have been too large.
+        answer = await self._ask("kv/range", key=key, range_end=self.watched[1], limit=page)
+        is_small = sum(len(pair.value) for pair in answer.kvs) < PART_BYTES
+        self._page = min(2 * page, PAGE_MAX) if is_small else max(page // 2, PAGE_MIN)
         pairs = {} if answer.more else {pair.key: pair for pair in answer.kvs}
         head, leader = pairs.get(self._head), pairs.get(self._leader)
         try:

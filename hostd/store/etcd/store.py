@@ -34,6 +34,8 @@ log = get_logger(__name__)
 
 START_S = 15.0
 """A host alone waits so long for etcd, which may be starting beside it."""
+LEAD_S = 60.0
+"""And so much longer for the lead, when etcd answers."""
 
 
 class EtcdStore(Store):
@@ -109,7 +111,7 @@ class EtcdStore(Store):
             if self._replica.core.wants_copy:
                 text = "this host's state is older than what etcd has left of its log"
                 raise ConflictError(text, hint=RECOVER)
-            if self._loop.time() > deadline_s + START_S:
+            if self._loop.time() > deadline_s + LEAD_S:
                 raise TimeoutError("another host with this host's state leads its log in etcd")
             await asyncio.sleep(0.01)
 

@@ -37,6 +37,8 @@ class Proxy:
         self.passes = asyncio.Event()
         """While it is not set, requests wait here; they arrive even if their sender has gone."""
         self.passes.set()
+        self.delay_s = 0.0
+        """Before each answer."""
         self.held: list[bytes] = []
         self.loses = b""
         """The answer to the next request that has these bytes is lost, with its connection."""
@@ -71,6 +73,8 @@ class Proxy:
 
             async def answers() -> None:
                 while (data := await server.read(2**20)) and not is_lost:
+                    if data.startswith(b"HTTP/"):
+                        await asyncio.sleep(self.delay_s)
                     if self.passes.is_set() and not back.is_closing():
                         back.write(data)
                 back.close()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import dataclasses
 import os
 import shutil
@@ -19,7 +20,7 @@ from hostd.errors import (
     TimeoutError,
 )
 from hostd.store import recovery
-from hostd.store.etcd import health, leading
+from hostd.store.etcd import gateway, health, leading
 from hostd.store.etcd import store as etcd_store
 from hostd.store.keeping import tend_members
 from tests.daemon_process import free_port
@@ -59,9 +60,9 @@ async def test_append_of_a_leader_whose_lease_has_ended_is_refused(etcd, tmp_pat
         [host] = await stores.grow(1)
         term = host.store.cluster.term
         host.cut()
-        with pytest.raises(TimeoutError):
-            await host.write("late", timeout_s=0.1)
+        late = asyncio.ensure_future(host.write("late"))
         await until(lambda: any(b"/v3/kv/txn" in each for each in host.proxy.held))
+        late.cancel()  # Or it would be sent again, to the next leader.
         # Nobody else appends, so the head is as the request expects: only the fence stops it.
         await asyncio.to_thread(etcd.ctl, "del", f"{host.store.etcd_log}/now/leader")
         host.heal()
@@ -118,11 +119,11 @@ async def test_any_one_host_goes_on_and_a_removed_one_reads_no_more(etcd, tmp_pa
 
 @pytest.mark.long
 async def test_etcd_keeps_what_an_absent_host_lacks_up_to_a_limit(etcd, tmp_path, monkeypatch):
-    monkeypatch.setattr(leading, "KEPT_BYTES_MAX", 4 * MIB)
+    monkeypatch.setattr(leading, "KEPT_BYTES_MAX", MIB // 2)
     async with Stores(tmp_path, etcd.config()) as stores:
         first, away = await stores.grow(2)
         log = first.store.etcd_log
-        for value, is_copied in (("x", False), ("x" * (MIB // 10), True)):
+        for value, is_copied in (("x", False), ("x" * (MIB // 100), True)):
             await in_thread(lambda: len(etcd.keys(f"{log}/log/")) == 1)
             await away.close()
             away.copies = 0
@@ -142,7 +143,7 @@ async def test_commands_pass_a_lower_limit_of_requests(tmp_path):
     with Etcd(tmp_path / "etcd", "--max-request-bytes=50000") as etcd:
         async with Stores(tmp_path, etcd.config()) as stores:
             first, second = await stores.grow(2)
-            await first.write("large", large := os.urandom(MIB).hex())
+            await first.write("large", large := os.urandom(MIB // 4).hex())
             assert await second.read("large") == large
             await first.write("small")
             await in_thread(lambda: not etcd.keys(f"{first.store.etcd_log}/parts/"))
@@ -151,39 +152,51 @@ async def test_commands_pass_a_lower_limit_of_requests(tmp_path):
 @pytest.mark.long
 @pytest.mark.parametrize("compacts", [True, False])
 async def test_history_of_etcd_is_compacted_unless_forbidden(tmp_path, monkeypatch, compacts):
-    monkeypatch.setattr(leading, "HISTORY_BYTES", MIB)
-    with Etcd(tmp_path / "etcd", f"--quota-backend-bytes={24 * MIB}") as etcd:
+    monkeypatch.setattr(leading, "HISTORY_BYTES", 1)
+    with Etcd(tmp_path / "etcd") as etcd:
         async with Stores(tmp_path, etcd.config(compacts=compacts)) as stores:
             [host] = await stores.grow(1)
-            log, written = host.store.etcd_log, 0
+            for number in range(4):
+                await host.write(str(number))
+                await in_thread(lambda: len(etcd.keys(f"{host.store.etcd_log}/log/")) == 1)
+            assert (etcd.ctl("get", "--rev=2", "--prefix", "/") == "") == compacts
 
-            async def write_twice_the_quota():
-                nonlocal written
-                for written in range(48):
-                    await host.write(str(written), "v" * MIB)
-                    await in_thread(lambda: len(etcd.keys(f"{log}/log/")) == 1)
 
-            if compacts:
-                await write_twice_the_quota()
-                return
-            writing = asyncio.ensure_future(write_twice_the_quota())
+@pytest.mark.long
+async def test_full_etcd_refuses_commands_and_loses_none(tmp_path):
+    with Etcd(tmp_path / "etcd", f"--quota-backend-bytes={2 * MIB}") as etcd:
+        async with Stores(tmp_path, etcd.config(compacts=False)) as stores:
+            [host] = await stores.grow(1)
+            keys, value = [], "v" * (MIB // 16)
+
+            async def fill():
+                while not is_freed:
+                    with contextlib.suppress(StorageFullError):
+                        await host.write(key := str(len(keys)), value)
+                        keys.append(key)
+                    await asyncio.sleep(0.01)
+
+            is_freed, filling = False, asyncio.ensure_future(fill())
             await until(lambda: isinstance(host.store.problem, StorageFullError))
-            writing.cancel()
             with pytest.raises(StorageFullError, match="quota") as refused:
                 await host.write("refused")
             assert "alarm disarm" in refused.value.hint
-            assert await host.read("0") == "v" * MIB
+            assert await host.read("0") == value
             assert any("NOSPACE" in text for _, text in await found_by_doctor(etcd.config()))
-            for step in (
-                etcd.compact,
-                lambda: etcd.ctl("defrag"),
-                lambda: etcd.ctl("alarm", "disarm"),
-            ):
-                await asyncio.to_thread(step)
-            await until(lambda: host.store.problem is None)
-            await host.write("again")
-            keys = await host.written()
-            assert (len(keys), "refused" in keys) == (len(set(keys)), False)
+            is_freed = True
+            await in_thread(lambda: etcd.free() or filling.done())
+            await filling
+            assert await host.written() == keys
+
+
+@pytest.mark.long
+async def test_slow_etcd_is_given_more_time(etcd, tmp_path):
+    async with Stores(tmp_path, etcd.config(), proxies=True) as stores:
+        await stores.grow(1)
+        [far] = await stores.grow(1, votes=False)
+        far.proxy.delay_s = 1.2 * gateway.SILENT_S
+        await far.write("large", large := "v" * (MIB // 2))
+        assert await far.read("large") == large
 
 
 @pytest.mark.long
