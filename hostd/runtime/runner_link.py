@@ -27,6 +27,7 @@ from hostd.runner.shared import is_reference
 from hostd.runtime.runner_frames import Frame, FrameDecoder, ProtocolViolation
 from hostd.runtime.shared_memory import Mailbox, SharedMemory
 
+GATHERED_BYTES_MAX = 4_096
 INPUTS_MAX = wire.CANCEL_SLOTS
 """Inputs in one runner at a time: every one of them must find a place in the cancel cell."""
 
@@ -173,12 +174,16 @@ class RunnerLink(asyncio.BufferedProtocol):
         """The runner has them, but the last daemon did not note it; a leader sends them again."""
         self._waiting: dict[int, list[bytes]] | None = {}
         """Frames of inputs that were sent before LOAD; None once it has gone out."""
+        self._side_by_side = False
+        self._gathered: list[bytes] = []
+        """Of a runner with several inputs at a time: small frames of this turn of the loop."""
 
     # --- to the runner ---
 
     def send_load(self, load: Load) -> None:
         """Answer HELLO; inputs may follow at once."""
         self._lasts = load.wait_s > 0
+        self._side_by_side = load.inputs_max > 1
         self._write(wire.LOAD, 0, load.fields())
         self._send_waiting()
 
@@ -216,8 +221,18 @@ class RunnerLink(asyncio.BufferedProtocol):
         fields = (payload, *ids, more)
         if self._waiting is not None:
             self._waiting[token] = _frame(wire.INPUT, token, fields)
+        elif self._side_by_side and len(self.inputs) > 1 and len(payload) <= GATHERED_BYTES_MAX:
+            # It is busy: one write for many inputs wakes it once.
+            if not self._gathered:
+                asyncio.get_running_loop().call_soon(self._send_gathered)
+            self._gathered += _frame(wire.INPUT, token, fields)
         else:
             self._write(wire.INPUT, token, fields)
+
+    def _send_gathered(self) -> None:
+        if self._gathered:
+            frames, self._gathered = b"".join(self._gathered), []
+            self._transport_write([frames])
 
     def has_input(self, token: int) -> bool:
         """Whether this input was sent and is not answered to its end."""
@@ -225,6 +240,7 @@ class RunnerLink(asyncio.BufferedProtocol):
 
     def end(self) -> None:
         """Send no more: an idle runner ends by itself when it sees that."""
+        self._send_gathered()
         if self._transport is not None and not self._is_closed:
             if self._lasts and self._waiting is None:
                 self._write(wire.LEAVE, 0, ())
@@ -242,6 +258,7 @@ class RunnerLink(asyncio.BufferedProtocol):
         return self._memory.of_runner(self._transport.get_extra_info("socket"))
 
     def _write(self, kind: int, token: int, fields: Sequence[bytes]) -> None:
+        self._send_gathered()
         if fields and len(fields[0]) >= wire.SHARED_BYTES_MIN and (mailbox := self._mailbox()):
             fields = (mailbox.shared(fields[0]), *fields[1:])
         self._transport_write(_frame(kind, token, fields))
