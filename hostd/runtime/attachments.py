@@ -55,6 +55,14 @@ class Attached:
     mounts: Sequence[BindMount] = ()
 
 
+@dataclass(frozen=True, slots=True)
+class StandIn:
+    """A template that loads with a container's credential: its volumes are the ones that are meant."""
+
+    id: str
+    on_reloaded: Callable[[], None]
+
+
 class BucketMounter(Protocol):
     """Mounts buckets of clouds; called on the event loop, also at the same time."""
 
@@ -135,6 +143,8 @@ class Attachments:
         """Where directories of the host are bound; swept with the roots of containers."""
         self._allowed = allowed_directories(host_directories)
         self._held: dict[str, _Held] = {}
+        self.stand_ins: dict[str, StandIn] = {}
+        """By container."""
         self._closing: dict[str, _Held] = {}
         """Of containers that have ended, until their last commits are done."""
         self._ended: list[str] = []
@@ -166,6 +176,7 @@ class Attachments:
             container_id
             for container_id, held in (self._held | self._closing).items()
             if any(each.mount.volume_id == volume_id for each in held.volumes)
+            and not container_id.startswith("tp-")  # A template only waits for containers.
         ]
 
     def uppers_of(self, container_id: str) -> list[Path]:
@@ -291,6 +302,8 @@ class Attachments:
 
     async def commit(self, container_id: str, volume_id: str) -> int:
         """Commit a volume for code in a container; the newest version."""
+        if (stand_in := self.stand_ins.get(container_id)) is not None:
+            container_id = stand_in.id
         return await self.volume(container_id, volume_id).commit()
 
     async def commit_all(self, container_id: str) -> None:
@@ -305,6 +318,10 @@ class Attachments:
         Raises:
             ConflictError: a file of the volume is open there.
         """
+        if (stand_in := self.stand_ins.get(container_id)) is not None:
+            version = await self.reload(stand_in.id, volume_id)
+            await asyncio.to_thread(stand_in.on_reloaded)
+            return version
         volume = self.volume(container_id, volume_id)
         assert self._runtime is not None
         try:

@@ -24,7 +24,7 @@ from hostd.runner import wire
 from hostd.runtime import disk_use, template_files
 from hostd.runtime.adoption import KeptContainer
 from hostd.runtime.allocation import Allocation, Workload, finish_in_thread
-from hostd.runtime.attachments import Attached
+from hostd.runtime.attachments import Attached, StandIn
 from hostd.runtime.fork import Fork
 from hostd.runtime.function_spec import MIB, held_by, setup_of
 from hostd.runtime.runner_link import RunnerSocket
@@ -105,6 +105,8 @@ class Template(Workload):
         self._sponsor = sponsor
         stack, attachments = self.allocation.stack, self._shop.allocations.attachments
         stack.push_async_callback(asyncio.to_thread, shutil.rmtree, self._io.parent, True)
+        if attachments is not None:
+            attachments.stand_ins[sponsor] = StandIn(self.id, self._watch_again)
         try:
             await self.allocation.start(setup_of(self.function), self)
             await self._until_ready()
@@ -112,6 +114,8 @@ class Template(Workload):
                 await attachments.commit_all(self.id)
             await finish_in_thread(self._take_files)
         finally:
+            if attachments is not None:
+                del attachments.stand_ins[sponsor]
             if self._watch is not None:
                 self._watch.close()
 
