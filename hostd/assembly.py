@@ -10,6 +10,7 @@ import asyncio
 import fcntl
 import os
 import secrets
+import shutil
 import socket
 from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack
@@ -32,6 +33,7 @@ from hostd.control.metrics import Metrics
 from hostd.control.placer import Placer
 from hostd.control.policy import begin_policy
 from hostd.control.services import Services
+from hostd.control.volume_users import offer_volume_users
 from hostd.errors import ConflictError
 from hostd.fs import CAS, BlobSource, DirectorySource, Fetcher, FileSystem, ImageStore, StoreKeeper
 from hostd.functions import Scheduler
@@ -68,10 +70,11 @@ from hostd.runtime.attached_volume import VolumeParts
 from hostd.runtime.attachments import Attachments, read_mounts
 from hostd.runtime.credentials import ContainerCredentials
 from hostd.runtime.custody import Custody
+from hostd.runtime.disk_guard import DiskGuard, reserve_of
 from hostd.runtime.gpus import HostGPUs
 from hostd.runtime.host_access import offered
 from hostd.runtime.launcher import Launcher
-from hostd.runtime.logstore import LogStore
+from hostd.runtime.logstore import TOTAL_BYTES_MAX, LogStore
 from hostd.runtime.meter import Meter
 from hostd.runtime.nvml import GPUMeter
 from hostd.runtime.patience import Patience
@@ -225,7 +228,11 @@ class Assembly:
         self.job_wakeups = Wakeups(self.cluster, self.store)
         self.history = History(data / "history.db", clock=clock)
         self.stack.callback(self.history.close)
-        self.logs = LogStore(data / "logs", bytes_max=self.config.runtime.log_bytes_max)
+        self.logs = LogStore(
+            data / "logs",
+            bytes_max=self.config.runtime.log_bytes_max,
+            total_bytes_max=min(TOTAL_BYTES_MAX, shutil.disk_usage(data).total // 10),
+        )
         self.stack.callback(self.logs.close)
         self.sealer = Sealer(self._shared_key("secret-key", lambda: secrets.token_hex(32)))
         self.issuer = Issuer(self.config.api.oidc_issuer, sealer=self.sealer, clock=clock)
@@ -252,6 +259,7 @@ class Assembly:
         mounts."""
         config, data = self.config, self.data
         self.cas = CAS(data / "cas")
+        self.cas.reserve_bytes = reserve_of(data, config.runtime.disk_reserve_mib)
         self.images = ImageStore(self.cas, data / "images")
         self.runtime = Runtime(config=config.runtime, run_dir=self.run, clock=self.clock)
         self.runtime.network.restored = self._note_restored
@@ -383,6 +391,9 @@ class Assembly:
             gpus=self.gpus,
             attachments=self.attachments,
             meter=self.meter,
+        )
+        self.disk_guard = DiskGuard(
+            self.allocations, self.data, self.cas.reserve_bytes, self.logs.size_of
         )
         self.launcher = Launcher(
             allocations=self.allocations,
@@ -557,6 +568,7 @@ class Assembly:
             self.monitor.offer,
             self.upgrades.offer,
             partial(offer_directories, self.config),
+            partial(offer_volume_users, self.attachments),
         ):
             self.cluster.offer(register)
 

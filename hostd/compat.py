@@ -20,6 +20,7 @@ _PIDFD_SEND_SIGNAL, _PIDFD_OPEN = 424, 434
 _MFD_ALLOW_SEALING = 2
 _MFD_CLOEXEC = 1
 _RWF_NOWAIT = 8
+_FALLOC_KEEP_SIZE = 1
 _SPAWN_SETSIGDEF, _SPAWN_SETSIGMASK, _SPAWN_SETSID = 0x04, 0x08, 0x80
 _Opaque = ctypes.c_long * 128
 """Room for a posix_spawnattr_t, a posix_spawn_file_actions_t or a sigset_t: at most 336 bytes."""
@@ -63,6 +64,11 @@ def copy_file_range(source: int, target: int, *, offset: int, count: int) -> int
     read_at, write_at = (ctypes.byref(ctypes.c_int64(offset)) for _ in range(2))
     size = ctypes.c_size_t(count)
     return _checked(_libc.copy_file_range(source, read_at, target, write_at, size, 0))
+
+
+def allocate_ahead(fd: int, size: int) -> None:
+    """Give a file the blocks for so many bytes, and leave its size: fallocate(2)."""
+    _checked(_libc.fallocate64(fd, _FALLOC_KEEP_SIZE, ctypes.c_int64(0), ctypes.c_int64(size)))
 
 
 def read_cached(fd: int, buffer: bytearray | memoryview, offset: int) -> int:

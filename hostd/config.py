@@ -42,6 +42,7 @@ dotted name in upper case with ``_``; the flag is ``--`` and the dotted name wit
     oci = "auto"                    auto | crun | runc | a path: the OCI runtime
     subnet = "10.117.0.0/16"        addresses of containers, one /16 or smaller
     memory_default_mib = 0          limit of functions that name none; 0: no limit
+    disk_reserve_mib = 0            kept free for the state; 0: 5 % of the disk, at most 1 GiB
     pids_max = 0                    processes and threads of a container; 0: by the host's cores
     log_bytes_max = 104857600       of one container's log; of what follows, the end is kept
     stop_grace_s = 10.0             between SIGTERM and SIGKILL
@@ -176,6 +177,7 @@ class RuntimeConfig:
     oci: str = "auto"
     subnet: str = "10.117.0.0/16"
     memory_default_mib: int = 0
+    disk_reserve_mib: int = 0
     pids_max: int = 0
     log_bytes_max: int = 100 * 2**20
     stop_grace_s: float = 10.0
@@ -454,6 +456,7 @@ _CHOICES: Mapping[str, tuple[str, ...]] = {
 _RANGES: Mapping[str, tuple[float, float]] = {
     "fs.fetch_timeout_s": (0.001, 60),
     "runtime.stop_grace_s": (0, 86_400),
+    "runtime.disk_reserve_mib": (0, 1 << 30),
     "runtime.pids_max": (0, 1 << 22),
     "runtime.template_idle_s": (0, 30 * 86_400),
     "runtime.outlive_s": (0, 7 * 86_400),

@@ -45,6 +45,7 @@ from hostd.control.notifier import notify_owners
 from hostd.control.problems import alert_owners
 from hostd.control.sandbox_places import keep_sandboxes
 from hostd.control.services import Services
+from hostd.control.shortages import tell_shortages
 from hostd.control.usage import keep_usage, restore_usage
 from hostd.errors import Error
 from hostd.log import configure, get_logger
@@ -267,6 +268,8 @@ async def run_daemon(config: Config, orders: Orders, ready: Callable[[], None]) 
                 services.meter.run,
                 services.everywhere.run,
                 services.attachments.run,
+                assembly.disk_guard.run,
+                partial(tell_shortages, services, assembly.allocations),
                 services.sandboxes.run,
                 services.job_agent.run,
                 services.cluster.run,

@@ -319,6 +319,9 @@ def failure(step: str, ended: ContainerExit, lines: Sequence[str]) -> ImageBuild
     """The error of a command that did not end well."""
     last = next((line for line in reversed(lines) if line.strip()), "")
     text = f"{step} {ended.describe()}"
+    if ended.shortage is not None:
+        hint = "let the step delete its temporary files, or ask an operator for space"
+        return ImageBuildError(text, hint=hint, exit_code=ended.status, output=list(lines))
     return ImageBuildError(
         f"{text}: {last}" if last else text, exit_code=ended.status, output=list(lines)
     )

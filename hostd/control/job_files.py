@@ -77,9 +77,9 @@ async def entries(
         return await _artifacts(services, job, "/".join(names))
     found: list[Entry] = []
     for position, layer in layers.items():
-        await services.fs.have_index(layer)
+        plain = await services.fs.plain_image(layer)
         folder = str(position) if is_whole else ""
-        found += await asyncio.to_thread(_of_layer, services, layer, folder, names, outputs)
+        found += await asyncio.to_thread(_of_layer, services, plain, folder, names, outputs)
     return found
 
 
@@ -95,8 +95,8 @@ async def _of_gangs(
     for position in positions:
         ranks = {}
         for rank, layer in (await services.store.jobs.files_by_rank(job.id, position)).items():
-            await services.fs.have_index(layer)
-            ranks[rank] = await asyncio.to_thread(_of_layer, services, layer, "", (), outputs)
+            plain = await services.fs.plain_image(layer)
+            ranks[rank] = await asyncio.to_thread(_of_layer, services, plain, "", (), outputs)
         folder = f"{position}/" if is_whole else ""
         merged = await asyncio.to_thread(_merged, ranks)
         found += (each._replace(path=folder + each.path) for each in merged)

@@ -41,6 +41,7 @@ def _line(event: Event) -> str:
 def message_of(event: Event) -> Message:
     """The message about one event."""
     commands = {"job": "job show {}", "function": "explain {}", "backup": "backup list"}
+    commands["container"] = "events"
     return Message(
         f"{event.subject.title()} {event.name} {VERBS[event.event]}",
         f"{_line(event)}\nhostctl {commands[event.subject].format(event.job_id)}",

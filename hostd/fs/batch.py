@@ -113,6 +113,7 @@ class Batch:
         name = digest(hash_fd(fd, os.fstat(fd)))
         if self._cas.is_verified(name):
             return name, self._cas.size(name)
+        self._cas.check_room(os.fstat(fd).st_blocks * 512)
         with storage_errors(), self._unfinished() as (path, copy):
             copy_sparse(fd, copy, os.fstat(fd).st_size)
             status = os.fstat(copy)
@@ -193,6 +194,7 @@ class Batch:
 
     def _copied(self, name: Digest, fd: int, status: os.stat_result, source: bytes) -> _Pending:
         """A copy of an open file, hashed from the copy."""
+        self._cas.check_room(status.st_blocks * 512)
         with self._unfinished() as (path, copy):
             copy_sparse(fd, copy, status.st_size)
             if digest(hash_fd(copy, os.fstat(copy))) != name:
@@ -200,6 +202,7 @@ class Batch:
             return _Pending(path, _facts(os.fstat(copy)), is_copy=True)
 
     def _written(self, data: bytes) -> _Pending:
+        self._cas.check_room(len(data))
         with self._unfinished() as (path, copy):
             done = os.write(copy, data)
             while done < len(data):

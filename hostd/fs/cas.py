@@ -35,7 +35,7 @@ from typing import Final
 from blake3 import blake3
 
 from hostd import compat
-from hostd.errors import BlobCorruptError, BlobMissingError
+from hostd.errors import BlobCorruptError, BlobMissingError, StorageFullError
 from hostd.fs.durable import storage_errors, sync_directory, syncfs
 from hostd.fs.recent import Recent
 from hostd.fs.scratch import Scratch
@@ -48,6 +48,8 @@ __all__ = ["CAS", "BlobWriter", "CASStatistics", "hash_fd"]
 MMAP_MIN: Final = 8 << 20
 """From this size on hashing uses all cores; below, threads cost more than they bring (measured)."""
 PIECE_BYTES: Final = 1 << 20
+SMALL_BYTES: Final = 64 << 10
+"""Content up to this size may use half of the reserve: removing files stores a patch."""
 WANTED_S: Final = 3600.0
 """A build step, or an upload, names its blobs well within this time after it stored them."""
 _FAN_OUT: Final = tuple(f"{number:02x}" for number in range(256))
@@ -99,6 +101,8 @@ class CAS:
         self._wanted = Recent(WANTED_S)
         self._counters = {name: itertools.count() for name in ("written", "hashed", "quarantined")}
         self._bytes_written = 0
+        self.reserve_bytes = 0
+        """Of the disk, which content leaves free."""
 
     def close(self) -> None:
         """Remove the unfinished files. Not needed: the next start does it as well."""
@@ -122,6 +126,18 @@ class CAS:
             return os.stat(self._file(name)).st_size
         except FileNotFoundError:
             raise _missing(name) from None
+
+    def check_room(self, size: int, *, so_far: int = 0) -> None:
+        """Refuse so many more bytes of a blob if they reach into the reserve; StorageFullError."""
+        if self.reserve_bytes:
+            disk = os.fstatvfs(self._scratch.fd)
+            reserve = self.reserve_bytes // (2 if so_far + size <= SMALL_BYTES else 1)
+            if disk.f_bavail * disk.f_frsize - size < reserve:
+                raise StorageFullError(
+                    f"no space is left for {size:,} more bytes: hostd keeps the last"
+                    f" {self.reserve_bytes >> 20} MiB of this disk for its state",
+                    hint="hostctl volume du and hostctl cas stats show what takes it",
+                )
 
     def put_bytes(self, data: bytes, *, sync: bool = True) -> Digest:
         """Store content; it is on disk when this returns (with ``sync``; see ``writer``).
@@ -149,6 +165,7 @@ class CAS:
 
     def _put(self, name: Digest, data: bytes, *, sync: bool) -> bytes:
         """Write what was hashed; the file's stamp. An archive has a hundred thousand of these."""
+        self.check_room(len(data))
         path = self._scratch.name()
         fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, BLOB_MODE)
         try:

@@ -22,7 +22,9 @@ from hostd.fs.cas import CAS
 from hostd.fs.erofs_format import INLINE_MAX
 from hostd.fs.index import IndexReader
 from hostd.fs.ingest import DEPTH_MAX
-from hostd.fs.tree import Node, whiteout
+from hostd.fs.pieces import stored_file
+from hostd.fs.shedding import spare_dropped
+from hostd.fs.tree import Node, Tree, whiteout
 from hostd.fs.volumes import SETTLED_NS
 
 REWRITE_NS: Final = 2_000_000_000
@@ -50,6 +52,8 @@ class ChangeReader:
         self._known: dict[_Key, Node] = {}
         self._seen: dict[_Key, Node] = {}
         self._last: Node | None = None
+        self._stored = Tree()
+        """As ``_last``, also for the last reading."""
         self._now_ns = 0
 
     def read(self, cas: CAS, *, now_ns: int, is_last: bool) -> Node:
@@ -65,7 +69,7 @@ class ChangeReader:
         """
         if is_last:
             self._known, self._last = {}, None
-        self._seen, self._now_ns = {}, now_ns
+        self._seen, self._now_ns, self._cas = {}, now_ns, cas
         with (
             Batch(cas, move=False) as batch,
             _opened(self._root, _O_DIR) as root,
@@ -73,8 +77,9 @@ class ChangeReader:
         ):
             changes = self._directory(batch, root, upper, b"", self._last)
             batch.commit()
+        changes = spare_dropped(self._upper, changes, self._stored.root)
         self._known = {key: n for key, n in self._seen.items() if key[-1] < now_ns - SETTLED_NS}
-        self._last = changes
+        self._last, self._stored = changes, Tree(changes)
         return changes
 
     def _directory(
@@ -120,12 +125,25 @@ class ChangeReader:
         if not stat.S_ISREG(status.st_mode):
             return whiteout()
         key = status.st_dev, status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns
-        node = self._seen.get(key) or self._known.get(key) or _file(batch, parent, name)
+        node = self._seen.get(key) or self._known.get(key) or self._file(batch, parent, name, path)
         is_fresh = status.st_ctime_ns > self._now_ns - REWRITE_NS
         if before is not None and before.digest and is_fresh and node.size < before.size:
             return before  # The last whole checkpoint is worth more than half of the next.
         self._seen[key] = node
         return node
+
+    def _file(self, batch: Batch, parent: int, name: bytes, path: bytes) -> Node:
+        with _opened(name, _O_FILE, parent) as fd:
+            status = os.fstat(fd)
+            if not stat.S_ISREG(status.st_mode):
+                return whiteout()
+            data = os.read(fd, INLINE_MAX + 1)
+            if len(data) > INLINE_MAX:
+                node = stored_file(_node(status), fd, batch, self._cas, self._stored.lookup(path))
+                if node.size > INLINE_MAX:
+                    return node
+                data = data[: node.size]  # It has just shrunk.
+            return _node(status, inline=data, size=len(data))
 
 
 @contextmanager
@@ -141,20 +159,6 @@ def _node(status: os.stat_result, **content: object) -> Node:
     mtime_ns = min(max(status.st_mtime_ns, 0), 2**63 - 1)
     node = Node(mode=status.st_mode, uid=status.st_uid, gid=status.st_gid, mtime_ns=mtime_ns)
     return node.replace(**content)
-
-
-def _file(batch: Batch, parent: int, name: bytes) -> Node:
-    with _opened(name, _O_FILE, parent) as fd:
-        status = os.fstat(fd)
-        if not stat.S_ISREG(status.st_mode):
-            return whiteout()
-        data = os.read(fd, INLINE_MAX + 1)
-        if len(data) > INLINE_MAX:
-            digest, size = batch.add_copy(fd)
-            if size > INLINE_MAX:
-                return _node(status, digest=digest, size=size)
-            data = data[:size]  # It has just shrunk.
-        return _node(status, inline=data, size=len(data))
 
 
 def stacked(changes: Node, earlier: Node | None, images: Sequence[IndexReader]) -> Node:

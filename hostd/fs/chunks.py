@@ -203,6 +203,7 @@ class PartialBlob:
 
     def writer(self, number: int) -> ChunkWriter:
         """Take a chunk piece by piece; StorageFullError when no space is left."""
+        self._cas.check_room(self.chunks.length(number))
         return ChunkWriter(self, self._open(), number)
 
     @property

@@ -27,6 +27,7 @@ from hostd.fs.erofs_format import INLINE_MAX
 from hostd.fs.ingest import UpperWalk, file_xattrs
 from hostd.fs.layer_watch import LayerWatch, Named, name_in
 from hostd.fs.pieces import stored_file
+from hostd.fs.shedding import spare_dropped
 from hostd.fs.tree import Node, Tree, whiteout
 from hostd.fs.volumes import SETTLED_NS, changes_between
 
@@ -80,7 +81,7 @@ class LayerReader:
             walk.start(self.upper)
             batch.commit()
         self.names_read, self.busy = walk.names, walk.busy
-        return walk.root
+        return spare_dropped(Path(os.fsdecode(self.upper)), walk.root, told)
 
     def confirm(self) -> None:
         """The last reading is told."""

@@ -69,6 +69,7 @@ class BlobWriter:
                 size_bytes=self.size,
                 limit_bytes=self._size_max,
             )
+        self._cas.check_room(len(data), so_far=self.size - len(data))
         self._hasher.update(data)
         view = memoryview(data)
         with storage_errors():

@@ -186,6 +186,7 @@ class Attempt(Workload):
             if end.outcome == "succeeded":
                 return self._ended("interrupted", "lost its last files while hostd was away")
             return end
+        self._allocation.saved_directories = kept.paths.directory, kept.paths.output
         saver = Saver(self._parts.images, root, kept, self._job.layers, is_adopted=self._is_adopted)
         async with asyncio.TaskGroup() as tasks:
             has_ended = asyncio.Event()
@@ -195,7 +196,13 @@ class Attempt(Workload):
             self._keep()
             await self._allocation.stop()
             self._release()
+        await self._allocation.wait_evicted()
         problems = [await self._save_at_last(saver, root), await self._commit_volumes()]
+        await self._allocation.wait_evicted()
+        shortage, dropped = self._allocation.shortage, self._allocation.dropped
+        if shortage and shortage.text not in end.reason and (dropped or end.outcome == "failed"):
+            problems.append(shortage.text)  # It has ended by itself on the full disk.
+        problems.append(dropped)
         if problem := "; ".join(filter(None, problems)):
             self._say(problem)
             outcome = "failed" if end.outcome == "succeeded" else end.outcome
@@ -262,12 +269,14 @@ class Attempt(Workload):
     async def _earlier_files(self) -> list[ImageId]:
         """Of earlier attempts, top first: a rank has its own over those of the others."""
         records, row = self._parts.store.jobs, self._row
+        plain = self._parts.allocations.fs.plain_image
         if self._job.terms.nodes > 1:
             layers = await records.files_by_rank(row.job_id, row.position)
+            layers = {rank: await plain(layer) for rank, layer in layers.items()}
             self._earlier = layers.pop(row.rank, None)
             self._of_other_ranks = tuple(layers.values())
         elif (task := await records.task(row.job_id, row.position)) is not None:
-            self._earlier = task.files
+            self._earlier = task.files and await plain(task.files)
         return list(dict.fromkeys(filter(None, (self._earlier, *self._of_other_ranks))))
 
     @property

@@ -38,9 +38,13 @@ def name_end(
     status = exited.status
     if kept.stop is not None and (kept.is_signalled or kept.is_killed):
         return kept.stop.outcome, kept.stop.reason, status
+    if exited.shortage is not None:
+        return "failed", f"{exited.describe()}; {exited.shortage.hint}", status
     if exited.oom:
         text = f"ran out of memory at a peak of {exited.peak_bytes / 2**20:.0f} MiB"
-        if job.terms.memory_mib:
+        if exited.is_host_oom and kept.memory_limit_mib:
+            text += ": its host had no more, and it was the most over its --memory there"
+        elif job.terms.memory_mib:
             text += f", with --memory {job.terms.memory_mib}M; submit it with more"
         elif kept.memory_limit_mib:
             text += f", with its host's default of {kept.memory_limit_mib}M; --memory gives more"

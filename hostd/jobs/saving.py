@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 from hostd.clock import scaled
 from hostd.fs import ImageStore, Node, Tree
 from hostd.fs.changes import ChangeReader, stacked
+from hostd.fs.patching import save_with_pieces
 from hostd.fs.volumes import changes_between
 from hostd.ids import ImageId
 from hostd.jobs.kept import KeptAttempt
@@ -73,6 +74,6 @@ class Saver:
             return None
         earlier = images.tree(self._earlier).root if self._earlier is not None else None
         layer = stacked(changes, earlier, [images.open_index(each) for each in self._layers])
-        image = images.save(Tree(layer), self._config)
+        image = save_with_pieces(images, Tree(layer), self._config)
         self._is_unused, self._saved = False, changes
         return image

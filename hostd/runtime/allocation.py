@@ -18,7 +18,7 @@ import contextlib
 import itertools
 import signal
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, TypeVar
 
@@ -26,6 +26,7 @@ from hostd.errors import (
     ConflictError,
     ConnectionError,
     ContainerStartError,
+    Error,
     ResourceExhaustedError,
 )
 from hostd.ids import ImageId
@@ -119,6 +120,10 @@ class Allocations:
     """Counts what each entry holds and uses."""
     on_released: Callable[[HeldAllocation], None] = lambda _: None
     """Called when an entry has left the table."""
+    on_shortage: Callable[[HeldAllocation, str], None] = lambda *_: None
+    """Called with the reason when a container was ended since the host ran short."""
+    unclosed: dict[str, Allocation] = field(default_factory=dict)
+    """Those that may have files on the disk."""
     saving: set[str] = field(default_factory=set)
     """Allocations that have left the table and are not closed: their last files are being saved."""
     _table: dict[str, HeldAllocation] = field(default_factory=dict)
@@ -189,6 +194,15 @@ class Allocation:
         self.container: Container | None = None
         self.stack = contextlib.AsyncExitStack()
         """What ``close`` undoes."""
+        self.disk_mib = 0
+        """What it has asked for."""
+        self.saved_directories: Sequence[str] = ()
+        """Of its root: they are saved after its end."""
+        self.shortage: Error | None = None
+        """Why it was evicted, and in ``dropped`` which files that has cost."""
+        self.dropped = ""
+        self._evicting = asyncio.Lock()
+        host.unclosed[held.id] = self
         self._host = host
         self._is_closed = False
         self._is_resetting = False
@@ -308,8 +322,36 @@ class Allocation:
     def _own(self, container: Container, workload: Workload) -> None:
         self.container = container
         self.stack.callback(self._release_early)  # The last commit of its volumes may take long.
+        self.stack.push_async_callback(self._tell_host_oom, container)
         self.stack.push_async_callback(container.delete)
         workload.on_created(container)
+
+    async def _tell_host_oom(self, container: Container) -> None:
+        if not container.is_running and (exited := await container.wait()).is_host_oom:
+            self._host.on_shortage(self.held, f"it {exited.describe()}")
+
+    @contextlib.asynccontextmanager
+    async def evicting(self, error: Error) -> AsyncIterator[None]:
+        """Kill it for its host's sake; the block may then drop its files.
+
+        Raises:
+            TimeoutError: a process hangs in the kernel (the builtin one).
+        """
+        async with self._evicting:
+            self.shortage = error
+            try:
+                if self.container is not None and self.container.is_running:
+                    self.container.shortage = error
+                    await self.stop()
+                yield
+            finally:
+                text = "; ".join(filter(None, (error.text, self.dropped)))
+                self._host.on_shortage(self.held, text)
+
+    async def wait_evicted(self) -> None:
+        """Wait for the end of ``evicting``, if that is under way."""
+        async with self._evicting:
+            return
 
     async def stop(self, grace_s: float = 0) -> ContainerExit | None:
         """End the processes: SIGTERM, after the grace SIGKILL. None when there were none.
@@ -375,6 +417,7 @@ class Allocation:
             log.exception("container not cleaned up", container=self.id)
         finally:
             self._is_closed = True
+            self._host.unclosed.pop(self.id, None)
             self._host.saving.discard(self.id)
             self.release()
 

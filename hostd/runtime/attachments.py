@@ -181,8 +181,8 @@ class Attachments:
 
     def uppers_of(self, container_id: str) -> list[Path]:
         """The writable layers of a container's volumes."""
-        volumes = self._held.get(container_id, _Held()).volumes
-        return [upper for volume in volumes for upper in volume.uppers]
+        held = self._held.get(container_id) or self._closing.get(container_id, _Held())
+        return [upper for volume in held.volumes for upper in volume.uppers]
 
     def _note(self, container_id: str, held: _Held, is_shifted: bool) -> None:
         kept = KeptMounts(

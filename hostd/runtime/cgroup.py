@@ -240,6 +240,14 @@ class Cgroup:
         unified = self._paths.get(UNIFIED)
         return _read_field(unified / "memory.events", "oom_kill") if unified else 0
 
+    def met_memory_limit(self) -> bool:
+        """Whether it ran into its own limit; on version 1 its cache of files may have done so."""
+        if (path := self._paths.get("memory")) is not None:
+            limit = _read_int(path / "memory.limit_in_bytes")
+            return _read_int(path / "memory.max_usage_in_bytes") >= limit * 0.98
+        unified = self._paths.get(UNIFIED)
+        return unified is not None and _read_field(unified / "memory.events", "oom") > 0
+
     def pids_limit_met(self) -> int:
         """The limit of processes and threads, if the kernel has refused one; else 0."""
         path = self._paths.get("pids") or self._paths.get(UNIFIED)

@@ -21,7 +21,7 @@ from concurrent.futures import Executor
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from hostd.errors import ConflictError, ContainerStartError
+from hostd.errors import ConflictError, ContainerStartError, Error
 from hostd.log import get_logger
 from hostd.model import ContainerProcess
 from hostd.runtime import sweep
@@ -172,6 +172,8 @@ class Container:
         self.pid = made.process.pid
         self.address = made.address
         self.terminal: Streams | None = None
+        self.shortage: Error | None = None
+        """Why it is killed, if that is for its host's sake."""
         self._host = host
         self._process = made.process
         self._helper = made.helper or made.process
@@ -408,10 +410,13 @@ class Container:
         self._last_usage = usage = self._cgroup.usage()
         code = os.waitstatus_to_exitcode(exited.result())
         peak = usage.peak_bytes or self._process.peak_rss_bytes
+        is_oom = code != 0 and self._cgroup.oom_kills() > 0
         ended = ContainerExit(
             exit_code=code if code >= 0 else None,
             signal=-code if code < 0 else None,
-            oom=code != 0 and self._cgroup.oom_kills() > 0,
+            oom=is_oom,
+            is_host_oom=is_oom and not self._cgroup.met_memory_limit(),
+            shortage=self.shortage if code != 0 else None,
             peak_bytes=peak,
             cpu_s=usage.cpu_s,
         )
@@ -423,6 +428,8 @@ class Container:
 
         def finish(_: object) -> None:
             timer.cancel()
+            if ended.shortage is not None or ended.is_host_oom:
+                output.note(f"the container {ended.describe()}")
             if pids_max:
                 output.note(
                     f"the container met its limit of {pids_max} processes and threads;"

@@ -9,7 +9,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import glob
 import os
+from collections.abc import Iterable
 from pathlib import Path
 
 LOOK_S = 1.0
@@ -30,6 +32,21 @@ def used_bytes(top: Path) -> int:
                     blocks[entry.inode()] = entry.stat(follow_symlinks=False).st_blocks
                 if entry.is_dir(follow_symlinks=False):
                     waiting.append(entry.path)
+    return sum(blocks.values()) * BLOCK_BYTES
+
+
+def deleted_bytes(pids: Iterable[int]) -> int:
+    """Disk space of the deleted files that these processes hold open; blocking."""
+    blocks: dict[tuple[int, int], int] = {}
+    for pid in pids:
+        for link in glob.glob(f"/proc/{pid}/fd/*"):
+            with contextlib.suppress(OSError):
+                name = os.readlink(link)
+                if name.endswith(" (deleted)") and not name.startswith(("/memfd:", "/dev/")):
+                    status = os.stat(link)
+                    blocks[status.st_dev, status.st_ino] = (
+                        0 if status.st_nlink else status.st_blocks
+                    )
     return sum(blocks.values()) * BLOCK_BYTES
 
 

@@ -76,6 +76,8 @@ def exit_error(
         who: ``container ct-… of function f``.
         limit_bytes: its memory limit.
     """
+    if (error := exited.shortage) is not None:
+        return type(error)(f"{who} {exited.describe()}", hint=error.hint, **error.fields)
     if exited.oom:
         return _out_of_memory(exited, who=who, limit_bytes=limit_bytes)
     text = f"{who} {exited.describe()}"
@@ -100,12 +102,14 @@ def _how(exited: ContainerExit) -> dict[str, Any]:
 def _out_of_memory(exited: ContainerExit, *, who: str, limit_bytes: int | None) -> Error:
     peak = f" (peak {exited.peak_bytes // MIB} MiB)" if exited.peak_bytes else ""
     text = f"{who} was killed by the kernel when its host ran out of memory{peak}"
-    if limit_bytes:
+    hint = "memory= of the function reserves some: the container most over its own is ended"
+    if limit_bytes and not exited.is_host_oom:
+        hint = "raise memory= of the function"
         limit = f"its limit of {limit_bytes // MIB} MiB"
         text = f"{who} used more memory than {limit}{peak} and was killed by the kernel"
     return OutOfMemoryError(
         text,
-        hint="raise memory= of the function",
+        hint=hint,
         limit_bytes=limit_bytes,
         peak_bytes=exited.peak_bytes,
     )

@@ -254,6 +254,7 @@ class FunctionContainer(Workload):
     async def _wait_end(self) -> None:
         assert self._container is not None, self.id
         if self._function.spec.disk_mib:
+            self._allocation.disk_mib = self._function.spec.disk_mib
             self._task(self._limit_disk)
         await self._container.wait()
         self._decide(Verdict(by_itself=True))
@@ -370,7 +371,7 @@ class FunctionContainer(Workload):
         error = verdict.error
         if error is None and not verdict.by_itself:
             return None, "stopped on request"
-        if exited is not None and (error is None or exited.oom):
+        if exited is not None and (error is None or exited.oom or exited.shortage):
             error = exit_error(
                 exited,
                 who=self.who,

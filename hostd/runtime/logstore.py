@@ -189,6 +189,11 @@ class LogStore:
             source.last_us = max(own, default=0)
         return source.last_us
 
+    def size_of(self, container_id: str) -> int:
+        """The bytes of a container's log on this host."""
+        source = self._sources.get(container_id)
+        return 0 if source is None else source.size
+
     def end(self, ident: str) -> None:
         """No more lines of this app, container or call will come."""
         self._live.discard(ident)

@@ -8,6 +8,7 @@ score of its largest process says how far the container is over. Nothing here en
 from __future__ import annotations
 
 import contextlib
+import functools
 import os
 from collections.abc import Iterable
 from pathlib import Path
@@ -17,6 +18,7 @@ from hostd.runtime.cgroup import Cgroup
 
 ADJUSTMENT_MIN, ADJUSTMENT_MAX = -800, 1_000
 """The daemon and its file server have -900."""
+_CAP_SYS_RESOURCE = 24
 _PAGE = os.sysconf("SC_PAGE_SIZE")
 
 
@@ -28,20 +30,29 @@ def adjustment(*, request_bytes: int, others_bytes: int, total_bytes: int) -> in
 
 def rank(containers: Iterable[tuple[Cgroup, int]]) -> None:
     """Set the scores of containers, each given with its request in MiB; blocking."""
-    total_bytes = 0
+    total_bytes, wanted = 0, list[tuple[list[int], int]]()
     for cgroup, request_mib in containers:
         with contextlib.suppress(OSError):  # It has just ended.
             pids = cgroup.members()
-            if request_mib or len(pids) > 1:
-                total_bytes = total_bytes or _total_bytes(cgroup)
-                others = cgroup.held_bytes() - max(map(_resident, pids)) if len(pids) > 1 else 0
-                wanted = adjustment(
-                    request_bytes=request_mib << 20,
-                    others_bytes=max(others, 0),
-                    total_bytes=total_bytes,
-                )
-                for pid in pids:
-                    _adjust(pid, wanted)
+            total_bytes = total_bytes or _total_bytes(cgroup)
+            others = cgroup.held_bytes() - max(map(_resident, pids)) if len(pids) > 1 else 0
+            value = adjustment(
+                request_bytes=request_mib << 20,
+                others_bytes=max(others, 0),
+                total_bytes=total_bytes,
+            )
+            wanted.append((pids, value))
+    # Without CAP_SYS_RESOURCE nobody can go below 0: then all go up, which keeps their order.
+    raised = 0 if _may_lower() else -min([0, *(value for _, value in wanted)])
+    for pids, value in wanted:
+        for pid in pids:
+            _adjust(pid, min(value + raised, ADJUSTMENT_MAX))
+
+
+@functools.cache
+def _may_lower() -> bool:
+    status = Path("/proc/self/status").read_text()
+    return bool(int(status.partition("CapEff:")[2].split()[0], 16) >> _CAP_SYS_RESOURCE & 1)
 
 
 def _total_bytes(cgroup: Cgroup) -> int:
@@ -58,7 +69,7 @@ def _resident(pid: int) -> int:
 
 def _adjust(pid: int, wanted: int) -> None:
     path = Path(f"/proc/{pid}/oom_score_adj")
-    for value in (wanted, max(wanted, 0)):  # A daemon without CAP_SYS_RESOURCE cannot go below 0.
+    for value in (wanted, max(wanted, 0)):  # In a user namespace the capability is of no use.
         with contextlib.suppress(OSError):
             if int(path.read_bytes()) != value:
                 path.write_bytes(b"%d" % value)

@@ -149,6 +149,8 @@ class Shells:
             process = await container.exec(request.args, tty=size)
             allocation.stack.push_async_callback(process.close)
             yield process
+            if (error := allocation.shortage) is not None:
+                raise type(error)(f"the shell was ended: {error.text}", hint=error.hint)
 
     def offer(self, peers: Peers) -> None:
         """Let the leader open shells on this host."""

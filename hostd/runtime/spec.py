@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Literal, Protocol
 
+from hostd.errors import Error
 from hostd.runtime.spawn import Process, Stdio
 
 Profile = Literal["function", "build", "shell", "template"]
@@ -187,6 +188,10 @@ class ContainerExit:
     oom: bool = False
     peak_bytes: int = 0
     cpu_s: float = 0.0
+    is_host_oom: bool = False
+    """With ``oom``: the host ran short, the container was within its limit."""
+    shortage: Error | None = None
+    """hostd killed it, since the host ran short of disk space."""
 
     @property
     def status(self) -> int:
@@ -197,6 +202,10 @@ class ContainerExit:
 
     def describe(self) -> str:
         """For people: ``exited with status 3``, ``killed by SIGKILL (status 137)``, …"""
+        if self.shortage is not None:
+            return f"was killed because {self.shortage.text}"
+        if self.is_host_oom:
+            return f"was killed because its host ran out of memory (peak {self.peak_bytes} bytes)"
         if self.oom:
             return f"killed by the kernel at its memory limit (peak {self.peak_bytes} bytes)"
         number = self.signal

@@ -65,6 +65,7 @@ class Template(Workload):
         """Of its copies' roots."""
         self.held_bytes = 0
         self.allocation = Allocation(shop.allocations, held_by(self.id, function, ()))
+        self.allocation.disk_mib = function.spec.disk_mib or 0
         self._shop = shop
         self._io = shop.run_dir / "ct" / self.id / "io"
         self._sponsor = self.id

@@ -301,8 +301,12 @@ class Sandbox:
     async def _watch(self, container: Container) -> None:
         """When an init ends that only waits, something killed the whole container."""
         ended = await container.wait()
-        if ended.oom or not self.is_command_first:
+        if ended.shortage is not None or ended.is_host_oom:
+            self.end(TERMINATED, f"it {ended.describe()}")
+        elif ended.oom or not self.is_command_first:
             self.end(TERMINATED, "out of memory" if ended.oom else "its container was killed")
 
     async def _follow(self, main: SandboxProcess) -> None:
-        self.end(await main.wait(), "its command ended")
+        status = await main.wait()
+        if self.container is None or self.container.shortage is None:  # Else ``_watch`` says why.
+            self.end(status, "its command ended")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Collection, Sequence
 from functools import lru_cache
 from typing import Any, NamedTuple
@@ -178,14 +179,13 @@ class JobRecords:
         self, *, has_ended: bool, states: Collection[str], text: str, before_us: int, limit: int
     ) -> list[JobRow]:
         """The open or ended jobs that came last before a time. ``text`` is part of the name."""
-        return await self._jobs(
-            f"ended_at_us {'>' if has_ended else '='} 0 AND state {_AMONG}"
-            " AND instr(lower(name), ?) AND submitted_at_us < ? ORDER BY number DESC LIMIT ?",
-            _json(states),
-            text.lower(),
-            before_us,
-            limit,
+        where = (
+            f"state = ? AND +ended_at_us {'>' if has_ended else '='} 0"
+            " AND instr(lower(name), ?) AND submitted_at_us < ? ORDER BY number DESC LIMIT ?"
         )
+        # State by state, so that an index gives the order.
+        found = [await self._jobs(where, each, text.lower(), before_us, limit) for each in states]
+        return sorted(itertools.chain(*found), key=lambda row: -row.number)[:limit]
 
     async def has_ended_before(self, at_us: int) -> bool:
         """Whether any job has."""

@@ -49,6 +49,7 @@ CREATE TABLE jobs (
 ) STRICT;
 CREATE INDEX jobs_by_end ON jobs (ended_at_us);
 CREATE INDEX jobs_ended ON jobs (number) WHERE ended_at_us > 0;
+CREATE INDEX jobs_by_state ON jobs (state, number);
 CREATE INDEX jobs_by_name ON jobs (name, ended_at_us);
 CREATE INDEX jobs_by_owner ON jobs (owner, ended_at_us);
 

@@ -52,7 +52,7 @@ LOST_KEPT = 20
 
 
 class Event(msgspec.Struct, frozen=True):
-    """What has happened to a job; or to a function or backup: ``job_id`` is the app's or its id."""
+    """What has happened to a job; or to something else: ``job_id`` is its id, or its app's."""
 
     event: JobEvent
     job_id: str
@@ -61,7 +61,7 @@ class Event(msgspec.Struct, frozen=True):
     reason: str
     exit_status: int | None
     at_us: int
-    subject: Literal["job", "function", "backup"] = "job"
+    subject: Literal["job", "function", "backup", "container"] = "job"
 
 
 class SetNotifyDefault(Change, frozen=True, kw_only=True):

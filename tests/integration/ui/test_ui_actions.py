@@ -167,6 +167,10 @@ def test_what_is_kept_is_made_and_deleted(tab, host, api, tmp_path):
         "it is deleted",
         lambda: volume not in {each["id"] for each in api("objects?kind=volume")["items"]},
     )
+    act(one.open("/volumes"), "Bring back", Name="saved")
+    wait_for("it is back", lambda: not api("deleted-volumes")["items"])
+    assert api(files)["items"]
+    assert host.hostctl("-y", "volume", "delete", "saved").returncode == 0
 
     assert host.hostctl("dict", "create", "scratch").returncode == 0
     page = one.open("/objects")

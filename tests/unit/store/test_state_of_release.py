@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import os
 import shutil
 import subprocess
@@ -69,6 +70,16 @@ disk = Disk(pathlib.Path(sys.argv[1]), ballast_bytes=0)
 disk.open()
 snapshot.inspect(pathlib.Path(sys.argv[2]))
 """
+READ = """
+import pathlib, sys
+import hostd
+from hostd.sdk.client import Client
+from tests.state_host import StateHost
+
+with StateHost(pathlib.Path(sys.argv[1])) as host:
+    volume = hostd.Volume.from_name("v", client=Client(socket_path=str(host.socket)))
+    print([(each.path, len(b"".join(volume.read_file(each.path)))) for each in volume.listdir("/")])
+"""
 
 
 def run_release(top: Path, program: str, *arguments: Path) -> subprocess.CompletedProcess[str]:
@@ -118,6 +129,23 @@ def restored_by_the_command(data: Path) -> None:
     places = ["--config", os.devnull, "--data-dir", data, "--run-dir", "/run/hostd-none"]
     command = [sys.executable, "-m", "hostd.daemon", "restore", data / "backup", *places]
     subprocess.run(command, cwd=ROOT, env={}, check=True, timeout=120)
+
+
+def test_the_release_reads_what_is_committed_until_the_upgrade_is_done(release, data):
+    def commit(name: str, *, schema: int) -> list[str]:
+        with StateHost(data) as host, closing(Client(socket_path=str(host.socket))) as client:
+            host.services.store.common_schema = lambda: schema
+            volume = hostd.Volume.from_name("v", client=client)
+            with volume.batch_upload() as batch:
+                batch.put_file(io.BytesIO(b"y" * 2000), name)
+            assert b"".join(volume.read_file("file")) == b"x" * 5000
+            assert len(hostd.Dict.from_name("d", client=client)) == 1
+            return [each.path for each in volume.listdir("/")]
+
+    commit("meanwhile", schema=2)
+    done = run_release(release, READ, data)
+    assert done.stdout == "[('file', 5000), ('meanwhile', 2000)]\n", done.stderr
+    assert commit("patch", schema=3) == ["file", "meanwhile", "patch"]
 
 
 def test_backup_of_the_release_on_an_empty_disk_has_its_losses_named(data, tmp_path):

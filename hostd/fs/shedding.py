@@ -1,0 +1,92 @@
+"""Making room on a full disk by dropping files of writable layers that nobody has saved yet.
+
+What is dropped is noted. Whoever saves that layer takes these files for unchanged, and deletes
+nothing else either: a dropped file may have been an old one's successor.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import stat
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Final
+
+from hostd.fs.tree import Node
+
+BLOCK_BYTES: Final = 4096
+
+_dropped: dict[Path, set[bytes]] = {}
+"""By layer, until it is on the disk: that may have no room for a note before files have gone."""
+
+
+def _files(top: bytes) -> Iterator[tuple[int, bytes]]:
+    """The space and absolute path of each regular file; no link is followed."""
+    for directory, _, names, fd in os.fwalk(top):
+        for name in names:
+            with contextlib.suppress(OSError):
+                status = os.stat(name, dir_fd=fd, follow_symlinks=False)
+                if stat.S_ISREG(status.st_mode):
+                    path = directory.removeprefix(top) + b"/" + name
+                    yield max(status.st_blocks * 512, BLOCK_BYTES), path
+
+
+def shed(layers: Sequence[tuple[Path, Sequence[str]]], lacking_bytes: int) -> list[str]:
+    """Drop files until so much is freed and the others can be copied; those that would be saved.
+
+    The largest go first, but before them all that are not saved anyway. Blocking.
+
+    Args:
+        layers: each with the directories of it that are saved. Nothing may run in them.
+    """
+    found = []
+    for upper, saved in layers:
+        tops = tuple(os.fsencode(each).rstrip(b"/") + b"/" for each in saved)
+        with contextlib.suppress(OSError):  # It has gone.
+            found += [(p.startswith(tops), -n, p, upper) for n, p in _files(os.fsencode(upper))]
+    lacking_bytes -= sum(negative for is_saved, negative, _, _ in found if is_saved)
+    lost = []
+    for is_saved, negative, path, upper in sorted(found):
+        if is_saved and lacking_bytes <= 0:
+            break
+        lacking_bytes += 2 * negative if is_saved else negative
+        if is_saved:
+            _dropped.setdefault(upper, set()).add(path)
+            lost.append(os.fsdecode(path))
+        with contextlib.suppress(OSError):
+            fd = os.open(os.fsencode(upper) + path, os.O_WRONLY | os.O_NOFOLLOW | os.O_CLOEXEC)
+            try:
+                os.unlink(os.fsencode(upper) + path)
+                if not os.fstat(fd).st_nlink:
+                    os.ftruncate(fd, 0)  # The overlay holds on to files that it has seen.
+            finally:
+                os.close(fd)
+    for upper, _ in layers:
+        with contextlib.suppress(OSError, KeyError):
+            upper.with_name("dropped").write_bytes(b"\0".join(_dropped[upper] | _noted(upper)))
+            del _dropped[upper]
+    return lost
+
+
+def _noted(upper: Path) -> set[bytes]:
+    try:
+        return set(upper.with_name("dropped").read_bytes().split(b"\0")) - {b""}
+    except FileNotFoundError:
+        return set()
+
+
+def spare_dropped(upper: Path, layer: Node, before: Node | None) -> Node:
+    """A layer that was just read; if files of it were dropped, with all that it had before."""
+    dropped = _dropped.get(upper, set()).copy() | _noted(upper)
+    return _spared(layer, before, b"", dropped) if dropped else layer
+
+
+def _spared(node: Node, before: Node | None, path: bytes, dropped: set[bytes]) -> Node:
+    children = dict(before.children) if before is not None else {}
+    for name, child in node.children.items():
+        if child.is_dir:
+            children[name] = _spared(child, children.get(name), path + b"/" + name, dropped)
+        elif child.mode and not child.is_whiteout and path + b"/" + name not in dropped:
+            children[name] = child
+    return node.replace(children=children, opaque=before is not None and before.opaque)

@@ -1,0 +1,173 @@
+"""Keeps a reserve of the data directory's disk free, for the state.
+
+Three things hold it. Blobs are refused that would reach into it (``CAS.reserve_bytes``). When less
+is free, the container that is most over what it asked for is ended, and its files make room. And
+since a container can fill a disk between two looks, the state's log has blocks allocated ahead.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import time
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from hostd import compat
+from hostd.errors import StorageFullError
+from hostd.fs.rootfs import TRASH
+from hostd.fs.shedding import shed
+from hostd.log import get_logger
+from hostd.runtime import disk_use
+from hostd.runtime.allocation import Allocation, Allocations
+
+log = get_logger(__name__)
+
+MIB: Final = 2**20
+RESERVE_SHARE, RESERVE_BYTES_MAX = 20, 1024 * MIB
+"""Unless it is set: one part in so many of the disk, and at most so much."""
+AHEAD_BYTES_MAX: Final = 16 * MIB
+"""Of the state's log, which is cut back to this size."""
+INODES_MIN: Final = 1_000
+LOOK_S, AHEAD_EVERY_S = 0.25, 5.0
+WORTH_SHARE: Final = 8
+"""Nobody is ended unless all together are over by one part in so many of the reserve."""
+LEAVING_S: Final = 60.0
+"""For so long the layer of a container that has ended counts as space that comes back."""
+NAMED_MAX: Final = 5
+
+
+def reserve_of(data_dir: Path, setting_mib: int) -> int:
+    """In bytes; at most half of the disk."""
+    disk = os.statvfs(data_dir)
+    total = disk.f_blocks * disk.f_frsize
+    return min(setting_mib * MIB or min(total // RESERVE_SHARE, RESERVE_BYTES_MAX), total // 2)
+
+
+@dataclass(frozen=True, slots=True)
+class _Use:
+    """What a container has on the disk."""
+
+    allocation: Allocation
+    root_bytes: int
+    all_bytes: int
+
+    @property
+    def over_bytes(self) -> int:
+        return self.all_bytes - self.allocation.disk_mib * MIB
+
+
+class DiskGuard:
+    """On the daemon's loop."""
+
+    def __init__(
+        self,
+        allocations: Allocations,
+        data_dir: Path,
+        reserve_bytes: int,
+        log_bytes: Callable[[str], int],
+    ) -> None:
+        """``log_bytes`` tells how long a container's log is on this host."""
+        self._allocations = allocations
+        self._data_dir = data_dir
+        self._reserve_bytes = reserve_bytes
+        self._log_bytes = log_bytes
+        self._leaving: dict[str, float] = {}
+        """Since when the layers of these containers, or the trash, are waited for."""
+
+    async def run(self) -> None:
+        """Watch the disk for ever."""
+        ahead_s = 0.0
+        while True:
+            begun_s = time.monotonic()
+            try:
+                if begun_s >= ahead_s:
+                    ahead_s = begun_s + AHEAD_EVERY_S
+                    await asyncio.to_thread(self._allocate_ahead)
+                await self.look()
+            except OSError as error:
+                log.warning("the disk is not watched", why=str(error))
+            await asyncio.sleep(max(LOOK_S, time.monotonic() - begun_s))
+
+    def _allocate_ahead(self) -> None:
+        # Of SQLite's files only this one has no locks, which closing it here would drop.
+        with contextlib.suppress(OSError), (self._data_dir / "state.db-wal").open("r+b") as file:
+            compat.allocate_ahead(file.fileno(), min(AHEAD_BYTES_MAX, self._reserve_bytes))
+
+    def _lacking(self) -> tuple[int, bool]:
+        """What the reserve lacks in bytes, and whether inodes run out."""
+        disk = os.statvfs(self._data_dir)
+        lacks_inodes = disk.f_favail < min(INODES_MIN, disk.f_files // RESERVE_SHARE)
+        return self._reserve_bytes - disk.f_bavail * disk.f_frsize, lacks_inodes
+
+    async def look(self) -> None:
+        """End one container, if the disk is short and no space is about to come back."""
+        lacking, lacks_inodes = self._lacking()
+        if lacking <= 0 and not lacks_inodes:
+            self._leaving = {}
+            return
+        uses = [await self._use(each) for each in list(self._allocations.unclosed.values())]
+        trash = await asyncio.to_thread(disk_use.used_bytes, self._data_dir / TRASH)
+        leaving = {each.allocation.id: each.root_bytes for each in uses if _leaves(each.allocation)}
+        leaving |= {TRASH: trash} if trash else {}
+        now_s = time.monotonic()
+        self._leaving = {key: self._leaving.get(key, now_s) for key in leaving}
+        coming = sum(n for key, n in leaving.items() if now_s - self._leaving[key] < LEAVING_S)
+        lacking, lacks_inodes = self._lacking()
+        over = [e for e in uses if e.over_bytes > 0 and not e.allocation.shortage]
+        worst = max(over, key=lambda each: each.over_bytes, default=None)
+        if worst is None or not (lacks_inodes or lacking > coming) or coming > worst.over_bytes:
+            return
+        if lacks_inodes or sum(e.over_bytes for e in over) * WORTH_SHARE >= self._reserve_bytes:
+            await self._evict(worst, lacks_inodes=lacks_inodes)
+
+    def _volumes_of(self, allocation: Allocation) -> Sequence[Path]:
+        attachments = self._allocations.attachments
+        return attachments.uppers_of(allocation.id) if attachments is not None else ()
+
+    async def _use(self, allocation: Allocation) -> _Use:
+        root, container = allocation.root, allocation.container
+        volumes, log_bytes = self._volumes_of(allocation), self._log_bytes(allocation.id)
+
+        def measure() -> _Use:
+            own = disk_use.used_bytes(root.upper) if root is not None else 0
+            if container is not None and container.is_running:
+                with contextlib.suppress(OSError):
+                    own += disk_use.deleted_bytes(container.cgroup.members())
+            return _Use(allocation, own, own + log_bytes + sum(map(disk_use.used_bytes, volumes)))
+
+        return await asyncio.to_thread(measure)
+
+    async def _evict(self, use: _Use, *, lacks_inodes: bool) -> None:
+        allocation = use.allocation
+        asked = f"asked for {allocation.disk_mib} MiB" if allocation.disk_mib else "asked for none"
+        hint = "write less, delete temporary files, or write to a directory of the host"
+        if allocation.held.kind == "function":
+            hint += "; ephemeral_disk= asks for space"
+        error = StorageFullError(
+            f"its host ran out of disk space{' for more files' if lacks_inodes else ''}: it had"
+            f" written {use.all_bytes / MIB:.0f} MiB and {asked}, the most over of all there",
+            hint=hint,
+            used_bytes=use.all_bytes,
+        )
+        log.warning("the disk is short", container=allocation.id, used_bytes=use.all_bytes)
+        layers: list[tuple[Path, Sequence[str]]] = [(p, "/") for p in self._volumes_of(allocation)]
+        if allocation.root is not None and allocation.saved_directories:
+            layers.append((allocation.root.upper, allocation.saved_directories))
+        async with allocation.evicting(error):
+            lacking = 2**62 if lacks_inodes else self._lacking()[0]
+            lacking -= 0 if allocation.saved_directories else use.root_bytes
+            if lost := await asyncio.to_thread(shed, layers, lacking):
+                more = f" and {len(lost) - NAMED_MAX:,} more" if len(lost) > NAMED_MAX else ""
+                names = ", ".join(repr(each[-200:]) for each in lost[:NAMED_MAX])
+                allocation.dropped = f"what was not saved yet of {names}{more} was dropped"
+
+
+def _leaves(allocation: Allocation) -> bool:
+    """Whether its writable layer is about to be deleted."""
+    container = allocation.container
+    has_ended = container is not None and not container.is_running
+    return allocation.shortage is not None or (has_ended and not allocation.saved_directories)
