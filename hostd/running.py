@@ -20,7 +20,7 @@ import subprocess
 import sys
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from functools import partial
 from pathlib import Path
 from typing import NoReturn
@@ -286,7 +286,7 @@ async def run_daemon(config: Config, orders: Orders, ready: Callable[[], None]) 
                 await services.builder.begun.wait()
                 await services.sandboxes.adopted.wait()
                 if services.cluster.is_alone:
-                    await leads.wait()
+                    await _wait_restored(services, leads)
                 await endpoints.start()
                 await server.start()  # Last: when the API answers, everything listens.
                 log.info("ready", socket=str(config.socket), fs=services.fs.mode)
@@ -310,6 +310,13 @@ async def run_daemon(config: Config, orders: Orders, ready: Callable[[], None]) 
                 for task in reversed(running):
                     task.cancel()
     return restarts
+
+
+async def _wait_restored(services: Services, restored: asyncio.Event) -> None:
+    """Until the apps are back, or the lead is gone: on etcd, even a host alone can lose it."""
+    while services.cluster.is_elected and not restored.is_set():
+        with suppress(TimeoutError):
+            await asyncio.wait_for(restored.wait(), SETTLE_S)
 
 
 async def _run_part(part: Callable[[], Awaitable[None]]) -> None:
