@@ -12,10 +12,9 @@ import random
 import shutil
 import statistics
 import subprocess
-import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -23,87 +22,19 @@ import hostd
 from benchmarks.measure import daemon, ratio, report, summary, timed
 from hostd.runtime import syscalls
 from tests.daemon_process import DaemonProcess
-from tests.kept import kept
+from tests.real_slurm import TIMEOUT_S, RealSlurm, real_slurm, until
 
-PACKAGES = ("slurmctld", "slurmd", "slurm-client", "munge")
 AT_ONCE = 16
 """Tasks of the array. Slurm refills its slots once a second, so fewer would be unfair to it."""
-TIMEOUT_S = 1_800.0
 SCRIPT = "#!/bin/sh\ndate +%s%N\n"
-CONFIGURATION = """
-ClusterName=peer
-SlurmctldHost=localhost
-SlurmUser=root
-AuthInfo=socket={top}/munge.sock
-StateSaveLocation={top}/state
-SlurmdSpoolDir={top}/spool
-SlurmctldPidFile={top}/slurmctld.pid
-SlurmdPidFile={top}/slurmd.pid
-SlurmctldDebug=error
-SlurmdDebug=error
-MailProg=/bin/true
-ProctrackType=proctrack/pgid
-TaskPlugin=task/none
-JobAcctGatherType=jobacct_gather/none
-MpiDefault=none
-SelectType=select/cons_tres
-SelectTypeParameters=CR_CPU
-SchedulerParameters=batch_sched_delay=0,sched_min_interval=0,sched_interval=1,default_queue_depth=1000
-MaxArraySize=100001
-MaxJobCount=200000
-SlurmdParameters=config_overrides
-NodeName=localhost CPUs={cores}
-PartitionName=all Nodes=localhost Default=YES
-"""
-START = """
-set -e
-ip link set lo up
-ip address add 192.0.2.1/32 dev lo  # Names resolve only where there is an address besides 127.0.0.1.
-hostname localhost
-[ ! -d {packages}/usr ] || mount -t overlay -o lowerdir={packages}/usr:/usr overlay /usr
-head -c 64 /dev/urandom > munge.key
-chmod 600 munge.key
-munged --force --socket {top}/munge.sock --key-file {top}/munge.key --pid-file {top}/munge.pid \\
-    --log-file {top}/munge.log --seed-file {top}/munge.seed
-mkdir state spool
-slurmctld -D &
-slurmd -D &
-touch started
-wait
-"""
-
-
-def until(what: str, is_done: Callable[[], object], pause_s: float) -> None:
-    deadline = time.monotonic() + TIMEOUT_S
-    while not is_done():
-        if time.monotonic() > deadline:
-            raise TimeoutError(what)
-        time.sleep(pause_s)
-
-
-def unpack(into: Path) -> None:
-    """The files of those packages, and of what they need, that this machine lacks."""
-    plan = ["apt-get", "--simulate", "install", "--no-install-recommends", *PACKAGES]
-    lines = subprocess.check_output(plan, text=True).splitlines()
-    if names := [line.split()[1] for line in lines if line.startswith("Inst ")]:
-        subprocess.run(["apt-get", "download", *names], cwd=into, check=True, stdout=sys.stderr)
-    for package in into.glob("*.deb"):
-        subprocess.run(["dpkg-deb", "--extract", package, into], check=True)
-    for program in into.glob("usr/sbin/*-wlm"):  # What update-alternatives would do.
-        program.with_name(program.name.removesuffix("-wlm")).symlink_to(program.name)
 
 
 class Slurm:
-    """A running controller with one node."""
+    """Jobs through the real Slurm's commands."""
 
-    def __init__(self, top: Path, pid: int) -> None:
-        self._top = top
-        self._enter = ["nsenter", f"--target={pid}", "--mount", "--net", "--uts", f"--wd={top}"]
-
-    def run(self, *words: str) -> str:
-        environ = {**os.environ, "SLURM_CONF": str(self._top / "slurm.conf")}
-        command = [*self._enter, *words]
-        return subprocess.check_output(command, env=environ, text=True, timeout=TIMEOUT_S).strip()
+    def __init__(self, real: RealSlurm) -> None:
+        self._top, self.run = real.top, real.run
+        (real.top / "job.sh").write_text(SCRIPT)
 
     def to_running(self) -> float:
         begin_ns = time.time_ns()
@@ -127,30 +58,8 @@ def slurm() -> Iterator[Slurm | None]:
     if shutil.which("apt-get") is None:
         yield None
         return
-    with tempfile.TemporaryDirectory(prefix="hostd-slurm-", dir="/var/tmp") as name:
-        top = Path(name)
-        (top / "job.sh").write_text(SCRIPT)
-        (top / "slurm.conf").write_text(CONFIGURATION.format(top=top, cores=AT_ONCE))
-        start = START.format(top=top, packages=kept("slurm", PACKAGES, unpack))
-        spaces = ["--mount", "--net", "--uts", "--pid", "--fork", "--kill-child"]
-        with (top / "log").open("wb") as log:
-            process = subprocess.Popen(
-                ["unshare", *spaces, "sh", "-c", start],
-                cwd=top, env={**os.environ, "SLURM_CONF": str(top / "slurm.conf")},
-                stdin=subprocess.DEVNULL, stdout=log, stderr=log,
-            )  # fmt: skip
-        try:
-            until(
-                "it starts", lambda: (top / "started").exists() or process.poll() is not None, 0.1
-            )
-            made = Slurm(top, process.pid)
-            until("its node is up", lambda: made.run("sinfo", "-h", "-o", "%t") == "idle", 0.2)
-            yield made
-        except subprocess.CalledProcessError as error:
-            raise RuntimeError((top / "log").read_text(errors="replace")[-2_000:]) from error
-        finally:
-            process.kill()
-            process.wait()
+    with real_slurm(cores=AT_ONCE) as real:
+        yield Slurm(real)
 
 
 class Hostd:
