@@ -60,6 +60,7 @@ from hostd.api.routes import (
     schedules,
     secrets,
     shares,
+    slurm,
     status,
     stream,
     terminal,
@@ -72,6 +73,7 @@ from hostd.api.routes import (
 from hostd.api.services import SERVICES
 from hostd.control.services import Services
 from hostd.errors import ConfigError
+from hostd.model.slurm import SOCKET as SLURM_SOCKET
 from hostd.peer.listener import Listener
 from hostd.peer.pace import FailedSignIns
 
@@ -109,6 +111,7 @@ ROUTES: tuple[Route, ...] = (
     *calls.ROUTES,
     *jobs.ROUTES,
     *job_files.ROUTES,
+    *slurm.ROUTES,
     *results.ROUTES,
     *artifacts.ROUTES,
     *json_calls.ROUTES,
@@ -219,7 +222,8 @@ class APIServer:
         config.socket.unlink(missing_ok=True)
         await web.UnixSite(self._runner, str(config.socket)).start()
         _admit_group(config.socket)
-        await self._listen_for_containers(config.container_socket)
+        await self._listen_for_all(config.container_socket)
+        await self._listen_for_all(config.run_dir / SLURM_SOCKET)
         if not config.api.listen:
             return
         assert self._runner.server is not None
@@ -237,7 +241,7 @@ class APIServer:
             f"{host}:{port}" for host, port in self._listener.addresses if ":" not in host
         )
 
-    async def _listen_for_containers(self, path: Path) -> None:
+    async def _listen_for_all(self, path: Path) -> None:
         path.parent.mkdir(mode=0o755, exist_ok=True)
         path.parent.chmod(0o755)  # whatever the umask: user code need not run as root
         path.unlink(missing_ok=True)
@@ -251,6 +255,7 @@ class APIServer:
         await self._runner.cleanup()
         self._services.config.socket.unlink(missing_ok=True)
         self._services.config.container_socket.unlink(missing_ok=True)
+        (self._services.config.run_dir / SLURM_SOCKET).unlink(missing_ok=True)
 
 
 def _admit_group(path: Path) -> None:

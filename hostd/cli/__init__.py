@@ -76,6 +76,7 @@ COMMANDS: dict[str, tuple[str, str, str]] = {
     "cas": ("cas", "Look after the store of content: statistics, garbage, damage.", "Tools"),
     "doctor": ("doctor", "Check this machine and the host; say how to fix what is wrong.", "Tools"),
     "modal": ("modal", "Let programs written for Modal run here unchanged.", "Tools"),
+    "slurm": ("slurm", "Let scripts and tools written for Slurm use this queue.", "Tools"),
     "completion": ("completion", "Print shell completion.", "Tools"),
     "version": ("version", "Print the version of hostctl.", "Tools"),
 }

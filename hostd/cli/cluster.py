@@ -13,7 +13,7 @@ from hostd.cli.settings import Settings
 
 MEMBERS = "/api/v1/cluster/members"
 POLICY = "/api/v1/cluster/policy"
-SWITCHES = ("ownership", "preemption")
+SWITCHES = ("ownership", "preemption", "slurm")
 LEADER = "/api/v1/cluster/leader"
 COLUMNS: Columns = (
     ("MEMBER", lambda item: item["id"]),
@@ -59,7 +59,7 @@ def _print_leader(settings: Settings, record: dict[str, object]) -> None:
 @command.command("policy")
 @click.pass_obj
 def show_policy(settings: Settings) -> None:
-    """Show whether ownership and preemption are on."""
+    """Show whether ownership, preemption and Slurm's commands are on."""
     _print_policy(settings, settings.request("GET", POLICY))
 
 
@@ -68,16 +68,17 @@ def show_policy(settings: Settings) -> None:
 @click.argument("value", type=click.Choice(("on", "off")))
 @click.pass_obj
 def set_policy(settings: Settings, switch: str, value: str) -> None:
-    """Turn ownership or preemption on or off, for the whole cluster.
+    """Turn ownership, preemption or Slurm's commands on or off, for the whole cluster.
 
     Without ownership all is shared: every user may stop, enter and delete the work of others, and
-    use their secrets. Without preemption the queue stops no running job to make room.
+    use their secrets. Without preemption the queue stops no running job to make room. With slurm
+    all Unix users of the hosts may run jobs as themselves, with sbatch and srun.
     """
     _print_policy(settings, settings.request("PATCH", POLICY, {switch: value == "on"}))
 
 
 def _print_policy(settings: Settings, record: dict[str, object]) -> None:
-    lines = [(name, "on" if record[name] else "off") for name in SWITCHES]
+    lines = [(name, "on" if record.get(name) else "off") for name in SWITCHES]
     print_record(settings, {"id": "policy", **record}, lines)
 
 

@@ -19,6 +19,8 @@ from hostd.sdk.job_script import directives, find_script
 
 _SCRIPT, _PLACES = "hostd.submit.script", "hostd.submit.places"
 """In the context's ``meta``: the script, and the line of it that each option is from."""
+_SLURM = "hostd.submit.slurm"
+"""There too: what its ``#SBATCH`` lines ask for beyond the options."""
 LARGEST_SHOWN = 5
 
 
@@ -36,8 +38,14 @@ class _Submit(Command):
         rest = super().parse_args(ctx, args)
         script = ctx.meta[_SCRIPT] = find_script(ctx.params["words"])
         places = ctx.meta[_PLACES] = {}
+        reads = ctx.params["slurm"]
         written: list[str] = []
-        for where, words in directives(script, _warn) if script else ():
+        if reads:
+            from hostd.cli.submit_slurm import from_sbatch
+
+            written, ctx.meta[_SLURM] = from_sbatch(script, _warn)
+            places.update(dict.fromkeys(self._named(ctx, "#SBATCH", written), "#SBATCH"))
+        for where, words in directives(script, _warn, reads_sbatch=reads) if script else ():
             places.update(dict.fromkeys(self._named(ctx, where, words), where))
             written += words
         if not written:
@@ -113,6 +121,7 @@ def _warn(text: str) -> None:
 @click.option(
     "--host-dir", multiple=True, metavar="DIR[:PATH][:ro]", help="Mount the host's; repeatable."
 )
+@click.option("--slurm", is_flag=True, help="Read the script's #SBATCH lines, and give it srun.")
 @click.option("--gitignore", is_flag=True, help="Leave out the files that git ignores.")
 @click.option("--no-files", is_flag=True, help="Do not bring the current directory.")
 @click.option("--dry-run", is_flag=True, help="Show what would be submitted, and stop.")
@@ -135,6 +144,7 @@ def command(
     from hostd.sdk.job_submit import submit
 
     meta = click.get_current_context().meta
+    options["slurm"] = meta.get(_SLURM)
     job = JobDraft(words, meta[_SCRIPT], options, meta[_PLACES], _warn)
     if not (options["gitignore"] or settings.quiet) and (hint := job.files.git_hint()):
         print(f"hint: {hint}", file=sys.stderr)

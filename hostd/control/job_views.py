@@ -41,7 +41,7 @@ class Found(NamedTuple):
 
 
 async def find_job(services: Services, ref: str) -> Found:
-    """A job or task by its id or the beginning of that, or a job by its name.
+    """A job or task by its id or the beginning of that, or a job by its name or number.
 
     Raises:
         NotFoundError: there is none.
@@ -53,6 +53,10 @@ async def find_job(services: Services, ref: str) -> Found:
     except NotFoundError:
         named = await records.named(ref, limit=NAMESAKES_SHOWN + 1)
         if not named:
+            is_number = ref.isascii() and ref.isdigit() and len(ref) < 16
+            last = await records.at_or_before(int(ref)) if is_number else None
+            if last is not None and last.number == int(ref):  # As squeue shows it.
+                return Found(last)
             raise
         if len(named) > 1 and not named[0].status.ended_at_us:
             raise _ambiguous(ref, named) from None

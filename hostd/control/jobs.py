@@ -20,12 +20,13 @@ from hostd.errors import (
     NotFoundError,
     QuotaExceededError,
 )
-from hostd.ids import CallId, new_id
+from hostd.ids import CallId, ImageId, new_id
 from hostd.jobs.job import ENDED, Job
 from hostd.jobs.open_jobs import OpenJobs
 from hostd.jobs.options import Condition, parse_array, parse_dependency, parse_signal
 from hostd.jobs.waiting import request_of
 from hostd.model.jobs import TIME_S, JobDetails, JobProgram, JobTerms, NewJob
+from hostd.model.slurm import SlurmJob
 from hostd.scheduler.bound_to_lab import cloud_mode
 from hostd.scheduler.request import AllocationRequest
 from hostd.store.job_records import JobRow
@@ -38,7 +39,9 @@ PROGRAM_BYTES_MAX = 1_000_000
 """Of command and variables together; Linux takes little more."""
 
 
-async def submit(services: Services, wanted: NewJob, owner: str, *, is_dry: bool) -> JobDetails:
+async def submit(
+    services: Services, wanted: NewJob, owner: str, *, is_dry: bool, slurm: SlurmJob | None = None
+) -> JobDetails:
     """Queue a job; a repeated request gets the job that it made.
 
     Raises:
@@ -51,16 +54,14 @@ async def submit(services: Services, wanted: NewJob, owner: str, *, is_dry: bool
         if (known.owner, known.name) != (owner, wanted.name):
             raise ConflictError(f"another job has the id {wanted.id}")
         return await details_of(services, Found(known), forecasts=False)
-    command = await _checked(services, wanted, owner)
+    command = await _checked(services, wanted, owner, slurm)
     _check_count(services, jobs, owner)
     request = _request(command)
     _check_possible(services, request)
     notes = services.allocator.submission_notes(request)
     if not is_dry:
-        image = await known_image(services, wanted.image_id)
-        layers = await job_layers(services, image, wanted)
-        await services.copies.secure(images=layers[:-1])
-        command = replace(command, layers=layers, terms=replace(command.terms, image_id=image))
+        layers = await _layers(services, wanted, is_as_user=command.terms.is_as_user)
+        command = replace(command, layers=layers, terms=replace(command.terms, image_id=layers[-1]))
         await store.propose(replace(command, at_us=services.clock.wall_us()))
         await services.jobs.catch_up()
     fixed = command.id, command.name, owner, command.environment, command.at_us
@@ -68,7 +69,20 @@ async def submit(services: Services, wanted: NewJob, owner: str, *, is_dry: bool
     return replace(await details_of(services, Found(row), forecasts=False), notes=notes)
 
 
-async def _checked(services: Services, wanted: NewJob, owner: str) -> AddJob:
+async def _layers(services: Services, wanted: NewJob, *, is_as_user: bool) -> tuple[ImageId, ...]:
+    """Of a job's root, top first, and on enough hosts."""
+    if is_as_user:  # Its host's own directories are mounted on an empty one.
+        empty = await asyncio.to_thread(services.images.source_index, [])
+        await services.copies.secure(images=[empty])
+        return (empty,)
+    layers = await job_layers(services, await known_image(services, wanted.image_id), wanted)
+    await services.copies.secure(images=layers[:-1])
+    return layers
+
+
+async def _checked(
+    services: Services, wanted: NewJob, owner: str, slurm: SlurmJob | None
+) -> AddJob:
     """The command that adds a job, without its image."""
     await services.store.apps.check_environment(wanted.environment)
     tasks = len(parse_array(wanted.array).indexes)
@@ -111,6 +125,8 @@ async def _checked(services: Services, wanted: NewJob, owner: str) -> AddJob:
             retries=wanted.retries,
             array=wanted.array.replace(" ", ""),
             work_class=wanted.work_class,
+            requeues=slurm is None or slurm.wishes.requeues,
+            is_as_user=slurm is not None and slurm.user is not None,
         ),
         program=JobProgram(
             command=tuple(wanted.command),
@@ -122,8 +138,10 @@ async def _checked(services: Services, wanted: NewJob, owner: str) -> AddJob:
             grace_s=wanted.grace_s,
             signal=signal,
             notify=tuple(wanted.notify),
+            slurm=slurm,
         ),
         layers=(),
+        numbers=tasks if slurm else 1,
         dependency=dependency,
         status=JobStatus(
             state="held" if wanted.is_held else "queued",

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from msgspec.structs import asdict
+
 from hostd.clock import Clock
 from hostd.control.services import Services
 from hostd.control.shares import load_rules
@@ -23,16 +25,12 @@ async def begin_policy(store: Store, clock: Clock) -> None:
 
 async def change(services: Services, wanted: PolicyChange) -> None:
     """Set the policy; the queue follows at once."""
-    await services.store.propose(
-        SetPolicy(
-            at_us=services.clock.wall_us(), ownership=wanted.ownership, preemption=wanted.preemption
-        )
-    )
+    await services.store.propose(SetPolicy(at_us=services.clock.wall_us(), **asdict(wanted)))
     await load_rules(services)
 
 
 def findings(policy: Policy) -> list[DoctorCheck]:
-    """One for each switch."""
+    """One for each switch that should be on."""
     ownership = DoctorCheck(id="ownership", status="ok", found="owners' rules hold")
     if not policy.ownership:
         ownership = DoctorCheck(

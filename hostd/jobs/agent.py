@@ -36,6 +36,7 @@ class JobAgent:
     ) -> None:
         """``found``: the attempts of an earlier daemon."""
         self._parts = parts
+        self.allocations = parts.allocations
         self._host_id = host_id
         self._wakeups = wakeups
         self._found = found

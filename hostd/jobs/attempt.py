@@ -17,6 +17,7 @@ import signal
 import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -33,7 +34,7 @@ from hostd.errors import (
     PermissionDeniedError,
 )
 from hostd.ids import ContainerId, ImageId, is_guest
-from hostd.jobs import ends
+from hostd.jobs import ends, slurm_spec
 from hostd.jobs.container_spec import container_spec, prepare_root
 from hostd.jobs.kept import NOTES, KeptAttempt, SavedPaths, Stop
 from hostd.jobs.reports import Reports
@@ -41,7 +42,6 @@ from hostd.jobs.saving import Saver
 from hostd.log import get_logger
 from hostd.model import LogLine
 from hostd.model.allocations import HeldAllocation
-from hostd.model.gangs import needs_of
 from hostd.model.jobs import JobOutcome
 from hostd.runtime.allocation import Allocations, Setup, Workload, finish_in_thread
 from hostd.runtime.attachments import Attached
@@ -250,7 +250,7 @@ class Attempt(Workload):
                     mounts=job.program.mounts,
                     gpu_wait_s=None,
                     gang=row.gang,
-                    needs=needs_of(job.terms.network, rdma=job.terms.rdma),
+                    needs=job.terms.needs,
                 )
                 await self._allocation.start(setup, self)
         except (Error, OSError) as error:
@@ -301,6 +301,15 @@ class Attempt(Workload):
             credential=parts.credentials.issue(self.id),
         )
         spec = dataclasses.replace(spec, memory_limit_bytes=self._memory_limit_mib * MIB or None)
+        if self._job.program.slurm is not None:
+            is_as_user = self._job.terms.is_as_user  # A guest knows neither hosts nor policy.
+            supervised = partial(
+                slurm_spec.supervised,
+                config=parts.config,
+                hosts=await parts.store.hosts.all() if is_as_user else (),
+                has_owners=is_as_user and parts.store.policy.ownership,
+            )
+            spec = await finish_in_thread(partial(supervised, spec, self._job, self._row))
         self._paths = await finish_in_thread(lambda: prepare_root(spec))
         self._is_preparing = False
         return spec
@@ -393,16 +402,30 @@ class Attempt(Workload):
         if stop is None:
             if others and warning is not None and now_s >= due_s:
                 kept.is_warned = True
-                _signal(container, warning.name, is_for_script=warning.is_for_script)
+                self._send(container, warning.name, is_for_script=warning.is_for_script)
         elif others and not kept.is_signalled and (stop.grace_s or stop.outcome != "lost"):
             kept.is_signalled = True
-            _signal(container, stop.signal, is_for_script=stop.is_for_script)
+            self._send(container, stop.signal, is_for_script=stop.is_for_script)
         elif others and now_s >= stop.kill_at_s:
             kept.is_killed = True
             container.kill()
         if kept != before:
             self._keep()
         return POLL_S if stop is not None else WARNED_POLL_S
+
+    def _send(self, container: Container, name: str, *, is_for_script: bool) -> None:
+        """In Slurm a job's own signal goes to what srun has started, or to the script."""
+        root, stop = self._allocation.root, self._stop
+        if self._job.program.slurm is not None and root is not None:
+            cause = None if stop is None else slurm_spec.CAUSES.get(stop.outcome, "")
+            is_for_all = stop is not None and name == "SIGTERM" and not is_for_script
+            number = 0 if is_for_all else signal.Signals[name]
+            is_heard = slurm_spec.order(
+                root.path, number, "script" if is_for_script else "steps", cause
+            )
+            if stop is None or (is_heard and not is_for_all):
+                return
+        _signal(container, name, is_for_script=is_for_script)
 
     # --- its files -------------------------------------------------------------------------------
 

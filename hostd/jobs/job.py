@@ -122,7 +122,9 @@ class Job:
             return
         outcome, reason, failures, losses = attempt.outcome, attempt.reason, task.failures, 0
         state: JobState = "queued"
-        if outcome == "succeeded":
+        if attempt.stop == "requeued" and not self.status.is_cancelled:
+            outcome, reason = "requeued", attempt.stop_reason  # However it has ended.
+        elif outcome == "succeeded":
             state = "succeeded"
         elif self.status.is_cancelled or "cancelled" in (outcome, attempt.stop):
             state = "cancelled"
@@ -136,6 +138,8 @@ class Job:
             losses = 1 if is_steady else task.losses + 1
             if losses >= LOSSES_MAX:
                 state, reason = "failed", f"{reason}; that makes {losses} such attempts in a row"
+        if state == "queued" and not (self.terms.requeues or failures > task.failures):
+            state = "failed"
         after = TaskStatus(
             state, task.attempts, failures, losses, reason, outcome, attempt.exit_status
         )

@@ -12,7 +12,6 @@ from itertools import islice
 from operator import itemgetter
 
 from hostd.jobs.job import Job
-from hostd.model.gangs import needs_of
 from hostd.model.jobs import JobTerms
 from hostd.scheduler.loop import Allocator
 from hostd.scheduler.plan import Start
@@ -41,7 +40,7 @@ def request_of(
         constraints=Constraints(
             hosts=terms.hosts,
             labels=terms.labels,
-            needs=needs_of(terms.network, rdma=terms.rdma),
+            needs=terms.needs,
             is_spread=terms.spread,
         ),
         cloud=CloudWish(terms.cloud, allows_spot=terms.work_class != "nonpreemptible"),
@@ -64,7 +63,7 @@ def request_for(job: Job, copies: int = 1) -> AllocationRequest:
 def _line_key(job: Job) -> tuple[object, ...]:
     terms = job.terms
     size = terms.cores, terms.memory_mib, terms.gpu, terms.hosts, terms.labels, terms.cloud
-    return job.owner, terms.work_class, *size, terms.nodes, terms.spread, terms.network, terms.rdma
+    return job.owner, terms.work_class, *size, terms.nodes, terms.spread, terms.network, terms.needs
 
 
 class WaitingJobs:

@@ -15,9 +15,10 @@ from hostd.model.apps import GPUWish
 from hostd.model.base import AbsolutePath, EnvMap, Name, Record, Reply
 from hostd.model.cloud import CloudMode
 from hostd.model.files import SourceFile
-from hostd.model.gangs import NODES_MAX, GangEnd, GangNetwork
+from hostd.model.gangs import NODES_MAX, GangEnd, GangNetwork, needs_of
 from hostd.model.hosts import LabelMap
 from hostd.model.objects import Mount
+from hostd.model.slurm import SlurmJob, SlurmWishes
 
 GRACE_S, GRACE_S_MAX = 30.0, 3_600.0
 TIME_S, TIME_S_MAX = 86_400.0, 100 * 365 * 86_400.0
@@ -26,7 +27,7 @@ _Short = Annotated[str, Meta(max_length=4_096)]
 
 JobState = Literal["queued", "held", "running", "succeeded", "failed", "cancelled"]
 """Of a job or a task. An array runs while one of its tasks does, and fails if one has failed."""
-StopCause = Literal["cancelled", "preempted", "stopped", "interrupted"]
+StopCause = Literal["cancelled", "preempted", "requeued", "stopped", "interrupted"]
 """Why the leader tells a host to end an attempt. stopped: another rank has ended its gang."""
 JobOutcome = Literal[
     "running",
@@ -36,6 +37,7 @@ JobOutcome = Literal[
     "timed_out",
     "cancelled",
     "stopped",
+    "requeued",
     "preempted",
     "interrupted",
     "lost",
@@ -95,6 +97,8 @@ class NewJob(Record, frozen=True, kw_only=True):
     work_class: WorkClass = "normal"
     notify: Annotated[list[_Short], Meta(max_length=20)] = []
     is_held: bool = False
+    slurm: SlurmWishes | None = None
+    """The command runs as Slurm runs a batch script, with its variables and srun."""
 
 
 class JobTerms(Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -117,6 +121,10 @@ class JobTerms(Struct, frozen=True, kw_only=True, omit_defaults=True):
     retries: int = 0
     array: str = ""
     work_class: WorkClass = "normal"
+    requeues: bool = True
+    """False: a task that was preempted or lost fails."""
+    is_as_user: bool = False
+    """It runs as its Unix user, by the leave of ``Policy.slurm``."""
     function_id: str = ""
     """Of a job that a client of hostd 0.1.0 submitted: it runs as a call of this function."""
 
@@ -124,6 +132,11 @@ class JobTerms(Struct, frozen=True, kw_only=True, omit_defaults=True):
     def cores(self) -> float:
         """What it holds."""
         return self.cpu or 1.0
+
+    @property
+    def needs(self) -> tuple[str, ...]:
+        """The settings that its hosts must have."""
+        return () if self.is_as_user else needs_of(self.network, rdma=self.rdma)
 
 
 class JobSignal(Struct, frozen=True, kw_only=True):
@@ -149,6 +162,7 @@ class JobProgram(Struct, frozen=True, kw_only=True, omit_defaults=True):
     grace_s: float = GRACE_S
     signal: JobSignal | None = None
     notify: tuple[str, ...] = ()
+    slurm: SlurmJob | None = None
 
 
 class JobAttemptInfo(Reply, frozen=True, kw_only=True):

@@ -6,12 +6,14 @@ from hostd.model.base import Record, Reply
 
 
 class Policy(Reply, frozen=True, kw_only=True):
-    """Both are on in a new cluster, and off in one that hostd 0.1.0 made."""
+    """The first two are on in a new cluster, and off in one that hostd 0.1.0 made."""
 
     ownership: bool = False
     """Owners' rules hold; off: all is shared."""
     preemption: bool = False
     """The queue may stop running jobs to make room."""
+    slurm: bool = False
+    """The Unix users of the hosts may use Slurm's commands."""
 
 
 class PolicyChange(Record, frozen=True, kw_only=True):
@@ -19,3 +21,4 @@ class PolicyChange(Record, frozen=True, kw_only=True):
 
     ownership: bool | None = None
     preemption: bool | None = None
+    slurm: bool | None = None

@@ -7,6 +7,7 @@ from typing import Annotated, Literal
 from msgspec import Meta
 
 from hostd.model.base import Record, Reply
+from hostd.model.slurm import UnixUser
 
 Role = Literal["viewer", "user", "operator", "admin"]
 """viewer: looks at everything. user: runs code too, and changes what users make. operator: looks
@@ -86,3 +87,5 @@ class Identity(Reply, frozen=True, kw_only=True):
     """Of the token or the browser's session; 0: never."""
     makers: dict[str, Role] = {}
     """Ids of the tokens and users that it came from, each with the least role that they need."""
+    unix: UnixUser | None = None
+    """On the socket for Slurm's commands."""

@@ -61,6 +61,8 @@ SERVICES: Mapping[str, Caller] = {
     "relay.connect": _LAB,
     "shell.open": _LAB,
     "site.neighbours": _LAB,
+    "slurm.signal": _LAB,
+    "slurm.view": _LAB,
     "store.frames": _LAB,
     "store.snapshot": _LAB,
     "upgrade.bundle": _LAB,

@@ -34,6 +34,8 @@ def with_driver(spec: ContainerSpec, driver: Driver, gpus: Sequence[GPU]) -> Con
     Raises:
         ContainerStartError: the image has something else where one of them belongs.
     """
+    if spec.has_host_system:
+        return spec
     env, binds, links = dict(spec.env), dict(driver.files), {}
     written = {**driver.vendor_files, PROFILE: _profile(gpus)}
     with rootfs.opened(spec.rootfs) as root_fd:

@@ -578,6 +578,7 @@ class Runtime:
         with rootfs.opened(spec.rootfs) as root_fd:
             rootfs.check_pseudo_directories(root_fd)
             user = rootfs.resolve_user(root_fd, spec.user)
+            user = replace(user, groups=tuple(spec.groups) or user.groups)
             for mount in (*files, *spec.mounts):
                 directory = mount.source.is_dir()
                 rootfs.ensure_mount_point(root_fd, mount.target, directory=directory)

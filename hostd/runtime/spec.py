@@ -71,6 +71,8 @@ class ContainerSpec:
         cwd: absolute; made when absent.
         init_cwd: of the first process, if ``cwd`` is for ``Container.exec`` only.
         user: ``name`` or ``uid``, optionally ``:group``; names are looked up in the rootfs.
+        groups: supplementary ones, in place of those that the rootfs gives the user.
+        has_host_system: its ``/usr`` is the host's, which has the GPUs' driver already.
         mounts: in the order given; targets are absolute and made when absent.
         placed: paths of the rootfs that the host wrote for this container: no part of a layer.
         devices: of the host's, such as GPUs; open to every user of the container, which may then
@@ -108,6 +110,8 @@ class ContainerSpec:
     cwd: str = "/"
     init_cwd: str = ""
     user: str = ""
+    groups: Sequence[int] = ()
+    has_host_system: bool = False
     hostname: str = ""
     mounts: Sequence[BindMount] = ()
     tmpfs: Sequence[TmpfsMount] = ()

@@ -35,6 +35,7 @@ RESOLVE_IN_ROOT = 0x10
 
 _OPENAT2 = 437  # The same number on every architecture (asm-generic/unistd.h).
 _PR_SET_CHILD_SUBREAPER = 36
+_SOL_SOCKET, _SO_PEERGROUPS, _NGROUPS_MAX = 1, 59, 65_536
 
 _libc = ctypes.CDLL(None, use_errno=True)
 _libc.syscall.restype = ctypes.c_long
@@ -81,6 +82,15 @@ def unshare(flags: int) -> None:
 def setns(fd: int, kind: int) -> None:
     """setns(2), for the calling thread."""
     _check(_libc.setns(fd, kind), "setns")
+
+
+def peer_groups(fd: int) -> tuple[int, ...]:
+    """The supplementary groups of who connected a unix socket; Python's call takes 256 at most."""
+    groups = (ctypes.c_uint32 * _NGROUPS_MAX)()
+    size = ctypes.c_uint32(ctypes.sizeof(groups))
+    found = _libc.getsockopt(fd, _SOL_SOCKET, _SO_PEERGROUPS, groups, ctypes.byref(size))
+    _check(found, "SO_PEERGROUPS")
+    return tuple(groups[: size.value // ctypes.sizeof(ctypes.c_uint32)])
 
 
 def open_in_root(root_fd: int, path: str, flags: int, mode: int = 0) -> int:

@@ -120,7 +120,9 @@ def converted_helper(path: str, name: str) -> bytes | None:
     return decode(data, name).replace("\r\n", "\n").encode()
 
 
-def directives(script: Script, warn: Warn) -> Iterator[tuple[str, list[str]]]:
+def directives(
+    script: Script, warn: Warn, *, reads_sbatch: bool = False
+) -> Iterator[tuple[str, list[str]]]:
     """Each ``#HOSTD`` line: where it is, for messages, and its words.
 
     Raises:
@@ -133,8 +135,8 @@ def directives(script: Script, warn: Warn) -> Iterator[tuple[str, list[str]]]:
         if "hostd" in line.lower() and (match := re.match(_DIRECTIVE, line))
     }
     if not found:
-        if any(line.startswith("#SBATCH") for line in lines):
-            warn(f"{script.path} has #SBATCH lines, which are not read; #HOSTD lines are")
+        if not reads_sbatch and any(line.startswith("#SBATCH") for line in lines):
+            warn(f"{script.path} has #SBATCH lines, which are not read without --slurm")
         return
     quoted = _quoted_lines(script, lines[: max(found)])
     for number, text in found.items():

@@ -104,6 +104,7 @@ def _request(job: JobDraft, attached: dict[str, object]) -> dict[str, Any]:
         "time_text": options["time"] and options["time"].strip()[:64],
         "grace_s": values["grace"],
         "is_held": options["hold"],
+        "slurm": options.get("slurm"),
     }
     for key in ("array", "dependency", "signal"):
         if given[key] == "":  # An unset variable of a shell, as a rule.

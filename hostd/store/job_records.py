@@ -141,6 +141,37 @@ class JobRecords:
             raise NotFoundError(f"job {ref[:80]} does not exist", hint="hostctl job list --all")
         return found[0], int(index) if mark else None
 
+    async def at_or_before(self, number: int) -> JobRow | None:
+        """The job with this number, else the last before it."""
+        found = await self._jobs("number <= ? ORDER BY number DESC LIMIT 1", number)
+        return next(iter(found), None)
+
+    async def for_slurm(
+        self,
+        *,
+        ids: Collection[str],
+        owners: Collection[str],
+        names: Collection[str],
+        since_us: int,
+    ) -> list[JobRow]:
+        """Those that match all lists that are not empty, and are open or have ended since a time.
+
+        By their numbers, and without their scripts and variables.
+        """
+        terms = {
+            "id": ids,
+            "owner": owners,
+            "coalesce(json_extract(program, '$.slurm.wishes.name'), name)": names,
+        }
+        given = {f" AND {term} {_AMONG}": _json(texts) for term, texts in terms.items() if texts}
+        columns = _OUTLINE.replace("'{}'", "json_remove(program, '$.slurm.wishes.launch', '$.env')")
+        rows = await self._reader.rows(
+            f"SELECT {columns} FROM jobs"  # noqa: S608
+            f" WHERE (ended_at_us = 0 OR ended_at_us >= ?){''.join(given)}",
+            (since_us, *given.values()),
+        )
+        return sorted(map(_job, rows), key=lambda row: row.number)
+
     async def by_ids(self, ids: Collection[str]) -> list[JobRow]:
         """Those of the jobs that exist, in no particular order."""
         return await self._jobs(f"id {_AMONG}", _json(ids)) if ids else []
@@ -244,6 +275,14 @@ class JobRecords:
             limit,
         )
         return sorted(found, key=lambda each: (each.position, each.number, each.rank))
+
+    async def last_attempts(self, job_ids: Collection[str]) -> list[JobAttemptRow]:
+        """Of each task of these jobs; of a gang, all ranks."""
+        return await self._attempts(
+            f"job_id {_AMONG} AND number = (SELECT attempts FROM job_tasks AS task"  # noqa: S608
+            " WHERE (task.job_id, task.position) = (job_attempts.job_id, job_attempts.position))",
+            _json(job_ids),
+        )
 
     async def unsettled(self) -> list[JobAttemptRow]:
         """The attempts that run, and those whose end the leader has not dealt with."""

@@ -182,6 +182,8 @@ class AddJob(Change, frozen=True, kw_only=True):
     program: JobProgram
     layers: tuple[ImageId, ...]
     dependency: str = ""
+    numbers: int = 1
+    """How many it takes: Slurm gives each task of an array one."""
     status: JobStatus = msgspec.field(default_factory=JobStatus)
 
 
@@ -237,7 +239,10 @@ def _add(db: sqlite3.Connection, _index: int, job: AddJob) -> None:
     fixed = job.id, job.name, job.owner, job.environment, job.at_us
     row = *fixed, *map(_json, (job.terms, job.program, job.layers)), job.dependency
     values = (None, *row, *_status(job.status))
-    db.execute(f"INSERT OR IGNORE INTO jobs VALUES ({', '.join('?' * len(values))})", values)  # noqa: S608
+    insert = f"INSERT OR IGNORE INTO jobs VALUES ({', '.join('?' * len(values))})"  # noqa: S608
+    if db.execute(insert, values).rowcount and job.numbers > 1:
+        skip = "UPDATE sqlite_sequence SET seq = seq + ? WHERE name = 'jobs'"
+        db.execute(skip, (job.numbers - 1,))
 
 
 def _lead(db: sqlite3.Connection, index: int, _command: LeadJobs) -> int:

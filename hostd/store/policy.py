@@ -11,7 +11,8 @@ TABLES = """
 CREATE TABLE policy (
     one         INTEGER PRIMARY KEY CHECK (one = 1),
     ownership   INTEGER NOT NULL,      -- as in model.Policy
-    preemption  INTEGER NOT NULL
+    preemption  INTEGER NOT NULL,
+    slurm       INTEGER NOT NULL
 ) STRICT;
 """
 
@@ -21,20 +22,21 @@ class SetPolicy(Change, frozen=True, kw_only=True):
 
     ownership: bool | None = None
     preemption: bool | None = None
+    slurm: bool | None = None
 
 
 def policy_of(db: sqlite3.Connection) -> Policy:
     """The policy of an open state database."""
-    row = db.execute("SELECT ownership, preemption FROM policy").fetchone()
-    return Policy() if row is None else Policy(ownership=bool(row[0]), preemption=bool(row[1]))
+    row = db.execute("SELECT ownership, preemption, slurm FROM policy").fetchone() or (0, 0, 0)
+    return Policy(ownership=bool(row[0]), preemption=bool(row[1]), slurm=bool(row[2]))
 
 
 def _set(db: sqlite3.Connection, _index: int, command: SetPolicy) -> None:
-    db.execute("INSERT OR IGNORE INTO policy VALUES (1, 0, 0)")
+    db.execute("INSERT OR IGNORE INTO policy VALUES (1, 0, 0, 0)")
     db.execute(
         "UPDATE policy SET ownership = coalesce(?, ownership),"
-        " preemption = coalesce(?, preemption)",
-        (command.ownership, command.preemption),
+        " preemption = coalesce(?, preemption), slurm = coalesce(?, slurm)",
+        (command.ownership, command.preemption, command.slurm),
     )
 
 

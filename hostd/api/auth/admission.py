@@ -1,7 +1,8 @@
 """Who asks, and whether they may: every request comes through ``admit``.
 
-There are four ways in: the host's own unix socket (root and the group hostd, who may do
-everything), a token, a browser's session, and the credential of a container.
+There are five ways in: the host's own unix socket (root and the group hostd, who may do
+everything), a token, a browser's session, the credential of a container, and the socket for
+Slurm's commands.
 A route says what it needs.
 """
 
@@ -22,6 +23,7 @@ from aiohttp import web
 
 from hostd.api.auth.open_access import OpenAccess
 from hostd.api.auth.sessions import COOKIE, check_own_page, session_of
+from hostd.api.auth.unix_users import identity_as, unix_user_of
 from hostd.api.problems import Handler
 from hostd.api.route import Guard, Route
 from hostd.api.services import services_of
@@ -70,6 +72,8 @@ async def admit(request: web.Request, handler: Handler) -> web.StreamResponse:
     if needed is None:
         return await handler(_small(request))
     identity = _from_socket(request, services.config.socket)
+    if (user := unix_user_of(request)) is not None:
+        identity = await identity_as(request, user)
     if identity is None:
         identity = await (_with_token(request, token) if given else _with_session(request))
         welcome(request)
@@ -238,6 +242,20 @@ def check_may(request: web.Request, needed: Role) -> None:
     identity = request.get(_IDENTITY)
     if identity is not None:
         _check(identity, needed)
+
+
+async def check_may_enter(request: web.Request, container_id: str) -> None:
+    """Keep all but admins out of a job that runs as a Unix user: a token is not that account."""
+    records, identity = services_of(request).store.jobs, request.get(_IDENTITY)
+    if (identity is not None and identity.role == "admin") or services_of(request).lab is not None:
+        return
+    attempt = await records.attempt(container_id)
+    job = await records.get(attempt.job_id) if attempt is not None else None
+    if job is not None and job.terms.is_as_user:
+        raise PermissionDeniedError(
+            f"job {job.name} runs as the Unix user {job.owner}",
+            hint=f"that user enters it on a host: srun --jobid {job.number} --overlap --pty sh",
+        )
 
 
 def _check(identity: Identity, needed: Role) -> None:

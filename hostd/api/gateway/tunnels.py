@@ -8,7 +8,7 @@ import contextlib
 import msgspec
 from aiohttp import WSMsgType, web
 
-from hostd.api.auth.admission import caller_of
+from hostd.api.auth.admission import caller_of, check_may_enter
 from hostd.api.auth.border import unguarded
 from hostd.api.forwarding import ask_its_host
 from hostd.api.route import V1, Route, line_of, start_lines
@@ -64,6 +64,7 @@ async def open_tunnel(request: web.Request) -> web.StreamResponse:
             hint="hostctl forward reaches its ports through the API",
         )
     container = await find_container(services, ref, is_here=HERE in request.headers)
+    await check_may_enter(request, container.id)
     async with services.tunnels.open(container.address, port, kind=kind) as tunnel:
         response = await start_lines(request)
         await response.write(line_of(tunnel))
@@ -81,6 +82,7 @@ async def connect_to_port(request: web.Request) -> web.StreamResponse:
     if (answer := await ask_its_host(request, ref)) is not None:
         return answer
     container = await find_container(services_of(request), ref, is_here=HERE in request.headers)
+    await check_may_enter(request, container.id)
     address = reachable(container.address, port)
     socket = web.WebSocketResponse(compress=False)
     if not socket.can_prepare(request):

@@ -203,7 +203,7 @@ ROUTES = (
         "PATCH",
         V1 + "/cluster/policy",
         change_policy,
-        "Turn ownership or preemption on or off",
+        "Turn ownership, preemption or Slurm's commands on or off",
         request=PolicyChange,
         reply=Policy,
         role="admin",

@@ -8,6 +8,7 @@ from pathlib import Path
 
 from aiohttp import web
 
+from hostd.api.auth.admission import check_may_enter
 from hostd.api.forwarding import ask_its_host
 from hostd.api.gateway.tunnels import find_container
 from hostd.api.route import V1, Route, reply_list
@@ -27,9 +28,9 @@ def _on_its_host(answer: Answer) -> Callable[[web.Request], Awaitable[web.Stream
         if (elsewhere := await ask_its_host(request, ref)) is not None:
             return elsewhere
         services = services_of(request)
-        return await answer(
-            request, await find_container(services, ref, is_here=HERE in request.headers)
-        )
+        container = await find_container(services, ref, is_here=HERE in request.headers)
+        await check_may_enter(request, container.id)
+        return await answer(request, container)
 
     handler.__name__, handler.__doc__ = answer.__name__, answer.__doc__
     return handler

@@ -14,7 +14,7 @@ from hostd.api.auth.ownership import check_attachments, check_owner
 from hostd.api.route import V1, Route, body_of, reply
 from hostd.api.routes.calls import number_of
 from hostd.api.services import services_of
-from hostd.control import jobs
+from hostd.control import jobs, slurm_jobs
 from hostd.control.job_views import Found, JobFilter, details_of, find_job, list_jobs
 from hostd.control.notifier import notes_on
 from hostd.control.notify_targets import check_notify
@@ -43,10 +43,14 @@ async def submit_job(request: web.Request) -> web.Response:
             raise PermissionDeniedError(
                 f"--class urgent: {error.text}", hint="--priority moves it among your own jobs"
             ) from None
-    check_notify(services, wanted.notify)
+    if wanted.slurm is None:  # Else mail that cannot be sent is a note.
+        check_notify(services, wanted.notify)
     await check_attachments(request, wanted.secrets, wanted.mounts)
     is_dry = request.query.get("dry_run") == "1"
-    job = await jobs.submit(services, wanted, owner_of(request), is_dry=is_dry)
+    if wanted.slurm is None:
+        job = await jobs.submit(services, wanted, owner_of(request), is_dry=is_dry)
+    else:
+        job = await slurm_jobs.submit(services, wanted, owner_of(request), None, is_dry=is_dry)
     return reply(job, status=200 if is_dry else 201)
 
 

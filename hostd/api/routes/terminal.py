@@ -17,7 +17,7 @@ from typing import Any, TypeVar
 import msgspec
 from aiohttp import WSMessage, WSMsgType, web
 
-from hostd.api.auth.admission import owner_of
+from hostd.api.auth.admission import check_may_enter, owner_of
 from hostd.api.auth.ownership import check_attachments
 from hostd.api.forwarding import ask_its_host
 from hostd.api.gateway.tunnels import find_container
@@ -60,6 +60,7 @@ async def exec_in_container(request: web.Request) -> web.StreamResponse:
     @asynccontextmanager
     async def start(record: ExecRequest, _: OnWait) -> AsyncIterator[Session]:
         container = await find_container(services, wanted, is_here=HERE in request.headers)
+        await check_may_enter(request, container.id)
         size = (record.rows, record.columns) if record.tty else None
         process = await container.exec(record.args, env=record.env, cwd=record.workdir, tty=size)
         try:

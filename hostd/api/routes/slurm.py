@@ -1,0 +1,196 @@
+"""Routes for Slurm's commands (hostd/slurm). Jobs have decimal ids here: ``12``, ``12_3``."""
+
+from __future__ import annotations
+
+from aiohttp import web
+
+from hostd.api.auth.admission import check_may, identity_of
+from hostd.api.route import V1, Route, body_of, reply, reply_list, whole_number
+from hostd.api.services import services_of
+from hostd.control import jobs, slurm_jobs, slurm_views
+from hostd.control.job_views import Found
+from hostd.control.slurm_hosts import list_nodes
+from hostd.errors import InvalidError, PermissionDeniedError
+from hostd.model import may
+from hostd.model.jobs import JobPriority, NewJob
+from hostd.model.slurm import SlurmCluster, SlurmProgress, SlurmSignal, SlurmSubmitted, SlurmTask
+
+WAIT_S_MAX = 30
+_NOT_AS_USER = ("image_id", "source", "env", "secrets", "mounts", "hosts", "rdma")
+
+
+async def submit_slurm_job(request: web.Request) -> web.Response:
+    """POST /api/v1/slurm/jobs."""
+    services, who, wanted = (
+        services_of(request),
+        identity_of(request),
+        await body_of(request, NewJob),
+    )
+    if who.unix is None:
+        raise PermissionDeniedError(
+            "only sbatch and srun on a host can tell as which Unix user a job runs",
+            hint="hostctl submit --slurm runs a script in an image",
+        )
+    if wanted.slurm is None or any(getattr(wanted, name) for name in _NOT_AS_USER):
+        raise InvalidError(f"such a job has the field slurm, and none of {', '.join(_NOT_AS_USER)}")
+    if wanted.work_class == "urgent" and not may(who.role, "operator"):
+        raise PermissionDeniedError("--qos=urgent is for operators", hint="--nice orders your jobs")
+    is_dry = request.query.get("dry_run") == "1"
+    job = await slurm_jobs.submit(services, wanted, who.name, who.unix, is_dry=is_dry)
+    row = await services.store.jobs.get(job.id)
+    answer = SlurmSubmitted(id=str(row.number if row else 0), notes=job.notes)
+    return reply(answer, status=200 if is_dry else 201)
+
+
+async def list_slurm_jobs(request: web.Request) -> web.Response:
+    """GET /api/v1/slurm/jobs."""
+    services, query = services_of(request), request.query
+    now_s = services.clock.wall_us() // 10**6
+    tasks = await slurm_views.list_tasks(
+        services,
+        refs=query.getall("id", []),
+        owners=query.getall("user", []),
+        names=query.getall("name", []),
+        since_s=whole_number("since", query.get("since", str(now_s)), 10**12),
+    )
+    if query.get("forecast") == "1":
+        tasks = await slurm_views.with_forecasts(services, tasks)
+    return reply_list(tasks)
+
+
+async def show_slurm_job(request: web.Request) -> web.Response:
+    """GET /api/v1/slurm/jobs/{id}."""
+    services, event = services_of(request), request.query.get("wait")
+    if event not in (None, "start", "end"):
+        raise InvalidError(f"wait is {event!r:.40}, expected start or end")
+    wait_s = whole_number("wait_s", request.query.get("wait_s", str(WAIT_S_MAX)), WAIT_S_MAX)
+    found = await slurm_jobs.find(services, request.match_info["id"])
+    user = identity_of(request).unix
+    return reply(await slurm_views.progress(services, found, user, event or "", wait_s))
+
+
+async def show_slurm_cluster(request: web.Request) -> web.Response:
+    """GET /api/v1/slurm/cluster."""
+    services = services_of(request)
+    return reply(
+        SlurmCluster(
+            nodes=list_nodes(services),
+            limit_s=round(services.config.limits.job_hours_max * 3_600),
+            accounts=await services.store.shares.groups(),
+            is_operator=may(identity_of(request).role, "operator"),
+        )
+    )
+
+
+async def _own(request: web.Request) -> Found:
+    """Also where all is shared: any Unix user of a host may ask."""
+    found = await slurm_jobs.find(services_of(request), request.match_info["id"])
+    if found.row.owner != identity_of(request).name:
+        try:
+            check_may(request, "operator")
+        except PermissionDeniedError:
+            raise PermissionDeniedError("Access/permission denied") from None
+    return found
+
+
+def _changed(request: web.Request) -> web.Response:
+    return reply(SlurmSubmitted(id=request.match_info["id"]))
+
+
+async def cancel_slurm_job(request: web.Request) -> web.Response:
+    """POST /api/v1/slurm/jobs/{id}/cancel."""
+    await slurm_jobs.cancel(services_of(request), await _own(request), identity_of(request).name)
+    return _changed(request)
+
+
+async def signal_slurm_job(request: web.Request) -> web.Response:
+    """POST /api/v1/slurm/jobs/{id}/signal."""
+    found, wanted = await _own(request), await body_of(request, SlurmSignal)
+    await slurm_jobs.signal(services_of(request), found, wanted)
+    return _changed(request)
+
+
+async def requeue_slurm_job(request: web.Request) -> web.Response:
+    """POST /api/v1/slurm/jobs/{id}/requeue."""
+    await slurm_jobs.requeue(services_of(request), await _own(request), identity_of(request).name)
+    return _changed(request)
+
+
+async def hold_slurm_job(request: web.Request) -> web.Response:
+    """POST /api/v1/slurm/jobs/{id}/hold."""
+    await jobs.hold(services_of(request), await _own(request), identity_of(request).name)
+    return _changed(request)
+
+
+async def release_slurm_job(request: web.Request) -> web.Response:
+    """POST /api/v1/slurm/jobs/{id}/release."""
+    await jobs.release(services_of(request), await _own(request))
+    return _changed(request)
+
+
+async def set_slurm_priority(request: web.Request) -> web.Response:
+    """POST /api/v1/slurm/jobs/{id}/priority."""
+    found, wanted = await _own(request), await body_of(request, JobPriority)
+    await jobs.set_priority(services_of(request), found, wanted.priority)
+    return _changed(request)
+
+
+_JOBS = V1 + "/slurm/jobs"
+_CHANGES = (
+    ("cancel", cancel_slurm_job, "Cancel a job, for scancel", None),
+    ("signal", signal_slurm_job, "Signal a job, for scancel", SlurmSignal),
+    ("requeue", requeue_slurm_job, "Start a job again, for scontrol", None),
+    ("hold", hold_slurm_job, "Keep a job from starting, for scontrol", None),
+    ("release", release_slurm_job, "Let a held job start, for scontrol", None),
+    ("priority", set_slurm_priority, "Change a job's priority, for scontrol", JobPriority),
+)
+ROUTES = (
+    Route(
+        "POST",
+        _JOBS,
+        submit_slurm_job,
+        "Submit a job that runs as the Unix user who asks",
+        request=NewJob,
+        reply=SlurmSubmitted,
+        query=(("dry_run", "1: only check it"),),
+    ),
+    Route(
+        "GET",
+        _JOBS,
+        list_slurm_jobs,
+        "List jobs, for squeue and sacct",
+        reply=SlurmTask,
+        many=True,
+        query=(
+            ("id", "only this job or task; repeatable, as are user and name"),
+            ("user", "only those of this user"),
+            ("name", "only those with this name"),
+            ("since", "also those that have ended since this Unix time"),
+            ("forecast", "1: with their expected starts"),
+        ),
+    ),
+    Route(
+        "GET",
+        _JOBS + "/{id}",
+        show_slurm_job,
+        "Show where a job runs or how it has ended, for srun",
+        reply=SlurmProgress,
+        query=(
+            ("wait", "start or end: answer after that"),
+            ("wait_s", "or after so long, 30 at most"),
+        ),
+    ),
+    *(
+        Route(
+            "POST", f"{_JOBS}/{{id}}/{verb}", handler, summary, request=body, reply=SlurmSubmitted
+        )
+        for verb, handler, summary, body in _CHANGES
+    ),
+    Route(
+        "GET",
+        V1 + "/slurm/cluster",
+        show_slurm_cluster,
+        "Show the hosts, for sinfo",
+        reply=SlurmCluster,
+    ),
+)

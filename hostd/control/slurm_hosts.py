@@ -1,0 +1,141 @@
+"""The hosts as Slurm's commands see them, and what the leader asks them for these commands."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import re
+from collections import Counter
+from collections.abc import Iterable, Sequence
+
+import msgspec
+
+from hostd.config import Config
+from hostd.control.services import Services
+from hostd.errors import ConflictError, Error
+from hostd.ids import HostId, is_guest
+from hostd.jobs.host_system import View, view_of
+from hostd.jobs.slurm_spec import Node, nodes_of, order
+from hostd.model import GPU
+from hostd.model.slurm import PARTITION_LABEL, SlurmNode, SlurmSignal
+from hostd.peer import Peers
+from hostd.runtime.allocation import Allocations
+from hostd.scheduler.ledger import Account, Host
+from hostd.store.job_records import JobAttemptRow
+
+VIEW, SIGNAL = "slurm.view", "slurm.signal"
+VIEW_TIMEOUT_S = 2.0
+SIGNAL_TRIES, SIGNAL_PAUSE_S = 100, 0.1
+"""A job that counts as running may still be starting."""
+_MAKERS = ("nvidia", "geforce", "tesla", "quadro")
+
+
+class _Owner(msgspec.Struct, frozen=True):
+    name: str
+
+
+class _Signal(msgspec.Struct, frozen=True):
+    container_id: str
+    wanted: SlurmSignal
+
+
+class _Sent(msgspec.Struct, frozen=True):
+    pass
+
+
+def offer_slurm(config: Config, allocations: Allocations, peers: Peers) -> None:
+    """Answer the leader."""
+    peers.answer(VIEW, _Owner, lambda _, owner: asyncio.to_thread(view_of, config, owner.name))
+    peers.answer(SIGNAL, _Signal, lambda _, request: _signal(allocations, request))
+
+
+async def views(services: Services, hosts: Sequence[Host], owner: str) -> list[View | None]:
+    """What a user's jobs have on each host; None: it does not answer."""
+    owner, peers = owner if services.store.policy.ownership else "", services.cluster.peers
+
+    async def ask(host: Host) -> View | None:
+        if host.id == services.host_id or peers is None:
+            return await asyncio.to_thread(view_of, services.config, owner)
+        if host.id not in peers.connected:
+            return None
+        try:
+            return await peers.request(host.id, VIEW, _Owner(owner), View, timeout_s=VIEW_TIMEOUT_S)
+        except Error:
+            return None
+
+    return await asyncio.gather(*map(ask, hosts))
+
+
+async def send_signal(services: Services, attempt: JobAttemptRow, wanted: SlurmSignal) -> None:
+    """To an attempt that runs; ConflictError if its supervisor does not listen."""
+    request, peers = _Signal(attempt.container_id, wanted), services.cluster.peers
+    if attempt.host_id == services.host_id or peers is None:
+        await _signal(services.job_agent.allocations, request)
+    else:
+        timeout_s = 2 * SIGNAL_TRIES * SIGNAL_PAUSE_S
+        await peers.request(attempt.host_id, SIGNAL, request, _Sent, timeout_s=timeout_s)
+
+
+async def _signal(allocations: Allocations, request: _Signal) -> _Sent:
+    for _ in range(SIGNAL_TRIES):
+        root = found.root if (found := allocations.live.get(request.container_id)) else None
+        if root is not None and order(root.path, request.wanted.signal, request.wanted.to):
+            return _Sent()
+        await asyncio.sleep(SIGNAL_PAUSE_S)
+    raise ConflictError("Job is not running")
+
+
+def known_nodes(services: Services) -> dict[HostId, Node]:
+    """Names and addresses of the hosts."""
+    return nodes_of(list(services.cluster.hosts.values()))
+
+
+def lab_accounts(services: Services) -> list[Account]:
+    """Of the hosts that are no cloud instances."""
+    accounts = services.allocator.ledger.accounts.items()
+    return [each for key, each in accounts if key in services.cluster.hosts and not is_guest(key)]
+
+
+def features_of(host: Host) -> list[str]:
+    """For ``--constraint``: its labels, and the models of its GPUs."""
+    labels = [f"{key}={value}" for key, value in host.labels.items() if key != PARTITION_LABEL]
+    return [*labels, *_by_model(host.capacity.gpus)]
+
+
+def _by_model(gpus: Iterable[GPU]) -> dict[str, int]:
+    words = (re.findall(r"[a-z0-9]+", gpu.model.lower()) for gpu in gpus)
+    return dict(Counter("_".join(w for w in each if w not in _MAKERS) or "gpu" for each in words))
+
+
+def list_nodes(services: Services) -> list[SlurmNode]:
+    """By name."""
+    known = known_nodes(services)
+    nodes = [_node(each, *known[each.host.id]) for each in lab_accounts(services)]
+    return sorted(
+        nodes, key=lambda node: (node.name.rstrip("0123456789"), len(node.name), node.name)
+    )
+
+
+def _node(account: Account, name: str, address: str) -> SlurmNode:
+    host, free = account.host, account.free
+    cpus = math.floor(host.capacity.cpu)
+    held = min(math.ceil(host.capacity.cpu - free.cpu), cpus)
+    gpus_held = [gpu for gpu in host.capacity.gpus if gpu not in free.gpus]
+    is_busy = bool(held or gpus_held)
+    return SlurmNode(
+        name=name,
+        address=address,
+        partition=host.labels.get(PARTITION_LABEL, ""),
+        state=("down" if not host.is_reachable else "draining" if is_busy else "drained")
+        if host.closed
+        else ("idle" if not is_busy else "allocated" if held == cpus else "mixed"),
+        reason=host.closed,
+        features=features_of(host),
+        cpus=cpus,
+        cpus_held=held,
+        cpus_used=host.cpu_used,
+        memory_mib=host.capacity.memory_mib,
+        memory_mib_held=host.capacity.memory_mib - free.memory_mib,
+        gpus=_by_model(host.capacity.gpus),
+        gpus_held={**dict.fromkeys(_by_model(host.capacity.gpus), 0), **_by_model(gpus_held)},
+    )

@@ -1,0 +1,253 @@
+"""The container of a job that was asked for in Slurm's terms, and the orders for its supervisor.
+
+/run/hostd/job/job.json     all that the supervisor (hostd/slurm) must know; its user's alone
+/run/hostd/orders           a pipe, by which this host has it signal steps or the script
+"""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+import hashlib
+import json
+import math
+import os
+import pwd
+import stat
+from collections import Counter
+from collections.abc import Collection, Mapping
+from pathlib import Path
+
+from hostd.config import Config
+from hostd.errors import ContainerStartError
+from hostd.ids import HostId
+from hostd.jobs.host_system import bind_view, view_of
+from hostd.jobs.options import parse_array
+from hostd.model.gangs import rank_name
+from hostd.model.jobs import JobOutcome
+from hostd.model.slurm import (
+    DEFAULT_PARTITION,
+    SOCKET,
+    SignalTarget,
+    SlurmJob,
+    UnixUser,
+    task_number,
+)
+from hostd.peer.joining import parse_address
+from hostd.runtime import rootfs, syscalls
+from hostd.runtime.function_spec import LIB_TARGET, OUTPUT_TARGET
+from hostd.runtime.spec import BindMount, ContainerSpec
+from hostd.slurm import IN_JOB, JOB_DIRECTORY, layout, notation, stubs
+from hostd.store.hosts import HostRow
+from hostd.store.job_records import JobAttemptRow, JobRow
+
+ORDERS = f"{IN_JOB}/orders"
+LOOPBACK = "127.0.0.1"
+_START = (
+    f"import sys; sys.path.insert(0, {LIB_TARGET!r});"
+    " from hostd.slurm.supervisor import main; sys.exit(main())"
+)
+CAUSES: Mapping[JobOutcome, str] = {
+    "timed_out": " DUE TO TIME LIMIT",
+    "preempted": " DUE TO PREEMPTION",
+    "requeued": " DUE TO JOB REQUEUE",
+    "interrupted": " DUE TO NODE FAILURE",
+}
+"""What Slurm's line on a stopped job ends with."""
+Node = tuple[str, str]
+"""Name and address."""
+
+
+def nodes_of(hosts: Collection[HostRow]) -> dict[HostId, Node]:
+    """What the commands call each host: its id, if another has its name."""
+    counts = Counter(each.name for each in hosts)
+    return {
+        each.id: (
+            each.name if counts[each.name] == 1 else each.id,
+            parse_address(each.address)[0] if len(hosts) > 1 else LOOPBACK,
+        )
+        for each in hosts
+    }
+
+
+def key_of(slurm: SlurmJob, attempt: JobAttemptRow) -> str:
+    """Of one attempt; the same for its ranks."""
+    return hashlib.sha256(f"{slurm.key} {attempt.position} {attempt.number}".encode()).hexdigest()
+
+
+def supervised(
+    spec: ContainerSpec,
+    job: JobRow,
+    attempt: JobAttemptRow,
+    *,
+    config: Config,
+    hosts: Collection[HostRow],
+    has_owners: bool,
+) -> ContainerSpec:
+    """An ordinary job's container, changed to run the supervisor; writes its files. Blocking.
+
+    Args:
+        hosts: of the cluster; for a job that runs as its Unix user.
+
+    Raises:
+        ContainerStartError: this host lacks its directory, or knows its uid as somebody else.
+    """
+    slurm, gang = job.program.slurm, attempt.gang
+    assert slurm is not None, job.id
+    with rootfs.opened(spec.rootfs) as root_fd:
+        if slurm.user is None:
+            names = [rank_name(rank) for rank in range(len(gang.members))] if gang else []
+            nodes = [(name, name) for name in names] or [(spec.node_name, LOOPBACK)]
+            spec = dataclasses.replace(spec, args=["python3", "-IS", "-c", _START])
+        else:
+            known = nodes_of(hosts)
+            ids = [each.host_id for each in gang.members] if gang else [attempt.host_id]
+            nodes = [known.get(each, (each, LOOPBACK)) for each in ids]
+            _check_user(slurm.user, job.owner)
+            spec = _as_user(spec, job, slurm.user, root_fd, config, job.owner if has_owners else "")
+            spec = _with_names(spec, root_fd, nodes, nodes[attempt.rank][0])
+        address = nodes[attempt.rank][1]
+        record = {
+            **_description(job, slurm, attempt, nodes),
+            "nodes": nodes if gang else [(nodes[0][0], LOOPBACK)],
+            "listen": address if address == LOOPBACK else "::" if ":" in address else "0.0.0.0",  # noqa: S104
+        }
+        _write(root_fd, record, rootfs.resolve_user(root_fd, spec.user).uid)
+    return spec
+
+
+def _check_user(user: UnixUser, name: str) -> None:
+    with contextlib.suppress(KeyError):
+        if (here := pwd.getpwuid(user.uid).pw_name) != name:
+            raise ContainerStartError(
+                f"uid {user.uid} is {here} on its host, and {name} where it was submitted",
+                hint="a user needs the same uid on all hosts",
+            )
+
+
+def _as_user(
+    spec: ContainerSpec, job: JobRow, user: UnixUser, root_fd: int, config: Config, owner: str
+) -> ContainerSpec:
+    view = view_of(config, owner)
+    if view.access(job.program.directory) == "hidden":
+        raise ContainerStartError(
+            f"its host does not have {job.program.directory} in runtime.host_directories"
+        )
+    mounts = bind_view(view, spec.rootfs, root_fd)
+    door = os.path.dirname(SOCKET)
+    mounts.append(BindMount(source=config.run_dir / door, target=f"{IN_JOB}/{door}"))
+    for path in ("/tmp", "/var/tmp"):
+        rootfs.make_directory(root_fd, path, 0o1777)
+    rootfs.make_directory(root_fd, os.path.dirname(OUTPUT_TARGET))
+    rootfs.make_directory(root_fd, OUTPUT_TARGET, owner=user.uid)
+    return dataclasses.replace(
+        spec,
+        args=[stubs.interpreter(), "-IS", "-c", _START],
+        env={name: value for name, value in spec.env.items() if name.startswith("HOSTD_")},
+        cwd=OUTPUT_TARGET,  # The supervisor goes to the job's own, as the user: NFS may bar root.
+        user=f"{user.uid}:{user.gid}",
+        groups=user.groups,
+        mounts=[*mounts, *spec.mounts],
+        network="host",
+        follows=True,
+        has_host_system=True,
+    )
+
+
+def _with_names(spec: ContainerSpec, root_fd: int, nodes: list[Node], own: str) -> ContainerSpec:
+    """The nodes' names come first: Debian gives a host's own name an address of the loopback."""
+    lines = "".join(f"{address} {name}\n" for name, address in nodes)
+    with contextlib.suppress(OSError):
+        known = Path("/etc/hosts").read_text(errors="replace")
+        text = known + "\n" + lines if nodes[0][1] == LOOPBACK else lines + known
+        rootfs.place(root_fd, f"{IN_JOB}/hosts", text.encode())
+        hosts = BindMount(source=spec.rootfs / f"{IN_JOB}/hosts"[1:], target="/etc/hosts")
+        spec = dataclasses.replace(spec, mounts=[*spec.mounts, hosts])
+    return dataclasses.replace(spec, hostname=own[:64])
+
+
+def _description(
+    job: JobRow, slurm: SlurmJob, attempt: JobAttemptRow, nodes: list[Node]
+) -> dict[str, object]:
+    wishes = slurm.wishes
+    return {
+        "launch": wishes.launch,
+        "command": job.program.command,
+        "directory": job.program.directory,
+        "files": [wishes.stdin, wishes.stdout, wishes.stderr],
+        "copies_output": slurm.user is None,
+        "is_batch": wishes.is_batch,
+        "is_restart": attempt.number > 1,
+        "variables": _variables(job, slurm, attempt, [name for name, _ in nodes]),
+        "key": key_of(slurm, attempt),
+        "rank": attempt.rank,
+        "cpus": math.ceil(job.terms.cores),
+        "gpus": len(attempt.gpus),
+        "tasks": wishes.tasks,
+        "cpus_per_task": wishes.cpus_per_task,
+        "gpus_per_task": wishes.gpus_per_task,
+    }
+
+
+def _variables(
+    job: JobRow, slurm: SlurmJob, attempt: JobAttemptRow, names: list[str]
+) -> dict[str, str]:
+    wishes, indexes = slurm.wishes, parse_array(job.terms.array).indexes
+    cpus, count = math.ceil(job.terms.cores), len(names)
+    tasks = layout.spread(wishes.tasks or count, count)
+    found: dict[str, object] = {
+        **dict.fromkeys(("JOB_ID", "JOBID"), task_number(job.number, indexes, attempt.position)),
+        **dict.fromkeys(("JOB_NODELIST", "NODELIST"), notation.hosts_text(names)),
+        **dict.fromkeys(("JOB_NUM_NODES", "NNODES"), count),
+        **dict.fromkeys(("NTASKS", "NPROCS") if wishes.tasks else (), wishes.tasks),
+        "JOB_NAME": wishes.name or job.name,
+        "JOB_USER": job.owner,
+        "CLUSTER_NAME": "hostd",
+        "JOB_PARTITION": wishes.partition or DEFAULT_PARTITION,
+        "JOB_QOS": job.terms.work_class,
+        **({"JOB_ACCOUNT": wishes.account} if wishes.account else {}),
+        **({"JOB_UID": slurm.user.uid, "JOB_GID": slurm.user.gid} if slurm.user else {}),
+        **({"RESTART_COUNT": attempt.number - 1} if attempt.number > 1 else {}),
+        "CPUS_ON_NODE": cpus,
+        "JOB_CPUS_PER_NODE": notation.counts_text([cpus] * count),
+        "TASKS_PER_NODE": notation.counts_text(tasks),
+    }
+    if job.terms.array:
+        found |= {"ARRAY_JOB_ID": job.number, "ARRAY_TASK_ID": attempt.position}
+        found |= {"ARRAY_TASK_MIN": indexes[0], "ARRAY_TASK_MAX": indexes[-1]}
+        found["ARRAY_TASK_COUNT"] = len(indexes)
+        found["ARRAY_TASK_STEP"] = indexes.step if isinstance(indexes, range) else 1
+    variables = {f"SLURM_{name}": str(value) for name, value in found.items()}
+    if gpus := ",".join(map(str, range(len(attempt.gpus)))):
+        variables |= dict.fromkeys(("CUDA_VISIBLE_DEVICES", "SLURM_JOB_GPUS"), gpus)
+        variables["SLURM_GPUS_ON_NODE"] = str(len(attempt.gpus))
+    return {**variables, "SLURMD_NODENAME": names[attempt.rank]}
+
+
+def _write(root_fd: int, record: Mapping[str, object], uid: int) -> None:
+    rootfs.make_directory(root_fd, IN_JOB)
+    rootfs.make_directory(root_fd, JOB_DIRECTORY, 0o700, owner=uid)
+    rootfs.place(root_fd, f"{JOB_DIRECTORY}/job.json", json.dumps(record).encode(), owner=uid)
+    parent, name = syscalls.open_in_root(root_fd, IN_JOB, os.O_PATH), os.path.basename(ORDERS)
+    try:
+        os.mkfifo(name, 0o600, dir_fd=parent)
+        os.chown(name, uid, -1, dir_fd=parent, follow_symlinks=False)
+    finally:
+        os.close(parent)
+
+
+def order(root: Path, number: int, to: SignalTarget, cause: str | None = None) -> bool:
+    """Have the supervisor send a signal, unless that is 0; False: it does not listen yet.
+
+    Args:
+        cause: the job is being stopped, and its output shall say so.
+    """
+    line = json.dumps({"signal": number, "to": to, "cause": cause}).encode() + b"\n"
+    with contextlib.suppress(OSError), contextlib.ExitStack() as stack:
+        found = syscalls.open_in_root(stack.enter_context(rootfs.opened(root)), ORDERS, os.O_PATH)
+        stack.callback(os.close, found)
+        if stat.S_ISFIFO(os.fstat(found).st_mode):  # The root of an image may have replaced it.
+            pipe = os.open(f"/proc/self/fd/{found}", os.O_WRONLY | os.O_NONBLOCK | os.O_CLOEXEC)
+            stack.callback(os.close, pipe)
+            return os.write(pipe, line) > 0
+    return False

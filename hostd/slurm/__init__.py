@@ -1,0 +1,61 @@
+"""Slurm's commands on hostd's queue, and the supervisor that runs in their jobs (DESIGN.md).
+
+Standard library only, Python 3.9 and later. Tools call these commands in loops, so each imports
+little: not ``typing``, and ``socket`` only where tasks are started.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+
+COMMANDS = (
+    *("sbatch", "srun", "salloc", "squeue", "scancel"),
+    *("sacct", "sinfo", "scontrol", "sacctmgr", "sshare"),
+)
+VERSION = "22.05.8"
+"""Of the Slurm whose output the commands have."""
+IN_JOB = "/run/hostd"
+"""What a job has in place of its host's run directory."""
+JOB_DIRECTORY = f"{IN_JOB}/job"
+SOCKET = "slurm/slurm.sock"
+"""In the run directory."""
+
+
+class CommandError(Exception):
+    """Ends a command. ``is_bare``: without the command's name before it, as some of Slurm's."""
+
+    def __init__(
+        self, text: str, *, hint: str = "", status: int = 1, code: str = "", is_bare: bool = False
+    ) -> None:
+        super().__init__(text)
+        self.text, self.hint, self.status, self.code = text, hint, status, code
+        self.is_bare = is_bare
+
+    def show(self, command: str) -> None:
+        """Print it on standard error."""
+        for line in self.text.split("\n"):
+            print(line if self.is_bare else f"{command}: error: {line}", file=sys.stderr)
+        if self.hint:
+            print(f"{command}: hint: {self.hint}", file=sys.stderr)
+
+
+def main(command: str, run_dir: str) -> int:
+    """Run one of ``COMMANDS`` against the daemon with this run directory; its exit status."""
+    from hostd.slurm.client import Client
+
+    for stream in (sys.stdout, sys.stderr):
+        if stream is not None:
+            stream.reconfigure(errors="surrogateescape")  # type: ignore[union-attr]
+    module = __import__(f"hostd.slurm.{command}", fromlist=["run"])
+    try:
+        status: int = module.run(sys.argv[1:], Client(f"{run_dir}/{SOCKET}"))
+        sys.stdout.flush()
+    except CommandError as error:
+        error.show(command)
+        return error.status
+    except KeyboardInterrupt:
+        return 130
+    except BrokenPipeError:  # squeue | head
+        os._exit(141)
+    return status

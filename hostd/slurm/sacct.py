@@ -1,0 +1,169 @@
+"""sacct: jobs that wait, run or have ended, each with a line for its batch script."""
+
+from __future__ import annotations
+
+import os
+import re
+import time
+
+from hostd.slurm import job_list
+from hostd.slurm.arguments import Table
+from hostd.slurm.columns import accounting_lines, show
+from hostd.slurm.job_list import run_s
+from hostd.slurm.notation import (
+    duration_text,
+    hosts_of,
+    hosts_text,
+    moment_of,
+    moment_text,
+    size_text,
+)
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from hostd.slurm.arguments import Options
+    from hostd.slurm.client import Client, Record
+
+TABLE = Table(
+    "sacct",
+    "[OPTIONS]",
+    """
+jobs j IDS | only these jobs, of any time and user
+user u USERS | those of these users; default: yours, for root all
+uid - USERS | the same
+allusers a | those of all users
+name - NAMES | only those with these names
+state s STATES | only those in these states
+partition r NAMES | only those in these partitions
+accounts A GROUPS | only those of these groups
+qos q CLASSES | only those of these classes
+nodelist N HOSTS | only those on these hosts
+starttime S TIME | those that had not ended by then; default: midnight
+endtime E TIME | those that were submitted by then
+allocations X | without the lines of batch scripts
+array - | a line for each task of an array
+format o FIELDS | such as JobID,JobName%30,State
+fields - FIELDS | the same
+brief b | JobID, State and ExitCode
+helpformat e | list the fields
+parsable p | with | after each field
+parsable2 P | with | between the fields
+delimiter - TEXT | in place of |
+noheader n | without the heading
+clusters M NAMES | has no effect: there is one cluster
+allclusters L | has no effect
+""",
+)
+DEFAULT = "JobID,JobName,Partition,Account,AllocCPUS,State,ExitCode"
+WIDTHS = {
+    **{"Account": 10, "AllocCPUS": 10, "AllocNodes": 10, "AllocTRES": 10, "Cluster": 10},
+    **{"Comment": 14, "CPUTime": 10, "CPUTimeRAW": 10, "Elapsed": 10, "ElapsedRaw": 10, "End": 19},
+    **{"ExitCode": 8, "GID": 6, "JobID": -12, "JobIDRaw": -12, "JobName": 10, "MaxRSS": 10},
+    **{"NCPUS": 10, "NNodes": 8, "NodeList": 15, "NTasks": 8, "Partition": 10, "QOS": 10},
+    **{"Reason": 22, "ReqCPUS": 8, "ReqMem": 10, "ReqNodes": 8, "ReqTRES": 10, "Start": 19},
+    **{"State": 10, "Submit": 19, "Timelimit": 10, "TimelimitRaw": 10, "TotalCPU": 10, "UID": 6},
+    **{"User": 9, "WorkDir": 20},
+}
+_STOPPED = ("CANCELLED", "TIMEOUT", "PREEMPTED", "NODE_FAIL")
+
+
+def run(words: list[str], client: Client) -> int:
+    """See ``main``."""
+    options = TABLE.parse_options(words)
+    if "helpformat" in options:
+        print("\n".join(WIDTHS))
+        return 0
+    default = "JobID,State,ExitCode" if "brief" in options else os.environ.get("SACCT_FORMAT")
+    wanted = options.listed("format", "fields") or (default or DEFAULT).split(",")
+    accounting_lines(WIDTHS, wanted, [], options)  # A wrong field is refused first.
+    lines = []
+    for row in _chosen(client, options):
+        lines.append(_job(row))
+        if row["is_batch"] and row["nodes"] and "allocations" not in options:
+            lines.append(_batch(row, lines[-1]))
+    show(accounting_lines(WIDTHS, wanted, lines, options))
+    return 0
+
+
+def _chosen(client: Client, options: Options) -> list[Record]:
+    typed = [re.sub(r"\.\w+", "", text) for name, text in options.pairs if name == "jobs"]
+    ids, users, now_s = job_list.references(typed), options.listed("user", "uid"), time.time()
+    if not (ids or users or "allusers" in options or os.getuid() == 0):
+        users = [job_list.own_name()]
+    start = options.get("starttime", "" if ids else "today")
+    since_s = max(moment_of(start, now_s), 0) if start else 0
+    rows = job_list.fetch(client, ids, users, options.listed("name"), since_s=since_s)
+    if "endtime" in options:  # The leader's clock may be ahead of this host's.
+        until_s = moment_of(options["endtime"], now_s)
+        rows = [row for row in rows if until_s >= min(row["submitted_s"], now_s)]
+    for row in rows:
+        row["state"] = row["state"].replace("COMPLETING", "RUNNING")
+    filters = {"state": job_list.states_of(options.listed("state")), "qos": options.listed("qos")}
+    filters |= {"partition": options.listed("partition"), "account": options.listed("accounts")}
+    rows = [row for row in rows if all(row[k] in v for k, v in filters.items() if v)]
+    if hosts := set(hosts_of(options.get("nodelist", ""))):
+        rows = [row for row in rows if hosts.intersection(row["nodes"])]
+    return job_list.singly(rows) if "array" in options else rows
+
+
+def _job(row: Record) -> Record:
+    seconds, state, limit_s = run_s(row), row["state"], row["limit_s"]
+    held = row["cpus"] if row["nodes"] or state == "PENDING" else 0
+    code = "0:125" if state == "OUT_OF_MEMORY" else f"{row['exit_status']}:0"
+    return {
+        **{"JobID": job_list.id_text(row), "JobIDRaw": row["id"], "JobName": row["name"]},
+        **{"User": row["user"], "Account": row["account"], "QOS": row["qos"], "Cluster": "hostd"},
+        **({} if row["uid"] is None else {"UID": row["uid"], "GID": row["gid"]}),
+        **{"Partition": row["partition"], "Comment": row["comment"], "WorkDir": row["directory"]},
+        **{"AllocCPUS": held, "NCPUS": held, "ReqCPUS": row["cpus"]},
+        **{"NNodes": row["node_count"], "ReqNodes": row["node_count"]},
+        "AllocNodes": len(row["nodes"]),
+        "NodeList": hosts_text(row["nodes"]) or "None assigned",
+        "ReqMem": size_text(row["memory_mib"] * row["node_count"]) if row["memory_mib"] else "",
+        "ReqTRES": job_list.resources_text(row),
+        "AllocTRES": job_list.resources_text(row) if row["nodes"] else "",
+        "State": state + (f" by {_uid(row['cancelled_by'])}" if row["cancelled_by"] else ""),
+        "ExitCode": "0:0" if state in _STOPPED else code,
+        "Reason": row["reason"] if state == "PENDING" else "None",
+        **{"Elapsed": duration_text(seconds), "ElapsedRaw": seconds},
+        **{"CPUTime": duration_text(seconds * held), "CPUTimeRAW": seconds * held},
+        "TotalCPU": _cpu_text(row["cpu_s"]),
+        "Timelimit": duration_text(limit_s) if limit_s else "UNLIMITED",
+        "TimelimitRaw": -(-limit_s // 60) or "UNLIMITED",
+        "Submit": moment_text(row["submitted_s"]),
+        "Start": moment_text(row["started_s"], "None" if row["ended_s"] else "Unknown"),
+        "End": moment_text(row["ended_s"]),
+    }
+
+
+def _batch(row: Record, job: Record) -> Record:
+    """All that the job has used counts as its script's."""
+    same = "Account Cluster Elapsed ElapsedRaw CPUTime CPUTimeRAW TotalCPU Start End State ExitCode"
+    line = {name: job[name] for name in same.split()}
+    if row["state"] in _STOPPED:
+        status = row["exit_status"]
+        line |= {"State": "CANCELLED"}
+        line["ExitCode"] = f"0:{status - 128}" if status > 128 else f"{status}:0"
+    return {
+        **line,
+        **{name: f"{job[name]}.batch" for name in ("JobID", "JobIDRaw")},
+        **dict.fromkeys(("AllocCPUS", "NCPUS", "ReqCPUS"), row["cpus"] // row["node_count"]),
+        **dict.fromkeys(("NNodes", "AllocNodes", "ReqNodes", "NTasks"), 1),
+        **{"JobName": "batch", "NodeList": row["nodes"][0], "Submit": job["Start"]},
+        "MaxRSS": f"{row['peak_bytes'] // 1_024}K" if row["peak_bytes"] else "",
+    }
+
+
+def _cpu_text(seconds: float) -> str:
+    if not 0 < seconds < 3_600:
+        return duration_text(int(seconds))
+    return f"{int(seconds) // 60:02}:{seconds % 60:06.3f}"
+
+
+def _uid(name: str) -> object:
+    import pwd
+
+    try:
+        return pwd.getpwnam(name).pw_uid
+    except KeyError:
+        return name

@@ -1,0 +1,76 @@
+"""sbatch: queue a script."""
+
+from __future__ import annotations
+
+import os
+import sys
+
+from hostd.slurm import CommandError, submission
+from hostd.slurm.batch_script import TABLE, directives
+from hostd.slurm.job_options import appends, merged
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from hostd.slurm.arguments import Options
+    from hostd.slurm.client import Client
+
+SCRIPT_BYTES_MAX = 4 * 2**20
+
+
+def run(words: list[str], client: Client) -> int:
+    """See ``main``."""
+    given, others = TABLE.parse(words, stops=True)
+    script, shown = _script(given, others)
+    written = [] if "wrap" in given else directives(script, shown[0])
+    options = merged(written, submission.from_variables("SBATCH"), given.pairs)
+    launch = {"script": script, "arguments": others[1:], "appends": appends(options)}
+    if others:
+        shown[0] = os.path.abspath(shown[0])
+    job = submission.draft("sbatch", options, shown, launch)
+    default = "slurm-%A_%a.out" if job["array"] else "slurm-%j.out"
+    files = {"stdout": options.get("output") or default}
+    files |= {"stderr": options.get("error", ""), "stdin": options.get("input", "")}
+    for stream, name in files.items():
+        job["slurm"][stream] = name and _path(job["directory"], name)
+    job_id = submission.submit("sbatch", client, job, options)
+    if "test-only" in options:
+        print("sbatch: the job would be accepted", file=sys.stderr)
+        return 0
+    if "parsable" in options or "quiet" not in options:
+        print(job_id if "parsable" in options else f"Submitted batch job {job_id}", flush=True)
+    return int(submission.wait(client, job_id, "end")["exit_status"]) if "wait" in options else 0
+
+
+def _path(directory: str, name: str) -> str:
+    """Without links above it, so that hostd can tell whether the job has the place."""
+    parent, last = os.path.split(os.path.join(directory, "/dev/null" if name == "none" else name))
+    return os.path.join(os.path.realpath(parent), last)
+
+
+def _script(options: Options, others: list[str]) -> tuple[str, list[str]]:
+    """Its text, and the command that lists show."""
+    if "wrap" in options:
+        if others:
+            raise CommandError("Script arguments not permitted with --wrap option")
+        return f"#!/bin/sh\n{options['wrap']}\n", ["wrap", options["wrap"][:1_000]]
+    try:
+        with open(others[0] if others and others[0] != "/dev/stdin" else 0, "rb") as file:
+            data = file.read(SCRIPT_BYTES_MAX + 1)
+    except OSError:
+        raise CommandError(f"Unable to open file {others[0] if others else '-'}") from None
+    if not data.strip():
+        raise CommandError("Batch script is empty!")
+    if len(data) > SCRIPT_BYTES_MAX:
+        raise CommandError("Batch script is larger than 4 MiB")
+    if not data.startswith(b"#!"):
+        raise CommandError(
+            "This does not look like a batch script.  The first\n"
+            "line must start with #! followed by the path to an interpreter.\n"
+            "For instance: #!/bin/sh"
+        )
+    if b"\r\n" in data:
+        raise CommandError(
+            "Batch script contains DOS line breaks (\\r\\n)\n"
+            "instead of expected UNIX line breaks (\\n)."
+        )
+    return data.decode(errors="surrogateescape"), list(others) or ["sbatch"]
