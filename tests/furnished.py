@@ -162,6 +162,7 @@ class Furnished:
         wait_for("the job runs", lambda: ask("GET", f"/jobs/{job}")["state"] == "running")
         ids |= {"jobs": job, "process": process["id"], "objects": ids["volumes"], "users": "spare"}
         ids |= {"logs": job, "explain": job, "hosts": self.root("GET", "/hosts")["items"][0]["id"]}
+        ids["slurm"] = str(ask("GET", "/slurm/jobs?name=hers")["items"][0]["id"])
         ids["proxy-tokens"] = ask("POST", "/proxy-tokens", {})["id"]
         ids["tokens"] = self.tokens["spare"]["id"]
 
@@ -202,6 +203,8 @@ class Furnished:
             "POST /jobs": {"name": "new", "command": ["true"], "is_held": True, **image},
             "POST /jobs/cancel": {"owner": "ada"},
             "POST /jobs/{id}/priority": {"priority": 1},
+            "POST /slurm/jobs/{id}/priority": {"priority": 1},
+            "POST /slurm/jobs/{id}/signal": {"signal": 10},
             "POST /jobs/{id}/files/batch": {"paths": []},
             "POST /calls/{id}/artifacts/links": {"path": "f"},
             "POST /call/{environment}/{app}/{function}": {"wait_s": 0},

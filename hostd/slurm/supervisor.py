@@ -42,7 +42,7 @@ class Supervisor:
         self._job = job
         self._launch = launch = json.loads(job["launch"])
         self._own = own_environment()
-        self._variables = {**launch["variables"], **job["variables"]}
+        self._variables = {**launch.get("variables", {}), **job["variables"]}
         self._variables["SLURM_SUBMIT_DIR"] = launch.get("submit_dir", job["directory"])
         self._variables["SLURM_SUBMIT_HOST"] = launch.get("submit_host", "")
         if launch.get("appends") or (launch.get("appends") is None and job["is_restart"]):

@@ -21,16 +21,13 @@ _NOT_AS_USER = ("image_id", "source", "env", "secrets", "mounts", "hosts", "rdma
 
 async def submit_slurm_job(request: web.Request) -> web.Response:
     """POST /api/v1/slurm/jobs."""
-    services, who, wanted = (
-        services_of(request),
-        identity_of(request),
-        await body_of(request, NewJob),
-    )
+    services, who = services_of(request), identity_of(request)
     if who.unix is None:
         raise PermissionDeniedError(
             "only sbatch and srun on a host can tell as which Unix user a job runs",
             hint="hostctl submit --slurm runs a script in an image",
         )
+    wanted = await body_of(request, NewJob)
     if wanted.slurm is None or any(getattr(wanted, name) for name in _NOT_AS_USER):
         raise InvalidError(f"such a job has the field slurm, and none of {', '.join(_NOT_AS_USER)}")
     if wanted.work_class == "urgent" and not may(who.role, "operator"):

@@ -44,6 +44,7 @@ def is_harmless(route) -> bool:
 
 def ends_something(request: Request) -> bool:
     endings = ("/stop", "/cancel", "/terminate", "/rollback", "/deployments", "PUT /apps/{id}")
+    endings += ("/requeue",)
     endings += ("/hold", "/rerun", "/snapshot", "/memory-snapshots", "PATCH /hosts/{id}")
     return request.route.method == "DELETE" or request.key.endswith(endings)
 
@@ -95,7 +96,9 @@ def is_forbidden(request: Request, role: str, who: str) -> bool:
         return role == "viewer"  # They would make a dict, and run an earlier version.
     if request.key == "DELETE /proxy-tokens/{id}":
         return who == "bob" and role != "admin"
-    is_of_job = request.route.method == "POST" and request.key.startswith("POST /jobs/")
+    if request.key == "POST /slurm/jobs":  # A token is no Unix user.
+        return True
+    is_of_job = request.key.startswith(("POST /jobs/", "POST /slurm/jobs/"))
     is_new = request.key.endswith(("POST /apps", "POST /builds", "/sandboxes"))
     is_open = request.key.startswith("GET /functions/")
     is_hers = is_of_job or (rule_of(request.route) is not None and not is_new and not is_open)

@@ -152,7 +152,7 @@ def test_commands_make_share_and_list_secrets_and_volumes(hostctl, ask):
 
     hostctl("olga", "cluster", "set", "ownership", "off", status=denied)
     shown = hostctl("api-token", "cluster", "set", "ownership", "off").split()
-    assert shown == ["ownership", "off", "preemption", "on"]
+    assert shown == ["ownership", "off", "preemption", "on", "slurm", "off"]
     assert "all is shared" in hostctl("ada", "volume", "create", "open", "--private")
 
 
