@@ -12,6 +12,8 @@ if TYPE_CHECKING:
     from hostd.sdk.app import App as App
     from hostd.sdk.buckets import CloudBucketMount as CloudBucketMount
     from hostd.sdk.cls import Cls as Cls
+    from hostd.sdk.clusters import Cluster as Cluster
+    from hostd.sdk.clusters import clustered as clustered
     from hostd.sdk.context import current_function_call_id as current_function_call_id
     from hostd.sdk.context import current_input_id as current_input_id
     from hostd.sdk.context import is_local as is_local
@@ -58,6 +60,8 @@ __version__ = "0.2.0"
 _HOMES = {
     "App": "hostd.sdk.app",
     "CloudBucketMount": "hostd.sdk.buckets",
+    "Cluster": "hostd.sdk.clusters",
+    "clustered": "hostd.sdk.clusters",
     "Dict": "hostd.sdk.dicts",
     "FilePatternMatcher": "hostd.sdk.dockerignore",
     "Cron": "hostd.sdk.schedules",

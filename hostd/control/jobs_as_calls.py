@@ -354,6 +354,8 @@ def _container(services: Services, row: JobRow, attempt: JobAttemptRow) -> Conta
         call_id=None if attempt.ended_at_us else row.id,
         reason=attempt.reason or attempt.stop_reason,
         owner=row.owner,
+        gang_id=attempt.gang.id if attempt.gang else msgspec.UNSET,
+        rank=attempt.rank if attempt.gang else msgspec.UNSET,
     )
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable, Sequence
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from hostd.control.images import image_row
@@ -162,6 +163,11 @@ async def _define(
         raise InvalidError(
             f"function {spec.name} has scaledown_window={spec.scaledown_window_s:g}, and hosts"
             f" with hostd 0.1.0 take {SCALEDOWN_S_OF_0_1} at most",
+            hint="upgrade all hosts first",
+        )
+    if spec.nodes is not UNSET and not services.store.all_hosts_know(3):
+        raise InvalidError(
+            f"function {spec.name} is clustered, which hosts with hostd 0.1.0 do not know",
             hint="upgrade all hosts first",
         )
     serialized = None

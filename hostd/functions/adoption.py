@@ -26,6 +26,7 @@ from hostd.functions.calls import Call, Input, InputPhase
 from hostd.functions.container import Container
 from hostd.functions.dispatch import Pool
 from hostd.functions.fleet import Fleet
+from hostd.functions.gangs import whole
 from hostd.functions.ports import ContainerLauncher, Survivor
 from hostd.ids import CallId, is_guest
 from hostd.log import get_logger
@@ -103,7 +104,7 @@ class Adoption:
 
     def settle(self, pool: Pool) -> None:
         """Take the containers of this function that are there already."""
-        for survivor in self._launcher.survivors_of(pool.function.id):
+        for survivor in whole(self._launcher.survivors_of(pool.function.id)):
             if not is_same(survivor.function, pool.function):
                 # Of another version: it finishes long inputs, or ends when nobody has claimed it.
                 if self._attempts.expects(survivor):
@@ -124,7 +125,7 @@ class Adoption:
 
     def end(self, pool: Pool) -> None:
         """End those of a function that has stopped: they would keep their places from others."""
-        for survivor in tuple(self._launcher.survivors_of(pool.function.id)):
+        for survivor in whole(self._launcher.survivors_of(pool.function.id)):
             self._fleet.kill(self._fleet.adopt(pool, survivor), "its app has stopped")
 
     def _occupy(self, container: Container, held: HeldInput) -> None:

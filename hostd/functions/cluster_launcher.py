@@ -15,6 +15,7 @@ from hostd.functions.ports import ContainerHandle, HostLauncher, Survivor
 from hostd.ids import ContainerId, FunctionId, HostId, is_guest
 from hostd.log import get_logger
 from hostd.model import FunctionDefinition
+from hostd.peer.joining import parse_address
 from hostd.runtime.events import ContainerEvents
 from hostd.runtime.launcher import Indifference
 from hostd.runtime.remote_launcher import RemoteContainer
@@ -103,6 +104,11 @@ class ClusterLauncher:
     def host_of(self, container_id: ContainerId) -> HostId:
         """Where a container runs that has not ended."""
         return self._places[container_id]
+
+    def address_of(self, host_id: HostId) -> str:
+        """Where the ranks of a gang reach a host."""
+        row = self._cluster.hosts.get(host_id)
+        return "" if row is None else parse_address(row.address)[0]
 
     def launch(
         self,

@@ -77,7 +77,7 @@ class Manner:
             batch_max=spec.batch_size_max,
             batch_wait_us=spec.batch_wait_ms * 1_000,
             is_shared=is_shared,
-            may_send_ahead=not (spec.single_use or streams or is_shared),
+            may_send_ahead=not (spec.single_use or streams or is_shared or spec.size > 1),
         )
 
 
@@ -94,9 +94,9 @@ class Pool:
         """Of its app."""
         self._clock = clock
         self.limits = Limits(
-            min_containers=spec.min_containers,
-            max_containers=spec.max_containers,
-            buffer_containers=spec.buffer_containers,
+            min_containers=spec.min_containers // spec.size,  # The limits count gangs.
+            max_containers=spec.max_containers and spec.max_containers // spec.size,
+            buffer_containers=spec.buffer_containers // spec.size,
             scaledown_window_us=round(spec.scaledown_window_s * 1e6),
             single_use=spec.single_use,
         )

@@ -453,7 +453,7 @@ class Engine:
         self, container_id: ContainerId, stream: str, text: bytes, at_us: int
     ) -> None:
         """It wrote a line: to those who watch, and to the log store."""
-        container = self.fleet.containers.get(container_id)
+        container, ranks = self.fleet.find(container_id), self.fleet.gangs.members.get(container_id)
         if container is None:
             return
         head = container.speaker
@@ -464,6 +464,7 @@ class Engine:
             text=text.decode(errors="replace"),
             call_id=head.call.id if head is not None else None,
             input=head.index if head is not None else None,
+            rank=msgspec.UNSET if ranks is None else ranks.ids.index(container_id),
         )
         self.apps.log(container, line)
 

@@ -14,6 +14,8 @@ from dataclasses import replace
 from functools import partial
 from typing import assert_never
 
+from msgspec import UNSET
+
 from hostd.clock import Clock
 from hostd.errors import (
     BlobError,
@@ -40,13 +42,16 @@ from hostd.functions.autoscaler import START_FAILURES_MAX, backoff_us
 from hostd.functions.calls import Input
 from hostd.functions.container import Container
 from hostd.functions.dispatch import Pool
+from hostd.functions.gangs import GangParts, Ranks
 from hostd.functions.ports import ContainerLauncher, LogWriter, Survivor
 from hostd.ids import ContainerId, made_at_us, new_id
 from hostd.log import get_logger
 from hostd.model import FunctionDefinition
+from hostd.model.gangs import GangNetwork
 from hostd.runtime.events import ContainerEvents
 from hostd.scheduler.loop import Allocator
 from hostd.scheduler.plan import Placement, Reclaim, Start
+from hostd.scheduler.ranks import form_gang
 from hostd.scheduler.reclaim import Reclaimable
 from hostd.scheduler.timers import Timers
 
@@ -96,6 +101,8 @@ class Fleet:
         """Containers that only wait for calls they made; see ``nesting``."""
         self.waiting_peak = 0
         self.containers: dict[ContainerId, Container] = {}
+        """Of a gang its rank 0."""
+        self.gangs = GangParts(launcher, allocator, events, clock, timers, logs)
         self.starting = 0
         self.started = 0
         self._empty = asyncio.Event()
@@ -104,6 +111,11 @@ class Fleet:
     def containers_max(self) -> int:
         """On all hosts together."""
         return self.allocator.ledger.capacity.containers
+
+    def find(self, container_id: ContainerId) -> Container | None:
+        """A container that has not ended; for a rank of a gang its rank 0."""
+        ranks = self.gangs.members.get(container_id)
+        return self.containers.get(container_id if ranks is None else ranks.ids[0])
 
     def check_possible(self, function: FunctionDefinition) -> None:
         """Refuse what no host could ever run: NoCapacityError."""
@@ -175,7 +187,7 @@ class Fleet:
 
     def reclaim(self, order: Reclaim) -> None:
         """End one of them: at once if it is idle, else after its inputs."""
-        container = self.containers.get(ContainerId(order.allocation_id))
+        container = self.find(ContainerId(order.allocation_id))
         reason = f"{order.request.title} needs its place"
         if container is not None and container.in_flight:
             self.drain(container, reason)
@@ -195,7 +207,12 @@ class Fleet:
 
     def _launch(self, pool: Pool, start: Start) -> None:
         container_id, now_us = ContainerId(new_id("ct")), self._clock.monotonic_us()
-        (placement,) = start.placements
+        gang, placements, spec = None, list(start.placements), pool.function.spec
+        if spec.nodes is not UNSET:
+            network: GangNetwork = "host" if spec.needs else "own"
+            gang, placements = form_gang(placements, network, self._launcher.address_of)
+            container_id = gang.members[0].container_id
+        placement = placements[0]
         self.allocator.take(container_id, start.request, placement)
         wall_us = made_at_us(container_id, self._clock.wall_us())
         container = Container(container_id, pool, now_us=now_us, wall_us=wall_us)
@@ -212,8 +229,13 @@ class Fleet:
         if self._logs is not None:
             self._logs.begin(container_id, pool.function.app_id, pool.function.base_id)
         self._announce(container, container.state)
-        function = replace(pool.function, owner=start.request.owner, author=pool.owner)
-        container.handle = self._launcher.launch(container_id, function, self._events, placement)
+        function = replace(pool.function, owner=start.request.owner, author=pool.owner, gang=gang)
+        if gang is not None:
+            container.handle = Ranks(self.gangs, function).launch(start.request, placements)
+        else:
+            container.handle = self._launcher.launch(
+                container_id, function, self._events, placement
+            )
 
     def adopt(self, pool: Pool, survivor: Survivor) -> Container:
         """Take a container that began under an earlier scheduler; it is ready."""
@@ -227,9 +249,12 @@ class Fleet:
         pool.adopted(container, now_us)
         if self._logs is not None:
             self._logs.begin(container_id, pool.function.app_id, pool.function.base_id)
-        container.handle = self._launcher.resume(container_id, self._events)
-        container.host_id = host_id = self._launcher.host_of(container_id)
         request = requests.next_request(pool, 1, at_us=0)
+        if survivor.function.gang is not None:
+            container.handle = Ranks(self.gangs, survivor.function).resume(request)
+        else:
+            container.handle = self._launcher.resume(container_id, self._events)
+        container.host_id = host_id = self._launcher.host_of(container_id)
         age_us = now_us - survivor.inputs[0].sent_us if survivor.inputs else 0
         placement = Placement(host_id, tuple(survivor.gpus))
         self.allocator.adopt(container_id, request, placement, age_us=age_us)
@@ -316,7 +341,9 @@ class Fleet:
         """Leave all to the next scheduler and hear nothing of them any more; their ids."""
         containers, self.containers = self.containers, {}
         for container in containers.values():
-            if container.handle is not None:
+            if isinstance(container.handle, Ranks):
+                container.handle.leave()
+            elif container.handle is not None:
                 self._launcher.leave(container.id, self._events)
             self._launcher.gone(container.id)
             self.allocator.release(container.id)
@@ -410,7 +437,7 @@ class Fleet:
         for container in self.containers.values():
             allocation.check(container.allocation)
             held = self.allocator.ledger.allocations[container.id]
-            assert held.is_starting == container.allocation.is_launching, container.id
+            assert held.members > 1 or held.is_starting == container.allocation.is_launching
             assert held.is_lending == container.is_waiting, container.id
             assert container.pool.containers.get(container.id) is container, container.id
             assert (container.start_timer is not None) == container.allocation.is_launching

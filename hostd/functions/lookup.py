@@ -133,26 +133,39 @@ class Lookup:
 
     def containers(self, everything: bool = False) -> list[ContainerInfo]:
         """Live containers, newest first; with ``everything`` also those that ended lately."""
-        live = [container_info(each) for each in reversed(self._engine.fleet.containers.values())]
+        live = [
+            e for one in reversed(self._engine.fleet.containers.values()) for e in self._ranks(one)
+        ]
         return [*live, *reversed(self._engine.ended.values())] if everything else live
 
     def container(self, ref: str) -> ContainerInfo:
         """A container by id or unique prefix; NotFoundError, ConflictError."""
-        live, ended = self._engine.fleet.containers, self._engine.ended
-        found = ContainerId(whole_id(ref, [*live, *ended], "container") or ref)
-        if found in live:
-            return container_info(live[found])
+        fleet, ended = self._engine.fleet, self._engine.ended
+        known = {**fleet.containers, **fleet.gangs.members, **ended}
+        found = ContainerId(whole_id(ref, known, "container") or ref)
+        if (live := fleet.find(found)) is not None:
+            for each in self._ranks(live):
+                if each.id == found:
+                    return each
         if found in ended:
             return ended[found]
         raise NotFoundError(f"container {ref} does not exist, or ended long ago")
 
+    def _ranks(self, container: Container) -> list[ContainerInfo]:
+        """The container, or the ranks of its gang."""
+        info, ranks = container_info(container), self._engine.fleet.gangs.members.get(container.id)
+        return [info] if ranks is None else ranks.infos(info)
+
     def live_container(self, ref: str) -> Container:
         """A container that has not ended; NotFoundError, ConflictError."""
-        live = self._engine.fleet.containers
-        found = whole_id(ref, live, "container")
+        fleet = self._engine.fleet
+        live = (
+            {**fleet.containers, **fleet.gangs.members} if fleet.gangs.members else fleet.containers
+        )
+        found = fleet.find(ContainerId(whole_id(ref, live, "container") or ""))
         if found is None:
             raise NotFoundError(f"container {ref} does not exist, or has ended")
-        return live[ContainerId(found)]
+        return found
 
     # --- calls ---------------------------------------------------------------------------------
 

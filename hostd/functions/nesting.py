@@ -64,7 +64,7 @@ class Nesting:
             NotFoundError: the container has ended.
             ResourceExhaustedError: too deep, or too many containers wait.
         """
-        container = self._fleet.containers.get(container_id)
+        container = self._fleet.find(container_id)
         if container is None:
             raise NotFoundError(f"container {container_id} has ended")
         for token, entry in container.in_flight.items():

@@ -133,6 +133,9 @@ class ContainerLauncher(Protocol):
     def host_of(self, container_id: ContainerId) -> HostId:
         """Where a container runs that has not ended."""
 
+    def address_of(self, host_id: HostId) -> str:
+        """Where the ranks of a gang reach a host."""
+
     def gone(self, container_id: ContainerId) -> None:
         """A container has ended, or was left; once."""
 

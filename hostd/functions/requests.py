@@ -8,6 +8,7 @@ from hostd.functions.allocation import Phase
 from hostd.functions.calls import Input
 from hostd.functions.container import Container
 from hostd.functions.dispatch import Pool
+from hostd.functions.gangs import Ranks
 from hostd.model import FunctionDefinition, FunctionSpec
 from hostd.model.allocations import AllocationKind
 from hostd.model.apps import JOB_MODULE
@@ -41,15 +42,19 @@ def request_of(
         app_id=function.app_id,
         demand=Demand(cpu=spec.cpu or 0.0, memory_mib=spec.memory_mib or 0, gpu=tuple(spec.gpu)),
         constraints=Constraints(
-            hosts=tuple(spec.hosts), labels=tuple(spec.labels.items()), disk_mib=spec.disk_mib or 0
+            hosts=tuple(spec.hosts),
+            labels=tuple(spec.labels.items()),
+            disk_mib=spec.disk_mib or 0,
+            needs=spec.needs,
         ),
         cloud=wish_of(spec),
         tier=tier,
+        count=spec.size,
         copies=copies,
         image=function.layers[-1],
         time_limit_s=spec.timeout_s if spec.single_use else None,
         yields_within_s=None if spec.min_containers or spec.inputs_max > 1 else spec.timeout_s,
-        is_paced=True,
+        is_paced=spec.size == 1,  # A gang may need more starts at once than a host allows.
     )
 
 
@@ -101,9 +106,10 @@ def reclaimable(containers: Iterable[Container]) -> list[Reclaimable]:
             first = next(iter(pool.line), None if pool.is_shared else container.head)
             holders[pool] = Holder(
                 request_id=pool.function.id,
-                ready=pool.ready,
-                kept=pool.limits.min_containers,
+                ready=pool.ready * pool.function.spec.size,
+                kept=pool.limits.min_containers * pool.function.spec.size,
                 next_input_at_us=None if first is None else _came_at_us(first),
             )
-        found.append(Reclaimable(stage, order, container.id, holders[pool]))
+        ids = container.handle.ids if isinstance(container.handle, Ranks) else (container.id,)
+        found += (Reclaimable(stage, order, each, holders[pool]) for each in ids)
     return found

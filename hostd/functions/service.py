@@ -266,7 +266,7 @@ class Scheduler:
         """
         if container_id in self.job_containers:
             return self.job_containers[container_id][0]
-        container = self._engine.fleet.containers.get(container_id)
+        container = self._engine.fleet.find(container_id)
         if container is None:
             raise ConnectionError(f"container {container_id} has ended, or is not taken over yet")
         return container.pool.function
@@ -289,7 +289,7 @@ class Scheduler:
 
     def owners_of(self, container_id: ContainerId) -> set[str]:
         """The owners of a function container's app and of its inputs; of other containers none."""
-        container = self._engine.fleet.containers.get(container_id)
+        container = self._engine.fleet.find(container_id)
         if container is None:
             return set()
         return {container.pool.owner, *(each.call.owner for each in container.in_flight.values())}
@@ -560,7 +560,7 @@ class Scheduler:
 
     def has_container(self, container_id: ContainerId) -> bool:
         """Whether this is a container that has not ended."""
-        return container_id in self._engine.fleet.containers or container_id in self.job_containers
+        return bool(self._engine.fleet.find(container_id)) or container_id in self.job_containers
 
     def stop_container(self, container_id: ContainerId, reason: str = "stopped by request") -> None:
         """End a container; its input, if it has one, runs again elsewhere.

@@ -17,19 +17,23 @@ def update_limits(engine: Engine, pool: Pool, update: AutoscalerUpdate) -> None:
     Raises:
         InvalidError: the minimum would be above the maximum.
     """
-    changes = {
+    size = pool.function.spec.size
+    counts = {
         "min_containers": update.min_containers,
         "max_containers": update.max_containers,
         "buffer_containers": update.buffer_containers,
-        "scaledown_window_us": _microseconds(update.scaledown_window_s),
     }
+    if odd := [key for key, count in counts.items() if (count or 0) % size]:
+        raise InvalidError(f"{odd[0]} of {pool.name} must be a multiple of its size={size}")
+    changes = {key: count and count // size for key, count in counts.items()}
+    changes["scaledown_window_us"] = _microseconds(update.scaledown_window_s)
     given: dict[str, Any] = {key: value for key, value in changes.items() if value is not None}
     limits = replace(pool.limits, **given)
     most = limits.max_containers
     if most is not None and limits.min_containers > most:
         raise InvalidError(
-            f"min_containers would be {limits.min_containers} and max_containers {most}"
-            f" for {pool.name}"
+            f"min_containers would be {limits.min_containers * size} and max_containers"
+            f" {most * size} for {pool.name}"
         )
     pool.limits = limits
     if most is not None:
@@ -66,7 +70,7 @@ def details(pool: Pool) -> FunctionDetails:
         name=spec.name,
         app_id=pool.function.app_id,
         image_id=spec.image_id,
-        containers=len(pool.containers),
+        containers=len(pool.containers) * spec.size,
         inputs_queued=pool.queued,
         inputs_running=pool.running,
         is_generator=spec.is_generator,
@@ -77,9 +81,9 @@ def details(pool: Pool) -> FunctionDetails:
         gpu=list(spec.gpu),
         timeout_s=spec.timeout_s,
         max_retries=spec.retries.max_retries,
-        min_containers=limits.min_containers,
-        max_containers=limits.max_containers,
-        buffer_containers=limits.buffer_containers,
+        min_containers=limits.min_containers * spec.size,
+        max_containers=limits.max_containers and limits.max_containers * spec.size,
+        buffer_containers=limits.buffer_containers * spec.size,
         scaledown_window_s=limits.scaledown_window_us / 1e6,
     )
 

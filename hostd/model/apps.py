@@ -11,6 +11,7 @@ from hostd.ids import AppId, Digest, FunctionId, ImageId
 from hostd.model.base import CallbackURL, DigestText, EnvMap, Name, Record, Reply
 from hostd.model.cloud import CloudName, Regions
 from hostd.model.files import SourceFile
+from hostd.model.gangs import NODES_MAX, Gang, needs_of
 from hostd.model.hosts import LabelMap
 from hostd.model.objects import HostMount, Mount
 from hostd.model.schedules import Schedule
@@ -116,6 +117,10 @@ class FunctionSpec(Record, frozen=True, kw_only=True):
     Absent: ``auto``, and not written, so that hosts that wait for their upgrade can read it."""
     regions: Regions | UnsetType = UNSET
     """It runs in a pool of one of these: ``eu``, ``us-east``, ``us-east-1``."""
+    nodes: Annotated[int, Meta(ge=1, le=NODES_MAX)] | UnsetType = UNSET
+    """Clustered: each input runs in a gang of so many containers."""
+    rdma: bool | UnsetType = UNSET
+    """The gang has the network and the InfiniBand devices of its hosts."""
     disk_mib: Annotated[int, Meta(ge=1, le=1 << 30)] | None = None
     """Free on its host when it starts, and the most that it may write outside of volumes."""
     pids_max: Annotated[int, Meta(ge=8, le=1 << 20)] = PIDS_OF_HOST
@@ -149,11 +154,32 @@ class FunctionSpec(Record, frozen=True, kw_only=True):
     def __post_init__(self) -> None:
         if self.cloud == "only" and any(isinstance(each, HostMount) for each in self.mounts):
             raise ValueError("a function with a directory of the host cannot run only in the cloud")
+        if self.nodes is UNSET:
+            return
+        if self.batch_size_max or self.block_network or (self.size > 1 and self.cloud == "only"):
+            raise ValueError("a clustered function has no batches, block_network or cloud='only'")
+        if any(
+            n % self.size
+            for n in (self.min_containers, self.max_containers or 0, self.buffer_containers)
+        ):
+            raise ValueError(
+                f"min_, max_ and buffer_containers must be multiples of size={self.size}"
+            )
+
+    @property
+    def size(self) -> int:
+        """The containers that one input runs in."""
+        return 1 if self.nodes is UNSET else self.nodes
+
+    @property
+    def needs(self) -> tuple[str, ...]:
+        """The settings that its hosts must have."""
+        return needs_of("own", rdma=self.rdma is True)
 
     @property
     def has_memory_snapshot(self) -> bool:
-        """Whether it asks for ``enable_memory_snapshot``."""
-        return self.env.get(MEMORY_SNAPSHOT) == "1"
+        """Whether it has ``enable_memory_snapshot``; the imports of a rank depend on its gang."""
+        return self.env.get(MEMORY_SNAPSHOT) == "1" and self.nodes is UNSET
 
 
 Tags = Annotated[dict[Name, Annotated[str, Meta(max_length=256)]], Meta(max_length=64)]
@@ -348,6 +374,8 @@ class FunctionDefinition:
     """Set for one container: of the call for which it is started."""
     author: str = field(default="", compare=False)
     """Set for one container: the owner of its app, who has named its mounts."""
+    gang: Gang | None = field(default=None, compare=False)
+    """Set for one container of a clustered function."""
 
     @property
     def base_id(self) -> FunctionId:

@@ -40,6 +40,9 @@ class ContainerInfo(Reply, frozen=True, kw_only=True):
     reason: str = ""
     owner: str = ""
     """Of that call, else of its app."""
+    gang_id: str | msgspec.UnsetType = msgspec.UNSET
+    rank: int | msgspec.UnsetType = msgspec.UNSET
+    """Both of a rank of a gang."""
 
 
 class ContainerProcess(Reply, frozen=True, kw_only=True):

@@ -19,6 +19,7 @@ import shutil
 import signal
 import socket
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -46,6 +47,7 @@ from hostd.runtime.attachments import Attached
 from hostd.runtime.ending import Stage, Tail, Verdict, exit_error, with_tail
 from hostd.runtime.events import LOST, ContainerEvents
 from hostd.runtime.function_spec import entrypoint_of, held_by, memory_limit_bytes, setup_of
+from hostd.runtime.gang_variables import gang_defaults, gang_variables
 from hostd.runtime.job_spec import end_within_s, in_job_terms
 from hostd.runtime.phases import PhaseTimer
 from hostd.runtime.runner_link import Hello, Ready, RunnerLink, RunnerSocket
@@ -303,7 +305,11 @@ class FunctionContainer(Workload):
     async def make_spec(self, root: RootFS, attached: Attached) -> ContainerSpec:
         """The container that runs the runner."""
         self._tell_creating()
-        return await finish_in_thread(lambda: self._prepare(root.path, attached))
+        spec = await finish_in_thread(lambda: self._prepare(root.path, attached))
+        if (gang := self._function.gang) is None:
+            return spec
+        defaults = gang_defaults(gang, self.id, gpus=len(self._allocation.held.gpus))
+        return replace(spec, env={**defaults, **spec.env, **gang_variables(gang, self.id)})
 
     def _tell_creating(self) -> None:
         if not self._is_creating:

@@ -80,6 +80,8 @@ def setup_of(function: FunctionDefinition) -> Setup:
         mounts=function.spec.mounts,
         author=function.author,
         gpu_wait_s=None,
+        gang=function.gang,
+        needs=function.spec.needs,
     )
 
 

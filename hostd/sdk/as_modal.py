@@ -79,7 +79,6 @@ _OTHER_NAMES = {
     "VolumeInfo": "objects.ObjectInfo",
     "VolumeManager": "objects.ObjectManager",
     "VolumeUploadContextManager": "volume_upload.BatchUpload",
-    "clustered": "modal_experimental.clustered",
     "deploy_app": "modal_experimental.deploy_app",
     "run_app": "modal_experimental.run_app",
 }
@@ -130,7 +129,7 @@ def _names(submodule: str) -> list[str]:
 
     names = {name for home in _homes(submodule) or [hostd] for name in dir(home)}
     if not submodule:
-        names = {*hostd._HOMES, "Client", "Error", "clustered", "billing", "experimental", "types"}
+        names = {*hostd._HOMES, "Client", "Error", "billing", "experimental", "types"}
     return sorted(name for name in {*names, *absent_names(submodule)} if name[0] != "_")
 
 

@@ -47,13 +47,14 @@ IGNORED = {
     "Poetry's current installer is used": "Image.poetry_install_from_file(old_installer)",
     "it returns when the volumes are reloaded": "Sandbox.reload_volumes(timeout)",
     "a run has one version, and its output is shown": "run_app(deployment_strategy,stream_output)",
+    "`labels=` chooses hosts that are linked by NVLink": "experimental.clustered(fabric_size)",
     "no progress is reported": "Volume.read_file_into_fileobj(progress_cb)",
 }
 REFUSED = {
-    "a call runs in one container, on one host; `gpu=` can give it all GPUs of that host": """
-        clustered(size,rdma) experimental.clustered(size,rdma,fabric_size) Cluster cluster.*
+    "`hosts=` and `labels=` say where it runs, and it waits in the queue like all work": """
         experimental.localized partial_function.localized experimental.ClusterReservation
         experimental.ClusterReservationTask experimental.list_cluster_reservations""",
+    "Modal has no other way either: every rank gets the input": "experimental.clustered(broadcast)",
     "requests with the same `Modal-Session-Id` header reach the same container without it": """
         sessioned Server.sessions types.ServerSessionCredentials""",
     "Modal has removed it too; use `fastapi_endpoint`": "web_endpoint",
@@ -141,7 +142,7 @@ RENAMED = {
     },
 }
 """By method: Modal's names of its parameters, and ours."""
-HARMLESS = {"allow_pickle": True, "include_source": True, "stream_output": True}
+HARMLESS = {"broadcast": True, "allow_pickle": True, "include_source": True, "stream_output": True}
 """The value of a keyword that asks for nothing, where that is not an empty or false one."""
 _FORMER = {
     "keep_warm": "min_containers=",

@@ -321,6 +321,12 @@ def check_sharing(name: str, fields: dict[str, object], *, streams: bool) -> Non
     is_batched, is_shared = fields.get("batch_size_max"), fields.get("inputs_max", 1) != 1
     if is_batched and streams:
         raise InvalidError(f"{name} is a generator: @batched cannot gather its values")
+    if "nodes" in fields and (is_batched or fields.get("block_network")):
+        raise InvalidError(f"{name} is @clustered: it cannot be @batched or have block_network")
+    size = fields.get("nodes", 1)
+    for key in ("min_containers", "max_containers", "buffer_containers"):
+        if isinstance(count := fields.get(key), int) and isinstance(size, int) and count % size:
+            raise InvalidError(f"{name} has {key}={count}, expected a multiple of its size={size}")
     if is_batched and is_shared:
         raise InvalidError(f"{name} has both @batched and @concurrent", hint="choose one of them")
     if fields.get("single_use") and (is_batched or is_shared):

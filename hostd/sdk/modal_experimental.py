@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import os
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
+from hostd.sdk import clusters
 from hostd.sdk.app import App
 from hostd.sdk.arguments import with_modal_keywords
 from hostd.sdk.context import environment_of
-from hostd.sdk.marks import NOTES, own_notes
-from hostd.sdk.options import CONTAINERS_MAX, whole_number
 from hostd.sdk.twin import Both, also_in_loops
 
 if TYPE_CHECKING:
@@ -20,12 +18,13 @@ if TYPE_CHECKING:
 
 
 class ClusterInfo(NamedTuple):
-    """The containers of a clustered call: this one alone."""
+    """The containers of a clustered call, by rank."""
 
     rank: int
     cluster_id: str
     container_ips: list[str]
     container_ipv4_ips: list[str]
+    fabric_ids: list[str]
 
 
 class AppInfo(NamedTuple):
@@ -39,25 +38,25 @@ class AppInfo(NamedTuple):
 def clustered(
     size: int, broadcast: bool = True, rdma: bool = False, fabric_size: int | None = None
 ) -> Callable[[Any], Any]:
-    """A cluster of one is a function; a larger one is refused when its app starts."""
-    whole_number("size", size, 1, CONTAINERS_MAX)
+    """``hostd.clustered``."""
+    from hostd.sdk.differences import ignore, refusal
 
-    def decorate(raw: Any) -> Any:
-        if size > 1 or rdma:
-            setattr(raw, NOTES, {**own_notes(raw), "cluster_size": size})
-        return raw
-
-    return decorate
+    if not broadcast:
+        raise refusal("experimental.clustered", "broadcast")
+    ignore("experimental.clustered", fabric_size=fabric_size)
+    return clusters.clustered(size=size, rdma=rdma)
 
 
 def get_cluster_info() -> ClusterInfo:
-    """Where this container stands in its cluster of one."""
-    return ClusterInfo(0, os.environ.get("HOSTD_CONTAINER_ID", ""), ["::1"], ["127.0.0.1"])
+    """Where this container stands in its cluster."""
+    own = clusters.Cluster.from_context()
+    addresses = own.container_ips(), own.container_ips("ipv4")
+    return ClusterInfo(own.container_rank(), own.object_id, *addresses, [])
 
 
 def get_fabric_peers() -> list[int]:
-    """The ranks of a cluster of one."""
-    return [0]
+    """The ranks whose GPUs share memory with this one's across hosts: itself."""
+    return [clusters.Cluster.from_context().container_rank()]
 
 
 @Both

@@ -199,7 +199,7 @@ def _check_class(raw: type) -> None:
             f"server {raw.__name__} has the method or parameter {min(others)}",
             hint="a server has enter and exit hooks only; @app.cls() with @web_server has more",
         )
-    if own_notes(raw):
+    if own_notes(raw).keys() - {"nodes", "rdma"}:
         raise InvalidError(
             f"server {raw.__name__} has @concurrent", hint="@app.server(target_concurrency=...)"
         )

@@ -151,11 +151,6 @@ class Session:
 
     def prepare(self) -> list[dict[str, object]]:
         """Build images and upload code; what the host must know of the functions."""
-        for function in self._functions:
-            if "cluster_size" in function.fields:
-                from hostd.sdk.differences import refusal
-
-                raise refusal("clustered", "size")
         if any(f.includes_source and f.__module__ == "__main__" for f in self._functions):
             bring_script()
         image_ids = self._build_images()

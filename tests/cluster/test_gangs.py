@@ -11,10 +11,11 @@ import sys
 import pytest
 
 import hostd
+from hostd.errors import Error
 from tests.cluster.jobs import WAITS, pids_of, restart
 from tests.cluster.lab import Lab, wait_for
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.cluster, pytest.mark.root, pytest.mark.long]
 
 # Each rank sends a megabyte to each other one, by name and by IPv6, on ports of their choice.
 ALL_TO_ALL = """
@@ -71,7 +72,8 @@ def lab(tmp_path_factory):
 
 
 @pytest.fixture(autouse=True)
-def _nothing_stays(lab):
+def _leaves_nothing(lab):
+    """No job stays; daemons are started anew."""
     yield
     for job in hostd.Job.list(client=lab.leader().client()):
         job.cancel()
@@ -230,5 +232,5 @@ else:
     assert done.returncode == 0, done.stderr
     assert texts(job, 0)[0] in (lab.address(1), lab.address(2))
     assert texts(job, 1) == ["rdma_cm uverbs0 b'\\x00'"]
-    with pytest.raises(hostd.Error, match="no room for 3"):
+    with pytest.raises(Error, match="no room for 3"):
         submit(lab, "true", network="host")

@@ -1,6 +1,7 @@
 """A web server that the user's function starts: bytes go to its port and back, untouched."""
 
 import asyncio
+import os
 import time
 from socket import create_connection
 
@@ -16,7 +17,8 @@ class OwnServer:
         function()
         self._port = port
         deadline = time.monotonic() + startup_timeout_s
-        while True:
+        # Of a clustered server only rank 0 gets requests.
+        while "HOSTD_GANG_ID" not in os.environ or os.environ["NODE_RANK"] == "0":
             try:
                 create_connection(("127.0.0.1", port), POLL_S * 10).close()
                 return
