@@ -62,6 +62,7 @@ def _columns(job: JobRow, attempt: JobAttemptRow, curve: Curve) -> AttemptCurves
         container_id=attempt.container_id,
         index=attempt.position if job.terms.array else None,
         number=attempt.number,
+        rank=attempt.rank if attempt.gang else None,
         at_us=[curve.since_us + end_ms * 1_000 for end_ms in ends_ms],
         cpu=[round(each.cpu, 3) for each in points],
         memory_bytes=[round(each.memory_mib * 2**20) for each in points],

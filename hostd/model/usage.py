@@ -45,6 +45,7 @@ class AttemptCurves(Reply, frozen=True, kw_only=True):
     index: int | None
     """In the array."""
     number: int
+    rank: int | None = None
     at_us: list[int]
     cpu: list[float]
     """Busy cores."""

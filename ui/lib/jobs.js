@@ -24,7 +24,7 @@ export const gpusOf = (job) => job.gpu.map((/** @type {string} */ wish) => {
 }).join(" or ");
 
 /** @param {any} job */
-export const coresOf = (job) => [`${job.cpu} ${job.cpu === 1 ? "core" : "cores"}`, job.memory_mib && bytes(job.memory_mib * 2 ** 20)].filter(Boolean).join(", ");
+export const coresOf = (job) => [`${job.cpu} ${job.cpu === 1 ? "core" : "cores"}`, job.memory_mib && bytes(job.memory_mib * 2 ** 20)].filter(Boolean).join(", ") + (job.nodes > 1 ? ` on each of ${job.nodes} nodes` : "");
 
 /** Whole seconds, and without a last unit that is zero. @param {number} seconds */
 export const span = (seconds) => (seconds < 60 ? `${Math.max(0, Math.round(seconds))} s` : duration(Math.round(seconds) * 1e6).replace(/ 0 \w+$/, ""));

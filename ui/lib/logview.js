@@ -17,7 +17,7 @@ const CONTROLS = /\x1b\[[0-?]*[ -/]*[@-~]|\x1b\][^\x07\x1b]*(?:\x07|\x1b\\)?|\x1
 /** What a terminal would show in the end: progress bars write over their line. @param {string} text */
 export const plain = (text) => text.slice(text.replace(/\r+$/, "").lastIndexOf("\r") + 1).replace(CONTROLS, "");
 
-/** @typedef {{at_us: number, container_id: string, stream: string, text: string, input?: number}} Line */
+/** @typedef {{at_us: number, container_id: string, stream: string, text: string, input?: number, rank?: number}} Line */
 
 /** Lines in blocks; a block that did not change is not drawn again. */
 export class Lines {
@@ -53,8 +53,8 @@ export class Lines {
   }
 }
 
-/** @param {{of: string, ofTasks?: boolean}} props of: id of an app, call, job, container or build; ofTasks: lines name their task */
-export function LogView({ of, ofTasks }) {
+/** @param {{of: string, ofTasks?: boolean, ranks?: number}} props of: id of an app, call, job, container or build; ofTasks: lines name their task; ranks: of a gang */
+export function LogView({ of, ofTasks, ranks = 0 }) {
   const lines = useRef(new Lines());
   const frame = useRef(/** @type {HTMLElement | null} */ (null));
   const [, redraw] = useState(0);
@@ -64,7 +64,8 @@ export function LogView({ of, ofTasks }) {
   const [follow, setFollow] = useState(true);
   const [older, setOlder] = useState("more");
   const [round, setRound] = useState(0);
-  const address = (/** @type {Record<string, string | number>} */ more) => `/api/v1/logs/${encodeURIComponent(of)}?${new URLSearchParams({ tail: String(PAGE), ...(text && { text }), ...more })}`;
+  const [rank, setRank] = useState("");
+  const address = (/** @type {Record<string, string | number>} */ more) => `/api/v1/logs/${encodeURIComponent(of)}?${new URLSearchParams({ tail: String(PAGE), ...(text && { text }), ...(rank && { rank }), ...more })}`;
   useEffect(() => {
     const timer = setTimeout(() => setText(typed), TYPING_MS);
     return () => clearTimeout(timer);
@@ -78,7 +79,7 @@ export function LogView({ of, ofTasks }) {
     setOlder("more");
     followLog(address, stop.signal, (line) => (mine.add(line), draw())).then(draw, (error) => stop.signal.aborted || setProblem(error.message));
     return () => (stop.abort(), clearTimeout(timer));
-  }, [of, text, round]);
+  }, [of, text, rank, round]);
   useEffect(() => {
     if (follow && frame.current) frame.current.scrollTop = frame.current.scrollHeight;
   });
@@ -112,6 +113,8 @@ export function LogView({ of, ofTasks }) {
   return html`<section class="logs" aria-label="Log">
     <div class="toolbar">
       <input type="search" placeholder="Search the whole log" aria-label="Search the whole log" value=${typed} onInput=${(/** @type {any} */ e) => setTyped(e.target.value)} />
+      ${ranks > 1 ? html`<select aria-label="Rank" onChange=${(/** @type {any} */ e) => setRank(e.target.value)}><option value="">All ranks</option>
+        ${Array.from({ length: ranks }, (_, each) => html`<option value=${each}>Rank ${each}</option>`)}</select>` : null}
       <span class="muted">${digits(shown.count)} lines${follow ? ", following" : ""}</span>
       ${follow ? null : html`<button class="quiet" onClick=${() => (setFollow(true), older === "full" && setRound(round + 1))}>Jump to the newest</button>`}
       <a class="button" href=${address({ tail: 1_000_000 })} download=${`${of}.jsonl`}>Download</a>
@@ -119,7 +122,7 @@ export function LogView({ of, ofTasks }) {
     <div class="lines" ref=${frame} onScroll=${onScroll} tabindex="0" role="log">
       ${problem ? html`<p class="muted">${problem}</p>` : !shown.count ? html`<p class="muted">No lines ${text ? "with this" : "yet"}</p>` : null}
       ${older === "busy" ? html`<p class="muted">Reading earlier lines</p>` : null}
-      ${shown.blocks.filter((block) => !later.has(block)).map((block) => (block.drawn ??= html`<div key=${block.id} class="block">${block.lines.map((line) => html`<div class=${line.stream}><time>${moment(line.at_us).slice(11)}</time>${named ? html`<i>${line.container_id.slice(-4)}</i>` : ofTasks && line.input != null ? html`<i>${line.input}</i>` : null}<span>${plain(line.text)}</span></div>`)}</div>`))}
+      ${shown.blocks.filter((block) => !later.has(block)).map((block) => (block.drawn ??= html`<div key=${block.id} class="block">${block.lines.map((line) => html`<div class=${line.stream}><time>${moment(line.at_us).slice(11)}</time>${named ? html`<i>${line.container_id.slice(-4)}</i>` : ofTasks && line.input != null ? html`<i>${line.input}</i>` : null}${line.rank != null ? html`<i>rank ${line.rank}</i>` : null}<span>${plain(line.text)}</span></div>`)}</div>`))}
     </div>
   </section>`;
 }

@@ -39,7 +39,7 @@ export default function Job({ id }) {
         ["Time", job.run_s == null ? `at most ${span(job.time_s)}` : `${span(job.run_s)}${job.left_s == null ? "" : `, ${span(job.left_s)} left`}`], ["Ended", job.ended_at_us && html`<${Ago} at=${job.ended_at_us} />`],
       ]} />
       <${Tabs} tabs=${tabs} chosen=${tab} choose=${(/** @type {string} */ to) => setQuery({ tab: to })} />
-      ${tab === "log" ? html`<${LogView} key=${run.current.number} of=${job.id} ofTasks=${isArray} />` : html`<${parts[tab]} job=${job} />`}`}<//>
+      ${tab === "log" ? html`<${LogView} key=${run.current.number} of=${job.id} ofTasks=${isArray} ranks=${job.nodes} />` : html`<${parts[tab]} job=${job} />`}`}<//>
   <//>`;
 }
 
@@ -51,7 +51,7 @@ const About = ({ job }) => html`<${Facts} rows=${[
 ]} /><h2>Command</h2><pre class="text whole">${commandLine(job.command)}</pre>`;
 
 /** @param {any} attempt */
-const nameOf = (attempt) => (attempt.index == null ? `attempt ${attempt.number}` : `task ${attempt.index}, attempt ${attempt.number}`);
+const nameOf = (attempt) => (attempt.index == null ? `attempt ${attempt.number}` : `task ${attempt.index}, attempt ${attempt.number}`) + (attempt.rank == null ? "" : `, rank ${attempt.rank}`);
 
 /** @param {{job: any}} props */
 function Curves({ job }) {
@@ -90,6 +90,7 @@ function Attempts({ job }) {
   const columns = [
     ...(job.array ? [{ name: "Task", by: (/** @type {any} */ each) => each.index, of: (/** @type {any} */ each) => html`<a href=${`/jobs/${whole}_${each.index}`}>task ${each.index}</a>` }] : []),
     { name: "Attempt", right: true, of: (/** @type {any} */ each) => each.number },
+    ...(job.nodes ? [{ name: "Rank", right: true, by: (/** @type {any} */ each) => each.rank, of: (/** @type {any} */ each) => each.rank }] : []),
     { name: "Outcome", by: (/** @type {any} */ each) => each.outcome, of: (/** @type {any} */ each) => html`<${State} state=${each.waits_until_us ? "unreachable" : each.outcome.replaceAll("_", "-")} />` },
     { name: "Why", grow: true, of: (/** @type {any} */ each) => html`<span title=${each.reason}>${each.reason}</span>` },
     { name: "Host", wide: true, by: (/** @type {any} */ each) => each.host, of: (/** @type {any} */ each) => html`<a href=${`/hosts/${each.host_id}`}>${each.host}</a>` },

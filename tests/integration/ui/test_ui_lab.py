@@ -116,6 +116,17 @@ def test_an_array_has_tasks_with_logs_and_files(tab, jobs):
     expect(other.get_by_role("link", name="Download")).to_have_count(0)
 
 
+def test_the_log_of_a_gang_is_read_by_rank(tab, users):
+    words = ("--no-files", "--nodes=2", "--cpu=0.01", "sh", "-c", "echo I am $(hostname)")
+    users.hostctl("ada", "submit", "--name=pair", *words)
+    page = tab(user="ada").open("/jobs/pair")
+    expect(page.locator("main")).to_contain_text("on each of 2 nodes")
+    for rank in range(2):
+        expect(page.locator(".lines")).to_contain_text(f"rank {rank}I am rank{rank}")
+    page.get_by_label("Rank").select_option("1")
+    expect(page.locator(".lines .stdout span")).to_have_text(["I am rank1"])
+
+
 def test_a_secret_is_shared_by_its_owner_alone(tab, users):
     users.hostctl("ada", "secret", "create", "wandb", "KEY=1")
     row = tab(user="bob").open("/secrets?user=ad").get_by_role("row").filter(has_text="wandb")
