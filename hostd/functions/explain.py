@@ -132,7 +132,7 @@ def snapshot_lines(phases_us: Mapping[str, int]) -> list[str]:
             f"try     enable_memory_snapshot=True{hooks}: loading took {span(load_us)}, and would"
             " be done once for all containers of a host"
         ]
-    if imports_us >= SLOW_LOAD_US / 10:  # A copy imports nothing.
+    if imports_us:  # A copy imports nothing.
         return ["start   no memory snapshot could be used; the log of its container says why"]
     if hooks_us > template_us:
         return ["try     @enter(snap=True) for what needs no GPU: it runs once for all containers"]

@@ -93,6 +93,10 @@ class Kernel:
         self._call("mmap", start, size, _PROT_READ_WRITE, _MAP_SHARED_FIXED_ANONYMOUS, -1, 0)
         self._ctypes.memmove(start, content, size)
 
+    def flush_streams(self) -> None:
+        """Write out what C code has buffered."""
+        self._libc.fflush(None)
+
     def pause_openmp(self, library: str) -> None:
         """End the threads of an OpenMP library; it starts new ones when it needs them."""
         loaded = self._ctypes.CDLL(library, mode=os.RTLD_NOLOAD)

@@ -47,7 +47,7 @@ class Runner:
         return load.find(request)
 
     def preload(self, fields):
-        """In a template: import, and run the hooks with ``snap=True``; LoadError."""
+        """In a template: import, and run the hooks with ``snap=True``; the object. LoadError."""
         from hostd.runner import load
 
         request = load.Request(fields)
@@ -56,6 +56,7 @@ class Runner:
             found = load.load(request, found)
             service = load.enter(request, found, self._finish, is_template=True)
         self._preloaded = found, service
+        return service and service.instance
 
     def move_to(self, connection):
         """In a copy of the template: answer on this connection; returns the cancellation."""

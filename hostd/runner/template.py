@@ -23,6 +23,7 @@ from typing import NoReturn
 from hostd.runner import load, serve, wire
 from hostd.runner.cancel import Cancellation
 from hostd.runner.inheritance import Inheritance, NotForkable
+from hostd.runner.leaving import Leaving
 from hostd.runner.namespaces import Kernel
 from hostd.runner.seeds import Seeds
 
@@ -45,7 +46,7 @@ def main(directory: str, _started_ns: int) -> None:
     try:
         kernel = Kernel()
         with seeds.watched():
-            runner.preload(frame[2])
+            instance = runner.preload(frame[2])
         serve.flush()
         inheritance.settle(kernel, own=(daemon.fileno(), kernel.pid_namespace))
     except (load.LoadError, NotForkable) as error:
@@ -53,6 +54,7 @@ def main(directory: str, _started_ns: int) -> None:
         reason = " ".join(str(error).split()).encode(errors="replace")
         daemon.sendall(reason[: wire.REASON_BYTES_MAX] + b"\n")
         os._exit(1)
+    leaving = Leaving(kernel, instance)
     gc.freeze()  # A collection in a copy would write to every page that holds an object.
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
     handlers = {number: signal.getsignal(number) for number in _RUNNER_SIGNALS}
@@ -66,7 +68,7 @@ def main(directory: str, _started_ns: int) -> None:
         if handler is not None:
             signal.signal(number, handler)
     signal.pthread_sigmask(signal.SIG_SETMASK, mask)
-    serve.main(directory, time.monotonic_ns(), runner)
+    leaving.after(lambda: serve.main(directory, time.monotonic_ns(), runner))
 
 
 def _fork_on_order(daemon: socket.socket, kernel: Kernel) -> socket.socket:

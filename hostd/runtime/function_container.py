@@ -480,7 +480,8 @@ class FunctionContainer(Workload):
     def link_ready(self, ready: Ready) -> None:
         """Its function is loaded."""
         self._phases.end("fetch_code", ready.load_begun_us)
-        self._phases.end("import", ready.load_done_us)
+        if self._template is None:  # By this ``explain`` knows an ordinary start.
+            self._phases.end("import", ready.load_done_us)
         self._phases.end("enter", ready.entered_us)
         self._stage = Stage.READY
         self._shop.under_way.end(self.id)

@@ -320,6 +320,24 @@ async def test_copies_have_their_own_gpus(host: Any) -> None:
     assert "it asked for a GPU" in box.notes
 
 
+async def test_a_copy_ends_as_an_interpreter_does(host: Any) -> None:
+    text = """
+        import atexit, ctypes, threading
+        class Last:
+            def __del__(self): print("deleted")
+        last = Last()
+        sys.kept = open(os.dup(1), "w")
+        atexit.register(print, "at exit")
+    """
+    box = await copy_of(host, defined(host, text))
+    late = "threading.Timer(0.05, print, ['thread']).start()"
+    await box.ask(f"{late}, sys.kept.write('buffered\\n'), ctypes.CDLL(None).puts(b'of C')")
+    box.send("sys.exit(5)")
+    assert (await box.events.error()).fields["exit_code"] == 5
+    lines = [text for _, text in box.events.lines]
+    assert lines == [b"thread", b"at exit", b"deleted", b"buffered", b"of C"]
+
+
 async def test_random_numbers_differ_unless_they_are_seeded(host: Any) -> None:
     text = "import random; own, seeded = random.Random(), random.Random(5)"
     draw = "random.random(), own.random(), seeded.random()"
