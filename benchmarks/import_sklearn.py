@@ -1,6 +1,7 @@
 """``import sklearn`` on the served root file system, beside the same files in a plain directory.
 
-Ways, interleaved round by round: a plain directory, and hostd's three (EROFS, tmpfs, FUSE). Each
+Ways, interleaved round by round: a plain directory, and hostd's three (EROFS, tmpfs, FUSE), the
+last also as for an image that is all here, with the kernel reading the store. Each
 round mounts a new overlay ("new container") and runs the import in a chroot, then once more
 ("warm"). With ``--cold`` the page cache is dropped before each mount, and hostd replays the trace
 of the first one. ``--together`` starts so many containers at once, each with an import of its own.
@@ -47,7 +48,7 @@ from hostd.sdk.client import Client
 from tests.daemon_process import shared_data_dir
 
 STATEMENT = "import sklearn.ensemble"
-MODES = ("erofs", "tmpfs", "fuse")
+MODES = ("erofs", "tmpfs", "fuse", "fuse_whole")
 
 
 def build_image() -> ImageId:
@@ -235,7 +236,8 @@ async def opened(name: str, image: ImageId, *, traced: bool = False) -> AsyncIte
             images=ImageStore(cas, data / "images"),
             data_dir=Path(own, "data"),
             run_dir=run_dir,
-            mode=name,
+            mode=name.removesuffix("_whole"),
+            may_hide=name == "fuse_whole",
             fetcher=Fetcher(cas, [], 5),
             traces=Book(),
         )

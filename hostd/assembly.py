@@ -294,6 +294,7 @@ class Assembly:
             mode=config.fs.mode,
             fetcher=self.fetcher,
             traces=self.traces,
+            may_hide=config.fs.fuse_bypass,
         )
         await self.fs.start(
             keep=live.union(

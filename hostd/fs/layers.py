@@ -25,7 +25,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from hostd.errors import BlobCorruptError, BlobMissingError, Error
-from hostd.fs import mounting
+from hostd.fs import mounting, whiteouts
 from hostd.fs.arrival import have_index
 from hostd.fs.fetch import Fetcher
 from hostd.fs.image import ImageStore
@@ -64,6 +64,10 @@ class Layer:
     is_ready: bool = False
     unhashed: Sequence[Digest] = ()
     """Blobs that are here and that nobody has hashed since the disk was mounted."""
+    absent: list[Digest] = field(default_factory=list)
+    """Blobs that were not here at the check; some may have come since."""
+    fits_whiteouts: bool | None = None
+    """Whether ``whiteouts.py`` can show it as it is; None: nobody asked."""
     pins: int = 0
     """Overlays that are being mounted from it just now."""
     path: Path = Path()
@@ -98,8 +102,9 @@ class ImageLayers:
         """In a thread, before anything else: go on with the mounts of an earlier daemon."""
         for entry in mounting.mounts_below(self._directory):
             image = ImageId(entry.path.name)
+            is_wanted = entry.fstype == mode and image != whiteouts.NAME
             try:
-                reader = self._images.open_index(image) if entry.fstype == mode else None
+                reader = self._images.open_index(image) if is_wanted else None
             except (Error, OSError):
                 reader = None
             if reader is None:
@@ -144,18 +149,43 @@ class ImageLayers:
         await self._evict()
         return mount_ns
 
-    async def _prepare(self, key: _Key, layer: Layer) -> int:
-        """Under the lock: check and mount, unless another caller just did."""
+    async def can_hide(self, image: ImageId, mode: KernelMode) -> bool:
+        """Whether an image can be served as ``whiteouts.py`` says; errors as ``ensure``."""
+        layer = self._layers.setdefault((image, mode), Layer())
+        self._look_for_touched_blobs()
+        async with layer.lock:
+            await self._have_checked(image, layer)
+            if layer.fits_whiteouts is None:
+                layer.fits_whiteouts = await asyncio.to_thread(self._fits_whiteouts, image, mode)
+            if layer.absent:
+                await asyncio.to_thread(self._drop_arrived, layer.absent)
+        return layer.fits_whiteouts and not layer.absent
+
+    def _fits_whiteouts(self, image: ImageId, mode: KernelMode) -> bool:
+        if mode == "tmpfs" and self._images.manifest(image).xattrs:
+            return False  # Before Linux 6.6 it takes only some of them.
+        return not whiteouts.would_hide(self._images.open_index(image))
+
+    def _drop_arrived(self, absent: list[Digest]) -> None:
+        while absent and self._cas.has(absent[-1]):
+            absent.pop()
+
+    async def _have_checked(self, image: ImageId, layer: Layer) -> None:
+        """Under the lock."""
         while not layer.is_checked:
             # Set before the check: a change that is noticed meanwhile takes it back.
             layer.is_checked = True
             try:
-                layer.unhashed = await self._check(key[0])
+                layer.absent, layer.unhashed = await self._check(image)
                 if layer.unhashed:
                     self._fetcher.spawn(self._hash_rest(layer))
             except BaseException:
                 layer.is_checked = False
                 raise
+
+    async def _prepare(self, key: _Key, layer: Layer) -> int:
+        """Under the lock: check and mount, unless another caller just did."""
+        await self._have_checked(key[0], layer)
         if layer.is_ready:
             return 0
         started = time.perf_counter_ns()
@@ -206,11 +236,11 @@ class ImageLayers:
 
     # --- content ---------------------------------------------------------------------------------
 
-    async def _check(self, image: ImageId) -> Sequence[Digest]:
+    async def _check(self, image: ImageId) -> tuple[list[Digest], Sequence[Digest]]:
         """Have the index, and no damaged blob. Absent ones are fetched when they are read.
 
         Returns:
-            Those whose bytes may have changed on the medium.
+            The absent ones, and those whose bytes may have changed on the medium.
         """
         await self._have_index(image)
         digests = await asyncio.to_thread(lambda: list(self._images.blobs(image)))
@@ -219,7 +249,7 @@ class ImageLayers:
             raise self._explained(image, invalid)
         if invalid:
             log.info("image is served while it arrives", image=image, absent=len(invalid))
-        return self._cas.unhashed(set(digests).difference(invalid))
+        return list(invalid), self._cas.unhashed(set(digests).difference(invalid))
 
     async def _hash_rest(self, layer: Layer) -> None:
         """Hash what nobody has read yet, slowly; roots that are made later need no check layer."""

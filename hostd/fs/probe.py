@@ -2,12 +2,13 @@
 
 Kernel versions do not tell: distributions leave modules out, containers hide devices, and file
 systems differ in what they allow as an upper directory. So the real stack is set up once at the
-daemon's start, about 3 ms, with one file whose bytes lie in a blob. Three questions are answered:
+daemon's start, about 3 ms, with one file whose bytes lie in a blob. Four questions are answered:
 
     mode        does a redirect from an EROFS image into a data-only layer deliver the blob's bytes?
                 if not, does one from a tmpfs? (many clouds' kernels come without EROFS)
     metacopy    only with metacopy=on? (before Linux 6.16; uppers may then hold files without data)
     scratch     which directory may hold upper directories: the first one that works
+    hidden      in the FUSE way: does a redirect into an ordinary layer that whiteouts hide deliver?
 """
 
 from __future__ import annotations
@@ -15,12 +16,12 @@ from __future__ import annotations
 import hashlib
 import shutil
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Literal
 
 from hostd.errors import ContainerStartError
-from hostd.fs import erofs, metatree, mounting
+from hostd.fs import erofs, metatree, mounting, whiteouts
 from hostd.fs.tree import Tree, blob_file, directory
 from hostd.ids import digest
 
@@ -41,15 +42,20 @@ class Findings:
     why: str
     metacopy: bool
     scratch: Path
+    hidden: KernelMode | None = None
+    """In the FUSE way: how the kernel serves images that are all here (``whiteouts.py``)."""
 
 
-def probe(directory_: Path, scratches: Sequence[Path], *, wanted: str) -> Findings:
+def probe(
+    directory_: Path, scratches: Sequence[Path], *, wanted: str, may_hide: bool = False
+) -> Findings:
     """Try the EROFS way, then the tmpfs way, then settle for FUSE.
 
     Args:
         directory_: an own, empty place for the experiment; removed afterwards.
         scratches: candidates for upper directories, best first; they exist.
         wanted: ``auto``, or the mode that the configuration demands.
+        may_hide: also find out ``Findings.hidden``.
 
     Raises:
         ContainerStartError: there is no /dev/fuse, no place for uppers, or the demanded way does
@@ -61,8 +67,13 @@ def probe(directory_: Path, scratches: Sequence[Path], *, wanted: str) -> Findin
     try:
         scratch = bench.find_scratch(scratches)
         if wanted == "fuse":
-            return Findings(mode="fuse", why="fs.mode = fuse", metacopy=False, scratch=scratch)
-        return _try_kernel(bench, scratch, wanted)
+            found = Findings(mode="fuse", why="fs.mode = fuse", metacopy=False, scratch=scratch)
+        else:
+            found = _try_kernel(bench, scratch, wanted)
+        if found.mode == "fuse" and may_hide:
+            working = (mode for mode in _SOURCES if bench.can_hide(mode, scratch))
+            return replace(found, hidden=next(working, None))
+        return found
     finally:
         bench.clear()
 
@@ -124,6 +135,10 @@ class _Bench:
         xattrs = {b"user.probe": b"1"}
         root.children[b"file"] = blob_file(digest(digits), len(_CONTENT), xattrs=xattrs)
         self._image.write_bytes(erofs.write_index(Tree(root)))
+        root = directory()
+        root.children[b"file"] = blob_file(digest(digits), len(_CONTENT))
+        self._bare_image = top / "bare.erofs"
+        self._bare_image.write_bytes(erofs.write_index(Tree(root)))
 
     def clear(self) -> None:
         """Unmount and remove everything."""
@@ -157,6 +172,18 @@ class _Bench:
             mounting.sweep(self._top)
         return "" if content == _CONTENT else "the file behind the redirect has other bytes"
 
+    def can_hide(self, mode: KernelMode, scratch: Path) -> bool:
+        """Whether the file is read through an overlay without data-only layers."""
+        lower = [self._top / whiteouts.NAME, self._index, self._objects]
+        try:
+            whiteouts.mount_whiteouts(lower[0])
+            mount_index(self._bare_image, self._index, mode)
+            return self._overlay(lower, [], scratch, metacopy=True) == _CONTENT
+        except OSError:
+            return False
+        finally:
+            mounting.sweep(self._top)
+
     def _overlay(
         self, lower: list[Path], data: list[Path], scratch: Path, *, metacopy: bool
     ) -> bytes:
@@ -170,7 +197,7 @@ class _Bench:
         try:
             mounting.mount_overlay(self._root, layers, metacopy=metacopy)
             (self._root / "written").write_bytes(b"")
-            return (self._root / "file").read_bytes() if data else b""
+            return (self._root / "file").read_bytes() if data or metacopy else b""
         finally:
             mounting.sweep(self._root)
             shutil.rmtree(own, ignore_errors=True)

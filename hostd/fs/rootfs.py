@@ -42,7 +42,7 @@ from hostd.errors import (
     StorageFullError,
     is_disk_full,
 )
-from hostd.fs import mounting, survivors
+from hostd.fs import mounting, survivors, whiteouts
 from hostd.fs.arrival import have_index, have_pieces
 from hostd.fs.cas import CAS
 from hostd.fs.census import Census
@@ -128,6 +128,8 @@ class _Way(NamedTuple):
     mode: FSMode
     data: Sequence[Path]
     metacopy: bool
+    is_hidden: bool = False
+    """``data`` are ordinary layers; see ``whiteouts.py``."""
 
 
 class _ServerGoneError(ContainerStartError):
@@ -147,13 +149,17 @@ class FileSystem:
         mode: str,
         fetcher: Fetcher,
         traces: TraceBook | None = None,
+        may_hide: bool = False,
     ) -> None:
+        """``may_hide``: in the FUSE way, let the kernel serve images that are all here."""
         self.mode = mode
+        self._may_hide = may_hide
         self.why = "not started"
         self._cas = cas
         self._images = images
         self._fetcher = fetcher
         self._run_dir = run_dir.resolve()
+        self._whiteouts = self._run_dir / "images" / whiteouts.NAME
         self._scratch_candidates = (data_dir.resolve() / "rootfs", self._run_dir / "scratch")
         options = ServerOptions(
             run_dir=self._run_dir, cas=cas.objects.parent, fetch_timeout_s=fetcher.timeout_s
@@ -208,8 +214,10 @@ class FileSystem:
             directory=self._run_dir / "images",
             in_thread=self._in_thread,
         )
-        layers, mode = self._layers, self._findings.mode
+        layers, mode = self._layers, self._findings.hidden or self._findings.mode
         await self._in_thread(lambda: layers.adopt(mode))
+        if self._findings.hidden is not None:
+            await self._in_thread(lambda: whiteouts.mount_whiteouts(self._whiteouts))
         log.info("images are served", mode=self.mode, why=self.why, kept=len(survivors))
 
     def adopt_rootfs(self, name: str) -> RootFS | None:
@@ -279,7 +287,8 @@ class FileSystem:
             trash = scratch.with_name(TRASH)
             trash.mkdir(0o700, parents=True, exist_ok=True)
             self._discard_all(scratch, trash, spare={survivor.name for survivor in kept})
-        return probe(self._run_dir / "probe", self._scratch_candidates, wanted=self.mode)
+        place, scratches = self._run_dir / "probe", self._scratch_candidates
+        return probe(place, scratches, wanted=self.mode, may_hide=self._may_hide)
 
     def _discard_all(self, scratch: Path, trash: Path, *, spare: Collection[str]) -> None:
         """Empty the scratch directory; what lay there is deleted in the background."""
@@ -317,7 +326,8 @@ class FileSystem:
             if self._images.manifest(image).patches:
                 return  # Only a copy is mounted, when somebody needs it.
         try:
-            await self._ready_layers.ensure(image, self._way(1, plain_upper=False).mode)
+            way = await self._way([image], plain_upper=False)
+            await self._ready_layers.ensure(image, way.mode)
         except OSError as error:
             text = f"image {image} cannot be mounted: {error.strerror}"
             raise ContainerStartError(text) from error
@@ -385,9 +395,9 @@ class FileSystem:
             AlreadyExistsError, InvalidError: the name is taken, or is none.
         """
         root = self._claim(name, layers)
-        way = self._way(len(layers), plain_upper=plain_upper)
         try:
             started = time.perf_counter_ns()
+            way = await self._way(layers, plain_upper=plain_upper)
             with self._ready_layers.pinned(layers, way.mode) as pinned:
                 mount_ns = sum([await self._ready_layers.ensure(i, way.mode) for i in layers])
                 ensured = time.perf_counter_ns()
@@ -397,7 +407,7 @@ class FileSystem:
                     way = way._replace(data=(self._supervisor.mountpoint / "check", *way.data))
                 if function is not None:
                     way, pinned = await self._traced(name, layers[-1], function, way, pinned)
-                if is_shifted and await self._can_shift(way.mode):
+                if is_shifted and not way.is_hidden and await self._can_shift(way.mode):
                     root = replace(root, first_id=FIRST_ID)
                 await self._mount(root, pinned, way)
         except BaseException:
@@ -507,13 +517,16 @@ class FileSystem:
 
     # --- within ----------------------------------------------------------------------------------
 
-    def _way(self, depth: int, *, plain_upper: bool) -> _Way:
-        """How to mount a root of so many images."""
-        found = self._found
+    async def _way(self, images: Sequence[ImageId], *, plain_upper: bool) -> _Way:
+        """How to mount a root of these images."""
+        found, depth, served = self._found, len(images), self._supervisor.mountpoint
+        data = (self._cas.objects, served / "fault", self._cas.late, served / "data")
+        if found.hidden is not None and not plain_upper:
+            fits = [await self._ready_layers.can_hide(each, found.hidden) for each in images]
+            if all(fits):
+                return _Way(found.hidden, data=data, metacopy=True, is_hidden=True)
         if found.mode == "fuse" or (plain_upper and (found.metacopy or depth > 1)):
             return _Way("fuse", data=(), metacopy=False)
-        served = self._supervisor.mountpoint
-        data = (self._cas.objects, served / "fault", self._cas.late, served / "data")
         return _Way(found.mode, data=data, metacopy=found.metacopy or depth > 1)
 
     async def _can_shift(self, mode: FSMode) -> bool:
@@ -598,6 +611,8 @@ class FileSystem:
     def _make_root(self, root: RootFS, lower: Sequence[Path], way: _Way, top: Attributes) -> None:
         """In a thread: directories and overlay; nothing is left when it fails."""
         layers = OverlayLayers(lower=lower, data=way.data, upper=root.upper, work=root.work)
+        if way.is_hidden:
+            layers = replace(layers, lower=[self._whiteouts, *lower, *way.data], data=())
         try:
             root.upper.parent.mkdir(0o700)
             root.upper.mkdir()

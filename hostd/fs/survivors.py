@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from hostd.fs import mounting
+from hostd.fs import mounting, whiteouts
 from hostd.ids import ImageId
 
 
@@ -27,7 +27,10 @@ class Survivor:
     @property
     def images(self) -> Sequence[ImageId]:
         """Top first; a recorded one is served under its id, ``@`` and a number."""
-        return [ImageId(path.name.rpartition("+")[2].partition("@")[0]) for path in self.lower]
+        top, *rest = lower = self.lower
+        if top.name == whiteouts.NAME:
+            lower = [path for path in rest if path.parent == top.parent]
+        return [ImageId(path.name.rpartition("+")[2].partition("@")[0]) for path in lower]
 
     @property
     def is_shifted(self) -> bool:

@@ -195,7 +195,8 @@ def check_images(config: Config) -> DoctorCheck:
         syscalls.mount("tmpfs", top, "tmpfs", data="size=4m")
         try:
             (top / "scratch").mkdir()
-            found = probe(top / "probe", [top / "scratch"], wanted=config.fs.mode)
+            wanted, may_hide = config.fs.mode, config.fs.fuse_bypass
+            found = probe(top / "probe", [top / "scratch"], wanted=wanted, may_hide=may_hide)
         finally:
             syscalls.unmount(top)
     if found.mode == "erofs":
@@ -209,11 +210,12 @@ def check_images(config: Config) -> DoctorCheck:
             why="each image takes 2 KiB of memory a file, and its first start some 30 µs a file",
             fix=extra,
         )
+    slow = "of volumes, builds and images that are not all here " if found.hidden else ""
     return _say(
         "images",
         "info",
         f"hostd-fs serves them (fuse): {found.why}",
-        why="files are opened more slowly than by the kernel alone",
+        why=f"files {slow}are opened more slowly than by the kernel alone",
         fix=f"{extra}, or use Linux 6.5 or newer; fs.mode = auto",
     )
 

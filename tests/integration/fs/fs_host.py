@@ -56,7 +56,8 @@ class Host:
             images=self.images,
             data_dir=self.data_dir,
             run_dir=self.run_dir,
-            mode=mode,
+            mode=mode.removesuffix("+whiteouts"),
+            may_hide=mode.endswith("+whiteouts"),
             fetcher=Fetcher(self.cas, sources, timeout_s),
             traces=traces,
         )

@@ -35,7 +35,8 @@ top, mode, image = Path(sys.argv[1]), sys.argv[2], sys.argv[3]
 async def main():
     cas = CAS(top / "data" / "cas")
     fs = FileSystem(cas=cas, images=ImageStore(cas, top / "data" / "images"), data_dir=top / "data",
-                    run_dir=top / "run", mode=mode, fetcher=Fetcher(cas, [], 5.0))
+                    run_dir=top / "run", mode=mode.partition("+")[0], may_hide="+" in mode,
+                    fetcher=Fetcher(cas, [], 5.0))
     await fs.start()
     for number in range(3):
         root = await fs.mount_rootfs(f"root{number}", [image])
@@ -127,6 +128,19 @@ async def test_server_of_other_code_is_replaced_below_its_mount(
         assert errors == "-"
         assert (root / "dir").stat().st_ino == number
         assert fs.adopt_rootfs("root0") is not None
+
+
+async def test_root_below_whiteouts_is_kept_with_its_images(host: Host, source: Path) -> None:
+    image = host.save(source)
+    await killed_daemon(host, image, "fuse+whiteouts")
+    async with host.running("fuse+whiteouts", keep=["root0"]) as fs:
+        kept = fs.adopt_rootfs("root0")
+        assert kept is not None
+        assert kept.images == [image]
+        assert set(host.mounts()) == {"fs", "rootfs/root0", f"images/{image}", "images/whiteouts"}
+        for root in (kept, await fs.mount_rootfs("root1", [image])):
+            content = await asyncio.to_thread((root.path / "big").read_bytes)
+            assert content == (source / "big").read_bytes()
 
 
 async def test_server_that_hangs_is_replaced_below_its_mount(

@@ -105,7 +105,7 @@ async def test_tree_is_the_images_in_every_attribute(host: Host, tmp_path: Path)
     os.utime(top / "many", ns=(0, expected[b"many"][4]))
     tool = (top / "usr" / "bin" / "tool").read_bytes()
     image = host.save(top, move=True)  # Once: to hash 5 GB takes longer than all the rest.
-    for way in ("erofs", "tmpfs", "fuse"):
+    for way in ("erofs", "tmpfs", "fuse", "fuse+whiteouts"):
         async with host.running(way) as fs:
             root = await fs.mount_rootfs("odd", [image])
             found = await asyncio.to_thread(facts, root.path)
