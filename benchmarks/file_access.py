@@ -2,11 +2,7 @@
 
 Operations are measured on small files through an overlay, at the first touch and later ones, in
 microseconds; also as after a restart of the machine, when each blob is hashed at its first use. The
-big file is read warm, and while it is absent and comes from another host, a process on this
-machine. Beside that stand one TCP connection with as many bytes, and the least that anybody must do
-for a file: the same connection, written to the disk and read again. On the loopback the processor is
-the limit, so ``ceiling`` says what no program could exceed there; ``--link-mbit`` makes it a link.
-Where nginx is installed, curl takes the file from it by TLS, and neither stores nor checks it.
+big file is read warm; ``large_file`` reads one that comes from another host.
 """
 
 from __future__ import annotations
@@ -14,11 +10,8 @@ from __future__ import annotations
 import argparse
 import asyncio
 import os
-import socket
 import statistics
-import subprocess
 import tempfile
-import threading
 import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, nullcontext
@@ -27,19 +20,16 @@ from pathlib import Path
 from typing import TypeVar
 
 import uvloop
-from blake3 import blake3
-from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from benchmarks.distance import distant
 from benchmarks.import_sklearn import drop_caches
-from benchmarks.measure import ratio, report, summary, touch_memory
-from benchmarks.peer_transfer import nginx, other_host
+from benchmarks.measure import ratio, report, summary
+from benchmarks.peer_transfer import other_host
 from hostd.fs import CAS, Fetcher, FileSystem, ImageStore, ingest_directory
 from hostd.fs.mounting import OverlayLayers, mount_overlay, unmount
 from hostd.model import ImageConfig
 from hostd.peer import Peers
 from hostd.peer.exchange import PeerSource
-from hostd.runtime import syscalls
 from tests.integration.fs.fs_host import until
 from tests.unit.peer.hosts_on_loopback import trusts
 
@@ -101,67 +91,6 @@ def warm_rates(top: Path, root: Path) -> tuple[float, float]:
     )
     own, other = map(statistics.median, zip(*turns, strict=True))
     return own, other
-
-
-def absent_rate(root: Path) -> float:
-    """The same for the big file while it arrives, into the store's page cache and FUSE's."""
-    touch_memory(3 * (root / "big").stat().st_size)
-    return read_rate(root / "big")
-
-
-def stream_rate(size: int, path: Path | None = None) -> float:
-    """MB/s of one TCP connection on this machine; with a path, into that file and out of it."""
-    with socket.create_server(("127.0.0.1", 0)) as server:
-        piece = bytes(PIECE)
-
-        def send() -> None:
-            connection, _ = server.accept()
-            with connection:
-                for _ in range(size // PIECE):
-                    connection.sendall(piece)
-
-        sender = threading.Thread(target=send)
-        sender.start()
-        begin, buffer = time.perf_counter(), bytearray(PIECE)
-        with socket.create_connection(server.getsockname()) as client:
-            if path is None:
-                while client.recv_into(buffer):
-                    pass
-            else:
-                with path.open("wb", buffering=0) as file:
-                    while count := client.recv_into(buffer):
-                        file.write(memoryview(buffer)[:count])
-                read_rate(path)
-        sender.join()
-        return size / 1e6 / (time.perf_counter() - begin)
-
-
-def ceiling(size: int, path: Path) -> dict[str, object]:
-    """MB/s if all cores did nothing but the work that every byte from a peer needs."""
-    piece, cipher = bytes(PIECE // 4), AESGCM(bytes(16))  # The fastest cipher of TLS 1.3.
-    sealed, count = cipher.encrypt(bytes(12), piece, None), size // len(piece)
-    works: dict[str, tuple[Callable[[], object], int]] = {
-        "send_store_read": (lambda: stream_rate(size, path), 1),
-        "encrypt": (lambda: cipher.encrypt(bytes(12), piece, None), count),
-        "decrypt": (lambda: cipher.decrypt(bytes(12), sealed, None), count),
-        "hash": (lambda: blake3(piece).digest(), count),
-    }
-    costs = {}
-    touch_memory(2 * size)
-    for name, (work, times) in works.items():
-        begin = time.process_time()
-        for _ in range(times):
-            work()
-        costs[name] = round((time.process_time() - begin) / size * 1e9, 3)
-    return {"cpu_s_per_gb": costs, "mb_s": round(1e3 * (os.cpu_count() or 1) / sum(costs.values()))}
-
-
-def limit_loopback(mbit: int) -> None:
-    """Go on in a network namespace whose loopback is as slow as a link; before any thread."""
-    syscalls.unshare(syscalls.CLONE_NEWNET)
-    shape = f"tc qdisc add dev lo root tbf rate {mbit}mbit burst 1mb latency 20ms"
-    for command in ("ip link set lo up", shape):
-        subprocess.run(command.split(), check=True, timeout=30)
 
 
 async def served(
@@ -256,29 +185,10 @@ async def compare(top: Path, files: int, big_mib: int) -> dict[str, object]:
     assert all(again.is_whole(blob) for blob in again)
     os.sync()  # Or what was made above is written while the big file is read.
     rates = {}
-    async with neighbour(top) as peers:
-        for mode in ("erofs", "fuse"):
-            rates[mode], rates["plain"] = await served(top, mode, partial(warm_rates, top))
-            figures[f"{mode}_vs_plain_warm"] = ratio(rates[mode], rates["plain"])
-            runs = [await served(top, mode, absent_rate, source=peers) for _ in range(3)]
-            figures[f"{mode}_absent_runs_mb_s"] = [round(rate) for rate in runs]
-            rates[f"{mode}_absent"] = statistics.median(runs)
-    stream = max(stream_rate(big_mib * PIECE) for _ in range(3))  # Halved when both share a core.
-    touch_memory(2 * big_mib * PIECE)
-    to_file = stream_rate(big_mib * PIECE, top / "received")
+    for mode in ("erofs", "fuse"):
+        rates[mode], rates["plain"] = await served(top, mode, partial(warm_rates, top))
+        figures[f"{mode}_vs_plain_warm"] = ratio(rates[mode], rates["plain"])
     figures["big_file_mb_s"] = {name: round(float(rate)) for name, rate in rates.items()}
-    figures["tcp_stream_mb_s"] = round(stream)
-    figures["tcp_stream_to_file_mb_s"] = round(to_file)
-    figures["absent_vs_tcp_stream"] = ratio(rates["erofs_absent"], stream)
-    figures["absent_vs_tcp_stream_to_file"] = ratio(rates["erofs_absent"], to_file)
-    (top / "received").unlink()
-    with nginx(top, cas) as fetch:
-        if fetch is not None:
-            big = max(cas, key=cas.size)
-            tls = cas.size(big) / 1e6 / min(fetch(big)[0] for _ in range(3))
-            figures["nginx_curl_tls"] = {"mb_s": round(tls), "vs_tcp_stream": ratio(tls, stream)}
-    most = ceiling(big_mib * PIECE, top / "received")
-    figures["ceiling"] = {**most, "vs_tcp_stream": ratio(most["mb_s"], stream)}  # type: ignore[arg-type]
     return figures
 
 
@@ -286,13 +196,10 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--files", type=int, default=2_000)
     parser.add_argument("--big-mib", type=int, default=2_048)
-    parser.add_argument("--link-mbit", type=int, help="speed between the two hosts")
     options = parser.parse_args()
-    if options.link_mbit:
-        limit_loopback(options.link_mbit)
     with tempfile.TemporaryDirectory(prefix="hostd-b-", dir="/var/tmp") as top:
         figures = uvloop.run(compare(Path(top), options.files, options.big_mib))
-    bars = {"erofs_vs_plain_warm": ">= 0.9", "absent_vs_tcp_stream": ">= 0.7"}
+    bars = {"erofs_vs_plain_warm": ">= 0.9"}
     report("file_access", {**figures, "bars": bars})
 
 

@@ -105,7 +105,9 @@ def processor_s(*processes: int) -> float:
 
 
 @contextmanager
-def nginx(folder: Path, cas: CAS) -> Iterator[Callable[[Digest], tuple[float, float]] | None]:
+def nginx(
+    folder: Path, cas: CAS, *, to: Path = Path(os.devnull)
+) -> Iterator[Callable[[Digest], tuple[float, float]] | None]:
     """Fetches a blob with curl from an nginx: seconds, and processor time of both."""
     if shutil.which("nginx") is None or shutil.which("curl") is None:
         yield None
@@ -114,10 +116,12 @@ def nginx(folder: Path, cas: CAS) -> Iterator[Callable[[Digest], tuple[float, fl
         port = free.getsockname()[1]
     pki = folder / "pki" / "1"
     config = folder / "nginx.conf"
+    kinds = ("client_body", "fastcgi", "proxy", "scgi", "uwsgi")
+    temporary = " ".join(f"{kind}_temp_path {folder}/nginx;" for kind in kinds)
     config.write_text(f"""
         daemon off; master_process off; pid {folder}/nginx.pid; error_log {folder}/nginx.log;
         events {{}}
-        http {{ access_log off; sendfile on; server {{
+        http {{ access_log off; sendfile on; {temporary} server {{
             listen 127.0.0.1:{port} ssl; root {cas.objects}; ssl_protocols TLSv1.3;
             ssl_certificate {pki}/host.crt; ssl_certificate_key {pki}/host.key; }} }}""")
     server = subprocess.Popen(["nginx", "-c", str(config)])
@@ -127,7 +131,7 @@ def nginx(folder: Path, cas: CAS) -> Iterator[Callable[[Digest], tuple[float, fl
         retry = ("--retry", "50", "--retry-connrefused", "--retry-delay", "1")
         before, curls = processor_s(server.pid), os.times()
         begin = time.perf_counter()
-        subprocess.run(["curl", "-skfo", "/dev/null", *retry, url], check=True)
+        subprocess.run(["curl", "-skfo", to, *retry, url], check=True)
         took_s, after = time.perf_counter() - begin, os.times()
         used = after.children_user + after.children_system
         used -= curls.children_user + curls.children_system
