@@ -178,8 +178,8 @@ class FunctionSpec(Record, frozen=True, kw_only=True):
 
     @property
     def has_memory_snapshot(self) -> bool:
-        """Whether it has ``enable_memory_snapshot``; the imports of a rank depend on its gang."""
-        return self.env.get(MEMORY_SNAPSHOT) == "1" and self.nodes is UNSET
+        """Whether it has ``enable_memory_snapshot``."""
+        return self.env.get(MEMORY_SNAPSHOT) == "1"
 
 
 Tags = Annotated[dict[Name, Annotated[str, Meta(max_length=256)]], Meta(max_length=64)]

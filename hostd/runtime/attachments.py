@@ -57,7 +57,7 @@ class Attached:
 
 @dataclass(frozen=True, slots=True)
 class StandIn:
-    """A template that loads with a container's credential: its volumes are the ones that are meant."""
+    """A template that loads with a container's credential: its volumes are meant."""
 
     id: str
     on_reloaded: Callable[[], None]

@@ -74,8 +74,8 @@ class Templates:
             inner: the hooks of the ordinary start.
             set_waiting: told when a wait for a template begins and ends.
         """
-        own, reason = ContainerId(allocation.id), "runtime.templates is off on this host"
-        for _ in range(2 if self._shop.config.runtime.templates else 0):
+        own, reason = ContainerId(allocation.id), self._objection(function)
+        for _ in range(0 if reason else 2):
             template = self._find(function) or self._make(function, own)
             template.waiting[own] = inner.output
             set_waiting(True)
@@ -107,6 +107,13 @@ class Templates:
         text = f"no memory snapshot for {function.spec.name}, it starts the ordinary way: {reason}"
         inner.output.line(SYSTEM, text.encode(errors="replace"), self._shop.clock.wall_us())
         return None
+
+    def _objection(self, function: FunctionDefinition) -> str:
+        if function.gang is not None:
+            return "the imports of a clustered function may depend on its rank"
+        return (
+            "" if self._shop.config.runtime.templates else "runtime.templates is off on this host"
+        )
 
     def _find(self, function: FunctionDefinition) -> Template | None:
         now_s = time.monotonic()

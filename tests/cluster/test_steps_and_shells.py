@@ -128,6 +128,28 @@ def test_a_cordoned_leader_leaves_steps_and_shells_to_another_host(lab, tmp_path
     assert other.run_dir.name in shell.stderr
 
 
+FORKED = """
+import glob, os, hostd
+app = hostd.App("forked")
+LOADED_IN = os.uname().nodename
+@app.function(gpu="L4", enable_memory_snapshot=True, single_use_containers=True)
+def f():
+    print("in a copy" if LOADED_IN != os.uname().nodename else "ordinary")
+    return LOADED_IN, len(glob.glob("/dev/nvidia[0-9]"))
+@app.local_entrypoint()
+def main():
+    print("answers", len({f.remote(), f.remote()}), "gpus", f.remote()[1])
+"""
+
+
+@pytest.mark.long
+def test_containers_are_forked_from_a_template_on_the_host_with_their_gpus(lab, tmp_path):
+    (tmp_path / "forked.py").write_text(FORKED)
+    done = lab.hosts[0].hostctl("run", str(tmp_path / "forked.py"))
+    assert "answers 1 gpus 1" in done.stdout, done.stderr
+    assert (done.stdout + done.stderr).count("in a copy") == 3
+
+
 @pytest.mark.long
 def test_a_shell_waits_for_the_gpus_of_its_function_and_says_why(lab, tmp_path):
     program, output = tmp_path / "train.py", tmp_path / "output"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from hostd.errors import ContainerStartError, NotFoundError
-from hostd.functions.explain import ordinal, span
+from hostd.functions.explain import ordinal, snapshot_lines, span
 from hostd.ids import ContainerId
 from tests.fakes.cluster_of_one import ClusterOfOne
 
@@ -26,6 +26,29 @@ async def why(one: ClusterOfOne, ref: str) -> str:
 )  # fmt: skip
 def test_durations_read_well(us: int, text: str) -> None:
     assert span(us) == text
+
+
+@pytest.mark.parametrize(
+    ("phases_ms", "words"),
+    [
+        (
+            {"import": 1_400, "boot": 50, "run": 100},
+            "enable_memory_snapshot=True: loading took 1.40 s",
+        ),
+        ({"import": 100, "enter": 900}, "enable_memory_snapshot=True and @enter(snap=True)"),
+        ({"import": 1_400, "run": 2_000}, None),
+        ({"import": 20, "boot": 10}, None),
+        ({"template": 1_400, "enter": 1}, "the next containers there do not"),
+        ({"template": 1, "import": 1_400}, "the log of its container says why"),
+        ({"template": 1, "enter": 900}, "try     @enter(snap=True)"),
+    ],
+)
+def test_a_snapshot_is_suggested_when_loading_took_most_of_the_time(
+    phases_ms: dict[str, int], words: str | None
+) -> None:
+    lines = snapshot_lines({name: 1_000 * ms for name, ms in phases_ms.items()})
+    assert len(lines) == bool(words)
+    assert not words or words in lines[0]
 
 
 def test_ordinals_read_well() -> None:
