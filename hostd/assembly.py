@@ -33,6 +33,7 @@ from hostd.control.metrics import Metrics
 from hostd.control.placer import Placer
 from hostd.control.policy import begin_policy
 from hostd.control.services import Services
+from hostd.control.slurm_hosts import offer_slurm
 from hostd.control.volume_users import offer_volume_users
 from hostd.errors import ConflictError
 from hostd.fs import CAS, BlobSource, DirectorySource, Fetcher, FileSystem, ImageStore, StoreKeeper
@@ -569,6 +570,7 @@ class Assembly:
             self.monitor.offer,
             self.upgrades.offer,
             partial(offer_directories, self.config),
+            partial(offer_slurm, self.config, self.allocations),
             partial(offer_volume_users, self.attachments),
         ):
             self.cluster.offer(register)

@@ -90,11 +90,11 @@ def shared_directory() -> Iterator[Path]:
 
 
 @contextmanager
-def one_host(*also: str, **settings: object) -> Iterator[Site]:
+def one_host(*also: str, data_dir: Path | None = None, **settings: object) -> Iterator[Site]:
     """``also``: more entries of ``runtime.host_directories``."""
     with shared_directory() as shared:
         settings["runtime.host_directories"] = ",".join([str(shared), *also])
-        with DaemonProcess(shared_data_dir(), **settings) as daemon:
+        with DaemonProcess(data_dir or shared_data_dir(), **settings) as daemon:
             try:
                 yield Site(daemon, shared)
             finally:

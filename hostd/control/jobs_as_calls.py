@@ -57,6 +57,7 @@ _STATES: tuple[JobState, ...] = ("queued", "held", "running", "succeeded", "fail
 _OUTCOMES: dict[JobOutcome, AttemptOutcome] = {
     "out_of_memory": "failed",
     "preempted": "interrupted",
+    "requeued": "interrupted",
     "stopped": "interrupted",
 }
 _SUCCESS = b"c%s\nExitStatus\n)R." % JOB_MODULE.encode()

@@ -32,6 +32,8 @@ def run(words: list[str], client: Client) -> int:
     files |= {"stderr": options.get("error", ""), "stdin": options.get("input", "")}
     for stream, name in files.items():
         job["slurm"][stream] = name and _path(job["directory"], name)
+    for option, stream in (("output", "stdout"), ("error", "stderr")):
+        _check_writable(option, job["slurm"][stream])
     job_id = submission.submit("sbatch", client, job, options)
     if "test-only" in options:
         print("sbatch: the job would be accepted", file=sys.stderr)
@@ -45,6 +47,17 @@ def _path(directory: str, name: str) -> str:
     """Without links above it, so that hostd can tell whether the job has the place."""
     parent, last = os.path.split(os.path.join(directory, "/dev/null" if name == "none" else name))
     return os.path.join(os.path.realpath(parent), last)
+
+
+def _check_writable(option: str, path: str) -> None:
+    """A job that cannot open its output could not even say so there."""
+    place = path
+    while place and not os.path.lexists(place):
+        place = os.path.dirname(place)
+    if place and not os.access(place, os.W_OK):
+        raise CommandError(f"--{option}={path} cannot be written: Permission denied")
+    if place == path and os.path.isdir(path):
+        raise CommandError(f"--{option}={path} is a directory")
 
 
 def _script(options: Options, others: list[str]) -> tuple[str, list[str]]:

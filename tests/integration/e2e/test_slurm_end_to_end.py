@@ -8,7 +8,7 @@ import pexpect
 import pytest
 
 from tests.cluster.lab import wait_for
-from tests.daemon_process import free_port, shared_data_dir
+from tests.daemon_process import free_port
 from tests.slurm_site import ADA, BOB, STAFF, SYSTEM_PATH, one_host, shared_directory
 
 long = pytest.mark.long
@@ -31,8 +31,8 @@ def site():
             (other / name).chmod(0o777)
         (other / "homes/bob/diary").touch()
         entries = (f"{other}/data:ro", f"{other}/homes", f"{other}/homes/bob:owner={BOB}")
-        around_data = f"{shared_data_dir().parent}:ro"
-        with one_host(*entries, around_data, **{"api.listen": LISTEN}) as made:
+        settings = {"api.listen": LISTEN}
+        with one_host(*entries, data_dir=other / "homes/hostd", **settings) as made:
             made.other = other
             yield made
 
@@ -89,9 +89,10 @@ def test_what_cannot_be_honoured_is_refused_by_name(site):
         "--begin=noon": "'--begin' is not supported",
         "-p gpu": "invalid partition specified: gpu",
         "-A vision": "--account=vision",
-        "-D /var": "do not have the directory /var",
+        "-D /var -o /dev/null": "do not have the directory /var",
         f"-o {site.other}/data/log": "cannot write --output=",
         "-d afterok:999999": "--dependency names 999999",
+        f"-o {site.shared}/log": "Permission denied",
         "--qos=urgent": "--qos=urgent is for operators",
     }
     for option, text in refusals.items():
@@ -191,14 +192,23 @@ def test_a_requeue_wins_over_any_exit_and_keeps_the_output(site):
 
 
 @long
-def test_steps_wait_for_their_cores_and_outlive_the_daemon(site):
+def test_steps_wait_for_their_cores_and_need_no_daemon(site):
+    def started_us():
+        return site.daemon.client().request("GET", "/api/v1/status")["started_at_us"]
+
     step = "srun -n1 sh -c 'mkdir /tmp/one && echo in && until [ -e go ]; do sleep 0.1; done; rmdir /tmp/one' &"
     job = site.submit("", f"{step} {step} wait; srun echo last")
     site.prints(job, "step creation temporarily disabled")
-    site.daemon.kill9()
-    (site.home / "go").touch()
-    site.prints(job, "last")
-    site.daemon.start()
+    began_us = started_us()
+    site.daemon.process.send_signal(signal.SIGHUP)
+    wait_for("the next daemon", lambda: started_us() != began_us, deadline_s=180)
+    site.run(f"scancel -b -s CONT {job}")
+    site.daemon.process.send_signal(signal.SIGSTOP)
+    try:
+        (site.home / "go").touch()
+        site.prints(job, "last")
+    finally:
+        site.daemon.process.send_signal(signal.SIGCONT)
     site.reaches(job, "COMPLETED")
     assert "error" not in site.output(job)
     assert site.output(job).splitlines().count("in") == 2
@@ -255,23 +265,6 @@ def test_the_time_limit_and_the_memory_end_a_job(site):
     wait_for("the limit", lambda: site.state(late) == "TIMEOUT", deadline_s=180)
     assert "warned" in site.output(late)
     assert "DUE TO TIME LIMIT" in site.output(late)
-
-
-@long
-def test_submit_reads_sbatch_lines_and_gives_the_script_srun(site, tmp_path):
-    (tmp_path / "job.sh").write_text(
-        "#!/bin/bash\n#SBATCH -J sweep --array=3-4 -n 2 --mem=200M -t 5\n#SBATCH -o logs/%x-%a.txt\n"
-        "srun sh -c 'echo $SLURM_ARRAY_TASK_ID $SLURM_PROCID'\n"
-    )
-    done = site.daemon.hostctl(
-        "submit", "--slurm", "--wait", "--memory=300M", "job.sh", cwd=tmp_path
-    )
-    assert done.returncode == 0, done.stderr
-    assert sorted(done.stdout.splitlines()) == ["[3] 3 0", "[3] 3 1", "[4] 4 0", "[4] 4 1"]
-    job = site.daemon.client().request("GET", "/api/v1/jobs/sweep")
-    assert (job["cpu"], job["memory_mib"], job["time_s"]) == (2, 300, 300)
-    site.daemon.hostctl("job", "get", "sweep", "--to", "got", cwd=tmp_path, check=True)
-    assert sorted((tmp_path / "got/4/logs/sweep-4.txt").read_text().splitlines()) == ["4 0", "4 1"]
 
 
 def test_install_keeps_other_programs(site, tmp_path):

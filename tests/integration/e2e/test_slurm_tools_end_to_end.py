@@ -125,3 +125,19 @@ def test_snakemake_runs_a_workflow_and_sees_a_failure(site, work):
     assert (work / "joined.txt").read_text() == f"a {ADA} vision 0\nb {ADA} vision 0\n"
     assert done.returncode == 1
     assert "SLURM status is: 'FAILED'" in done.stderr
+
+
+def test_submit_reads_sbatch_lines_and_gives_the_script_srun(site, tmp_path):
+    (tmp_path / "job.sh").write_text(
+        "#!/bin/bash\n#SBATCH -J sweep --array=3-4 -n 2 --mem=200M -t 5\n#SBATCH -o logs/%x-%a.txt\n"
+        "srun sh -c 'echo $SLURM_ARRAY_TASK_ID $SLURM_PROCID'\n"
+    )
+    done = site.daemon.hostctl(
+        "submit", "--slurm", "--wait", "--memory=300M", "job.sh", cwd=tmp_path
+    )
+    assert done.returncode == 0, done.stderr
+    assert sorted(done.stdout.splitlines()) == ["[3] 3 0", "[3] 3 1", "[4] 4 0", "[4] 4 1"]
+    job = site.daemon.client().request("GET", "/api/v1/jobs/sweep")
+    assert (job["cpu"], job["memory_mib"], job["time_s"]) == (2, 300, 300)
+    site.daemon.hostctl("job", "get", "sweep", "--to", "got", cwd=tmp_path, check=True)
+    assert sorted((tmp_path / "got/4/logs/sweep-4.txt").read_text().splitlines()) == ["4 0", "4 1"]
