@@ -42,7 +42,7 @@ COLUMNS: Columns = (
     (">WEIGHT", lambda item: f"{item['rule']['weight']:g}"),
     (">USAGE", lambda item: f"{item['usage']:.1%}"),
     (">GPU-HOURS", lambda item: f"{item['gpu_hours']:.1f}"),
-    (">GPUS/SHARE", lambda item: f"{item['gpus']}/{item['gpus_share']:g}"),
+    (">GPUS/SHARE", lambda item: f"{item['gpus']:g}/{item['gpus_share']:g}"),
     (">CORES/SHARE", lambda item: f"{item['cpu']:g}/{item['cpu_share']:g}"),
     (">GUARANTEE", lambda item: str(item["rule"]["gpus_guaranteed"] or "-")),
     ("CAPS", _caps),

@@ -62,7 +62,7 @@ async def list_all(services: Services) -> list[ShareInfo]:
             members=members if party.kind == "group" else [],
             usage=rules.total(party, usage),
             gpu_hours=round(rules.total(party, hours), 2),
-            gpus=int(rules.total(party, ledger.gpus_held)),
+            gpus=round(rules.total(party, ledger.gpus_held), 2),
             cpu=rules.total(party, cores),
             gpus_share=share(ledger.all_gpus),
             cpu_share=share(CPU),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Literal
 
 from hostd.model.base import Reply
@@ -9,6 +10,11 @@ from hostd.model.base import Reply
 AllocationKind = Literal["function", "job", "sandbox", "build", "shell"]
 WorkClass = Literal["normal", "nonpreemptible", "scavenger", "urgent"]
 """How work stands in the queue, and whether it gives way; see docs/queue.md."""
+
+
+def gpu_memory_of(wishes: Iterable[str]) -> int:
+    """The MiB of each GPU that wishes ask for; 0: whole GPUs."""
+    return max((int(wish.partition("@")[2] or 0) for wish in wishes), default=0)
 
 
 class StartRange(Reply, frozen=True, kw_only=True):
@@ -34,7 +40,9 @@ class HeldAllocation(Reply, frozen=True, kw_only=True):
     cpu: float = 0.0
     memory_mib: int = 0
     gpus: tuple[str, ...] = ()
-    """Ids of those that it has for itself."""
+    """Their ids."""
+    gpu_memory_mib: int = 0
+    """Of each of them, which it shares with others; 0: it has them for itself."""
     ends_by_us: int | None = None
     """Wall clock at which its time limit ends it; None: it has none."""
 

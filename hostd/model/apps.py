@@ -59,8 +59,8 @@ class MethodSpec(Record, frozen=True, kw_only=True):
     web: WebSpec | None = None
 
 
-GPUWish = Annotated[str, Meta(pattern=r"^[A-Z0-9]+(-[A-Z0-9]+)*:[1-9][0-9]?$")]
-"""``KIND:COUNT``; see hostd/scheduler/gpus.py."""
+GPUWish = Annotated[str, Meta(pattern=r"^[A-Z0-9]+(-[A-Z0-9]+)*:[1-9][0-9]?(@[1-9][0-9]{0,7})?$")]
+"""``KIND:COUNT``, or ``KIND:COUNT@MIB`` for so much of each; see hostd/scheduler/gpus.py."""
 PIDS_OF_HOST = 1024
 """The ``pids_max`` of a function that names none, as clients send it and states have it."""
 JOB_MODULE = "hostd.sdk.job"
@@ -107,7 +107,7 @@ class FunctionSpec(Record, frozen=True, kw_only=True):
     memory_limit_mib: Annotated[int, Meta(ge=16, le=1 << 24)] | None = None
     """At this limit the kernel kills; None: the host's default, or the request if that is more."""
     gpu: Annotated[list[GPUWish], Meta(max_length=20)] = []
-    """Whole GPUs for each container, as ``H100:2`` or ``ANY:1``; the first that can be had."""
+    """GPUs for each container, as ``H100:2`` or ``ANY:1``; the first that can be had."""
     hosts: Annotated[list[Annotated[str, Meta(max_length=253)]], Meta(max_length=100)] = []
     """It runs on one of these, by name or id; none: on any."""
     labels: LabelMap = {}

@@ -74,6 +74,14 @@ class GPU(Reply, frozen=True, kw_only=True):
     """As the driver names it: ``NVIDIA H100 80GB HBM3``."""
     minor: int
     """Number of its device node."""
+    memory_mib: int = 0
+    """What containers can share of it; 0: it is only given whole."""
+
+    def fraction(self, memory_mib: int) -> float:
+        """What so much of its memory counts as; 0 MiB stand for all of it."""
+        if not 0 < memory_mib < self.memory_mib:
+            return 1
+        return memory_mib * 10**6 // self.memory_mib / 10**6  # So that sums stay within 1.
 
 
 class GPUUse(Reply, frozen=True, kw_only=True):
@@ -87,8 +95,45 @@ class GPUUse(Reply, frozen=True, kw_only=True):
     power_w: float = 0
 
 
+class GPUOutage(Reply, frozen=True, kw_only=True):
+    """Why a GPU is given to nobody."""
+
+    reason: str
+    has_failed: bool = False
+    """It stays out of use until an operator resumes it. Otherwise it returns by itself."""
+
+
+class GPUHold(Reply, frozen=True, kw_only=True):
+    """What one container does with one of its GPUs, as its host sees it."""
+
+    container_id: str
+    gpu_id: str
+    memory_used_bytes: int
+    busy_pct: float
+    unused_s: float
+    """Since it last computed there, or since it started."""
+
+
+class GPUHolder(Reply, frozen=True, kw_only=True):
+    """A container that has a GPU, or some of its memory."""
+
+    container_id: str
+    function: str
+    owner: str
+    kind: AllocationKind
+    name: str
+    job_id: str = ""
+    since_us: int | None = None
+    until_us: int | None = None
+    memory_mib: int = 0
+    """That it asked for; 0: it has the GPU for itself."""
+    memory_used_bytes: int | None = None
+    idle_s: float | None = None
+    """For how long it has not used the GPU; None: for less than ``limits.gpu_idle_s``."""
+
+
 class GPUInfo(GPU, frozen=True, kw_only=True):
-    """A GPU with its host, and the container that has it."""
+    """A GPU with its host, and the container that has it; if it is shared, the first of them."""
 
     host_id: str
     host: str
@@ -109,6 +154,8 @@ class GPUInfo(GPU, frozen=True, kw_only=True):
     """When the holder's time limit ends it; None: it has none."""
     closed: str = ""
     """Why its host takes no work: ``cordoned (fan swap)``; empty: it does."""
+    outage: GPUOutage | None = None
+    holders: list[GPUHolder] = []
 
 
 class HostUsage(Reply, frozen=True, kw_only=True):

@@ -50,7 +50,7 @@ class ShareInfo(Reply, frozen=True, kw_only=True):
     """Mean fraction of the lab that it has held, in which a week ago counts half."""
     gpu_hours: float
     """Held in the days that a cap counts."""
-    gpus: int
+    gpus: float
     """Held at present."""
     cpu: float
     gpus_share: float

@@ -15,6 +15,7 @@ import psutil
 from hostd.config import LimitsConfig
 from hostd.model import GPU, GPUUse
 from hostd.model.allocations import HeldAllocation
+from hostd.model.hosts import GPUHold, GPUOutage
 
 if TYPE_CHECKING:
     from hostd.ids import HostId
@@ -61,6 +62,8 @@ class HostReport(msgspec.Struct, frozen=True, array_like=True):
     """Containers that have ended, and whose last files and commits are not acknowledged yet."""
     offers: tuple[str, ...] = ()
     """Its settings that let containers have its network or devices."""
+    gpu_outages: Mapping[str, GPUOutage] = {}
+    gpu_holds: Sequence[GPUHold] = ()
 
 
 class Reporter:
@@ -78,6 +81,8 @@ class Reporter:
         self.is_stopping = False
         self.saving: Collection[str] = ()
         self.offers: Callable[[], Sequence[str]] = tuple
+        self.gpu_outages: Callable[[], Mapping[str, GPUOutage]] = dict
+        self.gpu_holds: Callable[[], Sequence[GPUHold]] = tuple
         self._allocations = allocations
         limits = limits or LimitsConfig()
         self._limits = {
@@ -119,6 +124,8 @@ class Reporter:
             is_stopping=self.is_stopping,
             saving=len(self.saving),
             offers=tuple(self.offers()),
+            gpu_outages=self.gpu_outages(),
+            gpu_holds=self.gpu_holds() if with_allocations else (),
         )
 
     def offer(self, peers: Peers) -> None:

@@ -16,7 +16,6 @@ from typing import Final, NamedTuple
 from hostd.ids import HostId
 from hostd.scheduler import feasible
 from hostd.scheduler.durations import Durations
-from hostd.scheduler.gpus import count_of
 from hostd.scheduler.ledger import Host, Ledger
 from hostd.scheduler.pools import Cloud, InstanceState, Machine, PoolState, first_cost
 from hostd.scheduler.reclaim import Reclaimable, Stage
@@ -152,7 +151,7 @@ class Burst:
                 self._free_a_place(request, pools)
                 return False
             room.free = room.free.minus(feasible.share(shape, room.free))
-            caps.add(request.owner, max(map(count_of, wishes), default=0))
+            caps.add(request.owner, wishes, 1)
             # Short jobs follow each other in one place before another instance could have booted.
             in_turn = pools[0].boot_s * 1e6 // stay_us if request.kind == "job" else 1
             served += max(int(in_turn), 1)

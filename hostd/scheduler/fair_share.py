@@ -18,7 +18,7 @@ NEGLIGIBLE: Final = 1e-9
 """A cost or usage below it is none: sums of fractions are not exact."""
 
 
-def cost(need: Resources, gpus: int, lab: Resources) -> float:
+def cost(need: Resources, gpus: float, lab: Resources) -> float:
     """Of one container that takes so many GPUs besides its need."""
     return max(
         gpus / max(len(lab.gpus), 1),

@@ -6,7 +6,8 @@ import difflib
 from collections.abc import Collection, Iterable
 
 from hostd.errors import NoCapacityError, ResourceExhaustedError
-from hostd.scheduler.gpus import choose_first, described, is_kind
+from hostd.model.allocations import gpu_memory_of
+from hostd.scheduler.gpus import choose_first, described, in_words, is_kind
 from hostd.scheduler.ledger import Host
 from hostd.scheduler.request import ALL_POOLS, SLOTS, AllocationRequest, Constraints, Shape
 from hostd.scheduler.resources import NOTHING, Resources
@@ -35,23 +36,39 @@ def is_open(constraints: Constraints, host: Host) -> bool:
 
 def fits(shape: Shape, free: Resources) -> bool:
     """Whether one container of this shape has room there."""
-    if shape.gpu and not free.gpus:
+    if shape.gpu and not (free.gpus or free.parts):
         return False
-    return shape.need.fits(free) and (not shape.gpu or bool(choose_first(shape.gpu, free.gpus)))
+    return shape.need.fits(free) and not (shape.gpu and lacks_gpus(shape, free))
+
+
+def lacks_gpus(shape: Shape, free: Resources) -> bool:
+    """Whether it wishes for GPUs that are not there."""
+    return bool(shape.gpu) and not choose_first(shape.gpu, free.gpus, free.parts)
 
 
 def share(shape: Shape, free: Resources) -> Resources:
     """What one container takes where it fits: its need, and the GPUs that it gets."""
-    return shape.need._replace(gpus=choose_first(shape.gpu, free.gpus)) if shape.gpu else shape.need
+    if not shape.gpu:
+        return shape.need
+    gpus = choose_first(shape.gpu, free.gpus, free.parts)
+    if mib := gpu_memory_of(shape.gpu):
+        return shape.need.with_gpu_memory((gpu, mib) for gpu in gpus)
+    return shape.need._replace(gpus=gpus)
+
+
+def helps_with_gpus(shape: Shape, free: Resources, part: Resources) -> bool:
+    """Whether a part has GPUs of a kind that a container of this shape lacks."""
+    if not (shape.gpu and (part.gpus or part.parts) and lacks_gpus(shape, free)):
+        return False
+    kinds = [wish.partition(":")[0] for wish in shape.gpu]
+    return any(is_kind(gpu.model, kind) for gpu in part.devices for kind in kinds)
 
 
 def helps(shape: Shape, free: Resources, part: Resources) -> bool:
     """Whether a part, once it is free too, adds to what a container of this shape lacks."""
     need = shape.need
-    if part.gpus and shape.gpu and not choose_first(shape.gpu, free.gpus):
-        kinds = [wish.partition(":")[0] for wish in shape.gpu]
-        if any(is_kind(gpu.model, kind) for gpu in part.gpus for kind in kinds):
-            return True
+    if shape.gpu and helps_with_gpus(shape, free, part):
+        return True
     return bool(
         (need.cpu and need.cpu > free.cpu and part.cpu)
         or (need.memory_mib and need.memory_mib > free.memory_mib and part.memory_mib)
@@ -107,8 +124,16 @@ def _too_small(
     equipped = [host for host in hosts if not demand.gpu or choose_first(demand.gpu, host.gpus)]
     if not equipped:
         there = "; ".join(dict.fromkeys(described(host.gpus) for host in hosts if host.gpus))
+        if there and gpu_memory_of(demand.gpu):
+            sizes = {gpu.model: gpu.memory_mib for host in hosts for gpu in host.gpus}
+            there = ", ".join(f"{mib or 'no'} MiB of {model}" for model, mib in sizes.items())
+            return NoCapacityError(
+                f"no host has {in_words(demand.gpu)}, {asks} ({there} can be shared)",
+                hint="ask for less or for whole GPUs; hostctl doctor --gpu says what is shared",
+            )
+        wishes = " or ".join(each.partition("@")[0] for each in demand.gpu)
         return NoCapacityError(
-            f"no host has gpu={' or '.join(demand.gpu)}, {asks} (there is {there or 'no GPU'})",
+            f"no host has gpu={wishes}, {asks} (there is {there or 'no GPU'})",
             hint="ask for GPUs that one host has; hostctl host list shows them, and an operator"
             " can let a name mean others: hostctl gpu map",
         )

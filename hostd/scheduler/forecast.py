@@ -145,7 +145,7 @@ class Future:
         for each in self._plan.reclaims:
             victim = self._end(each.allocation_id)
             self._after = f"when {_title(victim)} has made way"
-            if each.is_preemption and victim.request is not None:
+            if each.is_preemption and victim.request is not None and victim.request.is_preemptible:
                 again = replace(victim.request, id=victim.gang, copies=1, tier=Tier.FIRST, heirs=0)
                 queue.put(again)
         return bool(self._plan.reclaims)

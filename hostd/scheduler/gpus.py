@@ -2,7 +2,8 @@
 
 A wish is ``KIND:COUNT``. Kinds are words of the model's name: ``A100`` is any A100, ``A100-80GB``
 one with 80 GB, ``RTX-4090`` and ``RTX4090`` the same, ``ANY`` every GPU. The GPUs of one container
-are of one model, so that work that is split evenly ends evenly.
+are of one model, so that work that is split evenly ends evenly. ``KIND:COUNT@MIB`` asks for so
+much of the memory of each, beside others who do so.
 """
 
 from __future__ import annotations
@@ -14,6 +15,8 @@ from functools import lru_cache
 from itertools import combinations
 
 from hostd.model import GPU
+from hostd.model.allocations import gpu_memory_of
+from hostd.scheduler.resources import Parts
 
 _SAME = {"A10G": "A10"}
 """A cloud's name of a model, and its own."""
@@ -30,39 +33,63 @@ def is_kind(model: str, kind: str) -> bool:
 
 
 @lru_cache(maxsize=16_384)
-def choose(wish: str, free: tuple[GPU, ...]) -> tuple[GPU, ...]:
+def choose(wish: str, free: tuple[GPU, ...], parts: Parts = ()) -> tuple[GPU, ...]:
     """GPUs that fulfil the wish, of the model that fewest are left of; empty: there are not enough.
 
     So larger groups stay whole for those who need many.
     """
-    kind, _, count = wish.partition(":")
+    kind, count = wish.partition(":")[0], count_of(wish)
+    if mib := gpu_memory_of([wish]):
+        return _fullest(kind, count, mib, (*parts, *((gpu, gpu.memory_mib) for gpu in free)))
     left = Counter(gpu.model for gpu in free)
-    models = [model for model in left if left[model] >= int(count) and is_kind(model, kind)]
+    models = [model for model in left if left[model] >= count and is_kind(model, kind)]
     if not models:
         return ()
     model = min(models, key=lambda each: (left[each], each))
-    return tuple(gpu for gpu in free if gpu.model == model)[: int(count)]
+    return tuple(gpu for gpu in free if gpu.model == model)[:count]
 
 
-def choose_first(wishes: Sequence[str], free: Sequence[GPU]) -> tuple[GPU, ...]:
+def _fullest(kind: str, count: int, mib: int, free: Parts) -> tuple[GPU, ...]:
+    """GPUs with so much memory free: those that are shared already, and the least free first."""
+    by_model: dict[str, list[GPU]] = {}
+    for gpu, left in sorted(free, key=lambda each: (each[1] == each[0].memory_mib, each[1])):
+        if left >= mib and is_kind(gpu.model, kind):
+            by_model.setdefault(gpu.model, []).append(gpu)
+            if len(by_model[gpu.model]) == count:
+                return tuple(by_model[gpu.model])
+    return ()
+
+
+def choose_first(wishes: Sequence[str], free: Sequence[GPU], parts: Parts = ()) -> tuple[GPU, ...]:
     """GPUs for the first wish that can be fulfilled; empty: none can."""
-    for wish in wishes if free else ():
-        if found := choose(wish, tuple(free)):
+    for wish in wishes if free or parts else ():
+        if found := choose(wish, tuple(free), parts):
             return found
     return ()
 
 
 def count_of(wish: str) -> int:
-    """How many GPUs it asks for."""
-    return int(wish.partition(":")[2])
+    """How many GPUs it asks for, whole or in part."""
+    return int(wish.partition(":")[2].partition("@")[0])
+
+
+def size_of(wish: str, gpus: Sequence[GPU]) -> float:
+    """What it counts as at most, where there are these GPUs."""
+    if not (mib := gpu_memory_of([wish])):
+        return count_of(wish)
+    kind = wish.partition(":")[0]
+    fitting = (gpu for gpu in gpus if gpu.memory_mib >= mib and is_kind(gpu.model, kind))
+    return count_of(wish) * max((gpu.fraction(mib) for gpu in fitting), default=1)
 
 
 def in_words(wishes: Sequence[str]) -> str:
-    """``ANY:4`` as ``4 GPUs``, ``A100:1`` as ``1 A100 GPU``."""
+    """``ANY:4`` as ``4 GPUs``, ``A100:1@512`` as ``512 MiB of 1 A100 GPU``."""
     words = []
-    for kind, _, count in (wish.partition(":") for wish in wishes):
+    for wish in wishes:
+        kind, count, mib = wish.partition(":")[0], count_of(wish), gpu_memory_of([wish])
         model = "" if kind == "ANY" else f" {kind}"
-        words.append(f"{count}{model} GPU{'' if count == '1' else 's'}")
+        part = f"{mib} MiB of {'' if count == 1 else 'each of '}" if mib else ""
+        words.append(f"{part}{count}{model} GPU{'' if count == 1 else 's'}")
     return " or ".join(words)
 
 

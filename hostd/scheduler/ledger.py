@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 from functools import reduce
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 from hostd.ids import HostId
 from hostd.model.allocations import HeldAllocation
 from hostd.scheduler.fair_share import cost
-from hostd.scheduler.gpus import count_of, is_kind
+from hostd.scheduler.gpus import is_kind, size_of
 from hostd.scheduler.request import LAB, SLOTS, AllocationRequest, Shape
 from hostd.scheduler.resources import (
+    CPU_DIGITS,
     NOTHING,
     Amounts,
     Kind,
@@ -26,6 +26,7 @@ from hostd.scheduler.resources import (
 IMAGES_MAX = 1_000
 """Remembered for each host."""
 SHAPES_MAX = 10_000
+N = TypeVar("N", int, float)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -50,6 +51,14 @@ class Host:
     disk_free_mib: int = 0
     cpu_used: float = 0.0
     """Cores that were busy lately, whoever used them."""
+    withheld: frozenset[str] = frozenset()
+    """Its GPUs that are given to nobody. Work that needs them waits."""
+
+    @property
+    def usable(self) -> Resources:
+        """Its capacity without those."""
+        gpus = tuple(gpu for gpu in self.capacity.gpus if gpu.id not in self.withheld)
+        return self.capacity._replace(gpus=gpus)
 
 
 class Lease(NamedTuple):
@@ -88,6 +97,8 @@ class Allocation:
     saved_at_us: int = 0
     """When it last saved its files."""
     is_stopping: bool = False
+    is_unused: bool = False
+    """Its GPUs have been unused for so long that it ends for whoever needs them."""
     is_starting: bool = False
     is_lending: bool = False
     """It only waits for calls that it made, which may use its cores, memory and slot."""
@@ -157,11 +168,11 @@ class Account:
 
     def __init__(self, host: Host) -> None:
         self.host = host
-        self.offer = amounts_of(host.capacity)
+        self.offer = amounts_of(host.usable)
         self.allocations: dict[str, Allocation] = {}
         self.shares: dict[str, Resources] = {}
         """What each allocation takes."""
-        self.free = host.capacity
+        self.free = host.usable
         """Below zero while nested calls use what is lent, or after the host has shrunk."""
         self.lent = NOTHING
         self.entries = 0
@@ -188,8 +199,8 @@ class Account:
         if allocation.is_lending:
             self.lent = self.lent.plus(share)  # Not its GPUs: its data is in them.
         if held.gpus:
-            gpus = tuple(gpu for gpu in self.host.capacity.gpus if gpu.id in held.gpus)
-            share = share._replace(gpus=gpus)
+            gpus = (gpu for gpu in self.host.usable.gpus if gpu.id in held.gpus)
+            share = share.with_gpu_memory((g, held.gpu_memory_mib or g.memory_mib) for g in gpus)
         self.allocations[held.id], self.shares[held.id] = allocation, share
         self.free = self.free.minus(share)
         self.entries += 1
@@ -200,11 +211,18 @@ class Account:
         if allocation.is_lending:
             self.lent = self.lent.minus(share)
         self.free = self.free.plus(share)
-        if share.gpus:
+        if share.devices:
             # A container of an earlier leader may have been reported with the same GPU.
-            taken = {gpu.id for each in self.shares.values() for gpu in each.gpus}
-            gpus = tuple(gpu for gpu in self.host.capacity.gpus if gpu.id not in taken)
-            self.free = self.free._replace(gpus=gpus)
+            holders = (each for each in self.shares.values() if each.gpus or each.parts)
+            left = reduce(Resources.minus, holders, self.host.usable)
+            self.free = self.free._replace(gpus=left.gpus, parts=left.parts)
+
+    def gpus_of(self, held: HeldAllocation) -> float:
+        """The GPUs that an allocation counts as: a shared one by its fraction."""
+        if not held.gpu_memory_mib:
+            return len(held.gpus)
+        gpus = (gpu for gpu in self.host.capacity.gpus if gpu.id in held.gpus)
+        return sum(gpu.fraction(held.gpu_memory_mib) for gpu in gpus)
 
 
 class Ledger:
@@ -219,20 +237,30 @@ class Ledger:
         """Their sum for each owner who holds any."""
         self.holdings: dict[str, dict[Kind, float]] = {}
         """What these owners hold of each kind. Scavengers count in neither."""
-        self.scavengers: Counter[str] = Counter()
-        self.gpus_held: Counter[str] = Counter()
+        self.scavengers: dict[str, int] = {}
+        self.gpus_held: dict[str, float] = {}
         """By owner, in all classes."""
         self.stopping: set[str] = set()
-        """The jobs' containers that are ending."""
+        """The containers that have been told to end, but for those of functions."""
+        self.unused: set[str] = set()
         self.lab = NOTHING
         """All hosts together, also those that are away."""
         self.all_gpus: Kind = frozenset()
-        self._counts: Counter[str] = Counter()
+        self._counts: dict[str, int] = {}
+        self._sizes: dict[str, float] = {}
         self._asked: dict[Shape, Amounts] = {}
+
+    def size(self, wish: str) -> float:
+        """The GPUs that a wish counts as before it is known which it gets."""
+        if wish not in self._sizes:
+            if len(self._sizes) >= SHAPES_MAX:
+                self._sizes.clear()
+            self._sizes[wish] = size_of(wish, self.lab.gpus)
+        return self._sizes[wish]
 
     def cost(self, shape: Shape) -> float:
         """Of one container of a shape, if it gets its first wish."""
-        return cost(shape.need, count_of(shape.gpu[0]) if shape.gpu else 0, self.lab)
+        return cost(shape.need, self.size(shape.gpu[0]) if shape.gpu else 0, self.lab)
 
     def asked(self, shape: Shape) -> Amounts:
         """What all containers of one copy of a request take, if they get their first wish."""
@@ -240,7 +268,7 @@ class Ledger:
             found = {}
             kinds = [wish.partition(":")[0] for wish in shape.gpu]
             if models := frozenset(m for m in self.all_gpus if any(is_kind(m, k) for k in kinds)):
-                found[models] = count_of(shape.gpu[0]) * shape.members
+                found[models] = self.size(shape.gpu[0]) * shape.members
             add_to(found, amounts_of(shape.need), shape.members)
             if len(self._asked) >= SHAPES_MAX:
                 self._asked.clear()
@@ -253,14 +281,18 @@ class Ledger:
 
     def _charge(self, allocation: Allocation) -> None:
         held = allocation.held
-        share = self.accounts[allocation.host_id].shares[held.id]
-        self.costs[held.id] = cost(share, len(held.gpus), self.lab)
+        account = self.accounts[allocation.host_id]
+        self.costs[held.id] = cost(account.shares[held.id], account.gpus_of(held), self.lab)
         self._count(allocation, 1)
 
     def _count(self, allocation: Allocation, sign: int) -> None:
         """Add an allocation to its owner's sums, or take it out."""
         owner = allocation.held.owner
-        _bump(self.gpus_held, owner, sign * len(allocation.held.gpus))
+        _bump(
+            self.gpus_held, owner, sign * self.accounts[allocation.host_id].gpus_of(allocation.held)
+        )
+        if allocation.is_unused:
+            (self.unused.add if sign > 0 else self.unused.remove)(allocation.id)
         if allocation.is_stopping:
             (self.stopping.add if sign > 0 else self.stopping.remove)(allocation.id)
         if allocation.is_scavenger:
@@ -277,14 +309,15 @@ class Ledger:
         self.lab = reduce(Resources.plus, sizes, NOTHING)
         self.all_gpus = frozenset(gpu.model for gpu in self.lab.gpus)
         self.costs, self.held, self.holdings, self._asked, self.stopping = {}, {}, {}, {}, set()
-        self.scavengers, self.gpus_held, self._counts = Counter(), Counter(), Counter()
+        self.scavengers, self.gpus_held, self._counts, self._sizes = {}, {}, {}, {}
         for allocation in self.allocations.values():
             self._charge(allocation)
 
     def set_host(self, host: Host) -> None:
         """Add a host, or replace what is known of it; its allocations stay."""
         account = self.accounts.get(host.id)
-        if account is not None and account.host.capacity == host.capacity:
+        size = host.capacity, host.withheld
+        if account is not None and (account.host.capacity, account.host.withheld) == size:
             account.host = host
             return
         self.accounts[host.id] = recounted = Account(host)
@@ -298,6 +331,7 @@ class Ledger:
         """Forget a host and its allocations."""
         for allocation_id in self.accounts.pop(host_id).allocations:
             del self.allocations[allocation_id]
+            self.unused.discard(allocation_id)
         self._charge_anew()
 
     def note_images(self, host_id: HostId, images: Collection[str]) -> None:
@@ -362,14 +396,14 @@ class Ledger:
             assert abs(self.held[owner] - sum(self.costs[key] for key in own)) < 1e-9, owner
         for account in self.accounts.values():
             held = reduce(Resources.plus, account.shares.values(), NOTHING)
-            total, capacity = account.free.plus(held), account.host.capacity
+            total, capacity = account.free.plus(held), account.host.usable
             assert total._replace(gpus=()) == capacity._replace(gpus=()), (total, capacity)
             assert set(total.gpus) == set(capacity.gpus), (total, capacity)
             assert set(held.gpus).isdisjoint(account.free.gpus), (held, account.free)
 
 
-def _bump(counts: Counter[str], key: str, more: int) -> int:
+def _bump(counts: dict[str, N], key: str, more: N) -> N:
     """Change a count, which is kept only while it is not zero; the new one."""
-    if count := counts.pop(key, 0) + more:
+    if count := round(counts.pop(key, 0) + more, CPU_DIGITS):
         counts[key] = count
     return count

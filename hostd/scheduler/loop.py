@@ -15,9 +15,9 @@ from itertools import islice
 from typing import Protocol
 
 from hostd.clock import Clock, scaled
-from hostd.errors import ConnectionError, ResourceExhaustedError
+from hostd.errors import ConnectionError, ResourceExhaustedError, VersionMismatchError
 from hostd.ids import HostId, is_guest
-from hostd.model.allocations import HeldAllocation, StartRange, WaitingRequest
+from hostd.model.allocations import HeldAllocation, StartRange, WaitingRequest, gpu_memory_of
 from hostd.scheduler import feasible, gpu_names, reasons
 from hostd.scheduler.burst import CloudDemand, CloudPlan
 from hostd.scheduler.cloud_demand import DemandWatch
@@ -78,6 +78,10 @@ class Allocator:
         """Held by whoever reads the rules in order to set them."""
         self.on_preempt: Callable[[str, AllocationRequest], None] = lambda _id, _taker: None
         """Ends a container of a request with ``is_preemptible``, for the request that follows."""
+        self.on_unused: Callable[[str, AllocationRequest], None] = lambda _id, _taker: None
+        """The same for a container of ``set_unused``."""
+        self.is_upgraded: Callable[[], bool] = lambda: True
+        """No host has version 0.1.0, which cannot read a wish for a part of a GPU."""
         self.gpu_memory_gib: dict[str, float] = {}
         """By model, as drivers have said: it is still known while their hosts are away."""
         self.cloud = Cloud()
@@ -193,9 +197,14 @@ class Allocator:
 
     def check_possible(self, request: AllocationRequest) -> None:
         """Refuse what no host or cap ever allows: NoCapacityError, ResourceExhaustedError."""
+        if gpu_memory_of(request.demand.gpu) and not self.is_upgraded():
+            raise VersionMismatchError(
+                "hostd 0.2.0 is needed on all hosts to share a GPU by memory",
+                hint="the administrator runs hostctl upgrade apply",
+            )
         request = gpu_names.renamed(request, self.rules.gpu_names)
         feasible.check_possible(request, self.possible_hosts(request))
-        check_caps(request, self.rules)
+        check_caps(request, self.rules, self.ledger.size)
 
     def submission_notes(self, request: AllocationRequest) -> list[str]:
         """What the owner of a new request should know."""
@@ -402,6 +411,13 @@ class Allocator:
             self.ledger.put(replace(allocation, is_stopping=True))
             self._changed()
 
+    def set_unused(self, allocation_ids: Collection[str]) -> None:
+        """From now on these, and no others, end for whoever needs their GPUs."""
+        for key in self.ledger.unused.symmetric_difference(allocation_ids):
+            if (allocation := self.ledger.allocations.get(key)) is not None:
+                self.ledger.put(replace(allocation, is_unused=key in allocation_ids))
+                self._changed()
+
     def note_saved(self, allocation_id: str, at_us: int) -> None:
         """A job has saved its files: a preemption would lose only what it has done since."""
         allocation = self.ledger.allocations.get(allocation_id)
@@ -534,7 +550,10 @@ class Allocator:
             for each in self._plan.reclaims:
                 if each.is_preemption:
                     self.mark_stopping(each.allocation_id)
-                    self.on_preempt(each.allocation_id, each.request)
+                    is_unused = each.allocation_id in self.ledger.unused
+                    (self.on_unused if is_unused else self.on_preempt)(
+                        each.allocation_id, each.request
+                    )
                 elif self.reclaimer is not None:
                     self.reclaimer.reclaim(each)
         finally:

@@ -166,6 +166,7 @@ class HostMonitor:
             disk_mib=report.disk_bytes // MIB if report is not None else 0,
             disk_free_mib=report.disk_free_bytes // MIB if report is not None else 0,
             cpu_used=report.cpu_used if report is not None else 0.0,
+            withheld=frozenset(report.gpu_outages if report is not None else ()),
         )
         self._allocator.set_host(host)
 

@@ -15,7 +15,7 @@ GOES_ON = "it then goes on from its files, so let it save checkpoints"
 
 def notes_for(request: AllocationRequest, queue: Queue, ledger: Ledger, rules: Rules) -> list[str]:
     """Sentences about a request, which may be in the queue already."""
-    _, cap = Caps(rules, ledger.gpus_held).allowed(request)
+    _, cap = Caps(rules, ledger.gpus_held, ledger.size).allowed(request)
     notes = [f"a cap holds it back for now: {cap}"] if cap else []
     work_class = request.work_class
     if work_class == "scavenger" and rules.preempts:

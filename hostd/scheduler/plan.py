@@ -18,7 +18,6 @@ from hostd.scheduler import feasible, rank
 from hostd.scheduler.burst import Burst, CloudDemand, CloudPlan
 from hostd.scheduler.durations import Durations
 from hostd.scheduler.fair_share import Standings, Usage
-from hostd.scheduler.gpus import count_of
 from hostd.scheduler.ledger import Account, Lease, Ledger, Placement
 from hostd.scheduler.preemption import Borrowed, Taker, jobs_that_give_way
 from hostd.scheduler.queue import GANG_SENIOR_US, SENIOR_US, Entry, Queue, Turns
@@ -144,7 +143,7 @@ class _Pass:
         self.standings = Standings(history.usage, ledger.held, ledger.scavengers, rules, ledger.lab)
         self._ledger = ledger
         self._rules = rules
-        self._caps = Caps(rules, ledger.gpus_held)
+        self._caps = Caps(rules, ledger.gpus_held, ledger.size)
         self._shares = Shares(ledger, queue, rules)
         self._borrowed = Borrowed(ledger, self._shares, rules, now_us)
         self._durations = history.durations
@@ -343,7 +342,7 @@ class _Pass:
             self._free_soon[host_id] = self._free_soon[host_id].minus(share)
         self._give(request, shape)
         placements = (
-            Placement(key, tuple(gpu.id for gpu in part.gpus), self._lease(key, part))
+            Placement(key, tuple(gpu.id for gpu in part.devices), self._lease(key, part))
             for key, part in shares
         )
         self.plan.starts.append(Start(request, tuple(placements)))
@@ -354,7 +353,7 @@ class _Pass:
         owner, is_scavenger = request.owner, shape.work_class == "scavenger"
         cost = self._ledger.cost(shape) * request.count
         self.standings.add(owner, cost, is_scavenger=is_scavenger)
-        self._caps.add(owner, max(map(count_of, shape.gpu), default=0) * request.count)
+        self._caps.add(owner, shape.gpu, request.count)
         if not is_scavenger:
             self._shares.add(owner, self._ledger.asked(shape), 1)
 
@@ -365,7 +364,7 @@ class _Pass:
         """
         for each in self.plan.reservations.values():
             kept = each.shares.get(host_id) if each.request.count == 1 else None
-            if kept is not None and (not kept.gpus or not set(kept.gpus).isdisjoint(part.gpus)):
+            if kept is not None and (not kept.devices or set(kept.devices) & set(part.devices)):
                 return Lease(each.request.id, each.due_at_us)
         return None
 

@@ -13,6 +13,7 @@ from hostd.ids import HostId
 from hostd.model import GPU
 from hostd.model.cloud import Offer, Pool, Rest
 from hostd.scheduler import feasible
+from hostd.scheduler.gpu_names import NOMINAL_SHARE
 from hostd.scheduler.ledger import Host
 from hostd.scheduler.request import ALL_POOLS, LAB, AllocationRequest, CloudWish
 from hostd.scheduler.resources import Resources
@@ -45,6 +46,7 @@ class Machine(NamedTuple):
 def machine_of(pool: Pool, offer: Offer, slots: Resources, memory_share: float) -> Machine:
     """As far as the cloud's list tells; ``slots`` has the places that a host has by default."""
     model = f"{offer.gpu_model} {round(offer.gpu_memory_mib / 1_024)}GB"
+    mib = int(offer.gpu_memory_mib * NOMINAL_SHARE)
     name, disk_mib = f"{offer.type} of pool {pool.name}", pool.disk_gib * 1_024
     host = Host(
         id=HostId(f"{pool.name}/{offer.type}/{offer.zone}"),
@@ -53,7 +55,9 @@ def machine_of(pool: Pool, offer: Offer, slots: Resources, memory_share: float) 
         capacity=slots._replace(
             cpu=float(offer.cpu),
             memory_mib=int(offer.memory_mib * MEMORY_SEEN * memory_share),
-            gpus=tuple(GPU(id=str(n), model=model, minor=n) for n in range(offer.gpus)),
+            gpus=tuple(
+                GPU(id=str(n), model=model, minor=n, memory_mib=mib) for n in range(offer.gpus)
+            ),
         ),
         labels={"pool": pool.name, "zone": offer.zone, "type": offer.type},
         disk_mib=disk_mib,

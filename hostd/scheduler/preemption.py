@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import cached_property
 
+from hostd.scheduler.feasible import lacks_gpus
 from hostd.scheduler.ledger import Allocation, Ledger
 from hostd.scheduler.reclaim import Offer, Reclaimable, Stage
 from hostd.scheduler.request import AllocationRequest, Shape, Tier
@@ -22,7 +23,7 @@ RESTART_US = 60_000_000
 
 
 def jobs_that_give_way(ledger: Ledger, rules: Rules, *, now_us: int) -> list[Reclaimable]:
-    """The jobs whose room anybody may have: those that are ending, and scavengers."""
+    """The work whose room anybody may have: what is ending, scavengers, what uses no GPU."""
     found = [Reclaimable(Stage.STOPPING, 0, key) for key in sorted(ledger.stopping)]
     if rules.preempts and ledger.scavengers:
         found += [
@@ -30,6 +31,8 @@ def jobs_that_give_way(ledger: Ledger, rules: Rules, *, now_us: int) -> list[Rec
             for key, each in ledger.allocations.items()
             if each.is_scavenger and each.may_be_preempted
         ]
+    for key in sorted(ledger.unused.difference(each.id for each in found)):
+        found.append(Reclaimable(Stage.UNUSED, ledger.allocations[key].started_at_us, key))
     return found
 
 
@@ -92,7 +95,11 @@ class Borrowed:
             own: dict[str, list[Allocation]] = {}
             for each in self.ledger.allocations.values():
                 is_useful = each.held.owner in borrowers and (each.held.gpus or not needs_gpus)
-                if is_useful and each.may_be_preempted and not each.is_scavenger:
+                if (
+                    is_useful
+                    and each.may_be_preempted
+                    and not (each.is_scavenger or each.is_unused)
+                ):
                     own.setdefault(each.held.owner, []).append(each)
             jobs = (each for running in own.values() for each in self._ranked(running))
             self._offers[key] = Offer(jobs, self.ledger)
@@ -137,8 +144,13 @@ class Taker:
     def lacking(self, free: Resources) -> list[Kind]:
         """The kinds of which a host has too little for one container."""
         there, count = amounts_of(free), self.request.count
+        # The free parts of shared GPUs do not add up.
+        is_scattered = bool(free.parts) and lacks_gpus(self.request.shape, free)
         return [
-            kind for kind, number in self.wanted.items() if amount(there, kind) < number / count
+            kind
+            for kind, number in self.wanted.items()
+            if amount(there, kind) < number / count
+            or (is_scattered and kind <= self.borrowed.ledger.all_gpus)
         ]
 
     def may_end(

@@ -5,7 +5,8 @@ whose containers answer without a network between. Both advantages are small eno
 containers spread over all hosts.
 
 GPUs stay together for those who need many: a container with GPUs goes where the fewest are free,
-one without rather to a host that has none free.
+one without rather to a host that has none free. One that shares goes where it leaves the least of
+a shared GPU.
 
 Cloud instances come after the lab, and the fullest of them first, so that the others empty.
 """
@@ -14,6 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
+from hostd.model.allocations import gpu_memory_of
 from hostd.scheduler.gpus import choose
 from hostd.scheduler.ledger import Account
 from hostd.scheduler.request import Shape
@@ -48,9 +50,22 @@ def best(shape: Shape, image: str, candidates: Iterable[Candidate]) -> Candidate
 
 def _fullest(shape: Shape, fitting: Sequence[Candidate]) -> Candidate | None:
     for wish in shape.gpu:
-        if equipped := [each for each in fitting if choose(wish, each[1].gpus)]:
-            return min(equipped, key=_emptiness)
+        if equipped := [each for each in fitting if choose(wish, each[1].gpus, each[1].parts)]:
+            return min(_tightest(wish, equipped), key=_emptiness)
     return None if shape.gpu else min(fitting, key=_emptiness)
+
+
+def _tightest(wish: str, equipped: list[Candidate]) -> list[Candidate]:
+    """For a wish that shares: the hosts where it opens the fewest GPUs, and leaves the least."""
+    if not gpu_memory_of([wish]):
+        return equipped
+
+    def waste(free: Resources) -> tuple[int, int]:
+        chosen, memory = choose(wish, free.gpus, free.parts), free.gpu_memory()
+        return sum(gpu in free.gpus for gpu in chosen), sum(memory[gpu] for gpu in chosen)
+
+    least = min(waste(free) for _, free in equipped)
+    return [each for each in equipped if waste(each[1]) == least]
 
 
 def _emptiness(candidate: Candidate) -> tuple[float, int, str]:
@@ -67,9 +82,14 @@ def _emptiness(candidate: Candidate) -> tuple[float, int, str]:
 
 def _least_loaded(shape: Shape, image: str, fitting: Sequence[Candidate]) -> Candidate | None:
     for wish in shape.gpu:
-        if equipped := [each for each in fitting if each[1].gpus and choose(wish, each[1].gpus)]:
+        if equipped := [
+            each
+            for each in fitting
+            if (each[1].gpus or each[1].parts) and choose(wish, each[1].gpus, each[1].parts)
+        ]:
             return min(
-                equipped, key=lambda each: (len(each[1].gpus), _cost(each, image), each[0].host.id)
+                _tightest(wish, equipped),
+                key=lambda each: (len(each[1].gpus), _cost(each, image), each[0].host.id),
             )
     if shape.gpu:
         return None

@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from enum import StrEnum
 from typing import NamedTuple, assert_never
 
+from hostd.model.allocations import gpu_memory_of
 from hostd.scheduler import feasible
 from hostd.scheduler.gpus import in_words, is_kind
 from hostd.scheduler.ledger import Host, Ledger
@@ -159,11 +160,16 @@ def _lack(request: AllocationRequest, reason: Reason) -> str:
     host, free, demand = reason.host, reason.free, request.demand
     assert host is not None
     capacity, slot = host.capacity, SLOTS[request.kind]
-    short = []
+    short, out = [], ""
     if demand.gpu:
         kinds = [wish.partition(":")[0] for wish in demand.gpu]
         fitting = [gpu for gpu in capacity.gpus if any(is_kind(gpu.model, each) for each in kinds)]
-        short.append(f"{sum(gpu in free.gpus for gpu in fitting)} of {len(fitting)} GPUs")
+        text = f"{sum(gpu in free.gpus for gpu in fitting)} of {len(fitting)} GPUs"
+        if gpu_memory_of(demand.gpu) and (parts := [n for gpu, n in free.parts if gpu in fitting]):
+            text += f" and at most {max(parts)} MiB of a shared one"
+        short.append(text)
+        if count := sum(gpu.id in host.withheld for gpu in fitting):
+            out = f", and {count} out of use (hostctl gpu says why)"
     if demand.cpu > free.cpu and demand.cpu:
         short.append(f"{max(free.cpu, 0):g} of {_cores(capacity.cpu)}")
     if demand.memory_mib > free.memory_mib and demand.memory_mib:
@@ -174,7 +180,7 @@ def _lack(request: AllocationRequest, reason: Reason) -> str:
         return f"{host.name} runs as many {what} as it may, limits.{slot}_max = {most}"
     if not short:
         return f"it needs {_needs(request)}; not all of that is free yet"
-    return f"it needs {_needs(request)}; {host.name} has {' and '.join(short)} free"
+    return f"it needs {_needs(request)}; {host.name} has {' and '.join(short)} free{out}"
 
 
 def _next(reservation: Reservation | None, now_us: int) -> str:

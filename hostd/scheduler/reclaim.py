@@ -1,7 +1,8 @@
 """Which containers make way for a waiting request. Pure.
 
 First those that lose no work: idle containers of functions, and busy ones after their inputs. Then
-scavengers, then the jobs that ``preemption`` allows. Nobody is ended unless the whole request fits.
+scavengers, work that leaves its GPUs unused, and the jobs that ``preemption`` allows. Nobody is
+ended unless the whole request fits.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from hostd.ids import HostId
 from hostd.scheduler.fair_share import Standings
-from hostd.scheduler.feasible import fits, helps
+from hostd.scheduler.feasible import fits, helps, helps_with_gpus
 from hostd.scheduler.ledger import Account, Ledger
 from hostd.scheduler.rank import Candidate
 from hostd.scheduler.request import AllocationRequest, Shape, Tier
@@ -33,8 +34,9 @@ class Stage(IntEnum):
     DRAINING = 2
     BUSY = 3
     SCAVENGER = 4
-    """From here on jobs, which lose what they have not saved."""
-    BORROWED = 5
+    """From here on work that loses what it has not saved."""
+    UNUSED = 5
+    BORROWED = 6
 
 
 @dataclass(frozen=True, slots=True, kw_only=True, eq=False)
@@ -59,7 +61,7 @@ class Reclaimable(NamedTuple):
     """Within the stage."""
     id: str
     holder: Holder | None = None
-    """None: it is a job's."""
+    """None: it is no function's."""
     loss: float = 0
     """The work that its end would waste."""
 
@@ -156,6 +158,8 @@ class Victims:
                 continue
             if taker is not None and each.stage is Stage.BORROWED:
                 yields = taker.may_end(each, taker.lacking(free), others)
+            elif each.stage is Stage.UNUSED:
+                yields = helps_with_gpus(shape, free, part) and self._may_take_unused(each, request)
             else:
                 yields = self._yields(each, request, wanted, others)
             if yields:
@@ -182,6 +186,11 @@ class Victims:
 
     def _owner(self, each: Reclaimable) -> str:
         return self._ledger.allocations[each.id].held.owner
+
+    def _may_take_unused(self, each: Reclaimable, request: AllocationRequest) -> bool:
+        """Not for one more container of a function, nor for what it may be waiting for itself."""
+        is_awaited = request.tier is Tier.NESTED and self._owner(each) == request.owner
+        return request.tier is not Tier.FURTHER and not is_awaited
 
     def _yields(
         self,

@@ -10,7 +10,7 @@ from enum import IntEnum
 from typing import Final, NamedTuple
 
 from hostd.ids import HostId
-from hostd.model.allocations import AllocationKind, HeldAllocation, WorkClass
+from hostd.model.allocations import AllocationKind, HeldAllocation, WorkClass, gpu_memory_of
 from hostd.scheduler.resources import Resources, Slot, one_container
 
 SLOTS: Final[Mapping[AllocationKind, Slot]] = {
@@ -188,6 +188,7 @@ class AllocationRequest:
             cpu=self.demand.cpu,
             memory_mib=self.demand.memory_mib,
             gpus=tuple(gpus),
+            gpu_memory_mib=gpu_memory_of(self.demand.gpu),
             ends_by_us=ends_by_us,
         )
 

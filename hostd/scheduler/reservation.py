@@ -143,7 +143,9 @@ def _outlook(
     at_us, left, ended = 0.0, free.minus(taken), list[Allocation]()
     if not fits(shape, left):
         lacks_only_gpus = shape.need.fits(left)
-        useful = (key for key, part in account.shares.items() if part.gpus or not lacks_only_gpus)
+        useful = (
+            key for key, part in account.shares.items() if part.devices or not lacks_only_gpus
+        )
         times = ((ends_at_us(account.allocations[key]), key) for key in useful)
         for end_us, key in sorted((end_us, key) for end_us, key in times if end_us is not None):
             if end_us > by_us:

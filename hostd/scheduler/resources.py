@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from functools import lru_cache
 from typing import Final, Literal, NamedTuple
 
@@ -11,6 +11,9 @@ from hostd.model import GPU
 
 Slot = Literal["containers", "sandboxes", "build_steps", "shells"]
 """A field of ``Resources`` that the setting ``limits.<slot>_max`` bounds."""
+
+Parts = tuple[tuple[GPU, int], ...]
+"""GPUs, each with some MiB of its memory."""
 
 CPU_DIGITS: Final = 6
 """Sums of cores are rounded to these: ten times 0.1 must be exactly one core."""
@@ -28,17 +31,44 @@ class Resources(NamedTuple):
     shells: int = 0
     starts: int = 0
     """Containers between the decision and being ready: more would only slow each other down."""
+    parts: Parts = ()
+    """Of GPUs that are not among ``gpus``. Parts that add up to a whole GPU become one."""
 
     def plus(self, other: Resources) -> Resources:
         """Both together."""
-        return self._added(other, 1, self.gpus + other.gpus)
+        both = self._added(other, 1, self.gpus + other.gpus)
+        if not (self.parts or other.parts):
+            return both
+        memory = self.gpu_memory()
+        memory.update(other.gpu_memory())
+        return both.with_gpu_memory(memory.items())
 
     def minus(self, other: Resources) -> Resources:
         """What is left without the other; numbers may fall below zero."""
         if other is NOTHING:
             return self
         gpus = tuple(gpu for gpu in self.gpus if gpu not in other.gpus) if other.gpus else self.gpus
-        return self._added(other, -1, gpus)
+        left = self._added(other, -1, gpus)
+        if not (self.parts or other.parts):
+            return left
+        return left.with_gpu_memory((self.gpu_memory() - other.gpu_memory()).items())
+
+    def gpu_memory(self) -> Counter[GPU]:
+        """The MiB of each GPU; one for a whole GPU that cannot be shared."""
+        return Counter({gpu: gpu.memory_mib or 1 for gpu in self.gpus} | dict(self.parts))
+
+    def with_gpu_memory(self, memory: Iterable[tuple[GPU, int]]) -> Resources:
+        """The same numbers, with so much of each GPU."""
+        memory = list(memory)
+        return self._replace(
+            gpus=tuple(gpu for gpu, mib in memory if mib >= gpu.memory_mib),
+            parts=tuple((gpu, mib) for gpu, mib in memory if mib < gpu.memory_mib),
+        )
+
+    @property
+    def devices(self) -> tuple[GPU, ...]:
+        """The GPUs of which it has anything."""
+        return self.gpus + tuple(gpu for gpu, _ in self.parts) if self.parts else self.gpus
 
     def _added(self, other: Resources, sign: int, gpus: tuple[GPU, ...]) -> Resources:
         return Resources(
@@ -54,7 +84,7 @@ class Resources(NamedTuple):
 
     def within(self, other: Resources) -> Resources:
         """The lesser of both in each respect."""
-        return Resources(
+        least = Resources(
             min(self.cpu, other.cpu),
             min(self.memory_mib, other.memory_mib),
             tuple(gpu for gpu in self.gpus if gpu in other.gpus),
@@ -64,6 +94,9 @@ class Resources(NamedTuple):
             min(self.shells, other.shells),
             min(self.starts, other.starts),
         )
+        if not (self.parts or other.parts):
+            return least
+        return least.with_gpu_memory((self.gpu_memory() & other.gpu_memory()).items())
 
     def fits(self, free: Resources) -> bool:
         """Whether each number that is not zero is there. GPUs and starts are not compared."""
@@ -97,6 +130,8 @@ def amounts_of(resources: Resources) -> Amounts:
     """By kind, each model of GPU for itself; without what is zero."""
     found = {CPU: resources.cpu, MEMORY: resources.memory_mib, CONTAINERS: resources.containers}
     found |= Counter(frozenset({gpu.model}) for gpu in resources.gpus)
+    for gpu, mib in resources.parts:
+        add_to(found, {frozenset({gpu.model}): gpu.fraction(mib)})
     return {kind: number for kind, number in found.items() if number}
 
 

@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from hostd.errors import NoCapacityError
 from hostd.model.shares import GPU_HOURS_DAYS, ShareKind, ShareRule
-from hostd.scheduler.gpus import count_of, in_words
+from hostd.scheduler.gpus import in_words
 from hostd.scheduler.request import AllocationRequest
+from hostd.scheduler.resources import CPU_DIGITS
 
 DEFAULT: Final = ShareRule()
 
@@ -76,13 +76,18 @@ class Rules:
 class Caps:
     """The caps on GPUs, while one pass gives more of them."""
 
-    def __init__(self, rules: Rules, gpus_held: Mapping[str, int]) -> None:
+    def __init__(
+        self, rules: Rules, gpus_held: Mapping[str, float], size: Callable[[str], float]
+    ) -> None:
+        """``size`` is ``Ledger.size``."""
         self._rules = rules
-        self._held = Counter(gpus_held)
+        self._held = dict(gpus_held)
+        self._size = size
 
-    def add(self, owner: str, gpus: int) -> None:
-        """An owner holds so many more."""
-        self._held[owner] += gpus
+    def add(self, owner: str, wishes: Sequence[str], count: int) -> None:
+        """An owner holds so many more containers."""
+        more = max(map(self._size, wishes), default=0) * count
+        self._held[owner] = self._held.get(owner, 0) + more
 
     def allowed(self, request: AllocationRequest) -> tuple[tuple[str, ...], str]:
         """The GPU wishes that the caps leave a request; if they leave none, why."""
@@ -98,29 +103,29 @@ class Caps:
                     f"{party} has used the cap of {hours_max:g} GPU-hours in {GPU_HOURS_DAYS} days",
                 )
             if rule.gpus_max is not None:
-                held = int(self._rules.total(party, self._held))
-                left = rule.gpus_max - held
-                wishes = tuple(each for each in wishes if count_of(each) * request.count <= left)
+                held = self._rules.total(party, self._held)
+                left = rule.gpus_max - held + 10**-CPU_DIGITS / 2
+                wishes = tuple(each for each in wishes if self._size(each) * request.count <= left)
                 if not wishes:
                     return (), (
-                        f"it needs {in_words(request.demand.gpu)}; {party} holds {held}"
+                        f"it needs {in_words(request.demand.gpu)}; {party} holds {round(held, 2):g}"
                         f" and has a cap of {rule.gpus_max} at once"
                     )
         return wishes, ""
 
 
-def check_caps(request: AllocationRequest, rules: Rules) -> None:
+def check_caps(request: AllocationRequest, rules: Rules, size: Callable[[str], float]) -> None:
     """Refuse what a cap never allows: NoCapacityError."""
-    least = min(map(count_of, request.demand.gpu), default=0) * request.count
+    least = min(map(size, request.demand.gpu), default=0) * request.count
     allowed = [
         (0 if rule.gpu_hours_max == 0 else rule.gpus_max, party)
         for party, rule in rules.binding(request.owner)
     ]
     most, party = min((each for each in allowed if each[0] is not None), default=(None, None))
     if most is not None and least > most:
+        asked = f"{round(least, 3):g} GPU{'' if least == 1 else 's'}"
         raise NoCapacityError(
-            f"{request.title} asks for {in_words([f'ANY:{least}'])}, but {party} has a cap of"
-            f" {most} at once",
+            f"{request.title} asks for {asked}, but {party} has a cap of {most} at once",
             hint=f"ask for {f'at most {most}' if most else 'none'}, or ask an operator;"
             " hostctl share list shows the caps",
         )
