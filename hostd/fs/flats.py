@@ -70,7 +70,7 @@ class Flats:
 
     def _make(self, image: ImageId) -> ImageId:
         manifest, tree = self._images.manifest(image), whole_tree(self._images, image, sync=False)
-        label = LABEL + (manifest.volume or "")[-12:].encode()
+        label = LABEL + (manifest.volume or "").encode()[-12:]
         return self._images.save(
             tree, manifest.config, sync=False, volume=manifest.volume or "", label=label
         )

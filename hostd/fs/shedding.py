@@ -29,28 +29,34 @@ def _files(top: bytes) -> Iterator[tuple[int, bytes]]:
                 status = os.stat(name, dir_fd=fd, follow_symlinks=False)
                 if stat.S_ISREG(status.st_mode):
                     path = directory.removeprefix(top) + b"/" + name
-                    yield max(status.st_blocks * 512, BLOCK_BYTES), path
+                    yield max(status.st_blocks * 512, status.st_size and BLOCK_BYTES), path
 
 
-def shed(layers: Sequence[tuple[Path, Sequence[str]]], lacking_bytes: int) -> list[str]:
+def shed(
+    layers: Sequence[tuple[Path, Sequence[str]]], lacking_bytes: int, *, for_inodes: bool = False
+) -> list[str]:
     """Drop files until so much is freed and the others can be copied; those that would be saved.
 
     The largest go first, but before them all that are not saved anyway. Blocking.
 
     Args:
         layers: each with the directories of it that are saved. Nothing may run in them.
+        for_inodes: the smallest go first, and each counts as one block.
     """
     found = []
     for upper, saved in layers:
         tops = tuple(os.fsencode(each).rstrip(b"/") + b"/" for each in saved)
         with contextlib.suppress(OSError):  # It has gone.
-            found += [(p.startswith(tops), -n, p, upper) for n, p in _files(os.fsencode(upper))]
-    lacking_bytes -= sum(negative for is_saved, negative, _, _ in found if is_saved)
+            found += [(p.startswith(tops), n, p, upper) for n, p in _files(os.fsencode(upper))]
+    found.sort(key=lambda each: (each[0], each[1] if for_inodes else -each[1]))
+    if for_inodes:
+        found = [(is_saved, BLOCK_BYTES, path, upper) for is_saved, _, path, upper in found]
+    lacking_bytes += sum(size for is_saved, size, _, _ in found if is_saved)
     lost = []
-    for is_saved, negative, path, upper in sorted(found):
+    for is_saved, size, path, upper in found:
         if is_saved and lacking_bytes <= 0:
             break
-        lacking_bytes += 2 * negative if is_saved else negative
+        lacking_bytes -= 2 * size if is_saved else size
         if is_saved:
             _dropped.setdefault(upper, set()).add(path)
             lost.append(os.fsdecode(path))

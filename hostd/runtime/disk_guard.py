@@ -19,7 +19,7 @@ from typing import Final
 from hostd import compat
 from hostd.errors import StorageFullError
 from hostd.fs.rootfs import TRASH
-from hostd.fs.shedding import shed
+from hostd.fs.shedding import BLOCK_BYTES, shed
 from hostd.log import get_logger
 from hostd.runtime import disk_use
 from hostd.runtime.allocation import Allocation, Allocations
@@ -95,7 +95,9 @@ class DiskGuard:
     def _allocate_ahead(self) -> None:
         # Of SQLite's files only this one has no locks, which closing it here would drop.
         with contextlib.suppress(OSError), (self._data_dir / "state.db-wal").open("r+b") as file:
-            compat.allocate_ahead(file.fileno(), min(AHEAD_BYTES_MAX, self._reserve_bytes))
+            size = min(AHEAD_BYTES_MAX, self._reserve_bytes)
+            if os.fstat(file.fileno()).st_blocks * disk_use.BLOCK_BYTES < size:
+                compat.allocate_ahead(file.fileno(), size)
 
     def _lacking(self) -> tuple[int, bool]:
         """What the reserve lacks in bytes, and whether inodes run out."""
@@ -109,8 +111,9 @@ class DiskGuard:
         if lacking <= 0 and not lacks_inodes:
             self._leaving = {}
             return
-        uses = [await self._use(each) for each in list(self._allocations.unclosed.values())]
-        trash = await asyncio.to_thread(disk_use.used_bytes, self._data_dir / TRASH)
+        least = BLOCK_BYTES if lacks_inodes else 0
+        uses = [await self._use(each, least) for each in list(self._allocations.unclosed.values())]
+        trash = await asyncio.to_thread(disk_use.used_bytes, self._data_dir / TRASH, least)
         leaving = {each.allocation.id: each.root_bytes for each in uses if _leaves(each.allocation)}
         leaving |= {TRASH: trash} if trash else {}
         now_s = time.monotonic()
@@ -128,16 +131,21 @@ class DiskGuard:
         attachments = self._allocations.attachments
         return attachments.uppers_of(allocation.id) if attachments is not None else ()
 
-    async def _use(self, allocation: Allocation) -> _Use:
+    async def _use(self, allocation: Allocation, least: int) -> _Use:
+        """Each file counts as at least so many bytes."""
         root, container = allocation.root, allocation.container
         volumes, log_bytes = self._volumes_of(allocation), self._log_bytes(allocation.id)
 
         def measure() -> _Use:
-            own = disk_use.used_bytes(root.upper) if root is not None else 0
+            own = disk_use.used_bytes(root.upper, least) if root is not None else 0
             if container is not None and container.is_running:
                 with contextlib.suppress(OSError):
                     own += disk_use.deleted_bytes(container.cgroup.members())
-            return _Use(allocation, own, own + log_bytes + sum(map(disk_use.used_bytes, volumes)))
+            return _Use(
+                allocation,
+                own,
+                own + log_bytes + sum(disk_use.used_bytes(each, least) for each in volumes),
+            )
 
         return await asyncio.to_thread(measure)
 
@@ -158,9 +166,9 @@ class DiskGuard:
         if allocation.root is not None and allocation.saved_directories:
             layers.append((allocation.root.upper, allocation.saved_directories))
         async with allocation.evicting(error):
-            lacking = 2**62 if lacks_inodes else self._lacking()[0]
+            lacking = 2 * INODES_MIN * BLOCK_BYTES if lacks_inodes else self._lacking()[0]
             lacking -= 0 if allocation.saved_directories else use.root_bytes
-            if lost := await asyncio.to_thread(shed, layers, lacking):
+            if lost := await asyncio.to_thread(shed, layers, lacking, for_inodes=lacks_inodes):
                 more = f" and {len(lost) - NAMED_MAX:,} more" if len(lost) > NAMED_MAX else ""
                 names = ", ".join(repr(each[-200:]) for each in lost[:NAMED_MAX])
                 allocation.dropped = f"what was not saved yet of {names}{more} was dropped"

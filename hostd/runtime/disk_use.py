@@ -21,7 +21,7 @@ BLOCK_BYTES = 512
 """The unit of ``st_blocks`` (stat(2))."""
 
 
-def used_bytes(top: Path) -> int:
+def used_bytes(top: Path, each_bytes_min: int = 0) -> int:
     """Disk space below a directory that changes meanwhile, hard links counted once; blocking."""
     blocks: dict[int, int] = {}
     waiting = [str(top)]
@@ -32,7 +32,7 @@ def used_bytes(top: Path) -> int:
                     blocks[entry.inode()] = entry.stat(follow_symlinks=False).st_blocks
                 if entry.is_dir(follow_symlinks=False):
                     waiting.append(entry.path)
-    return sum(blocks.values()) * BLOCK_BYTES
+    return sum(max(each * BLOCK_BYTES, each_bytes_min) for each in blocks.values())
 
 
 def deleted_bytes(pids: Iterable[int]) -> int:

@@ -58,7 +58,9 @@ def random_layer(dice, blobs, depth=0) -> Node:
     return directory(dice.choice((0o700, 0o755)), children=children, **mark)
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize(
+    "seed", [0, *(pytest.param(n, marks=pytest.mark.long) for n in range(1, 4))]
+)
 def test_every_version_has_the_files_sums_and_blobs_of_its_layers(images, seed, monkeypatch):
     monkeypatch.setattr(patching, "PATCHED_BYTES_MIN", 9_000)
     dice, tree = random.Random(seed), Tree()
@@ -79,7 +81,7 @@ def test_every_version_has_the_files_sums_and_blobs_of_its_layers(images, seed, 
     assert {1, 2} <= depths
 
 
-@pytest.mark.parametrize("per_directory", [100, 10**6])
+@pytest.mark.parametrize("per_directory", [pytest.param(100, marks=pytest.mark.long), 10**6])
 def test_one_file_costs_the_same_in_a_volume_of_any_size(images, per_directory, monkeypatch):
     costs = []
     for count in (2_000, 20_000):

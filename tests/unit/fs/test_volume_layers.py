@@ -42,7 +42,9 @@ class Writer:
 
 
 @pytest.fixture
-def cas(tmp_path):
+def cas(tmp_path, monkeypatch):
+    monkeypatch.setattr("os.fdatasync", lambda _: None)
+    monkeypatch.setattr("os.fsync", lambda _: None)
     return CAS(tmp_path / "cas")
 
 
@@ -133,7 +135,9 @@ def test_lost_events_make_it_read_everything(large):
 
 
 @watched
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize(
+    "seed", [0, *(pytest.param(n, marks=pytest.mark.long) for n in range(1, 4))]
+)
 def test_commits_and_their_notes_follow_whatever_happens_in_a_watched_layer(large, cas, seed):
     (writer, tree), dice = large, random.Random(seed)
 

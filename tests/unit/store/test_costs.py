@@ -9,6 +9,7 @@ import pytest
 
 from hostd.store import History, schema
 from hostd.store.dicts import UNUSED_US_MAX, Dicts
+from hostd.store.job_records import JobRecords
 
 SIZES = (200, 10_000)
 
@@ -53,6 +54,19 @@ def test_length_of_a_dict_follows_every_change_at_a_fixed_cost():
         steps.append(reader.steps)
         assert asyncio.run(Dicts(reader).length("di-3", now_us=0)) == 0
     assert steps[0] == steps[1]
+
+
+def test_jobs_of_a_state_are_read_in_the_order_of_an_index():
+    db, plans = state(), []
+
+    class Explaining:
+        async def rows(self, sql, parameters):
+            plans.extend(row[3] for row in db.execute(f"EXPLAIN QUERY PLAN {sql}", parameters))
+            return []
+
+    wanted = {"states": ["failed"], "text": "", "before_us": 9, "limit": 5}
+    asyncio.run(JobRecords(Explaining()).latest(has_ended=True, **wanted))
+    assert plans == ["SEARCH jobs USING INDEX jobs_by_state (state=?)"]
 
 
 @pytest.mark.parametrize("app_id", [None, "ap-1"])
