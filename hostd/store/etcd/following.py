@@ -189,16 +189,16 @@ class Follower:
         return head
 
     async def _watch(self, keys: Keys) -> None:
-        while self._replica.position.is_member:
+        while True:
             with contextlib.suppress(Error):
                 async with contextlib.aclosing(self._gateway.watch(*keys.watched)) as changes:
                     async for pairs in changes:
+                        if not self._replica.position.is_member:
+                            return
                         if self._term is None:
                             await self._take(keys, [each for each in pairs if keys.is_batch(each)])
                         if not pairs or any(map(keys.is_leader, pairs)):
                             self._due.set()
-                        if not self._replica.position.is_member:
-                            return
             await asyncio.sleep(LOOK_S)
 
     # --- leading ----------------------------------------------------------------------------------

@@ -148,7 +148,9 @@ class Gateway:
         ):
             self._patience = min(2 * self._silent_s, SLOW_S), time.monotonic() + SLOW_FOR_S
         text = "; ".join(map(str, failures.values()))
-        raise ConnectionError(f"etcd does not answer: {text}", hint=failures[endpoint].hint)
+        raise ConnectionError(
+            f"etcd does not answer: {text}", hint=next(iter(failures.values())).hint
+        )
 
     @property
     def _silent_s(self) -> float:
@@ -257,7 +259,7 @@ def _unreachable(endpoint: str, error: Exception) -> ConnectionError:
         )
     if isinstance(error, builtins.TimeoutError):
         return ConnectionError(f"{endpoint} is silent", hint=_SETTINGS)
-    return ConnectionError(f"{endpoint}: {error or type(error).__name__}", hint=_SETTINGS)
+    return ConnectionError(f"{endpoint}: {str(error) or type(error).__name__}", hint=_SETTINGS)
 
 
 def _refusal(endpoint: str, status: int, body: bytes) -> Error:

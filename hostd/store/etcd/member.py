@@ -141,6 +141,8 @@ class Member(Raft):
                 self._note(sender, message)
             case TakeOver():
                 self._wishes.succeed(message.term)
+            case _:
+                pass  # Late, or of the embedded engine.
 
     def _note(self, sender: str, answer: AppendAnswer) -> None:
         progress = self.progress[sender]

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from hostd.store.etcd.member import Member, Wishes
+from hostd.store.raft import Raft
 from hostd.store.replica import Replica, finish
 
 
@@ -30,8 +31,8 @@ class Position:
 class EtcdReplica(Replica):
     """One member. ``position`` and ``feed`` are for other threads."""
 
-    core: Member
-    core_kind = Member
+    core: Member  # type: ignore[mutable-override]  # made once, of core_kind
+    core_kind: type[Raft] = Member
     position: Position
 
     def begin(self, wishes: Wishes) -> None:

@@ -42,7 +42,7 @@ class EtcdStore(Store):
     """A ``Store`` whose commands etcd puts in order; open it with ``open_on``."""
 
     engine = "etcd"
-    _replica: EtcdReplica
+    _replica: EtcdReplica  # type: ignore[mutable-override]  # made once, by _make_replica
     _follower: Follower
     _gateway: Gateway
     _following: asyncio.Task[None] | None = None
@@ -168,5 +168,8 @@ class EtcdStore(Store):
     def failed(self, error: Error) -> None:
         """Refuse everything from now on, and give up the lead."""
         super().failed(error)
+        self._call_soon(self._stop_following)
+
+    def _stop_following(self) -> None:
         if self._following is not None:
-            self._call_soon(self._following.cancel)
+            self._following.cancel()
