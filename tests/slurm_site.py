@@ -28,6 +28,10 @@ class Site:
         wait_for("the daemon has staged them", (daemon.run_dir / "lib").exists)
         self.home = self.directory()
 
+    def put_in_group(self, user: str, group: str) -> None:
+        for path, body in ((f"groups/{group}", {}), (f"users/{user}", {"group": group})):
+            self.daemon.client().request("PATCH", f"/api/v1/shares/{path}", body)
+
     def directory(self) -> Path:
         """A new one that all users may write."""
         path = Path(tempfile.mkdtemp(dir=self.shared))

@@ -87,7 +87,8 @@ def _account(services: Services, wanted: str, owner: str) -> str:
         raise InvalidError(
             f"{REFUSED}: Invalid account: --account={wanted}, and {owner} is in"
             f" {f'the group {group}' if group else 'no group'}",
-            hint=f"leave it out, or an operator runs: hostctl share set {owner} --group {wanted}",
+            hint=f"leave it out; or an operator makes the group (hostctl share set @{wanted}"
+            f" --weight 1) and runs: hostctl share set {owner} --group {wanted}",
         )
     return group
 

@@ -46,11 +46,11 @@ class Format:
     def lines(self, rows: Sequence[Record], *, has_heading: bool) -> list[str]:
         """One for each row."""
         lines = [self._prefix] * (len(rows) + 1)
-        for dot, width, (_, _, heading, value), suffix in self._columns:
+        for dot, width, (_, name, heading, value), suffix in self._columns:
             cells = [heading, *(str(value(row)) for row in rows)]
             size = max(map(len, cells)) if width == "#" else int(width or 0)
             for at, cell in enumerate(cells):
-                cut = cell[: size or None]
+                cut = cell if at and name.startswith("time") else cell[: size or None]
                 lines[at] += (cut.rjust(size) if dot else cut.ljust(size)) + suffix
         return lines if has_heading else lines[1:]
 

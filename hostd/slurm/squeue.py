@@ -119,7 +119,7 @@ def run(words: list[str], client: Client) -> int:
     default = os.environ.get("SQUEUE_FORMAT") or DEFAULT
     default = START if "start" in options else LONG if "long" in options else default
     layout = Format(FIELDS, options, default)
-    rows = _sorted(_chosen(client, options, others), options.get("sort", "P,t,-Q,F"))
+    rows = _sorted(_chosen(client, options, others), options.get("sort", "P,t,-Q,i"))
     if "long" in options and "noheader" not in options:
         print(time.ctime())
     show(layout.lines(rows, has_heading="noheader" not in options))
@@ -146,15 +146,21 @@ def _chosen(client: Client, options: Options, others: list[str]) -> list[Record]
     return job_list.singly(rows) if "array" in options else rows
 
 
+def _id_order(row: Record) -> int:
+    """An array's tasks that have not started come after the others."""
+    index = 10**9 if row["is_range"] else int(row["indexes"] or 0)
+    return int(row["array_id"] or row["id"]) * 10**10 + index
+
+
 def _sorted(rows: list[Record], text: str) -> list[Record]:
     values = {letter: value for letter, _, _, value in FIELDS}
-    values |= {"i": values["F"], "p": values["Q"], "M": run_s, "l": lambda row: row["limit_s"]}
+    values |= {"i": _id_order, "p": values["Q"], "M": run_s, "l": lambda row: row["limit_s"]}
     values["m"] = lambda row: row["memory_mib"]
     for sign, letter in reversed(re.findall(r"([+-]?)([^,+-])", text)):
         if letter not in values:
             raise CommandError(f"--sort {letter} is not supported by hostd")
         keys = [values[letter](row) for row in rows]
-        padded = [f"{key:020}" if isinstance(key, int) else str(key) for key in keys]
+        padded = [f"{key:030}" if isinstance(key, int) else str(key) for key in keys]
         order = sorted(range(len(rows)), key=padded.__getitem__, reverse=sign == "-")
         rows = [rows[at] for at in order]
     return rows

@@ -79,9 +79,9 @@ LINES = [
     "sbatch --parsable --dependency afterok:2 -J second --time 1-2:3 --mem 2G --wrap true",
     f"sbatch --array 0-5%1 --wrap '{ARRAY}'",
     "waits 'grep STEP slurm-4_0.out && squeue | grep TaskLimit && squeue | grep Depend'; cat slurm-4_0.out",
-    "squeue --sort i,t",
-    "squeue -l -S i,t",
-    "squeue -r -S F,K -o '%i %F %K %j %u %a %q %P %T %t %l %D %C %m %N %R %r %Z %o %k %E %U %B %y'",
+    "squeue",
+    "squeue -l -S i",
+    "squeue -r -S i -o '%i %F %K %j %u %a %q %P %T %t %l %D %C %m %N %R %r %Z %o %k %E %U %B %y'",
     "squeue -j 3 -O jobid,name:10,state:.12,username,timelimit,reason",
     "squeue -h --states=all --name 'my long name' '--format=%i|%T|%R'",
     f"scontrol show job 4_0 | fields '{JOB_FIELDS}' | grep -v ^JobId",
@@ -130,7 +130,7 @@ def transcript(prefix, directory, path):
 def test_the_commands_print_what_slurms_print():
     with one_host() as site:
         assert site.run("sacct -anS 1970-01-02", uid=0) == "", "the ids must begin with 1"
-        site.daemon.hostctl("share", "set", "root", "--group", "root", check=True)
+        site.put_in_group("root", "root")
         node, cores = site.run("sinfo -ho '%N %c'").split()
         with (
             real_slurm(cores=int(cores), node=node, has_accounting=True) as real,

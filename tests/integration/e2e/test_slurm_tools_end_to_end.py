@@ -113,7 +113,7 @@ SNAKEMAKE = (
 
 
 def test_snakemake_runs_a_workflow_and_sees_a_failure(site, work):
-    site.daemon.hostctl("share", "set", str(ADA), "--group", "vision", check=True)
+    site.put_in_group(str(ADA), "vision")
     try:
         line = (
             f"{site.python} {SNAKEMAKE} slurm_account=vision --keep-going -- joined.txt broken.txt"
