@@ -72,12 +72,13 @@ from hostd.runtime.attachments import Attachments, read_mounts
 from hostd.runtime.credentials import ContainerCredentials
 from hostd.runtime.custody import Custody
 from hostd.runtime.disk_guard import DiskGuard, reserve_of
+from hostd.runtime.gpu_guard import GPUGuard
 from hostd.runtime.gpus import HostGPUs
 from hostd.runtime.host_access import offered
 from hostd.runtime.launcher import Launcher
 from hostd.runtime.logstore import TOTAL_BYTES_MAX, LogStore
 from hostd.runtime.meter import Meter
-from hostd.runtime.nvml import GPUMeter
+from hostd.runtime.nvml import FIRST_ANSWER_S, GPUMeter
 from hostd.runtime.patience import Patience
 from hostd.runtime.remote_service import ContainerService
 from hostd.runtime.remote_web import RemoteWeb
@@ -384,8 +385,9 @@ class Assembly:
             HostGPUs, Path("/"), ids_file=self.data / "gpu-ids.json", held=held
         )
         self.stack.callback(self.gpus.watch())
-        self.gpu_meter = GPUMeter(self.gpus.devices)
+        self.gpu_meter = GPUMeter(self.gpus.devices, address_of=self.gpus.address_of)
         self.stack.callback(self.gpu_meter.close)
+        await asyncio.to_thread(self.gpu_meter.has_tried.wait, FIRST_ANSWER_S)
         self.meter = Meter(self.store, clock, lambda: self.gpu_meter.latest)
         self.allocations = Allocations(
             fs=self.fs,
@@ -393,6 +395,10 @@ class Assembly:
             gpus=self.gpus,
             attachments=self.attachments,
             meter=self.meter,
+        )
+        ignored = self.config.runtime.gpu_ignored_programs.replace(",", " ").split()
+        self.gpu_guard = GPUGuard(
+            self.allocations, self.gpu_meter, self.data / "gpu-failures.json", ignored
         )
         self.disk_guard = DiskGuard(
             self.allocations, self.data, self.cas.reserve_bytes, self.logs.size_of
@@ -412,17 +418,21 @@ class Assembly:
     def _schedule(self) -> None:
         """What decides: on the leader for all hosts, elsewhere it waits."""
         config, clock = self.config, self.clock
+        self.gpu_guard.look()  # So that the first report offers no GPU that has failed.
         self.reporter = Reporter(
             self.data,
-            self.gpus.devices,
+            self.gpus.offered,
             lambda: self.gpu_meter.latest,
             self.fs.mounted_images,
             self.allocations.held,
             config.limits,
         )
         self.reporter.offers = lambda: offered(config.runtime)
+        self.reporter.gpu_outages = lambda: self.gpus.outages
+        self.reporter.gpu_holds = self.gpu_guard.holds
         self.reporter.saving = self.allocations.saving
         self.allocator = Allocator(clock, preempt_after_s=config.limits.preempt_after_s)
+        self.allocator.is_upgraded = lambda: self.store.all_hosts_know(3)
         self.allocations.on_released = self._free_at_once
         self.placer = Placer(
             allocator=self.allocator,
@@ -567,6 +577,7 @@ class Assembly:
             self.job_log_copies.offer,
             self.reporter.offer,
             self.meter.offer,
+            self.gpu_guard.offer,
             self.monitor.offer,
             self.upgrades.offer,
             partial(offer_directories, self.config),
@@ -673,6 +684,7 @@ class Assembly:
             ),
             metrics=metrics,
             meter=self.meter,
+            gpu_guard=self.gpu_guard,
             upgrades=self.upgrades,
             restart=self.restart,
         )

@@ -43,6 +43,7 @@ dotted name in upper case with ``_``; the flag is ``--`` and the dotted name wit
     subnet = "10.117.0.0/16"        addresses of containers, one /16 or smaller
     memory_default_mib = 0          limit of functions that name none; 0: no limit
     disk_reserve_mib = 0            kept free for the state; 0: 5 % of the disk, at most 1 GiB
+    gpu_ignored_programs = ""       that may use a GPU outside hostd, which is given out even so
     pids_max = 0                    processes and threads of a container; 0: by the host's cores
     log_bytes_max = 104857600       of one container's log; of what follows, the end is kept
     stop_grace_s = 10.0             between SIGTERM and SIGKILL
@@ -68,6 +69,8 @@ dotted name in upper case with ``_``; the flag is ``--`` and the dotted name wit
     build_steps_max = 8             of this host
     shells_max = 64                 of this host
     preempt_after_s = 600           a job runs so long before it may be preempted
+    gpu_idle_s = 1800               a GPU that is held and unused so long is shown and told of
+    gpu_reclaim_s = 0               one unused so long goes to who waits for it; 0: never
     job_hours_max = 0.0             the longest --time of a job; 0: any
     jobs_per_user_max = 100000      jobs of one user that wait or run; an array is one
     job_days = 30                   how long ended jobs and their files are kept
@@ -179,6 +182,7 @@ class RuntimeConfig:
     subnet: str = "10.117.0.0/16"
     memory_default_mib: int = 0
     disk_reserve_mib: int = 0
+    gpu_ignored_programs: str = ""
     pids_max: int = 0
     log_bytes_max: int = 100 * 2**20
     stop_grace_s: float = 10.0
@@ -214,6 +218,8 @@ class LimitsConfig:
     build_steps_max: int = 8
     shells_max: int = 64
     preempt_after_s: int = 600
+    gpu_idle_s: int = 1_800
+    gpu_reclaim_s: int = 0
     job_hours_max: float = 0.0
     jobs_per_user_max: int = 100_000
     job_days: int = 30
@@ -469,6 +475,8 @@ _RANGES: Mapping[str, tuple[float, float]] = {
     "limits.build_steps_max": (0, 1_000),
     "limits.shells_max": (0, 10_000),
     "limits.preempt_after_s": (0, 365 * 86_400),
+    "limits.gpu_idle_s": (1, 365 * 86_400),
+    "limits.gpu_reclaim_s": (0, 365 * 86_400),
     "limits.job_hours_max": (0, 876_000),
     "limits.jobs_per_user_max": (1, 1_000_000),
     "limits.job_days": (1, 3_650),

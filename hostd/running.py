@@ -40,6 +40,7 @@ from hostd.control.cloud_lab import keep_cloud, restore_cloud
 from hostd.control.cloud_trials import end_abandoned
 from hostd.control.custom_domains import keep_certificates
 from hostd.control.draining import drain_hosts
+from hostd.control.gpu_watch import GPUWatch
 from hostd.control.holdings import StateRoots
 from hostd.control.notifier import notify_owners
 from hostd.control.problems import alert_owners
@@ -190,6 +191,7 @@ async def _work_as_leader(services: Services, ready: asyncio.Event) -> None:
             partial(callbacks.deliver, services),
             partial(notify_owners, services),
             partial(alert_owners, services),
+            GPUWatch(services).run,
             partial(
                 keep_sandboxes,
                 services.store,
@@ -269,6 +271,7 @@ async def run_daemon(config: Config, orders: Orders, ready: Callable[[], None]) 
                 services.everywhere.run,
                 services.attachments.run,
                 assembly.disk_guard.run,
+                services.gpu_guard.run,
                 partial(tell_shortages, services, assembly.allocations),
                 services.sandboxes.run,
                 services.job_agent.run,

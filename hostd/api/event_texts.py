@@ -8,6 +8,7 @@ TEXTS: Mapping[str, str] = {
     "POST /access": "read the cluster's token",
     "PATCH /hosts/{id}": "changed host {}",
     "DELETE /hosts/{id}": "removed host {}",
+    "POST /hosts/{id}/gpus/{gpu}/resume": "resumed a GPU of host {}",
     "POST /hosts/{id}/lost": "declared host {} lost",
     "POST /host-tokens": "made a join token",
     "POST /host-additions": "added a host over SSH",

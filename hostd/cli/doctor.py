@@ -6,7 +6,7 @@ import json
 import shutil
 import subprocess
 import sys
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -24,20 +24,28 @@ LOCAL_CHECKS_TIMEOUT_S = 120
 
 
 @click.command(cls=Command)
+@click.option("--gpu", is_flag=True, help="Try the free GPUs of all hosts with real jobs instead.")
 @click.pass_obj
-def command(settings: Settings) -> int:
+def command(settings: Settings, gpu: bool) -> int:
     """Check this machine and the host; say how to fix what is wrong.
 
     Asks the daemon; when none answers, the checks of a host run here, if hostd is installed here.
     Exit status 1 when a check failed.
     """
-    checks = [_python(), *_host(settings)]
+    checks = []
+    for check in _gpus(settings) if gpu else [_python(), *_host(settings)]:
+        checks.append(check)
+        if settings.output != "json":
+            print_check(settings, check)
     if settings.output == "json":
         print(json.dumps({"items": checks, "next_cursor": None}, indent=2))
-    else:
-        for check in checks:
-            print_check(settings, check)
     return int(any(check["status"] == "fail" for check in checks))
+
+
+def _gpus(settings: Settings) -> Iterator[Item]:
+    from hostd.cli.gpu_trial import try_gpus
+
+    return try_gpus(settings)
 
 
 def _check(name: str, status: str, found: str, why: str = "", fix: str = "") -> dict[str, str]:

@@ -10,12 +10,16 @@ import click
 from hostd.cli.group import CommandGroup
 from hostd.cli.output import Columns, Item, print_list
 from hostd.cli.settings import Settings
-from hostd.errors import InvalidError
+from hostd.cli.units import duration
+from hostd.errors import InvalidError, NotFoundError
 
 
 def _memory(item: Item) -> str:
     use = item["use"]
     used, total = use["memory_used_bytes"], use["memory_bytes"]
+    if item.get("asked_mib"):
+        used, total = item["memory_used_bytes"] or 0, item["asked_mib"] * 2**20
+        return f"{used / 2**30:.1f} of {total / 2**30:.3g} GiB, shared"
     return f"{used / 2**30:.1f} of {total / 2**30:.0f} GiB"
 
 
@@ -25,6 +29,18 @@ def _holder(item: Item) -> str:
     kind = item.get("kind")
     name = item["function"] if kind in ("function", None) else item["name"]
     return f"{kind or ''} {name}".strip()
+
+
+def _note(item: Item) -> str:
+    notes = [f"out of use: {item['outage']['reason']}"] if item.get("outage") else []
+    notes += [f"unused for {duration(item['idle_s'] * 1e6)}"] if item.get("idle_s") else []
+    return "; ".join(notes)
+
+
+def _rows(gpu: Item) -> list[Item]:
+    """One for each holder."""
+    holders = gpu.get("holders") or [{"memory_mib": 0}]
+    return [{**gpu, **each, "asked_mib": each["memory_mib"]} for each in holders]
 
 
 def _when(at_us: int | None) -> str:
@@ -74,7 +90,33 @@ MEMORY_GB = {
 def command(context: click.Context) -> None:
     """Show GPUs and who uses them."""
     if context.invoked_subcommand is None:
-        print_list(context.obj, context.obj.request("GET", "/api/v1/gpus"), COLUMNS)
+        settings = context.obj
+        found, columns = settings.request("GET", "/api/v1/gpus"), COLUMNS
+        if settings.output == "table":
+            found["items"] = [row for each in found["items"] for row in _rows(each)]
+            if any(map(_note, found["items"])):
+                columns = (*COLUMNS, ("NOTE", _note))
+        print_list(settings, found, columns)
+
+
+@command.command("resume")
+@click.argument("gpu")
+@click.option("--host", metavar="HOST", help="Its host; GPU may then be its number there.")
+@click.pass_obj
+def resume(settings: Settings, gpu: str, host: str | None) -> None:
+    """Take a GPU that has failed back into use; GPU is its id, or how that begins."""
+    found = [
+        each
+        for each in settings.request("GET", "/api/v1/gpus")["items"]
+        if host in (None, each["host"], each["host_id"])
+        and (str(each["minor"]) == gpu if host and gpu.isdecimal() else each["id"].startswith(gpu))
+    ]
+    if not found:
+        raise NotFoundError(f"there is no GPU {gpu!r:.80}", hint="hostctl gpu lists them")
+    if len(found) > 1:
+        raise InvalidError(f"{gpu!r} fits {len(found)} GPUs", hint="give its whole id, and --host")
+    path = f"/api/v1/hosts/{found[0]['host_id']}/gpus/{quote(found[0]['id'], safe='')}/resume"
+    settings.request("POST", path)
 
 
 @command.command("names")

@@ -41,12 +41,18 @@ def resources(job: Item) -> str:
     """What each of its tasks holds: ``2gpu,8cpu,16G``; of a gang ``4nodes,2gpu,8cpu``."""
     parts = [f"{job['nodes']}nodes"] if (job.get("nodes") or 1) > 1 else []
     if job["gpu"]:
-        kind, _, count = job["gpu"][0].rpartition(":")
-        parts.append(f"{count}gpu" if kind == "ANY" else f"{count}x{kind}")
+        whole, _, shared = job["gpu"][0].partition("@")
+        kind, _, count = whole.rpartition(":")
+        size = f"@{_size(int(shared))}" if shared else ""
+        parts.append(f"{count}gpu{size}" if kind == "ANY" else f"{count}x{kind}{size}")
     parts.append(f"{job['cpu']:g}cpu")
     if mib := job["memory_mib"]:
-        parts.append(f"{mib / 1024:.4g}G" if mib >= 1024 else f"{mib}M")
+        parts.append(_size(mib))
     return ",".join(parts)
+
+
+def _size(mib: int) -> str:
+    return f"{mib / 1024:.4g}G" if mib >= 1024 else f"{mib}M"
 
 
 def expected_start(job: Item) -> str:

@@ -30,6 +30,8 @@ LIFE_H_MAX = 7 * 24
 @click.option("--image", help="Id or name of an image; JupyterLab is added (Debian with Python).")
 @click.option("--cpu", type=float, help="Cores it may use.")
 @click.option("--memory", type=int, help="MiB it may use.")
+@click.option("--gpu", metavar="KIND[:COUNT]", help="GPUs of its own: any, H100:2.")
+@click.option("--gpu-memory", metavar="SIZE", help="Share a GPU, and take so much of it: 10G.")
 @click.option(
     "--idle",
     type=click.FloatRange(min=0.01, max=LIFE_H_MAX),

@@ -64,6 +64,7 @@ def command() -> None:
 @click.option("--cpu", type=float, help="Cores it may use.")
 @click.option("--memory", type=int, help="MiB it may use.")
 @click.option("--gpu", metavar="KIND[:COUNT]", help="GPUs of its own: any, H100:2.")
+@click.option("--gpu-memory", metavar="SIZE", help="Share a GPU, and take so much of it: 10G.")
 @click.option("--checkpoints", is_flag=True, help="Allow hostctl sandbox checkpoint.")
 @click.option("--env", "env", multiple=True, metavar="NAME=VALUE", help="Set a variable.")
 @click.option("--workdir", help="Where its commands begin.")
@@ -88,7 +89,7 @@ def command() -> None:
 def create(settings: Settings, /, **options: Any) -> None:
     """Start a sandbox; without COMMAND it waits for exec until its time is over."""
     from hostd.sdk.context import environment_of
-    from hostd.sdk.options import check_networks, gpu_wishes
+    from hostd.sdk.options import check_networks, gpu_wishes, shared_gpus
 
     words = options["words"]
     request: dict[str, object] = {
@@ -102,7 +103,9 @@ def create(settings: Settings, /, **options: Any) -> None:
         "block_network": options["block_network"],
         "ports": list(options["ports"]),
         "isolation": options["isolation"],
-        "gpu": gpu_wishes("--gpu", options["gpu"] or []),
+        "gpu": shared_gpus(
+            gpu_wishes("--gpu", options["gpu"] or []), options["gpu_memory"], "--gpu-memory"
+        ),
         "memory_snapshots": options["checkpoints"],
     }
     optional = {

@@ -19,7 +19,7 @@ from hostd.sdk.context import is_modal
 from hostd.sdk.gpu_names import tell_meanings
 from hostd.sdk.image import SOURCE_ROOT, Image
 from hostd.sdk.job_image import job_image
-from hostd.sdk.options import gpu_wishes
+from hostd.sdk.options import gpu_wishes, shared_gpus
 
 LIB_ROOT = "/run/hostd/lib"
 """Where every container has the SDK."""
@@ -34,6 +34,7 @@ SHELL = "if command -v bash >/dev/null; then exec bash; fi; exec sh"
 @click.option("--cpu", type=float, metavar="CORES", help="Cores asked for.")
 @click.option("--memory", metavar="SIZE", help="Memory asked for: 512M, 16G; MiB without a unit.")
 @click.option("--gpus", "--gpu", metavar="N|TYPE[:N]", help="2, H100:2, none; else the function's.")
+@click.option("--gpu-memory", metavar="SIZE", help="Share a GPU, and take so much of it: 10G.")
 @click.option("--host", multiple=True, metavar="HOST", help="Run on one of these; repeatable.")
 @click.option("--label", multiple=True, metavar="KEY=VALUE", help="Of its host; repeatable.")
 @click.option(
@@ -58,7 +59,8 @@ def command(settings: Settings, /, place: str, text: str | None, **options: Any)
         image_id, source, fields = _environment(settings, place, options)
         fields.update(asked)
         fields.update({key: [*fields.get(key, []), *more] for key, more in named.items() if more})
-        if not fields.get("gpu"):
+        fields["gpu"] = shared_gpus(fields.get("gpu") or [], options["gpu_memory"], "--gpu-memory")
+        if not fields["gpu"]:
             fields.pop("gpu", None)  # An older hostd refuses the field.
         tell_meanings(settings.client(), fields.get("gpu", ()))
         paths = f"{SOURCE_ROOT}:{LIB_ROOT}" + (f":{LIB_ROOT}/hostd/sdk/shim" if is_modal() else "")
@@ -91,6 +93,8 @@ def _resources(options: dict[str, Any]) -> dict[str, Any]:
     if options["gpus"] is not None:
         wish = None if options["gpus"] == "none" else job_options.gpus(options["gpus"])
         fields["gpu"] = gpu_wishes("--gpus", wish) if wish else []
+    if job_options.gpu_memory(options["gpu_memory"]) and fields.get("gpu") == []:
+        raise InvalidError(f"--gpu-memory cannot be given with --gpus {options['gpus']}")
     return fields
 
 

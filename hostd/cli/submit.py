@@ -95,6 +95,7 @@ def _warn(text: str) -> None:
 @click.option("--cpu", type=float, metavar="CORES", help="Cores asked for.")
 @click.option("--memory", metavar="SIZE", help="Memory asked for: 512M, 16G; MiB without a unit.")
 @click.option("--gpus", metavar="N|TYPE[:N]", help="GPUs for it alone: 2, A100, H100:2.")
+@click.option("--gpu-memory", metavar="SIZE", help="Share a GPU, and take so much of it: 10G.")
 @click.option("--nodes", type=int, metavar="N", help="Run a gang of N ranks, each of that size.")
 @click.option("--spread", is_flag=True, help="Each rank on a host of its own.")
 @click.option("--ends-with", metavar="all|rank0", help="Whose success ends the gang (all).")

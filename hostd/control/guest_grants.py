@@ -20,7 +20,7 @@ from hostd.errors import Error, InvalidError
 from hostd.ids import ContainerId, HostId, ImageId, is_guest
 from hostd.log import get_logger
 from hostd.model import FunctionDefinition, HeldInput, SandboxRequest
-from hostd.model.allocations import HeldAllocation
+from hostd.model.allocations import HeldAllocation, gpu_memory_of
 from hostd.runtime.patience import Patience
 from hostd.store.guests import ExpireGuests, Grant, RecordGrants
 
@@ -174,6 +174,7 @@ class GuestGrants:
                     cpu=job.terms.cores,
                     memory_mib=job.terms.memory_mib or 0,
                     gpus=attempt.gpus,
+                    gpu_memory_mib=gpu_memory_of(job.terms.gpu),
                     ends_by_us=attempt.started_at_us + round(job.terms.time_s * 1e6),
                 ),
                 host_id=attempt.host_id,

@@ -143,6 +143,7 @@ class _Guest:
         named = {each.id for each in command.readings} | {key for key, _ in command.curves}
         grants = await self._services.guests.of(self._id, named)
         joined_us = self._services.cluster.hosts[self._id].joined_at_us
+        account = self._services.allocator.ledger.accounts.get(self._id)
         cpu_s_max = CORES_MAX * (self._now_us - joined_us) / 1e6
         readings = tuple(
             replace(
@@ -150,7 +151,7 @@ class _Guest:
                 owner=grant.held.owner,
                 kind=grant.held.kind,
                 cores=grant.held.cpu,
-                gpus=len(grant.held.gpus),
+                gpus=account.gpus_of(grant.held) if account else len(grant.held.gpus),
                 since_us=max(each.since_us, joined_us),
                 until_us=min(each.until_us, self._now_us),
                 cpu_s=min(max(each.cpu_s, 0), cpu_s_max),

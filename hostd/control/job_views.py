@@ -4,18 +4,22 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from functools import cached_property
 from itertools import chain, islice
 from typing import NamedTuple
 
 from msgspec.structs import asdict, replace
 
+from hostd.control.gpus import holds_by_container
 from hostd.control.services import Services
 from hostd.errors import ConflictError, NotFoundError
 from hostd.jobs.job import ENDED, Job
 from hostd.jobs.open_jobs import OpenJobs, Running
 from hostd.jobs.options import index_text, parse_array, signal_text
 from hostd.model.allocations import StartRange
+from hostd.model.hosts import GPUHold
 from hostd.model.jobs import JobAttemptInfo, JobDetails, JobInfo, JobList, JobState
+from hostd.runtime.job_spec import short_time
 from hostd.store.job_records import JobAttemptRow, JobRow, TaskRow
 
 NAMESAKES_SHOWN = 20
@@ -137,11 +141,19 @@ class _Present:
         run_s = max(self.now_us - (since_us or self.now_us), 0) / 1e6
         hosts = sorted({self._services.jobs.host(each.row.host_id).name for each in running})
         text = self._trouble(running) or (f"it runs on {_some(hosts)}" if hosts else "it runs")
+        holds = (self._holds.get(each.row.container_id, ()) for each in running if each.row.gpus)
+        unused_s = max((each.unused_s for own in holds for each in own), default=0)
+        if unused_s and unused_s >= self._services.config.limits.gpu_idle_s:
+            text += f"; it has left a GPU unused for {short_time(round(unused_s))}"
         is_whole_array = job.terms.array and found.position is None
         if is_whole_array and (waiting := info.tasks.get("queued", 0) + info.tasks.get("held", 0)):
             text += f"; {waiting:,} more tasks wait: {reason}"
         left_s = max(job.terms.time_s - run_s, 0)
         return replace(info, reason=text, run_s=run_s, left_s=left_s, hosts=hosts)
+
+    @cached_property
+    def _holds(self) -> dict[str, list[GPUHold]]:
+        return holds_by_container(self._services)
 
     def _trouble(self, running: Sequence[Running]) -> str:
         for each in running:

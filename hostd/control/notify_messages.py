@@ -19,6 +19,7 @@ VERBS = {
     "failed": "failed",
     "cancelled": "was cancelled",
     "preempted": "was preempted",
+    "idle": "leaves a GPU unused",
 }
 
 

@@ -95,6 +95,12 @@ def _gpus(found: Sequence[GPUInfo]) -> Iterator[Metric]:
         f"{labels} owner kind",
         ((*key, each.owner, each.kind or "", bool(each.container_id)) for key, each in keyed),
     )
+    yield _family(
+        "gpu_out_of_use",
+        "Whether the GPU is given to nobody.",
+        labels,
+        ((*key, each.outage is not None) for key, each in keyed),
+    )
     for name, field, factor, text in (
         ("busy_ratio", "busy_pct", 0.01, "Share of the last moments in which the GPU computed."),
         ("memory_bytes", "memory_bytes", 1, "Memory of the GPU."),

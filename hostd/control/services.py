@@ -35,6 +35,7 @@ from hostd.runtime import Runtime
 from hostd.runtime.attachments import Attachments
 from hostd.runtime.credentials import ContainerCredentials
 from hostd.runtime.custody import Custody
+from hostd.runtime.gpu_guard import GPUGuard
 from hostd.runtime.launcher import Launcher
 from hostd.runtime.logstore import LogStore
 from hostd.runtime.meter import Meter
@@ -118,6 +119,7 @@ class Services:
     metrics: Metrics
     meter: Meter
     """Of what the containers on this host hold and use."""
+    gpu_guard: GPUGuard
     upgrades: Upgrades
     """Of this host to other versions of hostd."""
     restart: Callable[[], None]

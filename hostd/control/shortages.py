@@ -1,4 +1,4 @@
-"""Tells that a container was ended because this host ran short of disk or memory."""
+"""Tells that a container was ended for what it took of this host: disk, memory or a GPU."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ async def tell_shortages(services: Services, allocations: Allocations) -> None:
                 id=new_id("ev"),
                 at_us=services.clock.wall_us(),
                 actor="hostd",
-                action="End a container for lack of disk or memory",
+                action="End a container for lack of disk, memory or a GPU",
                 text=f"ended {whose}{held.kind} {held.name or held.id}: {text}",
                 target=held.id,
                 outcome="done",

@@ -154,7 +154,7 @@ class _Listing:
             tasks=wishes.tasks or count,
             cpus_per_task=wishes.cpus_per_task or 1,
             memory_mib=terms.memory_mib or 0,
-            gpu=terms.gpu[0] if terms.gpu else "",
+            gpu=terms.gpu[0].partition("@")[0] if terms.gpu else "",
             submitted_s=row.submitted_at_us // 10**6,
             limit_s=0 if terms.time_s >= TIME_S_MAX else math.ceil(terms.time_s),
             is_batch=wishes.is_batch,

@@ -41,7 +41,7 @@ from hostd.jobs.reports import Reports
 from hostd.jobs.saving import Saver
 from hostd.log import get_logger
 from hostd.model import LogLine
-from hostd.model.allocations import HeldAllocation
+from hostd.model.allocations import HeldAllocation, gpu_memory_of
 from hostd.model.jobs import JobOutcome
 from hostd.runtime.allocation import Allocations, Setup, Workload, finish_in_thread
 from hostd.runtime.attachments import Attached
@@ -130,6 +130,7 @@ class Attempt(Workload):
             cpu=job.terms.cores,
             memory_mib=job.terms.memory_mib or 0,
             gpus=self._row.gpus,
+            gpu_memory_mib=gpu_memory_of(job.terms.gpu),
             ends_by_us=self._parts.clock.wall_us() + round(job.terms.time_s * 1e6),
         )
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import signal
 
+from hostd.errors import OutOfMemoryError
 from hostd.jobs.kept import KeptAttempt
 from hostd.model.jobs import JobOutcome
 from hostd.runtime.job_spec import short_time
@@ -39,7 +40,12 @@ def name_end(
     if kept.stop is not None and (kept.is_signalled or kept.is_killed):
         return kept.stop.outcome, kept.stop.reason, status
     if exited.shortage is not None:
-        return "failed", f"{exited.describe()}; {exited.shortage.hint}", status
+        text = f"{exited.describe()}; {exited.shortage.hint}"
+        return (
+            "out_of_memory" if isinstance(exited.shortage, OutOfMemoryError) else "failed",
+            text,
+            status,
+        )
     if exited.oom:
         text = f"ran out of memory at a peak of {exited.peak_bytes / 2**20:.0f} MiB"
         if exited.is_host_oom and kept.memory_limit_mib:

@@ -50,6 +50,7 @@ SERVICES: Mapping[str, Caller] = {
     "container.claim": _LAB,
     "container.run": _LAB,
     "content.bring": _LAB,
+    "gpu.order": _LAB,
     "host.admit": _LAB,
     "host.directories": _LAB,
     "host.leave": _LAB,

@@ -34,6 +34,7 @@ from hostd.log import get_logger
 from hostd.model import Mount
 from hostd.model.allocations import HeldAllocation
 from hostd.model.gangs import Gang
+from hostd.model.hosts import GPUHold
 from hostd.runtime.adoption import KeptContainer
 from hostd.runtime.attachments import Attached, Attachments
 from hostd.runtime.container import KILL_TIMEOUT_S, Container
@@ -154,32 +155,38 @@ class Allocations:
             self.on_released(held)
 
     async def wait_gpus(self, held: HeldAllocation, timeout_s: float | None) -> None:
-        """Wait until no older entry has one of this one's GPUs.
+        """Wait until older entries leave this one its GPUs, or its part of each.
 
         The leader gives no GPU away twice, but the container that makes way may still be ending,
         and so may one of an earlier leader.
 
         Raises:
             ContainerStartError: the host does not have one of them, or no more.
-            ResourceExhaustedError: the time is over.
+            ResourceExhaustedError: the time is over, or one is out of use.
         """
         wanted = set(held.gpus)
         if unknown := wanted - {gpu.id for gpu in self.gpus.devices}:
             raise ContainerStartError(f"this host has no GPU {', '.join(sorted(unknown))}")
 
-        def is_taken() -> bool:
+        sizes = {gpu.id: gpu.memory_mib for gpu in self.gpus.offered}
+
+        def is_taken(gpu_id: str) -> bool:
             older = itertools.takewhile(lambda each: each.id != held.id, self._table.values())
-            return any(wanted.intersection(each.gpus) for each in older)
+            parts = [each.gpu_memory_mib for each in (*older, held) if gpu_id in each.gpus]
+            return len(parts) > 1 and (0 in parts or sum(parts) > sizes.get(gpu_id, 0))
 
         try:
             async with asyncio.timeout(timeout_s):
-                while is_taken():
+                while any(map(is_taken, wanted)):
                     self._changed.clear()
                     await self._changed.wait()
         except builtins.TimeoutError:
             raise ResourceExhaustedError(
                 f"the GPUs that were chosen for {held.id} are still in use", hint="try again"
             ) from None
+        for gpu_id in wanted & self.gpus.outages.keys():  # The leader had not heard of it yet.
+            reason = self.gpus.outages[gpu_id].reason
+            raise ResourceExhaustedError(f"GPU {gpu_id} is out of use: {reason}", hint="try again")
 
 
 class Allocation:
@@ -194,6 +201,8 @@ class Allocation:
         self.container: Container | None = None
         self.stack = contextlib.AsyncExitStack()
         """What ``close`` undoes."""
+        self.gpu_holds: Sequence[GPUHold] = ()
+        """What it does with its GPUs; see ``gpu_guard``."""
         self.disk_mib = 0
         """What it has asked for."""
         self.saved_directories: Sequence[str] = ()
@@ -206,6 +215,12 @@ class Allocation:
         self._host = host
         self._is_closed = False
         self._is_resetting = False
+
+    @property
+    def gpu_count(self) -> float:
+        """A shared GPU counts by its fraction."""
+        held, known = self.held, {gpu.id: gpu for gpu in self._host.gpus.offered}
+        return sum(known[e].fraction(held.gpu_memory_mib) if e in known else 1 for e in held.gpus)
 
     async def __aenter__(self) -> Allocation:
         return self
@@ -247,7 +262,11 @@ class Allocation:
             if setup.needs:
                 spec = with_access(spec, setup.needs, host.runtime.config)
             self.spec = (
-                await finish_in_thread(lambda: host.gpus.equip(spec, gpus)) if gpus else spec
+                await finish_in_thread(
+                    lambda: host.gpus.equip(spec, gpus, self.held.gpu_memory_mib)
+                )
+                if gpus
+                else spec
             )
             prepared = () if meeting is None else (meeting.namespace,)
             container = await host.runtime.create(self.spec, workload.output, *prepared)

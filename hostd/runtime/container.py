@@ -231,6 +231,11 @@ class Container:
         if self._output is not None:
             self._output.drain(flush=flush)
 
+    def note(self, text: str) -> None:
+        """Add a line of hostd itself to its output, if that is kept."""
+        if self._output is not None:
+            self._output.note(text)
+
     def pause_output(self) -> None:
         """Leave what it writes from now on in its pipes."""
         if self._output is not None:

@@ -10,7 +10,7 @@ from pathlib import Path
 from hostd.errors import ContainerStartError
 from hostd.ids import ContainerId
 from hostd.model import FunctionDefinition, ImageConfig
-from hostd.model.allocations import HeldAllocation
+from hostd.model.allocations import HeldAllocation, gpu_memory_of
 from hostd.model.apps import JOB_MODULE, PIDS_OF_HOST
 from hostd.runtime import rootfs, syscalls
 from hostd.runtime.allocation import Setup
@@ -67,6 +67,7 @@ def held_by(
         cpu=spec.cpu or 0.0,
         memory_mib=spec.memory_mib or 0,
         gpus=tuple(gpus),
+        gpu_memory_mib=gpu_memory_of(spec.gpu),
     )
 
 

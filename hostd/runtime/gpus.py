@@ -19,6 +19,7 @@ import msgspec
 from hostd.errors import ContainerStartError
 from hostd.log import get_logger
 from hostd.model import GPU, DoctorCheck
+from hostd.model.hosts import GPUOutage
 from hostd.runtime import nvidia_nodes
 from hostd.runtime.gpu_files import with_driver
 from hostd.runtime.nvidia_driver import find_driver
@@ -29,6 +30,11 @@ log = get_logger(__name__)
 GPUS_DIRECTORY: Final = "proc/driver/nvidia/gpus"
 LOOK_EVERY_S: Final = 2.0
 """For a driver that is loaded after the daemon, and for GPUs that come or go."""
+GROW_ON_DEMAND: Final = {
+    "XLA_PYTHON_CLIENT_PREALLOCATE": "false",
+    "TF_FORCE_GPU_ALLOW_GROWTH": "true",
+}
+"""Else JAX and TensorFlow take most of a GPU at once."""
 
 
 def find_gpus(root: Path) -> dict[str, GPU]:
@@ -89,6 +95,9 @@ class HostGPUs:
         """
         self.devices: list[GPU] = []
         """Changed in place when GPUs come or go."""
+        self.offered: list[GPU] = []
+        """With their memory, and those that are gone; ``gpu_guard`` changes it in place."""
+        self.outages: Mapping[str, GPUOutage] = {}
         self._root = root or Path("/")
         self._ids_file = ids_file
         self._ids = _read_ids(ids_file) | {each: each for each in held if ":" in each}
@@ -99,6 +108,10 @@ class HostGPUs:
             nvidia_nodes.load_modules(nvidia_nodes.MODULES)
         if root is not None:
             self._try_to_look()
+
+    def address_of(self, gpu_id: str) -> str:
+        """On the PCI bus; the id itself if that is not known."""
+        return next((key for key, gpu in self._found.items() if gpu.id == gpu_id), gpu_id)
 
     def watch(self) -> Callable[[], None]:
         """Go on looking, in a thread, until what this returns is called."""
@@ -137,8 +150,8 @@ class HostGPUs:
         self.devices[:] = found.values()
         _write_ids(self._ids_file, self._ids)
 
-    def equip(self, spec: ContainerSpec, ids: Sequence[str]) -> ContainerSpec:
-        """The same container with these GPUs; blocking. Its root must be mounted.
+    def equip(self, spec: ContainerSpec, ids: Sequence[str], memory_mib: int = 0) -> ContainerSpec:
+        """The same container with these GPUs, or so much of each; blocking. Its root is mounted.
 
         Raises:
             ContainerStartError: the driver is not complete.
@@ -152,6 +165,8 @@ class HostGPUs:
         nodes = nvidia_nodes.find_nodes(root, minors)
         nodes += [node for address in own for node in nvidia_nodes.render_nodes(root, address)]
         env = {**spec.env, "NVIDIA_VISIBLE_DEVICES": ",".join(ids)}
+        if memory_mib:
+            env = {**GROW_ON_DEMAND, **env, "HOSTD_GPU_MEMORY_MIB": str(memory_mib)}
         return with_driver(
             replace(spec, env=env, devices=[*spec.devices, *nodes]),
             find_driver(root),

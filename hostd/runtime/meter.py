@@ -28,6 +28,7 @@ from hostd.store.accounting import Reading, RecordReadings
 if TYPE_CHECKING:
     from hostd.ids import HostId
     from hostd.model import GPUUse
+    from hostd.model.hosts import GPUHold
     from hostd.peer import Peers
     from hostd.runtime.allocation import Allocation
     from hostd.store import Store
@@ -157,8 +158,10 @@ class Meter:
             entry.since_us = min(entry.since_us, self._clock.wall_us() - _age_us(container.pid))
 
     def _sample_gpus(self, entry: _Entry) -> tuple[float | None, int | None]:
-        latest = self._gpu_use()
-        uses = [latest[gpu] for gpu in entry.allocation.held.gpus if gpu in latest]
+        latest, allocation = self._gpu_use(), entry.allocation
+        uses: Sequence[GPUUse | GPUHold] = allocation.gpu_holds
+        if not allocation.held.gpu_memory_mib:
+            uses = [latest[gpu] for gpu in allocation.held.gpus if gpu in latest]
         if not uses:
             return None, None
         busy_pct = sum(use.busy_pct for use in uses) / len(uses)
@@ -182,7 +185,7 @@ class Meter:
             owner=held.owner,
             kind=held.kind,
             cores=held.cpu,
-            gpus=len(held.gpus),
+            gpus=entry.allocation.gpu_count,
             since_us=entry.since_us,
             until_us=self._clock.wall_us(),
             cpu_s=0.0 if container is None else container.usage().cpu_s,

@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 
 from hostd.fs import RootFS
 from hostd.model import OutboundPolicy, SandboxRequest, Tunnel
-from hostd.model.allocations import HeldAllocation
+from hostd.model.allocations import HeldAllocation, gpu_memory_of
 from hostd.runtime import BindMount, Container, ContainerSpec
 from hostd.runtime.allocation import Allocations, Setup, Workload
 from hostd.runtime.attachments import Attached
@@ -38,6 +38,7 @@ def held_by(sandbox_id: str, request: SandboxRequest, gpus: Sequence[str]) -> He
         cpu=request.cpu_asked,
         memory_mib=request.memory_asked_mib,
         gpus=tuple(gpus),
+        gpu_memory_mib=gpu_memory_of(request.gpu),
     )
 
 

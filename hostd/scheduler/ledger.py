@@ -221,8 +221,8 @@ class Account:
         """The GPUs that an allocation counts as: a shared one by its fraction."""
         if not held.gpu_memory_mib:
             return len(held.gpus)
-        gpus = (gpu for gpu in self.host.capacity.gpus if gpu.id in held.gpus)
-        return sum(gpu.fraction(held.gpu_memory_mib) for gpu in gpus)
+        known = {gpu.id: gpu for gpu in self.host.capacity.gpus}
+        return sum(known[e].fraction(held.gpu_memory_mib) if e in known else 1 for e in held.gpus)
 
 
 class Ledger:

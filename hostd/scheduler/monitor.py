@@ -89,6 +89,13 @@ class HostMonitor:
         """Take this host's own report."""
         self._note(self._cluster.host_id, self._report_here(), self._clock.monotonic_us())
 
+    async def refresh(self, host_id: HostId) -> None:
+        """Take one host's report at once."""
+        if host_id == self._cluster.host_id:
+            self.refresh_here()
+        elif (peers := self._cluster.peers) is not None:
+            await self._ask(peers, host_id, EVERY_S)
+
     def refused(self, host_id: HostId) -> None:
         """A host refused a container, as it stops; it gets the next one after its next report."""
         self._stopping.add(host_id)

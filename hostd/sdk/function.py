@@ -190,6 +190,7 @@ class Function(Generic[P, R_co, L_co]):
         cpu: Request = None,
         memory: Request = None,
         gpu: str | Sequence[str] | None = None,
+        gpu_memory: int | str | None = None,
         env: Mapping[str, str | None] | None = None,
         secrets: Sequence[object] | None = None,
         volumes: Mapping[str, object] | None = None,
@@ -204,7 +205,8 @@ class Function(Generic[P, R_co, L_co]):
     ) -> Function[P, R_co, L_co]:
         """The same function with other options, in containers of its own.
 
-        What is given replaces what the function has: ``env``, ``secrets``, ``volumes`` as a whole.
+        What is given replaces what the function has: ``env``, ``secrets``, ``volumes`` as a whole,
+        and ``gpu`` and ``gpu_memory`` together.
         """
         given = {name: value for name, value in locals().items() if name != "self"}
         from hostd.sdk.options import function_fields

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 def refuse_newer_options(job: JobDraft) -> None:
     """Raise VersionMismatchError if the job asks for what a call cannot do."""
     newer = [f"--{key}" for key in (*TEXTS, "grace", "priority", "hold") if job.options[key]]
-    newer += [f"--{key.replace('_', '-')}" for key in GANG if job.values[key]]
+    newer += [f"--{key.replace('_', '-')}" for key in (*GANG, "gpu_memory") if job.values[key]]
     newer += ["--slurm"] if job.options.get("slurm") else []
     if job.values["work_class"] != "normal":
         newer.append("--class")

@@ -16,6 +16,7 @@ VALUES: dict[str, Callable[[Any], Any]] = {
     "cpu": job_options.cores,
     "memory": job_options.mebibytes,
     "gpus": job_options.gpus,
+    "gpu_memory": job_options.gpu_memory,
     "nodes": job_options.nodes,
     "spread": bool,
     "ends_with": job_options.ends_with,
@@ -64,6 +65,8 @@ class JobDraft:
         """As they were typed."""
         self.places = places
         self.values = {key: _value(key, options[key], places.get(key)) for key in VALUES}
+        if self.values["gpu_memory"] and options["gpus"] is not None and not self.values["gpus"]:
+            raise InvalidError("--gpu-memory cannot be given with --gpus 0")
         self.name: str = self.values["name"] or _default_name(words)
         self.image = job_image(options["image"], options["requirements"], options["pip"])
         self.directory = "/root" if options["no_files"] else DIRECTORY

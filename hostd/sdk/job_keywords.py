@@ -27,7 +27,7 @@ class _Parser(argparse.ArgumentParser):
             self.add_argument(f"--{name}", action="append", default=[])
         for name in _FLAGS:
             self.add_argument(f"--{name}", action="store_true")
-        for name in ("--cloud", "--ends-with", "--network"):
+        for name in ("--cloud", "--gpu-memory", "--ends-with", "--network"):
             self.add_argument(name)
         self.add_argument("--nodes", type=int)
         self.add_argument("--cpu", type=float)

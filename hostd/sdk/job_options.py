@@ -74,23 +74,29 @@ def cores(count: float | None) -> float | None:
     return count
 
 
-def mebibytes(text: str | None) -> int | None:
-    """``--memory``."""
+def mebibytes(text: str | None, option: str = "--memory", least: int = 0) -> int | None:
+    """``--memory``, or another size."""
     from hostd.sdk.options import MEMORY_MIB_MAX, MEMORY_MIB_MIN
 
+    least = least or MEMORY_MIB_MIN
     if text is None:
         return None
     found = re.fullmatch(rf"({_NUMBER})\s*([KMGT]?)(?:i?B?)", text.strip(), re.IGNORECASE)
     if found is None:
-        raise InvalidError(f"--memory is {text!r}, expected a size such as 512M or 16G")
+        raise InvalidError(f"{option} is {text!r}, expected a size such as 512M or 16G")
     factor = {"": 1.0, "K": 1 / 1024, "M": 1.0, "G": 1024.0, "T": 1024.0**2}[found[2].upper()]
     count = round(float(found[1]) * factor)
-    if not MEMORY_MIB_MIN <= count <= MEMORY_MIB_MAX:
+    if not least <= count <= MEMORY_MIB_MAX:
         raise InvalidError(
-            f"--memory is {text!r}, expected 16M to 16T",
+            f"{option} is {text!r}, expected {least}M to 16T",
             hint=None if found[2] else f"a number alone is MiB; gigabytes are {found[1]}G",
         )
     return count
+
+
+def gpu_memory(text: str | None, option: str = "--gpu-memory") -> int | None:
+    """``--gpu-memory``, in MiB; CUDA alone takes more than the least."""
+    return mebibytes(text, option, 128)
 
 
 def gpus(text: str | None) -> str | None:

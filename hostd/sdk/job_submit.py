@@ -13,7 +13,7 @@ from hostd.sdk.client import REQUEST_TIMEOUT_S
 from hostd.sdk.context import environment_of
 from hostd.sdk.job_draft import GANG, TEXTS
 from hostd.sdk.job_routes import JOBS, has_no_jobs
-from hostd.sdk.options import gpu_wishes
+from hostd.sdk.options import gpu_wishes, shared_gpus
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -97,7 +97,8 @@ def _request(job: JobDraft, attached: dict[str, object]) -> dict[str, Any]:
         "command": job.command,
         "directory": job.directory,
         "memory_mib": values["memory"],
-        "gpu": values["gpus"] and gpu_wishes("--gpus", values["gpus"]),
+        "gpu": shared_gpus(gpu_wishes("--gpus", values["gpus"] or []), values["gpu_memory"])
+        or None,
         "hosts": values["host"],
         "labels": values["label"],
         "time_s": options["time"] and values["time"],
@@ -118,7 +119,7 @@ def _as_typed(error: Error, job: JobDraft) -> Error:
     typed = {
         "cpu": f"--cpu {options['cpu'] or 1:g}",
         "memory": f"--memory {options['memory']}",
-        "gpu": f"--gpus {options['gpus']}",
+        "gpu": f"--gpus {options['gpus'] or 1}",
     }
     keyword = r"(?<=has )(cpu|gpu|memory)=[\w.:-]+(?: MiB)?"
     text = re.sub(keyword, lambda found: typed[found[1]], error.text)

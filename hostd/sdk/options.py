@@ -72,6 +72,8 @@ def function_fields(
     }
     if get("gpu") is not None:
         fields["gpu"] = gpu_wishes(what, get("gpu"))
+    if get("gpu_memory") is not None:
+        fields["gpu"] = shared_gpus(gpu_wishes(what, get("gpu") or []), get("gpu_memory"))
     if get("cloud") or get("region"):
         from hostd.sdk.cloud_wishes import cloud_fields
 
@@ -348,6 +350,20 @@ def gpu_wishes(what: str, given: Any) -> list[str]:
         if found[2] == "+" and kind in _SUCCESSORS:
             wishes.append(f"{_SUCCESSORS[kind]}:{count}")
     return wishes
+
+
+def shared_gpus(wishes: list[str], memory: object, option: str = "gpu_memory") -> list[str]:
+    """The wishes for so much of each GPU (MiB, or ``"10G"``); without any, of one of any type.
+
+    Raises:
+        InvalidError: it is no size.
+    """
+    if memory is None:
+        return wishes
+    from hostd.sdk.job_options import gpu_memory
+
+    mib = gpu_memory(str(memory), option)
+    return [f"{wish.partition('@')[0]}@{mib}" for wish in wishes or ["ANY:1"]]
 
 
 def scaling_fields(

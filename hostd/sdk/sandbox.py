@@ -36,6 +36,7 @@ from hostd.sdk.options import (
     number,
     refuse_unsupported,
     resource_fields,
+    shared_gpus,
     warn_of_clouds,
     whole_number,
 )
@@ -102,6 +103,7 @@ class Sandbox:
         idle_timeout: float | None = None,
         workdir: str | None = None,
         gpu: Union[str, Sequence[str], None] = None,
+        gpu_memory: Union[int, str, None] = None,
         cloud: str | None = None,
         region: Union[str, Sequence[str], None] = None,
         cpu: Request = None,
@@ -160,7 +162,9 @@ class Sandbox:
             "block_network": flag("block_network", block_network),
             **port_fields(unencrypted_ports, encrypted_ports, h2_ports),
             "isolation": runtime or isolation,
-            "gpu": [] if gpu is None else gpu_wishes("Sandbox.create", gpu),
+            "gpu": shared_gpus(
+                [] if gpu is None else gpu_wishes("Sandbox.create", gpu), gpu_memory
+            ),
             "memory_snapshots": enable_memory_snapshot or _experimental_enable_snapshot,
             "identity_token": include_oidc_identity_token,
             **_limits(cpu, memory),

@@ -67,7 +67,7 @@ class Reading(msgspec.Struct, frozen=True, array_like=True):
     owner: str
     kind: str
     cores: float
-    gpus: int
+    gpus: float
     since_us: int
     until_us: int
     cpu_s: float

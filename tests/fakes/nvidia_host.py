@@ -118,8 +118,17 @@ def _icd(library: str) -> str:
 def build_nvml(directory: Path) -> Path:
     """A library that answers as NVML does: see ``nvml.c``."""
     library, source = directory / "libnvidia-ml.so.1", Path(__file__).with_name("nvml.c")
-    subprocess.run(["cc", "-shared", "-fPIC", "-o", library, source], check=True, timeout=60)
+    command = ["cc", "-shared", "-fPIC", f'-DDIRECTORY="{directory}"', "-o", library, source]
+    subprocess.run(command, check=True, timeout=60)
     return library
+
+
+def set_gpu(directory: Path, gpu_id: str, *, compute=(), graphics=(), **facts: int) -> None:
+    """What the library there says of a GPU; a process is its pid, its MiB and its percent."""
+    lines = [(word, value, 0, 0) for word, value in facts.items()]
+    lines += [("compute", *each) for each in compute] + [("graphics", *each) for each in graphics]
+    (directory / "new").write_text("".join(" ".join(map(str, each)) + "\n" for each in lines))
+    (directory / "new").replace(directory / gpu_id)
 
 
 def with_driver(root: Path, models: Sequence[str]) -> list[str]:

@@ -19,8 +19,8 @@ export const commandLine = (words) => words.map((word) => (/^[\w@%+=:,./-]+$/.te
 
 /** "2 GPUs", "1 × H100 or 2 × A100"; empty: none. @param {any} job */
 export const gpusOf = (job) => job.gpu.map((/** @type {string} */ wish) => {
-  const [kind, number = "1"] = wish.split(":");
-  return kind.toUpperCase() === "ANY" ? count(Number(number), "GPU") : `${number} × ${kind}`;
+  const [kind, number = "1", mib] = wish.split(/[:@]/);
+  return (mib ? `${bytes(Number(mib) * 2 ** 20)} of ` : "") + (kind.toUpperCase() === "ANY" ? count(Number(number), "GPU") : `${number} × ${kind}`);
 }).join(" or ");
 
 /** @param {any} job */

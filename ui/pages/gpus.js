@@ -9,7 +9,7 @@ import { Empty, Loaded, Meter, Page, useSight } from "../lib/page.js";
 const holderPage = ({ job_id, kind, container_id: id }) => (job_id ? `/jobs/${job_id}` : kind === "build" ? "/images" : kind === "shell" ? "" : `/${id.startsWith("sb-") ? "sandboxes" : "containers"}/${id}`);
 
 /** Work could start on it now. @param {any} gpu */
-export const isFree = (gpu) => !gpu.container_id && !gpu.closed;
+export const isFree = (gpu) => !gpu.container_id && !gpu.closed && !gpu.outage;
 
 export default function GPUs() {
   const gpus = useResource("/gpus", "work", "metrics");
@@ -26,10 +26,11 @@ const isIdle = (gpu) => gpu.container_id && gpu.use && gpu.use.busy_pct < 5;
 /** One row for each host, one tile for each GPU. @param {{gpus: any[]}} props */
 function Grid({ gpus }) {
   const hosts = /** @type {Map<string, any[]>} */ (new Map());
-  for (const gpu of ofOwner(gpus)) hosts.set(gpu.host, [...(hosts.get(gpu.host) ?? []), gpu]);
+  for (const gpu of gpus.filter((each) => ofOwner([each, ...each.holders]).length)) hosts.set(gpu.host, [...(hosts.get(gpu.host) ?? []), gpu]);
   const free = gpus.filter(isFree).length;
   const idle = gpus.filter(isIdle).length;
-  return html`<p>${count(free, "GPU is", "GPUs are")} free of ${gpus.length}.${idle ? ` ${count(idle, "is", "are")} taken, but computing nothing.` : ""}</p>
+  const out = gpus.filter((gpu) => gpu.outage).length;
+  return html`<p>${count(free, "GPU is", "GPUs are")} free of ${gpus.length}.${idle ? ` ${count(idle, "is", "are")} taken, but computing nothing.` : ""}${out ? ` ${count(out, "is", "are")} out of use.` : ""}</p>
     <div class="toolbar"><${OwnerFilter} /></div>${hosts.size ? null : html`<${Empty} title="Nothing fits this filter" />`}
     ${[...hosts].map(([host, its]) => html`<${Machine} key=${host} host=${host} gpus=${its} />`)}`;
 }
@@ -45,18 +46,30 @@ function Machine({ host, gpus }) {
 /** The time of day, with the date unless it is today's. @param {number} us since the epoch */
 const brief = (us) => moment(us).slice(moment(us).slice(0, 10) === moment(Date.now() * 1e3).slice(0, 10) ? 11 : 5, 16);
 
+/** @param {any} holder */
+function link(holder) {
+  const name = (holder.kind !== "function" && holder.name) || holder.function;
+  return holderPage(holder) ? html`<a href=${holderPage(holder)} title=${name}>${name}</a>` : html`<span>${name}</span>`;
+}
+
+/** @param {any} holder */
+const unused = (holder) => (holder?.idle_s ? html`<div><b>${`unused for ${span(holder.idle_s < 60 ? holder.idle_s : Math.round(holder.idle_s / 60) * 60)}`}</b></div>` : null);
+
 /** @param {any} gpu */
 function tile(gpu) {
   const { use } = gpu;
-  const name = (gpu.kind !== "function" && gpu.name) || gpu.function;
+  const isShared = gpu.holders[0]?.memory_mib > 0;
+  const asked = gpu.holders.reduce((/** @type {number} */ sum, /** @type {any} */ each) => sum + each.memory_mib, 0);
   const now = Date.now() * 1e3;
   // To the minute after the first: else every tile would change at every tick.
   const length = (/** @type {number} */ us) => span(us < 60e6 ? us / 1e6 : Math.round(us / 60e6) * 60);
-  return html`<div key=${gpu.id} class=${`tile ${isIdle(gpu) ? "idle" : gpu.container_id ? "used" : ""}`}>
-    <header>${!gpu.container_id ? html`<span class="muted">${gpu.closed ? "not available" : "free"}</span>` : holderPage(gpu) ? html`<a href=${holderPage(gpu)} title=${name}>${name}</a>` : html`<span>${name}</span>`}<small>${gpu.minor}</small></header>
-    ${gpu.since_us ? html`<div><b>${gpu.owner || "everybody"}</b>${`'s ${gpu.kind}`}</div>
+  return html`<div key=${gpu.id} class=${`tile ${gpu.outage ? "out" : isIdle(gpu) ? "idle" : gpu.container_id ? "used" : ""}`}>
+    <header>${!gpu.container_id ? html`<span class="muted">${gpu.outage ? "out of use" : gpu.closed ? "not available" : "free"}</span>` : isShared ? html`<span>${`shared, ${bytes((gpu.memory_mib - asked) * 2 ** 20)} free`}</span>` : link(gpu)}<small>${gpu.minor}</small></header>
+    ${gpu.outage ? html`<p>${gpu.outage.reason}</p>` : null}
+    ${isShared ? gpu.holders.map((/** @type {any} */ each) => html`<div><b>${each.owner || "everybody"}</b> ${link(each)}</div>
+      <div class="muted">${`${bytes(each.memory_used_bytes ?? 0)} of ${bytes(each.memory_mib * 2 ** 20)}`}</div>${unused(each)}`) : gpu.since_us ? html`<div><b>${gpu.owner || "everybody"}</b>${`'s ${gpu.kind}`}</div>
       <div class="muted" title=${moment(gpu.since_us).slice(0, 19)}>${`since ${brief(gpu.since_us)}, ${length(now - gpu.since_us)}`}</div>
-      <div class="muted" title=${gpu.until_us && `${length(gpu.until_us - now)} left at most`}>${gpu.until_us ? `until ${brief(gpu.until_us)} at most` : "no time limit"}</div>` : null}
+      <div class="muted" title=${gpu.until_us && `${length(gpu.until_us - now)} left at most`}>${gpu.until_us ? `until ${brief(gpu.until_us)} at most` : "no time limit"}</div>${unused(gpu.holders[0])}` : null}
     ${use ? html`<${Meter} share=${use.busy_pct / 100} calm />
       <div title=${`busy, and used of ${bytes(use.memory_bytes)}`}>${`${Math.round(use.busy_pct)} %, ${bytes(use.memory_used_bytes)}`}</div>
       <div class="muted">${`${Math.round(use.temperature_c)} °C${use.power_w ? `, ${Math.round(use.power_w)} W` : ""}`}</div>` : null}

@@ -9,7 +9,7 @@ from aiohttp import web
 from hostd.api.auth.admission import identity_of, request_id_of
 from hostd.api.route import LINES, V1, Route, body_of, line_of, reply, reply_list, start_lines
 from hostd.api.services import services_of
-from hostd.control import hosts
+from hostd.control import gpu_watch, hosts
 from hostd.control.gpus import gpus
 from hostd.control.standing import derive, end_within
 from hostd.errors import Error, to_problem
@@ -36,6 +36,13 @@ async def list_hosts(request: web.Request) -> web.Response:
 async def list_gpus(request: web.Request) -> web.Response:
     """GET /api/v1/gpus: all GPUs of the cluster, host by host."""
     return reply_list(await gpus(services_of(request)))
+
+
+async def resume_gpu(request: web.Request) -> web.Response:
+    """POST /api/v1/hosts/{id}/gpus/{gpu}/resume."""
+    gpu_id = request.match_info["gpu"]
+    await gpu_watch.resume(services_of(request), request.match_info["id"], gpu_id)
+    return reply({"id": gpu_id})
 
 
 async def show_host(request: web.Request) -> web.Response:
@@ -169,6 +176,13 @@ async def leave(request: web.Request) -> web.Response:
 ROUTES = (
     Route("GET", V1 + "/hosts", list_hosts, "List the cluster's hosts", reply=HostInfo, many=True),
     Route("GET", V1 + "/gpus", list_gpus, "List GPUs and who has them", reply=GPUInfo, many=True),
+    Route(
+        "POST",
+        V1 + "/hosts/{id}/gpus/{gpu}/resume",
+        resume_gpu,
+        "Take a GPU that has failed back into use",
+        role="operator",
+    ),
     Route("GET", V1 + "/hosts/{id}", show_host, "Show a host", reply=HostInfo),
     Route(
         "PATCH",

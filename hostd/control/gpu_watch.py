@@ -1,0 +1,209 @@
+"""What the leader does about unused and failed GPUs: it tells owners, and ends their work."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable
+
+from hostd.control.gpus import holds_by_container
+from hostd.control.notify_targets import targets_for
+from hostd.control.services import Services
+from hostd.errors import ConnectionError, Error, NotFoundError
+from hostd.ids import ContainerId, HostId, new_id
+from hostd.log import get_logger
+from hostd.model import EventInfo
+from hostd.model.hosts import GPUHold
+from hostd.peer.reports import EVERY_S
+from hostd.runtime.gpu_guard import SERVICE, Order
+from hostd.runtime.job_spec import short_time
+from hostd.scheduler.ledger import Allocation
+from hostd.scheduler.request import AllocationRequest, title
+from hostd.store.alerts import RaiseAlert
+from hostd.store.notifications import Event
+
+log = get_logger(__name__)
+
+ORDER_TIMEOUT_S = 10.0
+QUIET_US = 86_400 * 1_000_000
+"""An owner gets one notification in so long about work of one name."""
+SCHEMA = 3
+
+
+async def resume(services: Services, host: str, gpu_id: str) -> None:
+    """Take a GPU that has failed back into use; the errors of ``GPUGuard.obey``."""
+    row = await services.store.hosts.find(host)
+    if (report := services.monitor.reports.get(row.id)) is None:
+        raise ConnectionError(f"host {row.name} is not connected")
+    if all(gpu.id != gpu_id for gpu in report.gpus):
+        raise NotFoundError(f"host {row.name} has no GPU {gpu_id:.80}")
+    await _order(services, row.id, Order("resume", gpu_id))
+    await services.monitor.refresh(row.id)
+
+
+async def _order(services: Services, host_id: HostId, order: Order) -> None:
+    if host_id == services.host_id:
+        await services.gpu_guard.obey(order)
+    elif (peers := services.cluster.peers) is not None:
+        await peers.request(host_id, SERVICE, order, bool, timeout_s=ORDER_TIMEOUT_S)
+
+
+class GPUWatch:
+    """Reads the hosts' reports. What fails is tried again at the next look."""
+
+    def __init__(self, services: Services) -> None:
+        self._services = services
+        self._allocations = services.allocator.ledger.allocations
+        self._limits = services.config.limits
+        self._outages: dict[tuple[HostId, str], str] = {}
+        self._told: set[tuple[str, str]] = set()
+        """Containers, each with what its owner has been told of."""
+        self._takers: dict[str, str] = {}
+        """For whom unused containers end."""
+
+    async def run(self) -> None:
+        """Until cancelled."""
+        self._services.allocator.on_unused = self._reclaimed
+        while True:
+            await asyncio.sleep(EVERY_S)
+            await self.look()
+
+    def _reclaimed(self, allocation_id: str, taker: AllocationRequest) -> None:
+        self._takers[allocation_id] = taker.title
+
+    async def look(self) -> None:
+        """Tell what is new, and end what must end."""
+        holds = holds_by_container(self._services)
+        idle = {key for key, each in holds.items() if _longest(each) >= self._limits.gpu_idle_s}
+        failed = self._note_outages()
+        self._told &= {*((key, "idle") for key in idle), *((key, "failed") for key in failed)}
+        self._takers = {key: who for key, who in self._takers.items() if key in self._allocations}
+        self._services.allocator.set_unused(self._reclaimable(holds))
+        news = {
+            **{(k, "idle"): self._idle_text(self._allocations[k], holds[k]) for k in idle},
+            **{(key, "failed"): text for key, text in failed.items()},
+        }
+        await asyncio.gather(
+            *(_try(self._tell(*key, text)) for key, text in news.items() if key not in self._told),
+            *(_try(self._reclaim(key, taker)) for key, taker in self._takers.items()),
+        )
+
+    def _note_outages(self) -> dict[str, str]:
+        """Record the changes; the containers on GPUs that have failed, each with the reason."""
+        failed = {}
+        for host_id, report in self._services.monitor.reports.items():
+            if (account := self._services.allocator.ledger.accounts.get(host_id)) is None:
+                continue
+            for gpu in report.gpus:
+                outage, key = report.gpu_outages.get(gpu.id), (host_id, gpu.id)
+                reason = outage.reason[:300] if outage else ""
+                if reason != self._outages.get(key, ""):
+                    self._outages[key] = reason
+                    which = f"GPU {gpu.minor} of {account.host.name}"
+                    text = f"took {which} out of use: {reason}" if reason else f"uses {which} again"
+                    self._record("Withhold a GPU", gpu.id, text)
+                for each in account.allocations.values() if outage and outage.has_failed else ():
+                    if gpu.id in each.held.gpus and each.held.kind != "function":
+                        failed[each.id] = f"its GPU has failed ({reason})"
+        return failed
+
+    def _may_end(self, allocation: Allocation) -> bool:
+        """Functions make way by themselves."""
+        is_person = allocation.held.kind in ("sandbox", "shell")
+        return bool(self._limits.gpu_reclaim_s) and (_is_job(allocation) or is_person)
+
+    @property
+    def _reclaim_s(self) -> int:
+        return max(self._limits.gpu_reclaim_s, self._limits.gpu_idle_s)
+
+    def _reclaimable(self, holds: dict[str, list[GPUHold]]) -> set[str]:
+        """Those whose owners have been told, and of whose gangs no rank uses any GPU."""
+        gangs: dict[str, list[str]] = {}
+        for key, own in holds.items():
+            each = self._allocations[key]
+            unused = {one.gpu_id for one in own if one.unused_s >= self._reclaim_s}
+            if unused >= {*each.held.gpus} and (key, "idle") in self._told and self._may_end(each):
+                gangs.setdefault(each.gang, []).append(key)
+        whole = (keys for keys in gangs.values() if len(keys) == self._allocations[keys[0]].members)
+        return {key for keys in whole for key in keys}
+
+    def _idle_text(self, allocation: Allocation, holds: list[GPUHold]) -> str:
+        count, total = sum(e.unused_s >= self._limits.gpu_idle_s for e in holds), len(holds)
+        which = "its GPU" if total == 1 else f"{count} of its {total} GPUs"
+        text = f"it has not used {which} for {short_time(round(_longest(holds)))}"
+        if self._may_end(allocation) and count == total:
+            text += f"; after {short_time(self._reclaim_s)} it is ended when somebody waits"
+        return text
+
+    async def _tell(self, key: str, what: str, text: str) -> None:
+        if (allocation := self._allocations.get(key)) is None:
+            return
+        if what == "failed" and _is_job(allocation):
+            jobs = await self._services.jobs.ready()
+            jobs.stop(ContainerId(key), "interrupted", f"was interrupted: {text}")
+        else:
+            await _order(self._services, allocation.host_id, Order("tell", key, text))
+        self._told.add((key, what))
+        if what == "idle" and self._services.store.all_hosts_know(SCHEMA):
+            await self._notify(allocation, text)
+
+    async def _notify(self, allocation: Allocation, text: str) -> None:
+        store, held, now_us = self._services.store, allocation.held, self._services.clock.wall_us()
+        attempt = await store.jobs.attempt(held.id) if held.kind == "job" else None
+        job = await store.jobs.get(attempt.job_id) if attempt else None
+        own = job.program.notify if job else ()
+        usual = await store.notifications.default_of(held.owner)
+        targets = [*targets_for("failed", own, usual), *targets_for("preempted", own, usual)]
+        about, name = job.id if job else held.id, held.name or held.kind
+        alert = RaiseAlert(
+            at_us=now_us,
+            key=f"idle {held.owner} {name}",
+            event=Event(
+                "idle", about, name, held.owner, text, None, now_us, "job" if job else "container"
+            ),
+            targets=tuple(dict.fromkeys(each.text for each in targets)),
+            quiet_us=QUIET_US,
+        )
+        if await store.propose(alert):
+            whose = title(held.owner, held.kind, held.name)
+            self._record("Tell of an unused GPU", about, f"told of {whose}: {text}")
+
+    async def _reclaim(self, key: str, taker: str) -> None:
+        if (allocation := self._allocations.get(key)) is None:
+            return
+        why = f"it had not used its GPU for {short_time(self._reclaim_s)} or more"
+        if _is_job(allocation):
+            jobs = await self._services.jobs.ready()
+            jobs.stop(ContainerId(key), "preempted", f"was preempted for {taker}: {why}")
+        else:
+            order = Order("end", key, f"{why}, and {taker} waited")
+            await _order(self._services, allocation.host_id, order)
+
+    def _record(self, action: str, target: str, text: str) -> None:
+        self._services.history.record_event(
+            EventInfo(
+                id=new_id("ev"),
+                at_us=self._services.clock.wall_us(),
+                actor="hostd",
+                action=action,
+                text=text,
+                target=target,
+                outcome="done",
+                request="",
+            )
+        )
+
+
+def _is_job(allocation: Allocation) -> bool:
+    """Whether the job controller has it, and would run it again."""
+    return allocation.request is not None and allocation.request.is_preemptible
+
+
+def _longest(holds: list[GPUHold]) -> float:
+    return max(each.unused_s for each in holds)
+
+
+async def _try(step: Awaitable[None]) -> None:
+    try:
+        await step
+    except Error as error:
+        log.info("a step about a GPU failed", why=str(error))

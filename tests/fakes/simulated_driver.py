@@ -1,0 +1,57 @@
+"""A driver whose GPUs are used by real processes, and fail when a test says so."""
+
+from __future__ import annotations
+
+import contextlib
+import subprocess
+import threading
+from collections.abc import Iterator
+from pathlib import Path
+
+from tests.fakes.nvidia_host import LIBRARIES, build_nvml, gpu_uuid, set_gpu, with_driver
+
+
+def take(mib: int, percent: int) -> str:
+    """A line of sh, after which that shell takes so much of its GPUs."""
+    return f"printf 'gpu {mib} {percent}' > /proc/$$/comm"
+
+
+class SimulatedDriver:
+    """Tells NVML of the processes that are named ``gpu MIB PERCENT``, while it is entered."""
+
+    def __init__(self, directory: Path, count: int) -> None:
+        self.directory = build_nvml(directory).parent
+        self.facts: dict[str, dict[str, int]] = {gpu_uuid(n): {} for n in range(count)}
+        """More for ``set_gpu``."""
+        driver = with_driver(directory / "driver", ["NVIDIA H100 80GB HBM3"] * count)
+        self.prefix = [*driver, "env", f"LD_LIBRARY_PATH={directory}"]
+        """Of the daemon's command."""
+        library = (directory / "driver" / LIBRARIES / "libcuda.so.1").resolve()
+        command = ["cc", "-shared", "-fPIC", "-Wl,-soname,libcuda.so.1", "-o", library]
+        subprocess.run([*command, Path(__file__).with_name("cuda.c")], check=True, timeout=60)
+        self._end = threading.Event()
+        self._thread = threading.Thread(target=self._run)
+
+    def __enter__(self) -> SimulatedDriver:
+        self._thread.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._end.set()
+        self._thread.join()
+
+    def _run(self) -> None:
+        while not self._end.wait(0.5):
+            found = list(_processes())
+            for gpu_id, facts in self.facts.items():
+                own = [numbers for numbers, variables in found if gpu_id in variables]
+                busy = max((percent for *_, percent in own), default=0)
+                set_gpu(self.directory, gpu_id, compute=own, busy=busy, **facts)
+
+
+def _processes() -> Iterator[tuple[tuple[int, ...], str]]:
+    for process in Path("/proc").glob("[0-9]*"):
+        with contextlib.suppress(OSError):
+            if (name := (process / "comm").read_text(errors="replace")).startswith("gpu "):
+                numbers = int(process.name), *map(int, name.split()[1:])
+                yield numbers, (process / "environ").read_text(errors="replace")

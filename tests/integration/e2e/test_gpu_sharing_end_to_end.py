@@ -1,0 +1,144 @@
+"""A real daemon and containers on a simulated driver: shared, unused and failed GPUs."""
+
+import json
+import os
+import subprocess
+
+import pytest
+
+import hostd
+from hostd.errors import OutOfMemoryError
+from tests.cluster.lab import wait_for
+from tests.daemon_process import DaemonProcess, shared_data_dir
+from tests.fakes.nvidia_host import gpu_uuid
+from tests.fakes.simulated_driver import SimulatedDriver, take
+
+pytestmark = pytest.mark.long
+FIRST, SECOND = gpu_uuid(0), gpu_uuid(1)
+SETTINGS = {"HOSTD_LIMITS_GPU_IDLE_S": "3", "HOSTD_LIMITS_GPU_RECLAIM_S": "4"}
+
+
+class Lab:
+    def __init__(self, daemon, driver):
+        self.daemon, self.driver = daemon, driver
+
+    def hostctl(self, *words, status=0):
+        done = self.daemon.hostctl(*words, timeout_s=280)
+        assert done.returncode == status, done
+        return done.stdout + done.stderr
+
+    def submit(self, mib, percent, **options):
+        line = f"{take(mib, percent)}; sleep 600 & wait"
+        return hostd.Job.submit("sh", "-c", line, cpu=0.1, grace=0, no_files=True, **options)
+
+    def gpus(self):
+        return self.daemon.client().request("GET", "/api/v1/gpus")["items"]
+
+    def until(self, what, condition):
+        return wait_for(what, condition, timeout_s=120)
+
+    def running(self, job):
+        """Its GPUs."""
+        self.until("it runs", lambda: job.state() == "running")
+        return job.info()["attempts"][-1]["gpus"]
+
+
+@pytest.fixture(scope="module")
+def host(tmp_path_factory):
+    daemon = DaemonProcess(shared_data_dir())
+    with (
+        SimulatedDriver(tmp_path_factory.mktemp("gpus"), 2) as driver,
+        pytest.MonkeyPatch.context() as patch,
+    ):
+        daemon.prefix = [*driver.prefix, *(f"{key}={value}" for key, value in SETTINGS.items())]
+        patch.setenv("HOSTD_SOCKET", str(daemon.socket))
+        try:
+            with daemon:
+                yield Lab(daemon, driver)
+        finally:
+            (shared_data_dir() / "gpu-failures.json").unlink(missing_ok=True)
+
+
+@pytest.fixture
+def lab(host):
+    yield host
+    for job in hostd.Job.list():
+        job.cancel()
+    host.until("all are free", lambda: not any(e["holders"] or e["outage"] for e in host.gpus()))
+
+
+def test_all_kinds_share_one_gpu_and_what_takes_too_much_is_ended_and_told(lab, tmp_path):
+    (tmp_path / "a.sh").write_text(
+        f"#HOSTD --gpu-memory 10G --cpu 0.1\n{take(11_000, 9)}; sleep 600"
+    )
+    modest, app = lab.submit(10_240, 90, gpu_memory="10G"), hostd.App("shared")
+    assert lab.running(modest) == [FIRST]
+
+    @app.function(gpu_memory="1G", serialized=True)
+    def grow():
+        import time
+
+        with open("/proc/self/comm", "w") as file:
+            file.write("gpu 2000 5")
+        time.sleep(200)
+
+    with hostd.Sandbox.create(gpu="H100", gpu_memory=512) as sandbox, app.run():
+        told = sandbox.exec("printenv", "NVIDIA_VISIBLE_DEVICES", "HOSTD_GPU_MEMORY_MIB")
+        assert told.stdout.read().split() == [FIRST, "512"]
+        assert lab.running(lab.submit(70_000, 90, gpu=1)) == [SECOND]
+        greedy = hostd.Job(lab.daemon.hostctl("submit", "a.sh", cwd=tmp_path).stdout.strip())
+        with pytest.raises(OutOfMemoryError, match="took 2000 MiB of a shared GPU"):
+            grow.remote()
+        end = greedy.wait(120)
+    assert end["outcome"] == "out_of_memory"
+    assert "took 11000 MiB of a shared GPU's memory, and had asked for 10240" in end["reason"]
+    said = lab.hostctl(
+        "shell", "--gpu-memory", "1G", "-c", f"{take(1025, 0)}; sleep 200; :", status=125
+    )
+    assert "raise --gpu-memory" in said
+    assert modest.state() == "running"
+    assert "10.0 of 10 GiB, shared" in lab.hostctl("gpu")
+    assert "1gpu@10G" in lab.hostctl("job", "list")
+    assert "80896 MiB of NVIDIA H100" in lab.hostctl(
+        "submit", "--no-files", "--gpu-memory", "80G", "true", status=2
+    )
+
+
+def test_unused_gpus_are_shown_and_told_of_and_go_to_who_waits(lab):
+    sleeper = lab.submit(500, 0, gpu=1)
+    with hostd.Sandbox.create(gpu="any", timeout=600) as notebook:
+        told = "it has not used its GPU for"
+        lab.until("its owner is told", lambda: any(told in e.message for e in sleeper.logs.tail()))
+        lab.until("both are shown", lambda: lab.hostctl("gpu").count("unused for") == 2)
+        assert "has left a GPU unused for" in sleeper.info()["reason"]
+        assert (sleeper.state(), notebook.poll()) == ("running", None), "nobody waits"
+        assert lab.running(lab.submit(500, 90, gpu=2, name="taker")) == [FIRST, SECOND]
+        assert notebook.poll() is not None
+    (attempt,) = sleeper.info()["attempts"]
+    assert (attempt["outcome"], sleeper.state()) == ("preempted", "queued")
+    assert '"taker": it had not used its GPU for 4s' in attempt["reason"]
+    assert '"taker" waited' in lab.hostctl("events")
+
+
+def test_a_failed_gpu_and_one_that_a_stranger_uses_are_given_to_nobody(lab):
+    job = lab.submit(500, 90, gpu=1)
+    assert lab.running(job) == [FIRST]
+    env = {**os.environ, "CUDA_VISIBLE_DEVICES": SECOND}
+    line = f"{take(100, 10)}; read line"
+    with subprocess.Popen(["sh", "-c", line], env=env, stdin=subprocess.PIPE) as stranger:
+        (lab.driver.directory / "xids").write_text(f"{SECOND} 31\n")
+        lab.until("it is seen", lambda: f"pid {stranger.pid}" in lab.hostctl("gpu"))
+        (lab.driver.directory / "xids").write_text(f"{SECOND} 31\n{FIRST} 79\n")
+        lab.until("it waits", lambda: "2 out of use" in job.info()["reason"])
+        assert "out of use: Xid 79: it has fallen off the bus" in lab.hostctl("gpu")
+    assert lab.running(job) == [SECOND]
+    assert job.info()["attempts"][0]["outcome"] == "interrupted"
+    assert "hostctl gpu resume" in lab.hostctl("doctor", "--gpu", status=1)
+    lab.hostctl("gpu", "resume", FIRST)
+    assert lab.gpus()[0]["outage"] is None
+
+
+def test_doctor_proves_the_gpus(lab):
+    found = json.loads(lab.daemon.hostctl("doctor", "--gpu", "--json", timeout_s=280).stdout)
+    assert [each["status"] for each in found["items"]] == ["ok"] * 5, found
+    lab.until("its jobs end", lambda: not hostd.Job.list())
