@@ -8,6 +8,7 @@ forgets what is another host's business now.
 SIGHUP begins anew and leaves functions and sandboxes running, and so does SIGTERM when systemd says
 that the service is being restarted. A leader hands over first. The rest is a crash with good
 manners: the next daemon finds everything as after kill -9, so there is one way to go on, not two.
+A bug in a part ends the daemon in that way too, and not by a clean stop, which would end every job.
 """
 
 from __future__ import annotations
@@ -158,11 +159,21 @@ async def lead(services: Services, ready: asyncio.Event) -> None:
         term = await services.cluster.wait_elected()
         services.cluster.leads = True
         async with asyncio.TaskGroup() as tasks:
-            work = tasks.create_task(_work_as_leader(services, ready))
+            work = tasks.create_task(_work_while_leading(services, ready))
             await services.cluster.wait_deposed(term)
             log.warning("this host leads no more", term=term)
             step_down(services)
             work.cancel()
+
+
+async def _work_while_leading(services: Services, ready: asyncio.Event) -> None:
+    """A cancel takes some turns of the loop to reach all loops, which may meet forgotten state."""
+    try:
+        await _work_as_leader(services, ready)
+    except Exception:
+        if services.cluster.leads:
+            raise
+        log.debug("the work of a leader that has stepped down ended in an error", exc_info=True)
 
 
 async def _work_as_leader(services: Services, ready: asyncio.Event) -> None:
@@ -283,7 +294,7 @@ async def run_daemon(config: Config, orders: Orders, ready: Callable[[], None]) 
                 partial(lead, services, leads),
                 partial(leave, services, orders),
             ]
-            running = [tasks.create_task(_run_part(part)) for part in parts]
+            running = [tasks.create_task(_run_or_crash(services, part)) for part in parts]
             server = APIServer(services)
             try:
                 await services.builder.begun.wait()
@@ -324,6 +335,19 @@ async def _wait_restored(services: Services, restored: asyncio.Event) -> None:
 
 async def _run_part(part: Callable[[], Awaitable[None]]) -> None:
     await part()
+
+
+async def _run_or_crash(services: Services, part: Callable[[], Awaitable[None]]) -> None:
+    try:
+        await part()
+    except Exception as error:
+        is_bug = ExceptionGroup("", [error]).split(Error)[1] is not None
+        if not is_bug or services.stopping.is_set():
+            raise
+        try:
+            log.exception("hostd ends because of a bug; containers go on for the next daemon")
+        finally:
+            os._exit(os.EX_SOFTWARE)
 
 
 def notify_ready() -> None:

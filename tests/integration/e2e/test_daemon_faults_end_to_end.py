@@ -15,6 +15,7 @@ import pytest
 
 import hostd
 from hostd.ids import hex_of
+from tests.cluster.jobs import WAITS, pids_of
 from tests.cluster.lab import give_base_image
 from tests.daemon_process import DaemonProcess, shared_data_dir
 
@@ -185,6 +186,37 @@ def test_hostd_fs_killed_under_a_running_container_is_replaced(mode, program):
             if f"{daemon.run_dir}/fs " in line
         ]
         assert len(dead) == 1
+
+
+FAULTY = """
+import asyncio, os, sys
+from hostd import daemon, running
+
+async def faulty(services):
+    while not os.path.exists(trigger := services.config.data_dir / "bug"):
+        await asyncio.sleep(0.05)
+    os.unlink(trigger)
+    raise KeyError("planted")
+
+running.keep_certificates = faulty
+sys.exit(daemon.main())
+"""
+
+
+def test_a_bug_in_the_daemon_ends_no_job():
+    daemon, marker = DaemonProcess(shared_data_dir()), f"marker-{os.getpid()}"
+    daemon.program = [sys.executable, "-c", FAULTY]
+    with daemon:
+        job = daemon.hostctl("submit", "--no-files", "--", "sh", "-c", WAITS, marker).stdout.strip()
+        wait_for(lambda: "waiting" in daemon.hostctl("logs", job).stdout, "the job did not start")
+        [pid] = pids_of(marker)
+        (daemon.data_dir / "bug").touch()
+        assert daemon.process.wait(60) == os.EX_SOFTWARE
+        assert "planted" in daemon.log()
+        daemon.start()
+        os.kill(pid, signal.SIGUSR1)
+        info = hostd.Job.from_id(job, daemon.client()).wait(120)
+        assert [each["outcome"] for each in info["attempts"]] == ["succeeded"]
 
 
 def fs_server_pids(daemon):
