@@ -71,14 +71,14 @@ async def one(runtime: Runtime, name: str, root: Path) -> list[float]:
     return [(b - a) * 1e3 for a, b in itertools.pairwise(marks)]
 
 
-async def fan_out(runtime: Runtime, roots: list[Path], parallel: int) -> float:
+async def fan_out(runtime: Runtime, roots: list[Path], parallel: int, args=("true",)) -> float:
     """Seconds until the last of many containers has ended; deleting is not waited for."""
     gate = asyncio.Semaphore(parallel)
     containers = []
 
     async def through(n: int, root: Path) -> None:
         async with gate:
-            spec = ContainerSpec(id=f"f{n}", rootfs=root, args=["true"])
+            spec = ContainerSpec(id=f"f{n}", rootfs=root, args=args)
             container = await runtime.create(spec, Silence())
             containers.append(container)
             await container.start()

@@ -5,6 +5,7 @@ for every Python there is, to say which version is missing. The guard is for mul
 imports the main module again in its children.
 """
 
+import gc
 import sys
 import time
 
@@ -21,11 +22,22 @@ if __name__ == "__main__":
     if sys.path[0] == here:  # not so under PYTHONSAFEPATH
         del sys.path[0]
     sys.path.insert(0, own)
+    gc.disable()
+    if "functools" not in sys.modules:
+        # _pickle wants its ``partial`` alone; with collections it would be a tenth of this start.
+        sys.modules["functools"] = __import__("_functools")
+        try:
+            __import__("_pickle")
+        except (ImportError, AttributeError):
+            pass
+        del sys.modules["functools"]
     if sys.argv[2:] == ["template"]:
         from hostd.runner.template import main
     else:
         from hostd.runner.serve import main
 
+    gc.freeze()  # What is here stays to the end: no collection need look at it, nor the last ones.
+    gc.enable()
     sys.path[0] = "/root"
     sys.path.append(own)
     for stream in (sys.stdout, sys.stderr):
