@@ -46,7 +46,8 @@ class Leaving:
             for key in reversed([each for each in names if not each.startswith("__")]):
                 names.pop(key, None)
         gc.collect()
-        for file in (*_files(), *(each() for each in self._files), sys.stdout, sys.stderr):
+        files: list[Any] = [*_files(), *(each() for each in self._files), sys.stdout, sys.stderr]
+        for file in files:
             with suppress(Exception):
                 file.flush()
         self._kernel.flush_streams()

@@ -34,7 +34,7 @@ class Kernel:
         except ImportError:
             raise NotForkable("the image's Python has no ctypes") from None
         self._ctypes = ctypes
-        self._libc = ctypes.PyDLL(None, use_errno=True)  # type: ignore[arg-type]
+        self._libc = ctypes.PyDLL(None, use_errno=True)
         self._libc.mmap.restype = ctypes.c_long
         self.pid_namespace = os.open("/proc/self/ns/pid", os.O_RDONLY)
 

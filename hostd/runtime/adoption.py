@@ -88,6 +88,7 @@ def made_before(
             address=namespace_of(kept).reached_at,
             output=open_output(places.bundles / kept.id),
             master=None,
+            helper=Process(kept.helper_pid) if has_helper else None,
         )
     except BaseException:
         process.forget()
