@@ -158,7 +158,9 @@ class LauncherHost:
         """Wait for a condition."""
         await until(holds)
 
-    def __init__(self, run_dir: Path, stored: StoredImage) -> None:
+    def __init__(
+        self, run_dir: Path, stored: StoredImage, oci: str = "auto", mode: str = "auto"
+    ) -> None:
         clock = SystemClock()
         data_dir = stored.directory
         self.run_dir = run_dir
@@ -168,7 +170,7 @@ class LauncherHost:
         self.config = Config(
             data_dir=data_dir,
             run_dir=run_dir,
-            runtime=RuntimeConfig(),
+            runtime=RuntimeConfig(oci=oci),
             fs=FSConfig(),
         )
         fetcher = Fetcher(self.cas, [], 5.0)
@@ -177,7 +179,7 @@ class LauncherHost:
             images=self.images,
             data_dir=data_dir,
             run_dir=run_dir,
-            mode="auto",
+            mode=mode,
             fetcher=fetcher,
         )
         self.runtime = Runtime(config=self.config.runtime, run_dir=run_dir, clock=clock)
@@ -237,12 +239,12 @@ class LauncherHost:
 
 
 @asynccontextmanager
-async def running_host(stored: StoredImage) -> AsyncIterator[LauncherHost]:
+async def running_host(stored: StoredImage, **ways: str) -> AsyncIterator[LauncherHost]:
     """A host that is up; nothing of it may be left afterwards."""
     async with AsyncExitStack() as stack:
         run_dir = Path(tempfile.mkdtemp(prefix="hostd-launcher-"))
         stack.callback(shutil.rmtree, run_dir, ignore_errors=True)
-        host = LauncherHost(run_dir, stored)
+        host = LauncherHost(run_dir, stored, **ways)
         stack.push_async_callback(host.runtime.close)
         await host.runtime.start()
         stack.push_async_callback(host.fs.close)
@@ -261,9 +263,9 @@ async def running_host(stored: StoredImage) -> AsyncIterator[LauncherHost]:
 
 
 @pytest.fixture
-async def host(stored: StoredImage) -> AsyncIterator[LauncherHost]:
-    """A host that is up."""
-    async with running_host(stored) as host:
+async def host(stored: StoredImage, request: pytest.FixtureRequest) -> AsyncIterator[LauncherHost]:
+    """A host that is up; an indirect parameter names its ``oci`` and ``mode``."""
+    async with running_host(stored, **getattr(request, "param", {})) as host:
         yield host
 
 

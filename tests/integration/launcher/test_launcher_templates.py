@@ -64,6 +64,12 @@ def rights():
 def mounts():
     return {(row[4], row[5][:2]) for row in map(str.split, open("/proc/self/mountinfo"))}
 """
+ON_OLDER_HOSTS_TOO = pytest.mark.parametrize(
+    "host",
+    [{}, pytest.param({"oci": "runc", "mode": "fuse"}, marks=pytest.mark.long)],
+    indirect=True,
+    ids=["usual", "older"],
+)
 _tokens = itertools.count(1)
 
 
@@ -108,6 +114,7 @@ def template_ids(host: Any) -> list[str]:
     return [path.name for path in (host.run_dir / "rootfs").glob("tp-*")]
 
 
+@ON_OLDER_HOSTS_TOO
 async def test_copies_are_whole_containers(host: Any) -> None:
     text = """
         import multiprocessing, shutil, signal, subprocess
@@ -161,6 +168,7 @@ async def test_copies_are_whole_containers(host: Any) -> None:
     assert ("stdout", b"asked to end") in a.events.lines
 
 
+@ON_OLDER_HOSTS_TOO
 @pytest.mark.parametrize("user", ["", pytest.param("nobody", marks=pytest.mark.long)])
 async def test_template_and_copy_are_confined_as_any_container(
     host: Any, tmp_path: Path, user: str
@@ -202,6 +210,7 @@ async def test_template_and_copy_are_confined_as_any_container(
 
 
 @pytest.mark.long
+@ON_OLDER_HOSTS_TOO
 async def test_a_template_cannot_reach_the_runtime_that_sets_up_its_copy(
     host: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -301,6 +310,7 @@ async def test_errors_of_the_import_are_those_of_an_ordinary_start(host: Any) ->
     await host.until(lambda: not template_ids(host))
 
 
+@ON_OLDER_HOSTS_TOO
 async def test_copies_have_their_own_gpus(host: Any) -> None:
     text = "import ctypes, glob; ctypes.CDLL('libcuda.so.1'); BEFORE = glob.glob('/dev/nvidia*')"
     function = defined(host, text, gpu=["ANY:1"])
@@ -320,6 +330,7 @@ async def test_copies_have_their_own_gpus(host: Any) -> None:
     assert "it asked for a GPU" in box.notes
 
 
+@pytest.mark.long
 async def test_a_copy_ends_as_an_interpreter_does(host: Any) -> None:
     text = """
         import atexit, ctypes, threading
@@ -338,6 +349,7 @@ async def test_a_copy_ends_as_an_interpreter_does(host: Any) -> None:
     assert lines == [b"thread", b"at exit", b"deleted", b"buffered", b"of C"]
 
 
+@pytest.mark.long
 async def test_random_numbers_differ_unless_they_are_seeded(host: Any) -> None:
     text = "import random; own, seeded = random.Random(), random.Random(5)"
     draw = "random.random(), own.random(), seeded.random()"

@@ -1,0 +1,31 @@
+"""numpy, scikit-learn, PyTorch and a small model of Hugging Face, kept in the tests' cache."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+from tests.kept import kept
+
+PACKAGES = ("torch==2.13.0", "scikit-learn", "transformers")
+MODEL = "sentence-transformers/all-MiniLM-L6-v2"
+_DOWNLOAD = """
+import sys, huggingface_hub
+files = ["config.json", "model.safetensors", "tokenizer.json", "tokenizer_config.json"]
+huggingface_hub.snapshot_download(sys.argv[1], local_dir=sys.argv[2], allow_patterns=files)
+"""
+
+
+def ml_libraries() -> Path:
+    """A directory with ``lib``, for the PYTHONPATH of this version of Python, and ``model``."""
+
+    def make(top: Path) -> None:
+        pip = [sys.executable, "-m", "pip", "install", "--quiet", "--target", str(top / "lib")]
+        subprocess.run([*pip, *PACKAGES], check=True, timeout=1_800)
+        env = {**os.environ, "PYTHONPATH": str(top / "lib")}
+        download = [sys.executable, "-c", _DOWNLOAD, MODEL, str(top / "model")]
+        subprocess.run(download, env=env, check=True, timeout=600)
+
+    return kept("ml-libraries", (PACKAGES, MODEL, sys.version_info[:2]), make)
