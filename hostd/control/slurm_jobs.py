@@ -14,7 +14,7 @@ from hostd.control.job_views import Found
 from hostd.control.notify_targets import check_notify
 from hostd.control.services import Services
 from hostd.control.slurm_hosts import known_nodes, lab_accounts, send_signal, views
-from hostd.errors import ConflictError, InvalidError, NotFoundError
+from hostd.errors import ConflictError, InvalidError, NoCapacityError, NotFoundError
 from hostd.jobs.host_system import View
 from hostd.jobs.options import parse_array, parse_signal, signal_text
 from hostd.model.jobs import TIME_S_MAX, JobDetails, NewJob
@@ -30,6 +30,7 @@ from hostd.scheduler.gpus import choose_first, is_kind
 from hostd.scheduler.ledger import Host
 
 REFUSED = "Batch job submission failed"
+UNAVAILABLE = "Requested node configuration is not available"
 _REFERENCE = re.compile(r"([0-9]{1,15})(?:_([0-9]{1,9}))?")
 
 
@@ -76,7 +77,14 @@ async def submit(
         wanted = replace(wanted, network="host", cloud="never", spread=bool(wanted.nodes))
     wishes = replace(wishes, account=_account(services, wishes.account, owner))
     slurm = SlurmJob(wishes=wishes, key=secrets.token_hex(32), user=user)
-    job = await jobs.submit(services, wanted, owner, is_dry=is_dry, slurm=slurm)
+    try:
+        job = await jobs.submit(services, wanted, owner, is_dry=is_dry, slurm=slurm)
+    except NoCapacityError as error:
+        if user is None:
+            raise
+        text = re.sub(r"--cpu ([0-9]+)", r"\1 cores (--cpus-per-task for each task)", error.text)
+        text = text.replace("--memory ", "--mem=").replace("such containers", "such --nodes")
+        raise NoCapacityError(f"{REFUSED}: {UNAVAILABLE}: {text}", hint=error.hint) from None
     return replace(job, notes=[*notes, *job.notes])
 
 
@@ -135,7 +143,7 @@ async def _placed(
     for option, holds in conditions.items():
         if not (hosts := [host for host in hosts if holds(host)]):
             raise InvalidError(
-                f"{REFUSED}: Requested node configuration is not available: {option} leaves none",
+                f"{REFUSED}: {UNAVAILABLE}: {option} leaves no host",
                 hint="sinfo -N -o '%N %P %G %f' shows the hosts",
             )
     if user is not None:

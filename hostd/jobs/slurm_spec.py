@@ -37,7 +37,7 @@ from hostd.peer.joining import parse_address
 from hostd.runtime import rootfs, syscalls
 from hostd.runtime.function_spec import LIB_TARGET, OUTPUT_TARGET
 from hostd.runtime.spec import BindMount, ContainerSpec
-from hostd.slurm import IN_JOB, JOB_DIRECTORY, layout, notation, stubs
+from hostd.slurm import IN_JOB, JOB_DIRECTORY, JOB_VARIABLES, layout, notation, stubs
 from hostd.store.hosts import HostRow
 from hostd.store.job_records import JobAttemptRow, JobRow
 
@@ -128,6 +128,7 @@ def _check_user(user: UnixUser, name: str) -> None:
 def _as_user(
     spec: ContainerSpec, job: JobRow, user: UnixUser, root_fd: int, config: Config, owner: str
 ) -> ContainerSpec:
+    """Without a container's credential: by that, any Unix user could start work as root."""
     view = view_of(config, owner)
     if view.access(job.program.directory) == "hidden":
         raise ContainerStartError(
@@ -143,11 +144,11 @@ def _as_user(
     return dataclasses.replace(
         spec,
         args=[stubs.interpreter(), "-IS", "-c", _START],
-        env={name: value for name, value in spec.env.items() if name.startswith("HOSTD_")},
+        env={name: value for name, value in spec.env.items() if name in JOB_VARIABLES},
         cwd=OUTPUT_TARGET,  # The supervisor goes to the job's own, as the user: NFS may bar root.
         user=f"{user.uid}:{user.gid}",
         groups=user.groups,
-        mounts=[*mounts, *spec.mounts],
+        mounts=[*mounts, *(each for each in spec.mounts if each.target == LIB_TARGET)],
         network="host",
         follows=True,
         has_host_system=True,

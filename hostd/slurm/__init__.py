@@ -20,6 +20,14 @@ IN_JOB = "/run/hostd"
 JOB_DIRECTORY = f"{IN_JOB}/job"
 SOCKET = "slurm/slurm.sock"
 """In the run directory."""
+JOB_VARIABLES = (
+    "HOSTD_JOB_ID",
+    "HOSTD_JOB_NAME",
+    "HOSTD_ATTEMPT",
+    "HOSTD_ARRAY_INDEX",
+    "HOSTD_OUTPUT",
+)
+"""Those of hostd's own that a job of a Unix user has."""
 
 
 class CommandError(Exception):

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import _socket
 import json
+import os
 import time
 
-from hostd.slurm import CommandError
+from hostd.slurm import JOB_DIRECTORY, CommandError
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -45,6 +46,8 @@ class Client:
         return self._ask("POST", path, json.dumps(body or {}).encode(), may_repeat=may_repeat)
 
     def _ask(self, method: str, path: str, body: bytes, *, may_repeat: bool) -> Record:
+        if os.path.isdir(JOB_DIRECTORY) and not os.path.isdir(os.path.dirname(self._path)):
+            raise CommandError("a job of hostctl submit --slurm cannot ask the queue")
         head = f"{method} /api/v1/slurm{path} HTTP/1.0\r\nHost: localhost\r\n"
         head += f"Content-Type: application/json\r\nContent-Length: {len(body)}\r\n\r\n"
         deadline_s = time.monotonic() + self.patience_s

@@ -76,7 +76,7 @@ def write(directory: str, python: str, run_dir: str) -> None:
         os.chmod(directory, 0o755)  # noqa: S103 - programs for all users
     for command in COMMANDS:
         path = os.path.join(directory, command)
-        with open(new := f"{path}.{os.getpid()}", "w", encoding="utf-8") as file:
+        with open(new := f"{path}.{os.getpid()}", "x", encoding="utf-8") as file:
             file.write(_TEXT.format(python=python, run_dir=run_dir, command=command))
         os.chmod(new, 0o755)  # noqa: S103
         os.replace(new, path)

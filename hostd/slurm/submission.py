@@ -6,7 +6,7 @@ import os
 import sys
 
 from hostd.ids import new_id
-from hostd.slurm import CommandError
+from hostd.slurm import JOB_VARIABLES, CommandError
 from hostd.slurm.job_options import exported, job_of
 from hostd.slurm.process import own_environment, own_umask
 
@@ -61,8 +61,8 @@ def draft(command: str, options: Options, words: list[str], launch: Record) -> R
 
 def _is_of_a_job(name: str) -> bool:
     """A job that submits another does not hand these on."""
-    own = ("SLURM_", "SLURMD_", "HOSTD_", "CUDA_VISIBLE_DEVICES", "NVIDIA_VISIBLE_DEVICES")
-    return name.startswith(own)
+    own = ("SLURM_", "SLURMD_", "CUDA_VISIBLE_DEVICES", "NVIDIA_VISIBLE_DEVICES")
+    return name.startswith(own) or name in JOB_VARIABLES
 
 
 def submit(command: str, client: Client, job: Record, options: Options) -> str:

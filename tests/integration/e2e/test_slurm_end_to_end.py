@@ -66,11 +66,10 @@ def test_not_even_roots_job_has_hostds_files_or_writes_the_system(site):
     probe = (
         f"find {data} {run} /run/hostd -name '*.sock' -o -name api-token -o -name 'state.db*';"
         f" for d in /usr /etc /opt {site.other}/data {site.other}/homes /tmp;"
-        " do test -w $d && echo writes $d; done"
+        " do test -w $d && echo writes $d; done; printenv HOSTD_TOKEN"
     )
     found = site.attempt("srun sh", text=probe, uid=0)
     assert sorted(found.stdout.splitlines()) == [
-        "/run/hostd/api/hostd.sock",
         "/run/hostd/slurm/slurm.sock",
         "writes /tmp",
         f"writes {site.other}/homes",
@@ -93,6 +92,8 @@ def test_what_cannot_be_honoured_is_refused_by_name(site):
         f"-o {site.other}/data/log": "cannot write --output=",
         "-d afterok:999999": "--dependency names 999999",
         f"-o {site.shared}/log": "Permission denied",
+        "-c 999": "999 cores (--cpus-per-task",
+        "--mem=15T": "--mem=15360G",
         "--qos=urgent": "--qos=urgent is for operators",
     }
     for option, text in refusals.items():

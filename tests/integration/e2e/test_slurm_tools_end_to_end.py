@@ -127,6 +127,17 @@ def test_snakemake_runs_a_workflow_and_sees_a_failure(site, work):
     assert "SLURM status is: 'FAILED'" in done.stderr
 
 
+def test_submit_runs_a_script_of_two_nodes_once(site, tmp_path):
+    script = (
+        "#!/bin/sh\n#SBATCH --nodes=2\necho once; srun sh -c 'echo $NODE_RANK $(hostname)' | sort\n"
+    )
+    (tmp_path / "job.sh").write_text(script)
+    done = site.daemon.hostctl("submit", "--slurm", "--wait", "job.sh", cwd=tmp_path)
+    assert done.returncode == 0, done.stderr
+    lines = [line.partition("] ")[2] for line in done.stdout.splitlines()]
+    assert lines == ["once", "0 rank0", "1 rank1"]
+
+
 def test_submit_reads_sbatch_lines_and_gives_the_script_srun(site, tmp_path):
     (tmp_path / "job.sh").write_text(
         "#!/bin/bash\n#SBATCH -J sweep --array=3-4 -n 2 --mem=200M -t 5\n#SBATCH -o logs/%x-%a.txt\n"
