@@ -1,7 +1,8 @@
 #!/bin/bash
-#HOSTD --ends-with rank0
+#HOSTD --ends-with rank0 --env RAY_AUTH_TOKEN
 # A Ray cluster as a gang. It ends with the command that follows this script's name:
 #
+#     export RAY_AUTH_TOKEN=$(openssl rand -hex 32)    # Ray's own password
 #     hostctl submit --wait --nodes 3 --pip ray ray_cluster.sh python3 ray_client.py
 #
 # Without a command it stays until it is cancelled, for clients on your own machine:

@@ -6,7 +6,6 @@ from typing import TYPE_CHECKING
 
 from hostd.errors import ConflictError, InvalidError
 from hostd.sdk.calling import target_of
-from hostd.sdk.client import Client
 from hostd.sdk.context import is_local, is_modal
 
 if TYPE_CHECKING:
@@ -23,7 +22,7 @@ def web_url(function: Function[Any, Any, Any]) -> str:
         ConflictError: the host serves no endpoints.
     """
     reference = target_of(function).function_id
-    found = Client.shared().request("GET", "/api/v1/endpoints")["items"]
+    found = function.client.request("GET", "/api/v1/endpoints")["items"]
     for endpoint in found:
         if endpoint["function_id"] == reference:
             if not endpoint["url"]:

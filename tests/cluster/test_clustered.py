@@ -46,8 +46,9 @@ class Site:
 
 
 @pytest.fixture(autouse=True)
-def _leaves_nothing():
-    """Daemons are started anew."""
+def _leaves_nothing(lab, monkeypatch):
+    """Daemons are started anew; the lab ends them all."""
+    monkeypatch.setenv("HOSTD_SOCKET", str(lab.hosts[0].socket))
 
 
 @pytest.fixture(scope="module")
