@@ -35,7 +35,7 @@ class Lab:
         return self.daemon.client().request("GET", "/api/v1/gpus")["items"]
 
     def until(self, what, condition):
-        return wait_for(what, condition, timeout_s=120)
+        return wait_for(what, condition, deadline_s=120)
 
     def running(self, job):
         """Its GPUs."""
@@ -100,7 +100,7 @@ def test_all_kinds_share_one_gpu_and_what_takes_too_much_is_ended_and_told(lab, 
     assert "10.0 of 10 GiB, shared" in lab.hostctl("gpu")
     assert "1gpu@10G" in lab.hostctl("job", "list")
     assert "80896 MiB of NVIDIA H100" in lab.hostctl(
-        "submit", "--no-files", "--gpu-memory", "80G", "true", status=2
+        "submit", "--no-files", "--gpu-memory", "80G", "true", status=8
     )
 
 
