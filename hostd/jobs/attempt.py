@@ -260,7 +260,8 @@ class Attempt(Workload):
             why = str(error)
             if isinstance(error, Error):
                 why = "; ".join(filter(None, (error.text, error.hint)))
-            if self._is_preparing and isinstance(error, _JOBS_FAULTS):
+            is_own = self._is_preparing and isinstance(error, _JOBS_FAULTS)
+            if is_own and not ends.tells_of_full_disk(why):
                 return self._ended("failed", f"could not be started: {why}")
             return self._ended("interrupted", f"could not be started by its host: {why}")
         finally:

@@ -16,6 +16,11 @@ _NOT_EXECUTED = re.compile(rb"ERROR \(catatonit:\d+\): failed to exec pid1: (.+)
 _PLAIN = re.compile(r"ended with exit status \d+")
 
 
+def tells_of_full_disk(why: str) -> bool:
+    """Whether a start has failed for lack of disk, in our words or in the OCI runtime's."""
+    return "no space left on device" in why.lower()
+
+
 def why_not_executed(line: bytes) -> str:
     """The cause, if this is the init's line on a command that it cannot execute."""
     found = _NOT_EXECUTED.fullmatch(line)

@@ -8,9 +8,11 @@ uploads, which count for some days.
 
 from __future__ import annotations
 
+import asyncio
 import re
+from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Final
+from typing import Any, Final
 
 from hostd.ids import Digest, ImageId
 from hostd.store.reading import Reader
@@ -78,6 +80,11 @@ class Mentions:
                 f" WHERE {text} LIKE '%blake3:%' OR {text} LIKE '%sha256:%'"
                 f" OR {text} LIKE '%im-%'"
             )
-            for (value,) in rows:
-                found.update(_NAME.findall(value.decode("latin-1")))  # Pickles are no UTF-8.
+            if rows:  # Megabytes, during which a leader on the loop would lose its place.
+                found |= await asyncio.to_thread(_names_of, rows)
         return found
+
+
+def _names_of(rows: Sequence[Sequence[Any]]) -> set[str]:
+    # Pickles are no UTF-8.
+    return {name for (value,) in rows for name in _NAME.findall(value.decode("latin-1"))}
