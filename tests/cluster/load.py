@@ -115,7 +115,7 @@ class Load:
         # Each with its turns for the whole run: an hour must fit on the small disk.
         workers: list[tuple[Worker, int]] = [(self.use_dict, 10_000)] * 4
         workers += [(self.hold_lease, 3_000)] * 2 + [(self.use_queue, 10_000)] * 3
-        workers += [(self.spawn, 3_000), (self.map, 600), (self.deploy, 200)]
+        workers += [(self.spawn, 1_000), (self.map, 600), (self.deploy, 120)]
         workers += [(self.upload, 400), (self.commit, 400), (self.submit, 800)]
         threads = [
             threading.Thread(target=self._repeat, args=(*worker, number), daemon=True)
