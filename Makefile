@@ -16,7 +16,7 @@ STRICT := HOSTD_TEST_STRICT=1
 # Tests start hundreds of daemons and clients; without bytecode each would compile all of hostd.
 unexport PYTHONDONTWRITEBYTECODE
 SHELL_FILES := install.sh .ci/run $(shell find hostd scripts tests benchmarks examples -name '*.sh')
-BENCHMARKS := $(filter-out arrays distance measure functions docker_engine peer_calls queue_replay,$(basename $(notdir $(wildcard benchmarks/*.py))))
+BENCHMARKS := $(filter-out arrays distance measure functions forked_functions docker_engine peer_calls queue_replay,$(basename $(notdir $(wildcard benchmarks/*.py))))
 FORMATTED := hostd tests benchmarks scripts examples
 # What `make test` leaves to `make test-slow` and `make test-vm`.
 QUICK := not long and not vm
