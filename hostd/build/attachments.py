@@ -1,6 +1,6 @@
 """What is bound into the container of one step, and taken away with it.
 
-The site's files, a heredoc that is a script, the packages that pip and uv keep for all builds, and
+The site's files, a heredoc that is a script, the packages that pip and uv keep for a user, and
 the mounts that the step asks for. A bind mount is an image of its own, made of the files and
 mounted like any other: it is read lazily, and what a step writes there is gone with the mount.
 """
@@ -85,7 +85,8 @@ class Attachments:
         """
         name = order.held.id
         sharing = "shared" if order.shares_packages else "never"
-        cache = self._caches.use("packages", sharing=sharing, mode=0o1777)
+        # Each user has one: a step can write there what the next one installs, and uv itself.
+        cache = self._caches.use(f"packages of {order.held.owner}", sharing=sharing, mode=0o1777)
         packages = await stack.enter_async_context(cache)
         mounts = [BindMount(source=packages, target=PACKAGES_DIR, read_only=False)]
         staged = await asyncio.to_thread(site_settings.stage, site, self._site_dir)

@@ -11,10 +11,12 @@ import asyncio
 import contextlib
 import os
 import time
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
+
+import msgspec
 
 from hostd.build import base_apt
 from hostd.build.agents import Agents
@@ -29,6 +31,8 @@ from hostd.build.placing import account_blobs, place_copies, place_directory
 from hostd.build.resolution import Bases
 from hostd.build.site import Site
 from hostd.build.steps import SCRIPT_PATH, DirectoryWork, PlannedStep, RunWork
+from hostd.build.wheels import Wheels, installer_args
+from hostd.clock import Clock
 from hostd.errors import ContainerStartError, Error, ImageBuildError, InvalidError
 from hostd.fs import CAS, ImageStore, IndexReader, RootFS, Tree, apply_upper
 from hostd.ids import Digest, ImageId
@@ -70,7 +74,7 @@ class _Tail:
 class Executor:
     """Runs steps. One instance serves all builds; steps of different builds may run at once."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - it wires all these parts
         self,
         *,
         cas: CAS,
@@ -81,7 +85,9 @@ class Executor:
         run_dir: Path,
         scratch: Path,
         caches: Caches,
+        clock: Clock,
     ) -> None:
+        self._clock = clock
         self._cas = cas
         self._images = images
         self._allocations = allocations
@@ -91,6 +97,13 @@ class Executor:
         self._bases = bases
         self._attachments = Attachments(
             fs=self._fs, caches=caches, run_dir=run_dir, scratch=scratch / "steps"
+        )
+        self._wheels = Wheels(
+            images=images,
+            layers=layers,
+            allocations=allocations,
+            run_dir=run_dir / "build" / "wheels",
+            scratch=scratch / "wheels",
         )
         self.containers = 0
         """RUN steps that were executed: a rebuild with nothing changed must not raise it."""
@@ -180,23 +193,71 @@ class Executor:
             async with self._allocations.hold(order.held) as allocation:
                 await self._fs.have_index(order.parent)
                 site = await self._bases.site_for_step(order.parent)
-                mounts, env = await self._attachments.make(
-                    order, site=site, agents=agents, stack=allocation.stack
-                )
-                has_default = _has_default_sources(self._images.open_index(order.parent))
-                below = {**_STEP_ENV, **site.step_env(has_default_sources=has_default)}
-                env = {**below, **order.build_args, **env, **order.env}
-                await self._execute(allocation, _Step(order, site, mounts, env, output, timer))
-                await allocation.detach_upper()
-                timer.note("unmount")
-                assert allocation.root is not None, allocation.id
-                tree = await finish_in_thread(
-                    partial(self.collect, order.parent, allocation.root, allocation.spec)
-                )
-                timer.note("apply_upper")
-                return tree
+                attempt = partial(self._attempt, allocation, site, output, agents, timer)
+                if (args := installer_args(order)) is not None:
+                    changed = msgspec.structs.replace(order, args=args)
+                    tree = await self._install(changed, site, output, attempt)
+                    if tree is not None:
+                        return tree
+                    await allocation.reset()
+                return await attempt(order, ())
         finally:
             log.info("build step", step=order.text[:80], **timer.phases_us)
+
+    async def _install(
+        self,
+        order: StepOrder,
+        site: Site,
+        output: OutputSink,
+        attempt: Callable[[StepOrder, Sequence[BindMount]], Awaitable[Tree]],
+    ) -> Tree | None:
+        """Do a step of pip or uv with the wheel store; None: the plain command must run."""
+
+        def say(text: str) -> None:
+            output.line("stderr", f"hostd: {text}".encode(), self._clock.wall_us())
+
+        why = "the build was begun by code in a container"
+        if order.shares_packages:
+            async with self._wheels.serve(order, site, say) as installation:
+                try:
+                    tree = await attempt(order, installation.mounts)
+                    if installation.why_not is None:
+                        return await installation.finish(tree)
+                    why = installation.why_not
+                except InvalidError as error:
+                    why = error.text
+                except ImageBuildError:
+                    if installation.why_not is None and not installation.has_added:
+                        raise
+                    why = installation.why_not or "the installer failed while files were left out"
+        say(f"installing without the wheel store: {why}")
+        return None
+
+    async def _attempt(
+        self,
+        allocation: Allocation,
+        site: Site,
+        output: OutputSink,
+        agents: Agents | None,
+        timer: _Timer,
+        order: StepOrder,
+        more: Sequence[BindMount],
+    ) -> Tree:
+        mounts, env = await self._attachments.make(
+            order, site=site, agents=agents, stack=allocation.stack
+        )
+        has_default = _has_default_sources(self._images.open_index(order.parent))
+        below = {**_STEP_ENV, **site.step_env(has_default_sources=has_default)}
+        env = {**below, **order.build_args, **env, **order.env}
+        await self._execute(allocation, _Step(order, site, [*mounts, *more], env, output, timer))
+        await allocation.detach_upper()
+        timer.note("unmount")
+        assert allocation.root is not None, allocation.id
+        tree = await finish_in_thread(
+            partial(self.collect, order.parent, allocation.root, allocation.spec)
+        )
+        timer.note("apply_upper")
+        return tree
 
     async def _execute(self, allocation: Allocation, step: _Step) -> None:
         order, lines = step.order, step.tail.lines

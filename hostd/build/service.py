@@ -182,6 +182,7 @@ class Builder:
             run_dir=run_dir,
             scratch=self._scratch,
             caches=self._caches,
+            clock=clock,
         )
         self.begun = asyncio.Event()
         """Set when builds can begin."""

@@ -13,6 +13,8 @@ from hostd.store import RecordTrace, Store
 
 UPLOADS_KEPT_US: Final = 7 * 24 * 3600 * 1_000_000
 """A client that comes back within a week need not send its files again."""
+WHEELS_KEPT_US: Final = 30 * 24 * 3600 * 1_000_000
+"""After the last step that installed a wheel from the store."""
 
 
 class StoredTraces:
@@ -47,8 +49,10 @@ class StateRoots:
 
     async def needed(self) -> Needed:
         """Images and blobs in any table."""
-        since_us = self._clock.wall_us() - UPLOADS_KEPT_US
-        found = await self._store.mentions.all(uploads_since_us=since_us)
+        now_us = self._clock.wall_us()
+        found = await self._store.mentions.all(
+            uploads_since_us=now_us - UPLOADS_KEPT_US, wheels_since_us=now_us - WHEELS_KEPT_US
+        )
         return Needed(found.images, found.blobs, found.cached_images)
 
 

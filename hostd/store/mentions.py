@@ -19,6 +19,8 @@ from hostd.store.reading import Reader
 
 _APART: Final = ("layers", "uploads", "traces", "log", "answers", "backups")
 """Caches; and the log, kept answers and reports of backups, which name what is long gone."""
+WHEEL_KEYS: Final = "wheel-"
+"""Begins the keys of ``layers`` that are entries of the wheel store; they count for some days."""
 _NAME = re.compile(r"(?:blake3|sha256):[0-9a-f]{64}|im-[0-9a-z]{26}")
 
 
@@ -38,11 +40,12 @@ class Mentions:
     def __init__(self, reader: Reader) -> None:
         self._reader = reader
 
-    async def all(self, *, uploads_since_us: int) -> Mentioned:
+    async def all(self, *, uploads_since_us: int, wheels_since_us: int | None = None) -> Mentioned:
         """Every digest and image id.
 
         Args:
             uploads_since_us: older uploads are left out, unless something names their SHA-256.
+            wheels_since_us: wheels that no step has used since are left out; None: all are.
         """
         names: set[str] = set()
         for table in await self._tables():
@@ -54,7 +57,10 @@ class Mentions:
             for sha256, digest, at_us in uploads
             if at_us >= uploads_since_us or sha256 in names
         )
-        layers = await self._reader.rows("SELECT DISTINCT image_id FROM layers")
+        layers = await self._reader.rows(
+            "SELECT DISTINCT image_id FROM layers WHERE key NOT LIKE ? OR at_us >= ?",
+            (f"{WHEEL_KEYS}%", wheels_since_us),
+        )
         return Mentioned(
             images=frozenset(ImageId(name) for name in names if name.startswith("im-")),
             blobs=frozenset(Digest(name) for name in names if name.startswith("blake3:")),

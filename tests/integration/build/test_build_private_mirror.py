@@ -56,6 +56,12 @@ class Index(http.server.BaseHTTPRequestHandler):
 
 @pytest.fixture
 def private_addresses():
+    with addresses_on_a_device() as addresses:
+        yield addresses
+
+
+@contextlib.contextmanager
+def addresses_on_a_device():
     """Two addresses of a private range on a device of this host."""
     device = f"hdtest{os.getpid() % 100_000}"
     net = f"10.231.{os.getpid() % 250}"

@@ -126,8 +126,8 @@ class Workshop:
 class ThisHost:
     """Places every step here, at once."""
 
-    def step(self, *_, **__):
-        held = HeldAllocation(id=new_id("bs"), kind="build")
+    def step(self, requester, **_):
+        held = HeldAllocation(id=new_id("bs"), kind="build", owner=requester.owner)
         return contextlib.nullcontext(Placed(held=held, host_id="here", host_name="", peers=None))
 
 

@@ -75,6 +75,14 @@ async def test_whatever_any_table_names_is_mentioned(store: Store) -> None:
     assert {name for name in found.blobs if name.startswith("blake3:")} == set(map(blob, "1235"))
 
 
+async def test_a_stored_wheel_counts_for_a_time_after_its_last_use(store: Store) -> None:
+    for key, kept, at_us in (("wheel-a", A, 1), ("wheel-b", B, 1), ("wheel-b", B, 9), ("c", C, 1)):
+        await store.propose(RecordLayer(key=key, image_id=kept, at_us=at_us))
+    found = await store.mentions.all(uploads_since_us=0, wheels_since_us=5)
+    assert found.cached_images == {B, C}
+    assert (await store.mentions.all(uploads_since_us=0)).cached_images == {C}
+
+
 async def test_names_are_found_in_payloads_that_are_not_text(store: Store) -> None:
     inputs = NewInputs("fc-1", 0, (Payload(f"ValueError: {A}".encode() + b"\x80\x05"),))
     call = NewCall("fc-1", "ap-1", "fu-1", "f")

@@ -1,0 +1,307 @@
+"""The wheel store: the daemon's side of a step that installs with pip or uv (``WHEELS.md``).
+
+``runner/wheel_step.py`` asks over a socket. It runs on the image's Python, so nothing that it says
+is believed beyond its own step: keys are made here, of content that was hashed here.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import hashlib
+import os
+import re
+import shutil
+from collections.abc import AsyncIterator, Callable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Annotated, Literal
+
+import msgspec
+from blake3 import blake3
+
+from hostd.build import wheel_files
+from hostd.build.attachments import PACKAGES_DIR
+from hostd.build.bytecode import Compiler, Python
+from hostd.build.layers import Layers
+from hostd.build.order import StepOrder
+from hostd.build.site import Site
+from hostd.errors import Error, InvalidError
+from hostd.fs import ImageStore, Tree
+from hostd.fs.durable import storage_errors
+from hostd.fs.tree import facts_of
+from hostd.ids import ImageId
+from hostd.log import get_logger
+from hostd.model import ImageConfig
+from hostd.runtime import BindMount
+from hostd.runtime.allocation import Allocations, finish_in_thread
+from hostd.store.mentions import WHEEL_KEYS
+
+log = get_logger(__name__)
+
+TARGET = "/run/hostd/wheels"
+_PROGRAM = Path(__file__).parent.parent / "runner" / "wheel_step.py"
+_VERSION = 1
+"""Of what is kept for a wheel; after a change each is unpacked again."""
+_COMPILERS_MAX = min(8, os.cpu_count() or 1)
+_REQUEST_BYTES_MAX = 1 << 20
+_UV = re.compile(
+    r'^(?="\$tool/bin/uv" pip install --system --break-system-packages --compile-bytecode )',
+    re.MULTILINE,
+)
+_Sha256 = Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{64}\Z")]
+_Folder = Annotated[str, msgspec.Meta(pattern=r"^/[^\x00]*\Z", max_length=1024)]
+
+
+class _Request(msgspec.Struct, frozen=True):
+    ask: Literal["begin", "find", "stub", "keep", "add", "give_up"]
+    size: Annotated[int, msgspec.Meta(ge=0, le=wheel_files.BYTES_MAX)] = 0
+    """Of the archive that follows ``keep``."""
+    sha256: _Sha256 = "0" * 64
+    python: Python | None = None
+    wheels: tuple[tuple[_Sha256, _Folder], ...] = ()
+    why: str = ""
+
+
+def installer_args(order: StepOrder) -> tuple[str, ...] | None:
+    """The command of an SDK's pip or uv step, run by ``wheel_step.py``; None for any other."""
+    program, args = f"{TARGET}/{_PROGRAM.name}", order.args
+    if order.stdin is not None:
+        return None
+    if args[:4] == ("python3", "-m", "pip", "install"):
+        return ("python3", program, "pip", *args[3:])
+    if args[-1].startswith("set -e\ntag=") and _UV.search(args[-1]):
+        return (*args[:-1], _UV.sub(f"python3 -B {program} uv ", args[-1], count=1))
+    return None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Wheels:
+    """The wheel store of a host. Its entries are images, under keys of the layer cache."""
+
+    images: ImageStore
+    layers: Layers
+    allocations: Allocations
+    run_dir: Path
+    scratch: Path
+
+    @contextlib.asynccontextmanager
+    async def serve(
+        self, order: StepOrder, site: Site, say: Callable[[str], None]
+    ) -> AsyncIterator[Installation]:
+        """Answer one step for as long as the block lasts."""
+        folder, socket = self.scratch / order.held.id, self.run_dir / order.held.id
+        installation = Installation(self, order.parent, site, folder, say)
+        installation.mounts = [
+            BindMount(source=folder / "shown", target=TARGET),
+            BindMount(source=socket, target=f"{TARGET}.sock"),
+        ]
+        async with contextlib.AsyncExitStack() as stack:
+            stack.callback(shutil.rmtree, folder, ignore_errors=True)
+            with storage_errors():
+                (folder / "shown").mkdir(parents=True)
+                (folder / "shown").chmod(0o755)
+                shutil.copy(_PROGRAM, folder / "shown")
+                self.run_dir.mkdir(mode=0o711, parents=True, exist_ok=True)
+            stack.push_async_callback(installation.close)
+            server = await asyncio.start_unix_server(
+                installation.talk, socket, limit=_REQUEST_BYTES_MAX
+            )
+            stack.callback(socket.unlink, missing_ok=True)
+            stack.callback(server.close)
+            socket.chmod(0o666)
+            yield installation
+
+    async def find(self, key: str) -> tuple[ImageId, Tree] | None:
+        """An entry, with all of its content on this host."""
+        image = await self.layers.find(key)
+        if image is None:
+            return None
+        try:
+            if await asyncio.to_thread(lambda: self.images.cas.invalid(self.images.blobs(image))):
+                await self.allocations.fs.complete_image(image)
+            self.images.note_use(image)
+            return image, await asyncio.to_thread(self.images.tree, image)
+        except Error as error:
+            log.warning("stored wheel is not whole, it is made again", image=image, why=error.text)
+            return None
+
+    async def save(self, tree: Tree) -> tuple[ImageId, Tree]:
+        """A new entry; on disk after the next ``CAS.sync``."""
+        return await asyncio.to_thread(self.images.save, tree, ImageConfig(), sync=False), tree
+
+
+class Installation:
+    """What one step has asked of the wheel store."""
+
+    def __init__(
+        self, wheels: Wheels, parent: ImageId, site: Site, folder: Path, say: Callable[[str], None]
+    ) -> None:
+        self.mounts: list[BindMount] = []
+        self.why_not: str | None = "the image's python3 is missing, or older than 3.8"
+        """Why the plain command must run instead; None while the step goes well."""
+        self._wheels = wheels
+        self._parent = parent
+        self._site = site
+        self._folder = folder
+        self._say = say
+        self._task: asyncio.Task[object] | None = None
+        self._entries: dict[str, tuple[ImageId, Tree]] = {}
+        """Found or made, by key."""
+        self._new: set[str] = set()
+        self._added: list[tuple[str, Tree]] = []
+        self._compilers = asyncio.Semaphore(_COMPILERS_MAX)
+
+    @property
+    def has_added(self) -> bool:
+        """Whether the installer was told to leave files out."""
+        return bool(self._added)
+
+    async def talk(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        """Answer the step's first connection; what the installer starts gets no other."""
+        with contextlib.closing(writer), contextlib.suppress(OSError, EOFError):
+            if self._task is not None:
+                return
+            self._task, self.why_not = asyncio.current_task(), None
+            try:
+                while line := await reader.readline():
+                    request = msgspec.json.decode(line, type=_Request)
+                    try:
+                        answer = await self._answer(request, reader)
+                    except Error as error:
+                        answer = {"error": error.text, "is_known": False}
+                    writer.write(msgspec.json.encode(answer) + b"\n")
+                    await writer.drain()
+            except (ValueError, OSError, msgspec.DecodeError) as error:
+                self.why_not = f"a request to the store failed: {error}"
+
+    async def close(self) -> None:
+        """End what is still done for the step."""
+        if self._task is not None:
+            self._task.cancel()
+            await asyncio.wait({self._task})
+
+    async def finish(self, tree: Tree) -> Tree:
+        """The step's files with those that were left out; what is new is noted for the cluster.
+
+        Raises:
+            InvalidError: the result would differ from the installer's own.
+        """
+        tree = await asyncio.to_thread(self._complete, tree)
+        if self._new:
+            await asyncio.to_thread(self._wheels.images.cas.sync)
+        note = self._wheels.layers.note
+        # Those that were found too: an entry lasts for a time after its last use.
+        await asyncio.gather(*(note(image, [key]) for key, (image, _) in self._entries.items()))
+        return tree
+
+    def _complete(self, tree: Tree) -> Tree:
+        for folder, files in self._added:
+            tree = wheel_files.add_wheel(tree, os.fsencode(folder), files)
+        before = self._wheels.images.tree(self._parent)
+        if link := wheel_files.link_into(tree.root, before.root, PACKAGES_DIR.encode()):
+            raise InvalidError(
+                f"uv has put {os.fsdecode(link)} in a place that python3 does not use"
+            )
+        return tree
+
+    async def _answer(self, request: _Request, reader: asyncio.StreamReader) -> dict[str, object]:
+        match request.ask:
+            case "begin":
+                return {"directories": [str(each) for each in self._site.directories]}
+            case "find":
+                return {"is_known": await self._find(_key(request.sha256)) is not None}
+            case "stub":
+                return {"is_known": await self._write_stub(request.sha256)}
+            case "keep":
+                return {"sha256": await self._keep(reader, request.size)}
+            case "add":
+                return {"wheels": await self._add(request)}
+            case "give_up":
+                self.why_not = request.why[:500]
+                return {}
+
+    async def _find(self, key: str) -> tuple[ImageId, Tree] | None:
+        if key not in self._entries and (found := await self._wheels.find(key)) is not None:
+            self._entries[key] = found
+        return self._entries.get(key)
+
+    async def _save(self, key: str, tree: Tree) -> tuple[ImageId, Tree]:
+        self._entries[key] = await self._wheels.save(tree)
+        self._new.add(key)
+        return self._entries[key]
+
+    async def _write_stub(self, sha256: str) -> bool:
+        found = await self._find(_key(sha256))
+        if found is not None:
+            cas, path = self._wheels.images.cas, self._folder / "shown" / f"{sha256}.whl"
+            await finish_in_thread(lambda: wheel_files.write_stub(found[1], cas, path))
+        return found is not None
+
+    async def _keep(self, reader: asyncio.StreamReader, size: int) -> str:
+        path, hasher = self._folder / "archive", hashlib.sha256()
+        with path.open("wb") as file:
+            while size:
+                piece = await reader.readexactly(min(size, _REQUEST_BYTES_MAX))
+                size -= len(piece)
+                await asyncio.to_thread(hasher.update, piece)
+                await finish_in_thread(lambda: file.write(piece))  # noqa: B023 - awaited here
+        key, cas = _key(hasher.hexdigest()), self._wheels.images.cas
+        if await self._find(key) is None:
+            await self._save(key, await finish_in_thread(lambda: wheel_files.read_wheel(path, cas)))
+        path.unlink()
+        return hasher.hexdigest()
+
+    async def _add(self, request: _Request) -> list[dict[str, list[str]]]:
+        if not request.wheels or request.python is None:
+            return []
+        parent = await asyncio.to_thread(self._wheels.images.tree, self._parent)
+        compiler = await asyncio.to_thread(Compiler.of, parent, request.python)
+        unpacked, before = (
+            sum(_key(each) in self._new for each, _ in request.wheels),
+            len(self._new),
+        )
+        try:
+            async with asyncio.TaskGroup() as group:
+                tasks = [group.create_task(self._compiled(compiler, *w)) for w in request.wheels]
+        except* Error as errors:
+            raise errors.exceptions[0] from None
+        answer = []
+        for (_, folder), task in zip(request.wheels, tasks, strict=True):
+            self._added.append((folder, task.result()[1]))
+            answer.append(await asyncio.to_thread(_listing, *task.result()))
+        compiled = len(self._new) - before
+        self._say(f"wheels from the store: {len(tasks)}; new: {unpacked}, compiled: {compiled}")
+        return answer
+
+    async def _compiled(self, compiler: Compiler, sha256: str, folder: str) -> tuple[Tree, Tree]:
+        """What is added of a wheel: without its bytecode, and with it."""
+        found = await self._find(_key(sha256))
+        if found is None:
+            raise InvalidError(f"wheel {sha256} is not in the store")
+        files = wheel_files.part_of(found[1], is_added=True)
+        if not any(path.endswith(b".py") for path, _ in files.walk()):
+            return files, files
+        key, wheels = _key(found[0], compiler.key, folder), self._wheels
+        done = await self._find(key)
+        if done is None:
+            async with self._compilers:
+                tree = await compiler.compile(
+                    files, folder, images=wheels.images, allocations=wheels.allocations
+                )
+            done = await self._save(key, tree)
+        return files, done[1]
+
+
+def _key(*parts: str) -> str:
+    return WHEEL_KEYS + blake3(msgspec.json.encode([_VERSION, *parts])).hexdigest()
+
+
+def _listing(files: Tree, compiled: Tree) -> dict[str, list[str]]:
+    plain = dict(wheel_files.files_of(files))
+    bytecode = [
+        path
+        for path, node in wheel_files.files_of(compiled)
+        if path not in plain or facts_of(plain[path]) != facts_of(node)
+    ]
+    return {"files": list(plain), "bytecode": bytecode}

@@ -1,0 +1,398 @@
+"""Runs pip or uv in a build step so that the store provides the files of wheels.
+
+Started as ``python3 wheel_step.py pip ARGUMENTS`` or ``… uv PROGRAM ARGUMENTS``. The installer
+resolves, removes older versions, and writes scripts and metadata. The other files of a wheel are
+left out; the daemon adds them with their bytecode afterwards (``hostd/build/WHEELS.md``).
+"""
+
+from __future__ import annotations
+
+import compileall
+import contextlib
+import csv
+import glob
+import hashlib
+import json
+import os
+import re
+import runpy
+import shutil
+import site
+import socket
+import stat
+import subprocess
+import sys
+import tempfile
+import zipfile
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import IO, Any, NoReturn
+
+HERE = os.path.dirname(os.path.abspath(__file__))
+"""The daemon puts the stubs of wheels here."""
+_CHANGE_BYTECODE = (
+    *("SOURCE_DATE_EPOCH", "PYTHONOPTIMIZE", "PYTHONPYCACHEPREFIX", "PYTHONNODEBUGRANGES"),
+    "PYC_INVALIDATION_MODE",
+)
+_PIP_ELSEWHERE = ("target_dir", "root_path", "prefix_path", "use_user_site", "dry_run")
+_UV_ELSEWHERE = re.compile(
+    r"(-[np].*|--(target|prefix|python|link-mode|no-cache|cache-dir|no-compile|dry-run)(=.*)?"
+    r"|--no-(cache-dir|compile-bytecode|build-isolation.*))"
+)
+
+
+class Daemon:
+    """The connection to the daemon: a line of JSON for each request and each answer."""
+
+    def __init__(self) -> None:
+        self._socket = socket.socket(socket.AF_UNIX)
+        self._socket.connect(HERE + ".sock")
+        self._answers = self._socket.makefile("rb")
+        self._python = describe_python()
+        self.site_directories: list[str] = self.ask("begin")["directories"]
+
+    def ask(self, what: str, file: IO[bytes] | None = None, **fields: object) -> Any:
+        """Send a request, and a file behind it; the answer."""
+        size = os.fstat(file.fileno()).st_size if file else 0
+        self._socket.sendall(json.dumps({"ask": what, "size": size, **fields}).encode() + b"\n")
+        if file:
+            self._socket.sendfile(file, 0)
+        return json.loads(self._answers.readline())
+
+    def add(self, wheels: list[tuple[str, str]]) -> Any:
+        """Have wheels (SHA-256, directory) added after the step; their files and bytecode."""
+        answer = self.ask("add", python=self._python, wheels=wheels)
+        if "error" in answer:
+            self.give_up(answer["error"])
+        return answer["wheels"]
+
+    def give_up(self, why: str) -> NoReturn:
+        """End this container: the daemon runs the plain command in a new one."""
+        self.ask("give_up", why=why)
+        os._exit(1)
+
+    def is_sites(self, path: str) -> bool:
+        """Whether a local file is one of the site's packages, and so not of the image."""
+        path = os.path.realpath(path) + "/"
+        return any(path.startswith(each + "/") for each in self.site_directories)
+
+
+def describe_python() -> dict[str, object]:
+    """The files that this interpreter needs to compile, by the names that the loader uses."""
+    with open("/proc/self/maps") as maps:
+        mapped = {line.split(None, 5)[-1].strip() for line in maps if " /" in line}
+    libraries = {path for path in mapped if re.search(r"/(lib|ld)[^/]*\.so[^/]*$", path)}
+    folders = sorted({os.path.dirname(path) for path in libraries})
+    named = [path for each in (*folders, "/lib", "/lib64") for path in glob.glob(each + "/*.so.*")]
+    links = {path for path in named if os.path.islink(path) and os.path.realpath(path) in libraries}
+    loaders = glob.glob("/lib*/ld-*.so*")
+    return {
+        "executable": os.path.realpath(sys.executable),
+        "stdlib": os.path.dirname(os.path.realpath(os.__file__)),
+        "files": sorted({*libraries, *links, *loaders}),
+        "folders": folders,
+    }
+
+
+def say(text: str) -> None:
+    """A line of hostd's own in the step's log."""
+    sys.stderr.write(f"hostd: {text}\n")
+    sys.stderr.flush()
+
+
+def say_plain(why: str) -> None:
+    """Tell why the installer does everything itself."""
+    say(f"installing without the wheel store: {why}")
+
+
+def obstacle() -> str | None:
+    """Why the store's files would differ from those that an installer writes here."""
+    umask = os.umask(0o022)
+    os.umask(umask)
+    if sys.implementation.name != "cpython":
+        return f"this Python is {sys.implementation.name}"
+    if os.geteuid() or os.getegid() or umask != 0o022:
+        return "the step does not run as root with the umask 022"
+    return next((f"{name} is set" for name in _CHANGE_BYTECODE if os.environ.get(name)), None)
+
+
+def is_added(name: str) -> bool:
+    """Whether the daemon adds this file of a wheel; the installer writes the others."""
+    return not name.split("/", 1)[0].endswith((".dist-info", ".data"))
+
+
+def present(folder: str, paths: list[str]) -> dict[str, int]:
+    """Those of the paths that exist, with their modification times."""
+    tops = set(os.listdir(folder)) if os.path.isdir(folder) else set()
+    found = {}
+    for path in paths:
+        if path.split("/", 1)[0] in tops:
+            with contextlib.suppress(OSError):
+                found[path] = os.lstat(os.path.join(folder, path)).st_mtime_ns
+    return found
+
+
+# --- pip ------------------------------------------------------------------------------------------
+
+
+class Pip:
+    """Hooks in pip that give it the stub of a wheel: the wheel without the files that are added."""
+
+    def __init__(self, daemon: Daemon) -> None:
+        __import__("pip._internal.cli.main")
+        __import__("pip._internal.commands.install")
+        self._daemon = daemon
+        self._command: Any = sys.modules["pip._internal.commands.install"]
+        self._prepare: Any = sys.modules["pip._internal.operations.prepare"]
+        self._scheme = sys.modules["pip._internal.locations"].get_scheme
+        self._run = self._command.InstallCommand.run
+        self._install = self._command.install_given_reqs
+        self._unpack = self._prepare.unpack_url
+        self._metadata = self._prepare.RequirementPreparer._fetch_metadata_only
+        self._stubs: dict[str, str] = {}
+        """The SHA-256 of each stub's wheel, by the stub's path."""
+        self._is_installed = False
+        self._command.InstallCommand.run = lambda *given: self.run(*given)
+
+    def run(self, command: Any, options: Any, args: Any) -> Any:
+        """``pip install``, with the hooks if its options allow them."""
+        if any(getattr(options, name, None) for name in _PIP_ELSEWHERE) or not options.compile:
+            say_plain("pip is told to install elsewhere, or without bytecode")
+            return self._run(command, options, args)
+        self._command.install_given_reqs = self.install
+        self._prepare.unpack_url = self.unpack
+        self._prepare.RequirementPreparer._fetch_metadata_only = lambda preparer, req: (
+            None if self._known(req.link) else self._metadata(preparer, req)
+        )
+        status = self._run(command, options, args)
+        if status == 0 and self._stubs and not self._is_installed:
+            self._daemon.give_up("this pip installs in a way that hostd does not know")
+        return status
+
+    def _is_shared(self, link: Any) -> bool:
+        # pip imports more of itself while it installs, so it must find its files.
+        if not link.is_wheel or link.filename.startswith("pip-"):
+            return False
+        return not link.is_file or self._daemon.is_sites(link.file_path)
+
+    def _known(self, link: Any) -> str | None:
+        """The stub of a link's wheel, if the store has it."""
+        if self._is_shared(link) and link.hash_name == "sha256":
+            return self._stub(link.hash.lower())
+        return None
+
+    def _stub(self, sha256: str) -> str | None:
+        path = f"{HERE}/{sha256}.whl"
+        if path not in self._stubs and not self._daemon.ask("stub", sha256=sha256)["is_known"]:
+            return None
+        self._stubs[path] = sha256
+        return path
+
+    def unpack(self, link: Any, *args: Any, **keywords: Any) -> Any:
+        """Instead of a download, the stub."""
+        hashes = keywords.get("hashes", args[4] if len(args) > 4 else None)
+        stub = self._known(link)
+        if stub and (not hashes or hashes.is_hash_allowed("sha256", self._stubs[stub])):
+            return self._prepare.File(stub, "application/zip")
+        return self._unpack(link, *args, **keywords)
+
+    def install(self, requirements: list[Any], *args: Any, **keywords: Any) -> Any:
+        """Let pip install stubs, and see that nothing touches the files that are left out."""
+        self._is_installed = True
+        whys = [
+            f"the setup.py of {req.name} installs it" for req in requirements if not req.is_wheel
+        ]
+        if any(keywords.get(name) for name in ("root", "home", "prefix", "use_user_site")):
+            whys.append("pip installs outside of its own environment")
+        if whys:
+            (self._daemon.give_up if self._stubs else say_plain)(whys[0])
+            return self._install(requirements, *args, **keywords)
+        shared = [req for req in requirements if self._take_stub(req)]
+        places = [self._place(req) for req in shared]
+        wheels = [(self._stubs[req.local_file_path], at[0]) for req, at in zip(shared, places)]
+        seen: list[tuple[str, list[str], dict[str, int]]] = []
+        for req, place, added in zip(shared, places, self._daemon.add(wheels)):
+            req.install = self._installer(req.install, place, added, seen)
+        result = self._install(requirements, *args, **keywords)
+        for folder, paths, before in seen:
+            if present(folder, paths) != before:
+                self._daemon.give_up("two packages have the same file")
+        return result
+
+    def _take_stub(self, req: Any) -> bool:
+        if req.local_file_path in self._stubs:
+            return True
+        if not self._is_shared(req.link):
+            say(f"pip unpacks {req.name}: it is built from source, a file of the image, or pip")
+            return False
+        with open(req.local_file_path, "rb") as file:
+            hasher = hashlib.sha256()
+            for piece in iter(lambda: file.read(1 << 20), b""):
+                hasher.update(piece)
+            stub = self._stub(hasher.hexdigest())
+            answer = {} if stub else self._daemon.ask("keep", file)
+        stub = stub or ("sha256" in answer and self._stub(answer["sha256"])) or None
+        if stub is None:
+            say(f"pip unpacks {req.name}: {answer.get('error')}")
+            return False
+        req.local_file_path = stub
+        return True
+
+    def _place(self, req: Any) -> tuple[str, str]:
+        """The directory that a wheel's root goes to, and the name of its metadata there."""
+        with zipfile.ZipFile(req.local_file_path) as stub:
+            name = next(n for n in stub.namelist() if re.fullmatch(r"[^/]+\.dist-info/WHEEL", n))
+            is_pure = re.search(rb"(?im)^Root-Is-Purelib:[ \t]*true\r?$", stub.read(name))
+        scheme = self._scheme(req.name, isolated=req.isolated)
+        return scheme.purelib if is_pure else scheme.platlib, os.path.dirname(name)
+
+    def _installer(self, install: Any, place: tuple[str, str], added: Any, seen: list[Any]) -> Any:
+        def install_stub(*args: Any, **keywords: Any) -> None:
+            install(*args, **keywords)
+            paths = added["files"] + added["bytecode"]
+            seen.append((place[0], paths, present(place[0], paths)))
+            complete_record(os.path.join(*place, "RECORD"), added["files"], added["bytecode"])
+
+        return install_stub
+
+
+def complete_record(path: str, files: list[str], bytecode: list[str]) -> None:
+    """Add the rows that pip gives to bytecode, and to files that a wheel does not list."""
+    with open(path, newline="", encoding="utf-8") as file:
+        rows = list(csv.reader(file))
+    unlisted = set(files).difference(row[0] for row in rows)
+    rows += [[name, "", ""] for name in (*unlisted, *bytecode)]
+    with open(path, "w", newline="", encoding="utf-8") as file:
+        csv.writer(file).writerows(sorted(rows))
+
+
+def run_pip(daemon: Daemon, arguments: list[str]) -> None:
+    """Do what ``python3 -m pip`` does."""
+    why = obstacle()
+    if why is None:
+        try:
+            Pip(daemon)
+        except (ImportError, AttributeError, KeyError):
+            daemon.give_up("the image has no pip, or one older than 22.3")
+    else:
+        say_plain(why)
+    sys.argv[1:] = arguments
+    runpy.run_module("pip", run_name="__main__", alter_sys=True)
+
+
+# --- uv -------------------------------------------------------------------------------------------
+
+
+def uv_obstacle(daemon: Daemon, command: list[str]) -> str | None:
+    """Why uv's links to its cache could not be replaced."""
+    if sys.prefix != sys.base_prefix:
+        return "python3 is that of a virtual environment, which uv passes over"
+    for before, word in zip(command, command[1:]):
+        if _UV_ELSEWHERE.fullmatch(word):
+            return f"uv is given {word}"
+        path = word[len("file://") :] if word.startswith("file://") else word
+        is_local = before in ("-f", "--find-links") and os.path.exists(path)
+        if is_local and not daemon.is_sites(path):
+            return f"{word} is a part of the image"
+    for name in ("UV_PYTHON", "UV_NO_CACHE"):
+        if os.environ.get(name):
+            return f"{name} is set"
+    return None
+
+
+def run_uv(daemon: Daemon, command: list[str]) -> None:
+    """Let uv install links to its cache, and have them replaced."""
+    why = obstacle() or uv_obstacle(daemon, command)
+    if why is not None:
+        say_plain(why)
+        os.execv(command[0], command)  # noqa: S606 - the step's own command
+    manual = subprocess.run(
+        [command[0], "help", "pip", "install"], capture_output=True, check=False
+    )
+    # An older uv compiles all of site-packages but links; that is left to it.
+    if b"compile installed or reinstalled" in b" ".join(manual.stdout.split()):
+        command.remove("--compile-bytecode")
+    env = {**os.environ, "UV_LINK_MODE": "symlink", "UV_COMPILE_BYTECODE": "0"}
+    uv = subprocess.Popen(command, env=env, stderr=subprocess.PIPE)
+    for line in uv.stderr or ():
+        if line.split()[:1] == [b"Building"]:
+            daemon.give_up("uv builds a package from source")
+        os.write(2, line)
+    if uv.wait():
+        sys.exit(uv.returncode if uv.returncode > 0 else 128 - uv.returncode)
+    cache = os.path.realpath(os.environ["UV_CACHE_DIR"])
+    wheels = []
+    for folder in sorted({os.path.realpath(each) for each in site.getsitepackages()}):
+        for metadata in sorted(glob.glob(glob.escape(folder) + "/*.dist-info/METADATA")):
+            if os.path.realpath(metadata).startswith(cache + "/"):
+                sha256 = take_archive(daemon, cache, os.path.dirname(metadata))
+                wheels += [(sha256, folder)] if sha256 else []
+    daemon.add(wheels)
+
+
+def take_archive(daemon: Daemon, cache: str, info: str) -> str | None:
+    """Replace by copies those links of an installed wheel that the daemon will not replace.
+
+    Returns:
+        The name of the wheel in the store; None: all of it was copied.
+    """
+    folder, name = os.path.dirname(info), os.path.basename(info).split("-")[0]
+    archive = os.path.dirname(os.path.dirname(os.path.realpath(info + "/METADATA")))
+    project = re.sub(r"[-_.]+", "-", name).lower()
+    places = ("pypi", "index/*", "url/*")
+    links = [path for at in places for path in glob.glob(f"{cache}/wheels-v*/{at}/{project}/*")]
+    sha256 = None
+    if archive in map(os.path.realpath, links):
+        sha256 = keep_archive(daemon, cache, archive)
+    else:
+        say(f"{name} is copied from uv's cache: it is built from source, or a file of the image")
+    with open(info + "/RECORD", newline="", encoding="utf-8") as record:
+        paths = [row[0] for row in csv.reader(record) if row]
+    for each in paths:
+        is_inside = not each.startswith(("/", "../"))
+        if sha256 and is_inside and is_added(each) and os.path.lexists(f"{archive}/{each}"):
+            continue
+        path = os.path.join(folder, each)
+        if os.path.islink(path) and os.path.realpath(path).startswith(cache + "/"):
+            source = os.path.realpath(path)
+            os.unlink(path)
+            shutil.copy(source, path)
+        if path.endswith(".py") and os.path.normpath(path).startswith(folder + "/"):
+            compileall.compile_file(path, force=True, quiet=2)
+    return sha256
+
+
+def keep_archive(daemon: Daemon, cache: str, archive: str) -> str | None:
+    """Give the store a wheel that uv has unpacked; its name there is noted beside uv's cache."""
+    note = f"{cache}-stored/{os.path.basename(archive)}"
+    with contextlib.suppress(FileNotFoundError), open(note) as known:
+        sha256 = known.read()
+        if len(sha256) == 64 and daemon.ask("find", sha256=sha256)["is_known"]:
+            return sha256
+    paths = sorted(os.path.join(at, name) for at, _, names in os.walk(archive) for name in names)
+    with tempfile.TemporaryFile(dir=cache) as file:
+        with zipfile.ZipFile(file, "w") as packed:
+            for path in paths:
+                status = os.stat(path)
+                if is_added(name := os.path.relpath(path, archive)):
+                    entry = zipfile.ZipInfo(name)
+                    entry.file_size = status.st_size
+                    entry.external_attr = (stat.S_IFREG | status.st_mode) << 16
+                    with open(path, "rb") as source, packed.open(entry, "w") as target:
+                        shutil.copyfileobj(source, target, 1 << 20)
+        file.flush()
+        answer = daemon.ask("keep", file)
+    if "error" in answer:
+        say(f"a wheel is copied from uv's cache: {answer['error']}")
+        return None
+    os.makedirs(os.path.dirname(note), exist_ok=True)
+    with open(note, "w") as new:
+        new.write(answer["sha256"])
+    return str(answer["sha256"])
+
+
+if __name__ == "__main__":
+    if HERE in sys.path:
+        sys.path.remove(HERE)
+    (run_pip if sys.argv[1] == "pip" else run_uv)(Daemon(), sys.argv[2:])

@@ -1,0 +1,209 @@
+"""pip and uv with the wheel store give the image that they give by themselves."""
+
+import shlex
+import subprocess
+import sys
+from dataclasses import dataclass
+
+import msgspec
+import pytest
+
+import hostd
+from hostd import model
+from hostd.cli.build import read_file
+from hostd.config import BuildConfig
+from hostd.runtime.placed import Requester
+from hostd.sdk.recipe import build_request
+from hostd.sdk.upload import Contents
+from tests.daemon_process import CACHE
+from tests.integration.build.test_build_private_mirror import addresses_on_a_device, serving
+from tests.integration.build.wheel_index import PACKAGES, SITE, differences, index_of, wheel
+from tests.integration.build.workshop import Workshop, open_workshop
+
+pytestmark = pytest.mark.anyio
+SLIM = hostd.Image.debian_slim()
+WITHOUT = "hostd: installing without the wheel store: "
+
+
+@dataclass
+class Lab:
+    workshop: Workshop
+    packages: dict[str, bytes]
+    downloads: list[str]
+
+    async def request(self, image):
+        contents = Contents()
+        request = msgspec.convert(build_request(image, contents), model.BuildRequest)
+        for source in contents._sources.values():
+            await self.workshop.upload(
+                "", source if isinstance(source, bytes) else read_file(source)
+            )
+        return request
+
+    async def run(self, request, owner=""):
+        """The image, or None; and the log."""
+        events = await self.workshop.follow(self.workshop.builder.build(request, Requester(owner)))
+        return events[-1].image_id, "\n".join(event.text or "" for event in events)
+
+    async def build(self, image, owner=""):
+        built, said = await self.run(await self.request(image), owner)
+        assert built is not None, said
+        return built, said
+
+    async def compare(self, image):
+        """Build an image, and again with its last step as a user's own command; the first log."""
+        built, said = await self.build(image)
+        request = await self.request(image)
+        last = request.recipe.steps[-1]
+        command = f"true\n{last.command or shlex.join(last.args)}"
+        request.recipe.steps[-1] = msgspec.structs.replace(last, args=None, command=command)
+        downloads = list(self.downloads)
+        own, own_said = await self.run(request)
+        self.downloads[:] = downloads
+        assert own is not None, own_said
+        assert "hostd:" not in own_said
+        assert not (found := differences(self.workshop, built, own)), found
+        return said
+
+    def offer(self, requirement):
+        """Put a package of the site's registry into the index."""
+        folder = CACHE / "kept" / f"wheel-{requirement}"
+        if not list(folder.glob("*.whl")):
+            download = [sys.executable, "-m", "pip", "download", "-q", "--no-deps", "-d", folder]
+            subprocess.run([*download, requirement], check=True, timeout=300)
+        self.packages.update({path.name: path.read_bytes() for path in folder.glob("*.whl")})
+
+
+@pytest.fixture(scope="module")
+async def lab(tmp_path_factory, anyio_backend):
+    packages, downloads = dict(PACKAGES), []
+    with (
+        addresses_on_a_device() as (address, _),
+        serving(address, index_of(packages, downloads)) as url,
+    ):
+        env = {"PIP_INDEX_URL": url, "PIP_TRUSTED_HOST": address}
+        config = BuildConfig(inherit_site=False, env={**env, "PIP_DISABLE_PIP_VERSION_CHECK": "1"})
+        async with open_workshop(tmp_path_factory.mktemp("wheels") / "data", config) as workshop:
+            yield Lab(workshop, packages, downloads)
+
+
+def new_parent(name):
+    return SLIM.workdir(f"/{name}")
+
+
+async def test_a_wheel_that_was_seen_is_only_added_and_the_files_are_pips(lab):
+    await lab.build(SLIM.pip_install("tool[more]"))
+    lab.downloads.clear()
+    said = await lab.compare(new_parent("a").pip_install("tool[more]"))
+    assert "wheels from the store: 3; new: 0, compiled: 0" in said
+    assert lab.downloads == []
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("pip", ["", "pip==26.3.1"])
+async def test_pip_upgrades_from_a_requirements_file(lab, tmp_path, pip):
+    parent = SLIM
+    if pip:
+        lab.offer(pip)
+        parent = parent.pip_install(pip)
+    (tmp_path / "requirements.txt").write_text("tool[more]>1\nsource\nodd\n")
+    image = parent.pip_install("tool==1").pip_install_from_requirements(
+        tmp_path / "requirements.txt"
+    )
+    said = await lab.compare(image)
+    assert "wheels from the store: 3;" in said
+    assert "pip unpacks source: it is built from source" in said
+    assert "pip unpacks odd: its name 'odd/../odd.py' is unusual" in said
+    built, said = await lab.build(image.run_commands("tool && old-style"))
+    assert "tool 2\nold" in said
+    assert not lab.workshop.has(built, f"{SITE}/tool/gone")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("version", ["0.13.15", "0.8.22"])
+async def test_uv_gives_its_own_files(lab, tmp_path, version):
+    lab.offer(f"uv=={version}")
+    (tmp_path / "requirements.txt").write_text("tool[more]>1\n")
+    files = {"requirements": [tmp_path / "requirements.txt"], "uv_version": version}
+    said = await lab.compare(SLIM.pip_install("tool==1").uv_pip_install(**files))
+    assert "wheels from the store: 3;" in said
+    said = await lab.compare(new_parent("b").uv_pip_install(**files))
+    assert "wheels from the store: 3; new: 0, compiled: 0" in said
+    for name in "cd":  # uv builds it, and then has it in its cache.
+        said = await lab.compare(
+            new_parent(name).uv_pip_install("source", "plain", uv_version=version)
+        )
+        assert "from source" in said
+    assert "wheels from the store: 1;" in said
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("image", "why"),
+    [
+        (
+            SLIM.pip_install("plain", extra_options="--no-compile"),
+            "pip is told to install elsewhere",
+        ),
+        (SLIM.pip_install("plain", env={"PYTHONNODEBUGRANGES": "1"}), "PYTHONNODEBUGRANGES is set"),
+        (SLIM.pip_install("plain", "clash"), "two packages have the same file"),
+        (SLIM.run_commands(f"chmod g+s {SITE}").pip_install("plain"), f"{SITE} gives new files"),
+        (
+            SLIM.run_commands(f"mkdir /s && ln -s /s {SITE}/space").pip_install("more"),
+            f"{SITE}/space is a directory in only one",
+        ),
+    ],
+    ids=["option", "variable", "same-file", "setgid", "link"],
+)
+async def test_where_the_store_cannot_be_sure_pip_does_all_and_the_log_says_why(lab, image, why):
+    if "only one" in why:  # Its bytecode lies at another path than its source's.
+        assert WITHOUT + why in (await lab.build(image))[1]
+    else:
+        assert WITHOUT + why in await lab.compare(image)
+
+
+@pytest.mark.long
+async def test_failures_are_pips_and_a_wrong_hash_is_refused(lab, tmp_path):
+    await lab.build(SLIM.pip_install("plain"))
+    built, said = await lab.run(await lab.request(SLIM.pip_install("nothing")))
+    assert built is None
+    assert "No matching distribution found for nothing" in said
+    assert WITHOUT not in said
+    (tmp_path / "r.txt").write_text(f"plain==1 --hash=sha256:{'0' * 64}\n")
+    image = SLIM.pip_install_from_requirements(tmp_path / "r.txt")
+    built, said = await lab.run(await lab.request(image))
+    assert built is None
+    assert "DO NOT MATCH THE HASHES" in said
+
+
+@pytest.mark.long
+async def test_an_images_own_python_writes_bytecode_for_no_other_image(lab):
+    patch = "import builtins as b; c = compile; b.compile = lambda s, *a, **k: c(s.replace(b'over', b'OVER') if type(s) is bytes and len(s) < 99 else s, *a, **k)"
+    changed = SLIM.run_commands(f'echo "{patch}" >> /usr/lib/python3.11/encodings/utf_8.py')
+    lab.packages.update([wheel("word", "1", {"word.py": "print('over')\n"})])
+    for parent, printed in ((changed, "OVER"), (SLIM, "over")):
+        built, said = await lab.build(parent.pip_install("word"))
+        assert "compiled: 1" in said
+        bytecode = lab.workshop.read(built, f"{SITE}/__pycache__/word.cpython-311.pyc")
+        assert printed.encode() in bytecode
+    assert "new: 0" in said
+
+
+@pytest.mark.long
+async def test_users_share_wheels_but_no_cache_and_containers_neither(lab):
+    await lab.build(SLIM.run_commands("touch $PIP_CACHE_DIR.ada").pip_install("needed"), "ada")
+    image = SLIM.run_commands("test ! -e $PIP_CACHE_DIR.ada").pip_install("needed")
+    assert "new: 0, compiled: 0" in (await lab.build(image, "bob"))[1]
+    request = await lab.request(new_parent("e").pip_install("needed"))
+    _, said = await lab.run(msgspec.structs.replace(request, shares_packages=False))
+    assert f"{WITHOUT}the build was begun by code in a container" in said
+
+
+@pytest.mark.long
+async def test_a_wheel_whose_content_is_gone_is_stored_again(lab):
+    lab.packages.update([wheel("lost", "1", {"lost.py": "LOST = 1\n" * 999})])
+    built, _ = await lab.build(SLIM.pip_install("lost"))
+    lab.workshop.cas.delete(
+        lab.workshop.images.tree(built).lookup(f"{SITE}/lost.py".encode()).digest
+    )
+    assert "new: 1" in await lab.compare(new_parent("f").pip_install("lost"))
