@@ -10,6 +10,7 @@ from __future__ import annotations
 import compileall
 import contextlib
 import csv
+import gc
 import glob
 import hashlib
 import json
@@ -24,6 +25,7 @@ import subprocess
 import sys
 import tempfile
 import zipfile
+from importlib import import_module
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -36,6 +38,7 @@ _CHANGE_BYTECODE = (
     "PYC_INVALIDATION_MODE",
 )
 _PIP_ELSEWHERE = ("target_dir", "root_path", "prefix_path", "use_user_site", "dry_run")
+_WHEEL_TAGS = re.compile(r"-([\w.]+)-([\w.]+)\.whl$")
 _UV_ELSEWHERE = re.compile(
     r"(-[np].*|--(target|prefix|python|link-mode|no-cache|cache-dir|no-compile|dry-run)(=.*)?"
     r"|--no-(cache-dir|compile-bytecode|build-isolation.*))"
@@ -140,12 +143,11 @@ class Pip:
     """Hooks in pip that give it the stub of a wheel: the wheel without the files that are added."""
 
     def __init__(self, daemon: Daemon) -> None:
-        __import__("pip._internal.cli.main")
-        __import__("pip._internal.commands.install")
+        import_module("pip._internal.cli.main")
         self._daemon = daemon
-        self._command: Any = sys.modules["pip._internal.commands.install"]
-        self._prepare: Any = sys.modules["pip._internal.operations.prepare"]
-        self._scheme = sys.modules["pip._internal.locations"].get_scheme
+        self._command: Any = import_module("pip._internal.commands.install")
+        self._prepare: Any = import_module("pip._internal.operations.prepare")
+        self._scheme = import_module("pip._internal.locations").get_scheme
         self._run = self._command.InstallCommand.run
         self._install = self._command.install_given_reqs
         self._unpack = self._prepare.unpack_url
@@ -165,6 +167,8 @@ class Pip:
         self._prepare.RequirementPreparer._fetch_metadata_only = lambda preparer, req: (
             None if self._known(req.link) else self._metadata(preparer, req)
         )
+        with contextlib.suppress(ImportError, AttributeError):
+            skip_foreign_wheels()
         status = self._run(command, options, args)
         if status == 0 and self._stubs and not self._is_installed:
             self._daemon.give_up("this pip installs in a way that hostd does not know")
@@ -257,6 +261,32 @@ class Pip:
         return install_stub
 
 
+def skip_foreign_wheels() -> None:
+    """Leave wheels for other systems out of an index's pages before pip looks at them closely.
+
+    They are nine in ten links of numpy, say, and take most of the time of resolving.
+    """
+    link = import_module("pip._internal.models.link").Link
+    tags = import_module("pip._internal.utils.compatibility_tags").get_supported()
+    abis, platforms = {tag.abi for tag in tags}, {tag.platform for tag in tags}
+
+    def is_foreign(url: str) -> bool:
+        found = _WHEEL_TAGS.search(url.partition("#")[0].partition("?")[0].lower())
+        return found is not None and (
+            abis.isdisjoint(found[1].split(".")) or platforms.isdisjoint(found[2].split("."))
+        )
+
+    def skipping(make: Any, field: str) -> Any:
+        return staticmethod(
+            lambda data, *more, **named: (
+                None if is_foreign(data.get(field) or "") else make(data, *more, **named)
+            )
+        )
+
+    link.from_json = skipping(link.from_json, "url")
+    link.from_element = skipping(link.from_element, "href")
+
+
 def complete_record(path: str, files: list[str], bytecode: list[str]) -> None:
     """Add the rows that pip gives to bytecode, and to files that a wheel does not list."""
     with open(path, newline="", encoding="utf-8") as file:
@@ -269,11 +299,12 @@ def complete_record(path: str, files: list[str], bytecode: list[str]) -> None:
 
 def run_pip(daemon: Daemon, arguments: list[str]) -> None:
     """Do what ``python3 -m pip`` does."""
+    gc.set_threshold(100_000)  # pip makes many objects that stay.
     why = obstacle()
     if why is None:
         try:
             Pip(daemon)
-        except (ImportError, AttributeError, KeyError):
+        except (ImportError, AttributeError):
             daemon.give_up("the image has no pip, or one older than 22.3")
     else:
         say_plain(why)

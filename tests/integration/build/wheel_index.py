@@ -96,6 +96,8 @@ def index_of(packages, downloads):
                 "Content-Type", "binary/octet-stream" if name in packages else "text/html"
             )
             self.send_header("Content-Length", str(len(body)))
+            if name.endswith(".tar.gz"):  # Else uv builds it every time.
+                self.send_header("Cache-Control", "max-age=9999")
             self.end_headers()
             if self.command == "GET":
                 downloads.extend({name} & packages.keys())
