@@ -115,7 +115,7 @@ def main() -> None:
     parser.add_argument("--way", choices=("api", "container", "log"), default="api")
     parser.add_argument("--files", type=int, nargs="+", default=[2_000, 200_000])
     parser.add_argument("--per-directory", type=int, default=10**9, help="default: all in one")
-    parser.add_argument("--hours", type=float, default=24)
+    parser.add_argument("--hours", type=float, default=6)
     options = parser.parse_args()
     found: object
     if options.way == "log":

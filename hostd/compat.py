@@ -20,6 +20,8 @@ _PIDFD_SEND_SIGNAL, _PIDFD_OPEN = 424, 434
 _MFD_ALLOW_SEALING = 2
 _MFD_CLOEXEC = 1
 _RWF_NOWAIT = 8
+_FSCONFIG, _FSPICK = 431, 433
+_AT_FDCWD, _FSPICK_CLOEXEC, _FSCONFIG_RECONFIGURE = -100, 1, 7
 _FALLOC_KEEP_SIZE = 1
 _SPAWN_SETSIGDEF, _SPAWN_SETSIGMASK, _SPAWN_SETSID = 0x04, 0x08, 0x80
 _Opaque = ctypes.c_long * 128
@@ -69,6 +71,16 @@ def copy_file_range(source: int, target: int, *, offset: int, count: int) -> int
 def allocate_ahead(fd: int, size: int) -> None:
     """Give a file the blocks for so many bytes, and leave its size: fallocate(2)."""
     _checked(_libc.fallocate64(fd, _FALLOC_KEEP_SIZE, ctypes.c_int64(0), ctypes.c_int64(size)))
+
+
+def drop_cached_names(mount_point: bytes) -> None:
+    """Have a file system let go of the names that nobody uses: it is reconfigured as it is."""
+    path = ctypes.create_string_buffer(mount_point)
+    fd = _syscall(_FSPICK, _AT_FDCWD, ctypes.addressof(path), _FSPICK_CLOEXEC)
+    try:
+        _syscall(_FSCONFIG, fd, _FSCONFIG_RECONFIGURE, 0, 0, 0)
+    finally:
+        os.close(fd)
 
 
 def read_cached(fd: int, buffer: bytearray | memoryview, offset: int) -> int:

@@ -181,9 +181,9 @@ class RuntimeConfig:
     oci: str = "auto"
     subnet: str = "10.117.0.0/16"
     memory_default_mib: int = 0
+    pids_max: int = 0
     disk_reserve_mib: int = 0
     gpu_ignored_programs: str = ""
-    pids_max: int = 0
     log_bytes_max: int = 100 * 2**20
     stop_grace_s: float = 10.0
     outlive_s: int = 1_800

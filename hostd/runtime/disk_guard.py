@@ -172,6 +172,15 @@ class DiskGuard:
                 more = f" and {len(lost) - NAMED_MAX:,} more" if len(lost) > NAMED_MAX else ""
                 names = ", ".join(repr(each[-200:]) for each in lost[:NAMED_MAX])
                 allocation.dropped = f"what was not saved yet of {names}{more} was dropped"
+            if (root := allocation.root) is not None:
+                await asyncio.to_thread(_let_go, root.path.parent, [upper for upper, _ in layers])
+
+
+def _let_go(roots: Path, uppers: Sequence[Path]) -> None:
+    """An overlay keeps the inodes of files that it has seen, also when they are dropped."""
+    for upper in uppers:
+        with contextlib.suppress(OSError):  # It is not mounted any more.
+            compat.drop_cached_names(os.fsencode(roots / upper.parent.name))
 
 
 def _leaves(allocation: Allocation) -> bool:
