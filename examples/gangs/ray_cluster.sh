@@ -13,11 +13,13 @@
 set -e
 cores=${OMP_NUM_THREADS:-1} # --cpu
 if [ "$NODE_RANK" != 0 ]; then
+    until (: >"/dev/tcp/$MASTER_ADDR/$MASTER_PORT") 2>/dev/null; do sleep 0.5; done
     exec ray start --address "$MASTER_ADDR:6379" --num-cpus "$cores" --block
 fi
 ray start --head --port 6379 --num-cpus "$cores" --disable-usage-stats
 python3 - <<'WAIT'
-import os, time, ray
+import os, socket, time, ray
+is_up = socket.create_server(("", int(os.environ["MASTER_PORT"])), backlog=256)  # For the others.
 ray.init("auto")
 while len(ray.nodes()) < int(os.environ["HOSTD_NODES"]):
     time.sleep(0.2)

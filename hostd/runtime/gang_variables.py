@@ -8,10 +8,12 @@ from hostd.runtime.gang_network import INTERFACE
 
 def gang_defaults(gang: Gang, container_id: str, *, gpus: int) -> dict[str, str]:
     """What a user's own variables replace."""
+    # For a name, gRPC also asks the name servers, and waits for them.
+    master = rank_address(0, 4) if gang.network == "own" else rank_name(0)
     found = {
-        "MASTER_ADDR": rank_name(0),
+        "MASTER_ADDR": master,
         "MASTER_PORT": str(gang.master_port),
-        "PET_MASTER_ADDR": rank_name(0),
+        "PET_MASTER_ADDR": master,
         "PET_MASTER_PORT": str(gang.master_port),
         "PET_NNODES": str(len(gang.members)),
         "PET_NPROC_PER_NODE": str(gpus or 1),

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 
 from hostd.errors import InvalidError, NotFoundError
+from hostd.sdk.arguments import refusing
 from hostd.sdk.marks import NOTES, check_plain, own_notes
 from hostd.sdk.options import flag, whole_number
 from hostd.sdk.twin import both
@@ -40,12 +41,18 @@ def clustered(*, size: int, rdma: bool = False) -> Callable[[F], F]:
     return decorate
 
 
+@refusing("get_dashboard_url")
 class Cluster:
     """The containers of a clustered function, or of a job with ``--nodes``, by rank."""
 
     def __init__(self, cluster_id: str, client: Client | None = None) -> None:
-        self.object_id = cluster_id
+        self._id = cluster_id
         self._client = client
+
+    @property
+    def object_id(self) -> str:
+        """Give it to ``Cluster.from_id`` in any process."""
+        return self._id
 
     @staticmethod
     def from_context() -> Cluster:

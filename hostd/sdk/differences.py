@@ -83,7 +83,8 @@ REFUSED = {
         types.TimeSeriesPoint types.VolumeMountInfo""",
     "`hostctl open` leads to the web UI": """
         Dict.get_dashboard_url Queue.get_dashboard_url Secret.get_dashboard_url
-        Volume.get_dashboard_url Proxy.get_dashboard_url SandboxSnapshot.get_dashboard_url""",
+        Volume.get_dashboard_url Proxy.get_dashboard_url SandboxSnapshot.get_dashboard_url
+        Cluster.get_dashboard_url""",
     "a proxy is only a name here": "Proxy.client Proxy.hydrate Proxy.object_id",
     "`from_id` finds a sandbox that has ended": "Sandbox.from_name(include_terminated)",
     "a deployment takes effect at once": "deploy_app(staged)",

@@ -55,7 +55,7 @@ def _leaves_nothing(lab, monkeypatch):
 def lab(tmp_path_factory):
     made, directory = Lab(3), tmp_path_factory.mktemp("app")
     for host in made.hosts:
-        host.settings["web.listen"] = "0.0.0.0:7902"
+        host.settings["web.listen"] = "127.0.0.1:7902"
     # Each rank needs most of a host.
     (directory / "gangs.py").write_text(APP.replace("1.5", str(os.cpu_count() * 0.6)))
     with made:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import json
 import os
 import stat
@@ -118,6 +119,19 @@ def test_ranks_reach_each_other_on_any_port(lab, options, hosts):
     assert sorted(done.stdout.splitlines()) == [f"[rank {n}] {w}" for n, w in enumerate(wanted)]
     assert lab.hosts[1].hostctl("logs", job.object_id, "--rank", "2").stdout == f"{wanted[2]}\n"
     assert "its ranks are 0 to" in lab.hosts[1].hostctl("logs", job.object_id, "--rank=9").stderr
+
+
+def test_a_rank_reaches_the_internet_and_not_the_lan(lab):
+    """Both are addresses of the lab's switch."""
+    public = "198.51.100.1"
+    subprocess.run(
+        [*lab.outside, "ip", "addr", "add", public, "dev", "br0"], check=True, timeout=60
+    )
+    script = (
+        "import socket, sys; print(*(socket.socket().connect_ex((a, 9)) for a in sys.argv[1:]))"
+    )
+    done, _ = ended(lab, submit(lab, "python3", "-c", script, public, lab.address(254), nodes=1))
+    assert done.stdout.split() == [str(errno.ECONNREFUSED), str(errno.EHOSTUNREACH)]
 
 
 def test_nobody_else_reaches_a_gang(lab):
