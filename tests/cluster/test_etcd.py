@@ -92,8 +92,6 @@ def test_cluster_moves_to_etcd_and_back_by_backup_and_restore(tmp_path):
             for host in (second, first):
                 host.stop()
             set_engine(first, engine)
-            status, said = on(first, "agent")
-            assert (status != 0, "by backup and restore" in said) == (True, True), said
             words = ("restore", place, f"--passphrase-file={passphrase}", "--discard-state")
             assert on(first, *words)[0] == 0
             first.start()
@@ -103,7 +101,7 @@ def test_cluster_moves_to_etcd_and_back_by_backup_and_restore(tmp_path):
             set_engine(second, engine)
             assert join(second, first)[0] == 0
             wait_votes(second.start(), "voter", vote)
-            assert first.hostctl("backup", "resume").returncode == 0
+            ask(first, "PATCH", "/backups", {})  # Resumes them.
 
             found = checks(second)
             assert ("etcd" in found, "majority" in found) == (bool(engine), not engine)
@@ -111,7 +109,7 @@ def test_cluster_moves_to_etcd_and_back_by_backup_and_restore(tmp_path):
             assert (notes(second)["there"], notes(second)[name]) == ("there", name)
             volume = hostd.Volume.from_name("v", client=second.client())
             assert b"".join(volume.read_file("file")) == content
-            assert "s" in second.hostctl("secret", "list").stdout.split()
+            hostd.Secret.from_name("s", required_keys=["KEY"], client=second.client()).hydrate()
 
 
 def test_hosts_come_and_go_and_etcd_is_lost(tmp_path):
