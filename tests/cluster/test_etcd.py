@@ -115,20 +115,20 @@ def test_cluster_moves_to_etcd_and_back_by_backup_and_restore(tmp_path):
 def test_hosts_come_and_go_and_etcd_is_lost(tmp_path):
     with ExitStack() as stack:
         etcd = stack.enter_context(Etcd(tmp_path / "etcd", tls=True))
-        first, second = (stack.enter_context(new_host(tmp_path / name, etcd)) for name in "12")
-        assert join(second, first)[0] == 0
-        wait_votes(second, "voter", "voter")
-        wait_for("one may die", lambda: checks(second)["safety"].startswith("ok any 1 of 2"))
-        notes(first)["kept"] = 1
-        first.kill9()
-        wait_for("one of two goes on", lambda: notes(second).put("alone", 2))
-        wait_votes(first.start(), "voter", "voter")
-        assert on(second, "leave")[0] == 0
-        wait_votes(first, "voter")
-        wait_votes(second, "voter")
-        assert notes(second).get("kept") is None
-        assert checks(second)["log"] != checks(first)["log"]
-        second.stop()
+        first = stack.enter_context(new_host(tmp_path / "1", etcd))
+        with new_host(tmp_path / "2", etcd) as second:
+            assert join(second, first)[0] == 0
+            wait_votes(second, "voter", "voter")
+            wait_for("one may die", lambda: checks(second)["safety"].startswith("ok any 1 of 2"))
+            notes(first)["kept"] = 1
+            first.kill9()
+            wait_for("one of two goes on", lambda: notes(second).put("alone", 2))
+            wait_votes(first.start(), "voter", "voter")
+            assert on(second, "leave")[0] == 0
+            wait_votes(first, "voter")
+            wait_votes(second, "voter")
+            assert notes(second).get("kept") is None
+            assert checks(second)["log"] != checks(first)["log"]
 
         etcd.kill()
         wait_for("the check", lambda: "fail" in checks(first)["log"])
