@@ -177,6 +177,19 @@ def job_of(options: Options, name: str, launch: Record) -> tuple[Record, list[st
         raise invalid("qos", f"the classes are {', '.join(CLASSES)}")
     if options.get("kill-on-invalid-dep", "yes") != "yes":
         raise invalid("kill-on-invalid-dep", "hostd always cancels such a job")
+    for option, count, most in (
+        ("cpus-per-task", size.cpus, 1_024),
+        ("gpus", size.gpus, 99),
+        ("mem", size.memory_mib, 1 << 24),
+        ("nodes", size.nodes, 250),
+    ):
+        if count > most:
+            raise invalid(
+                option, f"a job may have {most:,} at most, and this one asks for {count:,}"
+            )
+    for option, text in options.items():
+        if option not in ("wrap", "export") and re.search("[\ud800-\udfff]", text):
+            raise invalid(option, "it is not UTF-8")
     notify, warnings = _notify(options)
     given = (*_VARIABLES, "ntasks-per-node", "ntasks-per-gpu")
     variables = {_variable(each): options[each] for each in given if each in options}
@@ -225,7 +238,9 @@ def _notify(options: Options) -> tuple[list[str], list[str]]:
     address = options.get("mail-user", "")
     if not events:
         return ["none"] if "NONE" in types else [], warnings
-    return [f"{events}={address}" if "@" in address else events], warnings
+    if "@" in address:
+        return [f"{events}={address}"], warnings
+    return [events], [*warnings, "--mail-user names no address: that of hostctl notify set is used"]
 
 
 def exported(options: Options, environ: dict[str, str]) -> dict[str, str]:

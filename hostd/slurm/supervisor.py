@@ -30,6 +30,7 @@ if TYPE_CHECKING:
 
 HOLDER_PATIENCE_S = 120.0
 """For the srun or salloc that has asked for the job: it may have been killed while it waited."""
+SCRIPT = f"{JOB_DIRECTORY}/slurm_script"
 GREETINGS_MAX = 64
 LOOK_S = 0.05
 _OF_NODE = ("HOSTD_", "NVIDIA_VISIBLE_DEVICES", "NODE_RANK", "PET_NODE_RANK", "NCCL_HOSTID")
@@ -117,7 +118,7 @@ class Supervisor:
             self._errors = output if stderr in ("", stdout) else self._output(stderr, 2)
         command = job["command"]
         if "script" in launch:
-            command = [f"{JOB_DIRECTORY}/slurm_script", *launch["arguments"]]
+            command = [SCRIPT, *launch["arguments"]]
             with open(os.open(command[0], os.O_WRONLY | os.O_CREAT, 0o700), "wb") as file:
                 file.write(launch["script"].encode(errors="surrogateescape"))
         with open(stdin or os.devnull, "rb") as source:
@@ -269,5 +270,7 @@ def main() -> int:
     except CommandError as error:
         supervisor.say(error.text)
     except OSError as error:
-        supervisor.say(f"the job cannot be started: {error}")
+        name = str(error.filename or "its supervisor")
+        name = "the program after the script's #!" if name == SCRIPT else name
+        supervisor.say(f"the job cannot be started: {name}: {error.strerror}")
     return 1

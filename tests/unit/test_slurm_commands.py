@@ -69,6 +69,7 @@ def test_directives_end_at_the_first_command_and_the_command_line_wins():
         *((each, each.partition("=")[0]) for each in (
             "--begin=noon", "--reservation=r", "--gres=shard:1", "--mem=lots", "--time=soon", "--qos=high",
             "--ntasks=0", "--nodes=x", "--gpus=a100", "--mem-per-gpu=1G", "--hold=1", "--cpu", "-B", "--nice=x",
+            "--gpus=500", "--cpus-per-task=5000", "--job-name=\udcff",
         )),
         ("-N2 --gpus=3", "--gpus"),
         ("--mem=1 --mem-per-cpu=1", "--mem-per-cpu"),
