@@ -120,7 +120,8 @@ def _node(account: Account, name: str, address: str) -> SlurmNode:
     host, free = account.host, account.free
     cpus = math.floor(host.capacity.cpu)
     held = min(math.ceil(host.capacity.cpu - free.cpu), cpus)
-    gpus_held = [gpu for gpu in host.capacity.gpus if gpu not in free.gpus]
+    taken = {gpu for each in account.allocations.values() for gpu in each.held.gpus}
+    gpus_held = [gpu for gpu in host.capacity.gpus if gpu.id in taken]
     is_busy = bool(held or gpus_held)
     return SlurmNode(
         name=name,

@@ -53,7 +53,8 @@ def view_of(config: Config, owner: str) -> View:
             entry_for(HostMount(path="/", host_path=str(each.path), read_only=True), (each,), owner)
         except PermissionDeniedError:
             hidden.append(os.path.realpath(each.path))
-    places, links = {}, {}
+    places: dict[str, str] = {}
+    links: dict[str, str] = {}
     for name, access in named.items():
         real = os.path.realpath(name)
         is_ours = _is_in(IN_JOB, [real]) or real == "/dev" or _is_in(real, [*_KERNELS, *hidden])

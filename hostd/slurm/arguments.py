@@ -81,7 +81,7 @@ class Table:
         return names[0], value
 
     def _short(self, word: str, left: list[str]) -> list[tuple[str, str]]:
-        found = []
+        found: list[tuple[str, str]] = []
         for at, letter in enumerate(word[1:], 2):
             if (name := self._letters.get(letter)) is None:
                 raise self._refusal(f"-{letter}", [])

@@ -202,7 +202,7 @@ def _node(node: Record) -> list[str]:
         f"Gres={gres_text(node['gpus'])}",
         f"NodeAddr={node['address'] or node['name']} NodeHostName={node['name']}",
         f"RealMemory={node['memory_mib']} AllocMem={node['memory_mib_held']}",
-        f"State={state.upper()}",
+        f"State={str(state).upper()}",
         f"Partitions={','.join(partitions)}",
         f"CfgTRES=cpu={node['cpus']},mem={node['memory_mib']}M" + f",gres/gpu={gpus}" * bool(gpus),
         f"AllocTRES=cpu={node['cpus_held']}" + f",gres/gpu={held}" * bool(held),

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import os
 import sys
+import time
 
-from hostd.ids import new_id
 from hostd.slurm import JOB_VARIABLES, CommandError
 from hostd.slurm.job_options import exported, job_of
 from hostd.slurm.process import own_environment, own_umask
@@ -56,7 +56,14 @@ def draft(command: str, options: Options, words: list[str], launch: Record) -> R
     for warning in warnings:
         print(f"{command}: warning: {warning}", file=sys.stderr)
     directory = directory_of(options)
-    return {**job, "id": new_id("fc"), "image_id": "", "command": shown, "directory": directory}
+    return {**job, "id": _new_id(), "image_id": "", "command": shown, "directory": directory}
+
+
+def _new_id() -> str:
+    """As ``hostd.ids.new_id``, whose imports would take a fifth of sbatch's time."""
+    number = time.time_ns() // 10**6 << 80 | int.from_bytes(os.urandom(10), "big")
+    digits = ("0123456789abcdefghjkmnpqrstvwxyz"[number >> 5 * at & 31] for at in range(25, -1, -1))
+    return "fc-" + "".join(digits)
 
 
 def _is_of_a_job(name: str) -> bool:

@@ -110,7 +110,12 @@ class Tasks:
     def _follow(self, task: int, outputs: dict[int, int]) -> None:
         """Pass its output on; then its end, although what it left behind may hold the pipes."""
         process, (ended, tell) = self._running[task], os.pipe()
-        in_thread(lambda: (process.wait(), os.close(tell)))
+
+        def wait() -> None:
+            process.wait()
+            os.close(tell)
+
+        in_thread(wait)
         poll = select.poll()
         for fd in (ended, *outputs):
             poll.register(fd, select.POLLIN)

@@ -186,4 +186,11 @@ def test_the_commands_import_little():
     code = f"import json, sys, {', '.join(quick)}; print(json.dumps(list(sys.modules)))"
     root = f"import sys; sys.path.insert(0, {str(Path(__file__).parents[2])!r})"
     loaded = json.loads(subprocess.check_output([sys.executable, "-IS", "-c", f"{root}; {code}"]))
-    assert not {"socket", "subprocess", "dataclasses", "pathlib", "hostd.sdk"}.intersection(loaded)
+    assert not {
+        "typing",
+        "socket",
+        "subprocess",
+        "dataclasses",
+        "pathlib",
+        "hostd.sdk",
+    }.intersection(loaded)
