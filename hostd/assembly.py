@@ -199,6 +199,8 @@ class Assembly:
         self._prepare_images()
         self._offer()
         services = self.services = self._services()
+        self.gpu_guard.look()  # Only now has the table all that an earlier daemon left.
+        self.monitor.refresh_here()
         if self.lab is None:
             self.cluster.offer(partial(offer_requests, services))
         return services
@@ -418,7 +420,6 @@ class Assembly:
     def _schedule(self) -> None:
         """What decides: on the leader for all hosts, elsewhere it waits."""
         config, clock = self.config, self.clock
-        self.gpu_guard.look()  # So that the first report offers no GPU that has failed.
         self.reporter = Reporter(
             self.data,
             self.gpus.offered,

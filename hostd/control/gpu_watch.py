@@ -44,7 +44,7 @@ async def _order(services: Services, host_id: HostId, order: Order) -> None:
     if host_id == services.host_id:
         await services.gpu_guard.obey(order)
     elif (peers := services.cluster.peers) is not None:
-        await peers.request(host_id, SERVICE, order, bool, timeout_s=ORDER_TIMEOUT_S)
+        await peers.request(host_id, SERVICE, order, Order, timeout_s=ORDER_TIMEOUT_S)
 
 
 class GPUWatch:
@@ -152,7 +152,6 @@ class GPUWatch:
         job = await store.jobs.get(attempt.job_id) if attempt else None
         own = job.program.notify if job else ()
         usual = await store.notifications.default_of(held.owner)
-        targets = [*targets_for("failed", own, usual), *targets_for("preempted", own, usual)]
         about, name = job.id if job else held.id, held.name or held.kind
         alert = RaiseAlert(
             at_us=now_us,
@@ -160,7 +159,7 @@ class GPUWatch:
             event=Event(
                 "idle", about, name, held.owner, text, None, now_us, "job" if job else "container"
             ),
-            targets=tuple(dict.fromkeys(each.text for each in targets)),
+            targets=tuple(each.text for each in targets_for("idle", own, usual)),
             quiet_us=QUIET_US,
         )
         if await store.propose(alert):

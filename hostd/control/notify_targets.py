@@ -12,12 +12,11 @@ from yarl import URL
 from hostd.control.services import Services
 from hostd.control.webhook import is_allowed
 from hostd.errors import InvalidError
-from hostd.model.jobs import JobEvent
 
-EVENTS: Mapping[str, frozenset[JobEvent]] = {
+EVENTS: Mapping[str, frozenset[str]] = {
     "end": frozenset(("succeeded", "failed", "cancelled")),
-    "failure": frozenset(("failed",)),
-    "preemption": frozenset(("preempted",)),
+    "failure": frozenset(("failed", "idle")),
+    "preemption": frozenset(("preempted", "idle")),
 }
 NONE = "none"
 SLACK = "slack:"
@@ -64,7 +63,7 @@ class Target:
         return self.address if self.kind == "mail" else f"{self.kind} at {URL(self.address).host}"
 
 
-def _parse(text: str) -> tuple[frozenset[JobEvent], Target | None]:
+def _parse(text: str) -> tuple[frozenset[str], Target | None]:
     """The events and the target; without one the user's default is meant."""
     events = EVENTS["end"] | EVENTS["preemption"]
     if (found := _WITH_EVENTS.fullmatch(text)) is None:
@@ -82,7 +81,7 @@ def targets_of(texts: Sequence[str]) -> list[Target]:
     return list(dict.fromkeys(target for target in found if target is not None))
 
 
-def targets_for(event: JobEvent, texts: Sequence[str], default: Sequence[str]) -> list[Target]:
+def targets_for(event: str, texts: Sequence[str], default: Sequence[str]) -> list[Target]:
     """Who is told of an event: a job's own texts take the place of its owner's default."""
     found: list[Target] = []
     for events, target in (_parse(text) for text in texts or default if text != NONE):

@@ -192,9 +192,9 @@ class GPUGuard:
     def offer(self, peers: Peers) -> None:
         """Take the leader's orders."""
 
-        async def answer(_host: HostId, order: Order) -> bool:
+        async def answer(_host: HostId, order: Order) -> Order:
             await self.obey(order)
-            return True
+            return order
 
         peers.answer(SERVICE, Order, answer)
 

@@ -47,25 +47,30 @@ _UINT, _ULONG = ctypes.c_uint, ctypes.c_ulonglong
 class MemoryV2(ctypes.Structure):
     """nvmlMemory_v2_t, whose version is its size and its number."""
 
-    _fields_ = (("version", _UINT), ("total", _ULONG), ("reserved", _ULONG), ("rest", _ULONG * 2))
+    _fields_: Any = (
+        ("version", _UINT),
+        ("total", _ULONG),
+        ("reserved", _ULONG),
+        ("rest", _ULONG * 2),
+    )
 
 
 class ProcessInfo(ctypes.Structure):
     """nvmlProcessInfo_t."""
 
-    _fields_ = (("pid", _UINT), ("memory", _ULONG), ("instances", _UINT * 2))
+    _fields_: Any = (("pid", _UINT), ("memory", _ULONG), ("instances", _UINT * 2))
 
 
 class ProcessSample(ctypes.Structure):
     """nvmlProcessUtilizationSample_t: percent of the cores, memory, encoder and decoder."""
 
-    _fields_ = (("pid", _UINT), ("at_us", _ULONG), ("percent", _UINT * 4))
+    _fields_: Any = (("pid", _UINT), ("at_us", _ULONG), ("percent", _UINT * 4))
 
 
 class EventData(ctypes.Structure):
     """nvmlEventData_t."""
 
-    _fields_ = (
+    _fields_: Any = (
         ("device", ctypes.c_void_p),
         ("type", _ULONG),
         ("xid", _ULONG),
@@ -167,7 +172,7 @@ class GPUMeter:
 
     def _take_xids(self) -> None:
         event, ids = EventData(), {each.value: key for key, each in self._devices.items()}
-        for _ in range(EVENTS_MAX if self._events and ids else 0):
+        for _ in range(EVENTS_MAX if self._events.value and ids else 0):
             if self._call("nvmlEventSetWait_v2", self._events, ctypes.byref(event), 1):
                 return
             if event.type == XID_EVENT and event.device in ids:
@@ -183,7 +188,7 @@ class GPUMeter:
             status = self._call("nvmlDeviceGetHandleByPciBusId_v2", address, ctypes.byref(device))
         if not status:
             self._devices[gpu_id] = device
-            if self._events:
+            if self._events.value:
                 self._call("nvmlDeviceRegisterEvents", device, _ULONG(XID_EVENT), self._events)
         return status
 

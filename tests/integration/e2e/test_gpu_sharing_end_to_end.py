@@ -3,10 +3,14 @@
 import json
 import os
 import subprocess
+import threading
+from contextlib import closing
+from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
 
 import hostd
+from hostd.cli.terminal import TEXT
 from hostd.errors import OutOfMemoryError
 from tests.cluster.lab import wait_for
 from tests.daemon_process import DaemonProcess, shared_data_dir
@@ -15,7 +19,11 @@ from tests.fakes.simulated_driver import SimulatedDriver, take
 
 pytestmark = pytest.mark.long
 FIRST, SECOND = gpu_uuid(0), gpu_uuid(1)
-SETTINGS = {"HOSTD_LIMITS_GPU_IDLE_S": "3", "HOSTD_LIMITS_GPU_RECLAIM_S": "4"}
+SETTINGS = {
+    "limits.gpu_idle_s": "3",
+    "limits.gpu_reclaim_s": "4",
+    "api.callback_networks": "127.0.0.1",
+}
 
 
 class Lab:
@@ -45,12 +53,12 @@ class Lab:
 
 @pytest.fixture(scope="module")
 def host(tmp_path_factory):
-    daemon = DaemonProcess(shared_data_dir())
+    daemon = DaemonProcess(shared_data_dir(), **SETTINGS)
     with (
         SimulatedDriver(tmp_path_factory.mktemp("gpus"), 2) as driver,
         pytest.MonkeyPatch.context() as patch,
     ):
-        daemon.prefix = [*driver.prefix, *(f"{key}={value}" for key, value in SETTINGS.items())]
+        daemon.prefix = driver.prefix
         patch.setenv("HOSTD_SOCKET", str(daemon.socket))
         try:
             with daemon:
@@ -118,6 +126,31 @@ def test_unused_gpus_are_shown_and_told_of_and_go_to_who_waits(lab):
     assert (attempt["outcome"], sleeper.state()) == ("preempted", "queued")
     assert '"taker": it had not used its GPU for 4s' in attempt["reason"]
     assert '"taker" waited' in lab.hostctl("events")
+
+
+def test_the_owner_of_an_unused_shell_reads_it_there_and_is_notified(lab):
+    posts = []
+
+    class Hook(BaseHTTPRequestHandler):
+        def do_POST(self):
+            posts.append(json.loads(self.rfile.read(int(self.headers["Content-Length"]))))
+            self.send_response(204)
+            self.end_headers()
+
+    image = lab.submit(0, 0, hold=True).info()["image_id"]
+    request = {"image_id": image, "args": ["sleep", "100"], "gpu": ["ANY:1"], "tty": True}
+    with HTTPServer(("127.0.0.1", 0), Hook) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        lab.hostctl("notify", "set", f"http://127.0.0.1:{server.server_port}/")
+        job = lab.submit(500, 0, gpu_memory="1G", name="forgotten")
+        with closing(lab.daemon.client().websocket("/api/v1/shell")) as socket:
+            socket.send([json.dumps(request).encode()], kind=TEXT)
+            seen = b""
+            while b"after 4s it is ended when somebody waits" not in seen:
+                seen += bytes(socket.receive()[1])
+        told = f"({job.object_id}) leaves a GPU unused: it has not used its GPU"
+        lab.until("the notification", lambda: any(told in each["text"] for each in posts))
+        server.shutdown()
 
 
 def test_a_failed_gpu_and_one_that_a_stranger_uses_are_given_to_nobody(lab):
