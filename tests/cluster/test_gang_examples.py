@@ -26,6 +26,16 @@ PACKAGES = {
 }
 DEADLINE_S = 400
 TOKEN = {"RAY_AUTH_TOKEN": "5e" * 32}
+PATIENT = {
+    "RAY_raylet_start_wait_time_s": 300,
+    "RAY_agent_register_timeout_ms": 300_000,
+    "RAY_gcs_server_request_timeout_seconds": 300,
+    "RAY_health_check_failure_threshold": 100,
+    "RAY_worker_register_timeout_seconds": 300,
+    "RAY_CLIENT_SERVER_CHECK_CHANNEL_TIMEOUT_S": 300,
+    "RES_OPTIONS": "timeout:1 attempts:1",
+}
+"""Three nodes share this machine with other tests, and have no name server."""
 READ_BY_ALL = "rank0 read 3 MiB, rank1 read 3 MiB, rank2 read 3 MiB"
 
 
@@ -57,6 +67,7 @@ def lab():
 def submit(lab, name, *words):
     options = ["--nodes=3", "--spread", "--cpu=0.5", f"--host-dir={installed(name)}:/packages:ro"]
     options += ["--env=PYTHONPATH=/packages", "--env=PATH=/packages/bin:/usr/local/bin:/usr/bin"]
+    options += [f"--env={key}={value}" for key, value in PATIENT.items()]
     done = lab.hosts[0].hostctl("submit", *options, *words, cwd=EXAMPLES, env=TOKEN)
     assert done.returncode == 0, done.stderr
     return done.stdout.strip()
@@ -110,7 +121,7 @@ def test_a_client_on_a_laptop_uses_the_cluster(lab, tmp_path, name, port, variab
         lines = [
             each["text"] for each in host.client().lines("GET", f"/api/v1/logs/{job}?tail=999")
         ]
-        assert not shown["ended_at_us"], lines
+        assert not shown["ended_at_us"], "\n".join([*lines, shown["reason"]])
         return "the cluster is ready" in lines
 
     wait_for("the cluster", is_ready, deadline_s=DEADLINE_S)
