@@ -86,25 +86,33 @@ def registry(folder: Path) -> Iterator[str]:
         process.wait()
 
 
+def push(folder: Path, archive: Path, name: str) -> None:
+    with DaemonProcess(folder / "first") as source:
+        source.hostctl("image", "import", str(archive), "--name", "files", timeout_s=600)
+        pushed = source.hostctl("image", "push", "files", name, timeout_s=600)
+        assert pushed.returncode == 0, pushed.stderr
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--mib", type=int, default=1000)
     parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--no-pull", action="store_true", help="only the archive")
     options = parser.parse_args()
     folder = Path(tempfile.mkdtemp(prefix="hostd-bench-", dir="/var/tmp"))
     times: dict[str, list[float]] = defaultdict(list)
-    used: dict[str, list[float]] = {"import": [], "tar_x": [], "pull": []}
+    used: dict[str, list[float]] = defaultdict(list)
     try:
         count = fill(folder / "files", options.mib << 20)
         archive = folder / "files.tar"
         subprocess.run(["tar", "-C", str(folder / "files"), "-cf", str(archive), "."], check=True)
         size_mb = archive.stat().st_size / 1e6
-        with registry(folder) as address:
+        with contextlib.nullcontext() if options.no_pull else registry(folder) as address:
             name = f"{address}/bench:1"
-            with DaemonProcess(folder / "first") as source:
-                source.hostctl("image", "import", str(archive), "--name", "files", timeout_s=600)
-                pushed = source.hostctl("image", "push", "files", name, timeout_s=600)
-                assert pushed.returncode == 0, pushed.stderr
+            ways = {"import": str(archive)}
+            if not options.no_pull:
+                ways["pull"] = name
+                push(folder, archive, name)
             for number in range(options.rounds):
                 shutil.rmtree(folder / "out", ignore_errors=True)
                 (folder / "out").mkdir()
@@ -113,7 +121,7 @@ def main() -> None:
                 times["tar_x"].append(timed("tar", "-C", str(folder / "out"), "-xf", str(archive)))
                 used["tar_x"].append(processor_s() - before)
                 times["tar_x_sync"].append(times["tar_x"][-1] + timed("sync"))
-                for what, command in (("import", str(archive)), ("pull", name)):
+                for what, command in ways.items():
                     with DaemonProcess(folder / f"{what}{number}") as daemon:
                         assert daemon.process is not None
                         settle(options.mib << 20)
@@ -123,6 +131,8 @@ def main() -> None:
                         used[what].append(processor_s(daemon.process.pid) - before)
                         assert done.returncode == 0, done.stderr
                     shutil.rmtree(folder / f"{what}{number}")
+                if options.no_pull:
+                    continue
                 shutil.rmtree(folder / "oci", ignore_errors=True)
                 settle(options.mib << 20)
                 copy = timed(
@@ -141,6 +151,8 @@ def main() -> None:
     figures = {name: summary(values, unit="s") for name, values in times.items()}
     cpu = {name: round(statistics.median(values), 2) for name, values in used.items()}
     medians = {name: each["median_s"] for name, each in figures.items()}
+    if not options.no_pull:
+        figures["pull_vs_skopeo_umoci"] = ratio(medians["pull"], medians["skopeo_umoci"])
     report(
         "image_import",
         {
@@ -152,7 +164,6 @@ def main() -> None:
             "import_vs_tar_sync": ratio(medians["import"], medians["tar_x_sync"]),
             "processor_s": cpu,
             "import_vs_tar_processor": ratio(cpu["import"], cpu["tar_x"]),
-            "pull_vs_skopeo_umoci": ratio(medians["pull"], medians["skopeo_umoci"]),
         },
     )
 

@@ -93,7 +93,7 @@ def part_of(wheel: Tree, *, is_added: bool) -> Tree:
         for name, node in wheel.root.children.items()
         if name.endswith((b".dist-info", b".data")) != is_added
     }
-    return Tree(wheel.root.replace(children=children))
+    return Tree(directory(children=children))
 
 
 def files_of(tree: Tree) -> Iterator[tuple[str, Node]]:

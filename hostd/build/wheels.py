@@ -29,6 +29,7 @@ from hostd.build.site import Site
 from hostd.errors import Error, InvalidError
 from hostd.fs import ImageStore, Tree
 from hostd.fs.durable import storage_errors
+from hostd.fs.erofs import write_index
 from hostd.fs.tree import facts_of
 from hostd.ids import ImageId
 from hostd.log import get_logger
@@ -172,8 +173,9 @@ class Installation:
                         answer = {"error": error.text, "is_known": False}
                     writer.write(msgspec.json.encode(answer) + b"\n")
                     await writer.drain()
-            except (ValueError, OSError, msgspec.DecodeError) as error:
-                self.why_not = f"a request to the store failed: {error}"
+            except Exception as error:  # noqa: BLE001 - whatever it is, the plain command can run
+                log.warning("request to the wheel store failed", error=repr(error))
+                self.why_not = f"a request to the store failed: {error!r:.200}"
 
     async def close(self) -> None:
         """End what is still done for the step."""
@@ -282,7 +284,8 @@ class Installation:
         files = wheel_files.part_of(found[1], is_added=True)
         if not any(path.endswith(b".py") for path, _ in files.walk()):
             return files, files
-        key, wheels = _key(found[0], compiler.key, folder), self._wheels
+        content = blake3(await asyncio.to_thread(write_index, files)).hexdigest()
+        key, wheels = _key(content, compiler.key, folder), self._wheels
         done = await self._find(key)
         if done is None:
             async with self._compilers:

@@ -148,6 +148,7 @@ class Pip:
         self._command: Any = import_module("pip._internal.commands.install")
         self._prepare: Any = import_module("pip._internal.operations.prepare")
         self._scheme = import_module("pip._internal.locations").get_scheme
+        self._pips_error = import_module("pip._internal.exceptions").PipError
         self._run = self._command.InstallCommand.run
         self._install = self._command.install_given_reqs
         self._unpack = self._prepare.unpack_url
@@ -169,7 +170,12 @@ class Pip:
         )
         with contextlib.suppress(ImportError, AttributeError):
             skip_foreign_wheels()
-        status = self._run(command, options, args)
+        try:
+            status = self._run(command, options, args)
+        except Exception as error:
+            if not isinstance(error, self._pips_error):
+                self._daemon.give_up(f"pip with hostd's hooks raised {error!r}")
+            raise
         if status == 0 and self._stubs and not self._is_installed:
             self._daemon.give_up("this pip installs in a way that hostd does not know")
         return status
@@ -352,6 +358,14 @@ def run_uv(daemon: Daemon, command: list[str]) -> None:
         os.write(2, line)
     if uv.wait():
         sys.exit(uv.returncode if uv.returncode > 0 else 128 - uv.returncode)
+    try:
+        daemon.add(linked_wheels(daemon))
+    except (OSError, ValueError, csv.Error) as error:
+        daemon.give_up(f"what uv has installed cannot be read: {error}")
+
+
+def linked_wheels(daemon: Daemon) -> list[tuple[str, str]]:
+    """The wheels that uv has installed and the store has, with their directories."""
     cache = os.path.realpath(os.environ["UV_CACHE_DIR"])
     wheels = []
     for folder in sorted({os.path.realpath(each) for each in site.getsitepackages()}):
@@ -359,7 +373,7 @@ def run_uv(daemon: Daemon, command: list[str]) -> None:
             if os.path.realpath(metadata).startswith(cache + "/"):
                 sha256 = take_archive(daemon, cache, os.path.dirname(metadata))
                 wheels += [(sha256, folder)] if sha256 else []
-    daemon.add(wheels)
+    return wheels
 
 
 def take_archive(daemon: Daemon, cache: str, info: str) -> str | None:
