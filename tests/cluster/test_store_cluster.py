@@ -73,7 +73,7 @@ class Client:
 async def hurt(made: Cluster, seconds: float) -> int:
     """Kill or stop any minority of the members, or depose the leader; how often."""
     chance, faults, end = random.Random(1), 0, time.monotonic() + seconds
-    while time.monotonic() < end:
+    while time.monotonic() < end or faults < 3:
         leader = await made.leader()
         others = [each for each in made.members if each is not leader]
         few = chance.sample(others, len(made.members) // 2 - 1)
