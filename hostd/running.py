@@ -170,9 +170,11 @@ async def _work_while_leading(services: Services, ready: asyncio.Event) -> None:
     """A cancel takes some turns of the loop to reach all loops, which may meet forgotten state."""
     try:
         await _work_as_leader(services, ready)
-    except Exception:
+    except Exception as error:
+        if services.cluster.leads and ready.is_set():
+            raise RuntimeError("a loop of the leader has ended") from error
         if services.cluster.leads:
-            raise
+            raise  # At the start: its message tells the admin what to do.
         log.debug("the work of a leader that has stepped down ended in an error", exc_info=True)
 
 
