@@ -43,6 +43,8 @@ class Inheritance:
         """Path, flags and offset of a file; which of the logs; None: a kept HTTP connection."""
         self._memory: list[tuple[int, int]] = []
         self._loops: list[Any] = []
+        self._clients: list[Any] = []
+        """Of the SDK, with the credential that the template has borrowed."""
         self._directory = "/"
         self.descriptors_end = 3
 
@@ -60,8 +62,10 @@ class Inheritance:
                 kernel.pause_openmp(library)
         _end_threads(kernel)
         _check_alone()
-        for client in getattr(sys.modules.get("hostd.sdk.client"), "_shared", {}).values():
+        for client in _objects("hostd.sdk.client", "Client"):
             client.close()
+            if client._token == os.environ.get("HOSTD_TOKEN"):
+                self._clients.append(client)
         self._suspend_loops()
         for descriptor in map(int, os.listdir("/proc/self/fd")):
             if descriptor not in own:
@@ -81,12 +85,8 @@ class Inheritance:
 
     def _suspend_loops(self) -> None:
         """Take the descriptors from asyncio's loops that watch nothing but their own."""
-        module = sys.modules.get("asyncio.selector_events")
-        if module is None:
-            return
-        for loop in gc.get_objects():
-            is_open = issubclass(type(loop), module.BaseSelectorEventLoop) and not loop.is_closed()
-            if is_open and len(loop._selector.get_map()) == 1:
+        for loop in _objects("asyncio.selector_events", "BaseSelectorEventLoop"):
+            if not loop.is_closed() and len(loop._selector.get_map()) == 1:
                 loop._close_self_pipe()
                 loop._selector.close()
                 self._loops.append(loop)
@@ -131,10 +131,18 @@ class Inheritance:
         os.chdir(self._directory)
 
     def resume(self) -> None:
-        """In the runner of a copy: give the event loops descriptors of their own."""
+        """In the runner of a copy: give event loops descriptors, and clients its credential."""
+        for client in self._clients:
+            client._token = os.environ.get("HOSTD_TOKEN")
         for loop in self._loops:
             loop._selector = type(loop._selector)()
             loop._make_self_pipe()
+
+
+def _objects(module: str, name: str) -> list[Any]:
+    """All objects of a class, if its module is loaded."""
+    kind = getattr(sys.modules.get(module), name, None)
+    return [each for each in gc.get_objects() if kind in type(each).__mro__] if kind else []
 
 
 def _identity(descriptor: int) -> tuple[int, int]:

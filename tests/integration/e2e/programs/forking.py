@@ -5,6 +5,7 @@ import os
 from pathlib import Path
 
 import hostd
+from hostd.sdk.client import Client
 
 app = hostd.App("forking")
 weights = hostd.Volume.from_name("forking-weights", create_if_missing=True)
@@ -32,6 +33,7 @@ class Model:
         self.key = os.environ["KEY"]
         Path("/weights/cache").write_text("of the template")
         weights.commit()
+        self.notes = hostd.Dict.from_name("forking-notes", client=Client.from_env())
         notes["loaded"] = LOADED_IN
         print("snap hook ran")
 
@@ -41,7 +43,7 @@ class Model:
 
     @hostd.exit()
     def leave(self):
-        notes[self.entered_in] = "left"
+        self.notes[self.entered_in] = "left"
 
     @hostd.method()
     async def predict(self):
