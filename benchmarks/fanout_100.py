@@ -28,27 +28,27 @@ from hostd.runtime import Runtime, syscalls
 from hostd.runtime.sweep import unmount_below
 
 
-def bare_pythons() -> None:
-    command = "seq 100 | xargs -P 4 -I{} " + sys.executable + " -c pass"
+def bare_pythons(count: int) -> None:
+    command = f"seq {count} | xargs -P 4 -I{{}} " + sys.executable + " -c pass"
     subprocess.run(command, shell=True, check=True)
 
 
-async def contained_pythons(oci: str, top: Path) -> float:
+async def contained_pythons(oci: str, top: Path, count: int) -> float:
     """Seconds for the bare interpreters in containers on this machine's files, mounted before."""
     runtime = Runtime(config=RuntimeConfig(oci=oci), run_dir=top / "run", clock=SystemClock())
     await runtime.start()
     try:
-        roots = [overlay(Path("/"), top, f"r{n}") for n in range(100)]
+        roots = [overlay(Path("/"), top, f"r{n}") for n in range(count)]
         return await fan_out(runtime, roots, 4, (sys.executable, "-c", "pass"))
     finally:
         await runtime.close()
 
 
-def floor_s(oci: str) -> float:
+def floor_s(oci: str, count: int) -> float:
     with tempfile.TemporaryDirectory(prefix="hostd-bench-") as directory:
         syscalls.mount("tmpfs", directory, "tmpfs")
         try:
-            return uvloop.run(contained_pythons(oci, Path(directory)))
+            return uvloop.run(contained_pythons(oci, Path(directory), count))
         finally:
             unmount_below(Path(directory))
 
@@ -73,7 +73,7 @@ def main() -> None:
             with app.run():
                 once.remote(0)  # The first start on an image checks and traces it.
                 wait_quiet(process.client())
-                bare.append(timed(bare_pythons))
+                bare.append(timed(lambda: bare_pythons(options.containers)))
                 times.append(answered_s(once, inputs))
                 wait_quiet(process.client())
                 forked.append(answered_s(once.with_options(env={MEMORY_SNAPSHOT: "1"}), inputs))
@@ -84,7 +84,7 @@ def main() -> None:
                 peer = engine and timed(
                     lambda: engine.run_many(options.containers, "python3", "-c", "pass")
                 )
-    contained, bare_s = floor_s(options.oci), statistics.median(bare)
+    contained, bare_s = floor_s(options.oci, options.containers), statistics.median(bare)
     answered = summary(times, unit="s")
     report(
         "fanout_100",
