@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import os
+
 import pytest
 
 import hostd
 from tests.base_image import copy_base_image
 from tests.cluster.lab import Lab, wait_for
+from tests.daemon_process import ROOT
 from tests.fakes.nvidia_host import gpu_uuid
 from tests.fakes.simulated_driver import SimulatedDriver, take
 
@@ -32,14 +35,14 @@ def test_parts_limits_and_failures_outlast_the_daemons(tmp_path, monkeypatch):
     leader.prefix = [*leader.prefix, "env", "HOSTD_LIMITS_GPU_IDLE_S=1"]
 
     def gpu():
-        return wait_for("the GPU", lambda: leader.client().request("GET", "/api/v1/gpus")["items"])[
-            0
-        ]
+        client = leader.client()
+        return wait_for("the GPU", lambda: client.request("GET", "/api/v1/gpus")["items"])[0]
 
     with SimulatedDriver(tmp_path, 1) as driver:
         plain, second.prefix = second.prefix, [*second.prefix, *driver.prefix]
-        with lab:
-            second.prefix = [*plain, *driver.prefix[-2:]]  # The driver's files are there already.
+        with lab, open(f"/proc/{second.process.pid}/ns/mnt") as machine:
+            enter = "nsenter", f"--mount=/proc/{os.getpid()}/fd/{machine.fileno()}"
+            second.prefix = [*plain, *enter, "env", "-C", str(ROOT), driver.prefix[-1]]
             lab.join_all()
             wait_for("its memory", lambda: gpu()["memory_mib"])
             job = submit(f"{take(500, 0)}; sleep 600; :", "40G")
