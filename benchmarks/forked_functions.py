@@ -11,7 +11,7 @@ image = hostd.Image.debian_slim().pip_install("scikit-learn")
 
 with image.imports():
     if not hostd.is_local():
-        import sklearn.linear_model
+        import sklearn.linear_model  # type: ignore[import-not-found,import-untyped,unused-ignore]
 
 
 @app.function(image=image, enable_memory_snapshot=True, single_use_containers=True)

@@ -8,6 +8,8 @@ A child is PID 1 of a new PID namespace. It enters the container that the daemon
 gives up what only a template may do, and forks the container's runner.
 """
 
+# mypy: allow-untyped-calls
+
 from __future__ import annotations
 
 import faulthandler

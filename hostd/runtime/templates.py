@@ -173,7 +173,8 @@ class Templates:
         """Load it, while somebody waits for it and for at most the function's time for a start."""
         spec, loop = template.function.spec, asyncio.get_running_loop()
         limit_s = spec.startup_timeout_s or spec.timeout_s
-        until_s = loop.time() + limit_s
+        until_s, bound = loop.time() + limit_s, asyncio.timeout(None)
+        timer: asyncio.Handle
 
         def check() -> None:
             nonlocal timer
@@ -185,7 +186,7 @@ class Templates:
 
         timer = loop.call_soon(check)
         try:
-            async with asyncio.timeout(None) as bound:
+            async with bound:
                 await template.load(sponsor)
         except (Error, OSError) as error:
             reason = f"it was not loaded within {limit_s:g} s" if bound.expired() else _gist(error)
