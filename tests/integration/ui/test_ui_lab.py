@@ -6,6 +6,7 @@ import shutil
 import subprocess
 import urllib.error
 import urllib.request
+from pathlib import Path
 
 import pytest
 from playwright.sync_api import expect
@@ -14,6 +15,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from tests.browser import act, violations
 from tests.cluster.lab import wait_for
 from tests.daemon_process import DaemonProcess, shared_data_dir
+from tests.fakes.nvidia_host import gpu_uuid, set_gpu
 from tests.gpu_lab import LONG_COMMAND, Users, give_gpus
 
 pytestmark = pytest.mark.long
@@ -100,6 +102,22 @@ def test_gpus_name_their_holders_and_lead_to_the_job_s_curves(tab, users, jobs):
     assert (gpu["kind"], gpu["name"], gpu["job_id"]) == ("job", "vit-large", jobs["vit-large"])
     assert (gpu["until_us"] - gpu["since_us"]) / 3.6e9 == pytest.approx(8, abs=0.1)
     assert "bob    job vit-large" in users.hostctl("ada", "gpu")
+
+
+def test_a_shared_gpu_lists_its_holders_and_one_out_of_use_says_why(tab, host, users, jobs):
+    library = Path(host.prefix[-1].partition("=")[2])
+    options = "--class scavenger --cpu 0.01 --grace 0 --gpu-memory 10G sleep 600"
+    parts = [users.submit(user, f"part-{user}", options) for user in ("ada", "cleo")]
+    page = tab().open("/gpus")
+    tile = page.locator(".gpus .tile").last
+    expect(tile).to_contain_text("shared, 59 GiB free")
+    expect(tile.get_by_role("link")).to_have_text(["part-ada", "part-cleo"])
+    set_gpu(library, gpu_uuid(3), compute=[(1, 100, 0)])
+    expect(tile).to_contain_text("a process outside hostd uses it")
+    set_gpu(library, gpu_uuid(3))
+    for each in parts:
+        users.api("POST", f"jobs/{each}/cancel")
+    expect(tile.locator("header")).to_have_text("free3")
 
 
 def test_an_array_has_tasks_with_logs_and_files(tab, jobs):

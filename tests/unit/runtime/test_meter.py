@@ -17,8 +17,9 @@ from hostd.clock import SystemClock
 from hostd.control import accounting
 from hostd.control.curves import curves_of
 from hostd.errors import InvalidError, TimeoutError
-from hostd.model import GPUUse
+from hostd.model import GPU, GPUUse
 from hostd.model.allocations import HeldAllocation
+from hostd.model.hosts import GPUHold
 from hostd.model.jobs import JobProgram, JobTerms
 from hostd.runtime import meter as meter_module
 from hostd.runtime.allocation import Allocations
@@ -233,3 +234,14 @@ async def test_a_curve_goes_on_after_a_restart_stays_after_the_end_and_goes_with
     await store.propose(ChangeJobs(at_us=2, epoch=epoch, jobs=ended))
     await store.propose(ExpireJobs(at_us=3, before_us=3))
     assert await store.accounting.curves(["ct-1"]) == {}
+
+
+async def test_a_shared_gpu_counts_by_its_fraction_and_by_its_holder_s_own_load(lab: Lab) -> None:
+    lab.table.gpus.offered.append(GPU(id="a", model="L4", minor=0, memory_mib=8_000))
+    held = HeldAllocation(id="ct-1", kind="sandbox", owner="ada", gpus=("a",), gpu_memory_mib=2_000)
+    hold = GPUHold(container_id="ct-1", gpu_id="a", memory_used_bytes=0, busy_pct=20, unused_s=0)
+    lab.table.hold(held).gpu_holds = [hold]
+    await lab.wait(4 * HOUR_S)
+    await lab.meter.record()
+    (row,) = (await lab.report()).items
+    assert (row.gpu_hours_held, row.gpu_hours_used) == pytest.approx((1, 0.2))
