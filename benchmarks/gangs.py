@@ -14,6 +14,7 @@ import statistics
 import subprocess
 import sys
 import time
+from functools import partial
 from typing import Any
 
 from benchmarks.measure import ratio, report, summary
@@ -91,11 +92,12 @@ def throughput(lab: Lab, rounds: int) -> dict[str, Any]:
         hosts=[host_id_of(each) for each in hosts],
         client=hosts[0].client(),
     )
-    pids = [min(wait_for("a rank", lambda n=n: pids_of(f"{marker}{n}"))) for n in range(2)]
+    pids = [min(wait_for("a rank", partial(pids_of, f"{marker}{n}"))) for n in range(2)]
     ranks = [["nsenter", f"--net=/proc/{pid}/ns/net", "--"] for pid in pids]
     plain = [each.prefix[-3:] for each in hosts]
     found = [
-        (gbit_s(*ranks, rank_address(0, 4)), gbit_s(*plain, lab.address(1))) for _ in range(rounds)
+        (gbit_s(ranks[0], ranks[1], rank_address(0, 4)), gbit_s(plain[0], plain[1], lab.address(1)))
+        for _ in range(rounds)
     ]
     job.cancel()
     between_ranks, between_hosts = (statistics.median(each) for each in zip(*found, strict=True))

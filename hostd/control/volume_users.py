@@ -80,7 +80,7 @@ async def _users(services: Services, volume_id: str) -> set[str]:
         if allocation.held.kind == "function":
             with suppress(Error):
                 function = services.scheduler.function_of(ContainerId(key))
-                mounts[ContainerId(key)] = function.spec.mounts
+                mounts[ContainerId(key)] = tuple(function.spec.mounts)
     return users | {
         key
         for key, its in mounts.items()

@@ -90,7 +90,8 @@ class PatchStore:
             chunks = self._chunks.of(n.digest).hashes if is_big and n.digest else b""
             attributes = n.mode, n.uid, n.gid, n.mtime_ns, n.xattrs, n.rdev
             content = n.target, n.digest, n.inline, n.size, n.opaque, n.pieces, chunks
-            rows.append(_Row(parent, name, *attributes, *content))
+            fields = (parent, name, *attributes, *content)
+            rows.append(_Row(*fields))
         data = msgspec.msgpack.encode(rows)
         return Patch(None, data, len(data), pieced_bytes)
 

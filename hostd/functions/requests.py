@@ -83,7 +83,7 @@ def reclaimable(containers: Iterable[Container]) -> list[Reclaimable]:
     """Those that end already, idle ones, and busy ones that would take another input."""
     holders: dict[Pool, Holder] = {}
     seen: dict[Pool, int] = {}
-    found = []
+    found: list[Reclaimable] = []
     for container in containers:
         pool, phase = container.pool, container.allocation.phase
         if phase is Phase.STOPPING:

@@ -277,8 +277,8 @@ class History:
         db = self._db
         db.execute("BEGIN IMMEDIATE")
         try:
-            for kind, records in groupby(batch, type):
-                self._put(_PUT[kind], [_row(record) for record in records])
+            for statement, records in groupby(batch, lambda record: _PUT[type(record)]):
+                self._put(statement, [_row(record) for record in records])
             self._prune(len(batch))
             db.execute("COMMIT")
         except BaseException:
