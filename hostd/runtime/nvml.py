@@ -13,7 +13,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Any, ClassVar, Final
 
 from hostd.log import get_logger
 from hostd.model import GPU, GPUUse
@@ -47,7 +47,7 @@ _UINT, _ULONG = ctypes.c_uint, ctypes.c_ulonglong
 class MemoryV2(ctypes.Structure):
     """nvmlMemory_v2_t, whose version is its size and its number."""
 
-    _fields_ = (
+    _fields_: ClassVar[Any] = (
         ("version", _UINT),
         ("total", _ULONG),
         ("reserved", _ULONG),
@@ -58,19 +58,19 @@ class MemoryV2(ctypes.Structure):
 class ProcessInfo(ctypes.Structure):
     """nvmlProcessInfo_t."""
 
-    _fields_ = (("pid", _UINT), ("memory", _ULONG), ("instances", _UINT * 2))
+    _fields_: ClassVar[Any] = (("pid", _UINT), ("memory", _ULONG), ("instances", _UINT * 2))
 
 
 class ProcessSample(ctypes.Structure):
     """nvmlProcessUtilizationSample_t: percent of the cores, memory, encoder and decoder."""
 
-    _fields_ = (("pid", _UINT), ("at_us", _ULONG), ("percent", _UINT * 4))
+    _fields_: ClassVar[Any] = (("pid", _UINT), ("at_us", _ULONG), ("percent", _UINT * 4))
 
 
 class EventData(ctypes.Structure):
     """nvmlEventData_t."""
 
-    _fields_ = (
+    _fields_: ClassVar[Any] = (
         ("device", ctypes.c_void_p),
         ("type", _ULONG),
         ("xid", _ULONG),

@@ -277,7 +277,7 @@ class History:
         db = self._db
         db.execute("BEGIN IMMEDIATE")
         try:
-            for statement, records in groupby(batch, lambda record: _PUT[type(record)]):
+            for statement, records in groupby(batch, _statement_for):
                 self._put(statement, [_row(record) for record in records])
             self._prune(len(batch))
             db.execute("COMMIT")
@@ -433,6 +433,10 @@ def _connect(path: Path) -> sqlite3.Connection:
         db.close()
         raise
     return db
+
+
+def _statement_for(record: Past) -> str:
+    return _PUT[type(record)]
 
 
 def _row(record: Past) -> tuple[object, ...]:
