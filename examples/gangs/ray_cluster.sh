@@ -5,11 +5,7 @@
 #     export RAY_AUTH_TOKEN=$(openssl rand -hex 32)    # Ray's own password
 #     hostctl submit --wait --nodes 3 --pip ray ray_cluster.sh python3 ray_client.py
 #
-# Without a command it stays until it is cancelled, for clients on your own machine:
-#
-#     hostctl submit --name ray --nodes 3 --pip 'ray[client]' ray_cluster.sh
-#     hostctl forward ray 10001
-#     RAY_ADDRESS=ray://127.0.0.1:10001 python3 ray_client.py
+# Without a command it stays until it is cancelled.
 set -e
 cores=${OMP_NUM_THREADS:-1} # --cpu
 if [ "$NODE_RANK" != 0 ]; then

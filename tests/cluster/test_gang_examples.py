@@ -32,7 +32,6 @@ PATIENT = {
     "RAY_gcs_server_request_timeout_seconds": 300,
     "RAY_health_check_failure_threshold": 100,
     "RAY_worker_register_timeout_seconds": 300,
-    "RAY_CLIENT_SERVER_CHECK_CHANNEL_TIMEOUT_S": 300,
     "RES_OPTIONS": "timeout:1 attempts:1",
 }
 """Three nodes share this machine with other tests, and have no name server."""
@@ -82,7 +81,7 @@ def output_of(lab, job):
 
 
 def run_here(name, script, directory, **env):
-    env = {"PYTHONPATH": str(installed(name)), "HOME": str(directory), **TOKEN, **env}
+    env = {"PYTHONPATH": str(installed(name)), "HOME": str(directory), **env}
     command = [sys.executable, EXAMPLES / script]
     return subprocess.check_output(command, cwd=directory, env=env, text=True, timeout=DEADLINE_S)
 
@@ -108,13 +107,9 @@ def test_a_cluster_runs_its_client_and_ends_with_it(lab, name):
     assert f"[rank 0] {READ_BY_ALL}" in output_of(lab, job)
 
 
-@pytest.mark.parametrize(
-    ("name", "port", "variable", "scheme"),
-    [("ray", 10_001, "RAY_ADDRESS", "ray"), ("dask", 8_786, "DASK_SCHEDULER_ADDRESS", "tcp")],
-)
-def test_a_client_on_a_laptop_uses_the_cluster(lab, tmp_path, name, port, variable, scheme):
+def test_a_client_on_a_laptop_uses_the_dask_cluster(lab, tmp_path):
     host, local = lab.hosts[0], free_port()
-    job = submit(lab, name, f"{name}_cluster.sh")
+    job = submit(lab, "dask", "dask_cluster.sh")
 
     def is_ready():
         shown = host.client().request("GET", f"/api/v1/jobs/{job}")
@@ -131,13 +126,13 @@ def test_a_client_on_a_laptop_uses_the_cluster(lab, tmp_path, name, port, variab
         "hostd.cli",
         "forward",
         job,
-        str(port),
+        "8786",
         f"--local-port={local}",
     ]
     with subprocess.Popen(command, env=host.environ, stdout=subprocess.PIPE, text=True) as forward:
         try:
-            address = {variable: f"{scheme}://{forward.stdout.readline().strip()}"}
-            assert READ_BY_ALL in run_here(name, f"{name}_client.py", tmp_path, **address)
+            address = {"DASK_SCHEDULER_ADDRESS": forward.stdout.readline().strip()}
+            assert READ_BY_ALL in run_here("dask", "dask_client.py", tmp_path, **address)
         finally:
             forward.terminate()
             host.hostctl("job", "cancel", job)
