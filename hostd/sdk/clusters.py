@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 
 from hostd.errors import InvalidError, NotFoundError
-from hostd.sdk.arguments import refusing
+from hostd.sdk.arguments import checked, checked_class, refusing
 from hostd.sdk.marks import NOTES, check_plain, own_notes
 from hostd.sdk.options import flag, whole_number
 from hostd.sdk.twin import both
@@ -22,6 +22,7 @@ if TYPE_CHECKING:
 NODES_MAX = 250
 
 
+@checked
 def clustered(*, size: int, rdma: bool = False) -> Callable[[F], F]:
     """Run each input in so many containers at once; the result is that of rank 0.
 
@@ -42,6 +43,7 @@ def clustered(*, size: int, rdma: bool = False) -> Callable[[F], F]:
 
 
 @refusing("get_dashboard_url")
+@checked_class
 class Cluster:
     """The containers of a clustered function, or of a job with ``--nodes``, by rank."""
 

@@ -212,6 +212,8 @@ TABLE: dict[str, list[Call]] = {
     ],  # type: ignore[arg-type]  # on purpose
     "exit": [lambda: hostd.exit(plain), lambda: hostd.exit()(hostd.enter()(lambda self: 1))],
     "parameter": [lambda: model(missing=1)],
+    "clustered": keyword(hostd.clustered, "size", 0, 251, "2", 1.5, True),
+    "Cluster": [hostd.Cluster.from_context, hostd.Cluster.from_id("cu-1").container_ips],
     "concurrent": [
         lambda: hostd.concurrent(plain),
         lambda: hostd.concurrent(),
