@@ -194,6 +194,7 @@ class Assembly:
         await self._start_files()
         self._join_hosts()
         await self._prepare_containers()
+        self._report()
         self._schedule()
         self._prepare_job_agent()
         self._prepare_images()
@@ -417,9 +418,9 @@ class Assembly:
         )
         self.launcher.libs_in_use = [each.lib for each in self.kept_attempts]
 
-    def _schedule(self) -> None:
-        """What decides: on the leader for all hosts, elsewhere it waits."""
-        config, clock = self.config, self.clock
+    def _report(self) -> None:
+        """What this host tells the leader of itself."""
+        config = self.config
         self.reporter = Reporter(
             self.data,
             self.gpus.offered,
@@ -432,6 +433,10 @@ class Assembly:
         self.reporter.gpu_outages = lambda: self.gpus.outages
         self.reporter.gpu_holds = self.gpu_guard.holds
         self.reporter.saving = self.allocations.saving
+
+    def _schedule(self) -> None:
+        """What decides: on the leader for all hosts, elsewhere it waits."""
+        config, clock = self.config, self.clock
         self.allocator = Allocator(clock, preempt_after_s=config.limits.preempt_after_s)
         self.allocator.is_upgraded = lambda: self.store.all_hosts_know(3)
         self.allocations.on_released = self._free_at_once

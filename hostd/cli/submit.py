@@ -47,6 +47,10 @@ class _Submit(Command):
             places.update(dict.fromkeys(self._named(ctx, "#SBATCH", written), "#SBATCH"))
         for where, words in directives(script, _warn, reads_sbatch=reads) if script else ():
             places.update(dict.fromkeys(self._named(ctx, where, words), where))
+            if "slurm" in places:
+                raise InvalidError(
+                    f"{where}: --slurm is for the command line", hint="hostctl submit --slurm FILE"
+                )
             written += words
         if not written:
             return rest

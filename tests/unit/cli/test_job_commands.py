@@ -89,4 +89,4 @@ def test_a_cluster_in_mid_upgrade_refuses_what_a_call_cannot_do(hostctl, option)
 
 def test_the_sdk_reads_every_option_of_submit_in_a_script():
     known = {each.name for each in submit.command.params if each.expose_value}
-    assert set(options_of({}, None, print)[0]) == known - {"words", "dry_run"}
+    assert set(options_of({}, None, print)[0]) == known - {"words", "dry_run", "slurm"}
