@@ -32,6 +32,8 @@ from hostd.errors import (
     InvalidError,
     NotFoundError,
     PermissionDeniedError,
+    StorageFullError,
+    is_disk_full,
 )
 from hostd.ids import ContainerId, ImageId, is_guest
 from hostd.jobs import ends, slurm_spec
@@ -65,6 +67,8 @@ POLL_S, WARNED_POLL_S = 0.05, 0.25
 """Between looks at the processes of a job that is being stopped, and of one that had its signal."""
 SAVE_TRIES = 3
 SAVE_PAUSE_S = scaled(2.0)
+SPACE_WAIT_S = scaled(150.0)
+"""For the last files of a job that has succeeded, on a disk that others have filled."""
 UNSAVED = "unsaved"
 """In the data directory: writable layers that could not be saved."""
 _JOBS_FAULTS = (ContainerStartError, InvalidError, NotFoundError, PermissionDeniedError)
@@ -198,7 +202,8 @@ class Attempt(Workload):
             await self._allocation.stop()
             self._release()
         await self._allocation.wait_evicted()
-        problems = [await self._save_at_last(saver, root), await self._commit_volumes()]
+        unsaved = await self._save_at_last(saver, root, has_succeeded=end.outcome == "succeeded")
+        problems = [unsaved, await self._commit_volumes()]
         await self._allocation.wait_evicted()
         shortage, dropped = self._allocation.shortage, self._allocation.dropped
         if shortage and shortage.text not in end.reason and (dropped or end.outcome == "failed"):
@@ -451,22 +456,33 @@ class Attempt(Workload):
                     self._say(f"the job's files cannot be saved at present: {error}")
                 said = str(error)
 
-    async def _save_at_last(self, saver: Saver, root: RootFS) -> str:
+    async def _save_at_last(self, saver: Saver, root: RootFS, *, has_succeeded: bool) -> str:
         """What went wrong, if anything did."""
         if self._is_given_up:
             return ""  # Its task goes on from the files that the state has.
-        why = ""
-        for tries_left in reversed(range(SAVE_TRIES)):
+        tries, until_s = 0, time.monotonic() + SPACE_WAIT_S
+        while True:
             try:
                 await self._save(saver, is_last=True)
             except (Error, OSError) as error:
                 why = error.text if isinstance(error, Error) else str(error)
-                await asyncio.sleep(SAVE_PAUSE_S if tries_left else 0)
+                is_full = isinstance(error, StorageFullError) or is_disk_full(error)
             else:
                 return ""
+            tries += 1
+            is_own = self._allocation.shortage is not None or self._stop is not None
+            waits = is_full and has_succeeded and not is_own and time.monotonic() < until_s
+            if tries >= SAVE_TRIES and not waits:
+                break
+            if tries == SAVE_TRIES:
+                self._say(f"the job has ended, and its last files wait for space: {why}")
+            await asyncio.sleep(SAVE_PAUSE_S)
         await self._parts.allocations.fs.unmount_rootfs(root, keep_upper=True)
         place = self._parts.config.data_dir / UNSAVED / self.id
-        await asyncio.to_thread(_move, root.upper, place)
+        try:
+            await asyncio.to_thread(_move, root.upper, place)
+        except OSError as error:
+            return f"its last files could not be saved ({why}), nor kept: {error.strerror}"
         return f"its last files could not be saved ({why}); its host keeps them in {place}"
 
     async def _commit_volumes(self) -> str:

@@ -3,6 +3,7 @@ the control group that holds this daemon's containers and nothing else."""
 
 import json
 import os
+import signal
 import subprocess
 import threading
 from contextlib import contextmanager
@@ -14,6 +15,7 @@ import hostd
 from hostd.errors import OutOfMemoryError, StorageFullError
 from hostd.runtime.cgroup import CgroupTree
 from hostd.runtime.naming import Names
+from tests.cluster.jobs import WAITS, pids_of
 from tests.daemon_process import DaemonProcess, shared_data_dir
 from tests.integration.e2e.test_submit_end_to_end import until
 from tests.small_rootfs import put_program
@@ -134,6 +136,23 @@ def test_the_job_that_fills_the_disk_ends_and_is_told_and_the_others_go_on(small
         assert any(SAID in text for text in events_of(small))
     ask(small, "POST", f"/jobs/{modest}/cancel", {})
     ended(small, modest)
+
+
+def test_a_job_that_ends_on_a_disk_that_others_filled_waits_for_space_and_runs_once(small):
+    marker, filler = f"marker-{os.getpid()}", small.data_dir.parent / "filler"
+    job = submit(small, f'head -c 5000 /dev/zero > result; exec sh -c "{WAITS}" {marker}')
+    until(lambda: "waiting" in small.hostctl("logs", job).stdout)
+    disk = os.statvfs(small.data_dir)
+    size = disk.f_bavail * disk.f_frsize - 2**22
+    subprocess.run(["fallocate", "-l", str(size), filler], check=True)
+    try:
+        [pid] = pids_of(marker)
+        os.kill(pid, signal.SIGUSR1)
+        until(lambda: "wait for space" in small.hostctl("logs", job).stdout)
+    finally:
+        filler.unlink()
+    assert [each["outcome"] for each in ended(small, job)["attempts"]] == ["succeeded"]
+    assert "result" in [each["path"] for each in ask(small, "GET", f"/jobs/{job}/files")["items"]]
 
 
 def test_a_sandbox_that_fills_it_through_a_volume_loses_nothing_that_was_committed(small):
