@@ -26,7 +26,7 @@ const isIdle = (gpu) => gpu.container_id && gpu.use && gpu.use.busy_pct < 5;
 /** One row for each host, one tile for each GPU. @param {{gpus: any[]}} props */
 function Grid({ gpus }) {
   const hosts = /** @type {Map<string, any[]>} */ (new Map());
-  for (const gpu of gpus.filter((each) => ofOwner([each, ...each.holders]).length)) hosts.set(gpu.host, [...(hosts.get(gpu.host) ?? []), gpu]);
+  for (const gpu of gpus.filter((each) => ofOwner([each, ...(each.holders ?? [])]).length)) hosts.set(gpu.host, [...(hosts.get(gpu.host) ?? []), gpu]);
   const free = gpus.filter(isFree).length;
   const idle = gpus.filter(isIdle).length;
   const out = gpus.filter((gpu) => gpu.outage).length;
@@ -58,8 +58,8 @@ const unused = (holder) => (holder?.idle_s ? html`<div><b>${`unused for ${span(h
 /** @param {any} gpu */
 function tile(gpu) {
   const { use } = gpu;
-  const isShared = gpu.holders[0]?.memory_mib > 0;
-  const asked = gpu.holders.reduce((/** @type {number} */ sum, /** @type {any} */ each) => sum + each.memory_mib, 0);
+  const isShared = gpu.holders?.[0]?.memory_mib > 0;
+  const asked = (gpu.holders ?? []).reduce((/** @type {number} */ sum, /** @type {any} */ each) => sum + each.memory_mib, 0);
   const now = Date.now() * 1e3;
   // To the minute after the first: else every tile would change at every tick.
   const length = (/** @type {number} */ us) => span(us < 60e6 ? us / 1e6 : Math.round(us / 60e6) * 60);
