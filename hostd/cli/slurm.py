@@ -11,13 +11,12 @@ from hostd.cli.cluster import POLICY
 from hostd.cli.group import CommandGroup
 from hostd.cli.settings import Settings
 from hostd.errors import AlreadyExistsError, Error, InvalidError, PermissionDeniedError
-from hostd.sdk.client import DEFAULT_SOCKET
 from hostd.slurm import COMMANDS, SOCKET, stubs
 
 
 @click.group(cls=CommandGroup)
 def command() -> None:
-    """Let scripts and tools that were written for Slurm use this queue."""
+    """Let scripts and tools written for Slurm use this queue."""
 
 
 @command.command()
@@ -30,6 +29,8 @@ def install(settings: Settings, directory: str) -> None:
     slurm off undoes that. Their jobs run as themselves, with the host's programs and network and
     the directories of runtime.host_directories.
     """
+    from hostd.sdk.client import DEFAULT_SOCKET
+
     run_dir = os.path.dirname(os.path.abspath(os.environ.get("HOSTD_SOCKET") or DEFAULT_SOCKET))
     if not os.path.exists(os.path.join(run_dir, SOCKET)):
         raise InvalidError(

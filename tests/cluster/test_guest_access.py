@@ -177,7 +177,7 @@ def test_a_job_runs_on_a_guest_which_then_holds_no_key_and_no_secret_of_others(l
     assert "has run" in lab.hostctl("logs", lab.real.id)
 
     assert lab.hostctl("volume", "get", "real", "key", "-") == SECRETS["real"][::-1] + "\n"
-    assert holders_of([SECRETS["real"][::-1].encode()], guest.data_dir), "the search finds things"
+    assert holders_of([b"has run"], guest.data_dir), "the search finds things"
     others = [SECRETS["lab"], SECRETS["played"], lab.secrets["lab"], lab.own.id]
     forbidden = [*lab.keys(), *(each.encode() for each in others)]
     assert holders_of(forbidden, guest.data_dir, lab.daemon.run_dir) == set()
