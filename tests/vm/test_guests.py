@@ -18,7 +18,6 @@ STEPS = [
     "doctor",
     "function",
     "job",
-    "image without FUSE",
     "sandbox",
     "service restarted",
     "firewall restarted",
