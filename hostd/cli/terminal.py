@@ -13,7 +13,7 @@ import signal
 import sys
 import threading
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
 from hostd.cli.settings import is_terminal
@@ -123,7 +123,7 @@ def _send_input(socket: WebSocket, resized: int) -> None:
 
 @contextmanager
 def _wake_pipe() -> Iterator[tuple[int, int]]:
-    """A pipe by which a signal handler wakes the thread that reads input."""
+    """A pipe by which a signal wakes the thread that reads input."""
     ends = os.pipe()
     os.set_blocking(ends[1], False)
     try:
@@ -143,17 +143,15 @@ def _raw_mode(is_tty: bool, wake: int) -> Iterator[None]:
 
     stdin = sys.stdin.fileno()
     before = termios.tcgetattr(stdin)
-    previous = signal.signal(signal.SIGWINCH, lambda *_: _notify(wake))
+    # The interpreter writes to the pipe at once. A handler would wait for the main thread, which
+    # sleeps on when the signal goes to the other thread or comes just before its next read.
+    previous_wake = signal.set_wakeup_fd(wake, warn_on_full_buffer=False)
+    previous = signal.signal(signal.SIGWINCH, lambda *_: None)
     try:
         tty.setraw(stdin, termios.TCSAFLUSH)
         yield
     finally:
         signal.signal(signal.SIGWINCH, previous)
+        signal.set_wakeup_fd(previous_wake)
         # Not TCSAFLUSH: what was typed ahead belongs to the shell that comes back.
         termios.tcsetattr(stdin, termios.TCSADRAIN, before)
-
-
-def _notify(wake: int) -> None:
-    # A full pipe: many wake-ups are waiting already.
-    with suppress(BlockingIOError):
-        os.write(wake, b"r")

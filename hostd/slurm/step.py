@@ -9,7 +9,7 @@ import signal
 import sys
 import threading
 import time
-from queue import SimpleQueue
+from queue import Empty, SimpleQueue
 
 from hostd.slurm import CommandError, link, submission
 from hostd.slurm.job_options import appends
@@ -25,6 +25,8 @@ if TYPE_CHECKING:
 
 LINE_BYTES_MAX = 65_536
 SECOND_INTERRUPT_S = 1.0
+WAKE_S = 0.2
+"""Handlers run only when the main thread wakes, and a signal may go to another thread."""
 PASSED_ON = (
     *(signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT),
     *(signal.SIGUSR1, signal.SIGUSR2, signal.SIGALRM),
@@ -98,7 +100,10 @@ class Step:
         interrupted_s = -SECOND_INTERRUPT_S
         kills = self._options.get("kill-on-bad-exit", "0") != "0"
         while len(codes) < self._count:
-            kind, number, code = self._events.get()
+            try:
+                kind, number, code = self._events.get(timeout=WAKE_S)
+            except Empty:
+                continue
             if kind == "end":
                 codes.setdefault(number, code)
                 if codes[number] == _LOST or (codes[number] and kills):

@@ -411,9 +411,9 @@ class Replica:
                 self.core.snapshot_begun(member, self.disk.applied)
                 self._listener.snapshot_wanted(member)
             self._forget_log()
-        self._release_barriers()
         self._is_alone = self.core.is_alone
-        self._show()
+        self._show()  # First: who waits for a change of the members must find it in the view.
+        self._release_barriers()
 
     def _store(self, ready: Ready, *, retries: bool) -> list[tuple[Entry, Outcome]] | None:
         """Write; None when the disk stayed full until the store was closed."""

@@ -1,6 +1,8 @@
 """exec and shell: pipes, a real terminal in raw mode, resize, exit codes."""
 
+import ctypes
 import os
+import signal
 import subprocess
 import sys
 import termios
@@ -130,6 +132,17 @@ def test_terminal_is_raw_follows_its_size_and_is_restored(api):
     child.expect(pexpect.EOF)
     child.close()
     assert child.exitstatus == 0
+
+
+def test_size_follows_when_the_signal_goes_to_the_thread_that_reads_input(api):
+    child = on_terminal(api, "shell", "mine")
+    try:
+        child.expect_exact("ready\r\n")
+        [reader] = {int(each) for each in os.listdir(f"/proc/{child.pid}/task")} - {child.pid}
+        assert ctypes.CDLL(None).tgkill(child.pid, reader, signal.SIGWINCH) == 0
+        child.expect_exact("size 30 100\r\n")
+    finally:
+        child.close(force=True)
 
 
 def test_terminal_is_restored_when_the_connection_breaks(api, tmp_path):
