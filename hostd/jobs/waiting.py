@@ -42,6 +42,7 @@ def request_of(
             labels=terms.labels,
             needs=terms.needs,
             is_spread=terms.spread,
+            waits_for_disk=True,
         ),
         cloud=CloudWish(terms.cloud, allows_spot=terms.work_class != "nonpreemptible"),
         priority=priority,

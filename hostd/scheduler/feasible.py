@@ -31,6 +31,8 @@ def matches(constraints: Constraints, host: Host) -> bool:
 def is_open(constraints: Constraints, host: Host) -> bool:
     """Whether a host that matches takes such work at present, however busy it is."""
     takes_work = not host.closed or (host.is_reachable and constraints.only_host is not None)
+    if host.is_disk_full and constraints.waits_for_disk:
+        return False
     return takes_work and constraints.disk_mib <= host.disk_free_mib
 
 

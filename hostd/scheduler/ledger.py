@@ -49,6 +49,7 @@ class Host:
     is_leader: bool = False
     disk_mib: int = 0
     disk_free_mib: int = 0
+    is_disk_full: bool = False
     cpu_used: float = 0.0
     """Cores that were busy lately, whoever used them."""
     withheld: frozenset[str] = frozenset()

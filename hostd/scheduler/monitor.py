@@ -172,6 +172,7 @@ class HostMonitor:
             is_leader=is_here,
             disk_mib=report.disk_bytes // MIB if report is not None else 0,
             disk_free_mib=report.disk_free_bytes // MIB if report is not None else 0,
+            is_disk_full=report is not None and report.disk_free_bytes < MIB,
             cpu_used=report.cpu_used if report is not None else 0.0,
             withheld=frozenset(report.gpu_outages if report is not None else ()),
         )

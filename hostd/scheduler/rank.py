@@ -42,6 +42,10 @@ def best(shape: Shape, image: str, candidates: Iterable[Candidate]) -> Candidate
         for each in candidates
         if need.fits(each[1]) and (each[1].starts > 0 or not need.starts)
     ]
+    if any(each[0].host.is_disk_full for each in fitting):
+        others = [each for each in fitting if not each[0].host.is_disk_full]
+        if (found := best(shape, image, others)) is not None:
+            return found
     if not (instances := [each for each in fitting if each[0].host.site]):
         return _least_loaded(shape, image, fitting)
     lab = [each for each in fitting if not each[0].host.site]

@@ -69,7 +69,7 @@ def reason_without_room(
     closed = [
         host
         for account in ledger.accounts.values()
-        if ((host := account.host).closed or constraints.disk_mib)
+        if ((host := account.host).closed or host.is_disk_full or constraints.disk_mib)
         and not feasible.is_open(constraints, host)
         and feasible.matches(constraints, host)
         and (host.capacity == NOTHING or feasible.fits(shape, host.capacity))
@@ -208,6 +208,8 @@ def _closed(request: AllocationRequest, hosts: Sequence[Host]) -> str:
     told = [
         f"{host.name} is {host.closed}"
         if host.closed
+        else f"the disk of {host.name} is full"
+        if host.is_disk_full
         else f"{host.name} has {host.disk_free_mib} of the {request.constraints.disk_mib} MiB of"
         " disk free that it needs"
         for host in hosts[:CLOSED_NAMED_MAX]

@@ -69,6 +69,8 @@ class Constraints(NamedTuple):
     """Settings by which the host gives leave: ``Host.offers``."""
     is_spread: bool = False
     """No two of its ``count`` containers share a host."""
+    waits_for_disk: bool = False
+    """It takes no host whose disk is full. Other work takes one last, and its caller hears why."""
 
 
 class CloudWish(NamedTuple):

@@ -3,9 +3,7 @@
 import json
 import os
 import subprocess
-import threading
 from contextlib import closing
-from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
 
@@ -16,6 +14,7 @@ from tests.cluster.lab import wait_for
 from tests.daemon_process import DaemonProcess, shared_data_dir
 from tests.fakes.nvidia_host import gpu_uuid
 from tests.fakes.simulated_driver import SimulatedDriver, take
+from tests.fakes.webhook import webhook
 
 pytestmark = pytest.mark.long
 FIRST, SECOND = gpu_uuid(0), gpu_uuid(1)
@@ -129,19 +128,10 @@ def test_unused_gpus_are_shown_and_told_of_and_go_to_who_waits(lab):
 
 
 def test_the_owner_of_an_unused_shell_reads_it_there_and_is_notified(lab):
-    posts = []
-
-    class Hook(BaseHTTPRequestHandler):
-        def do_POST(self):
-            posts.append(json.loads(self.rfile.read(int(self.headers["Content-Length"]))))
-            self.send_response(204)
-            self.end_headers()
-
     image = lab.submit(0, 0, hold=True).info()["image_id"]
     request = {"image_id": image, "args": ["sleep", "100"], "gpu": ["ANY:1"], "tty": True}
-    with HTTPServer(("127.0.0.1", 0), Hook) as server:
-        threading.Thread(target=server.serve_forever, daemon=True).start()
-        lab.hostctl("notify", "set", f"http://127.0.0.1:{server.server_port}/")
+    with webhook() as (url, posts):
+        lab.hostctl("notify", "set", url)
         job = lab.submit(500, 0, gpu_memory="1G", name="forgotten")
         with closing(lab.daemon.client().websocket("/api/v1/shell")) as socket:
             socket.send([json.dumps(request).encode()], kind=TEXT)
@@ -150,7 +140,6 @@ def test_the_owner_of_an_unused_shell_reads_it_there_and_is_notified(lab):
                 seen += bytes(socket.receive()[1])
         told = f"({job.object_id}) leaves a GPU unused: it has not used its GPU"
         lab.until("the notification", lambda: any(told in each["text"] for each in posts))
-        server.shutdown()
 
 
 def test_a_failed_gpu_and_one_that_a_stranger_uses_are_given_to_nobody(lab):

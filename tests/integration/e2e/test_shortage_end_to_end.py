@@ -17,6 +17,7 @@ from hostd.runtime.cgroup import CgroupTree
 from hostd.runtime.naming import Names
 from tests.cluster.jobs import WAITS, pids_of
 from tests.daemon_process import DaemonProcess, shared_data_dir
+from tests.fakes.webhook import webhook
 from tests.integration.e2e.test_submit_end_to_end import until
 from tests.small_rootfs import put_program
 
@@ -41,7 +42,7 @@ def small_daemon(folder: Path, *, shares_images: bool = False):
             subprocess.run(["cp", shared_data_dir() / "state.db", data], check=True)
             for name in ("cas", "images"):
                 (data / name).symlink_to(shared_data_dir() / name)
-        settings = {"runtime.disk_reserve_mib": RESERVE_MIB}
+        settings = {"runtime.disk_reserve_mib": RESERVE_MIB, "api.callback_networks": "127.0.0.1"}
         with DaemonProcess(data, **settings) as daemon:
             yield daemon
     finally:
@@ -153,6 +154,29 @@ def test_a_job_that_ends_on_a_disk_that_others_filled_waits_for_space_and_runs_o
         filler.unlink()
     assert [each["outcome"] for each in ended(small, job)["attempts"]] == ["succeeded"]
     assert "result" in [each["path"] for each in ask(small, "GET", f"/jobs/{job}/files")["items"]]
+
+
+def test_a_job_does_not_start_on_a_full_disk_and_says_so(small):
+    job, filler = submit(small, "true", hold=True), small.data_dir.parent / "filler"
+    try:
+        subprocess.run(["sh", "-c", f"cat /dev/zero > {filler}"], capture_output=True, check=False)
+        until(lambda: ask(small, "GET", "/hosts")["items"][0]["usage"]["disk_free_bytes"] < 2**20)
+        assert small.hostctl("job", "release", job).returncode == 0
+        until(lambda: "is full" in ask(small, "GET", f"/jobs/{job}")["reason"])
+    finally:
+        filler.unlink()
+    assert ended(small, job)["state"] == "succeeded"
+
+
+def test_the_owner_of_a_sandbox_that_fills_it_is_notified(small):
+    with webhook() as (url, posts):
+        assert small.hostctl("notify", "set", url).returncode == 0
+        wanted = {"image_id": small.image, "isolation": "runc", "name": "hog"}
+        box = ask(small, "POST", "/sandboxes", wanted)["id"]
+        command = {"args": ["sh", "-c", FILL.format("/tmp/big")]}
+        ask(small, "POST", f"/sandboxes/{box}/processes", command)
+        until(lambda: any(SAID in each["text"] and box in each["text"] for each in posts))
+    until(lambda: has_room(small))
 
 
 def test_a_sandbox_that_fills_it_through_a_volume_loses_nothing_that_was_committed(small):

@@ -225,6 +225,21 @@ def test_free_disk_wakes_who_waits_for_it_and_load_wakes_nobody():
     assert lab.waiting == []
 
 
+def test_a_full_disk_is_waited_for_by_jobs_and_taken_last_by_others():
+    lab = UnlikeHosts(host("full", is_disk_full=True), host("small", cpu=2))
+    for name in ("first", "second", "third"):
+        lab.submit(name, cpu=1)
+    assert [lab.hosts_of(name) for name in ("first", "second", "third")] == [
+        ["small"],
+        ["small"],
+        ["full"],
+    ]
+    lab.submit("job", cpu=1, constraints=Constraints(waits_for_disk=True))
+    assert "the disk of full is full" in lab.reason("job")
+    lab.change("full", is_disk_full=False)
+    assert lab.hosts_of("job") == ["full"]
+
+
 @pytest.mark.parametrize(
     ("fields", "said"),
     [

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import AsyncIterator
 from pathlib import Path
 
@@ -17,6 +18,7 @@ from hostd.store import (
     RecordUploads,
     Store,
     Upload,
+    mentions,
 )
 from hostd.store.calls import ChangeCalls, NewCall, NewInputs, Payload
 from hostd.store.traces import TRACES_PER_IMAGE_MAX
@@ -81,6 +83,20 @@ async def test_a_stored_wheel_counts_for_a_time_after_its_last_use(store: Store)
     found = await store.mentions.all(uploads_since_us=0, wheels_since_us=5)
     assert found.cached_images == {B, C}
     assert (await store.mentions.all(uploads_since_us=0)).cached_images == {C}
+
+
+async def test_the_text_of_the_state_is_not_searched_on_the_loop(store, monkeypatch):
+    """A leader whose loop stands still for seconds loses its place."""
+    threads, search = set(), mentions._names_of
+    monkeypatch.setattr(
+        mentions, "_names_of", lambda rows: threads.add(threading.get_ident()) or search(rows)
+    )
+    call = NewCall("fc-1", "ap-1", "fu-1", "f")
+    inputs = NewInputs("fc-1", 0, (Payload(A.encode()),))
+    await store.propose(ChangeCalls(at_us=1, calls=(call,), inputs=(inputs,)))
+    assert (await store.mentions.all(uploads_since_us=0)).images == {A}
+    assert threads
+    assert threading.get_ident() not in threads
 
 
 async def test_names_are_found_in_payloads_that_are_not_text(store: Store) -> None:
