@@ -6,7 +6,6 @@ little: not ``typing``, and ``socket`` only where tasks are started.
 
 from __future__ import annotations
 
-import os
 import sys
 
 COMMANDS = (
@@ -49,7 +48,10 @@ class CommandError(Exception):
 
 
 def main(command: str, run_dir: str) -> int:
-    """Run one of ``COMMANDS`` against the daemon with this run directory; its exit status."""
+    """Run one of ``COMMANDS`` against the daemon with this run directory; its exit status.
+
+    All output is written when it returns, so the program may end without taking Python down.
+    """
     from hostd.slurm.client import Client
 
     for stream in (sys.stdout, sys.stderr):
@@ -57,13 +59,15 @@ def main(command: str, run_dir: str) -> int:
             stream.reconfigure(errors="surrogateescape")  # type: ignore[union-attr]
     module = __import__(f"hostd.slurm.{command}", fromlist=["run"])
     try:
-        status: int = module.run(sys.argv[1:], Client(f"{run_dir}/{SOCKET}"))
-        sys.stdout.flush()
+        try:
+            status: int = module.run(sys.argv[1:], Client(f"{run_dir}/{SOCKET}"))
+        finally:
+            sys.stdout.flush()
     except CommandError as error:
         error.show(command)
         return error.status
     except KeyboardInterrupt:
         return 130
     except BrokenPipeError:  # squeue | head
-        os._exit(141)
+        return 141
     return status

@@ -8,13 +8,15 @@ from __future__ import annotations
 
 import contextlib
 import errno
-import hashlib
-import hmac
 import json
 import os
 import socket
 import threading
 import time
+
+# Those of hashlib and hmac, whose own import loads OpenSSL: a seventh of the start of srun.
+from _blake2 import blake2b
+from _operator import _compare_digest
 
 from hostd.slurm import CommandError
 
@@ -34,11 +36,11 @@ KEEPALIVE = {"TCP_KEEPIDLE": 60, "TCP_KEEPINTVL": 30, "TCP_KEEPCNT": 60}
 
 
 def _tag(key: bytes, *parts: bytes) -> bytes:
-    return hashlib.blake2b(b"".join(parts), key=key, digest_size=TAG_BYTES).digest()
+    return blake2b(b"".join(parts), key=key, digest_size=TAG_BYTES).digest()
 
 
 def _node_key(key: str, rank: int) -> bytes:
-    return hashlib.blake2b(f"{key} {rank}".encode(), digest_size=32).digest()
+    return blake2b(f"{key} {rank}".encode(), digest_size=32).digest()
 
 
 def _ports(node_key: bytes) -> list[int]:
@@ -86,7 +88,7 @@ class Link:
         return data
 
     def _check(self, tag: bytes) -> None:
-        if not hmac.compare_digest(self._read(TAG_BYTES), tag):
+        if not _compare_digest(self._read(TAG_BYTES), tag):
             raise ConnectionError("the other end does not have the job's key")
 
     def send(self, record: Record, data: bytes = b"") -> None:

@@ -22,8 +22,9 @@ SYSTEM_PYTHON = "/usr/bin/python3"
 _TEXT = f"""\
 #!{{python}} -IS
 # {MARK}.
-import os, sys, time
+import gc, os, sys, time
 
+gc.disable()  # It would only walk over the modules that are being imported.
 run_dir = {IN_JOB!r} if os.path.isdir({JOB_DIRECTORY!r}) else {{run_dir!r}}
 sys.path.insert(0, run_dir + "/lib")
 for _ in range(150):  # A daemon that starts makes that directory anew.
@@ -35,7 +36,9 @@ for _ in range(150):  # A daemon that starts makes that directory anew.
         time.sleep(0.1)
 else:
     sys.exit("{{command}}: error: Unable to contact slurm controller: hostd does not run here")
-sys.exit(hostd.slurm.main({{command!r}}, run_dir))
+gc.freeze()
+gc.enable()
+os._exit(hostd.slurm.main({{command!r}}, run_dir))
 """
 
 
