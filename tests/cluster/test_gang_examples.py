@@ -32,6 +32,7 @@ PATIENT = {
     "RAY_gcs_server_request_timeout_seconds": 300,
     "RAY_health_check_failure_threshold": 100,
     "RAY_worker_register_timeout_seconds": 300,
+    "RAY_CLIENT_SERVER_CHECK_CHANNEL_TIMEOUT_S": 300,
     "RES_OPTIONS": "timeout:1 attempts:1",
 }
 """Three nodes share this machine with other tests, and have no name server."""
@@ -81,7 +82,7 @@ def output_of(lab, job):
 
 
 def run_here(name, script, directory, **env):
-    env = {"PYTHONPATH": str(installed(name)), "HOME": str(directory), **env}
+    env = {"PYTHONPATH": str(installed(name)), "HOME": str(directory), **TOKEN, **env}
     command = [sys.executable, EXAMPLES / script]
     return subprocess.check_output(command, cwd=directory, env=env, text=True, timeout=DEADLINE_S)
 
@@ -107,9 +108,13 @@ def test_a_cluster_runs_its_client_and_ends_with_it(lab, name):
     assert f"[rank 0] {READ_BY_ALL}" in output_of(lab, job)
 
 
-def test_a_client_on_a_laptop_uses_the_dask_cluster(lab, tmp_path):
+@pytest.mark.parametrize(
+    ("name", "port", "variable", "scheme"),
+    [("ray", 10_001, "RAY_ADDRESS", "ray"), ("dask", 8_786, "DASK_SCHEDULER_ADDRESS", "tcp")],
+)
+def test_a_client_on_a_laptop_uses_the_cluster(lab, tmp_path, name, port, variable, scheme):
     host, local = lab.hosts[0], free_port()
-    job = submit(lab, "dask", "dask_cluster.sh")
+    job = submit(lab, name, f"{name}_cluster.sh")
 
     def is_ready():
         shown = host.client().request("GET", f"/api/v1/jobs/{job}")
@@ -126,13 +131,14 @@ def test_a_client_on_a_laptop_uses_the_dask_cluster(lab, tmp_path):
         "hostd.cli",
         "forward",
         job,
-        "8786",
+        str(port),
         f"--local-port={local}",
     ]
     with subprocess.Popen(command, env=host.environ, stdout=subprocess.PIPE, text=True) as forward:
         try:
-            address = {"DASK_SCHEDULER_ADDRESS": forward.stdout.readline().strip()}
-            assert READ_BY_ALL in run_here("dask", "dask_client.py", tmp_path, **address)
+            address = {variable: f"{scheme}://{forward.stdout.readline().strip()}"}
+            assert READ_BY_ALL in run_here(name, f"{name}_client.py", tmp_path, **address)
         finally:
             forward.terminate()
             host.hostctl("job", "cancel", job)
+            host.hostctl("attach", job, timeout_s=DEADLINE_S)  # Hosts stop once it has ended.
