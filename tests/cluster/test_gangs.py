@@ -200,6 +200,19 @@ def test_a_failed_rank_ends_all_and_the_retry_has_the_files_of_all(lab, tmp_path
     }  # fmt: skip
 
 
+def test_a_gang_is_preempted_whole_and_goes_on_from_its_files(lab):
+    script = """
+        if [ $HOSTD_ATTEMPT = 2 ]; then echo resumed $(cat step); exit; fi
+        trap 'echo $NODE_RANK > step; exit' TERM; echo up; sleep 600 & wait"""
+    cores = lab.hosts[0].client().request("GET", "/api/v1/status")["cpu_count"]
+    gang = submit(lab, "sh", "-c", script, cpu=cores, work_class="scavenger")
+    wait_for("all ranks", lambda: texts(gang).count("up") == 3)
+    assert submit(lab, "true", nodes=None, spread=False, cpu=1).wait(120)["state"] == "succeeded"
+    done, info = ended(lab, gang)
+    assert [each["outcome"] for each in info["attempts"]] == ["preempted"] * 3 + ["succeeded"] * 3
+    assert all(f"[rank {n}] resumed {n}" in done.stdout for n in range(3))
+
+
 def test_no_rank_begins_unless_all_can(lab):
     """The directory is there on all hosts, and only two allow it."""
     allowed = lab.hosts[2].settings.pop("runtime.host_directories")

@@ -2,7 +2,9 @@
 
 import json
 import os
+import signal
 import subprocess
+import sys
 from contextlib import closing
 
 import pytest
@@ -15,6 +17,7 @@ from tests.daemon_process import DaemonProcess, shared_data_dir
 from tests.fakes.nvidia_host import gpu_uuid
 from tests.fakes.simulated_driver import SimulatedDriver, take
 from tests.fakes.webhook import webhook
+from tests.integration.e2e.test_hostctl_end_to_end import JUPYTER
 
 pytestmark = pytest.mark.long
 FIRST, SECOND = gpu_uuid(0), gpu_uuid(1)
@@ -127,6 +130,55 @@ def test_unused_gpus_are_shown_and_told_of_and_go_to_who_waits(lab):
     assert '"taker" waited' in lab.hostctl("events")
 
 
+def test_a_gang_is_reclaimed_whole_and_only_when_no_rank_computes(lab):
+    line = f"if [ $NODE_RANK = 0 ]; then {take(500, 90)}; else {take(500, 0)}; fi; sleep 600 & wait"
+    options = {"nodes": 2, "gpu": 1, "cpu": 0.1, "grace": 0, "no_files": True}
+    working = hostd.Job.submit("sh", "-c", line, **options)
+    lab.running(working)
+    taker = lab.submit(500, 90, gpu=1, name="taker")
+
+    def unused_s():
+        return max((hold["idle_s"] or 0 for gpu in lab.gpus() for hold in gpu["holders"]))
+
+    lab.until("rank 1 is unused for long", lambda: unused_s() > 12)
+    assert (working.state(), taker.state()) == ("running", "queued")
+    for each in (taker, working):
+        each.cancel()
+    sleeping = lab.submit(500, 0, gpu=1, nodes=2)
+    lab.running(sleeping)
+    lab.running(lab.submit(500, 90, gpu=1, name="taker"))
+    lab.until("it waits again", lambda: sleeping.state() == "queued")
+    assert [each["outcome"] for each in sleeping.info()["attempts"]] == ["preempted"] * 2
+
+
+def test_all_ranks_count_for_a_cap_and_in_the_usage(lab):
+    def held_s():
+        rows = json.loads(lab.hostctl("usage", "--by", "kind", "--json"))["items"]
+        return 3600 * sum(each["gpu_hours_held"] for each in rows)
+
+    lab.hostctl("share", "set", "root", "--max-gpus", "1")
+    try:
+        with pytest.raises(hostd.errors.Error, match="2 GPUs"):
+            lab.submit(500, 90, gpu=1, nodes=2)
+    finally:
+        lab.hostctl("share", "unset", "root", "max-gpus")
+    before = held_s()
+    gang = hostd.Job.submit("sleep", "5", nodes=2, gpu=1, cpu=0.1, no_files=True)
+    assert gang.wait(120)["state"] == "succeeded"
+    lab.until("both ranks are counted", lambda: held_s() - before >= 2 * 5)
+
+
+def test_a_notebook_gets_its_gpu_or_a_part_of_one(lab, tmp_path):
+    (tmp_path / "lab.py").write_text(JUPYTER)
+    lab.hostctl("build", f"{tmp_path / 'lab.py'}::lab", "--name", "lab")
+    for name, wish in (("whole", "--gpu=any"), ("part", "--gpu-memory=1G")):
+        box = json.loads(lab.daemon.hostctl("jupyter", name, "--image=lab", wish, "--json").stdout)
+        [hold] = [hold for gpu in lab.gpus() for hold in gpu["holders"]]
+        assert hold["memory_mib"] == (1024 if name == "part" else 0)
+        lab.hostctl("sandbox", "stop", box["id"])
+        lab.until("it is free", lambda: not any(gpu["holders"] for gpu in lab.gpus()))
+
+
 def test_the_owner_of_an_unused_shell_reads_it_there_and_is_notified(lab):
     image = lab.submit(0, 0, hold=True).info()["image_id"]
     request = {"image_id": image, "args": ["sleep", "100"], "gpu": ["ANY:1"], "tty": True}
@@ -163,4 +215,13 @@ def test_a_failed_gpu_and_one_that_a_stranger_uses_are_given_to_nobody(lab):
 def test_doctor_proves_the_gpus(lab):
     found = json.loads(lab.daemon.hostctl("doctor", "--gpu", "--json", timeout_s=280).stdout)
     assert [each["status"] for each in found["items"]] == ["ok"] * 5, found
+    lab.until("its jobs end", lambda: not hostd.Job.list())
+
+
+def test_ctrl_c_of_doctor_leaves_no_job(lab):
+    command = [sys.executable, "-m", "hostd.cli", "doctor", "--gpu"]
+    with subprocess.Popen(command, env=lab.daemon.environ, stdout=subprocess.DEVNULL) as doctor:
+        lab.until("its job holds a GPU", lambda: any(gpu["holders"] for gpu in lab.gpus()))
+        doctor.send_signal(signal.SIGINT)
+        assert doctor.wait(120) == 130
     lab.until("its jobs end", lambda: not hostd.Job.list())

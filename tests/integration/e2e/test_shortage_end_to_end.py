@@ -157,7 +157,7 @@ def test_a_job_that_ends_on_a_disk_that_others_filled_waits_for_space_and_runs_o
 
 
 def test_a_job_does_not_start_on_a_full_disk_and_says_so(small):
-    job, filler = submit(small, "true", hold=True), small.data_dir.parent / "filler"
+    job, filler = submit(small, "true", is_held=True), small.data_dir.parent / "filler"
     try:
         subprocess.run(["sh", "-c", f"cat /dev/zero > {filler}"], capture_output=True, check=False)
         until(lambda: ask(small, "GET", "/hosts")["items"][0]["usage"]["disk_free_bytes"] < 2**20)
