@@ -168,7 +168,7 @@ class FSConfig:
     """Section ``fs``."""
 
     mode: str = "auto"
-    fuse_bypass: bool = False
+    fuse_bypass: bool = True
     fetch_timeout_s: float = 20.0
     cas_bytes_max: int = 0
     source_dir: str = ""

@@ -53,6 +53,10 @@ install_and_run() {
     said=$(hostctl submit --no-files --wait --cpu 2 -- sh -c 'printenv OMP_NUM_THREADS; cat /sys/fs/cgroup/cpu.weight')
     [ "$said" = "$(printf '2\n200')" ] || fail "a job of 2 cores has these threads and this weight: $said"
     ok job
+    said=$(hostctl submit --no-files --wait -- sh -c 'grep -c "/images/whiteouts:" /proc/mounts; ls -d /??
+        mkdir /00 && ls /00 && mv /etc/apt /01 && ls -d /01/* | grep -Ec "[0-9a-f]{62}"; python3 -c "import ssl; print(2)"' 2>/dev/null)
+    [ "$said" = "$(printf '1\n0\n2')" ] || fail "the kernel does not read the store, or shows it: $said"
+    ok image without FUSE
     box=$(hostctl sandbox create -o id)
     [ "$(hostctl sandbox exec "$box" -- echo inside)" = inside ] || fail "the sandbox ran no command"
     hostctl sandbox stop "$box"

@@ -18,6 +18,7 @@ STEPS = [
     "doctor",
     "function",
     "job",
+    "image without FUSE",
     "sandbox",
     "service restarted",
     "firewall restarted",
