@@ -16,6 +16,7 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
+import msgspec
 from msgspec.structs import replace
 
 from hostd.clock import Clock
@@ -25,7 +26,8 @@ from hostd.functions.explain import clock_time, span
 from hostd.functions.ports import Survivor
 from hostd.ids import ContainerId, HostId, is_guest
 from hostd.log import get_logger
-from hostd.model import AttemptOutcome
+from hostd.model import AttemptOutcome, OutputStatus
+from hostd.runtime.events import is_lost
 from hostd.runtime.patience import FENCE_S, GUEST_FENCE_S, OF_RELEASE_0_1, Patience
 from hostd.runtime.survivors import LONG_US, is_exclusive, streaming_methods
 from hostd.store.attempts import AttemptRow
@@ -557,3 +559,16 @@ class Attempts:
     def heard(self, host_id: HostId) -> None:
         """A host has told what it runs, or will never."""
         self._unrecorded.discard(host_id)
+
+
+def outcome_of(status: OutputStatus, fields: Sequence[bytes]) -> tuple[AttemptOutcome, str]:
+    """How an attempt has ended that its container answered."""
+    if status == "raised":
+        names, message = (bytes(each[:1_000]).decode(errors="replace") for each in fields[:2])
+        kind = names.partition("\0")[0]
+        return "failed", f"{kind}: {message}" if message else kind
+    if status != "failed":
+        return "succeeded", ""
+    if is_lost(status, fields):
+        return "lost", "it broke off with a connection to its container"
+    return "failed", str(msgspec.json.decode(fields[0]).get("detail", ""))

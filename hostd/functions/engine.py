@@ -25,7 +25,6 @@ from hostd.errors import (
     ContainerExitedError,
     DaemonStoppedError,
     Error,
-    FunctionTimeoutError,
     ResourceExhaustedError,
 )
 from hostd.functions import call_phases
@@ -33,9 +32,10 @@ from hostd.functions.adoption import Adoption, Unclaimed
 from hostd.functions.allocation import LAUNCHING, Advanced, BecameReady, Phase
 from hostd.functions.answers import Answers
 from hostd.functions.apps import Apps
-from hostd.functions.attempts import Attempts
+from hostd.functions.attempts import Attempts, outcome_of
 from hostd.functions.calls import Call, Cause, Input, InputPhase
 from hostd.functions.container import Container
+from hostd.functions.deadlines import KEPT_ANSWER_US, Deadlines, timeout_error
 from hostd.functions.dispatch import Pool
 from hostd.functions.explain import span
 from hostd.functions.failure_log import FailureLog
@@ -54,9 +54,8 @@ from hostd.model import (
     OutputStatus,
     RunnerInput,
 )
-from hostd.model.apps import JOB_MODULE
 from hostd.runtime.events import is_lost
-from hostd.runtime.job_spec import end_within_s, time_limit_error
+from hostd.runtime.job_spec import end_within_s
 from hostd.scheduler.loop import Allocator
 from hostd.scheduler.timers import Timers
 from hostd.store import History
@@ -65,8 +64,6 @@ log = get_logger(__name__)
 
 CANCEL_GRACE_S = scaled(5.0)
 """What cancelled code may take to end before its container is killed."""
-KEPT_ANSWER_US = 1_000_000
-"""For an answer that a host has kept to arrive, before its input counts as late."""
 STUCK_CHECK_S = 0.05
 """How often inputs that were sent ahead are looked at."""
 CONTAINERS_ENDED_MAX = 1_000
@@ -121,6 +118,7 @@ class Engine:
         self.attempts = Attempts(
             clock, find=self.answers.find_input, tell=self._tell, run_again=self._run_again
         )
+        self._deadlines = Deadlines(clock, timers, self.attempts, self._time_out)
         self.adoption = Adoption(
             launcher=launcher,
             fleet=self.fleet,
@@ -183,7 +181,7 @@ class Engine:
 
     def _watch_claimed(self, container: Container) -> None:
         if container.deadline_timer is None:
-            self._watch_deadline(container, KEPT_ANSWER_US)
+            self._deadlines.watch(container, KEPT_ANSWER_US)
 
     def _retired_pool(self, pool: Pool, function: FunctionDefinition) -> Pool:
         retired = Pool(function, pool.app_name, self._clock, pool.owner)
@@ -257,7 +255,7 @@ class Engine:
         if container.is_waiting:
             self.fleet.set_waiting(container, waits=False)
         if container.deadline_timer is None:
-            self._watch_deadline(container, pool.timeout_us)
+            self._deadlines.watch(container, pool.timeout_us)
         if len(container.in_flight) > 1 and pool.stuck_timer is None and pool.may_send_ahead:
             pool.stuck_timer = self._timers.call_later(STUCK_CHECK_S, partial(self._unstick, pool))
         call = entry.call
@@ -340,7 +338,7 @@ class Engine:
             call_phases.note_attempt(wanted, container, now_us, timings)
             self._failures.answered(container, wanted, status, fields)
         if is_recorded or status != "ok":
-            self._end_attempt(container, token, *_outcome(status, fields))
+            self._end_attempt(container, token, *outcome_of(status, fields))
         if container.children:
             self.nesting.answered(container, token)
         entry = pool.take_back(container, token, now_us)
@@ -544,50 +542,17 @@ class Engine:
 
     # --- inputs that take too long -------------------------------------------------------------
 
-    def _watch_deadline(self, container: Container, delay_us: int) -> None:
-        # One timer per container, not per input: it looks when it fires and is set again.
-        container.deadline_timer = self._timers.call_later(
-            delay_us / 1e6, partial(self._look_at_deadline, container)
-        )
-
-    def _look_at_deadline(self, container: Container) -> None:
-        container.deadline_timer = None
-        pool, now_us = container.pool, self._clock.monotonic_us()
-        first = next(container.wanted(), None)
-        if container.is_closed or not container.in_flight:
-            return
-        if first is None or not (pool.is_shared or first[0] == next(iter(container.in_flight))):
-            # It is cancelled and ends soon; the one behind it has its own time.
-            self._watch_deadline(container, min(pool.timeout_us, 1_000_000))
-            return
-        token, entry = first
-        begun_us = container.begun_us.get(token, container.head_us)
-        left_us = begun_us + pool.timeout_us - now_us
-        if left_us > 0:
-            self._watch_deadline(container, left_us)
-        elif self.attempts.is_silent(token):  # It may have ended in time.
-            self._watch_deadline(container, KEPT_ANSWER_US)
-        else:
-            self._time_out(container, entry)
-
     def _time_out(self, container: Container, entry: Input) -> None:
         pool = container.pool
-        limit = span(pool.timeout_us)
-        error = FunctionTimeoutError(
-            f"input {entry.index} of {pool.name} ran longer than timeout={limit}",
-            hint="raise timeout= of the function, or make its inputs smaller",
-            timeout_s=pool.timeout_us / 1e6,
-        )
-        if pool.function.spec.module == JOB_MODULE:
-            error = time_limit_error(pool.function.spec)
+        error = timeout_error(pool, entry)
         late = [entry]
         if pool.manner.batch_max:
             late = [each for _, each in container.wanted()]
         if pool.manner.inputs_max > 1:
             # The others go on; a container that does not let go of this one is ended later.
-            self._watch_deadline(container, 0)
+            self._deadlines.watch(container, 0)
         else:
-            self.fleet.drain(container, f"an input ran longer than {limit}")
+            self.fleet.drain(container, f"an input ran longer than {span(pool.timeout_us)}")
         for each in late:
             call_phases.note_attempt(each, container, self._clock.monotonic_us())
             self._failures.timed_out(container, each, error)
@@ -725,19 +690,6 @@ class Engine:
             for token, entry in container.in_flight.items()
         )
         assert running == waited_for, (running, waited_for)
-
-
-def _outcome(status: OutputStatus, fields: Sequence[bytes]) -> tuple[AttemptOutcome, str]:
-    """How an attempt has ended that its container answered."""
-    if status == "raised":
-        names, message = (bytes(each[:1_000]).decode(errors="replace") for each in fields[:2])
-        kind = names.partition("\0")[0]
-        return "failed", f"{kind}: {message}" if message else kind
-    if status != "failed":
-        return "succeeded", ""
-    if is_lost(status, fields):
-        return "lost", "it broke off with a connection to its container"
-    return "failed", str(msgspec.json.decode(fields[0]).get("detail", ""))
 
 
 def _handle(container: Container) -> ContainerHandle:
