@@ -2,7 +2,8 @@
 
 Needs root, and uvicorn (pip install uvicorn). Prints one JSON line: requests/s with 1 and 16 clients on kept
 connections, p50 in ms with 1, and what hostd adds to it. uvicorn runs in a process of its own on this host.
-With 16 clients it also gives the processor time that a request takes of each process.
+With 16 clients it also gives the processor time that a request takes of each process. The third way is
+uvicorn behind a reverse proxy of aiohttp that does nothing else: what a hop through Python costs on these cores.
 """
 
 from __future__ import annotations
@@ -44,6 +45,23 @@ async def site(scope, receive, send):
 @hostd.asgi_app()
 def serve():
     return site
+"""
+
+PROXY = """
+import asyncio, sys, aiohttp, uvloop
+from aiohttp import web
+
+async def main(port, origin):
+    async with aiohttp.ClientSession(f"http://127.0.0.1:{origin}") as session:
+        async def pass_on(request):
+            async with session.get(request.raw_path, headers=request.headers) as answer:
+                return web.Response(body=await answer.read(), status=answer.status)
+
+        loop = asyncio.get_running_loop()
+        server = await loop.create_server(web.Server(pass_on, access_log=None), "127.0.0.1", port)
+        await server.serve_forever()
+
+uvloop.run(main(*map(int, sys.argv[1:])))
 """
 
 
@@ -106,7 +124,7 @@ def main() -> None:
         sys.path.insert(0, directory)
         import bench_app
 
-        port = free_port()
+        port, front = free_port(), free_port()
         command = [sys.executable, "-m", "uvicorn", "--port", str(port), "--log-level", "warning",
                    "--lifespan", "off", "bench_app:site"]  # fmt: skip
         with DaemonProcess(
@@ -116,6 +134,7 @@ def main() -> None:
             environ = {**os.environ, "PYTHONPATH": sys.path[1]}
             with (
                 subprocess.Popen(command, cwd=directory, env=environ) as uvicorn,
+                subprocess.Popen([sys.executable, "-c", PROXY, str(front), str(port)]) as proxy,
                 bench_app.app.run(),
             ):
                 try:
@@ -123,10 +142,15 @@ def main() -> None:
                     asyncio.run(load(url, 1, 1))
                     ours = measure(url, daemon=daemon.process.pid, runner=runner_pid(daemon))
                     theirs = measure(f"http://127.0.0.1:{port}/", uvicorn=uvicorn.pid)
+                    behind = measure(
+                        f"http://127.0.0.1:{front}/", proxy=proxy.pid, uvicorn=uvicorn.pid
+                    )
                 finally:
                     uvicorn.terminate()
+                    proxy.terminate()
     added = round(ours["p50_ms"] - theirs["p50_ms"], 3)
-    both = {"hostd": ours, "uvicorn": theirs, "added_p50_ms": added}
+    both = {"hostd": ours, "uvicorn": theirs, "proxied": behind, "added_p50_ms": added}
+    both["proxied_ratio_16"] = round(behind["per_s_16"] / theirs["per_s_16"], 2)
     print(
         json.dumps(
             {"n": COUNT, **both, "ratio_16": round(ours["per_s_16"] / theirs["per_s_16"], 2)}

@@ -211,10 +211,12 @@ def check_images(config: Config) -> DoctorCheck:
             fix=extra,
         )
     slow = "of volumes, builds and images that are not all here " if found.hidden else ""
+    until = " until all of an image is here, then the kernel" if found.hidden else ""
+    reason = re.sub(r" \(\S*lowerdir=\S*\)", "", found.why)  # The trial's own paths tell nothing.
     return _say(
         "images",
         "info",
-        f"hostd-fs serves them (fuse): {found.why}",
+        f"hostd-fs serves them (fuse){until}: {reason}",
         why=f"files {slow}are opened more slowly than by the kernel alone",
         fix=f"{extra}, or use Linux 6.5 or newer; fs.mode = auto",
     )
