@@ -1,7 +1,7 @@
 """What clients saw, and whether one copy of everything could have answered them so.
 
 ``Event`` is one operation as its client saw it. ``why_no_order`` looks for an order of all operations on
-one object that fits their answers (Wing and Gong, "Testing and verifying concurrent objects", 1993, with
+one entry that fits their answers (Wing and Gong, "Testing and verifying concurrent objects", 1993, with
 the memory of Lowe, "Testing for linearizability", 2017). For queues that search grows with their
 length; ``why_no_queue`` decides by the four rules of Henzinger, Sezgin and Vafeiadis
 ("Aspect-oriented linearizability proofs", 2013), which are as strict.
@@ -9,8 +9,9 @@ length; ``why_no_queue`` decides by the four rules of Henzinger, Sezgin and Vafe
 
 from __future__ import annotations
 
+import contextlib
 import math
-from collections.abc import Callable, Hashable, Sequence
+from collections.abc import Hashable, Sequence
 from typing import Any
 
 import msgspec
@@ -40,12 +41,16 @@ class ImpossibleError(Exception):
     """The answer does not fit the state."""
 
 
-Step = Callable[[Any, Event], Hashable]
-"""The state after an event; raises ImpossibleError when its answer does not fit the state before."""
+_Used = tuple[int, ...]
+"""How many unanswered writes of each kind have happened."""
 
 
 def entry_step(state: Any, event: Event) -> Hashable:
-    """An entry of a dict, None when it is absent: get, put, add (only if absent) and pop."""
+    """An entry of a dict, None when it is absent: get, put, add (only if absent) and pop.
+
+    Raises:
+        ImpossibleError: the event's answer does not fit the state before it.
+    """
     match event.op:
         case "get":
             expected, after = state, state
@@ -64,54 +69,88 @@ def entry_step(state: Any, event: Event) -> Hashable:
     return after
 
 
-def why_no_order(events: Sequence[Event], step: Step, state: Hashable = None) -> str | None:
-    """The event that no order of these explains, or None when there is one."""
-    events = sorted(_that_matter(events), key=lambda event: event.start)
-    open_orders: list[tuple[int, int, Hashable]] = [(0, 0, state)]
+def why_no_order(events: Sequence[Event]) -> str | None:
+    """The event on an entry that no order of these explains, or None when there is one."""
+    answered = sorted((e for e in events if e.end is not None), key=lambda event: event.start)
+    unanswered = _Unanswered(events)
+    open_orders: list[tuple[int, int, Hashable, _Used]] = [(0, 0, None, unanswered.none_used)]
     seen = set(open_orders)
     furthest = 0
     while open_orders:
         # Events before ``first`` are in order, and those whose bit is set: bit 0 is ``first``.
-        first, done, state = open_orders.pop()
+        first, done, state, used = open_orders.pop()
+        if first == len(answered):
+            return None
         furthest = max(furthest, first)
         begun, bound = [], math.inf
-        for place in range(first, len(events)):
-            if events[place].start > bound:
+        for place in range(first, len(answered)):
+            if answered[place].start > bound:
                 break
             if not done >> (place - first) & 1:
                 begun.append(place)
-                bound = min(bound, events[place].until)
-        if bound == math.inf:
-            return None  # What is left has no answer: it need not have happened.
+                bound = min(bound, answered[place].until)
+        found = []
         for place in begun:
-            if events[place].start > bound:
+            if answered[place].start > bound:
                 continue  # Another one had ended before it began.
-            try:
-                after = step(state, events[place])
-            except ImpossibleError:
-                continue
             now_first, now_done = first, done | 1 << (place - first)
             while now_done & 1:
                 now_first, now_done = now_first + 1, now_done >> 1
-            order = (now_first, now_done, after)
+            ways = unanswered.ways(state, used, answered[place], bound)
+            found += [(now_first, now_done, *way) for way in ways]
+        # Last, and so tried first, are those that leave the most for later.
+        for order in sorted(found, key=lambda order: -sum(order[3])):
             if order not in seen:
                 seen.add(order)
                 open_orders.append(order)
-    return f"no order explains this or what was seen just after it: {events[furthest]}"
+    return f"no order explains this or what was seen just after it: {answered[furthest]}"
 
 
-def _that_matter(events: Sequence[Event]) -> list[Event]:
-    """Without writes that got no answer and that nobody saw: each would double the search."""
-    seen = {event.answer for event in events if event.end is not None}
-    # An ``add`` that found something does not say what.
-    is_any_seen = any(event.op == "add" and event.answer is False for event in events)
-    return [
-        event
-        for event in events
-        if event.end is not None
-        or (event.op in ("put", "add") and (is_any_seen or event.value in seen))
-        or event.op in ("pop", "take")
-    ]
+class _Unanswered:
+    """The writes to an entry that got no answer. An hour has hundreds, each doubling a search.
+
+    Having no end, one can be put off until an answer needs it. And those that do the same with
+    values that nobody saw are of one kind, of which only the number in use is remembered.
+    """
+
+    def __init__(self, events: Sequence[Event]) -> None:
+        seen = {event.answer for event in events if event.end is not None}
+        kinds: dict[Hashable, list[Event]] = {}
+        for event in sorted(events, key=lambda event: event.start):
+            if event.end is None and event.op != "get":
+                kind = (event.op, event.value) if event.value in seen else event.op
+                kinds.setdefault(kind, []).append(event)
+        self._kinds = list(kinds.values())
+        self.none_used = (0,) * len(kinds)
+
+    def ways(
+        self, state: Hashable, used: _Used, event: Event, bound: float
+    ) -> list[tuple[Hashable, _Used]]:
+        """The states after an answered event, with the writes begun by ``bound`` that it needs."""
+        if ways := _after(event, [(state, used)]):
+            return ways
+        starts = self._writes(state, used, bound)
+        # More than a ``pop`` and an ``add`` leave nothing that fewer do not.
+        for emptied in [each for each in starts if each[0] is None]:
+            starts += self._writes(*emptied, bound)
+        return _after(event, starts)
+
+    def _writes(self, state: Hashable, used: _Used, bound: float) -> list[tuple[Hashable, _Used]]:
+        """What one more of each kind changes."""
+        found = []
+        for at, (kind, count) in enumerate(zip(self._kinds, used, strict=True)):
+            is_there = count < len(kind) and kind[count].start <= bound
+            if is_there and (after := entry_step(state, kind[count])) != state:
+                found.append((after, (*used[:at], count + 1, *used[at + 1 :])))
+        return found
+
+
+def _after(event: Event, starts: list[tuple[Hashable, _Used]]) -> list[tuple[Hashable, _Used]]:
+    found = []
+    for state, used in starts:
+        with contextlib.suppress(ImpossibleError):
+            found.append((entry_step(state, event), used))
+    return found
 
 
 def why_no_queue(events: Sequence[Event]) -> str | None:

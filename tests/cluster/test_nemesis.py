@@ -16,7 +16,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from tests.cluster.history import Event, entry_step, why_no_order, why_no_queue
+from tests.cluster.history import Event, why_no_order, why_no_queue
 from tests.cluster.lab import Lab, wait_for
 from tests.cluster.nemesis import Nemesis, settle
 from tests.daemon_process import ROOT
@@ -150,7 +150,7 @@ def wrong_answers(events: Sequence[Event]) -> Iterator[str]:
         if event.subject in ("dict", "lease", "deploy"):
             by_key[event.subject, event.key].append(event)
     for key, all_ in by_key.items():
-        if why := why_no_order(all_, entry_step):
+        if why := why_no_order(all_):
             yield f"{key}: {why}"
     if why := why_no_queue([event for event in events if event.subject == "queue"]):
         yield why

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import contextlib
 import itertools
+import math
 import random
 
 import pytest
 
-from tests.cluster.history import Event, entry_step, why_no_order, why_no_queue
+from tests.cluster.history import Event, ImpossibleError, entry_step, why_no_order, why_no_queue
 
 
 def event(op, start, end, *, value=None, answer=None):
@@ -31,12 +33,60 @@ def event(op, start, end, *, value=None, answer=None):
 )
 def test_an_entry_of_a_dict(events, is_possible):
     history = [event(op, start, end, value=v, answer=a) for op, start, end, v, a in events]
-    assert (why_no_order(history, entry_step) is None) == is_possible
+    assert (why_no_order(history) is None) == is_possible
+
+
+def has_order(left, step, state):
+    """By trying every one."""
+    bound = min((each.until for each in left), default=math.inf)
+    if bound == math.inf:
+        return True
+    for each in left:
+        with contextlib.suppress(ImpossibleError):
+            others = [other for other in left if other is not each]
+            if each.start <= bound and has_order(others, step, step(state, each)):
+                return True
+    return False
+
+
+def test_putting_off_unanswered_writes_loses_no_order_and_adds_none():
+    chance = random.Random(5)
+    verdicts = []
+    for _ in range(1_500):
+        history = []
+        for value in "abcdefg":
+            op, start = chance.choice(("get", "put", "add", "add", "pop")), chance.uniform(0, 20)
+            written = value if op in ("put", "add") else None
+            if op != "get" and chance.random() < 0.6:
+                history.append(event(op, start, None, value=written))
+                continue
+            known = [None, *(each.value for each in history)]
+            answer = chance.choice({"put": [None], "add": [True, False]}.get(op, known))
+            end = start + chance.uniform(0, 6)
+            history.append(event(op, start, end, value=written, answer=answer))
+        verdicts.append(why_no_order(history) is None)
+        assert verdicts[-1] == has_order(history, entry_step, None), history
+    assert 300 < sum(verdicts) < 1_200
+
+
+@pytest.mark.parametrize("has_two_holders", [False, True])
+def test_a_lease_with_hundreds_of_unanswered_writes_is_judged(has_two_holders):
+    history = []
+    for turn in range(200):
+        at = 10 * turn
+        history += [
+            event("add", at, None, value=f"lost {turn}"),
+            event("add", at + 1, at + 2, value=f"{turn}", answer=True),
+            event("add", at + 3, at + 4, value=f"late {turn}", answer=False),
+            event("pop", at + 5, None),
+            event("pop", at + 6, at + 7, answer=""),
+        ]
+    if has_two_holders:
+        history += [event("add", at, at + 1, value=f"x{at}", answer=True) for at in (5000, 5002)]
+    assert (why_no_order(history) is None) != has_two_holders
 
 
 def queue_step(state, event):
-    from tests.cluster.history import ImpossibleError
-
     if event.op == "put":
         return (*state, event.value)
     if event.end is not None and event.answer != (state[0] if state else None):
@@ -59,6 +109,6 @@ def test_the_rules_for_queues_say_what_a_search_says():
             else:
                 history.append(event("take", start, end, answer=chance.choice([None, 0, 1, 2])))
         verdict = why_no_queue(history) is None
-        assert verdict == (why_no_order(history, queue_step, ()) is None), history
+        assert verdict == has_order(history, queue_step, ()), history
         verdicts.append(verdict)
     assert 10 < sum(verdicts) < 190
