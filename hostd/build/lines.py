@@ -64,8 +64,7 @@ class Lines:
         except UnicodeEncodeError as error:
             line = text.count("\n", 0, error.start) + 1
             raise problem("a character that UTF-8 does not have", line=line, column=1) from error
-        normal = text.removeprefix("\ufeff").replace("\r\n", "\n")
-        self._lines = normal.split("\n")
+        self._lines = [line.rstrip("\r") for line in text.removeprefix("\ufeff").split("\n")]
         self._at = 0
         self.escape = "\\"
         self._read_directives()

@@ -97,6 +97,11 @@ def test_dockerfile():
     assert outcomes(damaged(DOCKERFILE), read, DockerfileError) == {True, False}
 
 
+@pytest.mark.parametrize("end", ["\r", "\r\n", "\r\r\n"])
+def test_carriage_returns_at_the_end_of_a_line_are_no_part_of_it(end):
+    assert parse(f"FROM python{end}") == parse("FROM python\n")
+
+
 def archive() -> bytes:
     packed = io.BytesIO()
     with tarfile.open(fileobj=packed, mode="w", format=tarfile.PAX_FORMAT) as tar:
