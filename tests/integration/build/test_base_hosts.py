@@ -58,6 +58,7 @@ def main():
 
 
 @pytest.mark.timeout(600)
+@pytest.mark.long
 def test_host_with_ubuntus_sources_and_no_bundle_runs_the_main_job_and_an_apt_step(tmp_path):
     etc_apt = tmp_path / "apt"
     shutil.copytree("/etc/apt/apt.conf.d", etc_apt / "apt.conf.d")

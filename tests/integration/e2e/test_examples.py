@@ -58,6 +58,7 @@ def test_it_prints_what_it_says(daemon, name):
     check(daemon.hostctl("run", f"examples/{name}", cwd=ROOT, timeout_s=DEADLINE_S), PRINTS[name])
 
 
+@pytest.mark.long
 def test_training_goes_on_after_its_last_checkpoint(daemon):
     command = ["run", "examples/training.py", "--run", uuid.uuid4().hex]
     done = daemon.hostctl(*command, cwd=ROOT, timeout_s=DEADLINE_S)
