@@ -149,6 +149,7 @@ class CAS:
         name = digest(blake3(data).hexdigest())
         if not self.is_verified(name):
             with storage_errors():
+                self.check_room(len(data))
                 stamp = self._put(name, data, sync=sync)
             self._stamps.record([(_key(name), stamp)], persist=sync)
         return name
@@ -160,12 +161,12 @@ class CAS:
             StorageFullError: no space is left.
         """
         with storage_errors():
+            self.check_room(sum(map(len, blobs.values())))
             stamps = [(_key(d), self._put(d, data, sync=False)) for d, data in blobs.items()]
         self._stamps.record(stamps, persist=False)
 
     def _put(self, name: Digest, data: bytes, *, sync: bool) -> bytes:
         """Write what was hashed; the file's stamp. An archive has a hundred thousand of these."""
-        self.check_room(len(data))
         path = self._scratch.name()
         fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, BLOB_MODE)
         try:
