@@ -42,6 +42,10 @@ GRACE_S = 2.0
 TURN_S = 0.05
 CROWD, HANDSHAKE_S = 64, 0.025
 """An address with so many strangers' connections gets a TLS handshake only this often."""
+STALLED_S, STALLED_HANDSHAKE_S, STALLED_FOR_S = 1.0, 1.0, 60.0
+"""With a crowd of requests unfinished for so long, only this often, for so long or until none waits.
+
+A handshake holds the event loop for some milliseconds, which all other clients feel."""
 WAITING_MAX = 4_096
 CONNECTIONS_MAX = 16_384
 REQUESTS_PER_S, REQUESTS_AT_ONCE = 500, 5_000
@@ -180,6 +184,12 @@ class _Visit(asyncio.Protocol):
         return now_s - self._moved_s > (self.patience_s or (STALL_S if self.is_busy else IDLE_S))
 
 
+class _Turns(asyncio.Lock):
+    """The line of one address's newcomers."""
+
+    slow_until_s = 0.0
+
+
 class Listener:
     """Serves an aiohttp server on a TCP port. Use it from the event loop."""
 
@@ -194,7 +204,7 @@ class Listener:
         """Those that have a socket and nothing else yet."""
         self._strangers: dict[str, dict[_Visit, None]] = {}
         self._used = self._dropped = 0
-        self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        self._turns: WeakValueDictionary[str, _Turns] = WeakValueDictionary()
         self._pace = Pace(per_s=REQUESTS_PER_S, at_once=REQUESTS_AT_ONCE)
         self._tasks: set[asyncio.Task[None]] = set()
         self._timer: asyncio.TimerHandle | None = None
@@ -285,13 +295,22 @@ class Listener:
     def _is_crowded(self, source: str) -> bool:
         return self._context is not None and len(self._strangers.get(source, ())) >= CROWD
 
+    def _pause_s(self, source: str, turns: _Turns) -> float:
+        """Before the next TLS handshake of an address."""
+        now_s, is_crowded = asyncio.get_running_loop().time(), self._is_crowded(source)
+        crowd = self._strangers[source] if is_crowded else ()
+        if sum(not each.is_idle and now_s - each.since_s > STALLED_S for each in crowd) >= CROWD:
+            turns.slow_until_s = now_s + STALLED_FOR_S
+        return STALLED_HANDSHAKE_S if now_s < turns.slow_until_s else HANDSHAKE_S * is_crowded
+
     async def _make_room(self, source: str) -> None:
         has_room = self._used + self._base <= BUDGET_BYTES
         if has_room and source not in self._turns and not self._is_crowded(source):
             return
-        async with self._turns.setdefault(source, asyncio.Lock()):
-            if self._is_crowded(source):
-                await asyncio.sleep(HANDSHAKE_S)
+        turns = self._turns.setdefault(source, _Turns())
+        async with turns:
+            if pause_s := self._pause_s(source, turns):
+                await asyncio.sleep(pause_s)
             while self._used + self._base > BUDGET_BYTES:
                 if (victim := self._victim_for(source)) is not None:
                     self._evict(victim)

@@ -155,9 +155,17 @@ async def test_a_crowd_makes_room_for_others_and_never_ends_a_users_request(port
         assert await answered(reader) == b"0\n"
 
 
-async def test_the_handshakes_of_a_crowd_wait_and_those_of_others_do_not(port, monkeypatch):
-    monkeypatch.setattr(listener, "CROWD", 2)
-    monkeypatch.setattr(listener, "HANDSHAKE_S", 3_600)
+@pytest.mark.parametrize(
+    "limits",
+    [
+        {"HANDSHAKE_S": 3_600},
+        {"HANDSHAKE_S": 0, "STALLED_S": -1, "STALLED_HANDSHAKE_S": 3_600},
+    ],
+    ids=["many", "stalled"],
+)
+async def test_the_handshakes_of_a_crowd_wait_and_those_of_others_do_not(port, monkeypatch, limits):
+    for name, value in {"CROWD": 2, **limits}.items():
+        monkeypatch.setattr(listener, name, value)
     port.listener._context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     strangers, record_begun = port.listener._strangers, b"\x16"
     for _ in range(4):
