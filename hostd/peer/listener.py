@@ -43,7 +43,7 @@ TURN_S = 0.05
 CROWD, HANDSHAKE_S = 64, 0.025
 """An address with so many strangers' connections gets a TLS handshake only this often."""
 STALLED_S, STALLED_HANDSHAKE_S, STALLED_FOR_S = 1.0, 1.0, 60.0
-"""With a crowd of requests unfinished for so long, only this often, for so long or until none waits.
+"""If their requests are unfinished for so long: this often, for so long or until none waits.
 
 A handshake holds the event loop for some milliseconds, which all other clients feel."""
 WAITING_MAX = 4_096
