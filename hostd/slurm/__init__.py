@@ -1,7 +1,7 @@
 """Slurm's commands on hostd's queue, and the supervisor that runs in their jobs (DESIGN.md).
 
 Standard library only, Python 3.9 and later. Tools call these commands in loops, so each imports
-little: not ``typing``, and ``socket`` only where tasks are started.
+little: not ``typing``, ``json`` or ``socket``.
 """
 
 from __future__ import annotations

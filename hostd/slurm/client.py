@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import _socket
-import json
 import os
 import time
 
 from hostd.slurm import JOB_DIRECTORY, CommandError
+from hostd.slurm.quick_json import dumps, loads
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -43,7 +43,7 @@ class Client:
 
     def post(self, path: str, body: Record | None = None, *, may_repeat: bool = True) -> Record:
         """Ask for a change. ``may_repeat``: it does no harm to ask twice."""
-        return self._ask("POST", path, json.dumps(body or {}).encode(), may_repeat=may_repeat)
+        return self._ask("POST", path, dumps(body or {}).encode(), may_repeat=may_repeat)
 
     def _ask(self, method: str, path: str, body: bytes, *, may_repeat: bool) -> Record:
         if os.path.isdir(JOB_DIRECTORY) and not os.path.isdir(os.path.dirname(self._path)):
@@ -73,7 +73,7 @@ class Client:
 def _answer(data: bytes) -> Record:
     head, _, body = data.partition(b"\r\n\r\n")
     try:
-        status, record = int(head.split(None, 2)[1]), dict(json.loads(body))
+        status, record = int(head.split(None, 2)[1]), dict(loads(body))
     except (IndexError, ValueError):
         if head[9:10] == b"4":
             raise CommandError(f"hostd refuses the request: {body[:200]!r}") from None

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import json
 import re
 
 from hostd.slurm import CommandError
 from hostd.slurm.arguments import USAGE_STATUS, Options
 from hostd.slurm.notation import hosts_of, mebibytes_of, minutes_of
+from hostd.slurm.quick_json import dumps
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -93,8 +93,10 @@ def merged(*sources: list[tuple[str, str]]) -> Options:
 
 def gpus_of(options: Options, name: str) -> tuple[str, int]:
     """Type and number that ``--gres`` or one of the ``--gpus`` options gives."""
-    text = options.get(name, "0")
-    if name == "gres" and name in options:
+    if name not in options:
+        return "", 0
+    text = options[name]
+    if name == "gres":
         if not re.fullmatch(r"none|(gres[:/])?gpu(:[^,]+)?", text, re.IGNORECASE):
             raise CommandError(f"--gres={text} is not supported by hostd", hint="gpu[:TYPE][:N] is")
         text = "0" if text.lower() == "none" else text.lower().partition("gpu")[2][1:] or "1"
@@ -188,7 +190,7 @@ def job_of(options: Options, name: str, launch: Record) -> tuple[Record, list[st
                 option, f"a job may have {most:,} at most, and this one asks for {count:,}"
             )
     for option, text in options.items():
-        if option not in ("wrap", "export") and re.search("[\ud800-\udfff]", text):
+        if option not in ("wrap", "export") and text.encode(errors="replace").decode() != text:
             raise invalid(option, "it is not UTF-8")
     notify, warnings = _notify(options)
     given = (*_VARIABLES, "ntasks-per-node", "ntasks-per-gpu")
@@ -202,7 +204,7 @@ def job_of(options: Options, name: str, launch: Record) -> tuple[Record, list[st
         "gpus_per_task": gpus_of(options, "gpus-per-task")[1],
         "is_exclusive": "exclusive" in options,
         "requeues": [key for key, _ in options.pairs if "requeue" in key][-1:] != ["no-requeue"],
-        "launch": json.dumps({**launch, "variables": {**variables, **size.variables}}),
+        "launch": dumps({**launch, "variables": {**variables, **size.variables}}),
     }
     nice = 100 if options.get("nice") == "" else options.number("nice", -1_000_000)
     job = {
@@ -245,7 +247,9 @@ def _notify(options: Options) -> tuple[list[str], list[str]]:
 
 def exported(options: Options, environ: dict[str, str]) -> dict[str, str]:
     """The variables that ``--export`` chooses."""
-    parts = re.findall(r"""(?:"[^"]*"|'[^']*'|[^,])+""", options.get("export", "ALL"))
+    if "export" not in options:
+        return dict(environ)
+    parts = re.findall(r"""(?:"[^"]*"|'[^']*'|[^,])+""", options["export"])
     is_all = any(part.upper() == "ALL" for part in parts)
     always = ("HOME", "USER", "LOGNAME", "SHELL")
     found = {key: value for key, value in environ.items() if is_all or key in always}

@@ -6,11 +6,10 @@ encrypted. A supervisor listens on the first free one of some ports that follow 
 
 from __future__ import annotations
 
+import _socket
 import contextlib
 import errno
-import json
 import os
-import socket
 import threading
 import time
 
@@ -19,9 +18,12 @@ from _blake2 import blake2b
 from _operator import _compare_digest
 
 from hostd.slurm import CommandError
+from hostd.slurm.quick_json import dumps, loads
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    import socket
+
     from hostd.slurm.client import Record
 
 PORTS = range(61_000, 65_536)
@@ -51,9 +53,9 @@ def _ports(node_key: bytes) -> list[int]:
 class Link:
     """Messages are a record and bytes. Any thread may send, and one receives."""
 
-    def __init__(self, connection: socket.socket, key: str, rank: int, *, is_server: bool) -> None:
+    def __init__(self, connection: _socket.socket, key: str, rank: int, *, is_server: bool) -> None:
         """Greets the other end; OSError, and the connection is closed, if it lacks the key."""
-        self._socket, self._file = connection, connection.makefile("rb")
+        self._socket = connection
         self._sending = threading.Lock()
         self._sent = self._received = 0
         try:
@@ -63,10 +65,10 @@ class Link:
             self.close()
             raise
         connection.settimeout(None)
-        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        connection.setsockopt(_socket.IPPROTO_TCP, _socket.TCP_NODELAY, 1)
+        connection.setsockopt(_socket.SOL_SOCKET, _socket.SO_KEEPALIVE, 1)
         for name, value in KEEPALIVE.items():
-            connection.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+            connection.setsockopt(_socket.IPPROTO_TCP, getattr(_socket, name), value)
 
     def _greet(self, key: bytes, is_server: bool) -> tuple[bytes, bytes]:
         """The server speaks first, so a program that has the port by chance is sent nothing."""
@@ -83,9 +85,13 @@ class Link:
         return _tag(key, sides[0], own, theirs), _tag(key, sides[1], theirs, own)
 
     def _read(self, count: int) -> bytes:
-        if len(data := self._file.read(count)) < count:
-            raise ConnectionError("the connection has ended")
-        return data
+        pieces = []
+        while count:
+            if not (piece := self._socket.recv(count)):
+                raise ConnectionError("the connection has ended")
+            pieces.append(piece)
+            count -= len(piece)
+        return b"".join(pieces)
 
     def _check(self, tag: bytes) -> None:
         if not _compare_digest(self._read(TAG_BYTES), tag):
@@ -93,7 +99,7 @@ class Link:
 
     def send(self, record: Record, data: bytes = b"") -> None:
         """Blocks while the other end does not read; a lost one shows in ``receive``."""
-        body = json.dumps(record).encode() + b"\n" + data
+        body = dumps(record).encode() + b"\n" + data
         with self._sending, contextlib.suppress(OSError):
             self._sent += 1
             tag = _tag(self._send_key, self._sent.to_bytes(8, "big"), body)
@@ -105,16 +111,17 @@ class Link:
         self._received += 1
         self._check(_tag(self._receive_key, self._received.to_bytes(8, "big"), body))
         head, _, data = body.partition(b"\n")
-        return json.loads(head), data
+        return loads(head), data
 
     def close(self) -> None:
         """Not while another thread receives."""
-        self._file.close()
         self._socket.close()
 
 
 def listen(address: str, key: str, rank: int) -> socket.socket:
     """The supervisor's socket."""
+    import socket
+
     for port in _ports(_node_key(key, rank)):
         try:
             return socket.create_server((address, port), backlog=256)
@@ -130,10 +137,13 @@ def connect(job: Record, rank: int) -> Link:
     deadline_s, why = time.monotonic() + CONNECT_PATIENCE_S, ""
     while time.monotonic() < deadline_s:
         for port in _ports(_node_key(job["key"], rank)):
+            connection = _socket.socket()
             try:
-                connection = socket.create_connection((address.encode(), port), 5)
+                connection.settimeout(5)
+                connection.connect((address.encode(), port))
                 return Link(connection, job["key"], rank, is_server=False)
             except OSError as error:
+                connection.close()
                 why = error.strerror or str(error)
         time.sleep(0.02)
     raise CommandError(

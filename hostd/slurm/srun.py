@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import sys
 
@@ -12,6 +11,7 @@ from hostd.slurm.arguments import USAGE_STATUS, Table
 from hostd.slurm.job_options import FILES, SHARED, exported, gpus_of, invalid, merged, nodes_of
 from hostd.slurm.notation import hosts_of
 from hostd.slurm.process import own_environment
+from hostd.slurm.quick_json import loads
 from hostd.slurm.step import Step
 
 TYPE_CHECKING = False
@@ -67,7 +67,7 @@ def _running(client: Client, job_id: str) -> Record:
     """With its key and nodes. In the job itself no daemon is asked, so none need run."""
     try:
         with open(f"{JOB_DIRECTORY}/job.json", "rb") as file:
-            own: Record = json.load(file)
+            own: Record = loads(file.read())
         if own["variables"]["SLURM_JOB_ID"] == job_id:
             return own
     except FileNotFoundError:
