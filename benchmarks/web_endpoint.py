@@ -26,7 +26,9 @@ sys.path.insert(0, str(Path(__file__).parent.parent))
 
 from tests.daemon_process import DaemonProcess, shared_data_dir
 
-COUNT = int(sys.argv[1]) if len(sys.argv) > 1 else 2_000
+COUNT = int(sys.argv[1]) if len(sys.argv) > 1 else 500
+ROUNDS = 9
+"""The ways take turns; each is shown by its round with the median rate."""
 MODULE = """
 import hostd
 
@@ -140,14 +142,23 @@ def main() -> None:
                 try:
                     url = bench_app.serve.get_web_url()
                     asyncio.run(load(url, 1, 1))
-                    ours = measure(url, daemon=daemon.process.pid, runner=runner_pid(daemon))
-                    theirs = measure(f"http://127.0.0.1:{port}/", uvicorn=uvicorn.pid)
-                    behind = measure(
-                        f"http://127.0.0.1:{front}/", proxy=proxy.pid, uvicorn=uvicorn.pid
-                    )
+                    rounds = [
+                        (
+                            measure(url, daemon=daemon.process.pid, runner=runner_pid(daemon)),
+                            measure(f"http://127.0.0.1:{port}/", uvicorn=uvicorn.pid),
+                            measure(
+                                f"http://127.0.0.1:{front}/", proxy=proxy.pid, uvicorn=uvicorn.pid
+                            ),
+                        )
+                        for _ in range(ROUNDS)
+                    ]
                 finally:
                     uvicorn.terminate()
                     proxy.terminate()
+    ours, theirs, behind = (
+        sorted(way, key=lambda each: each["per_s_16"])[ROUNDS // 2]
+        for way in zip(*rounds, strict=True)
+    )
     added = round(ours["p50_ms"] - theirs["p50_ms"], 3)
     both = {"hostd": ours, "uvicorn": theirs, "proxied": behind, "added_p50_ms": added}
     both["proxied_ratio_16"] = round(behind["per_s_16"] / theirs["per_s_16"], 2)
