@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from collections import deque
 from collections.abc import Iterator
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import BinaryIO
 
@@ -20,7 +20,6 @@ from hostd.memory import PIECE_BYTES
 _FRAME_HEADER_BYTES_MAX = 18
 _PIECES_AHEAD = 16
 """Of about 1 MiB each."""
-_PIECES_PER_SYNC = 48
 _LEVEL = 6
 _WINDOW_LOG = 27
 """128 MiB, the most that zstd reads without being told to. gcc's compilers are nearly alike."""
@@ -72,12 +71,8 @@ def read(path: Path, cas: CAS) -> Tree:
         StorageFullError: no space is left.
     """
     try:
-        with (
-            path.open("rb") as file,
-            ThreadPoolExecutor(1) as reader,
-            ThreadPoolExecutor(1) as disk,
-        ):
-            found = unpack(_syncing(_decompressed(file, reader), cas, disk), cas)
+        with path.open("rb") as file, ThreadPoolExecutor(1) as reader:
+            found = unpack(_decompressed(file, reader), cas)
     except (OSError, zstandard.ZstdError, InvalidError) as error:
         raise _unreadable(path, error) from error
     cas.sync()
@@ -100,16 +95,3 @@ def _decompressed(file: BinaryIO, thread: ThreadPoolExecutor) -> Iterator[bytes]
     while (piece := ahead.popleft().result()) is not None:
         ahead.append(thread.submit(more))
         yield piece
-
-
-def _syncing(pieces: Iterator[bytes], cas: CAS, thread: ThreadPoolExecutor) -> Iterator[bytes]:
-    """The pieces; meanwhile a thread has the disk write, so that little is left for the end."""
-    syncing: Future[None] | None = None
-    for number, piece in enumerate(pieces, 1):
-        if number % _PIECES_PER_SYNC == 0 and (syncing is None or syncing.done()):
-            if syncing is not None:
-                syncing.result()
-            syncing = thread.submit(cas.sync)
-        yield piece
-    if syncing is not None:
-        syncing.result()

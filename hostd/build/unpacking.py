@@ -20,10 +20,10 @@ from hostd.build import tar
 from hostd.build.compression import Pieces, decompressed
 from hostd.errors import InvalidError
 from hostd.fs import CAS, Node, Tree, directory, place, whiteout
-from hostd.fs.behind import WriteBehind
+from hostd.fs.behind import BLOB_BYTES_MAX, WriteBehind
 from hostd.fs.erofs_format import INLINE_MAX
 
-SMALL_MAX = 1 << 20
+SMALL_MAX = BLOB_BYTES_MAX
 """Up to this size a file is read whole."""
 NAME_BYTES_MAX = 255
 DEPTH_MAX = 255

@@ -1,28 +1,44 @@
 """Write small blobs behind the back of whoever makes them.
 
-Half of the time of an archive's small file goes into making, filling and renaming a file, where the
-kernel works and Python waits. Two threads do that here, while the caller reads on: an archive then
-takes 0.5 times as long (measured on two cores). What is under way is bounded.
+Half of the time of an archive's small file goes into making, filling and renaming a file. A process
+does that here (``behind_program.py``) while the caller reads on; a thread would wait for the
+interpreter's lock after each system call. The bytes go through a ring of shared memory, which
+bounds what is under way. Fewer blobs than fill one group need no process.
 """
 
 from __future__ import annotations
 
+import marshal
+import mmap
+import os
+import socket
+import subprocess
+import sys
 from collections import deque
 from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import ExitStack, suppress
 from types import TracebackType
 from typing import Final, Self
 
 from blake3 import blake3
 
+from hostd.errors import Error
+from hostd.fs import behind_program
+from hostd.fs.behind_program import MESSAGE_BYTES_MAX, Group, Written, write_group
 from hostd.fs.cas import CAS
+from hostd.fs.durable import storage_errors
+from hostd.fs.stamps import STAMP
 from hostd.ids import Digest, digest
 
-THREADS: Final = 2
+BLOB_BYTES_MAX: Final = 1 << 20
 GROUP_BLOBS: Final = 64
-"""Handed over at once: each hand-over costs as much as two blobs."""
 GROUP_BYTES: Final = 1 << 20
-GROUPS_MAX: Final = 8
-"""Under way: the caller waits for the first of them when there are more."""
+"""A group is handed over when it has so many blobs, or bytes."""
+SLOTS: Final = 6
+SLOT_BYTES: Final = GROUP_BYTES + BLOB_BYTES_MAX
+GROUPS_PER_SYNC: Final = 32
+"""The disk writes meanwhile, so that little is left for the caller's sync."""
+GROUP_TIMEOUT_S: Final = 600.0
 
 
 class WriteBehind:
@@ -34,10 +50,24 @@ class WriteBehind:
 
     def __init__(self, cas: CAS) -> None:
         self._cas = cas
-        self._group: dict[Digest, bytes] = {}
-        self._group_bytes = 0
-        self._under_way: deque[Future[None]] = deque()
-        self._threads = ThreadPoolExecutor(THREADS, "hostd-blobs")
+        self._scratch = cas.scratch_name()
+        self._group: Group = []
+        self._begin = self._end = 0
+        """Of the group in the memory."""
+        self._under_way: deque[Group] = deque()
+        self._pending: set[Digest] = set()
+        self._link: socket.socket | None = None
+        self._unsynced = 0
+        """Groups."""
+        self._syncing: Future[None] | None = None
+        with ExitStack() as stack:
+            self._disk = stack.enter_context(ThreadPoolExecutor(1, "hostd-sync"))
+            stack.callback(self._remove_unfinished)
+            self._memory_fd = os.memfd_create("hostd-blobs")
+            stack.callback(os.close, self._memory_fd)
+            os.ftruncate(self._memory_fd, SLOTS * SLOT_BYTES)
+            self._memory = stack.enter_context(mmap.mmap(self._memory_fd, 0))
+            self._stack = stack.pop_all()
 
     def __enter__(self) -> Self:
         return self
@@ -48,32 +78,95 @@ class WriteBehind:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        try:
+        with self._stack, storage_errors():
             if error is None:
-                self._hand_over()
-                self._wait(0)
-        finally:
-            self._threads.shutdown(cancel_futures=True)
+                self._finish()
 
     def put(self, data: bytes) -> Digest:
-        """The digest of content that will be stored.
+        """The digest of content that will be stored, of at most ``BLOB_BYTES_MAX``.
 
         Raises:
             StorageFullError: there was no space for earlier content.
         """
-        name = digest(blake3(data).hexdigest())
-        if name not in self._group and not self._cas.is_verified(name):
-            self._group[name] = data
-            self._group_bytes += len(data)
-            if len(self._group) >= GROUP_BLOBS or self._group_bytes >= GROUP_BYTES:
-                self._hand_over()
-                self._wait(GROUPS_MAX)
+        assert len(data) <= BLOB_BYTES_MAX
+        text = blake3(data).hexdigest()
+        name = digest(text)
+        if name not in self._pending and not self._cas.is_verified(name):
+            begin, self._end = self._end, self._end + len(data)
+            self._memory[begin : self._end] = data
+            self._group.append((text, begin, self._end))
+            self._pending.add(name)
+            if len(self._group) >= GROUP_BLOBS or self._end - self._begin >= GROUP_BYTES:
+                with storage_errors():
+                    self._hand_over()
         return name
 
+    def _finish(self) -> None:
+        """The last group is written here."""
+        self._wait(0)
+        if self._group:
+            self._cas.check_room(self._end - self._begin)
+            with memoryview(self._memory) as memory:
+                written = write_group(memory, self._group, str(self._cas.objects), self._scratch)
+            self._note(self._group, written)
+        self._wait_for_disk()
+
     def _hand_over(self) -> None:
-        group, self._group, self._group_bytes = self._group, {}, 0
-        self._under_way.append(self._threads.submit(self._cas.put_hashed, group))
+        self._cas.check_room(self._end - self._begin)
+        self._link = self._link or self._start()
+        with suppress(ConnectionError):  # ``_wait`` tells of it.
+            self._link.send(marshal.dumps(self._group))
+        self._under_way.append(self._group)
+        self._group = []
+        self._begin = self._end = (self._begin + SLOT_BYTES) % len(self._memory)
+        self._wait(SLOTS - 1)
+        self._unsynced += 1
+        if self._unsynced >= GROUPS_PER_SYNC and (self._syncing is None or self._syncing.done()):
+            self._wait_for_disk()
+            self._syncing, self._unsynced = self._disk.submit(self._cas.sync), 0
+
+    def _wait_for_disk(self) -> None:
+        """The kernel tells of a failed write once, so no sync's error may be dropped."""
+        if self._syncing is not None:
+            self._syncing.result()
+
+    def _start(self) -> socket.socket:
+        ours, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
+        self._stack.enter_context(ours).settimeout(GROUP_TIMEOUT_S)
+        arguments = (str(self._memory_fd), str(self._cas.objects), self._scratch)
+        with theirs:
+            process = subprocess.Popen(
+                [sys.executable, "-I", "-S", behind_program.__file__, *arguments],
+                stdin=theirs.fileno(),
+                pass_fds=[self._memory_fd],
+                process_group=0,  # Ctrl-C is for the daemon.
+            )
+        self._stack.callback(process.wait, GROUP_TIMEOUT_S)
+        self._stack.callback(process.kill)
+        return ours
 
     def _wait(self, left: int) -> None:
-        while len(self._under_way) > left:
-            self._under_way.popleft().result()
+        """Until at most so many groups are under way."""
+        while self._link is not None and len(self._under_way) > left:
+            try:
+                answer = marshal.loads(self._link.recv(MESSAGE_BYTES_MAX))
+            except (EOFError, ConnectionError, TimeoutError):
+                raise Error(
+                    "the process that stores an archive's files has ended, or hangs",
+                    hint="try again; dmesg on the host tells of a lack of memory or a bad disk",
+                ) from None
+            if isinstance(answer, int):
+                raise OSError(answer, os.strerror(answer), self._scratch)
+            self._note(self._under_way.popleft(), answer)
+
+    def _note(self, group: Group, written: Written) -> None:
+        keys = (bytes.fromhex(text) for text, _, _ in group)
+        self._cas.record(
+            zip(keys, (STAMP.pack(*each) for each in written), strict=True), persist=False
+        )
+        self._cas.count_written(len(group), sum(size for _, size, _, _ in written))
+        self._pending.difference_update(digest(text) for text, _, _ in group)
+
+    def _remove_unfinished(self) -> None:
+        with suppress(FileNotFoundError):
+            os.unlink(self._scratch)

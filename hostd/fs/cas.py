@@ -26,7 +26,7 @@ from __future__ import annotations
 import errno
 import itertools
 import os
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -154,19 +154,8 @@ class CAS:
             self._stamps.record([(_key(name), stamp)], persist=sync)
         return name
 
-    def put_hashed(self, blobs: Mapping[Digest, bytes]) -> None:
-        """Store content that the caller has hashed; on disk after the next ``sync``.
-
-        Raises:
-            StorageFullError: no space is left.
-        """
-        with storage_errors():
-            self.check_room(sum(map(len, blobs.values())))
-            stamps = [(_key(d), self._put(d, data, sync=False)) for d, data in blobs.items()]
-        self._stamps.record(stamps, persist=False)
-
     def _put(self, name: Digest, data: bytes, *, sync: bool) -> bytes:
-        """Write what was hashed; the file's stamp. An archive has a hundred thousand of these."""
+        """Write what was hashed; the file's stamp."""
         path = self._scratch.name()
         fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, BLOB_MODE)
         try:
@@ -378,7 +367,7 @@ class CAS:
             stamps=len(self._stamps),
         )
 
-    # --- for batch.py and writer.py -------------------------------------------------------------
+    # --- for batch.py, behind.py and writer.py --------------------------------------------------
 
     def scratch_name(self) -> str:
         """A path for an unfinished file."""
@@ -392,9 +381,14 @@ class CAS:
         target = self._file(name)
         os.rename(source, target)
         status = os.stat(target)
-        next(self._counters["written"])
-        self._bytes_written += status.st_size
+        self.count_written(1, status.st_size)
         return status
+
+    def count_written(self, blobs: int, size: int) -> None:
+        """For ``statistics``."""
+        for _ in range(blobs):
+            next(self._counters["written"])
+        self._bytes_written += size
 
     def record(self, stamps: Iterable[tuple[bytes, bytes]], *, persist: bool = True) -> None:
         """Note that these blobs are whole."""

@@ -27,7 +27,7 @@ from typing import Final
 from blake3 import blake3
 
 _RECORD: Final = Struct("<32s32s")
-_STAMP: Final = Struct("<QQqq")
+STAMP: Final = Struct("<QQqq")
 _REWRITE_FACTOR: Final = 4
 _REWRITE_BYTES_MIN: Final = 1 << 20
 """The file is written anew when it is both over 1 MiB and 4 times what it says."""
@@ -58,7 +58,7 @@ def era_of(directory: Path) -> bytes:
 
 def stamp_of(status: os.stat_result) -> bytes:
     """The stamp of a file."""
-    return _STAMP.pack(status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns)
+    return STAMP.pack(status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns)
 
 
 class Stamps:
