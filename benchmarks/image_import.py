@@ -45,12 +45,12 @@ def fill(root: Path, size_bytes: int) -> int:
 
 
 def processor_s(process: int | None = None) -> float:
-    """What ended children, and one process, have used so far."""
+    """What ended children, and one process with its own, have used so far."""
     ended = os.times()
     used = ended.children_user + ended.children_system
     if process is not None:
         fields = Path(f"/proc/{process}/stat").read_text().rpartition(")")[2].split()
-        used += (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+        used += sum(map(int, fields[11:15])) / os.sysconf("SC_CLK_TCK")
     return used
 
 
