@@ -71,6 +71,7 @@ from hostd.runtime.attached_volume import VolumeParts
 from hostd.runtime.attachments import Attachments, read_mounts
 from hostd.runtime.credentials import ContainerCredentials
 from hostd.runtime.custody import Custody
+from hostd.runtime.deferred_commits import DeferredCommits
 from hostd.runtime.disk_guard import DiskGuard, reserve_of
 from hostd.runtime.gpu_guard import GPUGuard
 from hostd.runtime.gpus import HostGPUs
@@ -365,6 +366,7 @@ class Assembly:
         self.volumes = VolumeWriter(
             store=self.store, images=self.images, fs=self.fs, clock=clock, secure=self._secure
         )
+        self.deferred = DeferredCommits(self.data / "deferred-commits", self.volumes)
         buckets = BucketMounts(self.run)
         kept = [Path(path) for each in self.mounts.values() for path in each.buckets]
         await asyncio.to_thread(buckets.start, kept)
@@ -372,7 +374,14 @@ class Assembly:
         self.attachments = Attachments(
             store=self.store,
             sealer=self.sealer,
-            volumes=VolumeParts(fs=self.fs, cas=self.cas, writer=self.volumes, clock=clock),
+            volumes=VolumeParts(
+                fs=self.fs,
+                cas=self.cas,
+                writer=self.volumes,
+                clock=clock,
+                deferred=self.deferred,
+                data_dir=self.data,
+            ),
             runtime=self.runtime,
             host_directories=self.config.runtime.host_directories,
             run_dir=self.run,
@@ -517,7 +526,13 @@ class Assembly:
             images=self.images,
             logs=self.logs,
             credentials=self.credentials,
-            reports=Reports(self.store, self.clock, self.data / "job-ends", wakeups.wake_leader),
+            reports=Reports(
+                self.store,
+                self.clock,
+                self.data / "job-ends",
+                wakeups.wake_leader,
+                self.deferred.awaits_leader,
+            ),
             host_name=self._host_name,
             wait_lib=self.launcher.wait_lib,
             secure=self._secure,
@@ -558,6 +573,7 @@ class Assembly:
                 AppRoots(self.scheduler),
                 self.fs,
                 self.job_agent,
+                self.deferred,
             ],
             budget_bytes=config.fs.cas_bytes_max,
             deleted=self.fs.expect_deletions,

@@ -283,6 +283,7 @@ async def run_daemon(config: Config, orders: Orders, ready: Callable[[], None]) 
                 services.meter.run,
                 services.everywhere.run,
                 services.attachments.run,
+                assembly.deferred.run,
                 assembly.disk_guard.run,
                 services.gpu_guard.run,
                 partial(tell_shortages, services, assembly.allocations),
@@ -310,6 +311,7 @@ async def run_daemon(config: Config, orders: Orders, ready: Callable[[], None]) 
                 await stop.wait()
                 log.info("stopping")
                 services.stopping.set()
+                assembly.deferred.stop_waiting()
                 services.reporter.is_stopping = True
                 services.monitor.refresh_here()
                 await hand_over(services)

@@ -12,7 +12,6 @@ import asyncio
 import contextlib
 import dataclasses
 import os
-import shutil
 import signal
 import time
 from collections.abc import Awaitable, Callable
@@ -54,6 +53,7 @@ from hostd.runtime.logstore import LogStore
 from hostd.runtime.notes import write_note
 from hostd.runtime.patience import boot_id
 from hostd.runtime.spec import ContainerSpec
+from hostd.runtime.unsaved import keep_unsaved
 from hostd.store import Store
 from hostd.store.job_records import JobAttemptRow, JobRow
 from hostd.store.jobs import CAME_BACK, AttemptEnd
@@ -69,8 +69,6 @@ SAVE_TRIES = 3
 SAVE_PAUSE_S = scaled(2.0)
 SPACE_WAIT_S = scaled(150.0)
 """For the last files of a job that has succeeded, on a disk that others have filled."""
-UNSAVED = "unsaved"
-"""In the data directory: writable layers that could not be saved."""
 _JOBS_FAULTS = (ContainerStartError, InvalidError, NotFoundError, PermissionDeniedError)
 
 
@@ -478,9 +476,8 @@ class Attempt(Workload):
                 self._say(f"the job has ended, and its last files wait for space: {why}")
             await asyncio.sleep(SAVE_PAUSE_S)
         await self._parts.allocations.fs.unmount_rootfs(root, keep_upper=True)
-        place = self._parts.config.data_dir / UNSAVED / self.id
         try:
-            await asyncio.to_thread(_move, root.upper, place)
+            place = await asyncio.to_thread(keep_unsaved, root, self._parts.config.data_dir)
         except OSError as error:
             return f"its last files could not be saved ({why}), nor kept: {error.strerror}"
         return f"its last files could not be saved ({why}); its host keeps them in {place}"
@@ -535,8 +532,3 @@ def _order_of_birth(pid: int) -> tuple[int, int]:
         return int(Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()[19]), pid
     except (OSError, IndexError):  # It has ended.
         return 0, pid
-
-
-def _move(directory: Path, place: Path) -> None:
-    place.parent.mkdir(mode=0o700, exist_ok=True)
-    shutil.move(directory, place)

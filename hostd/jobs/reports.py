@@ -40,8 +40,19 @@ class _Pending(msgspec.Struct):
 class Reports:
     """What this host has yet to tell; on the event loop."""
 
-    def __init__(self, store: Store, clock: Clock, path: Path, stored: Callable[[], None]) -> None:
-        """``stored`` is called after each command."""
+    def __init__(
+        self,
+        store: Store,
+        clock: Clock,
+        path: Path,
+        stored: Callable[[], None],
+        is_committing: Callable[[str], bool] = lambda _: False,
+    ) -> None:
+        """``stored`` is called after each command.
+
+        The end of an attempt that ``is_committing`` waits: the next one must find its checkpoint.
+        """
+        self._is_committing = is_committing
         self._store = store
         self._clock = clock
         self._path = path
@@ -103,8 +114,10 @@ class Reports:
 
     async def _propose(self) -> bool:
         pending, sent = self._pending, _copy(self._pending)
+        sent.ends = {key: end for key, end in sent.ends.items() if not self._is_committing(key)}
+        is_all = len(sent.ends) == len(pending.ends)
         if not (sent.begun or sent.files or sent.ends):
-            return True
+            return is_all
         command = ReportJobAttempts(
             at_us=self._clock.wall_us(),
             begun=tuple(sent.begun.items()),
@@ -122,7 +135,7 @@ class Reports:
             {key: end for key, end in pending.ends.items() if key not in sent.ends},
         )
         self._stored()
-        return True
+        return is_all
 
     async def _write(self) -> None:
         pending = _copy(self._pending)

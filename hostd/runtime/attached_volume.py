@@ -38,8 +38,10 @@ from hostd.log import get_logger
 from hostd.model import VolumeMount
 from hostd.runtime import rootfs as roots
 from hostd.runtime.committed import Committed
+from hostd.runtime.deferred_commits import NO_LEADER, DeferredCommits
 from hostd.runtime.live_mount import LiveMount, change_inside
 from hostd.runtime.spec import BindMount
+from hostd.runtime.unsaved import keep_unsaved
 from hostd.runtime.volumes import VolumeWriter
 
 if TYPE_CHECKING:
@@ -52,7 +54,7 @@ READ_SHARE: Final = 20
 """Reading the writable layer takes at most one part in so many of the time."""
 LAST_TRIES: Final = 6
 LAST_PAUSE_S: Final = 1.0
-"""Doubles: the last commit is tried for half a minute."""
+"""Doubles: the last commit is tried for a minute."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -63,6 +65,8 @@ class VolumeParts:
     cas: CAS
     writer: VolumeWriter
     clock: Clock
+    deferred: DeferredCommits
+    data_dir: Path
 
 
 @dataclass(frozen=True, slots=True)
@@ -212,18 +216,43 @@ class AttachedVolume:
         """After the container's end: the last commit, then all goes but what it failed to save."""
         async with self._lock:
             is_saved = await self._commit_at_last()
-            left = [] if is_saved else [str(overlay.root.upper) for overlay in self._overlays]
+            left = []
             while self._overlays:
                 root = self._overlays.pop().root
                 await self._parts.fs.unmount_rootfs(root, keep_upper=not is_saved)
+                if not is_saved:
+                    left.append(await self._keep(root))
+            await self._parts.deferred.wait(self._container_id)
             return left
+
+    async def _keep(self, root: RootFS) -> str:
+        """Where a writable layer that could not be committed lies from now on."""
+        try:
+            place = await asyncio.to_thread(keep_unsaved, root, self._parts.data_dir)
+            kept = str(place)
+        except OSError:
+            kept = f"{root.upper} until hostd restarts"
+        log.error("changes of a volume were not committed", kept=kept)
+        return kept
+
+    async def _commit_or_defer(self) -> None:
+        try:
+            await self._commit()
+        except NO_LEADER:
+            for overlay in self._overlays:
+                told, now_ns = overlay.committed.told, self._parts.clock.wall_us() * 1000
+                update = await asyncio.to_thread(overlay.reader.read, told, now_ns=now_ns)
+                if (changes := await asyncio.to_thread(changes_of, told, update)) is not None:
+                    await self._parts.deferred.add(
+                        self.mount.volume_id, self._container_id, changes, at_ns=now_ns
+                    )
 
     async def _commit_at_last(self) -> bool:
         for overlay in self._overlays:
             overlay.reader.finish()  # A mapped file's last writes may not show in its times.
         for attempt in range(LAST_TRIES):
             try:
-                await self._commit()
+                await self._commit_or_defer()
             except NotFoundError:
                 return True  # The volume was deleted: its files are wanted no more.
             except (Error, OSError) as error:
@@ -233,8 +262,6 @@ class AttachedVolume:
                 await asyncio.sleep(LAST_PAUSE_S * 2**attempt)
             else:
                 return True
-        kept = [str(overlay.root.upper) for overlay in self._overlays]
-        log.error("changes of a volume were not committed", kept=kept)
         return False
 
     # --- reload --------------------------------------------------------------------------------

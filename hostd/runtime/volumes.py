@@ -64,10 +64,14 @@ class VolumeWriter:
         row = await self._store.volumes.latest(volume_id)
         if row is not None:
             return row.version, row.image_id
-        known = await self._store.objects.find(volume_id)
-        if known is None or known.kind != "volume":
+        if not await self.exists(volume_id):
             raise missing("volume", volume_id)
         return 0, await asyncio.to_thread(self._images.save, empty_volume(), ImageConfig())
+
+    async def exists(self, volume_id: str) -> bool:
+        """Whether there is such a volume."""
+        known = await self._store.objects.find(volume_id)
+        return known is not None and known.kind == "volume"
 
     async def tree(self, image: ImageId) -> Tree:
         """The files of a version, which may have been written on another host; read on demand."""

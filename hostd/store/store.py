@@ -378,9 +378,8 @@ class Store:
     def _late(self, command: Change, timeout_s: float, *, withdrawn: bool) -> TimeoutError:
         name = type(command).__name__
         if withdrawn:
-            return TimeoutError(
-                f"{name} waited {timeout_s} s for the disk and was withdrawn", certain=True
-            )
+            text = f"{name} waited {timeout_s} s for a leader or the disk, and was withdrawn"
+            return TimeoutError(text, certain=True)
         return TimeoutError(
             f"{name} was not confirmed within {timeout_s} s; it may still happen", certain=False
         )

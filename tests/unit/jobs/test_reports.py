@@ -41,3 +41,18 @@ async def test_an_end_that_no_leader_took_is_reported_by_the_next_daemon(tmp_pat
     assert (command.begun, command.files) == ((("ct-1", 5),), (("ct-1", "im-1"),))
     assert (command.ends[0], len(command.ends)) == (end, 2)
     assert not Reports(store, VirtualClock(), path, lambda: None).ended
+
+
+async def test_an_end_waits_for_the_last_commit_of_its_volumes_and_others_do_not(tmp_path):
+    store, committing, stored = Store(has_leader=True), {"ct-1"}, asyncio.Event()
+    reports = Reports(store, VirtualClock(), tmp_path / "ends", stored.set, committing.__contains__)
+    running = asyncio.ensure_future(reports.run())
+    for name in ("ct-1", "ct-2"):
+        await reports.end(AttemptEnd(name, 9, "interrupted"))
+    assert reports.ended == {"ct-1"}
+    stored.clear()
+    committing.clear()
+    await stored.wait()
+    running.cancel()
+    ends = [[end.container_id for end in each.ends] for each in store.commands]
+    assert ends == [["ct-2"], ["ct-1"]]
