@@ -1,5 +1,9 @@
 """What real containers store when they commit to large volumes and append to files."""
 
+import re
+import shutil
+from pathlib import Path
+
 import pytest
 
 import hostd
@@ -75,3 +79,15 @@ def test_a_job_that_appends_to_a_file_has_all_of_it_in_its_next_attempt_and_its_
     until(lambda: ask()["state"] == "succeeded")
     assert "100005" in daemon.hostctl("logs", job).stdout
     assert [each["size_bytes"] for each in ask("/files")["items"]] == [100_005]
+
+
+def test_what_a_job_wrote_beyond_the_quota_is_kept_where_its_reason_says(daemon):
+    assert daemon.hostctl("volume", "create", "tight").returncode == 0
+    assert daemon.hostctl("volume", "quota", "tight", "1M").returncode == 0
+    command = ("sh", "-c", "head -c 2000000 /dev/urandom > /v/large")
+    done = daemon.hostctl("submit", "--wait", "--no-files", "--volume", "tight:/v", *command)
+    assert done.returncode != 0
+    place = Path(re.search(r"they are in (\S+)", done.stderr)[1])
+    assert place.parent == daemon.data_dir / "unsaved"
+    assert (place / "large").stat().st_size == 2_000_000
+    shutil.rmtree(place.parent)
