@@ -142,8 +142,8 @@ class DaemonProcess:
     def __exit__(self, *_: object) -> None:
         if self.process is not None and self.process.poll() is not None:
             self.start()  # It was killed: a restart cleans up what it left.
-        self.stop()
-        self._client.close()
+        with closing(self._client):
+            self.stop()
         shutil.rmtree(self.run_dir, ignore_errors=True)
         self.log_path.unlink(missing_ok=True)
 

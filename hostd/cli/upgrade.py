@@ -233,6 +233,7 @@ def _wait(what: str, look: Callable[[], T | None], timeout_s: float) -> T:
         try:
             if found := look():
                 return found
+            last = "not yet"
         except (ConnectionError, TimeoutError) as error:
             last = str(error)
         time.sleep(LOOK_EVERY_S)

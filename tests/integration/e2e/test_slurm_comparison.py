@@ -36,7 +36,7 @@ env | grep -E "$WANTED" | sort
 srun -l env | grep -E "${WANTED//^/: }" | sort
 srun sh -c 'exit 3'; echo $?
 srun -n5 true; echo $?
-srun -n1 nosuch; echo $?
+{ srun -n1 nosuch; echo $?; } 2>&1 | sort
 srun -o task-%t.%s printenv SLURM_PROCID; tail task-*
 exit 4
 """
