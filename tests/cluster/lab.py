@@ -153,6 +153,7 @@ class Lab:
         if self.etcd is not None:
             self.etcd.kill()
         for host in self.hosts:
+            host.client().close()
             shutil.rmtree(host.run_dir, ignore_errors=True)
         _ip(*(f"netns del {name}" for name in self._names), check=False)
         if self._small_disk_mib:
