@@ -47,9 +47,12 @@ class Ways:
         self._chunks = ChunkStore(cas).of(blob)
         self.runs: dict[str, list[tuple[float, float]]] = {}
 
+    def touch_memory(self) -> None:
+        """Call it in a thread: it can take 10 s, and the other host gives a silent one up in 5."""
+        touch_memory(3 * self._chunks.size)
+
     @contextmanager
     def timing(self, name: str) -> Iterator[None]:
-        touch_memory(3 * self._chunks.size)
         busy_s, begin = _busy_s(), time.perf_counter()
         yield
         self.runs.setdefault(name, []).append((time.perf_counter() - begin, _busy_s() - busy_s))
@@ -76,6 +79,7 @@ class Ways:
 
     async def read(self) -> None:
         def work(root: Path) -> None:
+            self.touch_memory()
             with self.timing("read"):
                 read_rate(root / "big")
 
@@ -114,6 +118,7 @@ async def compare(top: Path, mib: int, rounds: int) -> dict[str, object]:
 
             turns: list[Callable[[], Awaitable[None]]] = [with_curl, ways.received, ways.stored]
             for way in [*turns, ways.read] * rounds:
+                await asyncio.to_thread(ways.touch_memory)
                 await way()
     gigabytes = cas.size(blob) / 1e9
     medians = {
