@@ -25,7 +25,7 @@ QUICKLY_CAUGHT = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "part", [n if n < 3 else pytest.param(n, marks=pytest.mark.long) for n in range(PARTS)]
+    "part", [n if n < 2 else pytest.param(n, marks=pytest.mark.long) for n in range(PARTS)]
 )
 def test_no_story_breaks_an_invariant(part: int) -> None:
     seeds = range(FIRST + part, FIRST + SEEDS, PARTS)

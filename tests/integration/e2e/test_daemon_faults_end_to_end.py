@@ -123,6 +123,7 @@ def test_a_daemon_with_other_data_sweeps_what_a_killed_one_left(own_daemon, prog
     assert done.returncode == 0, done.stderr
 
 
+@pytest.mark.long
 def test_daemon_killed_during_a_build_leaves_nothing_and_the_build_goes_on(own_daemon, tmp_path):
     (tmp_path / "Dockerfile").write_text(
         f"FROM debian:bookworm-slim\nRUN echo {os.getpid()} {time.monotonic_ns()}; sleep 3; echo made > /made\n"
@@ -164,7 +165,8 @@ def mounts_below(*folders):
     }
 
 
-@pytest.mark.parametrize("mode", ["erofs", pytest.param("fuse", marks=pytest.mark.long)])
+@pytest.mark.long
+@pytest.mark.parametrize("mode", ["erofs", "fuse"])
 def test_hostd_fs_killed_under_a_running_container_is_replaced(mode, program):
     with DaemonProcess(shared_data_dir(), **{"fs.mode": mode}) as daemon:
         run = start(daemon, "run", str(program(SLEEPER)))
@@ -253,7 +255,8 @@ def flip_bit(path):
     path.chmod(mode)
 
 
-@pytest.mark.parametrize("mode", [pytest.param("erofs", marks=pytest.mark.long), "fuse"])
+@pytest.mark.long
+@pytest.mark.parametrize("mode", ["erofs", "fuse"])
 def test_a_flipped_bit_in_a_blob_is_never_served(mode, program):
     data_dir = shared_data_dir().parent / f"damaged-{os.getpid()}"
     shutil.rmtree(data_dir, ignore_errors=True)

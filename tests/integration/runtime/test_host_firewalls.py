@@ -96,8 +96,14 @@ def test_doctor_fails_where_iptables_drops_and_no_daemon_mends_it(site):
     ("table", "hook", "rules"),
     [
         ("inet filter", "forward", "policy drop;"),
-        ("inet filter", "forward", "ct state established,related accept; counter reject;"),
-        ("ip filter", "forward", "policy drop; ct state vmap { established : accept };"),
+        pytest.param(
+            *("inet filter", "forward", "ct state established,related accept; counter reject;"),
+            marks=pytest.mark.long,
+        ),
+        pytest.param(
+            *("ip filter", "forward", "policy drop; ct state vmap { established : accept };"),
+            marks=pytest.mark.long,
+        ),
         ("inet lab", "input", "policy drop; ct state established accept; tcp dport 22 accept;"),
     ],
 )

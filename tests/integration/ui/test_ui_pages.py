@@ -68,19 +68,22 @@ def pages(host):
 
 
 @pytest.mark.parametrize(
-    "looks",
+    ("looks", "step"),
     [
-        pytest.param([(390, "light")], id="one"),
+        pytest.param([(390, "light")], 4, id="some"),
         pytest.param(
-            [(1400, "light"), (1400, "dark"), (390, "dark")], id="others", marks=pytest.mark.long
+            [(390, "light"), (1400, "light"), (1400, "dark"), (390, "dark")],
+            1,
+            id="all",
+            marks=pytest.mark.long,
         ),
     ],
 )
-def test_pages_can_be_read_by_all(tab, host, looks):
-    """Wide and narrow, light and dark; each page is loaded once."""
+def test_pages_can_be_read_by_all(tab, host, looks, step):
+    """Wide and narrow, light and dark; each page is loaded once, and axe reads one in ``step``."""
     one = tab(bypass_csp=True)
     found = {}
-    for name, path in pages(host).items():
+    for number, (name, path) in enumerate(pages(host).items()):
         page = one.open(path)
         expect(page.locator(".waiting")).to_have_count(0)
         if name == "call-log":
@@ -88,7 +91,8 @@ def test_pages_can_be_read_by_all(tab, host, looks):
         # What users wrote (names, logs, errors) is text, or the title would be "owned".
         assert page.title().endswith("hostd"), name
         assert page.locator("main img").count() == 0, name
-        found |= violations(page, name, looks)
+        if not number % step:
+            found |= violations(page, name, looks)
     assert found == {}, json.dumps(found, indent=1)
 
 
