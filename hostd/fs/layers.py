@@ -46,6 +46,9 @@ HASH_AFTER_S = 15.0
 HASH_BYTES_S = 100e6
 """How soon and how fast an image in use is hashed after the disk was mounted."""
 
+AT_ONCE_ENTRIES_MAX = 1_000
+"""A root that hostd-fs can serve too waits for the tmpfs of an image with so many (30 ms)."""
+
 SERVER_TIMEOUT_S = 10.0
 """How long an image waits for a hostd-fs that restarts (0.3 s)."""
 
@@ -68,6 +71,8 @@ class Layer:
     """Blobs that were not here at the check; some may have come since."""
     fits_whiteouts: bool | None = None
     """Whether ``whiteouts.py`` can show it as it is; None: nobody asked."""
+    is_coming: bool = False
+    """It is being laid out in the background."""
     pins: int = 0
     """Overlays that are being mounted from it just now."""
     path: Path = Path()
@@ -150,8 +155,31 @@ class ImageLayers:
         return mount_ns
 
     async def can_hide(self, image: ImageId, mode: KernelMode) -> bool:
-        """Whether an image can be served as ``whiteouts.py`` says; errors as ``ensure``."""
+        """Whether an image can be served as ``whiteouts.py`` says; errors as ``ensure``.
+
+        A large one that needs a tmpfs can once that is laid out, for which nobody waits.
+        """
         layer = self._layers.setdefault((image, mode), Layer())
+        if mode == "tmpfs" and not layer.is_ready:
+            await self._have_index(image)
+            if self._images.manifest(image).entries > AT_ONCE_ENTRIES_MAX:
+                if not layer.is_coming and layer.fits_whiteouts is not False:
+                    layer.is_coming = self._fetcher.spawn(self._lay_out(image, layer)) is not None
+                return False
+        return await self._is_here_and_fits(image, mode, layer)
+
+    async def _lay_out(self, image: ImageId, layer: Layer) -> None:
+        try:
+            if await self._is_here_and_fits(image, "tmpfs", layer):
+                await self.ensure(image, "tmpfs")
+        except OSError as error:
+            if not isinstance(error, Error):  # A fetch that took too long may succeed next time.
+                layer.fits_whiteouts = False
+            log.warning("image stays with hostd-fs", image=image, why=str(error))
+        finally:
+            layer.is_coming = False
+
+    async def _is_here_and_fits(self, image: ImageId, mode: KernelMode, layer: Layer) -> bool:
         self._look_for_touched_blobs()
         async with layer.lock:
             await self._have_checked(image, layer)

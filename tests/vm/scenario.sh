@@ -32,6 +32,8 @@ has_rules() { nft list ruleset | grep -q 'table inet hostd_'; }
 pid_of_job() { pgrep -f '^python3 /*.*knock\.py'; }
 says() { hostctl logs "$job" | grep -q "$1"; }
 
+is_bypassed() { hostctl submit --no-files --wait -- grep -q /images/whiteouts: /proc/mounts; }
+
 run_hello() {
     hostctl run examples/hello.py >/tmp/hello
     grep -qF 'many: [0, 1, 4, 9, 16]' /tmp/hello || fail "hello.py said: $(cat /tmp/hello)"
@@ -53,6 +55,7 @@ install_and_run() {
     said=$(hostctl submit --no-files --wait --cpu 2 -- sh -c 'printenv OMP_NUM_THREADS; cat /sys/fs/cgroup/cpu.weight')
     [ "$said" = "$(printf '2\n200')" ] || fail "a job of 2 cores has these threads and this weight: $said"
     ok job
+    within 300 is_bypassed
     said=$(hostctl submit --no-files --wait -- sh -c 'grep -c "/images/whiteouts:" /proc/mounts; ls -d /??
         mkdir /00 && ls /00 && mv /etc/apt /01 && ls -d /01/* | grep -Ec "[0-9a-f]{62}"; python3 -c "import ssl; print(2)"' 2>/dev/null)
     [ "$said" = "$(printf '1\n0\n2')" ] || fail "the kernel does not read the store, or shows it: $said"

@@ -1,12 +1,14 @@
 """The FUSE way for images that are all here: the kernel reads the store, which whiteouts hide."""
 
 import asyncio
+import errno
 import os
+import threading
 
 import pytest
 
-from hostd.fs import DirectorySource
-from tests.integration.fs.fs_host import copy_of_objects
+from hostd.fs import DirectorySource, layers
+from tests.integration.fs.fs_host import copy_of_objects, until
 from tests.integration.fs.test_mount_ways import refuse_erofs
 from tests.integration.fs.test_roots import facts
 
@@ -50,6 +52,35 @@ async def test_the_root_is_the_image_and_the_store_cannot_be_reached(
         seen = await asyncio.to_thread(look_behind_the_whiteout)
         assert seen == [False, False, False, ["other", "small"]]
         assert await read(root.path / secret[:2] / "other") == (source / "dir/other").read_bytes()
+    assert host.mounts() == []
+
+
+@pytest.mark.parametrize("has_memory", [True, False])
+async def test_no_root_waits_for_the_tmpfs_of_a_large_image(host, source, monkeypatch, has_memory):
+    refuse_erofs(monkeypatch)
+    monkeypatch.setattr(layers, "AT_ONCE_ENTRIES_MAX", 1)
+    image, real, tries, may_end = host.save(source), layers.mount_index, [], threading.Event()
+
+    def mount_index(*args):
+        tries.append(args)
+        assert may_end.wait(60)
+        if not has_memory:
+            raise OSError(errno.ENOMEM, "refused by the test")
+        real(*args)
+
+    monkeypatch.setattr(layers, "mount_index", mount_index)
+    async with host.running(WAY) as fs:
+        await fs.prepare_image(image)
+        await until(lambda: tries)
+        early = await fs.mount_rootfs("early", [image])
+        may_end.set()
+        layer = fs._ready_layers._layers[image, "tmpfs"]
+        await until(lambda: not layer.is_coming)
+        late = await fs.mount_rootfs("late", [image])
+        assert (is_bypassed(early), is_bypassed(late)) == (False, has_memory)
+        for root in (early, late):
+            assert await asyncio.to_thread(facts, root.path) == facts(source)
+        assert (len(tries), layer.is_coming) == (1, False)
     assert host.mounts() == []
 
 
