@@ -27,7 +27,8 @@ from hostd.runtime.resolver import Resolver
 
 LIBRARY_MIN = (1, 0, 6)
 """Older ones run as a program: 0.9.8 crashes the process when a used context lists a set."""
-NFT_TIMEOUT_S = 10.0
+NFT_TIMEOUT_S = 60.0
+"""The first rules after a boot make the kernel load its modules, on a machine that is busy."""
 DENIED_MAX = 4_096
 """Refused destinations that the kernel notes between two looks; more are only refused."""
 

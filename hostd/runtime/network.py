@@ -49,6 +49,9 @@ needs for a new one (2 ms), so few are enough; an idle one costs some 100 KiB of
 STEP_TIMEOUT_S = 30.0
 """For the network thread to do one thing, with everything queued before it."""
 
+SET_UP_TIMEOUT_S = 120.0
+"""The same for the bridge and the first rules, for which the kernel may load modules."""
+
 LOCK_TIMEOUT_S = 5.0
 MTU_DEFAULT = 1500
 REPORTS_PER_MINUTE = 20
@@ -173,7 +176,7 @@ class Network:
         """
         self._loop = asyncio.get_running_loop()
         try:
-            firewall = await self._call(lambda: self._set_up(kept))
+            firewall = await self._call(lambda: self._set_up(kept), SET_UP_TIMEOUT_S)
         except OSError as error:
             raise ContainerStartError(
                 f"container network cannot be set up: {error}",
@@ -352,9 +355,9 @@ class Network:
         """Give containers other name servers, those that run already included."""
         await self._call(lambda: self._load_rules(resolver))
 
-    async def _call(self, function: Callable[[], T]) -> T:
+    async def _call(self, function: Callable[[], T], timeout_s: float = STEP_TIMEOUT_S) -> T:
         loop = asyncio.get_running_loop()
-        async with asyncio.timeout(STEP_TIMEOUT_S):
+        async with asyncio.timeout(timeout_s):
             return await loop.run_in_executor(self._thread, function)
 
     def _keeper(self) -> FirewallKeeper:
