@@ -104,7 +104,7 @@ lint: $(READY) ## Style, import ladder, shell scripts
 type: $(READY) ## mypy --strict
 	$(VENV)/bin/mypy
 
-house: $(READY) ## Sizes of functions and modules against the limits of the house
+house: $(READY) ## Print the sizes of functions and modules
 	$(PYTHON) scripts/house.py
 
 check: fmt lint type test-fast ## What a commit must pass

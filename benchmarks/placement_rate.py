@@ -19,6 +19,7 @@ import msgspec
 
 from benchmarks.measure import ratio, report
 from benchmarks.scheduler_rate import OK, TIMINGS, CountingSink, EchoLauncher
+from hostd.agent.functions import remote_wire
 from hostd.clock import SystemClock
 from hostd.config import LimitsConfig
 from hostd.functions import Scheduler
@@ -27,7 +28,6 @@ from hostd.functions.requests import request_of
 from hostd.ids import AppId, CallId, FunctionId, HostId, ImageId, new_id
 from hostd.model import FunctionDefinition, FunctionSpec, RunnerInput
 from hostd.peer.reports import HostReport
-from hostd.runtime import remote_wire
 from hostd.scheduler.ledger import Account, Host
 from hostd.scheduler.loop import Allocator
 from hostd.scheduler.monitor import HostMonitor

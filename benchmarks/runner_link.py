@@ -18,9 +18,9 @@ from pathlib import Path
 import uvloop
 
 import hostd.runner
+from hostd.agent.functions.runner_link import Load, RunnerLink, RunnerSocket
 from hostd.clock import SystemClock
 from hostd.model import RunnerInput
-from hostd.runtime.runner_link import Load, RunnerLink, RunnerSocket
 
 BOOT = Path(hostd.runner.__file__).parent / "boot.py"
 PAYLOAD = pickle.dumps(((), {}))

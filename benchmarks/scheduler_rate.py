@@ -17,12 +17,12 @@ from collections import deque
 from collections.abc import Sequence
 from types import SimpleNamespace
 
+from hostd.agent.functions.events import ContainerEvents
 from hostd.clock import SystemClock
 from hostd.functions import Scheduler
 from hostd.functions.cluster_launcher import ClusterLauncher
 from hostd.ids import AppId, CallId, ContainerId, FunctionId, ImageId, new_id
 from hostd.model import FunctionDefinition, FunctionSpec, InputTimings, RunnerInput
-from hostd.runtime.events import ContainerEvents
 from hostd.scheduler.ledger import Host
 from hostd.scheduler.loop import Allocator
 from hostd.scheduler.resources import Resources

@@ -18,23 +18,30 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from hostd.agent.functions.credentials import ContainerCredentials
+from hostd.agent.functions.custody import Custody
+from hostd.agent.functions.launcher import Launcher
+from hostd.agent.functions.remote_service import ContainerService
+from hostd.agent.functions.remote_web import RemoteWeb
+from hostd.agent.functions.survivors import read_survivors
+from hostd.agent.shells import Shells
 from hostd.api.routes.sandbox_network import open_gate
 from hostd.backup.restoring import apply_restore, finish_restore
 from hostd.build import Builder
 from hostd.clock import Clock
-from hostd.cloud.bucket_mounts import BucketMounts
-from hostd.cloud.instance import MachineEnd, offer_instance
+from hostd.cloud.bootstrap.instance import MachineEnd, offer_instance
+from hostd.cloud.buckets.bucket_mounts import BucketMounts
 from hostd.config import Config
-from hostd.control.guest_grants import GuestGrants
-from hostd.control.guest_requests import offer_requests
-from hostd.control.holdings import AppRoots, StateRoots, StoredTraces
-from hostd.control.host_directories import offer_directories
-from hostd.control.metrics import Metrics
-from hostd.control.placer import Placer
-from hostd.control.policy import begin_policy
+from hostd.control.access.guest_grants import GuestGrants
+from hostd.control.access.guest_requests import offer_requests
+from hostd.control.hosts.host_directories import offer_directories
+from hostd.control.hosts.policy import begin_policy
+from hostd.control.objects.volume_users import offer_volume_users
 from hostd.control.services import Services
-from hostd.control.slurm_hosts import offer_slurm
-from hostd.control.volume_users import offer_volume_users
+from hostd.control.storage.holdings import AppRoots, StateRoots, StoredTraces
+from hostd.control.usage.metrics import Metrics
+from hostd.control.work.placer import Placer
+from hostd.control.work.slurm_hosts import offer_slurm
 from hostd.errors import ConflictError
 from hostd.fs import CAS, BlobSource, DirectorySource, Fetcher, FileSystem, ImageStore, StoreKeeper
 from hostd.functions import Scheduler
@@ -68,28 +75,21 @@ from hostd.peer.site import Sites, join_site
 from hostd.peer.trust import Trust, write_secret
 from hostd.runtime import Runtime
 from hostd.runtime.allocation import Allocations
-from hostd.runtime.attached_volume import VolumeParts
 from hostd.runtime.attachments import Attachments, read_mounts
-from hostd.runtime.credentials import ContainerCredentials
-from hostd.runtime.custody import Custody
-from hostd.runtime.deferred_commits import DeferredCommits
 from hostd.runtime.disk_guard import DiskGuard, reserve_of
-from hostd.runtime.gpu_guard import GPUGuard
-from hostd.runtime.gpus import HostGPUs
+from hostd.runtime.gpu.gpu_guard import GPUGuard
+from hostd.runtime.gpu.gpus import HostGPUs
+from hostd.runtime.gpu.nvml import FIRST_ANSWER_S, GPUMeter
 from hostd.runtime.host_access import offered
-from hostd.runtime.launcher import Launcher
-from hostd.runtime.logstore import TOTAL_BYTES_MAX, LogStore
+from hostd.runtime.logs.logstore import TOTAL_BYTES_MAX, LogStore
 from hostd.runtime.meter import Meter
-from hostd.runtime.nvml import FIRST_ANSWER_S, GPUMeter
+from hostd.runtime.network.site_network import proxy_environment
+from hostd.runtime.network.tunnels import Tunnels
 from hostd.runtime.patience import Patience
-from hostd.runtime.remote_service import ContainerService
-from hostd.runtime.remote_web import RemoteWeb
-from hostd.runtime.shells import Shells
-from hostd.runtime.site_network import proxy_environment
-from hostd.runtime.survivors import read_survivors
-from hostd.runtime.token_files import TokenFiles
-from hostd.runtime.tunnels import Tunnels
-from hostd.runtime.volumes import VolumeWriter
+from hostd.runtime.volumes.attached_volume import VolumeParts
+from hostd.runtime.volumes.deferred_commits import DeferredCommits
+from hostd.runtime.volumes.token_files import TokenFiles
+from hostd.runtime.volumes.volumes import VolumeWriter
 from hostd.sandbox import Sandboxes
 from hostd.sandbox.snapshots import Snapshots
 from hostd.sandbox.survivors import find_sandboxes
@@ -100,7 +100,7 @@ from hostd.store.etcd import EtcdStore
 from hostd.store.identity import Issuer
 
 if TYPE_CHECKING:
-    from hostd.cloud.blob_bucket import BlobBucket
+    from hostd.cloud.buckets.blob_bucket import BlobBucket
 
 log = get_logger(__name__)
 
@@ -155,7 +155,7 @@ def open_bucket(config: Config, cas: CAS, images: ImageStore) -> BlobBucket | No
     if not config.peer.bucket:
         return None
     # boto3 costs 40 MB and a quarter of a second: only who needs it loads it.
-    from hostd.cloud.blob_bucket import BlobBucket, options_of  # noqa: PLC0415
+    from hostd.cloud.buckets.blob_bucket import BlobBucket, options_of  # noqa: PLC0415
 
     return BlobBucket(
         options_of(config.peer.bucket, config.peer.bucket_endpoint, os.environ), cas, images

@@ -34,31 +34,33 @@ from hostd.api.server import APIServer
 from hostd.assembly import Assembly
 from hostd.clock import SystemClock
 from hostd.config import Config
-from hostd.control import callbacks, deployments, past
-from hostd.control.backups import make_backups, schedule_backups
+from hostd.control.apps import deployments
+from hostd.control.apps.custom_domains import keep_certificates
+from hostd.control.apps.problems import alert_owners
 from hostd.control.calls_as_jobs import carry_over_jobs
-from hostd.control.cloud_access import keep_credentials
-from hostd.control.cloud_lab import keep_cloud, restore_cloud
-from hostd.control.cloud_trials import end_abandoned
-from hostd.control.custom_domains import keep_certificates
-from hostd.control.draining import drain_hosts
-from hostd.control.gpu_watch import GPUWatch
-from hostd.control.holdings import StateRoots
-from hostd.control.image_expiry import expire_images
-from hostd.control.notifier import notify_owners
-from hostd.control.problems import alert_owners
-from hostd.control.sandbox_places import keep_sandboxes
+from hostd.control.cloud.cloud_access import keep_credentials
+from hostd.control.cloud.cloud_lab import keep_cloud, restore_cloud
+from hostd.control.cloud.cloud_trials import end_abandoned
+from hostd.control.gpus.gpu_watch import GPUWatch
+from hostd.control.hosts import past
+from hostd.control.hosts.draining import drain_hosts
+from hostd.control.hosts.shortages import tell_shortages
+from hostd.control.images.image_expiry import expire_images
+from hostd.control.notify import callbacks
+from hostd.control.notify.notifier import notify_owners
 from hostd.control.services import Services
-from hostd.control.shortages import tell_shortages
-from hostd.control.usage import keep_usage, restore_usage
+from hostd.control.storage.backups import make_backups, schedule_backups
+from hostd.control.storage.holdings import StateRoots
+from hostd.control.usage.usage import keep_usage, restore_usage
+from hostd.control.work.sandbox_places import keep_sandboxes
 from hostd.errors import Error
 from hostd.log import configure, get_logger
 from hostd.peer import program
 from hostd.peer.agreed_clock import AgreedClock
 from hostd.peer.upgrade import next_version
-from hostd.runtime import xfrm
+from hostd.runtime.firewall import xfrm
 from hostd.runtime.naming import Names
-from hostd.runtime.unsaved import keep_expiring_unsaved
+from hostd.runtime.volumes.unsaved import keep_expiring_unsaved
 from hostd.store import Housekeeper
 
 log = get_logger(__name__)

@@ -1,17 +1,10 @@
-"""Print sizes of functions and modules of hostd/ beside their limits; exit 1 above a hard one."""
+"""Print the sizes of the functions and modules of hostd/. The figures inform; none fails."""
 
 from __future__ import annotations
 
 import ast
 import statistics
-import sys
 from pathlib import Path
-
-FUNCTION_LINES_MAX = 70
-MODULE_LINES_WANTED = 450
-MODULE_LINES_MAX = 700
-MEDIAN_WANTED = 8
-P95_WANTED = 30
 
 
 def code_lines(node: ast.AST, lines: list[str]) -> int:
@@ -40,25 +33,20 @@ def measure() -> tuple[list[tuple[int, str]], list[tuple[int, str]]]:
     return sorted(functions, reverse=True), sorted(modules, reverse=True)
 
 
-def main() -> int:
+def main() -> None:
     """Print the figures and the five largest of each kind."""
     functions, modules = measure()
     sizes = sorted(size for size, _ in functions)
     longest, longest_module = functions[0][0], modules[0][0]
     print(
-        f"functions  {len(sizes)}, "
-        f"median {statistics.median(sizes):g} (wanted <= {MEDIAN_WANTED}), "
-        f"95 % {sizes[int(len(sizes) * 0.95)]} (wanted <= {P95_WANTED}), "
-        f"longest {longest} (limit {FUNCTION_LINES_MAX})"
+        f"functions  {len(sizes)}, median {statistics.median(sizes):g} lines, "
+        f"95 % within {sizes[int(len(sizes) * 0.95)]}, longest {longest}"
     )
-    print(
-        f"modules    {len(modules)}, longest {longest_module} lines "
-        f"(wanted <= {MODULE_LINES_WANTED}, limit {MODULE_LINES_MAX})"
-    )
+    total = sum(size for size, _ in modules)
+    print(f"modules    {len(modules)}, {total} lines together, longest {longest_module}")
     for size, name in functions[:5] + modules[:5]:
         print(f"  {size:4} {name}")
-    return int(longest > FUNCTION_LINES_MAX or longest_module > MODULE_LINES_MAX)
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()

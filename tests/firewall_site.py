@@ -20,10 +20,10 @@ from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
 
 from hostd.runtime import syscalls
-from hostd.runtime.firewall import Limit
+from hostd.runtime.firewall.firewall import Limit
 from hostd.runtime.naming import Names
-from hostd.runtime.netns import NetworkNamespace
-from hostd.runtime.network import Network
+from hostd.runtime.network.netns import NetworkNamespace
+from hostd.runtime.network.network import Network
 
 ROOT = Path(__file__).resolve().parent.parent
 RUN_DIR = Path("/run/site")
@@ -110,7 +110,7 @@ class Site(contextlib.ExitStack):
     def doctor(self, name):
         """The result of a check of ``firewall_checks``."""
         code = (
-            f"import msgspec, pathlib, hostd.config as c, hostd.runtime.firewall_checks as f;"
+            f"import msgspec, pathlib, hostd.config as c, hostd.runtime.doctor.firewall_checks as f;"
             f"config = c.Config(run_dir=pathlib.Path('{RUN_DIR}'));"
             f"print(msgspec.json.encode(f.{name}(config)).decode())"
         )

@@ -11,16 +11,16 @@ from typing import Any
 
 from aiohttp import web
 
+from hostd.agent.functions.credentials import ContainerCredentials
 from hostd.api.server import application
 from hostd.clock import Clock, SystemClock
 from hostd.config import Config
-from hostd.control.content_check import ContentCheck
+from hostd.control.objects.waiting import Waiters
 from hostd.control.services import Services
-from hostd.control.waiting import Waiters
+from hostd.control.storage.content_check import ContentCheck
 from hostd.fs import CAS, Fetcher, ImageStore
 from hostd.peer.copies import Copies
-from hostd.runtime.credentials import ContainerCredentials
-from hostd.runtime.volumes import VolumeWriter
+from hostd.runtime.volumes.volumes import VolumeWriter
 from hostd.scheduler.loop import Allocator
 from hostd.store import History, Sealer, Store
 

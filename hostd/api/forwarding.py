@@ -27,8 +27,8 @@ from hostd.api.auth.unix_identity import CODE_OF, author_of
 from hostd.api.problems import PROBLEM
 from hostd.api.reader_address import READER, reader_of
 from hostd.api.services import services_of
-from hostd.control.containers import container_info
-from hostd.control.host_client import HERE
+from hostd.control.hosts.host_client import HERE
+from hostd.control.work.containers import container_info
 from hostd.errors import ConnectionError, PermissionDeniedError
 from hostd.ids import HostId, is_guest
 from hostd.log import get_logger

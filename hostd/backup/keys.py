@@ -19,7 +19,7 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey, X
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from cryptography.hazmat.primitives.kdf.scrypt import Scrypt
 
-from hostd.cloud import credentials
+from hostd.cloud.providers import credentials
 from hostd.errors import AuthError
 from hostd.peer.joining import CLOUD_CREDENTIALS, PKI, SHARED_BY_ALL
 from hostd.peer.trust import CA_CERTIFICATE, CA_KEY

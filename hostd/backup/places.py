@@ -60,8 +60,8 @@ def open_place(destination: str, endpoint: str, environ: Mapping[str, str]) -> P
     if not re.fullmatch(r"(https?://[A-Za-z0-9.:\[\]-]+(/\S*)?)?", endpoint):
         raise InvalidError(f"the endpoint {endpoint!r} is no http:// or https:// address")
     # boto3 costs 40 MB and a quarter of a second: only who needs it loads it.
-    from hostd.cloud.blob_bucket import options_of  # noqa: PLC0415
-    from hostd.cloud.bucket import Bucket  # noqa: PLC0415
+    from hostd.cloud.buckets.blob_bucket import options_of  # noqa: PLC0415
+    from hostd.cloud.buckets.bucket import Bucket  # noqa: PLC0415
 
     try:
         return Bucket(options_of(destination, endpoint, environ))

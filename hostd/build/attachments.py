@@ -16,6 +16,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
+from hostd.agent.functions.function_spec import LIB_TARGET
+from hostd.agent.functions.staging import stage, stage_for_modal
 from hostd.build import site as site_settings
 from hostd.build.agents import Agents
 from hostd.build.caches import Caches
@@ -27,8 +29,6 @@ from hostd.errors import InvalidError
 from hostd.fs import FileSystem
 from hostd.ids import ImageId
 from hostd.runtime import BindMount
-from hostd.runtime.function_spec import LIB_TARGET
-from hostd.runtime.staging import stage, stage_for_modal
 
 PACKAGES_DIR = "/run/hostd/cache"
 """No part of any layer: it would enlarge it, and holds the addresses of the site's index."""

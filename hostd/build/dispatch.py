@@ -76,7 +76,7 @@ _ANSWERS: msgspec.msgpack.Decoder[Line | Done | Failed] = msgspec.msgpack.Decode
 
 @dataclass(frozen=True, slots=True)
 class _Sender:
-    """An output sink that sends to the leader; ``runtime/output.py`` bounds what it gets."""
+    """An output sink that sends to the leader; ``runtime/logs/output.py`` bounds what it gets."""
 
     channel: Channel
 

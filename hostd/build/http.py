@@ -29,7 +29,7 @@ from hostd.build.site import CA_FILE, Site
 from hostd.errors import RegistryError
 from hostd.log import get_logger
 from hostd.memory import PIECE_BYTES
-from hostd.runtime.firewall import CLOSED_IPV4
+from hostd.runtime.firewall.firewall import CLOSED_IPV4
 
 log = get_logger(__name__)
 

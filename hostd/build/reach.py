@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator
 from urllib.parse import urlsplit
 
 from hostd.build.site import PIP_FILE, Site
-from hostd.runtime.open_addresses import resolve
+from hostd.runtime.network.open_addresses import resolve
 
 HOSTS_MAX = 64
 """More are no settings any more; each is a question to the resolver."""

@@ -32,7 +32,7 @@ from hostd.build.uv_settings import uv_variables
 from hostd.config import BuildConfig
 from hostd.log import get_logger
 from hostd.runtime import BindMount
-from hostd.runtime.site_network import CA_VARIABLES, MORE_CA_VARIABLES, NO_PROXY, PROXIES
+from hostd.runtime.network.site_network import CA_VARIABLES, MORE_CA_VARIABLES, NO_PROXY, PROXIES
 
 log = get_logger(__name__)
 

@@ -7,12 +7,17 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
+from hostd.agent.functions.credentials import ContainerCredentials
+from hostd.agent.functions.custody import Custody
+from hostd.agent.functions.launcher import Launcher
+from hostd.agent.functions.remote_service import ContainerService
+from hostd.agent.shells import Shells
 from hostd.build import Builder
 from hostd.clock import Clock
+from hostd.cloud.controller.cloud_controller import Leading
 from hostd.config import Config
-from hostd.control.cloud_controller import Leading
-from hostd.control.content_check import ContentCheck
-from hostd.control.waiting import Waiters
+from hostd.control.objects.waiting import Waiters
+from hostd.control.storage.content_check import ContentCheck
 from hostd.fs import CAS, Fetcher, FileSystem, ImageStore, StoreKeeper
 from hostd.functions import Scheduler
 from hostd.functions.attempt_log import AttemptLog
@@ -33,16 +38,11 @@ from hostd.peer.reports import Reporter
 from hostd.peer.site import Sites
 from hostd.runtime import Runtime
 from hostd.runtime.attachments import Attachments
-from hostd.runtime.credentials import ContainerCredentials
-from hostd.runtime.custody import Custody
-from hostd.runtime.gpu_guard import GPUGuard
-from hostd.runtime.launcher import Launcher
-from hostd.runtime.logstore import LogStore
+from hostd.runtime.gpu.gpu_guard import GPUGuard
+from hostd.runtime.logs.logstore import LogStore
 from hostd.runtime.meter import Meter
-from hostd.runtime.remote_service import ContainerService
-from hostd.runtime.shells import Shells
-from hostd.runtime.tunnels import Tunnels
-from hostd.runtime.volumes import VolumeWriter
+from hostd.runtime.network.tunnels import Tunnels
+from hostd.runtime.volumes.volumes import VolumeWriter
 from hostd.sandbox import Sandboxes
 from hostd.scheduler.loop import Allocator
 from hostd.scheduler.monitor import HostMonitor
@@ -50,9 +50,9 @@ from hostd.store import History, Sealer, Store
 from hostd.store.identity import Issuer
 
 if TYPE_CHECKING:
-    from hostd.control.guest_grants import GuestGrants
-    from hostd.control.metrics import Metrics
-    from hostd.control.placer import Placer
+    from hostd.control.access.guest_grants import GuestGrants
+    from hostd.control.usage.metrics import Metrics
+    from hostd.control.work.placer import Placer
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

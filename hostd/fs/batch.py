@@ -20,7 +20,7 @@ from typing import Final, Self
 
 from blake3 import blake3
 
-from hostd import compat
+from hostd import libc as compat
 from hostd.fs.cas import CAS, hash_fd
 from hostd.fs.durable import changed, storage_errors, sync_directory
 from hostd.fs.stamps import stamp_of

@@ -22,7 +22,7 @@ from typing import Final, Self
 
 from blake3 import blake3
 
-from hostd import compat
+from hostd import libc as compat
 from hostd.errors import Error
 from hostd.fs import behind_program
 from hostd.fs.behind_program import MESSAGE_BYTES_MAX, Group, Written, write_group

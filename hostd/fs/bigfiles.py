@@ -20,7 +20,7 @@ from typing import Final
 
 from blake3 import blake3
 
-from hostd import compat
+from hostd import libc as compat
 from hostd.errors import Error
 from hostd.fs.cas import CAS
 from hostd.fs.chunks import CHUNK_BYTES, ChunkStore

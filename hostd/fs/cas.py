@@ -34,7 +34,7 @@ from typing import Final
 
 from blake3 import blake3
 
-from hostd import compat
+from hostd import libc as compat
 from hostd.errors import BlobCorruptError, BlobMissingError, StorageFullError
 from hostd.fs.durable import storage_errors, sync_directory, syncfs
 from hostd.fs.recent import Recent

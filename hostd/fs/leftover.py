@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from hostd import compat
+from hostd import libc as compat
 from hostd.log import get_logger
 
 log = get_logger(__name__)

@@ -40,7 +40,7 @@ import msgspec
 from blake3 import blake3
 
 import hostd
-from hostd import compat
+from hostd import libc as compat
 from hostd.errors import BlobMissingError, ContainerStartError, Error
 from hostd.fs import control, leftover
 from hostd.fs.fusemount import FuseMount

@@ -20,7 +20,7 @@ from dataclasses import dataclass, field
 from itertools import count
 from typing import Final, Protocol, TypeVar
 
-from hostd import compat
+from hostd import libc as compat
 from hostd.errors import Error
 from hostd.fs.chunks import BIG_BLOB_MIN
 from hostd.fs.fetch import Fetcher

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
+from hostd.agent.functions.events import is_lost
 from hostd.clock import Clock
 from hostd.functions.attempts import Attempts
 from hostd.functions.calls import Call, Input, InputPhase
@@ -31,7 +32,6 @@ from hostd.functions.ports import ContainerLauncher, Survivor
 from hostd.ids import CallId, is_guest
 from hostd.log import get_logger
 from hostd.model import FunctionDefinition, HeldInput, OutputStatus
-from hostd.runtime.events import is_lost
 from hostd.scheduler.timers import Timer, Timers
 
 if TYPE_CHECKING:

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
+from hostd.agent.functions.remote_wire import Claimed
 from hostd.clock import Clock
 from hostd.errors import Error, TimeoutError
 from hostd.functions.attempts import Attempts
@@ -27,7 +28,6 @@ from hostd.ids import HostId
 from hostd.log import get_logger
 from hostd.model import AttemptInfo
 from hostd.runtime.patience import Patience
-from hostd.runtime.remote_wire import Claimed
 from hostd.store import Store
 from hostd.store.attempts import AttemptRow, EndAttempts, HostPatienceRow
 

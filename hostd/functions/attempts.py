@@ -19,6 +19,8 @@ from typing import Protocol
 import msgspec
 from msgspec.structs import replace
 
+from hostd.agent.functions.events import is_lost
+from hostd.agent.functions.survivors import LONG_US, is_exclusive, streaming_methods
 from hostd.clock import Clock
 from hostd.functions.calls import Input, InputPhase
 from hostd.functions.container import Container
@@ -27,9 +29,7 @@ from hostd.functions.ports import Survivor
 from hostd.ids import ContainerId, HostId, is_guest
 from hostd.log import get_logger
 from hostd.model import AttemptOutcome, OutputStatus
-from hostd.runtime.events import is_lost
 from hostd.runtime.patience import FENCE_S, GUEST_FENCE_S, OF_RELEASE_0_1, Patience
-from hostd.runtime.survivors import LONG_US, is_exclusive, streaming_methods
 from hostd.store.attempts import AttemptRow
 
 log = get_logger(__name__)

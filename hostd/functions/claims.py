@@ -14,13 +14,13 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
+from hostd.agent.functions.remote_wire import CLAIM, Claim, Claimed, LeftContainer
+from hostd.agent.functions.survivors import RESUME_S
 from hostd.clock import Clock
 from hostd.errors import Error
 from hostd.functions.cluster_launcher import ClusterLauncher
 from hostd.ids import ContainerId, HostId, is_guest
 from hostd.log import get_logger
-from hostd.runtime.remote_wire import CLAIM, Claim, Claimed, LeftContainer
-from hostd.runtime.survivors import RESUME_S
 from hostd.store.attempts import AttemptRow
 
 if TYPE_CHECKING:

@@ -10,15 +10,15 @@ import itertools
 from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING
 
+from hostd.agent.functions.events import ContainerEvents
+from hostd.agent.functions.launcher import Indifference
+from hostd.agent.functions.remote_launcher import RemoteContainer
 from hostd.errors import ConnectionError
 from hostd.functions.ports import ContainerHandle, HostLauncher, Survivor
 from hostd.ids import ContainerId, FunctionId, HostId, is_guest
 from hostd.log import get_logger
 from hostd.model import FunctionDefinition
 from hostd.peer.joining import parse_address
-from hostd.runtime.events import ContainerEvents
-from hostd.runtime.launcher import Indifference
-from hostd.runtime.remote_launcher import RemoteContainer
 from hostd.scheduler.plan import Placement
 
 if TYPE_CHECKING:

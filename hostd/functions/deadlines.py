@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
+from hostd.agent.functions.job_spec import time_limit_error
 from hostd.clock import Clock
 from hostd.errors import Error, FunctionTimeoutError
 from hostd.functions.attempts import Attempts
@@ -13,7 +14,6 @@ from hostd.functions.container import Container
 from hostd.functions.dispatch import Pool
 from hostd.functions.explain import span
 from hostd.model.apps import JOB_MODULE
-from hostd.runtime.job_spec import time_limit_error
 from hostd.scheduler.timers import Timers
 
 KEPT_ANSWER_US = 1_000_000

@@ -22,6 +22,7 @@ import math
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
+from hostd.agent.functions.survivors import is_exclusive
 from hostd.clock import Clock
 from hostd.errors import Error
 from hostd.functions.affinity import Affinity
@@ -33,7 +34,6 @@ from hostd.functions.line import Line
 from hostd.ids import ContainerId
 from hostd.model import FunctionDefinition, FunctionSpec, InputTimings
 from hostd.model.apps import JOB_MODULE
-from hostd.runtime.survivors import is_exclusive
 
 if TYPE_CHECKING:
     from hostd.scheduler.timers import Timer

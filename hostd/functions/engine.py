@@ -19,6 +19,8 @@ from typing import Literal
 
 import msgspec
 
+from hostd.agent.functions.events import is_lost
+from hostd.agent.functions.job_spec import end_within_s
 from hostd.clock import Clock, scaled
 from hostd.errors import (
     ConnectionError,
@@ -54,8 +56,6 @@ from hostd.model import (
     OutputStatus,
     RunnerInput,
 )
-from hostd.runtime.events import is_lost
-from hostd.runtime.job_spec import end_within_s
 from hostd.scheduler.loop import Allocator
 from hostd.scheduler.timers import Timers
 from hostd.store import History

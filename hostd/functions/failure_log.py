@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 import msgspec
 
+from hostd.agent.functions.events import is_lost
 from hostd.clock import Clock
 from hostd.errors import ConnectionError, Error
 from hostd.functions import call_phases
@@ -15,7 +16,6 @@ from hostd.functions.container import Container
 from hostd.functions.failures import is_unattended, log_lines, raised_problem
 from hostd.functions.ports import LogWriter
 from hostd.model import LogLine, OutputStatus
-from hostd.runtime.events import is_lost
 
 
 class FailureLog:

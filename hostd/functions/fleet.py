@@ -16,6 +16,7 @@ from typing import assert_never
 
 from msgspec import UNSET
 
+from hostd.agent.functions.events import ContainerEvents
 from hostd.clock import Clock
 from hostd.errors import (
     BlobError,
@@ -49,7 +50,6 @@ from hostd.log import get_logger
 from hostd.model import FunctionDefinition
 from hostd.model.gangs import GangNetwork
 from hostd.peer.reports import EVERY_S as REPORT_EVERY_S
-from hostd.runtime.events import ContainerEvents
 from hostd.scheduler.loop import Allocator
 from hostd.scheduler.plan import Placement, Reclaim, Start
 from hostd.scheduler.ranks import form_gang

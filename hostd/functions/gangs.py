@@ -12,6 +12,8 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from hostd.agent.functions.events import ContainerEvents, is_lost
+from hostd.agent.functions.survivors import is_exclusive
 from hostd.clock import Clock, scaled
 from hostd.errors import ConnectionError, ContainerExitedError, Error
 from hostd.functions.ports import (
@@ -23,8 +25,6 @@ from hostd.functions.ports import (
 )
 from hostd.ids import ContainerId
 from hostd.model import ContainerInfo, FunctionDefinition, InputTimings, OutputStatus, RunnerInput
-from hostd.runtime.events import ContainerEvents, is_lost
-from hostd.runtime.survivors import is_exclusive
 from hostd.scheduler.loop import Allocator
 from hostd.scheduler.plan import Placement
 from hostd.scheduler.request import AllocationRequest

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Protocol
 
+from hostd.agent.functions.events import ContainerEvents
 from hostd.ids import CallId, ContainerId, FunctionId, HostId
 from hostd.model import (
     ContainerEvent,
@@ -18,7 +19,6 @@ from hostd.model import (
     OutputStatus,
     RunnerInput,
 )
-from hostd.runtime.events import ContainerEvents
 from hostd.scheduler.plan import Placement
 
 

@@ -61,7 +61,7 @@ from hostd.scheduler.timers import GuardedTimers, LoopTimers, Timers
 from hostd.store import History
 
 if TYPE_CHECKING:
-    from hostd.runtime.function_container import FunctionContainer
+    from hostd.agent.functions.function_container import FunctionContainer
 
 log = get_logger(__name__)
 

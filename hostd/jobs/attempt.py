@@ -23,6 +23,8 @@ from typing import TYPE_CHECKING
 from msgspec import UNSET
 from msgspec.structs import replace
 
+from hostd.agent.functions.credentials import ContainerCredentials
+from hostd.agent.functions.function_spec import MIB
 from hostd.clock import Clock, scaled
 from hostd.config import Config
 from hostd.errors import (
@@ -45,19 +47,17 @@ from hostd.log import get_logger
 from hostd.model import LogLine
 from hostd.model.allocations import HeldAllocation, gpu_memory_of
 from hostd.model.jobs import JobOutcome
-from hostd.runtime.account_spec import as_account
 from hostd.runtime.allocation import Allocations, Setup, Workload, finish_in_thread
 from hostd.runtime.attachments import Attached
 from hostd.runtime.container import Container
-from hostd.runtime.credentials import ContainerCredentials
-from hostd.runtime.function_spec import MIB
-from hostd.runtime.host_directories import DirectoryRefusedError
-from hostd.runtime.late_mounts import wait_mounted
-from hostd.runtime.logstore import LogStore
+from hostd.runtime.logs.logstore import LogStore
 from hostd.runtime.notes import write_note
+from hostd.runtime.oci.account_spec import as_account
 from hostd.runtime.patience import boot_id
 from hostd.runtime.spec import ContainerSpec
-from hostd.runtime.unsaved import keep_unsaved
+from hostd.runtime.volumes.host_directories import DirectoryRefusedError
+from hostd.runtime.volumes.late_mounts import wait_mounted
+from hostd.runtime.volumes.unsaved import keep_unsaved
 from hostd.store import Store
 from hostd.store.job_records import JobAttemptRow, JobRow
 from hostd.store.jobs import CAME_BACK, AttemptEnd

@@ -6,15 +6,16 @@ import os
 from collections.abc import Mapping
 from pathlib import Path
 
+from hostd.agent.functions.function_spec import API_TARGET, LIB_TARGET, OUTPUT_TARGET, allow_source
+from hostd.agent.functions.staging import IMPORT_DIRECTORY
 from hostd.jobs.kept import SavedPaths
 from hostd.model import ImageConfig
-from hostd.runtime import rootfs, syscalls
+from hostd.runtime import syscalls
 from hostd.runtime.attachments import Attached
-from hostd.runtime.function_spec import API_TARGET, LIB_TARGET, OUTPUT_TARGET, allow_source
-from hostd.runtime.gang_variables import gang_defaults, gang_variables
+from hostd.runtime.network.gang_variables import gang_defaults, gang_variables
+from hostd.runtime.oci import rootfs
+from hostd.runtime.oci.threads import with_thread_counts
 from hostd.runtime.spec import BindMount, ContainerSpec
-from hostd.runtime.staging import IMPORT_DIRECTORY
-from hostd.runtime.threads import with_thread_counts
 from hostd.store.job_records import JobAttemptRow, JobRow
 
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 import re
 import signal
 
+from hostd.agent.functions.job_spec import short_time
 from hostd.errors import OutOfMemoryError
 from hostd.jobs.kept import KeptAttempt
 from hostd.model.jobs import JobOutcome
-from hostd.runtime.job_spec import short_time
 from hostd.runtime.spec import ContainerExit
 from hostd.store.job_records import JobRow
 

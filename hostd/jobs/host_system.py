@@ -18,9 +18,9 @@ from hostd.config import DEFAULT_PATH, Config
 from hostd.errors import PermissionDeniedError
 from hostd.model import HostMount
 from hostd.model.users import ROOT_NAMES, Mounter
-from hostd.runtime import rootfs
-from hostd.runtime.host_directories import allowed_directories, entry_for
+from hostd.runtime.oci import rootfs
 from hostd.runtime.spec import BindMount
+from hostd.runtime.volumes.host_directories import allowed_directories, entry_for
 from hostd.slurm import IN_JOB
 from hostd.slurm.stubs import SYSTEM_DIRECTORIES
 

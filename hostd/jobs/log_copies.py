@@ -17,8 +17,8 @@ from hostd.errors import Error
 from hostd.ids import HostId
 from hostd.model import LogLine
 from hostd.peer import Cluster, Peers
-from hostd.runtime.logread import PAGE_BYTES, Cursor
-from hostd.runtime.logstore import LogStore
+from hostd.runtime.logs.logread import PAGE_BYTES, Cursor
+from hostd.runtime.logs.logstore import LogStore
 from hostd.store import Store
 from hostd.store.job_records import JobAttemptRow, app_id_of
 

@@ -23,8 +23,8 @@ from hostd.fs import CAS
 from hostd.ids import ContainerId, Digest
 from hostd.log import get_logger
 from hostd.model import LogLine
-from hostd.runtime.logread import Lines, Part, last_lines
-from hostd.runtime.logstore import LogStore
+from hostd.runtime.logs.logread import Lines, Part, last_lines
+from hostd.runtime.logs.logstore import LogStore
 from hostd.store import Store
 from hostd.store.job_logs import SCHEMA, ReportJobLogs, SavedLog
 

@@ -17,6 +17,7 @@ from collections import Counter
 from collections.abc import Collection, Mapping
 from pathlib import Path
 
+from hostd.agent.functions.function_spec import LIB_TARGET, OUTPUT_TARGET
 from hostd.config import Config
 from hostd.errors import ContainerStartError
 from hostd.ids import HostId
@@ -33,10 +34,10 @@ from hostd.model.slurm import (
     task_number,
 )
 from hostd.peer.joining import parse_address
-from hostd.runtime import rootfs, syscalls
+from hostd.runtime import syscalls
 from hostd.runtime.accounts import name_of_uid
-from hostd.runtime.function_spec import LIB_TARGET, OUTPUT_TARGET
 from hostd.runtime.host_access import rdma_devices_of_logins
+from hostd.runtime.oci import rootfs
 from hostd.runtime.spec import BindMount, ContainerSpec
 from hostd.slurm import IN_JOB, JOB_DIRECTORY, JOB_VARIABLES, layout, notation, stubs
 from hostd.store.hosts import HostRow

@@ -36,7 +36,7 @@ SERVICES: Mapping[str, Caller] = {
     "bulk.spare": _GUEST,
     "traces.find": _GUEST,
     "traces.record": _GUEST,
-    # Checked against what is placed on the guest (``control/guest_requests.py``).
+    # Checked against what is placed on the guest (``control/access/guest_requests.py``).
     "guest.request": _GUEST,
     # The API's socket for containers, where each request needs a credential.
     "guest.api": _GUEST,

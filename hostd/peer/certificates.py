@@ -18,7 +18,7 @@ from subprocess import PIPE
 
 import msgspec
 
-from hostd import compat
+from hostd import libc as compat
 from hostd.clock import Clock
 from hostd.config import WebConfig
 from hostd.errors import ConnectionError, Error

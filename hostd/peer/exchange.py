@@ -30,7 +30,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 import msgspec
 
-from hostd import compat
+from hostd import libc as compat
 from hostd.errors import BlobMissingError, ConnectionError, Error, NotFoundError
 from hostd.fs.chunks import BIG_BLOB_MIN, CHUNK_BYTES
 from hostd.fs.sources import BATCH_BLOBS_MAX, Bytes, Sink

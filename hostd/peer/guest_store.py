@@ -1,6 +1,6 @@
 """The state as a guest sees it: each query and command of its containers is put to the leader.
 
-The leader answers only what is about containers on this guest (``control/guest_requests.py``).
+The leader answers only what is about containers on this guest (``guest_requests.py``).
 The guest's own database stays empty, and every other query finds nothing there.
 """
 

@@ -1,6 +1,6 @@
 """Large payloads in memory that processes of one host share: written once, sent never.
 
-The daemon makes the memory (``hostd/runtime/shared_memory.py``) and passes descriptors of it over a
+The daemon makes the memory (``hostd/agent/functions/shared_memory.py``) and passes descriptors of it over a
 socket beside the one that the payload belongs to; there, a *reference* stands in its place. This is
 the end of clients and runners. Standard library, Python 3.8; imported when the first large payload
 comes.

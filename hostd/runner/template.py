@@ -1,7 +1,7 @@
 """The runner of a template: it loads a function once, and forks a copy for each new container.
 
     daemon: LOAD (``wire``)   template: one line, empty or the reason why it cannot be one
-    daemon: ORDER with a socket: fork; the child speaks on that socket (``hostd/runtime/fork.py``)
+    daemon: ORDER with a socket: fork; the child speaks on that socket (``agent/functions/fork.py``)
     daemon: ORDER with a pid: collect that child, whose exit status it has read
 
 A child is PID 1 of a new PID namespace. It enters the container that the daemon has made around it,

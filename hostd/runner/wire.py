@@ -5,7 +5,7 @@ big-endian. The token names an input and is 0 elsewhere. Fields are bytes; which
 in the table below. There is no pickle, JSON or version negotiation in the frames themselves: HELLO
 carries the protocol version and the daemon refuses others.
 
-The daemon's end is ``hostd/runtime/runner_link.py``; it trusts nothing. This end trusts the daemon.
+The daemon's end is ``hostd/agent/functions/runner_link.py``; it trusts nothing. This end trusts the daemon.
 """
 
 TYPE_CHECKING = False

@@ -15,9 +15,9 @@ import msgspec
 from msgspec.structs import replace
 
 from hostd.runtime.container import Made
-from hostd.runtime.netns import NetworkNamespace
-from hostd.runtime.output import ContainerOutput
-from hostd.runtime.rootfs import User
+from hostd.runtime.logs.output import ContainerOutput
+from hostd.runtime.network.netns import NetworkNamespace
+from hostd.runtime.oci.rootfs import User
 from hostd.runtime.spawn import Process
 from hostd.runtime.spec import ContainerSpec, Profile
 from hostd.runtime.sweep import Places

@@ -38,15 +38,15 @@ from hostd.model import Mount
 from hostd.model.allocations import HeldAllocation
 from hostd.model.gangs import Gang
 from hostd.model.hosts import GPUHold
-from hostd.runtime.account_spec import as_account
 from hostd.runtime.adoption import KeptContainer
 from hostd.runtime.attachments import Attached, Attachments, DirectoryAccess
 from hostd.runtime.container import KILL_TIMEOUT_S, Container
-from hostd.runtime.gang_meeting import meeting_of
-from hostd.runtime.gpus import HostGPUs
+from hostd.runtime.gpu.gpus import HostGPUs
 from hostd.runtime.host_access import with_access
-from hostd.runtime.output import SYSTEM
-from hostd.runtime.refusals import Listener, Refusals
+from hostd.runtime.logs.output import SYSTEM
+from hostd.runtime.network.gang_meeting import meeting_of
+from hostd.runtime.network.refusals import Listener, Refusals
+from hostd.runtime.oci.account_spec import as_account
 from hostd.runtime.spec import ContainerExit, ContainerSpec, OutputSink, Silence
 
 if TYPE_CHECKING:

@@ -32,13 +32,13 @@ from hostd.log import get_logger
 from hostd.model import BucketMount, FunctionDefinition, HostMount, Mount, VolumeMount
 from hostd.model.users import Mounter
 from hostd.runtime.accounts import Account
-from hostd.runtime.attached_volume import AttachedVolume, VolumeParts
-from hostd.runtime.directory_mounts import bind_directory, unbind_directory
-from hostd.runtime.host_directories import DirectoryUser, allowed_directories, identity_for
-from hostd.runtime.late_mounts import wait_mounted
 from hostd.runtime.notes import read_notes, write_note
 from hostd.runtime.spec import BindMount
-from hostd.runtime.token_files import TokenFiles
+from hostd.runtime.volumes.attached_volume import AttachedVolume, VolumeParts
+from hostd.runtime.volumes.directory_mounts import bind_directory, unbind_directory
+from hostd.runtime.volumes.host_directories import DirectoryUser, allowed_directories, identity_for
+from hostd.runtime.volumes.late_mounts import wait_mounted
+from hostd.runtime.volumes.token_files import TokenFiles
 from hostd.store import Store
 from hostd.store.objects import missing
 from hostd.store.sealing import PREFIX, Sealer

@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from hostd import compat
+from hostd import libc as compat
 from hostd.errors import StorageFullError
 from hostd.fs.rootfs import TRASH
 from hostd.fs.shedding import BLOCK_BYTES, shed

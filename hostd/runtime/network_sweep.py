@@ -12,11 +12,12 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from hostd.log import get_logger
-from hostd.runtime import host_firewalls, rtnetlink, xfrm
-from hostd.runtime.firewall import FirewallError, Nft, unload
-from hostd.runtime.ip_forwarding import IPForwarding
+from hostd.runtime.firewall import host_firewalls, xfrm
+from hostd.runtime.firewall.firewall import FirewallError, Nft, unload
+from hostd.runtime.firewall.ip_forwarding import IPForwarding
 from hostd.runtime.naming import Names
-from hostd.runtime.netns import NamespaceMaker, NetworkNamespace
+from hostd.runtime.network import rtnetlink
+from hostd.runtime.network.netns import NamespaceMaker, NetworkNamespace
 
 log = get_logger(__name__)
 

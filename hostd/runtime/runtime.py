@@ -25,7 +25,7 @@ from pathlib import Path
 
 import msgspec
 
-from hostd import compat
+from hostd import libc as compat
 from hostd.clock import Clock
 from hostd.config import RuntimeConfig
 from hostd.errors import (
@@ -37,30 +37,31 @@ from hostd.errors import (
     InvalidError,
 )
 from hostd.log import get_logger
-from hostd.runtime import linker_cache, rootfs, small_files, sweep, syscalls
-from hostd.runtime.account_spec import why_not_confined, with_linked_sources
+from hostd.runtime import small_files, sweep, syscalls
 from hostd.runtime.adoption import KeptContainer, is_alive, made_before, namespace_of
-from hostd.runtime.bundle import INIT_TARGET, HostLimits, Placement, make_config, mount_targets
-from hostd.runtime.cgroup import CgroupTree, leave_visible_root
 from hostd.runtime.container import Container, Host, Made
-from hostd.runtime.crun import PROC_REMOUNT
+from hostd.runtime.logs.output import ContainerOutput
 from hostd.runtime.naming import Names
-from hostd.runtime.netns import NetworkNamespace
-from hostd.runtime.network import Network
-from hostd.runtime.oci import (
+from hostd.runtime.network.netns import NetworkNamespace
+from hostd.runtime.network.network import Network
+from hostd.runtime.network.refusals import Refusals
+from hostd.runtime.network.resolver import RESOLV_CONF
+from hostd.runtime.network.site_network import SiteNetwork
+from hostd.runtime.oci import linker_cache, rootfs
+from hostd.runtime.oci.account_spec import why_not_confined, with_linked_sources
+from hostd.runtime.oci.bundle import INIT_TARGET, HostLimits, Placement, make_config, mount_targets
+from hostd.runtime.oci.cgroup import CgroupTree, leave_visible_root
+from hostd.runtime.oci.crun import PROC_REMOUNT
+from hostd.runtime.oci.oci import (
     OCIRuntime,
     RuntimeProgram,
     find_program,
     find_programs,
     gvisor_options,
 )
+from hostd.runtime.oci.pty import console_socket
 from hostd.runtime.orphans import OrphanReaper
-from hostd.runtime.output import ContainerOutput
-from hostd.runtime.pty import console_socket
-from hostd.runtime.refusals import Refusals
-from hostd.runtime.resolver import RESOLV_CONF
 from hostd.runtime.shim import HELD_CONTAINERS, Shim
-from hostd.runtime.site_network import SiteNetwork
 from hostd.runtime.spawn import Process, Stdio, adopt_orphans
 from hostd.runtime.spec import BindMount, ContainerSpec, Isolation, OutputSink, Silence
 

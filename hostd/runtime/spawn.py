@@ -16,7 +16,7 @@ import struct
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
-from hostd import compat
+from hostd import libc as compat
 from hostd.runtime import small_files, syscalls
 
 GROUP_POLL_S = 0.002

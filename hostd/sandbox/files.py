@@ -19,8 +19,9 @@ from typing import Literal
 from hostd.errors import FileError, InvalidError
 from hostd.fs import RootFS
 from hostd.model import FileInfo, FileRequest
-from hostd.runtime import rootfs, syscalls
+from hostd.runtime import syscalls
 from hostd.runtime.accounts import file_rights_of
+from hostd.runtime.oci import rootfs
 
 LISTED_MAX = 50_000
 """Entries of one directory that are told."""

@@ -12,7 +12,7 @@ import struct
 
 import msgspec
 
-from hostd import compat
+from hostd import libc as compat
 from hostd.sandbox.spool import BYTES_MAX
 
 _HEADER = struct.Struct("<QQ?i")

@@ -19,10 +19,12 @@ from hostd.errors import (
 from hostd.fs import FileSystem, RootFS
 from hostd.ids import ImageId, new_id
 from hostd.model import FileRequest, Mount, VolumeMount
-from hostd.runtime import Container, live_mount, rootfs
+from hostd.runtime import Container
 from hostd.runtime.attachments import Attachments
-from hostd.runtime.bundle import INIT_TARGET
-from hostd.runtime.live_mount import LiveMount
+from hostd.runtime.oci import rootfs
+from hostd.runtime.oci.bundle import INIT_TARGET
+from hostd.runtime.volumes import live_mount
+from hostd.runtime.volumes.live_mount import LiveMount
 from hostd.sandbox.files import Files
 
 IMAGES_MAX = 32

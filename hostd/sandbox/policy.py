@@ -18,8 +18,8 @@ import msgspec
 from hostd.errors import ContainerStartError
 from hostd.log import get_logger
 from hostd.model import Denial, OutboundPolicy
-from hostd.runtime.firewall import Limit, allowable
-from hostd.runtime.network import Network
+from hostd.runtime.firewall.firewall import Limit, allowable
+from hostd.runtime.network.network import Network
 from hostd.sandbox import dns
 
 log = get_logger(__name__)

@@ -35,8 +35,8 @@ from hostd.model import SandboxRequest, Tunnel
 from hostd.model.allocations import HeldAllocation
 from hostd.runtime import Container
 from hostd.runtime.allocation import Allocations
+from hostd.runtime.network.tunnels import Tunnels
 from hostd.runtime.spec import Isolation
-from hostd.runtime.tunnels import Tunnels
 from hostd.sandbox.sandbox import TERMINATED, Ending, Sandbox
 from hostd.sandbox.snapshots import Snapshots
 from hostd.sandbox.start import SandboxParts, SandboxStart, held_by

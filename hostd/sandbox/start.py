@@ -13,11 +13,11 @@ from hostd.model.allocations import HeldAllocation, gpu_memory_of
 from hostd.runtime import BindMount, Container, ContainerSpec
 from hostd.runtime.allocation import Allocations, Setup, Workload
 from hostd.runtime.attachments import Attached
-from hostd.runtime.bundle import INIT_TARGET
-from hostd.runtime.refusals import Listener, Refusals
+from hostd.runtime.network.refusals import Listener, Refusals
+from hostd.runtime.network.tunnels import Tunnels, reachable
+from hostd.runtime.oci.bundle import INIT_TARGET
+from hostd.runtime.oci.threads import with_thread_counts
 from hostd.runtime.streams import Pipes
-from hostd.runtime.threads import with_thread_counts
-from hostd.runtime.tunnels import Tunnels, reachable
 from hostd.sandbox.files import Files
 from hostd.sandbox.mounts import Mounts, Part
 from hostd.sandbox.policy import KeptPolicy, NetworkPolicy

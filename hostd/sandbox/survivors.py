@@ -15,7 +15,7 @@ from pathlib import Path
 
 import msgspec
 
-from hostd import compat
+from hostd import libc as compat
 from hostd.ids import HostId, ImageId
 from hostd.log import get_logger
 from hostd.model import ImageConfig, SandboxRequest

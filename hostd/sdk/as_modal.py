@@ -22,7 +22,7 @@ VERSION = "1.7.1"
 SHIM = os.path.join(os.path.dirname(os.path.abspath(__file__)), "shim")
 """The directory of ``modal.py``, by which another process finds the name."""
 LIBRARIES = "/run/hostd/lib/for_modal"
-"""In containers: aiohttp and what else Modal's always have (``hostd/runtime/staging.py``)."""
+"""In containers: aiohttp and what else Modal's always have (``agent/functions/staging.py``)."""
 
 _SUBMODULES = {
     "app": "",

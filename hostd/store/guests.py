@@ -2,7 +2,7 @@
 
 A guest has a row in ``hosts`` and one here. A *grant* is written by the leader when it places a
 function's container, a sandbox or a shell on a guest; that of a job's attempt follows from the
-job's rows. Whatever a guest asks is checked against them (``control/guest_requests.py``).
+job's rows. Whatever a guest asks is checked against them (``control/access/guest_requests.py``).
 """
 
 from __future__ import annotations

@@ -7,7 +7,7 @@ import time
 
 import pytest
 
-from hostd.cloud.user_data import BOOT_DIRECTORY, LEASE_FILE
+from hostd.cloud.bootstrap.user_data import BOOT_DIRECTORY, LEASE_FILE
 from tests.bundle import write_bundle
 from tests.cloud_world.burst import burst
 from tests.cloud_world.network import METADATA_ADDRESS

@@ -164,7 +164,7 @@ def test_nobody_else_reaches_a_gang(lab):
 
 
 def _frame(container_id, word):
-    from hostd.runtime.gang_network import _mac, _vni
+    from hostd.runtime.network.gang_network import _mac, _vni
 
     udp = bytes.fromhex("1388 1388") + (8 + len(word)).to_bytes(2) + bytes(2) + word
     ip = (

@@ -19,7 +19,7 @@ import pytest
 import uvloop
 from msgspec.structs import replace
 
-from hostd.control.guest_requests import COMMANDS
+from hostd.control.access.guest_requests import COMMANDS
 from hostd.errors import Error, InvalidError, PermissionDeniedError
 from hostd.ids import new_id
 from hostd.model.allocations import HeldAllocation

@@ -6,6 +6,8 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from hostd.agent.functions.events import ContainerEvents
+from hostd.agent.functions.survivors import Survivor
 from hostd.errors import Error
 from hostd.ids import ContainerId, FunctionId
 from hostd.model import (
@@ -17,8 +19,6 @@ from hostd.model import (
     OutputStatus,
     RunnerInput,
 )
-from hostd.runtime.events import ContainerEvents
-from hostd.runtime.survivors import Survivor
 
 PHASES_US = {"image_index": 1_000, "mount": 2_000, "boot": 30_000, "import": 50_000}
 

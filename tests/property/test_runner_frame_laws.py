@@ -7,8 +7,8 @@ import itertools
 from hypothesis import given
 from hypothesis import strategies as st
 
+from hostd.agent.functions.runner_frames import KINDS, FrameDecoder, ProtocolViolation
 from hostd.runner import wire
-from hostd.runtime.runner_frames import KINDS, FrameDecoder, ProtocolViolation
 
 
 @st.composite

@@ -28,6 +28,7 @@ from hypothesis.stateful import (
     rule,
 )
 
+from hostd.agent.functions.survivors import Survivor, streaming_methods
 from hostd.errors import (
     ContainerExitedError,
     ContainerStartError,
@@ -41,8 +42,7 @@ from hostd.functions.calls import Call
 from hostd.ids import AppId, CallId, ContainerId, FunctionId
 from hostd.model import FunctionSpec, HeldInput, OutputStatus, Retries
 from hostd.runtime.adoption import KeptContainer
-from hostd.runtime.rootfs import User
-from hostd.runtime.survivors import Survivor, streaming_methods
+from hostd.runtime.oci.rootfs import User
 from tests.fakes.cluster_of_one import ClusterOfOne
 from tests.fakes.fake_launcher import FakeContainer, RecordingSink
 

@@ -4,8 +4,8 @@ import asyncio
 import math
 from dataclasses import dataclass
 
-from hostd.cloud.boot import SWITCH_EVERY_S, Notice
-from hostd.cloud.provider import CloudError
+from hostd.cloud.bootstrap.boot import SWITCH_EVERY_S, Notice
+from hostd.cloud.providers.provider import CloudError
 from hostd.model.cloud import Instance, LaunchRequest
 
 LAG_S_MAX, FLAP_S = 240, 30

@@ -19,11 +19,11 @@ from types import SimpleNamespace
 from unittest import mock
 
 from hostd import errors
-from hostd.cloud.boot import BootError
-from hostd.control import cloud_controller
-from hostd.control.cloud_books import Books
-from hostd.control.cloud_controller import Controller
-from hostd.control.cloud_parts import Parts
+from hostd.cloud.bootstrap.boot import BootError
+from hostd.cloud.controller import cloud_controller
+from hostd.cloud.controller.cloud_books import Books
+from hostd.cloud.controller.cloud_controller import Controller
+from hostd.cloud.controller.cloud_parts import Parts
 from hostd.model.cloud import MachineType, Offer, Pool
 from hostd.scheduler import cloud_demand
 from hostd.scheduler.ledger import Placement

@@ -8,7 +8,7 @@ from unittest import mock
 import pytest
 from msgspec.structs import replace
 
-from hostd.control import cloud_controller, cloud_launches, cloud_leases, cloud_listing
+from hostd.cloud.controller import cloud_controller, cloud_launches, cloud_leases, cloud_listing
 from hostd.scheduler.burst import Burst
 from hostd.store import cloud
 from tests.sim.cloud_stories import play

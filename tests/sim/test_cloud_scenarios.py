@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from hostd import errors
-from hostd.control import cloud_views
+from hostd.cloud.controller import cloud_views
 from hostd.model.cloud import Finding
 from hostd.store.cloud import ChangePool, DropPool
 from tests.sim.cloud_world import World, pool_of

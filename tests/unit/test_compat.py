@@ -6,7 +6,7 @@ import signal
 
 import pytest
 
-from hostd import compat
+from hostd import libc as compat
 
 
 def spawn(*args, stdout=compat.DEVNULL, env=None, default_signals=()):

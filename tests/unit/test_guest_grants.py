@@ -8,9 +8,10 @@ from typing import Any
 
 import pytest
 
+from hostd.agent.functions.remote_wire import Claimed, LeftContainer
 from hostd.clock import SystemClock
-from hostd.control.guest_grants import GuestGrants
-from hostd.control.guest_requests import QUESTIONS, _Guest
+from hostd.control.access.guest_grants import GuestGrants
+from hostd.control.access.guest_requests import QUESTIONS, _Guest
 from hostd.errors import InvalidError, PermissionDeniedError
 from hostd.ids import HostId, new_id
 from hostd.model import (
@@ -25,7 +26,6 @@ from hostd.model.allocations import HeldAllocation
 from hostd.peer.guest_store import Request
 from hostd.peer.reports import HostReport
 from hostd.runtime.placed import Placed
-from hostd.runtime.remote_wire import Claimed, LeftContainer
 from hostd.scheduler.ledger import Allocation, Host, Ledger
 from hostd.scheduler.resources import NOTHING
 from hostd.store import CreateObject, Sealer, Store

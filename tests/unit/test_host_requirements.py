@@ -5,7 +5,7 @@ import subprocess
 import sys
 
 from hostd.config import Config
-from hostd.control.doctor import check_base_image
+from hostd.control.hosts.doctor import check_base_image
 from tests.daemon_process import ROOT
 
 

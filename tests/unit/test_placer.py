@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from hostd.clock import SystemClock
-from hostd.control.placer import Placer
+from hostd.control.work.placer import Placer
 from hostd.errors import ResourceExhaustedError
 from hostd.model import HostMount, SandboxRequest, ShellRequest
 from hostd.runtime.placed import Requester
@@ -71,7 +71,7 @@ async def test_ports_and_directories_stay_with_the_leader_and_clones_with_their_
 
 
 async def test_a_full_host_takes_steps_and_shells_up_to_their_bounds(monkeypatch):
-    monkeypatch.setattr("hostd.control.placer.WAIT_S", 0.01)
+    monkeypatch.setattr("hostd.control.work.placer.WAIT_S", 0.01)
     placer = placer_of(leader="")
     await host_of(sandbox(placer, cpu=2, memory_limit_mib=1024))
 

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from hostd.clock import SystemClock
-from hostd.control import sandbox_places
+from hostd.control.work import sandbox_places
 from hostd.ids import HostId, ImageId
 from hostd.runtime.patience import Patience
 from hostd.store import RecordSandbox, Store

@@ -27,9 +27,9 @@ from hostd.api.problems import Handler
 from hostd.api.route import Guard, Route
 from hostd.api.services import services_of
 from hostd.clock import scaled
-from hostd.control.host_client import HERE
+from hostd.control.access.standing import Standing
+from hostd.control.hosts.host_client import HERE
 from hostd.control.services import Services
-from hostd.control.standing import Standing
 from hostd.errors import AuthError, PayloadTooLargeError, PermissionDeniedError
 from hostd.ids import ContainerId
 from hostd.model import Identity, Role, may

@@ -20,11 +20,11 @@ from aiohttp import web
 from hostd.api.auth.admission import FOR_CONTAINERS, caller_of, is_from_host
 from hostd.api.problems import Handler
 from hostd.api.services import services_of
-from hostd.control import jobs_as_calls
-from hostd.control.calls import find_call
-from hostd.control.host_client import HERE
-from hostd.control.job_views import find_job
+from hostd.control.apps.calls import find_call
+from hostd.control.hosts.host_client import HERE
 from hostd.control.services import Services
+from hostd.control.work import jobs_as_calls
+from hostd.control.work.job_views import find_job
 from hostd.errors import NotFoundError, PermissionDeniedError
 from hostd.ids import AppId, ContainerId
 

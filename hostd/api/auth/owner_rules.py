@@ -25,14 +25,14 @@ from hostd.api.auth.ownership import (
 from hostd.api.problems import Handler
 from hostd.api.route import V1, Route, body_of
 from hostd.api.services import services_of
-from hostd.control import schedules
-from hostd.control.apps import find_app
-from hostd.control.calls import find_call
-from hostd.control.containers import container_info
-from hostd.control.host_client import HERE
-from hostd.control.job_views import find_job
-from hostd.control.registration import with_address
-from hostd.control.sandboxes import row_of
+from hostd.control.apps import schedules
+from hostd.control.apps.apps import find_app
+from hostd.control.apps.calls import find_call
+from hostd.control.apps.registration import with_address
+from hostd.control.hosts.host_client import HERE
+from hostd.control.work.containers import container_info
+from hostd.control.work.job_views import find_job
+from hostd.control.work.sandboxes import row_of
 from hostd.errors import AlreadyExistsError, NotFoundError, PermissionDeniedError
 from hostd.functions.variants import Reference
 from hostd.ids import AppId

@@ -14,8 +14,8 @@ from aiohttp import web
 from hostd.api.auth.admission import caller_of, identity_of, is_from_host, owner_of
 from hostd.api.auth.unix_identity import check_account_owner, has_host_directories, is_admin
 from hostd.api.services import services_of
-from hostd.control.host_client import HERE
-from hostd.control.host_directories import check_directories
+from hostd.control.hosts.host_client import HERE
+from hostd.control.hosts.host_directories import check_directories
 from hostd.errors import PermissionDeniedError
 from hostd.functions.variants import Reference, variant_of
 from hostd.model import BucketMount, HostMount, Mount, VolumeMount, may

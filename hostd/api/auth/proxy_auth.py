@@ -14,9 +14,9 @@ from hostd.api.auth.admission import identity_of, identity_with, request_id_of
 from hostd.api.route import V1, Route, body_of, reply, reply_list
 from hostd.api.services import services_of
 from hostd.clock import scaled
-from hostd.control import users
+from hostd.control.access import users
+from hostd.control.access.users import TOKEN_PREFIX
 from hostd.control.services import Services
-from hostd.control.users import TOKEN_PREFIX
 from hostd.errors import AuthError
 from hostd.model import ProxyTokenInfo, ProxyTokenRequest, may
 from hostd.peer.pace import PENALTY_S, FailedSignIns

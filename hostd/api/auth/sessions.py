@@ -19,11 +19,11 @@ import msgspec
 from aiohttp import web
 
 from hostd.api.services import services_of
+from hostd.control.access.standing import Standing
 from hostd.control.services import Services
-from hostd.control.standing import Standing
 from hostd.errors import AuthError, PermissionDeniedError
 from hostd.model import ROLES, Identity, Role
-from hostd.runtime.cookie_filter import COOKIE as COOKIE
+from hostd.runtime.network.cookie_filter import COOKIE as COOKIE
 
 READING = frozenset({"GET", "HEAD"})
 

@@ -14,7 +14,7 @@ from aiohttp import web
 
 from hostd.api.auth.admission import caller_of, identity_of, is_from_host
 from hostd.api.services import services_of
-from hostd.control.host_client import HERE
+from hostd.control.hosts.host_client import HERE
 from hostd.errors import PermissionDeniedError
 from hostd.model import FunctionSpec, HostMount, Mount
 

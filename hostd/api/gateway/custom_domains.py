@@ -7,7 +7,7 @@ import re
 from aiohttp import web
 
 from hostd.api.routes.endpoints import url_at_domain
-from hostd.control.custom_domains import DOMAIN
+from hostd.control.apps.custom_domains import DOMAIN
 from hostd.control.services import Services
 
 CHALLENGE = re.compile(r"/\.well-known/acme-challenge/([A-Za-z0-9_-]{1,256})")

@@ -15,15 +15,15 @@ from hostd.api.forwarding import ask_its_host
 from hostd.api.reader_address import tunnel_for
 from hostd.api.route import V1, Route, line_of, start_lines
 from hostd.api.services import services_of
-from hostd.control.containers import container_info
-from hostd.control.host_client import HERE
-from hostd.control.sandboxes import find_running
+from hostd.control.hosts.host_client import HERE
 from hostd.control.services import Services
+from hostd.control.work.containers import container_info
+from hostd.control.work.sandboxes import find_running
 from hostd.errors import ConflictError, InvalidError
 from hostd.ids import is_guest
 from hostd.model import Tunnel, TunnelKind
 from hostd.runtime import Container
-from hostd.runtime.tunnels import CHUNK_BYTES, CONNECT_TIMEOUT_S, reachable
+from hostd.runtime.network.tunnels import CHUNK_BYTES, CONNECT_TIMEOUT_S, reachable
 
 ALIVE_EVERY_S = 20.0
 """A NAT router forgets connections that are silent for minutes."""

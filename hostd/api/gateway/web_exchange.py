@@ -2,9 +2,9 @@
 
 The request is an input of its function, in a call of its own: it waits in the line, starts
 containers, has the function's timeout and is cancelled when its client goes. The container that got
-the input connects to this host (``runtime/web_hub.py``); on that connection we are an HTTP client.
-A small request goes whole with the input, and its response may come with the answer: two messages
-on the connection that the container has anyway.
+the input connects to this host (``agent/functions/web_hub.py``); on that connection we are an HTTP
+client. A small request goes whole with the input, and its response may come with the answer: two
+messages on the connection that the container has anyway.
 """
 
 from __future__ import annotations
@@ -22,12 +22,12 @@ from aiohttp.client_proto import ResponseHandler
 from multidict import CIMultiDict
 from yarl import URL
 
+from hostd.agent.functions.web_hub import WebHub
 from hostd.api.auth.sessions import COOKIE
 from hostd.errors import Error, from_problem
 from hostd.functions import Scheduler
 from hostd.ids import CallId, FunctionId, new_id
 from hostd.model import OutputStatus
-from hostd.runtime.web_hub import WebHub
 
 MESSAGE_BYTES_MAX = 16 * 2**20
 """Of a WebSocket; the runner has the same figure."""

@@ -18,7 +18,7 @@ from hostd.api.route import whole_number
 from hostd.api.services import services_of
 from hostd.errors import NotFoundError, PermissionDeniedError
 from hostd.peer.people import is_beyond_loopback
-from hostd.runtime.tunnels import CHUNK_BYTES
+from hostd.runtime.network.tunnels import CHUNK_BYTES
 
 _PREFIX = b"\0hostd-web/"
 

@@ -10,7 +10,7 @@ from hostd.api.auth.admission import identity_of, is_on_own_socket
 from hostd.api.route import V1, Route, reply
 from hostd.api.routes.status import ADDRESSES
 from hostd.api.services import services_of
-from hostd.control import users
+from hostd.control.access import users
 from hostd.control.services import Services
 from hostd.errors import ConflictError, NotFoundError, PermissionDeniedError
 from hostd.model import ClientAccess, ClientCommand, TokenRequest

@@ -8,8 +8,8 @@ from hostd.api.auth.admission import owner_of
 from hostd.api.auth.border import own_app
 from hostd.api.route import V1, Route, body_of, reply, reply_list
 from hostd.api.services import services_of
-from hostd.control import apps, problems
-from hostd.control.apps import find_app, tag
+from hostd.control.apps import apps, problems
+from hostd.control.apps.apps import find_app, tag
 from hostd.ids import AppId
 from hostd.model import AppInfo, AppTags, ClientAppRequest
 from hostd.model.problems import AppProblem

@@ -12,10 +12,11 @@ from hostd.api.auth.border import own_call, unguarded
 from hostd.api.route import V1, Route, body_of, reply, reply_list
 from hostd.api.routes.job_files import send_file
 from hostd.api.services import services_of
-from hostd.control import artifacts, job_files
-from hostd.control.calls import find_call
+from hostd.control.access.standing import Standing
+from hostd.control.apps import artifacts
+from hostd.control.apps.calls import find_call
 from hostd.control.services import Services
-from hostd.control.standing import Standing
+from hostd.control.work import job_files
 from hostd.errors import NotFoundError, PermissionDeniedError
 from hostd.fs import Node
 from hostd.fs.tree import blob_file

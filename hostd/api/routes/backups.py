@@ -11,7 +11,7 @@ from hostd.api.route import V1, Route, body_of, reply
 from hostd.api.routes.cluster import RESTART_AFTER_S
 from hostd.api.services import services_of
 from hostd.backup.restoring import PENDING
-from hostd.control import backups
+from hostd.control.storage import backups
 from hostd.errors import ConflictError
 from hostd.model.backups import BackupRequest, BackupRun, BackupSettings, BackupStatus
 

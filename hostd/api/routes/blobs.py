@@ -10,8 +10,8 @@ from aiohttp import web
 from hostd.api.auth.border import unguarded
 from hostd.api.route import V1, Route, body_of, reply
 from hostd.api.services import services_of
-from hostd.control.registration import digests_of
-from hostd.control.values import store_upload
+from hostd.control.apps.registration import digests_of
+from hostd.control.objects.values import store_upload
 from hostd.errors import InvalidError
 from hostd.ids import Digest, is_digest
 from hostd.model import BlobReply, MissingReply, MissingRequest

@@ -15,8 +15,8 @@ from hostd.api.route import LINES, V1, Route, body_of, line_of, reply, reply_lis
 from hostd.api.routes.calls import LIMIT_DEFAULT, LIMIT_MAX, number_of
 from hostd.api.services import services_of
 from hostd.build import Build
-from hostd.control import build_history
-from hostd.control.builds import with_own_cache, with_secrets
+from hostd.control.images import build_history
+from hostd.control.images.builds import with_own_cache, with_secrets
 from hostd.errors import InvalidError
 from hostd.ids import BuildId
 from hostd.model import AgentAnswer, BuildEvent, BuildRequest

@@ -8,7 +8,7 @@ from hostd.api.auth.admission import owner_of
 from hostd.api.auth.border import own_call
 from hostd.api.route import V1, Route, reply, reply_list, whole_number
 from hostd.api.services import services_of
-from hostd.control import calls
+from hostd.control.apps import calls
 from hostd.errors import InvalidError
 from hostd.functions import CallFilter
 from hostd.model import CallDetails, CallInfo, CallInputs, CallNode, Explanation

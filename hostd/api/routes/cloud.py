@@ -11,8 +11,8 @@ from hostd.api.auth.admission import owner_of
 from hostd.api.problems import problem_of
 from hostd.api.route import LINES, V1, Route, body_of, line_of, reply, reply_list, start_lines
 from hostd.api.services import services_of
-from hostd.cloud.policy import policy
-from hostd.control import cloud, cloud_setup, cloud_trials
+from hostd.cloud.providers.policy import policy
+from hostd.control.cloud import cloud, cloud_setup, cloud_trials
 from hostd.errors import InvalidError, NotFoundError, to_problem
 from hostd.model.cloud import Costs, LaunchInfo, PoolInfo
 from hostd.model.cloud_setup import CheckRequest, CloudEvent, PoolChange, PoolRequest, PoolSetup

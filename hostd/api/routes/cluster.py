@@ -13,8 +13,10 @@ from aiohttp import web
 from hostd.api.forwarding import forward
 from hostd.api.route import V1, Route, body_of, reply, reply_list
 from hostd.api.services import services_of
-from hostd.control import backups, cloud, cluster_check, policy
+from hostd.control.cloud import cloud
+from hostd.control.hosts import cluster_check, policy
 from hostd.control.services import Services
+from hostd.control.storage import backups
 from hostd.errors import ConflictError, InternalError, InvalidError
 from hostd.model import BackupInfo, DoctorCheck, LeaderChange, LeaderInfo, MemberInfo
 from hostd.model.policy import Policy, PolicyChange

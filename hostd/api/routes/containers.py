@@ -8,7 +8,7 @@ from hostd.api.auth.admission import owner_of
 from hostd.api.route import V1, Route, reply, reply_list
 from hostd.api.routes.calls import LIMIT_DEFAULT, LIMIT_MAX, number_of
 from hostd.api.services import services_of
-from hostd.control import containers
+from hostd.control.work import containers
 from hostd.model import ContainerInfo
 from hostd.model.allocations import WaitingRequest
 

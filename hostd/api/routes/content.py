@@ -12,9 +12,9 @@ from aiohttp import web
 
 from hostd.api.route import LINES, V1, Route, body_of, line_of, reply, reply_list, start_lines
 from hostd.api.services import services_of
-from hostd.control.disk_usage import disk_usage
-from hostd.control.registration import readable_image
+from hostd.control.apps.registration import readable_image
 from hostd.control.services import Services
+from hostd.control.storage.disk_usage import disk_usage
 from hostd.errors import InvalidError
 from hostd.ids import ImageId
 from hostd.model import (

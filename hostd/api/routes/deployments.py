@@ -12,9 +12,10 @@ from hostd.api.auth.border import check_environment, unguarded
 from hostd.api.auth.unix_identity import check_new_code
 from hostd.api.route import V1, Route, body_of, reply, reply_list, whole_number
 from hostd.api.services import services_of
-from hostd.control import deployments, jobs, jobs_as_calls
-from hostd.control.apps import find_app
-from hostd.control.pinned import with_version
+from hostd.control.apps import deployments
+from hostd.control.apps.apps import find_app
+from hostd.control.apps.pinned import with_version
+from hostd.control.work import jobs, jobs_as_calls
 from hostd.errors import NotFoundError
 from hostd.ids import AppId
 from hostd.model import (

@@ -8,8 +8,8 @@ from hostd.api.auth.admission import request_id_of
 from hostd.api.auth.border import own_object
 from hostd.api.route import V1, Route, body_of, reply
 from hostd.api.services import services_of
-from hostd.control import dicts
-from hostd.control.objects import required
+from hostd.control.objects import dicts
+from hostd.control.objects.objects import required
 from hostd.model import DictFound, DictLookup, DictPage, DictPop, DictPut, DictScan, Done
 
 

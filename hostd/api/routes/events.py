@@ -20,10 +20,10 @@ from hostd.api.problems import Handler, problem_of
 from hostd.api.route import V1, Route, reply_list
 from hostd.api.routes.calls import number_of
 from hostd.api.services import services_of
-from hostd.control.containers import container_info
-from hostd.control.host_client import HERE
-from hostd.control.objects import PREFIXES
+from hostd.control.hosts.host_client import HERE
+from hostd.control.objects.objects import PREFIXES
 from hostd.control.services import Services
+from hostd.control.work.containers import container_info
 from hostd.errors import Error
 from hostd.ids import FunctionId, HostId, new_id
 from hostd.model import EventInfo

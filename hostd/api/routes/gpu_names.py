@@ -7,8 +7,8 @@ from aiohttp import web
 from hostd.api.auth.border import unguarded
 from hostd.api.route import V1, Route, body_of, reply, reply_list
 from hostd.api.services import services_of
-from hostd.control import gpu_names
-from hostd.control.shares import load_rules
+from hostd.control.gpus import gpu_names
+from hostd.control.usage.shares import load_rules
 from hostd.model.gpu_names import GPUMeaning, GPUName
 
 

@@ -9,9 +9,10 @@ from aiohttp import web
 from hostd.api.auth.admission import identity_of, request_id_of
 from hostd.api.route import LINES, V1, Route, body_of, line_of, reply, reply_list, start_lines
 from hostd.api.services import services_of
-from hostd.control import gpu_watch, hosts
-from hostd.control.gpus import gpus
-from hostd.control.standing import derive, end_within
+from hostd.control.access.standing import derive, end_within
+from hostd.control.gpus import gpu_watch
+from hostd.control.gpus.gpus import gpus
+from hostd.control.hosts import hosts
 from hostd.errors import Error, to_problem
 from hostd.model import (
     GPUInfo,
@@ -126,7 +127,7 @@ async def drop_token(request: web.Request) -> web.Response:
 async def add_host(request: web.Request) -> web.StreamResponse:
     """POST /api/v1/host-additions: JSON lines of HostAdditionEvent."""
     # 100 ms that no other request needs.
-    from hostd.cloud.ssh import Login, run_script  # noqa: PLC0415
+    from hostd.cloud.bootstrap.ssh import Login, run_script  # noqa: PLC0415
 
     services = services_of(request)
     wanted = await body_of(request, HostAddition)

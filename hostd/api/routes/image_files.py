@@ -13,7 +13,7 @@ from aiohttp import web
 from hostd.api.route import V1, Route, reply_list
 from hostd.api.routes.sandbox_files import absolute_path
 from hostd.api.services import services_of
-from hostd.control.registration import readable_image
+from hostd.control.apps.registration import readable_image
 from hostd.control.services import Services
 from hostd.errors import InvalidError, NotFoundError
 from hostd.fs import Total, sums_of

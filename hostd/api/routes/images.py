@@ -13,9 +13,9 @@ from hostd.api.route import LINES, V1, Route, body_of, reply, reply_list
 from hostd.api.routes.builds import follow
 from hostd.api.services import services_of
 from hostd.build.overlap import IMAGES_MAX, overlap
-from hostd.control.image_expiry import prune
-from hostd.control.images import delete, image_info, image_row
-from hostd.control.registration import readable_image
+from hostd.control.apps.registration import readable_image
+from hostd.control.images.image_expiry import prune
+from hostd.control.images.images import delete, image_info, image_row
 from hostd.errors import InvalidError
 from hostd.memory import PIECE_BYTES
 from hostd.model import BuildEvent, ImageInfo, OverlapReply, PushRequest

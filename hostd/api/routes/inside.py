@@ -14,7 +14,7 @@ from hostd.api.gateway.tunnels import find_container
 from hostd.api.route import V1, Route, reply_list
 from hostd.api.routes.sandbox_files import absolute_path, send_file
 from hostd.api.services import services_of
-from hostd.control.host_client import HERE
+from hostd.control.hosts.host_client import HERE
 from hostd.model import ContainerProcess, FileInfo
 from hostd.runtime import Container
 from hostd.sandbox.files import Files

@@ -14,10 +14,10 @@ from hostd.api.route import V1, Route, body_of, line_of, reply
 from hostd.api.routes.blobs import READ_BYTES, send_blob
 from hostd.api.routes.calls import number_of
 from hostd.api.services import services_of
-from hostd.control import job_files
-from hostd.control.job_files import Entry
-from hostd.control.job_views import find_job
 from hostd.control.services import Services
+from hostd.control.work import job_files
+from hostd.control.work.job_files import Entry
+from hostd.control.work.job_views import find_job
 from hostd.fs import Node
 from hostd.model.job_files import JobFileList, JobFileSelection
 

@@ -14,10 +14,10 @@ from hostd.api.auth.ownership import check_attachments, check_owner
 from hostd.api.route import V1, Route, body_of, reply
 from hostd.api.routes.calls import number_of
 from hostd.api.services import services_of
-from hostd.control import jobs, slurm_jobs
-from hostd.control.job_views import Found, JobFilter, details_of, find_job, list_jobs
-from hostd.control.notifier import notes_on
-from hostd.control.notify_targets import check_notify
+from hostd.control.notify.notifier import notes_on
+from hostd.control.notify.notify_targets import check_notify
+from hostd.control.work import jobs, slurm_jobs
+from hostd.control.work.job_views import Found, JobFilter, details_of, find_job, list_jobs
 from hostd.errors import InvalidError, PermissionDeniedError
 from hostd.model.jobs import (
     JobDetails,

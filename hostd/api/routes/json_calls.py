@@ -13,7 +13,7 @@ from hostd.api.auth.admission import owner_of, request_id_of
 from hostd.api.route import V1, Route, reply
 from hostd.api.routes.calls import number_of
 from hostd.api.services import services_of
-from hostd.control.json_calls import find_function, result_of, returns_of, spawn
+from hostd.control.apps.json_calls import find_function, result_of, returns_of, spawn
 from hostd.errors import InvalidError
 from hostd.ids import CallId
 from hostd.model import JSONCall, JSONResult

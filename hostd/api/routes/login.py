@@ -12,8 +12,8 @@ from hostd.api.auth.admission import SIGN_INS, identity_of, identity_with
 from hostd.api.auth.sessions import COOKIE, SESSIONS, Statement, check_own_page, identity_in
 from hostd.api.route import V1, Route, body_of, reply
 from hostd.api.services import services_of
+from hostd.control.access.standing import Standing, end_within
 from hostd.control.services import Services
-from hostd.control.standing import Standing, end_within
 from hostd.errors import AuthError, PermissionDeniedError
 from hostd.model import ROLES, Identity, Record, Reply, Role, may
 

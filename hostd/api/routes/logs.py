@@ -13,14 +13,14 @@ from aiohttp import web
 from hostd.api.route import LINES, V1, Route, line_of, start_lines
 from hostd.api.routes.calls import number_of
 from hostd.api.services import services_of
-from hostd.control import job_logs
-from hostd.control.host_client import HERE, session_with
+from hostd.control.hosts.host_client import HERE, session_with
 from hostd.control.services import Services
+from hostd.control.work import job_logs
 from hostd.errors import NotFoundError
 from hostd.functions.variants import Reference
 from hostd.ids import BuildId, HostId
 from hostd.model import LogLine
-from hostd.runtime.logread import Lines
+from hostd.runtime.logs.logread import Lines
 
 TAIL_DEFAULT = 100
 TAIL_MAX = 1_000_000

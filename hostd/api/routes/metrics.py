@@ -22,7 +22,7 @@ async def show_history(request: web.Request) -> web.Response:
 
 async def scrape(request: web.Request) -> web.Response:
     """GET /metrics."""
-    from hostd.control import prometheus  # noqa: PLC0415 - most clusters are never scraped
+    from hostd.control.usage import prometheus  # noqa: PLC0415 - most clusters are never scraped
 
     body = await prometheus.exposition(services_of(request))
     return web.Response(body=body, headers={"Content-Type": prometheus.MEDIA_TYPE})

@@ -9,9 +9,9 @@ from aiohttp import web
 from hostd.api.auth.admission import owner_of
 from hostd.api.route import V1, Route, body_of, reply, reply_list
 from hostd.api.services import services_of
-from hostd.control.notifier import set_default, undelivered
-from hostd.control.notify_messages import send, trial_for
-from hostd.control.notify_targets import HINT, check_notify, targets_of
+from hostd.control.notify.notifier import set_default, undelivered
+from hostd.control.notify.notify_messages import send, trial_for
+from hostd.control.notify.notify_targets import HINT, check_notify, targets_of
 from hostd.errors import InvalidError
 from hostd.model.notifications import NotifySettings, NotifyTargets, NotifyTrial
 

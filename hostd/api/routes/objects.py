@@ -12,8 +12,8 @@ from hostd.api.auth.ownership import check_use
 from hostd.api.auth.unix_identity import author_of
 from hostd.api.route import V1, Route, body_of, reply, reply_list
 from hostd.api.services import services_of
-from hostd.control import objects
-from hostd.control.objects import PREFIXES, object_info, required
+from hostd.control.objects import objects
+from hostd.control.objects.objects import PREFIXES, object_info, required
 from hostd.errors import InvalidError
 from hostd.model import Done, HeartbeatRequest, ObjectInfo, ObjectKind, ObjectRequest, RenameRequest
 from hostd.model.objects import ObjectSharing

@@ -11,7 +11,7 @@ from hostd.api.auth.admission import caller_of
 from hostd.api.auth.border import check_apps, unguarded
 from hostd.api.route import V1, Route, body_of
 from hostd.api.services import services_of
-from hostd.control import results
+from hostd.control.apps import results
 from hostd.model import ResultsRequest
 
 

@@ -26,11 +26,11 @@ from hostd.api.reader_address import tunnel_for
 from hostd.api.route import Route, body_of, reply, reply_list
 from hostd.api.routes.sandboxes import ONE, running_of, there
 from hostd.api.services import services_of
+from hostd.control.access.standing import Standing
 from hostd.control.services import Services
-from hostd.control.standing import Standing
 from hostd.ids import is_guest
 from hostd.model import ConnectToken, ConnectTokenRequest, Denial, OutboundPolicy, Tunnel
-from hostd.runtime.tunnels import CONNECT_TIMEOUT_S, Tunnels
+from hostd.runtime.network.tunnels import CONNECT_TIMEOUT_S, Tunnels
 from hostd.sandbox import Sandbox
 from hostd.sandbox.policy import NetworkPolicy
 

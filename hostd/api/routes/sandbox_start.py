@@ -18,9 +18,9 @@ from hostd.api.reader_address import sandbox_for
 from hostd.api.route import V1, Route, body_of, reply
 from hostd.api.routes.sandboxes import BASE, ONE, running_of, there
 from hostd.api.services import services_of
-from hostd.control.host_client import HERE
-from hostd.control.registration import known_image
-from hostd.control.sandboxes import info_of, row_of
+from hostd.control.apps.registration import known_image
+from hostd.control.hosts.host_client import HERE
+from hostd.control.work.sandboxes import info_of, row_of
 from hostd.errors import PermissionDeniedError, ResourceExhaustedError
 from hostd.ids import ContainerId, ImageId, new_id
 from hostd.model import (

@@ -18,9 +18,9 @@ from hostd.api.forwarding import ask_its_host
 from hostd.api.reader_address import sandbox_for
 from hostd.api.route import V1, Route, body_of, reply, reply_list, whole_number
 from hostd.api.services import services_of
-from hostd.control.host_client import HERE
-from hostd.control.registration import known_image
-from hostd.control.sandboxes import (
+from hostd.control.apps.registration import known_image
+from hostd.control.hosts.host_client import HERE
+from hostd.control.work.sandboxes import (
     end_while_away,
     find_running,
     info_of,

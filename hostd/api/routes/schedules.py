@@ -7,8 +7,8 @@ from aiohttp import web
 from hostd.api.auth.admission import request_id_of
 from hostd.api.route import V1, Route, reply, reply_list
 from hostd.api.services import services_of
-from hostd.control import schedules
-from hostd.control.calls import find_call
+from hostd.control.apps import schedules
+from hostd.control.apps.calls import find_call
 from hostd.model import CallInfo, FireInfo, ScheduleInfo
 
 

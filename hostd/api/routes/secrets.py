@@ -9,8 +9,8 @@ from hostd.api.auth.border import check_environment, no_code, own_object, unguar
 from hostd.api.auth.ownership import may_use
 from hostd.api.route import V1, Route, body_of, reply, reply_list
 from hostd.api.services import services_of
-from hostd.control import objects, secrets
-from hostd.control.secrets import checked
+from hostd.control.objects import objects, secrets
+from hostd.control.objects.secrets import checked
 from hostd.model import SealedSecret, SecretInfo, SecretPut, SecretSeal
 from hostd.model.objects import ObjectSharing
 from hostd.store import ObjectRow, SecretRow

@@ -6,7 +6,7 @@ from aiohttp import web
 
 from hostd.api.route import V1, Route, body_of, reply, reply_list
 from hostd.api.services import services_of
-from hostd.control import shares
+from hostd.control.usage import shares
 from hostd.errors import NotFoundError
 from hostd.model.shares import ShareChange, ShareInfo, ShareKind
 

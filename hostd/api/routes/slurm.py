@@ -7,9 +7,9 @@ from aiohttp import web
 from hostd.api.auth.admission import check_may, identity_of
 from hostd.api.route import V1, Route, body_of, reply, reply_list, whole_number
 from hostd.api.services import services_of
-from hostd.control import jobs, slurm_jobs, slurm_views
-from hostd.control.job_views import Found
-from hostd.control.slurm_hosts import list_nodes
+from hostd.control.work import jobs, slurm_jobs, slurm_views
+from hostd.control.work.job_views import Found
+from hostd.control.work.slurm_hosts import list_nodes
 from hostd.errors import InvalidError, PermissionDeniedError
 from hostd.model import may
 from hostd.model.jobs import JobPriority, NewJob

@@ -12,10 +12,12 @@ from aiohttp import web
 from hostd import __version__
 from hostd.api.route import V1, Route, reply, reply_list
 from hostd.api.services import services_of
-from hostd.control import backups, gpu_alerts, policy
-from hostd.control.containers import list_containers
-from hostd.control.doctor import all_checks
+from hostd.control.gpus import gpu_alerts
+from hostd.control.hosts import policy
+from hostd.control.hosts.doctor import all_checks
 from hostd.control.services import Services
+from hostd.control.storage import backups
+from hostd.control.work.containers import list_containers
 from hostd.model import PROTOCOL_VERSION, DoctorCheck, HostStatus
 
 

@@ -25,6 +25,7 @@ from typing import cast
 import msgspec
 from aiohttp import WSCloseCode, web
 
+from hostd.agent.functions.shared_memory import Mailbox
 from hostd.api.auth.admission import caller_of, owner_of
 from hostd.api.auth.border import check_apps, unguarded
 from hostd.api.auth.open_access import IS_ENDED
@@ -58,7 +59,6 @@ from hostd.model import (
     SpawnInputs,
     StreamError,
 )
-from hostd.runtime.shared_memory import Mailbox
 
 MESSAGE_BYTES_MAX = PAYLOAD_BYTES_MAX + 2**20
 LOG_LINES_MAX = 20_000
@@ -184,7 +184,7 @@ class ClientStream:
         memory_key: str = "",
         is_relayed: bool = False,
     ) -> None:
-        """``memory_key``: what the client calls its mailbox (``runtime/shared_memory.py``)."""
+        """``memory_key``: what the client calls its mailbox (``shared_memory.py``)."""
         self._request = request
         self._services = services_of(request)
         self._held: deque[tuple[ClientMessage, memoryview]] = deque()

@@ -17,6 +17,7 @@ from typing import Any, TypeVar
 import msgspec
 from aiohttp import WSMessage, WSMsgType, web
 
+from hostd.agent.shells import Session
 from hostd.api.auth.admission import owner_of
 from hostd.api.auth.ownership import check_attachments
 from hostd.api.auth.unix_identity import check_may_enter
@@ -25,12 +26,11 @@ from hostd.api.gateway.tunnels import find_container
 from hostd.api.problems import problem_of
 from hostd.api.route import V1, Route
 from hostd.api.services import services_of
-from hostd.control.host_client import HERE
-from hostd.control.shells import shell_session
+from hostd.control.hosts.host_client import HERE
+from hostd.control.work.shells import shell_session
 from hostd.errors import InvalidError, to_problem
 from hostd.model import ExecRequest, Record, ShellRequest
 from hostd.runtime.placed import Requester
-from hostd.runtime.shells import Session
 
 STDIN, STDOUT, STDERR = b"\0", b"\1", b"\2"
 FIRST_MESSAGE_TIMEOUT_S = 10.0

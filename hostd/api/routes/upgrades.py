@@ -12,7 +12,7 @@ from aiohttp import web
 
 from hostd.api.route import V1, Route, body_of, reply, reply_list
 from hostd.api.services import services_of
-from hostd.control import upgrades
+from hostd.control.hosts import upgrades
 from hostd.model import BundleRef, HostUpgrade, HostVersionChange, UpgradePlan
 
 if TYPE_CHECKING:

@@ -7,8 +7,8 @@ from aiohttp import web
 from hostd.api.auth.admission import identity_of
 from hostd.api.route import V1, Route, reply, reply_list
 from hostd.api.services import services_of
-from hostd.control import accounting
-from hostd.control.curves import curves_of
+from hostd.control.usage import accounting
+from hostd.control.usage.curves import curves_of
 from hostd.errors import InvalidError
 from hostd.model.usage import AttemptCurves, UsageReport
 

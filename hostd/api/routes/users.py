@@ -7,7 +7,7 @@ from aiohttp import web
 from hostd.api.auth.admission import identity_of, request_id_of
 from hostd.api.route import V1, Route, body_of, reply, reply_list
 from hostd.api.services import services_of
-from hostd.control import users
+from hostd.control.access import users
 from hostd.model import TokenInfo, TokenRequest, UserChange, UserInfo, UserRequest
 
 

@@ -7,8 +7,8 @@ from aiohttp import web
 from hostd.api.auth.admission import request_id_of
 from hostd.api.route import V1, Route, body_of, reply, reply_list
 from hostd.api.services import services_of
-from hostd.control import volumes
-from hostd.control.objects import required
+from hostd.control.objects import volumes
+from hostd.control.objects.objects import required
 from hostd.model import Done, VolumeQuota, VolumeUsage
 
 

@@ -13,8 +13,8 @@ from hostd.api.auth.admission import caller_of, request_id_of
 from hostd.api.auth.border import own_object, unguarded
 from hostd.api.route import V1, Route, body_of, reply, reply_list, whole_number
 from hostd.api.services import services_of
-from hostd.control import volumes
-from hostd.control.objects import required
+from hostd.control.objects import volumes
+from hostd.control.objects.objects import required
 from hostd.control.services import Services
 from hostd.errors import InvalidError
 from hostd.fs import Tree

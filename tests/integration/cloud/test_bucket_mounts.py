@@ -11,7 +11,7 @@ from pathlib import Path
 import boto3
 import pytest
 
-from hostd.cloud.bucket_mounts import BucketMounts
+from hostd.cloud.buckets.bucket_mounts import BucketMounts
 from hostd.errors import ContainerStartError
 from tests.fakes.s3 import empty_s3
 

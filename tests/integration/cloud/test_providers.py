@@ -6,10 +6,10 @@ import pytest
 from msgspec.structs import replace
 
 from hostd.clock import SystemClock
-from hostd.cloud import gcp
-from hostd.cloud.policy import policy
-from hostd.cloud.provider import CloudError
-from hostd.cloud.providers import open_provider
+from hostd.cloud.providers.gcp import gcp
+from hostd.cloud.providers.policy import policy
+from hostd.cloud.providers.provider import CloudError
+from hostd.cloud.providers.providers import open_provider
 from hostd.ids import new_id
 from hostd.model.cloud import Instance, LaunchRequest, MachineType
 from hostd.scheduler.gpus import is_kind
@@ -316,7 +316,7 @@ async def test_a_subnet_that_the_lab_cannot_reach_is_found(cloud, connect):
 @pytest.mark.long
 @only_aws
 async def test_ec2_is_asked_with_nothing_of_the_hosts_own(cloud, connect, monkeypatch):
-    from hostd.cloud import aws_api
+    from hostd.cloud.providers.aws import aws_api
 
     aws_api._session.cache_clear()
     for name, value in {

@@ -8,9 +8,9 @@ from contextlib import contextmanager
 
 import pytest
 
-from hostd.cloud.boot import BootError
-from hostd.cloud.pinned_ssh import connect
-from hostd.cloud.user_data import LEASE_FILE, Keys, new_keys, user_data
+from hostd.cloud.bootstrap.boot import BootError
+from hostd.cloud.bootstrap.pinned_ssh import connect
+from hostd.cloud.bootstrap.user_data import LEASE_FILE, Keys, new_keys, user_data
 from hostd.errors import ConnectionError
 from hostd.runtime import syscalls
 from tests.cloud_world.instance import Instance

@@ -15,9 +15,9 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import hostd
+from hostd.agent.functions.survivors import read_survivors
 from hostd.errors import Error
 from hostd.runtime.naming import Names
-from hostd.runtime.survivors import read_survivors
 from hostd.sdk import asking
 from tests.daemon_process import DaemonProcess, free_port, shared_data_dir
 from tests.integration.e2e.conftest import PROGRAMS

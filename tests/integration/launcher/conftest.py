@@ -16,6 +16,8 @@ from typing import Any
 
 import pytest
 
+from hostd.agent.functions.function_container import FunctionContainer
+from hostd.agent.functions.launcher import Launcher
 from hostd.clock import SystemClock
 from hostd.config import Config, FSConfig, RuntimeConfig
 from hostd.errors import Error
@@ -23,9 +25,7 @@ from hostd.fs import CAS, Fetcher, FileSystem, ImageStore
 from hostd.ids import AppId, ContainerId, FunctionId, ImageId, new_id
 from hostd.model import FunctionDefinition, FunctionSpec, InputTimings, OutputStatus
 from hostd.runtime.allocation import Allocations
-from hostd.runtime.function_container import FunctionContainer
-from hostd.runtime.gpus import HostGPUs
-from hostd.runtime.launcher import Launcher
+from hostd.runtime.gpu.gpus import HostGPUs
 from hostd.runtime.runtime import Runtime
 from tests.base_image import copy_base_image
 from tests.daemon_process import CACHE

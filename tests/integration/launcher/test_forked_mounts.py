@@ -2,7 +2,7 @@
 
 import pytest
 
-from hostd.runtime.bundle import MASKED_PATHS
+from hostd.runtime.oci.bundle import MASKED_PATHS
 from tests.integration.launcher.test_launcher_templates import Box, copy_of, defined
 
 FLAGS = "{row[4]: set(row[5].split(',')) for row in map(str.split, open('/proc/self/mountinfo'))}"

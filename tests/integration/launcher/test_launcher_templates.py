@@ -16,10 +16,10 @@ from typing import Any
 
 import pytest
 
+from hostd.agent.functions import templates
 from hostd.errors import ContainerExitedError, FunctionImportError, OutOfMemoryError, TimeoutError
 from hostd.model import RunnerInput
 from hostd.model.apps import MEMORY_SNAPSHOT
-from hostd.runtime import templates
 from tests.fakes.nvidia_host import gpu_uuid
 from tests.integration.runtime.test_runtime_isolation import X86_64
 

@@ -11,8 +11,8 @@ import subprocess
 import pytest
 
 from hostd.errors import ContainerStartError
-from hostd.runtime.bundle import HostLimits
-from hostd.runtime.gpus import HostGPUs
+from hostd.runtime.gpu.gpus import HostGPUs
+from hostd.runtime.oci.bundle import HostLimits
 from tests.fakes.nvidia_host import (
     LIBRARIES,
     add_devices,

@@ -17,7 +17,7 @@ import pytest
 
 from hostd.errors import InvalidError
 from hostd.model import OutboundPolicy
-from hostd.runtime.resolver import Resolver
+from hostd.runtime.network.resolver import Resolver
 from hostd.sandbox.policy import NetworkPolicy
 
 pytestmark = pytest.mark.root

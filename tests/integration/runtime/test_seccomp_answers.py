@@ -7,7 +7,8 @@ import pytest
 
 from hostd.clock import SystemClock
 from hostd.config import RuntimeConfig
-from hostd.runtime import Runtime, seccomp
+from hostd.runtime import Runtime
+from hostd.runtime.oci import seccomp
 from tests.integration.runtime.test_runtime_isolation import PROBE, X86_64
 
 pytestmark = pytest.mark.root

@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
+from hostd.agent.functions.shared_memory import Mailbox, SharedMemory
 from hostd.errors import InvalidError
 from hostd.runner import shared
 from hostd.runner.shared import MESSAGE
 from hostd.runner.wire import MEMORY_MAGIC, REFERENCE
-from hostd.runtime.shared_memory import Mailbox, SharedMemory
 
 pytestmark = pytest.mark.root
 

@@ -11,13 +11,13 @@ from hostd.api.auth.owner_rules import rule_of
 from hostd.api.route import V1
 from hostd.api.server import ROUTES
 from hostd.cli.group import run_command_line
-from hostd.control.policy import begin_policy, findings
+from hostd.control.hosts.policy import begin_policy, findings
 from hostd.errors import AlreadyExistsError, Error, InvalidError, PermissionDeniedError
 from hostd.ids import new_id
 from hostd.model import HostMount
 from hostd.model.policy import Policy
 from hostd.model.users import Mounter
-from hostd.runtime.host_directories import allowed_directories, entry_for
+from hostd.runtime.volumes.host_directories import allowed_directories, entry_for
 from hostd.sdk.client import Client
 from hostd.store.policy import SetPolicy
 from tests.state_host import TOKEN, StateHost

@@ -13,7 +13,7 @@ import msgspec
 import pytest
 
 import hostd
-from hostd.control.validation import check_arguments
+from hostd.control.apps.validation import check_arguments
 from hostd.errors import InvalidError
 from hostd.model import JSONCall, Signature
 from hostd.sdk.hints import arguments_of, plain

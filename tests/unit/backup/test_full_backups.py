@@ -20,7 +20,7 @@ from hostd.backup.repository import LOCK_US, Manifest
 from hostd.backup.saving import Saver
 from hostd.cli import backup as cli
 from hostd.cli.group import run_command_line
-from hostd.control import backups
+from hostd.control.storage import backups
 from hostd.model.backups import BackupPlan, BackupRun, BackupStatus, BackupSummary
 from hostd.sdk.client import Client
 from hostd.store import DeleteObject

@@ -10,8 +10,8 @@ from hostd.build import caches
 from hostd.build.expiry import BEGINS_KEY, NO_IMAGE, BuildCache, kept_key, parent_key, use_key
 from hostd.clock import SystemClock
 from hostd.config import Config
-from hostd.control import image_expiry
-from hostd.runtime.unsaved import check_unsaved, expire_unsaved
+from hostd.control.images import image_expiry
+from hostd.runtime.volumes.unsaved import check_unsaved, expire_unsaved
 
 DAY_US = 86_400 * 10**6
 

@@ -5,7 +5,7 @@ from fnmatch import fnmatchcase
 
 import pytest
 
-from hostd.cloud.policy import policy
+from hostd.cloud.providers.policy import policy
 from hostd.model.cloud import Offer, Pool
 from hostd.scheduler.pools import machine_of
 from hostd.scheduler.resources import Resources

@@ -11,7 +11,7 @@ from typing import Any
 import boto3
 import pytest
 
-from hostd.cloud.blob_bucket import BlobBucket, options_of
+from hostd.cloud.buckets.blob_bucket import BlobBucket, options_of
 from hostd.errors import BlobMissingError, StorageFullError
 from hostd.fs import CAS, Fetcher, ImageStore
 from hostd.fs.arrival import have_index

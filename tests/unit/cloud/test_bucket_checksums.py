@@ -10,8 +10,8 @@ import threading
 
 import pytest
 
-from hostd.cloud.blob_bucket import options_of
-from hostd.cloud.bucket import Bucket
+from hostd.cloud.buckets.blob_bucket import options_of
+from hostd.cloud.buckets.bucket import Bucket
 
 KEYS = {"AWS_ACCESS_KEY_ID": "user", "AWS_SECRET_ACCESS_KEY": "secret"}
 

@@ -5,9 +5,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from hostd.cloud import instance
-from hostd.cloud.boot import Notice
-from hostd.cloud.spot import EC2_NOTICE_S, GCE_NOTICE_S
+from hostd.cloud.bootstrap import instance
+from hostd.cloud.bootstrap.boot import Notice
+from hostd.cloud.bootstrap.spot import EC2_NOTICE_S, GCE_NOTICE_S
 from hostd.ids import GUEST_PREFIX, new_id
 from hostd.jobs import agent
 

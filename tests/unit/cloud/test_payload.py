@@ -6,8 +6,8 @@ import tarfile
 
 import pytest
 
-from hostd.cloud.boot import BootError
-from hostd.cloud.payload import check_payload, payload_for
+from hostd.cloud.bootstrap.boot import BootError
+from hostd.cloud.bootstrap.payload import check_payload, payload_for
 from hostd.peer import installer
 
 

@@ -4,8 +4,8 @@ import msgspec
 import pytest
 
 from hostd.clock import SystemClock
-from hostd.cloud.credentials import UNNAMED_KEPT_US, CredentialFiles
-from hostd.control.cloud_limits import advice, checked
+from hostd.cloud.controller.cloud_limits import advice, checked
+from hostd.cloud.providers.credentials import UNNAMED_KEPT_US, CredentialFiles
 from hostd.errors import InvalidError
 from hostd.ids import new_id
 from hostd.model.cloud import MachineType, Offer, Pool

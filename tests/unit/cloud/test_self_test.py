@@ -2,7 +2,7 @@
 
 import pytest
 
-from hostd.control.instance_setup import wait_for_gpus
+from hostd.cloud.controller.instance_setup import wait_for_gpus
 from hostd.errors import ConflictError
 from tests.fakes import nvidia_host
 

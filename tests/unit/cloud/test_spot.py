@@ -6,7 +6,7 @@ from http.server import ThreadingHTTPServer
 
 import pytest
 
-from hostd.cloud import spot
+from hostd.cloud.bootstrap import spot
 from hostd.config import load
 from hostd.errors import ConfigError, ConnectionError
 from tests.daemon_process import free_port

@@ -11,7 +11,7 @@ from pathlib import Path
 import paramiko
 import pytest
 
-from hostd.cloud.ssh import Login, fingerprint_of, run_script
+from hostd.cloud.bootstrap.ssh import Login, fingerprint_of, run_script
 from hostd.errors import AuthError, ConnectionError, ExecutionError, InvalidError
 
 PASSWORD = "right"

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from hostd.clock import SystemClock
-from hostd.cloud import instance
-from hostd.cloud.user_data import LEASE_FILE, REBOOT_LEASE_S, Keys, new_keys, user_data
+from hostd.cloud.bootstrap import instance
+from hostd.cloud.bootstrap.user_data import LEASE_FILE, REBOOT_LEASE_S, Keys, new_keys, user_data
 from tests.unit.peer.hosts_on_loopback import hosts, meet
 
 KEYS = new_keys()

@@ -6,10 +6,10 @@ from types import SimpleNamespace
 import pytest
 
 from hostd.config import LimitsConfig
-from hostd.control import gpu_alerts
-from hostd.control.gpu_suspects import Fault, find_repeats
-from hostd.control.gpu_watch import GPUWatch
-from hostd.control.notify_messages import message_of
+from hostd.control.gpus import gpu_alerts
+from hostd.control.gpus.gpu_suspects import Fault, find_repeats
+from hostd.control.gpus.gpu_watch import GPUWatch
+from hostd.control.notify.notify_messages import message_of
 from hostd.model.hosts import GPUOutage, GPUSuspect
 from hostd.peer.reports import HostReport
 from tests.fakes.job_lab import JobLab

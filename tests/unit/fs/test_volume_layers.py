@@ -17,7 +17,7 @@ from hostd.fs.pieces import joined
 from hostd.fs.tree import differences
 from hostd.fs.volumes import empty_volume
 from hostd.fs.writable import LayerReader, changes_of
-from hostd.runtime.committed import Committed
+from hostd.runtime.volumes.committed import Committed
 
 watched = pytest.mark.skipif(not layer_watch.is_supported(), reason="needs Linux 6.5")
 

@@ -6,13 +6,13 @@ from typing import Any
 
 import pytest
 
+from hostd.agent.functions.events import LOST
+from hostd.agent.functions.survivors import Survivor
 from hostd.functions.adoption import CLAIM_S
 from hostd.ids import AppId, ContainerId, FunctionId, new_id
 from hostd.model import GPU, FunctionDefinition, FunctionSpec, HeldInput
 from hostd.runtime.adoption import KeptContainer
-from hostd.runtime.events import LOST
-from hostd.runtime.rootfs import User
-from hostd.runtime.survivors import Survivor
+from hostd.runtime.oci.rootfs import User
 from hostd.scheduler.resources import Resources
 from tests.fakes.cluster_of_one import ClusterOfOne
 

@@ -8,12 +8,12 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from hostd.agent.functions.remote_wire import LeftContainer
 from hostd.config import RuntimeConfig
 from hostd.errors import ConnectionError
 from hostd.ids import AppId, CallId, FunctionId, new_id
 from hostd.model import FunctionDefinition, FunctionSpec, HeldInput, Retries
 from hostd.runtime.patience import FENCE_S, Patience
-from hostd.runtime.remote_wire import LeftContainer
 from hostd.store.attempts import AttemptRow
 from tests.fakes.cluster_of_one import ClusterOfOne
 from tests.fakes.fake_launcher import FakeContainer

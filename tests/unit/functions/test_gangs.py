@@ -9,7 +9,7 @@ import pytest
 import hostd
 from hostd.errors import ConnectionError, ContainerExitedError, InvalidError
 from hostd.functions.gangs import OTHERS_WAIT_S, RAISED_WAIT_S
-from hostd.runtime.gang_variables import gang_defaults, gang_variables
+from hostd.runtime.network.gang_variables import gang_defaults, gang_variables
 
 
 def started(one, *payloads, **fields):

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from hostd.clock import SystemClock
-from hostd.control import deployments
+from hostd.control.apps import deployments
 from hostd.ids import new_id
 from hostd.model import DeployRequest, FunctionSpec
 from hostd.store import Store

@@ -3,7 +3,7 @@
 import asyncio
 from types import SimpleNamespace
 
-from hostd.control.settling import is_settled
+from hostd.control.hosts.settling import is_settled
 from hostd.model.allocations import HeldAllocation
 from hostd.peer.reports import Reporter
 from hostd.runtime.allocation import Allocations

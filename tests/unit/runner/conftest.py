@@ -17,10 +17,10 @@ from typing import Any
 import pytest
 
 import hostd.runner
+from hostd.agent.functions.runner_link import Hello, Load, Ready, RunnerLink, RunnerSocket
 from hostd.clock import SystemClock
 from hostd.errors import Error
 from hostd.model import HeldInput, InputTimings, OutputStatus, RunnerInput
-from hostd.runtime.runner_link import Hello, Load, Ready, RunnerLink, RunnerSocket
 
 BOOT = Path(hostd.runner.__file__).parent / "boot.py"
 WAIT_S = 60.0

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from hostd import model
+from hostd.agent.functions.runner_frames import KINDS, FrameDecoder, ProtocolViolation
 from hostd.runner import wire
-from hostd.runtime.runner_frames import KINDS, FrameDecoder, ProtocolViolation
 
 
 def frame(kind: int, token: int, *fields: bytes) -> bytes:

@@ -11,6 +11,15 @@ from pathlib import Path
 
 import pytest
 
+from hostd.agent.functions import runner_link
+from hostd.agent.functions.runner_link import (
+    INPUTS_MAX,
+    Hello,
+    Load,
+    Ready,
+    RunnerLink,
+    RunnerSocket,
+)
 from hostd.clock import SystemClock
 from hostd.errors import (
     Error,
@@ -20,8 +29,6 @@ from hostd.errors import (
 )
 from hostd.model import InputTimings, OutputStatus, RunnerInput
 from hostd.runner import wire
-from hostd.runtime import runner_link
-from hostd.runtime.runner_link import INPUTS_MAX, Hello, Load, Ready, RunnerLink, RunnerSocket
 
 TIMINGS = wire.TIMINGS.pack(1, 2, 3)
 LOAD = Load(name="f", module="app", qualname="f", is_generator=False)

@@ -9,8 +9,8 @@ import time
 
 import pytest
 
+from hostd.agent.functions.survivors import write_lease
 from hostd.model import RunnerInput
-from hostd.runtime.survivors import write_lease
 from tests.unit.runner.conftest import RunnerProcess
 
 COUNTER = """

@@ -11,7 +11,7 @@ import pytest
 from hostd.errors import ContainerStartError, ResourceExhaustedError
 from hostd.model.allocations import HeldAllocation
 from hostd.runtime.allocation import Allocations
-from hostd.runtime.gpus import HostGPUs
+from hostd.runtime.gpu.gpus import HostGPUs
 from tests.fakes.nvidia_host import add_gpus, gpu_uuid
 
 UNUSED: Any = None

@@ -3,10 +3,10 @@
 import msgspec
 
 from hostd.model import LogLine
-from hostd.runtime import backlog
-from hostd.runtime.backlog import Backlogs
-from hostd.runtime.logread import merged
-from hostd.runtime.logstore import LogStore
+from hostd.runtime.logs import backlog
+from hostd.runtime.logs.backlog import Backlogs
+from hostd.runtime.logs.logread import merged
+from hostd.runtime.logs.logstore import LogStore
 
 
 def texts(kept):

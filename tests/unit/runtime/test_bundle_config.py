@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
-from hostd.runtime.bundle import (
+from hostd.runtime.oci.bundle import (
     BUILD_CAPABILITIES,
     FUNCTION_CAPABILITIES,
     HostLimits,
@@ -14,7 +14,7 @@ from hostd.runtime.bundle import (
     make_config,
     mount_targets,
 )
-from hostd.runtime.rootfs import User
+from hostd.runtime.oci.rootfs import User
 from hostd.runtime.spec import BindMount, ContainerSpec
 
 LIMITS = HostLimits(nofile_hard=20_000, swap_accounting=False)

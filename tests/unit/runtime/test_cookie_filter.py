@@ -7,7 +7,7 @@ import hpack
 import pytest
 
 from hostd.api.auth.sessions import COOKIE, Sessions, Statement
-from hostd.runtime.cookie_filter import HTTP2Filter, PlainFilter
+from hostd.runtime.network.cookie_filter import HTTP2Filter, PlainFilter
 
 VALUE = Sessions("token").sign(Statement("session", "admin", 2**31, "", "ada"))
 PAIR = f"{COOKIE}={VALUE}"

@@ -12,18 +12,18 @@ from typing import Any
 
 import pytest
 
+from hostd.agent.functions.custody import Custody
+from hostd.agent.functions.events import LOST
+from hostd.agent.functions.remote_launcher import RemoteContainer
+from hostd.agent.functions.remote_service import ContainerService
+from hostd.agent.functions.remote_wire import CLAIM, Claim, Claimed
+from hostd.agent.functions.survivors import RESUME_S, read_lease
 from hostd.config import RuntimeConfig
 from hostd.errors import ConnectionError
 from hostd.ids import AppId, ContainerId, FunctionId, HostId, new_id
 from hostd.model import FunctionDefinition, FunctionSpec, HeldInput, MethodSpec, RunnerInput
 from hostd.peer import Peers
-from hostd.runtime.custody import Custody
-from hostd.runtime.events import LOST
 from hostd.runtime.patience import Patience
-from hostd.runtime.remote_launcher import RemoteContainer
-from hostd.runtime.remote_service import ContainerService
-from hostd.runtime.remote_wire import CLAIM, Claim, Claimed
-from hostd.runtime.survivors import RESUME_S, read_lease
 from tests.fakes.fake_launcher import FakeContainer, FakeLauncher
 from tests.unit.peer.hosts_on_loopback import hosts, meet
 

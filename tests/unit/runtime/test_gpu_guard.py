@@ -14,11 +14,11 @@ from hostd.errors import ConflictError, OutOfMemoryError, ResourceExhaustedError
 from hostd.model import GPU, GPUUse
 from hostd.model.allocations import HeldAllocation
 from hostd.model.hosts import GPUOutage
-from hostd.runtime import gpu_guard, gpus
 from hostd.runtime.allocation import Allocations
-from hostd.runtime.gpu_guard import GPUGuard, Order
-from hostd.runtime.nvidia_driver import REBOOT
-from hostd.runtime.nvml import Reading
+from hostd.runtime.gpu import gpu_guard, gpus
+from hostd.runtime.gpu.gpu_guard import GPUGuard, Order
+from hostd.runtime.gpu.nvidia_driver import REBOOT
+from hostd.runtime.gpu.nvml import Reading
 
 UNUSED: Any = None
 MIB = 2**20

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from hostd.errors import ResourceExhaustedError
-from hostd.runtime.gpus import HostGPUs, check_gpus, find_gpus
+from hostd.runtime.gpu.gpus import HostGPUs, check_gpus, find_gpus
 from tests.fakes.nvidia_host import (
     LIBRARIES,
     VERSION,

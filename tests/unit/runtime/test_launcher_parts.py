@@ -6,6 +6,16 @@ from pathlib import Path
 
 import pytest
 
+from hostd.agent.functions.ending import Stage, Tail, exit_error, with_tail
+from hostd.agent.functions.function_spec import (
+    HUGE_PAGES,
+    Shares,
+    allow_source,
+    container_spec,
+    memory_limit_bytes,
+)
+from hostd.agent.functions.interpreter import find_python
+from hostd.agent.functions.phases import PhaseTimer
 from hostd.errors import (
     ContainerExitedError,
     ContainerStartError,
@@ -16,16 +26,6 @@ from hostd.errors import (
 from hostd.ids import AppId, ContainerId, FunctionId, ImageId
 from hostd.model import FunctionDefinition, FunctionSpec, ImageConfig
 from hostd.runtime.attachments import Attached
-from hostd.runtime.ending import Stage, Tail, exit_error, with_tail
-from hostd.runtime.function_spec import (
-    HUGE_PAGES,
-    Shares,
-    allow_source,
-    container_spec,
-    memory_limit_bytes,
-)
-from hostd.runtime.interpreter import find_python
-from hostd.runtime.phases import PhaseTimer
 from hostd.runtime.spec import ContainerExit, ContainerSpec
 
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from hostd.runtime.staging import stage
+from hostd.agent.functions.staging import stage
 
 
 @pytest.fixture(scope="module")

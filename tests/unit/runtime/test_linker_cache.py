@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from hostd.runtime.linker_cache import PATH, LinkerCache
+from hostd.runtime.oci.linker_cache import PATH, LinkerCache
 from tests.fakes.nvidia_host import build_library
 
 HWCAPS = "glibc-hwcaps/x86-64-v2" if platform.machine() == "x86_64" else "other"

@@ -12,8 +12,8 @@ import pytest
 
 from hostd.errors import ConflictError, NotFoundError
 from hostd.model import LogLine
-from hostd.runtime import logread, logstore
-from hostd.runtime.logstore import LogStore
+from hostd.runtime.logs import logread, logstore
+from hostd.runtime.logs.logstore import LogStore
 from tests.fakes.virtual_clock import VirtualClock
 
 APP, OTHER_APP = "ap-00000001", "ap-00000002"

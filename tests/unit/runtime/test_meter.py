@@ -14,8 +14,8 @@ import msgspec
 import pytest
 
 from hostd.clock import SystemClock
-from hostd.control import accounting
-from hostd.control.curves import curves_of
+from hostd.control.usage import accounting
+from hostd.control.usage.curves import curves_of
 from hostd.errors import InvalidError, TimeoutError
 from hostd.model import GPU, GPUUse
 from hostd.model.allocations import HeldAllocation

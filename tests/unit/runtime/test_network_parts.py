@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 
 from hostd.errors import ConfigError, ContainerStartError, ResourceExhaustedError
-from hostd.runtime import resolver, rtnetlink
-from hostd.runtime.firewall import Rules
-from hostd.runtime.host_firewalls import missing_rules, own_rules
+from hostd.runtime.firewall.firewall import Rules
+from hostd.runtime.firewall.host_firewalls import missing_rules, own_rules
+from hostd.runtime.firewall.nft_listing import Packet, dropping_chains
 from hostd.runtime.naming import Names
-from hostd.runtime.network import _Addresses, choose_block, parse_subnet
-from hostd.runtime.nft_listing import Packet, dropping_chains
+from hostd.runtime.network import resolver, rtnetlink
+from hostd.runtime.network.network import _Addresses, choose_block, parse_subnet
 
 SUBNET = IPv4Network("10.117.0.0/16")
 

@@ -8,8 +8,8 @@ import psutil
 import pytest
 
 from hostd.model import GPU, GPUUse
-from hostd.runtime import nvml
-from hostd.runtime.nvml import GPUMeter, Reading
+from hostd.runtime.gpu import nvml
+from hostd.runtime.gpu.nvml import GPUMeter, Reading
 from tests.cluster.lab import wait_for
 from tests.fakes.nvidia_host import build_nvml, set_gpu
 

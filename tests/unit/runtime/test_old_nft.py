@@ -8,7 +8,7 @@ import pytest
 
 from tests.daemon_process import ROOT
 
-SCRIPT = "from hostd.runtime.firewall import Nft; print(Nft().run('describe tcp dport'))"
+SCRIPT = "from hostd.runtime.firewall.firewall import Nft; print(Nft().run('describe tcp dport'))"
 
 
 @pytest.mark.parametrize(

@@ -7,9 +7,9 @@ import pytest
 
 from hostd.config import RuntimeConfig
 from hostd.errors import ConfigError
-from hostd.runtime import open_addresses
-from hostd.runtime.firewall import Opening
-from hostd.runtime.site_network import SiteNetwork
+from hostd.runtime.firewall.firewall import Opening
+from hostd.runtime.network import open_addresses
+from hostd.runtime.network.site_network import SiteNetwork
 from hostd.runtime.spec import ContainerSpec
 
 

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from hostd.clock import SystemClock
-from hostd.runtime.output import LINE_BYTES_MAX, Budget, ContainerOutput, LineSplitter
+from hostd.runtime.logs.output import LINE_BYTES_MAX, Budget, ContainerOutput, LineSplitter
 
 
 class Sink:
@@ -62,7 +62,7 @@ async def _until(sink, count):
 
 
 async def test_a_container_that_runs_beyond_its_limit_is_still_seen(monkeypatch):
-    monkeypatch.setattr("hostd.runtime.output.END_EVERY_S", 0.01)
+    monkeypatch.setattr("hostd.runtime.logs.output.END_EVERY_S", 0.01)
     sink = Sink()
     budget = Budget(sink, 40)
     for text in (b"x" * 39, b"epoch 9"):
@@ -74,7 +74,7 @@ async def test_a_container_that_runs_beyond_its_limit_is_still_seen(monkeypatch)
 
 @pytest.mark.parametrize("form", [b"\rstep %d", b"step %d\r"])
 async def test_a_bar_is_seen_in_its_latest_state_before_its_line_ends(monkeypatch, form):
-    monkeypatch.setattr("hostd.runtime.output.REDRAW_S", 0.01)
+    monkeypatch.setattr("hostd.runtime.logs.output.REDRAW_S", 0.01)
     sink = Sink()
     output = ContainerOutput(sink, clock=SystemClock(), bytes_max=1000)
     copy = os.dup(output.write_fds[0])

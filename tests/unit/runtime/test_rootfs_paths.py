@@ -7,8 +7,8 @@ import os
 import pytest
 
 from hostd.errors import ContainerStartError
-from hostd.runtime import rootfs
-from hostd.runtime.rootfs import User
+from hostd.runtime.oci import rootfs
+from hostd.runtime.oci.rootfs import User
 
 PASSWD = (
     "root:x:0:0:root:/root:/bin/sh\nana:x:1001:1002:,,,:/home/ana:/bin/sh\nbroken\nx:x:a:b:::\n"

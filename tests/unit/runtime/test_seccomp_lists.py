@@ -6,7 +6,7 @@ import ctypes
 
 import pytest
 
-from hostd.runtime import seccomp
+from hostd.runtime.oci import seccomp
 
 FORBIDDEN = [
     "mount",

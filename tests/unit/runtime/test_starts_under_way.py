@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from hostd.runtime import workshop
-from hostd.runtime.workshop import StartsUnderWay
+from hostd.agent.functions import workshop
+from hostd.agent.functions.workshop import StartsUnderWay
 
 
 async def test_nobody_waits_while_nothing_starts():

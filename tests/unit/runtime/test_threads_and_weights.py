@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from hostd.runtime.bundle import HostLimits, Placement, make_config
-from hostd.runtime.rootfs import User
+from hostd.runtime.oci.bundle import HostLimits, Placement, make_config
+from hostd.runtime.oci.rootfs import User
+from hostd.runtime.oci.threads import default_pids_max, with_thread_counts
 from hostd.runtime.spec import ContainerSpec, DeviceNode
-from hostd.runtime.threads import default_pids_max, with_thread_counts
 
 
 def config(*, pure_v2=False, **options):

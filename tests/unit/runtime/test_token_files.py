@@ -4,8 +4,8 @@ import asyncio
 
 import jwt
 
-from hostd.runtime import token_files
-from hostd.runtime.token_files import LIFE_S, TokenFiles
+from hostd.runtime.volumes import token_files
+from hostd.runtime.volumes.token_files import LIFE_S, TokenFiles
 from hostd.store.identity import Issuer
 from hostd.store.sealing import Sealer
 from tests.fakes.virtual_clock import VirtualClock

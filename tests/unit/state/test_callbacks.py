@@ -6,8 +6,8 @@ from types import SimpleNamespace
 import pytest
 
 from hostd.clock import SystemClock
-from hostd.control import callbacks
-from hostd.control.webhook import is_allowed
+from hostd.control.notify import callbacks
+from hostd.control.notify.webhook import is_allowed
 from hostd.store import Store
 from hostd.store.callbacks import Callback
 from hostd.store.calls import ChangeCalls, Ending, ExpireCalls, NewCall

@@ -7,7 +7,7 @@ import pytest
 from hostd.errors import NotFoundError, QuotaExceededError, TimeoutError
 from hostd.fs import Tree, directory, merge_layer, whiteout
 from hostd.fs.tree import Piece, blob_file, small_file
-from hostd.runtime.deferred_commits import DeferredCommits
+from hostd.runtime.volumes.deferred_commits import DeferredCommits
 
 pytestmark = pytest.mark.anyio
 

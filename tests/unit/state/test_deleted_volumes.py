@@ -11,7 +11,7 @@ import pytest
 
 import hostd
 from hostd.cli.group import run_command_line
-from hostd.control.holdings import StateRoots
+from hostd.control.storage.holdings import StateRoots
 from hostd.errors import (
     AlreadyExistsError,
     ConflictError,
@@ -56,7 +56,7 @@ def collect(host, monkeypatch):
     """Everything that the state does not name, however young."""
     services = host.services
     monkeypatch.setattr(garbage, "GRACE_MIN_S", -60)
-    monkeypatch.setattr("hostd.control.holdings.UPLOADS_KEPT_US", -60_000_000)
+    monkeypatch.setattr("hostd.control.storage.holdings.UPLOADS_KEPT_US", -60_000_000)
     monkeypatch.setattr(services.cas, "was_wanted", lambda _: False)
     roots = [StateRoots(services.store, services.clock)]
     host.do(garbage.Collector(services.images, services.fetcher, roots).collect(grace_s=-60))
@@ -140,7 +140,7 @@ def test_a_mounted_volume_is_not_deleted_and_a_last_commit_is_waited_for(own, mo
     hostd.Volume.from_name("v", create_if_missing=True).hydrate()
     answers = iter([["ct-ending"], ["ct-ending"], []])
     with monkeypatch.context() as patch:
-        patch.setattr("hostd.control.volume_users.ENDING_WAIT_S", 0)
+        patch.setattr("hostd.control.objects.volume_users.ENDING_WAIT_S", 0)
         patch.setattr(own.services.attachments, "users_of", lambda _: ["ct-busy"])
         with pytest.raises(ConflictError, match="volume v is mounted by container ct-busy"):
             hostd.Volume.delete("v")

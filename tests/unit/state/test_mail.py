@@ -6,8 +6,8 @@ import socket
 import pytest
 
 from hostd.config import MailConfig
-from hostd.control import mail
-from hostd.control.mail import greeting_name, send_mail
+from hostd.control.notify import mail
+from hostd.control.notify.mail import greeting_name, send_mail
 from tests.unit.state.test_notifications import MAIL, smtp_server
 
 

@@ -20,9 +20,9 @@ from aiosmtpd.smtp import AuthResult
 
 from hostd.cli.group import run_command_line
 from hostd.config import APIConfig, Config, MailConfig, load
-from hostd.control import notifier
-from hostd.control.mail import send_mail
-from hostd.control.notify_targets import check_notify, targets_for
+from hostd.control.notify import notifier
+from hostd.control.notify.mail import send_mail
+from hostd.control.notify.notify_targets import check_notify, targets_for
 from hostd.errors import ConfigError, InvalidError
 from hostd.ids import HostId, new_id
 from hostd.model.jobs import JobProgram, JobTerms

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 import hostd
-from hostd.control.policy import begin_policy, findings
+from hostd.control.hosts.policy import begin_policy, findings
 from hostd.errors import PermissionDeniedError
 from hostd.ids import AppId, CallId, FunctionId
 from hostd.sdk.client import Client

@@ -1,0 +1,275 @@
+"""Containers on other hosts, as the leader's scheduler holds them.
+
+When the connection to its host is lost, a container goes on alone (``custody``), and the
+leader tries to take it up again: for as long as its oldest input had run, at most ``RECONNECT_S``.
+Then the scheduler hears that it is lost; inputs that are on record wait for their host beyond that
+(``functions/attempts.py``). Streams and web requests are not waited for and never go on: parts of
+their answers may be missing.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+import msgspec
+
+from hostd.agent.functions.events import LOST, ContainerEvents
+from hostd.agent.functions.remote_wire import (
+    RUN,
+    Acknowledge,
+    CancelInput,
+    Exited,
+    Kill,
+    Launch,
+    Line,
+    Output,
+    Ready,
+    Report,
+    Resume,
+    Resumed,
+    State,
+    Stop,
+    Used,
+)
+from hostd.agent.functions.survivors import streaming_methods
+from hostd.errors import (
+    ConnectionError,
+    DaemonStoppedError,
+    Error,
+    InternalError,
+    NotFoundError,
+    TimeoutError,
+    from_problem,
+)
+from hostd.ids import ContainerId, HostId, is_guest
+from hostd.model import FunctionDefinition, HeldInput, InputTimings, RunnerInput
+from hostd.peer import Channel, Peers
+
+RECONNECT_S = 10.0
+ACKNOWLEDGE_AFTER_S = 0.25
+"""A line that arrived so long ago is in its file (``logstore.GATHER_S``)."""
+
+_encode = msgspec.msgpack.Encoder().encode
+# Any: a union is no type that mypy accepts as an argument.
+_reports: msgspec.msgpack.Decoder[Any] = msgspec.msgpack.Decoder(Report)
+
+Spawn = Callable[[Coroutine[Any, Any, None]], object]
+
+
+@dataclass(frozen=True, slots=True)
+class RemoteUsage:
+    """What a container used when its host told it last."""
+
+    memory_bytes: int
+    cpu_s: float
+
+
+class RemoteContainer:
+    """A container on another host; ``ContainerHandle`` of the scheduler."""
+
+    def __init__(
+        self,
+        container_id: ContainerId,
+        host_id: HostId,
+        peers: Peers,
+        function: FunctionDefinition,
+    ) -> None:
+        self.id = container_id
+        self.host_id = host_id
+        self.pid: int | None = None
+        """On its own host."""
+        self.was_refused = False
+        """By its host, which stops."""
+        self._peers = peers
+        self._function = function
+        self._usage: RemoteUsage | None = None
+        self._channel: Channel | None = None
+        self._is_left = False
+        self._inputs: dict[int, tuple[float, RunnerInput]] = {}
+        """Those without a last answer, and when they were sent."""
+        self._inherited: dict[int, HeldInput] = {}
+        """The same of an earlier leader."""
+        self._broken: set[int] = set()
+        """Streams that ran when a connection was lost."""
+        self._listens = True
+        """Not from the loss of the connection until its host has said which inputs it has."""
+        self._unsent: list[CancelInput | Stop | Kill] = []
+        """Other orders of that time."""
+        self._logged_until_us = 0
+        """The time of its last line that has arrived."""
+        self._will_acknowledge = False
+
+    def send_input(self, entry: RunnerInput) -> None:
+        """Hand over an input."""
+        self._inputs[entry.token] = asyncio.get_running_loop().time(), entry
+        self._send(entry)
+
+    def cancel_input(self, token: int) -> None:
+        """Interrupt it, or keep it from starting."""
+        self._send(CancelInput(token))
+
+    def leave(self) -> None:
+        """Let the next leader have it; nothing is told of it any more."""
+        self._is_left = True
+        if self._channel is not None:
+            self._channel.reset()
+
+    def stop(self, *, grace_s: float | None = None) -> None:
+        """End it: SIGTERM, then SIGKILL."""
+        self._send(Stop(grace_s))
+
+    def kill(self) -> None:
+        """End it at once."""
+        self._send(Kill())
+
+    def usage(self) -> RemoteUsage | None:
+        """None until its host has told."""
+        return self._usage
+
+    def _send(self, order: RunnerInput | CancelInput | Stop | Kill) -> None:
+        if self._listens and self._channel is not None and not self._channel.is_broken:
+            self._channel.send_nowait(_encode(order))
+        elif not isinstance(order, RunnerInput):
+            self._unsent.append(order)
+
+    def launch(self, gpus: list[str]) -> None:
+        """Send the order to start it, with these GPUs of its host.
+
+        Raises:
+            ConnectionError: the host cannot be reached.
+        """
+        self._open(Launch(self.id, self._function, gpus, acknowledges=True))
+
+    def inherit(self, inputs: Sequence[HeldInput], logged_until_us: int = 0) -> None:
+        """It has these inputs from an earlier leader; their times are on this host's clock.
+
+        ``logged_until_us`` is the time of its last line in this host's log store.
+        """
+        self._logged_until_us = logged_until_us
+        self._inherited = {each.token: each for each in inputs}
+
+    def resume(self) -> None:
+        """Go on with it, where nobody follows it.
+
+        Raises:
+            ConnectionError: the host cannot be reached.
+        """
+        self._listens = False
+        self._open(Resume(self.id, self._logged_until_us))
+
+    def _open(self, order: Launch | Resume) -> None:
+        self._channel = self._peers.open(self.host_id, RUN)
+        self._channel.send_nowait(_encode(order))
+
+    async def follow(self, events: ContainerEvents) -> bool:
+        """Pass on what its host tells, until it is gone; whether it was lost with its host."""
+        lost = ConnectionError(
+            f"host {self.host_id} was lost with container {self.id}", host_id=self.host_id
+        )
+        while self._channel is not None:
+            try:
+                async for message in self._channel:
+                    report = _reports.decode(message)
+                    if isinstance(report, Exited):
+                        error = from_problem(report.problem) if report.problem is not None else None
+                        events.container_exited(self.id, error, report.summary)
+                        return False
+                    self._pass_on(report, events)
+            except NotFoundError:  # The host began anew, or gave it up.
+                break
+            except DaemonStoppedError:
+                self.was_refused = True
+                break
+            except ConnectionError:
+                pass
+            except Error as error:
+                events.container_exited(self.id, error, str(error))
+                return False
+            except Exception as error:  # What a guest says must not end the leader.
+                if not is_guest(self.host_id):
+                    raise
+                text = f"guest {self.host_id} sent a report that makes no sense: {error!r:.200}"
+                events.container_exited(self.id, InternalError(text), text)
+                return False
+            finally:
+                self._channel.reset()
+            if self._is_left:
+                return False
+            self._channel = None
+            await self._reach_again()
+        events.container_exited(self.id, lost, "its host was lost")
+        return True
+
+    async def _reach_again(self) -> None:
+        """Open another channel to it, if that is worth the wait."""
+        streaming = streaming_methods(self._function.spec)
+        self._broken = {t for t, (_, entry) in self._inputs.items() if entry.method in streaming}
+        begun = [each.sent_us / 1e6 for each in self._inherited.values() if each.input_id]
+        begun += [sent for token, (sent, _) in self._inputs.items() if token not in self._broken]
+        if not begun:
+            return
+        patience_s = min(asyncio.get_running_loop().time() - min(begun), RECONNECT_S)
+        try:
+            await self._peers.wait_connected(self.host_id, timeout_s=patience_s)
+            if not self._is_left:
+                self.resume()
+        except (ConnectionError, TimeoutError):
+            return
+
+    def _catch_up(self, tokens: list[int], events: ContainerEvents) -> None:
+        """Send what did not arrive, and give up what cannot be sent again."""
+        self._listens = True
+        for _, entry in self._inputs.values():
+            if entry.token not in tokens and entry.token not in self._broken:
+                self._send(entry)
+        orders, self._unsent = self._unsent, []
+        for order in orders:
+            self._send(order)
+        for token in self._broken.intersection(tokens):
+            self.cancel_input(token)
+        for token in self._broken.union(self._inherited).difference(tokens):
+            self._pass_on(Output(token, "failed", [LOST], InputTimings()), events)
+
+    def _acknowledge_later(self) -> None:
+        self._will_acknowledge = True
+        loop = asyncio.get_running_loop()
+        loop.call_later(ACKNOWLEDGE_AFTER_S, self._acknowledge, self._logged_until_us)
+
+    def _acknowledge(self, until_us: int) -> None:
+        self._will_acknowledge = False
+        if self._listens and self._channel is not None:  # Else ``Resume`` says it.
+            self._channel.send_nowait(_encode(Acknowledge(until_us)))
+            if self._logged_until_us > until_us:
+                self._acknowledge_later()
+
+    def _pass_on(
+        self, report: Resumed | State | Ready | Output | Line | Used, events: ContainerEvents
+    ) -> None:
+        match report:
+            case Output(token, status, _, timings) if token in self._broken:
+                if status != "yield":
+                    self._broken.remove(token)
+                    self._pass_on(Output(token, "failed", [LOST], timings), events)
+            case Output(token, status, fields, timings):
+                if status != "yield":
+                    self._inputs.pop(token, None)
+                    self._inherited.pop(token, None)
+                events.input_output(self.id, token, status, fields, timings)
+            case Resumed(tokens):
+                self._catch_up(tokens, events)
+            case Line(stream, text, at_us, is_kept):
+                if not self._is_left:  # Else it is the next leader's to store.
+                    events.container_line(self.id, stream, text, at_us)
+                    self._logged_until_us = at_us
+                    if is_kept and not self._will_acknowledge:
+                        self._acknowledge_later()
+            case State(state):
+                events.container_state(self.id, state)
+            case Ready(phases_us):
+                events.container_ready(self.id, phases_us)
+            case Used(pid, memory_bytes, cpu_s):
+                self.pid = pid
+                self._usage = RemoteUsage(memory_bytes, cpu_s)

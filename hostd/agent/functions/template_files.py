@@ -1,0 +1,190 @@
+"""What a template has done with files: what it wrote, what it read of mounts, if it sought a GPU.
+
+All of it blocks, and belongs in a thread.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import os
+import stat
+import struct
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from pathlib import Path
+
+from hostd.fs import CAS, ImageStore, IndexReader, Node, RootFS, Tree, whiteout
+from hostd.fs.batch import Batch
+from hostd.fs.erofs_format import INLINE_MAX
+from hostd.fs.ingest import UpperWalk, file_xattrs
+from hostd.ids import ImageId
+from hostd.model import ImageConfig
+from hostd.runtime import syscalls
+from hostd.runtime.oci import rootfs
+
+GPU_CONTROL = "/dev/nvidiactl"
+"""CUDA and NVML open it before anything else."""
+WATCHED_MAX = 256
+"""Files and directories that each start of a copy looks at: the largest that the template read."""
+
+_IN_OPEN = _FAN_OPEN = 0x20
+_FAN_MODIFY, _FAN_CLOSE_WRITE, _FAN_ONDIR = 0x2, 0x8, 0x4000_0000
+_FAN_CLOEXEC_NONBLOCK, _FAN_MARK_ADD_MOUNT = 0x3, 0x11
+_EVENT = struct.Struct("IBBHQii")
+"""``struct fanotify_event_metadata``."""
+_libc = ctypes.CDLL(None, use_errno=True)
+
+Stamp = tuple[int, int] | frozenset[str] | None
+"""Size and time of a file, the names in a directory, or nothing."""
+
+
+def written_layer(root: RootFS, placed: Collection[str], cas: CAS, images: ImageStore) -> ImageId:
+    """An image with what was written to a root, to lie over the root's own images.
+
+    Args:
+        placed: paths that are left out.
+
+    Raises:
+        InvalidError: the writable layer has files without their content.
+        StorageFullError: no space is left.
+    """
+    below = [images.open_index(image) for image in root.images]
+    dropped = {os.fsencode(path) for path in placed}
+
+    def settled(node: Node, path: bytes, hides: bool) -> Node:
+        """An index cannot say that a directory is opaque: it gets whiteouts instead."""
+        hides |= node.opaque
+        children = {name: whiteout() for name in _names(below, path or b"/")} if hides else {}
+        for name, child in node.children.items():
+            if (at := path + b"/" + name) not in dropped:
+                children[name] = settled(child, at, hides) if child.is_dir else child
+        return node.replace(children=children, opaque=False)
+
+    with Batch(cas, move=False, sync=False) as batch:
+        walk = _CopyingWalk(batch)
+        walk.start(os.fsencode(root.upper))
+        batch.commit()
+    return images.save(Tree(settled(walk.root, b"", hides=False)), ImageConfig(), sync=False)
+
+
+class _CopyingWalk(UpperWalk):
+    """Hashes a copy of each file: the template may be writing to it."""
+
+    def regular(self, fd: int, status: os.stat_result, real: bytes) -> Node:
+        xattrs = file_xattrs(fd, os.listxattr(fd))
+        data = os.read(fd, INLINE_MAX + 1)
+        digest, size = (None, len(data)) if len(data) <= INLINE_MAX else self.batch.add_copy(fd)
+        return Node(
+            mode=status.st_mode,
+            uid=status.st_uid,
+            gid=status.st_gid,
+            mtime_ns=status.st_mtime_ns,
+            xattrs=xattrs,
+            digest=digest,
+            inline=None if digest else data,
+            size=size,
+        )
+
+
+def _names(indexes: Sequence[IndexReader], path: bytes) -> Iterator[bytes]:
+    for index in indexes:
+        if (nid := index.resolve(path)) is not None and stat.S_ISDIR(index.stat(nid).mode):
+            yield from (name for name, _, _ in index.readdir(nid) if name not in (b".", b".."))
+
+
+class Watch:
+    """Notices what a container opens in some of its mounts, and its way to GPUs. OSError."""
+
+    def __init__(self, pid: int, targets: Sequence[str], *, has_gpu: bool) -> None:
+        """Begin, before the container starts; ``close`` must follow."""
+        self._root = Path(f"/proc/{pid}/root")
+        self._targets = targets
+        self._files = self._gpu = -1
+        try:
+            if has_gpu:
+                self._gpu = _checked(_libc.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC))
+                node = os.fsencode(f"{self._root}{GPU_CONTROL}")
+                _checked(_libc.inotify_add_watch(self._gpu, node, _IN_OPEN))
+            if targets:
+                flags = os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC
+                self._files = _checked(_libc.fanotify_init(_FAN_CLOEXEC_NONBLOCK, flags))
+                self.mark()
+        except BaseException:
+            self.close()
+            raise
+
+    def mark(self) -> None:
+        """Watch what is mounted now; again after a reload."""
+        mask = ctypes.c_uint64(_FAN_OPEN | _FAN_MODIFY | _FAN_CLOSE_WRITE | _FAN_ONDIR)
+        with rootfs.opened(self._root) as root_fd:
+            for target in self._targets:
+                top = syscalls.open_in_root(root_fd, target, os.O_PATH)
+                try:
+                    path = b"/proc/self/fd/%d" % top
+                    _checked(_libc.fanotify_mark(self._files, _FAN_MARK_ADD_MOUNT, mask, -1, path))
+                finally:
+                    os.close(top)
+
+    def close(self) -> None:
+        """Stop watching."""
+        for descriptor in (self._files, self._gpu):
+            if descriptor >= 0:
+                os.close(descriptor)
+        self._files = self._gpu = -1
+
+    def has_sought_gpu(self) -> bool:
+        """Whether anything has asked the driver."""
+        return self._gpu >= 0 and bool(_read(self._gpu))
+
+    def stamps(self) -> dict[str, Stamp]:
+        """What it has read and not written, by its paths in the container, as it is now."""
+        sizes: dict[str, int] = {}
+        written = set()
+        while self._files >= 0 and (events := _read(self._files)):
+            for *_, mask, descriptor, _ in _EVENT.iter_unpack(events):
+                if descriptor >= 0:
+                    path = os.readlink(f"/proc/self/fd/{descriptor}")
+                    sizes[path] = os.fstat(descriptor).st_size
+                    os.close(descriptor)
+                    written |= {path} if mask & (_FAN_MODIFY | _FAN_CLOSE_WRITE) else set()
+        read = sorted(sizes.keys() - written, key=sizes.__getitem__)[-WATCHED_MAX:]
+        with rootfs.opened(self._root) as root_fd:
+            return {path: _stamp(root_fd, path) for path in read}
+
+
+def first_changed(stamps: Mapping[str, Stamp], sources: Mapping[str, Path]) -> str | None:
+    """A path whose stamp is another one now; ``sources`` has the host's directory of each mount."""
+    left = dict(stamps)
+    for target in sorted(sources, reverse=True):  # A mount in a mount comes first.
+        with rootfs.opened(sources[target]) as top:
+            for path in [each for each in left if f"{each}/".startswith(f"{target}/")]:
+                if _stamp(top, path.removeprefix(target) or "/") != left.pop(path):
+                    return path
+    return None
+
+
+def _stamp(root_fd: int, path: str) -> Stamp:
+    try:
+        descriptor = syscalls.open_in_root(root_fd, path, os.O_PATH)
+    except OSError:
+        return None
+    try:
+        status = os.fstat(descriptor)
+    finally:
+        os.close(descriptor)
+    if stat.S_ISDIR(status.st_mode):
+        return frozenset(rootfs.list_directory(root_fd, path))
+    return status.st_size, status.st_mtime_ns
+
+
+def _read(descriptor: int) -> bytes:
+    with contextlib.suppress(BlockingIOError):
+        return os.read(descriptor, 100 * _EVENT.size)
+    return b""
+
+
+def _checked(result: int) -> int:
+    if result < 0:
+        number = ctypes.get_errno()
+        raise OSError(number, f"files cannot be watched: {os.strerror(number)}")
+    return result

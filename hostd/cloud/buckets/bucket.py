@@ -1,0 +1,243 @@
+"""A bucket of an S3 service as files and directories. Blocking; for threads.
+
+Objects have no directories: one exists while a key begins with its path. ``mkdir`` writes an empty
+object ``path/`` as a mark, as other tools do.
+
+Credentials are those of the user's secret or role, or none. Never those of this host: its
+environment, files and instance role belong to the administrator.
+"""
+
+from __future__ import annotations
+
+import base64
+import errno
+import hashlib
+import os
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from typing import Any, BinaryIO, Final
+
+import boto3
+import botocore.session
+from botocore import UNSIGNED
+from botocore.config import Config
+from botocore.credentials import AssumeRoleWithWebIdentityProvider, CredentialResolver
+from botocore.exceptions import BotoCoreError, ClientError
+
+from hostd.cloud.buckets.bucket_options import BucketOptions
+
+CONNECTIONS: Final = 16
+TIMEOUT_S: Final = 20
+TRIES: Final = 4
+HASH_BYTES: Final = 1 << 20
+DEFAULT_REGION: Final = "us-east-1"
+_ERRNO: Final = {
+    "404": errno.ENOENT,
+    "NoSuchKey": errno.ENOENT,
+    "NoSuchBucket": errno.ENOENT,
+    "403": errno.EACCES,
+    "AccessDenied": errno.EACCES,
+    "InvalidAccessKeyId": errno.EACCES,
+    "SignatureDoesNotMatch": errno.EACCES,
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Entry:
+    """A file or directory."""
+
+    name: str
+    is_directory: bool = False
+    size: int = 0
+    mtime_ns: int = 0
+
+
+class BucketError(OSError):
+    """What the service answered, as an errno."""
+
+
+class Bucket:
+    """Paths are relative, without a slash at either end; ``""`` is the top."""
+
+    def __init__(self, options: BucketOptions) -> None:
+        self._options = options
+        self._extra = {"RequestPayer": "requester"} if options.requester_pays else {}
+        self._client = _client(options)
+
+    def find(self, path: str) -> Entry | None:
+        """What lies at a path."""
+        name = path.rpartition("/")[2]
+        if not path:
+            return Entry("", is_directory=True)
+        try:
+            found = self._call("head_object", Key=self._key(path))
+        except BucketError as error:
+            if error.errno != errno.ENOENT:
+                raise
+        else:
+            mtime_ns = int(found["LastModified"].timestamp() * 1e9)
+            return Entry(name, size=found["ContentLength"], mtime_ns=mtime_ns)
+        below = self._call("list_objects_v2", Prefix=self._key(path) + "/", MaxKeys=1)
+        return Entry(name, is_directory=True) if below.get("KeyCount") else None
+
+    def files(self) -> Iterator[str]:
+        """Paths of all files, in all directories."""
+        for page in self._pages(Prefix=self._options.key_prefix):
+            for each in page.get("Contents", ()):
+                yield each["Key"][len(self._options.key_prefix) :]
+
+    def sizes(self, directory: str) -> dict[str, int]:
+        """Of all files below a directory, by path."""
+        start = len(self._options.key_prefix)
+        pages = self._pages(Prefix=self._key(directory and directory + "/"))
+        found = (each for page in pages for each in page.get("Contents", ()))
+        return {each["Key"][start:]: each["Size"] for each in found if each["Key"][-1] != "/"}
+
+    def entries(self, path: str) -> Iterator[Entry]:
+        """What lies in a directory, by name."""
+        prefix = self._key(path) + "/" if path else self._options.key_prefix
+        for page in self._pages(Prefix=prefix, Delimiter="/"):
+            for each in page.get("CommonPrefixes", ()):
+                yield Entry(each["Prefix"][len(prefix) :].rstrip("/"), is_directory=True)
+            for each in page.get("Contents", ()):
+                if name := each["Key"][len(prefix) :]:
+                    mtime_ns = int(each["LastModified"].timestamp() * 1e9)
+                    yield Entry(name, size=each["Size"], mtime_ns=mtime_ns)
+
+    def _pages(self, **arguments: str) -> Iterator[Mapping[str, Any]]:
+        token: dict[str, str] = {}
+        while True:
+            page = self._call("list_objects_v2", **arguments, **token)
+            yield page
+            if not page.get("IsTruncated"):
+                return
+            token = {"ContinuationToken": page["NextContinuationToken"]}
+
+    def read(self, path: str, offset: int, length: int) -> bytes:
+        """Some bytes of a file; there must be at least one at ``offset``."""
+        span = f"bytes={offset}-{offset + length - 1}"
+        body = self._call("get_object", Key=self._key(path), Range=span)["Body"]
+        try:
+            data: bytes = body.read()
+        except (BotoCoreError, OSError) as error:
+            raise BucketError(errno.EIO, str(error)) from error
+        return data
+
+    def download(self, path: str, file: BinaryIO) -> None:
+        """Write a whole file into an open one."""
+        extra = self._extra or None
+        self._guarded(
+            self._client.download_fileobj, self._options.bucket, self._key(path), file, extra
+        )
+
+    def upload(self, path: str, file: BinaryIO) -> None:
+        """Make or replace a file; large ones in parts, several at a time."""
+        extra = self._extra or None
+        # The transfer closes what it reads; the file stays its caller's.
+        with os.fdopen(os.dup(file.fileno()), "rb") as copy:
+            copy.seek(0)
+            key = self._key(path)
+            self._guarded(self._client.upload_fileobj, copy, self._options.bucket, key, extra)
+
+    def write(self, path: str, data: bytes) -> None:
+        """Make or replace a small file."""
+        self._call("put_object", Key=self._key(path), Body=data)
+
+    def make_directory(self, path: str) -> None:
+        """Mark a directory that has nothing in it."""
+        self._call("put_object", Key=self._key(path) + "/", Body=b"")
+
+    def remove(self, path: str, *, is_directory: bool = False) -> None:
+        """Remove a file, or the mark of a directory."""
+        self._call("delete_object", Key=self._key(path) + ("/" if is_directory else ""))
+
+    def copy(self, source: str, target: str) -> None:
+        """Copy a file inside the bucket."""
+        origin = {"Bucket": self._options.bucket, "Key": self._key(source)}
+        key = self._key(target)
+        self._guarded(self._client.copy, origin, self._options.bucket, key, self._extra or None)
+
+    def _key(self, path: str) -> str:
+        return self._options.key_prefix + path
+
+    def _call(self, operation: str, **arguments: Any) -> Mapping[str, Any]:
+        call = getattr(self._client, operation)
+        answer: Mapping[str, Any] = self._guarded(
+            call, Bucket=self._options.bucket, **arguments, **self._extra
+        )
+        return answer
+
+    def _guarded(self, call: Any, *arguments: Any, **options: Any) -> Any:
+        try:
+            return call(*arguments, **options)
+        except ClientError as error:
+            code = str(error.response.get("Error", {}).get("Code"))
+            raise BucketError(_ERRNO.get(code, errno.EIO), str(error)) from error
+        except BotoCoreError as error:
+            raise BucketError(errno.EIO, str(error)) from error
+
+
+def _client(options: BucketOptions) -> Any:
+    env = options.env
+    key = env.get("AWS_ACCESS_KEY_ID") or env.get("GOOGLE_ACCESS_KEY_ID")
+    secret = env.get("AWS_SECRET_ACCESS_KEY") or env.get("GOOGLE_ACCESS_KEY_SECRET")
+    has_keys = bool(key and secret) and not options.role_arn
+    region = env.get("AWS_REGION") or env.get("AWS_DEFAULT_REGION") or DEFAULT_REGION
+    config = Config(
+        signature_version=None if has_keys or options.role_arn else UNSIGNED,
+        max_pool_connections=CONNECTIONS,
+        connect_timeout=TIMEOUT_S,
+        read_timeout=TIMEOUT_S,
+        retries={"max_attempts": TRIES, "mode": "standard"},
+        s3={"addressing_style": "path" if options.force_path_style else "auto"},
+        # Other services than AWS refuse the checksums that boto3 adds by itself (GCS does).
+        request_checksum_calculation="when_required" if options.endpoint_url else None,
+        response_checksum_validation="when_required" if options.endpoint_url else None,
+    )
+    session = _assuming_role(options, region, config) if options.role_arn else None
+    client = boto3.session.Session(botocore_session=session).client(
+        "s3",
+        endpoint_url=options.endpoint_url or None,
+        region_name=region,
+        aws_access_key_id=key if has_keys else None,
+        aws_secret_access_key=secret if has_keys else None,
+        aws_session_token=env.get("AWS_SESSION_TOKEN") if has_keys else None,
+        config=config,
+    )
+    if options.endpoint_url:
+        for operation in ("PutObject", "UploadPart"):
+            client.meta.events.register(f"before-parameter-build.s3.{operation}", _add_content_md5)
+    return client
+
+
+def _add_content_md5(params: dict[str, Any], **_: object) -> None:
+    """Add the one checksum that every S3 service accepts. Buckets with Object Lock require one."""
+    body, digest = params["Body"], hashlib.md5(usedforsecurity=False)
+    if isinstance(body, bytes | bytearray):
+        digest.update(body)
+    else:
+        start = body.tell()
+        while piece := body.read(HASH_BYTES):
+            digest.update(piece)
+        body.seek(start)
+    params["ContentMD5"] = base64.b64encode(digest.digest()).decode()
+
+
+def _assuming_role(options: BucketOptions, region: str, limits: Config) -> Any:
+    """A session whose only credentials come from STS, anew before they expire.
+
+    Services other than AWS (MinIO, Ceph) answer for STS at the address of their buckets.
+    """
+    session, url = botocore.session.Session(), options.endpoint_url or ""
+    endpoint = url if url and ".amazonaws.com" not in url else None
+    role = {"role_arn": options.role_arn, "web_identity_token_file": options.token_file}
+    provider = AssumeRoleWithWebIdentityProvider(
+        load_config=lambda: {"profiles": {"hostd": {**role, "role_session_name": "hostd"}}},
+        client_creator=lambda service, config: session.create_client(
+            service, region, endpoint_url=endpoint, config=limits.merge(config)
+        ),
+        profile_name="hostd",
+        disable_env_vars=True,
+    )
+    session.register_component("credential_provider", CredentialResolver([provider]))
+    return session

@@ -1,0 +1,1 @@
+"""The leader's loop that launches, leases and terminates cloud instances."""

@@ -1,0 +1,1 @@
+"""The clouds that hostd launches instances in, behind one interface."""

@@ -1,0 +1,333 @@
+"""The leader's answers to guests: two tables, of what a guest may ask and what it may propose.
+
+Each entry checks the request against the grants of that guest (``guest_grants.py``). A command is
+proposed with the leader's time, and with the leader's facts wherever it has them. What is in
+neither table is refused.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import time
+from collections.abc import Awaitable, Callable, Mapping
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+from msgspec.structs import replace
+
+from hostd.control.access.guest_grants import CORES_MAX
+from hostd.errors import ConflictError, ConnectionError, InvalidError, PermissionDeniedError
+from hostd.ids import Digest, HostId, ImageId
+from hostd.model import BucketMount, VolumeMount
+from hostd.peer.guest_store import REQUEST, Answer, Request, Subject
+from hostd.runtime.curve import Curve
+from hostd.runtime.volumes import token_files
+from hostd.store import CommitVolume, EndSandbox, EndSandboxes, RecordImage, RecordSandbox, domains
+from hostd.store.accounting import RecordReadings
+from hostd.store.change import Change
+from hostd.store.guests import Grant
+from hostd.store.jobs import ReportJobAttempts
+
+if TYPE_CHECKING:
+    from hostd.control.services import Services
+    from hostd.peer import Peers
+    from hostd.store.job_records import JobAttemptRow
+    from hostd.store.objects import ObjectRow
+
+DELIVERED_S = 60.0
+"""For so long an image that has arrived is not looked through again; unnamed, it may go later."""
+REASON_CHARACTERS_MAX = 4_000
+
+
+def offer_requests(services: Services, peers: Peers) -> None:
+    """Let guests ask this host, while it leads."""
+    delivered: dict[ImageId, float] = {}
+
+    async def answer(guest: HostId, request: Request) -> Answer:
+        if services.cluster.leads:
+            await services.store.barrier()
+        if not (services.cluster.leads and services.cluster.is_elected):
+            raise ConnectionError(f"host {services.host_id} does not lead")
+        if guest not in services.cluster.hosts:
+            raise PermissionDeniedError(f"host {guest} does not belong to the cluster")
+        value = await QUESTIONS[request.subject](_Guest(services, guest, delivered), request)
+        return Answer(msgspec.Raw(msgspec.msgpack.encode(value)))
+
+    peers.answer(REQUEST, Request, answer)
+
+
+class _Guest:
+    """One request of one guest."""
+
+    def __init__(
+        self, services: Services, host_id: HostId, delivered: dict[ImageId, float]
+    ) -> None:
+        self._services = services
+        self._store = services.store
+        self._id = host_id
+        self._delivered = delivered
+        self._now_us = services.clock.wall_us()
+
+    def _refusal(self, what: str) -> PermissionDeniedError:
+        return PermissionDeniedError(f"no container on guest {self._id} needs {what:.120}")
+
+    async def _grant(self, container_id: str, *, may_have_ended: bool = False) -> Grant:
+        grant = (await self._services.guests.of(self._id, [container_id])).get(container_id)
+        if grant is None or (grant.has_ended and not may_have_ended):
+            raise PermissionDeniedError(f"{container_id:.80} does not run on guest {self._id}")
+        return grant
+
+    async def _running(self, text: str) -> list[Grant]:
+        grants = await self._services.guests.naming(self._id, text)
+        return [each for each in grants if not each.has_ended]
+
+    # --- jobs -----------------------------------------------------------------------------------
+
+    async def attempts(self, _: Request) -> list[JobAttemptRow]:
+        return await self._store.jobs.open_on(self._id)
+
+    async def attempt(self, request: Request) -> JobAttemptRow | None:
+        row = await self._store.jobs.attempt(request.key)
+        return row if row is not None and row.host_id == self._id else None
+
+    async def job(self, request: Request) -> object:
+        is_its = any(each.job_id == request.key for each in await self.attempts(request))
+        return await self._store.jobs.get(request.key) if is_its else None
+
+    async def task(self, request: Request) -> object:
+        key = request.key, request.number
+        if not any((each.job_id, each.position) == key for each in await self.attempts(request)):
+            raise self._refusal(f"job {request.key}")
+        return await self._store.jobs.task(*key)
+
+    async def curve(self, request: Request) -> dict[str, str]:
+        await self._grant(request.key)
+        return await self._store.accounting.curves([request.key])
+
+    async def report_attempts(self, command: ReportJobAttempts) -> Change:
+        named = {key for key, _ in (*command.begun, *command.files)}
+        named.update(each.container_id for each in command.ends)
+        rows = {each.container_id: each for each in await self._store.jobs.attempts_among(named)}
+        for row in rows.values():
+            if row.host_id != self._id:
+                raise PermissionDeniedError(f"{row.container_id} does not run on guest {self._id}")
+        if any(each.outcome == "running" for each in command.ends):
+            raise InvalidError("an attempt does not end as running")
+
+        def within(key: Any, at_us: int) -> int:
+            return max(rows[key].started_at_us, min(at_us, self._now_us))
+
+        files = tuple(
+            (key, layer)
+            for key, layer in command.files
+            if key in rows and not rows[key].ended_at_us
+        )
+        for _, layer in files:
+            await self._take(layer)
+        return replace(
+            command,
+            begun=tuple((key, within(key, at_us)) for key, at_us in command.begun if key in rows),
+            files=files,
+            ends=tuple(
+                replace(
+                    each,
+                    ended_at_us=within(each.container_id, each.ended_at_us),
+                    reason=each.reason[:REASON_CHARACTERS_MAX],
+                )
+                for each in command.ends
+                if each.container_id in rows
+            ),
+        )
+
+    async def record_readings(self, command: RecordReadings) -> Change:
+        named = {each.id for each in command.readings} | {key for key, _ in command.curves}
+        grants = await self._services.guests.of(self._id, named)
+        joined_us = self._services.cluster.hosts[self._id].joined_at_us
+        account = self._services.allocator.ledger.accounts.get(self._id)
+        cpu_s_max = CORES_MAX * (self._now_us - joined_us) / 1e6
+        readings = tuple(
+            replace(
+                each,
+                owner=grant.held.owner,
+                kind=grant.held.kind,
+                cores=grant.held.cpu,
+                gpus=account.gpus_of(grant.held) if account else len(grant.held.gpus),
+                since_us=max(each.since_us, joined_us),
+                until_us=min(each.until_us, self._now_us),
+                cpu_s=min(max(each.cpu_s, 0), cpu_s_max),
+                gpu_busy=min(max(each.gpu_busy, 0), 1),
+            )
+            for each in command.readings
+            if (grant := grants.get(each.id)) is not None
+        )
+        curves = tuple((key, text) for key, text in command.curves if key in grants)
+        for _, text in curves:
+            msgspec.json.decode(text, type=Curve)
+        return replace(command, readings=readings, curves=curves)
+
+    # --- secrets and identities -----------------------------------------------------------------
+
+    async def secret(self, request: Request) -> dict[str, str]:
+        for grant in await self._running(request.key):
+            buckets = (each.secret for each in grant.mounts if isinstance(each, BucketMount))
+            if request.key in (*grant.secrets, *buckets):
+                return await self._services.attachments.variables(request.key)
+        raise self._refusal(f"secret {request.key:.40}")
+
+    async def identity(self, request: Request) -> str:
+        for grant in await self._running(request.key):
+            has_role = any(isinstance(each, BucketMount) and each.role_arn for each in grant.mounts)
+            life_s = max(grant.token_life_s, token_files.LIFE_S if has_role else 0)
+            if grant.environment == request.key and life_s and request.number <= life_s:
+                return await self._services.issuer.token(request.key, life_s=request.number)
+        raise self._refusal(f"such an identity token of environment {request.key}")
+
+    async def credential(self, request: Request) -> str:
+        if (await self._grant(request.key)).held.kind not in ("function", "job"):
+            raise self._refusal(f"the API for {request.key}")
+        return self._services.credentials.issue(request.key)
+
+    # --- volumes --------------------------------------------------------------------------------
+
+    async def volume(self, request: Request) -> ObjectRow | None:
+        grants = await self._services.guests.naming(self._id, request.key)
+        row = await self._mounted(request.key, grants, writes=False)
+        return row and dataclasses.replace(row, owner="", owner_name="")
+
+    async def version(self, request: Request) -> object:
+        return await self.volume(request) and await self._store.volumes.latest(request.key)
+
+    async def _mounted(
+        self, volume_id: str, grants: list[Grant], *, writes: bool
+    ) -> ObjectRow | None:
+        """The volume, which one of the grants must mount; None: it was deleted."""
+        row, refusal = await self._store.objects.find(volume_id), f"volume {volume_id}"
+        for grant in grants:
+            mounts = (each for each in grant.mounts if isinstance(each, VolumeMount))
+            if not any(
+                each.volume_id == volume_id and not (writes and each.read_only) for each in mounts
+            ):
+                continue
+            # As ``Attachments.check_environment``, on which a guest is not relied.
+            is_named = grant.function is None or volume_id in grant.function.given
+            if row is None or is_named or row.environment == grant.environment:
+                return row
+            refusal += ", which is of another environment"
+        raise self._refusal(f"to write {refusal}" if writes else refusal)
+
+    async def commit_volume(self, command: CommitVolume) -> Change:
+        grant = await self._grant(command.writer, may_have_ended=True)
+        if grant.has_ended and grant.held.kind == "job":  # Its end comes after its commits.
+            raise PermissionDeniedError(f"attempt {command.writer} has ended")
+        await self._mounted(command.volume_id, [grant], writes=True)
+        await self._take(command.image_id)
+        manifest = self._services.images.manifest(command.image_id)
+        return replace(command, entries=manifest.entries, size_bytes=manifest.size_bytes)
+
+    # --- sandboxes ------------------------------------------------------------------------------
+
+    async def sandbox(self, request: Request) -> object:
+        try:
+            row = await self._store.sandboxes.find(request.key)
+        except ConflictError:  # Its text has whole ids.
+            return None
+        return row if row is not None and row.host_id == self._id else None
+
+    async def record_sandbox(self, command: RecordSandbox) -> Change:
+        grant = await self._grant(command.id)
+        if grant.sandbox is None or command.image_id not in grant.images:
+            raise self._refusal(f"such a sandbox {command.id}")
+        app, name = grant.sandbox
+        return replace(
+            command,
+            app=app,
+            name=name,
+            environment=grant.environment,
+            owner=grant.held.owner,
+            host_id=self._id,
+            isolation="gvisor" if command.isolation == "gvisor" else "runc",
+        )
+
+    async def end_sandbox(self, command: EndSandbox) -> Change:
+        row = await self._store.sandboxes.find(command.id) if len(command.id) > 26 else None
+        if row is None or row.host_id != self._id:
+            raise PermissionDeniedError(f"{command.id:.80} does not run on guest {self._id}")
+        return replace(command, reason=command.reason[:REASON_CHARACTERS_MAX])
+
+    async def end_sandboxes(self, command: EndSandboxes) -> Change:
+        return replace(command, host_id=self._id, reason=command.reason[:REASON_CHARACTERS_MAX])
+
+    # --- images ---------------------------------------------------------------------------------
+
+    async def image(self, request: Request) -> object:
+        try:
+            row = await self._store.images.find(request.key)
+        except ConflictError:  # Its text has whole ids, and who knows an image's id can read it.
+            return None
+        if row is None or not any(row.id in each.images for each in await self._running(row.id)):
+            return None
+        return dataclasses.replace(row, names=(), history=())
+
+    async def record_image(self, command: RecordImage) -> Change:
+        """The snapshot of a sandbox's files."""
+        if not any(each.sandbox for each in await self._running("sandbox")):
+            raise self._refusal("to record an image")
+        await self._take(command.id)
+        manifest = self._services.images.manifest(command.id)
+        facts = ("index_bytes", "entries", "size_bytes", "blobs", "config", "python")
+        true = {name: getattr(manifest, name) for name in facts}
+        return replace(command, index=Digest(manifest.index), **true)
+
+    async def deliver(self, request: Request) -> None:
+        if not await self._services.guests.naming(self._id, self._id):
+            raise self._refusal("to store anything")
+        await self._take(ImageId(request.key))
+
+    async def _take(self, image: ImageId) -> None:
+        """Have all of it in the lab: the guest may be gone in a moment."""
+        if self._delivered.get(image, 0) > time.monotonic():
+            return
+        await self._services.copies.take(self._id, images=[image])
+        now_s = time.monotonic()
+        for old in [key for key, until_s in self._delivered.items() if until_s < now_s]:
+            del self._delivered[old]
+        self._delivered[image] = now_s + DELIVERED_S
+
+    # --- commands -------------------------------------------------------------------------------
+
+    async def propose(self, request: Request) -> object:
+        try:
+            command = domains.decode(request.key.encode())
+            if (check := COMMANDS.get(type(command))) is None:
+                raise PermissionDeniedError(f"a guest may not propose {type(command).__name__}")
+            checked = await check(self, command)
+        except msgspec.MsgspecError as error:
+            raise InvalidError(f"the command of guest {self._id} is damaged: {error}") from error
+        return await self._store.propose(replace(checked, at_us=self._services.clock.wall_us()))
+
+
+QUESTIONS: Mapping[Subject, Callable[[_Guest, Request], Awaitable[object]]] = {
+    "attempts": _Guest.attempts,
+    "attempt": _Guest.attempt,
+    "job": _Guest.job,
+    "task": _Guest.task,
+    "curve": _Guest.curve,
+    "volume": _Guest.volume,
+    "version": _Guest.version,
+    "sandbox": _Guest.sandbox,
+    "image": _Guest.image,
+    "secret": _Guest.secret,
+    "identity": _Guest.identity,
+    "credential": _Guest.credential,
+    "deliver": _Guest.deliver,
+    "propose": _Guest.propose,
+}
+COMMANDS: Mapping[type[Change], Callable[[_Guest, Any], Awaitable[Change]]] = {
+    ReportJobAttempts: _Guest.report_attempts,
+    RecordReadings: _Guest.record_readings,
+    CommitVolume: _Guest.commit_volume,
+    RecordSandbox: _Guest.record_sandbox,
+    EndSandbox: _Guest.end_sandbox,
+    EndSandboxes: _Guest.end_sandboxes,
+    RecordImage: _Guest.record_image,
+}

@@ -1,0 +1,1 @@
+"""Apps, their deployments and schedules, and the calls of their functions."""

@@ -1,0 +1,1 @@
+"""What administrators do with cloud pools, and the controller's link to a leader."""

@@ -1,0 +1,1 @@
+"""The cluster's GPUs: their names, holders, failures and idle time."""

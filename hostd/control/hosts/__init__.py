@@ -1,0 +1,1 @@
+"""The cluster's hosts: membership, draining, upgrades and health checks."""

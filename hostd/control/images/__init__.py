@@ -1,0 +1,1 @@
+"""Images and builds: finding, deleting and expiring them."""

@@ -1,0 +1,1 @@
+"""Notifications and callbacks, delivered by mail or webhook."""

@@ -1,0 +1,92 @@
+"""What a notification says, in the form of each kind of target."""
+
+from __future__ import annotations
+
+import html
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+
+import msgspec
+
+from hostd.control.notify.mail import send_mail
+from hostd.control.notify.notify_targets import Target
+from hostd.control.notify.webhook import post
+from hostd.control.services import Services
+from hostd.store.notifications import Event
+
+VERBS = {
+    "succeeded": "succeeded",
+    "failed": "failed",
+    "cancelled": "was cancelled",
+    "preempted": "was preempted",
+    "idle": "leaves a GPU unused",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Message:
+    """One notification."""
+
+    subject: str
+    text: str
+    fields: Mapping[str, object]
+    """What a webhook gets besides the text."""
+
+
+def _subject(event: Event) -> str:
+    """Return what an event is about. Hosts of version 0.2.0 could not store the subject "host"."""
+    return "host" if event.job_id.startswith(("ho-", "hg-")) else event.subject
+
+
+def _verb(event: Event) -> str:
+    return "needs an administrator" if _subject(event) == "host" else VERBS[event.event]
+
+
+def _line(event: Event) -> str:
+    reason = " ".join(event.reason.split())
+    what = f"{_subject(event).title()} {event.name} ({event.job_id})"
+    return f"{what} {_verb(event)}" + (reason and f": {reason}")
+
+
+def message_of(event: Event) -> Message:
+    """The message about one event."""
+    commands = {"job": "job show {}", "function": "explain {}", "backup": "backup list"}
+    commands |= {"container": "events", "host": "doctor"}
+    return Message(
+        f"{_subject(event).title()} {event.name} {_verb(event)}",
+        f"{_line(event)}\nhostctl {commands[_subject(event)].format(event.job_id)}",
+        {**msgspec.structs.asdict(event), "subject": _subject(event)},
+    )
+
+
+def digest_of(first: Sequence[Event], counts: Mapping[str, int]) -> Message:
+    """One message about many events, which names the first ones."""
+    what = " and ".join(sorted({f"{_subject(each)}s" for each in first}, reverse=True)).capitalize()
+    subject = f"{what}: " + ", ".join(
+        f"{counts[name]:,} {name}" for name in VERBS if name in counts
+    )
+    rest = sum(counts.values()) - len(first)
+    more = [f"and {rest:,} more: hostctl job list --mine --all"] if rest > 0 else []
+    return Message(subject, "\n".join([subject, *(f"{_line(e):.300}" for e in first), *more]), {})
+
+
+def trial_for(owner: str) -> Message:
+    """The message of ``hostctl notify test``."""
+    text = f"Notifications about the jobs of {owner} arrive here."
+    return Message("Test of notifications", text, {"event": "test", "owner": owner})
+
+
+async def send(
+    services: Services, target: Target, message: Message, *, mail_within_s: float | None = None
+) -> str:
+    """Why the target has not taken the message; empty when it has."""
+    if target.kind == "mail":
+        subject = f"[hostd] {message.subject}"
+        config = services.config.mail
+        return await send_mail(
+            config, target.address, subject, message.text, within_s=mail_within_s
+        )
+    # Slack reads <…> as mentions and links, and its own marks unless it is told not to.
+    text = html.escape(message.text, quote=False)
+    fields = {"mrkdwn": False} if target.kind == "slack" else message.fields
+    return await post(services, target.address, msgspec.json.encode({**fields, "text": text}), None)

@@ -1,0 +1,1 @@
+"""The objects that users store: dicts, queues, secrets and volumes."""

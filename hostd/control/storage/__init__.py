@@ -1,0 +1,1 @@
+"""The cluster's stored content: backups, checks, and what fills the disks."""

@@ -1,0 +1,347 @@
+"""Full backups in a cluster: the leader orders them, one member makes each, failures are told.
+
+The order is in the state, so it outlives a restart of either. The member is the one that has the
+plan's directory; for a bucket, or while that host is away, it is the leader.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, closing, suppress
+from pathlib import Path
+
+import msgspec
+from msgspec.structs import replace
+
+from hostd.backup.keys import PassphraseKey
+from hostd.backup.places import BUCKET, open_place
+from hostd.backup.repository import Repository
+from hostd.backup.restoring import named
+from hostd.backup.saving import Saver
+from hostd.clock import scaled
+from hostd.control.notify.notify_targets import check_notify, targets_for
+from hostd.control.services import Services
+from hostd.errors import ConflictError, Error, FileError, InvalidError, unforeseen
+from hostd.ids import new_id
+from hostd.log import get_logger
+from hostd.model import DoctorCheck, EventInfo
+from hostd.model.backups import BackupPlan, BackupRun, BackupSettings, BackupStatus, BackupSummary
+from hostd.store import Sealer
+from hostd.store.alerts import RaiseAlert
+from hostd.store.backups import BeginBackup, EndBackup, PlanBackups
+from hostd.store.notifications import Event
+
+log = get_logger(__name__)
+
+LOOK_S = scaled(1.0)
+EVERY_MIN_S = scaled(60.0)
+RETRY_S = 3_600.0
+"""After a failure, unless the plan's interval is shorter."""
+AWAY_S = scaled(300.0)
+"""A run whose host is away for so long has failed."""
+QUIET_US = 12 * 3_600 * 1_000_000
+"""Between two notifications."""
+_SET = "hostctl backup set DIRECTORY, or s3://BUCKET/PREFIX"
+
+
+class _Secrets(msgspec.Struct, frozen=True):
+    key: PassphraseKey
+    bucket_env: dict[str, str]
+
+
+def _sealer(services: Services) -> Sealer:
+    """Not the one of secrets: that opens whatever a function brings."""
+    return Sealer(services.sealer.sign("backup plan"))
+
+
+def _open(services: Services, sealed: bytes) -> _Secrets:
+    return msgspec.json.decode(_sealer(services).open(sealed)["secrets"], type=_Secrets)
+
+
+def _lab(services: Services) -> str:
+    return services.sealer.sign("backup lab")[:32]
+
+
+@asynccontextmanager
+async def _repository(
+    services: Services, plan: BackupPlan, secrets: _Secrets
+) -> AsyncIterator[Repository]:
+    environ = secrets.bucket_env or os.environ
+    place = await asyncio.to_thread(open_place, plan.destination, plan.endpoint, environ)
+    try:
+        with closing(Repository(plan.destination, place, services.clock)) as repository:
+            yield repository
+    except Error:
+        raise
+    except OSError as error:
+        raise FileError(f"{plan.destination} cannot be used: {error}") from error
+
+
+# --- what people ask for --------------------------------------------------------------------------
+
+
+async def show(services: Services) -> BackupStatus:
+    """The plan and its outcomes, as this host's state has them."""
+    return (await services.store.backups.read())[0]
+
+
+async def set_plan(services: Services, wanted: BackupSettings, owner: str) -> None:
+    """Change the plan. A new destination is tried from this host first."""
+    await services.store.barrier()
+    status, sealed = await services.store.backups.read()
+    plan = _changed(services, status.plan, wanted, owner)
+    old = None
+    with suppress(InvalidError):  # A state that came without its keys.
+        old = _open(services, sealed)
+    if wanted.passphrase is not None:
+        key = await asyncio.to_thread(PassphraseKey.of, wanted.passphrase)
+    elif old is not None:
+        key = old.key
+    else:
+        raise InvalidError("backups need a passphrase", hint="give --passphrase-file FILE")
+    is_same = wanted.destination is None and old is not None
+    secrets = _Secrets(key, old.bucket_env if old is not None and is_same else wanted.bucket_env)
+    if wanted.destination is not None or (status.plan is not None and status.plan.is_paused):
+        plan = await _try_here(services, plan, secrets, is_new=wanted.destination is not None)
+    sealed = _sealer(services).seal({"secrets": msgspec.json.encode(secrets).decode()})
+    now_us = services.clock.wall_us()
+    await services.store.propose(PlanBackups(at_us=now_us, plan=plan, sealed=sealed))
+
+
+def _changed(
+    services: Services, plan: BackupPlan | None, wanted: BackupSettings, owner: str
+) -> BackupPlan:
+    if wanted.destination is not None:
+        where = wanted.destination.rstrip("/") or wanted.destination
+        plan = replace(plan or BackupPlan(destination=""), destination=where)
+        plan = replace(plan, endpoint=wanted.endpoint)
+    elif plan is None:
+        raise InvalidError("backups have no destination yet", hint=_SET)
+    elif wanted.endpoint or wanted.bucket_env:
+        raise InvalidError("a bucket's endpoint and keys are given together with its name")
+    if wanted.every_s and wanted.every_s < EVERY_MIN_S:
+        raise InvalidError(f"backups are at least {EVERY_MIN_S:g} s apart")
+    check_notify(services, wanted.notify or ())
+    given = {name: getattr(wanted, name) for name in ("every_s", "keep", "notify")}
+    given = {name: value for name, value in given.items() if value is not None}
+    return replace(plan, **given, owner=owner, is_paused=False)
+
+
+async def _try_here(
+    services: Services, plan: BackupPlan, secrets: _Secrets, *, is_new: bool
+) -> BackupPlan:
+    """The plan, with this host as the one that has its directory."""
+    is_directory = not plan.destination.startswith(BUCKET)
+    async with _repository(services, plan, secrets) as repository:
+        if is_directory:
+            if not _is_member(services):
+                raise ConflictError("a worker lacks the cluster's keys", hint="ask a member")
+            if is_new:
+                await repository.call(_make_directory, services, Path(plan.destination))
+        await (repository.claim if is_new else repository.require)(_lab(services))
+    return replace(plan, host_id=services.host_id if is_directory else "")
+
+
+def _is_member(services: Services) -> bool:
+    cluster = services.cluster
+    return cluster.peers is None or (cluster.trust is not None and bool(cluster.trust.ca_key))
+
+
+def _make_directory(services: Services, directory: Path) -> None:
+    for own in (services.config.data_dir, services.config.run_dir):
+        if Path(os.path.realpath(directory)).is_relative_to(own.resolve()):
+            raise InvalidError(
+                f"{directory} is inside {own}, and would be lost with it",
+                hint="choose another disk, a network file system or a bucket",
+            )
+    directory.mkdir(mode=0o700, exist_ok=True)
+
+
+async def begin(services: Services, *, verify: bool = False) -> BackupRun:
+    """Order a backup; on the leader. ConflictError: none can begin now."""
+    plan = (await show(services)).plan
+    if plan is None:
+        raise ConflictError("backups have no destination yet", hint=_SET)
+    if plan.is_paused:
+        raise ConflictError("backups are paused since a restore", hint="hostctl backup resume")
+    host_id = plan.host_id if _is_there(services, plan.host_id) else services.host_id
+    now_us = services.clock.wall_us()
+    run = BackupRun(id=new_id("bk"), host_id=host_id, begun_at_us=now_us, verify=verify)
+    await services.store.propose(BeginBackup(at_us=now_us, run=run))
+    return run
+
+
+def _is_there(services: Services, host_id: str) -> bool:
+    peers = services.cluster.peers
+    return host_id == services.host_id or (peers is not None and host_id in peers.lab)
+
+
+# --- the leader -----------------------------------------------------------------------------------
+
+
+def is_due(status: BackupStatus, now_us: int) -> bool:
+    """Whether the schedule asks for a backup."""
+    plan, last = status.plan, status.last
+    if plan is None or plan.is_paused or not plan.every_s or status.running is not None:
+        return False
+    if last is None or not (last.problem or any(each.id == last.id for each in status.items)):
+        return True  # The first one, or the first after a restore.
+    # abs: a clock that was set back must not hold up backups until it is there again.
+    if last.problem:
+        return abs(now_us - last.ended_at_us) >= min(plan.every_s, RETRY_S) * 1e6
+    return abs(now_us - last.begun_at_us) >= plan.every_s * 1e6
+
+
+async def schedule_backups(services: Services) -> None:
+    """Order backups when they are due, and give up those of lost hosts. Runs on the leader."""
+    clock = asyncio.get_running_loop().time
+    seen_s = clock()
+    while True:
+        await asyncio.sleep(LOOK_S)
+        status = await show(services)
+        run = status.running
+        if run is None or _is_there(services, run.host_id):
+            seen_s = clock()
+        try:
+            if is_due(status, services.clock.wall_us()):
+                await begin(services)
+            elif run is not None and clock() - seen_s > AWAY_S:
+                await _end(services, run, "its host went away", None)
+        except Error as error:
+            log.warning("a backup cannot be ordered now", why=str(error))
+
+
+# --- the member that makes one --------------------------------------------------------------------
+
+
+async def make_backups(services: Services) -> None:
+    """Make the backups that are ordered from this host, for ever."""
+    applied = -1
+    while not services.cluster.is_guest:
+        await asyncio.sleep(LOOK_S)
+        if applied == (applied := services.store.statistics().applied):
+            continue
+        run = (await show(services)).running
+        if run is not None and run.host_id == services.host_id:
+            applied = -1
+            async with asyncio.TaskGroup() as tasks:
+                work = tasks.create_task(_make_and_tell(services, run))
+                while not work.done() and (await show(services)).running == run:
+                    await asyncio.wait([work], timeout=LOOK_S)
+                work.cancel()
+
+
+async def _make_and_tell(services: Services, run: BackupRun) -> None:
+    items: list[BackupSummary] = []
+    try:
+        await services.store.barrier()  # This host's state may be old.
+        problem = await _make(services, run, items)
+    except Exception as error:  # A backup that fails must not end the daemon.
+        if not isinstance(error, Error):
+            log.exception("a backup met an unforeseen error", backup=run.id)
+        known = error if isinstance(error, Error) else unforeseen(error, repr(error))
+        problem = str(known) + (f" ({known.hint})" if known.hint else "")
+    try:
+        await _end(services, run, problem, tuple(items) or None)
+    except Error as error:
+        log.warning("the end of a backup is not recorded: it is made again", why=str(error))
+
+
+async def _make(services: Services, run: BackupRun, items: list[BackupSummary]) -> str:
+    """Fills ``items`` with what the destination has; says what the backup lacks."""
+    status, sealed = await services.store.backups.read()
+    if status.plan is None or status.running != run:
+        return ""
+    secrets = _open(services, sealed)
+    async with _repository(services, status.plan, secrets) as repository:
+        await repository.require(_lab(services))
+        saver = Saver(
+            repository,
+            run,
+            data_dir=services.config.data_dir,
+            images=services.images,
+            fetcher=services.fetcher,
+            clock=services.clock,
+        )
+        async with repository.locked(services.host_id):
+            made = await saver.save(secrets.key)
+            try:
+                await repository.prune(status.plan.keep)
+            finally:
+                items += [backup.summary for backup, _ in (await repository.backups())[0]]
+    if made.missing_count:
+        return f"it lacks content that is on no host: {named(made.missing, made.missing_count)}"
+    return ""
+
+
+async def _end(
+    services: Services, run: BackupRun, problem: str, items: tuple[BackupSummary, ...] | None
+) -> None:
+    """A failure is told first: whoever dies in between has not kept it a secret."""
+    now_us, status = services.clock.wall_us(), await show(services)
+    if status.plan is None or status.running != run:
+        return
+    if problem:
+        log.error("a backup has failed", backup=run.id, why=problem)
+        await _notify(services, status.plan, run, problem)
+    services.history.record_event(
+        EventInfo(
+            id=new_id("ev"),
+            at_us=now_us,
+            actor="hostd",
+            action="Make a backup",
+            text=f"failed to make a backup: {problem}" if problem else "made a backup",
+            target=run.id,
+            outcome="failed" if problem else "done",
+            request="",
+        )
+    )
+    await services.store.propose(EndBackup(at_us=now_us, id=run.id, problem=problem, items=items))
+
+
+async def _notify(services: Services, plan: BackupPlan, run: BackupRun, problem: str) -> None:
+    now_us = services.clock.wall_us()
+    default = await services.store.notifications.default_of(plan.owner)
+    event = Event("failed", run.id, f"to {plan.destination}", plan.owner, problem, None, now_us)
+    whole = next((each.id for each in (await show(services)).items if not each.missing_count), "")
+    command = RaiseAlert(
+        at_us=now_us,
+        key=f"backup after {whole}",
+        event=replace(event, subject="backup"),
+        targets=tuple(each.text for each in targets_for("failed", plan.notify, default)),
+        quiet_us=QUIET_US,
+    )
+    await services.store.propose(command)
+
+
+# --- doctor ---------------------------------------------------------------------------------------
+
+
+async def lab_findings(services: Services) -> list[DoctorCheck]:
+    """What is missing, and how the backups fare if there are any."""
+    if services.cluster.is_guest:
+        return []
+    found, status = await services.content.findings(services, is_fresh=True), await show(services)
+    return [*found, finding(status, services.clock.wall_us())] if status.plan else found
+
+
+def finding(status: BackupStatus, now_us: int) -> DoctorCheck:
+    """Whether the lab could be brought back."""
+    plan, last, why = status.plan, status.last, "lost disks would lose work for good"
+    if plan is None:
+        return DoctorCheck(id="backup", status="warn", found="none is set up", why=why, fix=_SET)
+    if plan.is_paused:
+        found, fix = "paused since a restore", "hostctl backup resume"
+        return DoctorCheck(id="backup", status="warn", found=found, why=why, fix=fix)
+    whole = next((each for each in status.items if not each.missing_count), None)
+    age_s = (now_us - whole.at_us) / 1e6 if whole is not None else 0
+    found = f"the last whole one is {age_s / 3600:.1f} h old" if whole else "none is whole yet"
+    fix = "hostctl backup list shows more; hostctl backup create makes one"
+    if last is not None and last.problem:
+        found = f"{last.id} failed: {last.problem}; {found}"
+        return DoctorCheck(id="backup", status="fail", found=found, why=why, fix=fix)
+    if whole is None or 0 < 2 * plan.every_s < age_s:
+        return DoctorCheck(id="backup", status="warn", found=found, why=why, fix=fix)
+    return DoctorCheck(id="backup", status="ok", found=f"{found}, in {plan.destination}")

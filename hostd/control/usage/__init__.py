@@ -1,0 +1,1 @@
+"""What work holds and uses: accounting, metrics and fair shares."""

@@ -1,0 +1,168 @@
+"""The cluster's figures in Prometheus's text format. Only a scrape imports this module."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
+from typing import TYPE_CHECKING, Any
+
+from prometheus_client import generate_latest
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
+from prometheus_client.registry import Collector
+
+from hostd.control.gpus.gpus import gpus
+from hostd.control.hosts.hosts import info_of
+
+if TYPE_CHECKING:
+    from hostd.control.services import Services
+    from hostd.model import GPUInfo, HostInfo
+
+MEDIA_TYPE = "text/plain; version=0.0.4; charset=utf-8"
+
+
+class _Scrape(Collector):
+    """Figures that are gathered already."""
+
+    def __init__(self, metrics: list[Metric]) -> None:
+        self._metrics = metrics
+
+    def collect(self) -> list[Metric]:
+        return self._metrics
+
+
+async def exposition(services: Services) -> bytes:
+    """All figures, as the leader knows them."""
+    accounting = services.store.accounting
+    hosts = [info_of(services, row) for row in await services.store.hosts.all()]
+    metrics = [
+        *_hosts(hosts),
+        *_gpus(await gpus(services)),
+        *_queue(services),
+        _family("jobs", "Jobs that are kept.", "owner state", await accounting.job_counts()),
+        _family("job_tasks", "Tasks of open jobs.", "owner state", await accounting.task_counts()),
+        *_usage(await accounting.sums(["user", "kind"])),
+        *_calls(services),
+        *_store(services),
+    ]
+    return generate_latest(_Scrape(metrics))
+
+
+def _family(name: str, text: str, labels: str, rows: Iterable[Sequence[Any]]) -> Metric:
+    """Each row has the values of the labels, then the figure. Counters end in ``_total``."""
+    kind = CounterMetricFamily if name.endswith("_total") else GaugeMetricFamily
+    family = kind(f"hostd_{name}", text, labels=labels.split())
+    for *values, figure in rows:
+        family.add_metric([str(each) for each in values], float(figure))
+    return family
+
+
+def _one(name: str, text: str, figure: float) -> Metric:
+    return _family(name, text, "", [(figure,)])
+
+
+def _hosts(hosts: Sequence[HostInfo]) -> Iterator[Metric]:
+    labels = "host host_id"  # Two hosts may have one name.
+    yield _family(
+        "host_info",
+        "The hosts of the cluster.",
+        f"{labels} state version",
+        ((each.name, each.id, each.state, each.version, 1) for each in hosts),
+    )
+    for name, field, text in (
+        ("up", "is_connected", "Whether the leader reaches the host."),
+        ("leader", "is_leader", "Whether the host leads."),
+    ):
+        rows = ((each.name, each.id, getattr(each, field)) for each in hosts)
+        yield _family(f"host_{name}", text, labels, rows)
+    for name, field, text in (
+        ("cores", "cpu_count", "Cores of the host."),
+        ("cores_busy", "cpu_used", "Cores that were busy in the last seconds."),
+        ("memory_bytes", "memory_bytes", "Memory of the host."),
+        ("memory_free_bytes", "memory_free_bytes", "Memory that programs could get."),
+        ("disk_bytes", "disk_bytes", "Size of the disk with the data directory."),
+        ("disk_free_bytes", "disk_free_bytes", "What is free of that disk."),
+    ):
+        rows = ((each.name, each.id, getattr(each.usage, field)) for each in hosts if each.usage)
+        yield _family(f"host_{name}", text, labels, rows)
+
+
+def _gpus(found: Sequence[GPUInfo]) -> Iterator[Metric]:
+    labels = "host host_id gpu model"
+    keyed = [((each.host, each.host_id, each.id, each.model), each) for each in found]
+    yield _family(
+        "gpu_held",
+        "Whether work holds the GPU, and whose.",
+        f"{labels} owner kind",
+        ((*key, each.owner, each.kind or "", bool(each.container_id)) for key, each in keyed),
+    )
+    yield _family(
+        "gpu_out_of_use",
+        "Whether the GPU is given to nobody.",
+        labels,
+        ((*key, each.outage is not None) for key, each in keyed),
+    )
+    for name, field, factor, text in (
+        ("busy_ratio", "busy_pct", 0.01, "Share of the last moments in which the GPU computed."),
+        ("memory_bytes", "memory_bytes", 1, "Memory of the GPU."),
+        ("memory_used_bytes", "memory_used_bytes", 1, "Memory of the GPU that is in use."),
+        ("temperature_celsius", "temperature_c", 1, "Temperature of the GPU."),
+        ("power_watts", "power_w", 1, "Power that the GPU draws."),
+    ):
+        rows = ((*key, getattr(each.use, field) * factor) for key, each in keyed if each.use)
+        yield _family(f"gpu_{name}", text, labels, rows)
+
+
+def _queue(services: Services) -> Iterator[Metric]:
+    allocator = services.allocator
+    work = Counter((each.owner, each.kind, "waiting") for each in allocator.queue)
+    held = (each.held for each in allocator.ledger.allocations.values())
+    work.update((each.owner, each.kind, "running") for each in held)
+    yield _family(
+        "queue_requests",
+        "Requests that wait for a container, and containers that run.",
+        "owner kind state",
+        ((*key, count) for key, count in work.items()),
+    )
+    now_us = services.clock.wall_us()
+    oldest_us = min((each.submitted_at_us for each in allocator.queue), default=now_us)
+    text = "Age of the oldest request that waits."
+    yield _one("queue_longest_wait_seconds", text, (now_us - oldest_us) / 1e6)
+
+
+def _usage(sums: Sequence[Sequence[Any]]) -> Iterator[Metric]:
+    texts = {
+        "gpu_held": "Time for which GPUs were held.",
+        "gpu_used": "Time for which held GPUs computed.",
+        "core_held": "Time for which cores were held.",
+        "core_used": "Processor time of containers.",
+    }
+    for column, (name, text) in enumerate(texts.items(), 2):
+        rows = ((*each[:2], each[column]) for each in sums)
+        yield _family(f"usage_{name}_seconds_total", text, "owner kind", rows)
+
+
+def _calls(services: Services) -> Iterator[Metric]:
+    now = services.scheduler.statistics()
+    yield _one("calls_open", "Calls of functions that have not ended.", now.calls_open)
+    yield _one("calls_ended_total", "Calls that have ended under this leader.", now.calls_done)
+    rows = ("queued", now.inputs_queued), ("running", now.inputs_running)
+    yield _family("inputs", "Inputs of open calls.", "state", rows)
+    yield _one("inputs_ended_total", "Inputs that have ended under this leader.", now.inputs_done)
+    yield _one("input_retries_total", "Retries of inputs under this leader.", now.retries)
+    text = "Containers of functions that this leader has started."
+    yield _one("function_containers_started_total", text, now.containers_started)
+
+
+def _store(services: Services) -> Iterator[Metric]:
+    state, view = services.store.statistics(), services.store.cluster
+    yield _one("store_applied_index", "Place in the log of the last command.", state.applied)
+    yield _one("store_term", "Raft's term; it grows with each election.", view.term)
+    yield _one("store_voters", "Members with a vote.", len(view.membership.voters))
+    yield _one("store_commands_total", "Commands that the leader has written.", state.commands)
+    yield _one("store_commands_waiting", "Commands that wait for the disk.", state.queued)
+    yield _one("store_commit_seconds_total", "Time in the leader's commits.", state.commit_us / 1e6)
+    blobs = services.cas.statistics()
+    text = "Content that the leader has stored since it started."
+    yield _one("cas_written_bytes_total", text, blobs.bytes_written)
+    text = "Damaged blobs that the leader has found since it started."
+    yield _one("cas_quarantined_blobs_total", text, blobs.blobs_quarantined)

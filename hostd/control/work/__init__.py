@@ -1,0 +1,1 @@
+"""Jobs, sandboxes and shells as users submit, inspect and end them."""

@@ -1,0 +1,219 @@
+"""The log of a job, of one task of an array, of one rank, or of one attempt.
+
+A container's lines have rising times, so its id and a time name a line on every host.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import AsyncGenerator, Iterable, Sequence
+from typing import NamedTuple
+
+from hostd.control.services import Services
+from hostd.control.work.job_views import find_job
+from hostd.errors import Error, NotFoundError
+from hostd.jobs.saved_logs import read_saved
+from hostd.model import LogLine
+from hostd.runtime.logs.logread import Cursor, Lines
+from hostd.store.job_logs import EndedLog
+from hostd.store.job_records import JobRow
+
+LOOK_S_MIN, LOOK_S_MAX = 0.02, 1.0
+"""Between looks at whether a silent job has ended: a tenth of its silence, within these."""
+PAGE_LINES = 100
+"""A follower that got fewer at once lets more gather."""
+ATTEMPTS_MAX = 100_000
+SAVED_WITHIN_US = 60 * 1_000_000
+"""An attempt that has ended longer ago, and has no saved log, will get none."""
+UNPACKED_BYTES_MAX = 2**30
+"""Of saved logs, for one request; a search through a large array may need more."""
+GAPS_MAX = 10
+
+
+class JobLog(NamedTuple):
+    """Whose lines are wanted."""
+
+    job: JobRow
+    position: int | None = None
+    container_id: str = ""
+    rank: int | None = None
+
+    @property
+    def is_in_turn(self) -> bool:
+        """Whether its containers ran one after the other."""
+        terms = self.job.terms
+        is_one_task = self.position is not None or not terms.array
+        return is_one_task and (self.rank is not None or terms.nodes <= 1)
+
+    def of_rank(self, rank: int) -> JobLog:
+        """The part of one rank; NotFoundError."""
+        if rank >= (count := self.job.terms.nodes or 1):
+            has = f"its ranks are 0 to {count - 1}" if count > 1 else "it has one container"
+            raise NotFoundError(f"job {self.job.name} has no rank {rank}: {has}")
+        return self._replace(rank=rank)
+
+
+async def find_log(services: Services, ref: str) -> JobLog | None:
+    """What an id or its beginning names; None: no job that has attempts of its own.
+
+    Raises:
+        ConflictError: it begins the ids of several jobs.
+        NotFoundError: the array has no such task.
+    """
+    jobs = services.store.jobs
+    if not ref.startswith(("fc-", "ap-", "ct-")):
+        return None
+    attempt = await jobs.attempt(ref) if ref.startswith("ct-") else None
+    if ref.startswith("ct-") and attempt is None:
+        return None
+    try:
+        job, index = await jobs.find(attempt.job_id if attempt else "fc" + ref[2:])
+    except NotFoundError:
+        return None
+    if index is not None:
+        await find_job(services, f"{job.id}_{index}")  # It refuses a task that is none.
+    return None if job.terms.function_id else JobLog(job, index, ref if attempt else "")
+
+
+async def read(
+    services: Services,
+    log: JobLog,
+    wanted: Lines,
+    *,
+    follow: bool,
+    elsewhere: Sequence[Sequence[LogLine]],
+    with_saved: bool = True,
+) -> AsyncGenerator[list[LogLine], None]:
+    """The last lines of all hosts; with ``follow`` then new ones, until the job has ended.
+
+    Args:
+        elsewhere: what other hosts answered to the same question.
+        with_saved: False when another host asks for this one's part.
+    """
+    names = await _containers(services, log)
+    cursors = {name: services.logs.cursor_at_end(name) for name in names}
+    own = await services.logs.last_of(names, wanted)
+    history = await asyncio.to_thread(_merged, log, wanted.count, [*elsewhere, own])
+    if with_saved:
+        history = await _with_saved(services, log, wanted, history)
+    yield history
+    if not follow:
+        return
+    for line in history:
+        cursor = cursors.get(line.container_id, Cursor())
+        cursors[line.container_id] = cursor._replace(at_us=max(cursor.at_us, line.at_us))
+    text, heard_s, is_over = wanted.text.lower(), time.monotonic(), False
+    while True:
+        names = await _containers(services, log)
+        fresh = [n for n in names if services.logs.has_more(n, cursors.get(n, Cursor()))]
+        lines: list[LogLine] = []
+        for name in fresh[:1] if log.is_in_turn else fresh:
+            lines, cursors[name] = await services.logs.read_on(name, cursors.get(name, Cursor()))
+            yield [e for e in lines if e.at_us >= wanted.since_us and text in e.text.lower()]
+            heard_s = time.monotonic()
+        if fresh:
+            is_behind = any(services.logs.has_more(n, cursors.get(n, Cursor())) for n in fresh)
+            await asyncio.sleep(0 if is_behind and len(lines) > PAGE_LINES else LOOK_S_MIN)
+            continue
+        if is_over:
+            return
+        is_over = await _has_ended(services, log)
+        if is_over:
+            await services.job_log_copies.catch_up(log.job.id)
+        else:
+            pause_s = min(max((time.monotonic() - heard_s) / 10, LOOK_S_MIN), LOOK_S_MAX)
+            await services.logs.wait_line(log.job.id, timeout_s=pause_s)
+
+
+async def _with_saved(
+    services: Services, log: JobLog, wanted: Lines, lines: list[LogLine]
+) -> list[LogLine]:
+    """Add what only the saved logs have, and say where lines are gone."""
+    ended = await services.store.job_logs.of_job(
+        log.job.id, position=log.position, rank=log.rank, container_id=log.container_id
+    )
+    unpacked_bytes, gaps, merged_count = 0, list[LogLine](), len(lines)
+    has_lines = {line.container_id for line in lines}
+    for each in ended:
+        if len(lines) > merged_count + wanted.count:
+            lines = await asyncio.to_thread(_merged, log, wanted.count, [lines])
+            merged_count = len(lines)
+        is_full = merged_count >= wanted.count
+        if each.ended_at_us < wanted.since_us or (
+            is_full and (not lines or each.ended_at_us < lines[0].at_us)
+        ):
+            break
+        gap = _gap_of(services, each, is_elsewhere=each.container_id in has_lines)
+        if each.saved and each.saved.size_bytes > services.logs.size_of(each.container_id):
+            if unpacked_bytes > UNPACKED_BYTES_MAX:
+                gaps.append(_note(log, each, "earlier attempts were not read: name one task"))
+                break
+            unpacked_bytes += each.saved.size_bytes
+            try:
+                lines += await _read_saved(services, each, wanted)
+            except (Error, OSError) as error:
+                gap = f"the saved log of this attempt cannot be read: {error}"
+        if gap and each.ended_at_us <= (wanted.until_us or each.ended_at_us):
+            gaps.append(_note(log, each, gap))
+    return await asyncio.to_thread(_merged, log, wanted.count, [lines, gaps[:GAPS_MAX]])
+
+
+async def _read_saved(services: Services, ended: EndedLog, wanted: Lines) -> list[LogLine]:
+    assert ended.saved is not None, ended.container_id
+    if ended.saved.blob is not None:
+        await services.fetcher.fetch(ended.saved.blob)
+    scratch = services.config.data_dir / "logs"
+    return await asyncio.to_thread(read_saved, ended.saved, wanted, services.cas, scratch)
+
+
+def _gap_of(services: Services, ended: EndedLog, *, is_elsewhere: bool) -> str:
+    """Return why lines of an attempt may be missing; empty if its log is whole."""
+    if ended.is_lost:
+        return "this attempt was lost with its host, so its last lines may be missing"
+    is_late = services.clock.wall_us() - ended.ended_at_us > SAVED_WITHIN_US
+    is_here = services.logs.size_of(ended.container_id) > 0
+    if ended.saved is None and is_late and not (is_here or is_elsewhere):
+        return "no lines of this attempt are kept: it printed none, or its host has dropped them"
+    return ""
+
+
+def _note(log: JobLog, ended: EndedLog, text: str) -> LogLine:
+    return LogLine(
+        at_us=ended.ended_at_us + 1,
+        container_id=ended.container_id,
+        stream="system",
+        text=text,
+        call_id=log.job.id,
+    )
+
+
+async def _containers(services: Services, log: JobLog) -> list[str]:
+    """Those that may have lines on this host, oldest first."""
+    if log.container_id:
+        return [log.container_id]
+    if log.position is None and log.job.terms.array and log.rank is None:
+        return sorted(services.logs.containers_of(log.job.id))
+    attempts = await services.store.jobs.attempts(log.job.id, log.position, limit=ATTEMPTS_MAX)
+    return [each.container_id for each in attempts if log.rank in (None, each.rank)]
+
+
+def _merged(log: JobLog, count: int, parts: Iterable[Iterable[LogLine]]) -> list[LogLine]:
+    """A task's attempts follow each other, whatever the clocks of their hosts say."""
+    lines = {(line.container_id, line.at_us): line for part in parts for line in part}
+    found = [lines[key] for key in sorted(lines)]
+    if not log.is_in_turn:
+        found.sort(key=lambda line: line.at_us)
+    return found[max(len(found) - count, 0) :]
+
+
+async def _has_ended(services: Services, log: JobLog) -> bool:
+    jobs = services.store.jobs
+    if log.container_id:
+        attempt = await jobs.attempt(log.container_id)
+        return attempt is None or attempt.ended_at_us > 0
+    task = await jobs.task(log.job.id, log.position) if log.position is not None else None
+    if task is not None and task.status.state in ("succeeded", "failed", "cancelled"):
+        return True
+    job = await jobs.get(log.job.id)
+    return job is None or job.status.ended_at_us > 0

@@ -1,0 +1,373 @@
+"""Jobs as people see them: the stored rows, with what only the leader's memory knows."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from itertools import chain, islice
+from typing import NamedTuple
+
+from msgspec.structs import asdict, replace
+
+from hostd.agent.functions.job_spec import short_time
+from hostd.control.gpus.gpus import holds_by_container
+from hostd.control.services import Services
+from hostd.errors import ConflictError, NotFoundError
+from hostd.jobs.job import ENDED, Job
+from hostd.jobs.open_jobs import OpenJobs, Running
+from hostd.jobs.options import index_text, parse_array, signal_text
+from hostd.model.allocations import StartRange
+from hostd.model.hosts import GPUHold
+from hostd.model.jobs import JobAttemptInfo, JobDetails, JobInfo, JobList, JobState
+from hostd.store.job_records import JobAttemptRow, JobRow, TaskRow
+
+NAMESAKES_SHOWN = 20
+HOSTS_NAMED = 3
+ATTEMPTS_SHOWN = 200
+
+
+class Found(NamedTuple):
+    """A job, or one task of it."""
+
+    row: JobRow
+    position: int | None = None
+
+    @property
+    def id(self) -> str:
+        """Its whole id."""
+        return self.row.id if self.position is None else self.row.task_id(self.position)
+
+    @property
+    def title(self) -> str:
+        """For messages."""
+        return f"job {self.row.name} ({self.id})"
+
+
+async def find_job(services: Services, ref: str) -> Found:
+    """A job or task by its id or the beginning of that, or a job by its name or number.
+
+    Raises:
+        NotFoundError: there is none.
+        ConflictError: several ids begin so, or several open jobs have the name.
+    """
+    records = services.store.jobs
+    try:
+        row, position = await records.find(ref)
+    except NotFoundError:
+        named = await records.named(ref, limit=NAMESAKES_SHOWN + 1)
+        if not named:
+            is_number = ref.isascii() and ref.isdigit() and len(ref) < 16
+            last = await records.at_or_before(int(ref)) if is_number else None
+            if last is not None and last.number == int(ref):  # As squeue shows it.
+                return Found(last)
+            raise
+        if len(named) > 1 and not named[0].status.ended_at_us:
+            raise _ambiguous(ref, named) from None
+        return Found(named[0])
+    if position is not None and not (
+        row.terms.array and parse_array(row.terms.array).has(position)
+    ):
+        has = f"its tasks are {row.terms.array}" if row.terms.array else "it is no array"
+        raise NotFoundError(f"job {row.name} ({row.id}) has no task {position}: {has}")
+    return Found(row, position)
+
+
+def _ambiguous(name: str, rows: Sequence[JobRow]) -> ConflictError:
+    count = f"more than {NAMESAKES_SHOWN}" if len(rows) > NAMESAKES_SHOWN else len(rows)
+    lines = (f"\n  {r.id}  {r.owner or '-'}  {r.status.state}" for r in rows[:NAMESAKES_SHOWN])
+    return ConflictError(
+        f"{count} jobs have the name {name}:{''.join(lines)}", hint="name one by its id"
+    )
+
+
+class _Present:
+    """What the leader knows of open jobs at one moment. All of it is read without an await."""
+
+    def __init__(self, services: Services) -> None:
+        self._services = services
+        self._jobs = services.jobs.current
+        self.now_us = services.clock.wall_us()
+        self._running: dict[str, list[Running]] = {}
+        for each in self._jobs.running.values() if self._jobs is not None else ():
+            self._running.setdefault(each.job.id, []).append(each)
+
+    def info(self, found: Found, task: TaskRow | None = None) -> JobInfo:
+        """Without a forecast. ``task`` is the row of the task that is meant, if it has one."""
+        row, status, terms = found.row, found.row.status, found.row.terms
+        info = JobInfo(
+            id=found.id,
+            name=row.name,
+            owner=row.owner,
+            environment=row.environment,
+            command=list(row.program.command),
+            state=status.state,
+            reason=status.reason,
+            cpu=terms.cores,
+            memory_mib=terms.memory_mib,
+            gpu=list(terms.gpu),
+            nodes=terms.nodes or None,
+            priority=status.priority,
+            work_class=terms.work_class,
+            submitted_at_us=row.submitted_at_us,
+            started_at_us=status.started_at_us or None,
+            ended_at_us=status.ended_at_us or None,
+            time_s=terms.time_s,
+            outcome=status.outcome,
+            exit_status=status.exit_status,
+            array=terms.array,
+            tasks=status.counts,
+            dependency=row.dependency,
+        )
+        if found.position is not None:
+            info = _of_task(info, Job(row, [task] if task else []), found.position)
+        if info.state not in ENDED:
+            return self._open(info, found)
+        if info.started_at_us and info.ended_at_us:
+            return replace(info, run_s=(info.ended_at_us - info.started_at_us) / 1e6)
+        return info
+
+    def _open(self, info: JobInfo, found: Found) -> JobInfo:
+        job = self._jobs.jobs.get(found.row.id) if self._jobs is not None else None
+        if job is None:
+            return replace(info, reason=info.reason or "the leader has not read it yet")
+        place, reason = self._wait(job, found.position)
+        if info.state != "running":
+            return replace(info, place=place, reason=reason or "it is about to start")
+        running = [
+            e for e in self._running.get(job.id, ()) if found.position in (None, e.row.position)
+        ]
+        since_us = min((each.row.started_at_us for each in running), default=info.started_at_us)
+        run_s = max(self.now_us - (since_us or self.now_us), 0) / 1e6
+        hosts = sorted({self._services.jobs.host(each.row.host_id).name for each in running})
+        text = self._trouble(running) or (f"it runs on {_some(hosts)}" if hosts else "it runs")
+        holds = (self._holds.get(each.row.container_id, ()) for each in running if each.row.gpus)
+        unused_s = max((each.unused_s for own in holds for each in own), default=0)
+        if unused_s and unused_s >= self._services.config.limits.gpu_idle_s:
+            text += f"; it has left a GPU unused for {short_time(round(unused_s))}"
+        is_whole_array = job.terms.array and found.position is None
+        if is_whole_array and (waiting := info.tasks.get("queued", 0) + info.tasks.get("held", 0)):
+            text += f"; {waiting:,} more tasks wait: {reason}"
+        left_s = max(job.terms.time_s - run_s, 0)
+        return replace(info, reason=text, run_s=run_s, left_s=left_s, hosts=hosts)
+
+    @cached_property
+    def _holds(self) -> dict[str, list[GPUHold]]:
+        return holds_by_container(self._services)
+
+    def _trouble(self, running: Sequence[Running]) -> str:
+        for each in running:
+            if each.waits_until_us is not None:
+                return self.absence(each)
+        stopped = next((each.row for each in running if each.row.stop), None)
+        return f"it {stopped.stop_reason}, and is being stopped" if stopped else ""
+
+    def absence(self, running: Running) -> str:
+        """Of an attempt whose host is away."""
+        name = self._services.jobs.host(running.row.host_id).name
+        left_s = ((running.waits_until_us or 0) - self.now_us) / 1e6
+        then = f"for {left_s:.0f} s more" if left_s > 0 else "until another host has room"
+        if running.ranks:
+            then = f"for {max(left_s, 0):.0f} s more"
+        return f"it waits for host {name}, which does not answer and may still run it, {then}"
+
+    def _wait(self, job: Job, position: int | None) -> tuple[int | None, str]:
+        """The place and reason of what waits of a job."""
+        assert self._jobs is not None
+        allocator = self._services.allocator
+        if job.status.is_held:
+            return None, f"it {job.status.reason}; hostctl job release lets it start"
+        is_pending = position is not None and job.task(position).state == "held"
+        if not job.status.is_released and (is_pending or not job.count("queued")):
+            index = next(job.pending_indexes(), 0) if position is None else position
+            return None, self._jobs.dependencies.verdict(job, index, self.now_us).reason
+        beyond = self._jobs.waiting.beyond(job)
+        request_id = beyond[1].id if beyond else job.terms.function_id or job.id
+        if (waiting := allocator.waiting(request_id)) is not None:
+            return beyond[0] if beyond else waiting.place, waiting.reason
+        if job.terms.array and job.count("running") >= job.array.at_once:
+            return None, f"--array {job.terms.array} lets {job.array.at_once} run at once"
+        again = next((each for each in job.tasks.values() if each.state == "queued"), None)
+        return (
+            None,
+            f"it {again.reason}, and runs again in a moment" if again and again.reason else "",
+        )
+
+    def attempt(self, row: JobAttemptRow, *, is_of_array: bool) -> JobAttemptInfo:
+        """An attempt as the API shows it."""
+        running = self._jobs.running.get(row.container_id) if self._jobs is not None else None
+        is_open = running is not None and not row.ended_at_us
+        return JobAttemptInfo(
+            index=row.position if is_of_array else None,
+            number=row.number,
+            rank=row.rank if row.gang is not None else None,
+            container_id=row.container_id,
+            host_id=row.host_id,
+            host=self._services.jobs.host(row.host_id).name,
+            gpus=list(row.gpus),
+            started_at_us=row.started_at_us,
+            ended_at_us=row.ended_at_us or None,
+            outcome=row.outcome,
+            reason=self._trouble([running]) if running and is_open else row.reason,
+            exit_status=row.exit_status,
+            peak_bytes=row.peak_bytes,
+            cpu_s=row.cpu_s,
+            waits_until_us=running.waits_until_us if running and is_open else None,
+        )
+
+
+def _some(names: Sequence[str]) -> str:
+    more = f" and {len(names) - HOSTS_NAMED} more" if len(names) > HOSTS_NAMED else ""
+    return ", ".join(names[:HOSTS_NAMED]) + more
+
+
+def _task_state(job: Job, position: int) -> JobState:
+    state = job.task(position).state
+    return state if state not in ("held", "queued") else "held" if job.status.is_held else "queued"
+
+
+def _of_task(info: JobInfo, job: Job, position: int) -> JobInfo:
+    task, state = job.task(position), _task_state(job, position)
+    has_ended = state in ENDED
+    return replace(
+        info,
+        state=state,
+        reason=task.reason if has_ended else "",
+        outcome=task.outcome if has_ended else None,
+        exit_status=task.exit_status if has_ended else None,
+        tasks={state: 1},
+        started_at_us=None,
+        ended_at_us=(info.ended_at_us or info.submitted_at_us) if has_ended else None,
+    )
+
+
+def infos_of(services: Services, rows: Sequence[JobRow]) -> list[JobInfo]:
+    """Jobs without forecasts."""
+    present = _Present(services)
+    return [present.info(Found(row)) for row in rows]
+
+
+async def _with_forecasts(services: Services, infos: list[JobInfo]) -> list[JobInfo]:
+    jobs, like = services.jobs.current, {}
+    for info in infos:
+        job = jobs.jobs.get(info.id.partition("_")[0]) if jobs is not None else None
+        if jobs is not None and job is not None and info.place is not None:
+            _, last, factor = jobs.waiting.beyond(job) or (0, job, 1.0)
+            like[info.id] = last.terms.function_id or last.id, factor
+    if not like:
+        return infos
+    ranges = await services.allocator.forecast({key for key, _ in like.values()})
+    now_us = services.clock.wall_us()
+
+    def forecast(info: JobInfo) -> StartRange | None:
+        key, factor = like.get(info.id, ("", 1.0))
+        if (found := ranges.get(key)) is None or factor == 1:
+            return found
+        earliest_us, latest_us = (
+            at_us and now_us + round((at_us - now_us) * factor)
+            for at_us in (found.earliest_us, found.latest_us)
+        )
+        cause = f"{(info.place or 1) - 1:,} ahead of you"
+        return StartRange(earliest_us=earliest_us or now_us, latest_us=latest_us, cause=cause)
+
+    return [replace(info, start=forecast(info)) for info in infos]
+
+
+async def details_of(services: Services, found: Found, *, forecasts: bool = True) -> JobDetails:
+    """A job or task as the store has it now."""
+    records, position = services.store.jobs, found.position
+    row = await records.get(found.row.id) or found.row
+    most = ATTEMPTS_SHOWN + 2 * row.terms.nodes
+    attempts = await records.attempts(row.id, position, limit=most) if row.status.counts else []
+    task = await records.task(row.id, position) if position is not None else None
+    is_whole_array = bool(row.terms.array) and position is None
+    tasks = await records.tasks([row.id]) if is_whole_array else []
+    present = _Present(services)
+    info = present.info(Found(row, position), task)
+    shown = [present.attempt(each, is_of_array=bool(row.terms.array)) for each in attempts]
+    if position is not None and attempts:
+        first, last = attempts[0], attempts[-1]
+        info = replace(info, started_at_us=first.started_at_us)
+        if info.state in ENDED:
+            run_s = (last.ended_at_us - first.started_at_us) / 1e6
+            info = replace(info, ended_at_us=last.ended_at_us, run_s=run_s)
+    if forecasts:
+        (info,) = await _with_forecasts(services, [info])
+    return JobDetails(
+        **asdict(info),
+        image_id=row.terms.image_id,
+        directory=row.program.directory,
+        env=list(row.program.env),
+        grace_s=row.program.grace_s,
+        signal=signal_text(row.program.signal),
+        retries=row.terms.retries,
+        cloud=row.terms.cloud,
+        spread=row.terms.spread,
+        ends_with=row.terms.ends_with,
+        network=row.terms.network,
+        rdma=row.terms.rdma,
+        attempts=shown,
+        task_states=_task_states(Job(row, tasks)) if is_whole_array else [],
+    )
+
+
+def _task_states(job: Job) -> list[tuple[JobState, str]]:
+    by_state: dict[JobState, list[int]] = {}
+    for index in job.array.indexes:
+        by_state.setdefault(_task_state(job, index), []).append(index)
+    return [(state, index_text(indexes)) for state, indexes in by_state.items()]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class JobFilter:
+    """Which jobs are asked for; None and empty texts do not matter."""
+
+    owner: str | None = None
+    name: str | None = None
+    text: str = ""
+    """A part of name, owner or id, in any case."""
+    state: str = ""
+
+    def fits(self, job: Job) -> bool:
+        """Whether an open job is meant."""
+        return (
+            not job.has_ended
+            and self.owner in (None, job.owner)
+            and self.name in (None, job.name)
+            and self.state in ("", job.status.state)
+            and (not self.text or self.text.lower() in f"{job.name} {job.owner} {job.id}".lower())
+        )
+
+
+def _open_in_order(jobs: OpenJobs, wanted: JobFilter) -> Iterator[Job]:
+    running = dict.fromkeys(each.job for each in jobs.running.values())
+    waiting = (job for job in jobs.waiting.in_order(wanted.owner) if job not in running)
+    return filter(wanted.fits, chain(running, waiting))
+
+
+async def list_jobs(services: Services, wanted: JobFilter, *, ended: bool, limit: int) -> JobList:
+    """The queue; with ``ended``, or a state that has ended, also the jobs that have."""
+    jobs = await services.jobs.ready()
+    if wanted == JobFilter(owner=wanted.owner):
+        total = jobs.counts.total() if wanted.owner is None else jobs.counts[wanted.owner]
+    else:
+        named = (
+            job for job in jobs.jobs.values() if wanted.name is None or job.name == wanted.name
+        )
+        total = sum(map(wanted.fits, named))
+    ids = [job.id for job in islice(_open_in_order(jobs, wanted), min(limit, total))]
+    by_id = {row.id: row for row in await services.store.jobs.by_ids(ids)}
+    rows = [by_id[key] for key in ids if key in by_id and not by_id[key].status.ended_at_us]
+    total -= len(ids) - len(rows)
+    if ended or wanted.state in ENDED:
+        past, count = await services.store.jobs.ended(
+            owner=wanted.owner,
+            name=wanted.name,
+            text=wanted.text,
+            state=wanted.state,
+            limit=limit - len(rows),
+        )
+        rows = [*(row for row in rows if row.id not in {each.id for each in past}), *past]
+        total += count
+    infos = sorted(infos_of(services, rows), key=lambda info: info.state != "running")
+    return JobList(items=await _with_forecasts(services, infos), total=max(total, len(infos)))

@@ -1,0 +1,362 @@
+"""Submits jobs and changes them."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import re
+from collections.abc import Callable
+
+from msgspec.structs import replace
+
+from hostd.control.apps.registration import known_image
+from hostd.control.services import Services
+from hostd.control.work.job_layer import job_layers
+from hostd.control.work.job_views import Found, JobFilter, details_of, find_job
+from hostd.errors import (
+    ConflictError,
+    InvalidError,
+    NoCapacityError,
+    NotFoundError,
+    QuotaExceededError,
+)
+from hostd.ids import CallId, ImageId, new_id
+from hostd.jobs.job import ENDED, Job
+from hostd.jobs.open_jobs import OpenJobs
+from hostd.jobs.options import Condition, parse_array, parse_dependency, parse_signal
+from hostd.jobs.waiting import request_of
+from hostd.model.jobs import TIME_S, JobDetails, JobProgram, JobTerms, NewJob
+from hostd.model.slurm import SlurmJob
+from hostd.scheduler.bound_to_lab import cloud_mode
+from hostd.scheduler.request import AllocationRequest
+from hostd.store.job_records import JobRow
+from hostd.store.jobs import AddJob, JobStatus
+
+CANCEL_WAIT_S = 1.0
+"""For a running job to end, so that the answer mostly tells its last state."""
+CANCELLED_AT_ONCE = 500
+PROGRAM_BYTES_MAX = 1_000_000
+"""Of command and variables together; Linux takes little more."""
+
+
+async def submit(
+    services: Services, wanted: NewJob, owner: str, *, is_dry: bool, slurm: SlurmJob | None = None
+) -> JobDetails:
+    """Queue a job; a repeated request gets the job that it made.
+
+    Raises:
+        InvalidError: an option is malformed, or beyond what the administrator allows.
+        NoCapacityError: no host could ever run it.
+        QuotaExceededError: its owner has too many jobs.
+    """
+    jobs, store = await services.jobs.ready(), services.store
+    if wanted.id and (known := await store.jobs.get(wanted.id)) is not None:
+        if (known.owner, known.name) != (owner, wanted.name):
+            raise ConflictError(f"another job has the id {wanted.id}")
+        return await details_of(services, Found(known), forecasts=False)
+    command = await _checked(services, wanted, owner, slurm)
+    _check_count(services, jobs, owner)
+    request = _request(command)
+    _check_possible(services, request)
+    notes = services.allocator.submission_notes(request)
+    if not is_dry:
+        layers = await _layers(services, wanted, is_as_user=command.terms.is_as_user)
+        command = replace(command, layers=layers, terms=replace(command.terms, image_id=layers[-1]))
+        await store.propose(replace(command, at_us=services.clock.wall_us()))
+        await services.jobs.catch_up()
+    fixed = command.id, command.name, owner, command.environment, command.at_us
+    row = JobRow(0, *fixed, command.terms, command.program, (), command.dependency, command.status)
+    return replace(await details_of(services, Found(row), forecasts=False), notes=notes)
+
+
+async def _layers(services: Services, wanted: NewJob, *, is_as_user: bool) -> tuple[ImageId, ...]:
+    """Of a job's root, top first, and on enough hosts."""
+    if is_as_user:  # Its host's own directories are mounted on an empty one.
+        empty = await asyncio.to_thread(services.images.source_index, [])
+        await services.copies.secure(images=[empty])
+        return (empty,)
+    layers = await job_layers(services, await known_image(services, wanted.image_id), wanted)
+    await services.copies.secure(images=layers[:-1])
+    return layers
+
+
+async def _checked(
+    services: Services, wanted: NewJob, owner: str, slurm: SlurmJob | None
+) -> AddJob:
+    """The command that adds a job, without its image."""
+    await services.store.apps.check_environment(wanted.environment)
+    tasks = len(parse_array(wanted.array).indexes)
+    texts = [*wanted.command, *wanted.env, *wanted.env.values()]
+    if any("\0" in text for text in texts) or not wanted.command[0]:
+        raise InvalidError("the command is empty, or it or a variable has a NUL character")
+    if sum(map(len, texts)) > PROGRAM_BYTES_MAX:
+        raise InvalidError("the command and variables have more than 1 MB", hint="use a file")
+    if wanted.nodes is None and (wanted.spread or wanted.ends_with != "all"):
+        raise InvalidError("--spread and --ends-with are for a gang", hint="add --nodes N")
+    if wanted.cloud == "only" and (wanted.nodes or 1) > 1:
+        raise InvalidError("a gang runs on the lab's hosts", hint="leave out --cloud only")
+    time_s, signal = _time_limit_s(services, wanted), parse_signal(wanted.signal)
+    if signal is not None and signal.before_s >= time_s:
+        raise InvalidError(
+            f"--signal {wanted.signal} would come {signal.before_s:g} s before the time limit,"
+            f" which is only {time_s:g} s",
+            hint="name fewer seconds after the @, or a longer --time",
+        )
+    dependency = await _resolved(services, wanted)
+    return AddJob(
+        at_us=services.clock.wall_us(),
+        id=wanted.id or new_id("fc"),
+        name=wanted.name,
+        owner=owner,
+        environment=wanted.environment,
+        terms=JobTerms(
+            cpu=wanted.cpu,
+            memory_mib=wanted.memory_mib,
+            gpu=tuple(wanted.gpu),
+            nodes=wanted.nodes or 0,
+            spread=wanted.spread,
+            ends_with=wanted.ends_with,
+            network="host" if wanted.rdma else wanted.network,
+            rdma=wanted.rdma,
+            hosts=tuple(wanted.hosts),
+            labels=tuple(sorted(wanted.labels.items())),
+            cloud=cloud_mode(wanted.cloud, wanted.mounts),
+            time_s=time_s,
+            retries=wanted.retries,
+            array=wanted.array.replace(" ", ""),
+            work_class=wanted.work_class,
+            requeues=slurm is None or slurm.wishes.requeues,
+            is_as_user=slurm is not None and slurm.user is not None,
+        ),
+        program=JobProgram(
+            command=tuple(wanted.command),
+            directory=wanted.directory,
+            env=wanted.env,
+            secrets=tuple(wanted.secrets),
+            mounts=tuple(wanted.mounts),
+            time_text=wanted.time_text,
+            grace_s=wanted.grace_s,
+            signal=signal,
+            notify=tuple(wanted.notify),
+            slurm=slurm,
+        ),
+        layers=(),
+        numbers=tasks if slurm else 1,
+        dependency=dependency,
+        status=JobStatus(
+            state="held" if wanted.is_held else "queued",
+            priority=wanted.priority,
+            is_held=wanted.is_held,
+            is_released=not dependency,
+            reason="was submitted with --hold" if wanted.is_held else "",
+            counts={"held" if wanted.is_held else "queued": tasks},
+        ),
+    )
+
+
+def _time_limit_s(services: Services, wanted: NewJob) -> float:
+    ceiling_h = services.config.limits.job_hours_max
+    if wanted.time_s is None:
+        return min(TIME_S, ceiling_h * 3_600 or TIME_S)
+    if ceiling_h and wanted.time_s > ceiling_h * 3_600:
+        raise InvalidError(
+            f"--time {wanted.time_text or f'{wanted.time_s:g}s'} is more than this cluster"
+            f" allows, {ceiling_h:g}h",
+            hint="the administrator sets limits.job_hours_max",
+        )
+    return wanted.time_s
+
+
+async def _resolved(services: Services, wanted: NewJob) -> str:
+    """The dependency with whole ids."""
+
+    async def whole(condition: Condition) -> Condition:
+        if not condition.job_id:
+            return condition
+        try:
+            row, index = await find_job(services, condition.target)
+        except (NotFoundError, ConflictError) as error:
+            raise type(error)(f"--dependency: {error.text}", hint=error.hint) from None
+        if condition.kind == "aftercorr":
+            theirs = parse_array(row.terms.array)
+            if not (wanted.array and row.terms.array and index is None):
+                raise InvalidError(
+                    f"--dependency {condition} is between two whole arrays", hint="use afterok"
+                )
+            if lacking := [n for n in parse_array(wanted.array).indexes if not theirs.has(n)]:
+                raise InvalidError(f"--dependency {condition}: that array has no task {lacking[0]}")
+        return condition._replace(job_id=row.id, position=index)
+
+    dependency = parse_dependency(wanted.dependency)
+    return str(
+        dependency._replace(conditions=tuple([await whole(c) for c in dependency.conditions]))
+    )
+
+
+def _request(job: AddJob) -> AllocationRequest:
+    order = {"at_us": job.at_us, "priority": job.status.priority}
+    return request_of(job.id, job.name, job.owner, job.terms, copies=1, **order)
+
+
+def _check_count(services: Services, jobs: OpenJobs, owner: str) -> None:
+    rules, most = services.allocator.rules, services.config.limits.jobs_per_user_max
+    caps = [(owner or "this user", jobs.counts[owner], most, "limits.jobs_per_user_max")]
+    caps += [
+        (str(party), int(rules.total(party, jobs.counts)), rule.queued_max, "hostctl share list")
+        for party, rule in rules.binding(owner)
+        if rule.queued_max is not None
+    ]
+    for who, count, most, source in caps:
+        if count >= most:
+            raise QuotaExceededError(
+                f"{who} has {count:,} jobs that wait or run, and may have {most:,} ({source})",
+                hint="an --array counts as one job; hostctl job cancel --mine ends them all",
+            )
+
+
+def _check_possible(services: Services, request: AllocationRequest) -> None:
+    """As the scheduler refuses it, with the options of ``hostctl submit`` for its keywords."""
+    try:
+        services.allocator.check_possible(request)
+    except NoCapacityError as error:
+        text = re.sub(r"(?<=has )cpu=", "--cpu ", error.text)
+        text = re.sub(r"(?<=has )gpu=(?:ANY:)?", "--gpus ", text)
+        text = re.sub(r"(?<=has )memory=(\d+) MiB", lambda found: _memory(int(found[1])), text)
+        raise NoCapacityError(text, hint=error.hint) from None
+
+
+def _memory(mib: int) -> str:
+    return f"--memory {mib // 1024}G" if mib % 1024 == 0 else f"--memory {mib}M"
+
+
+# --- changes --------------------------------------------------------------------------------------
+
+
+def _by(who: str) -> str:
+    return f" by {who}" if who else ""
+
+
+async def cancel(services: Services, found: Found, who: str) -> None:
+    """End a job or task; nothing when it has ended."""
+    row, reason = found.row, f"was cancelled{_by(who)}"
+    if row.terms.function_id:
+        with contextlib.suppress(NotFoundError):
+            await services.durable.cancel(CallId(row.id), reason.removeprefix("was "))
+    else:
+        async with services.jobs.changing(row) as (jobs, job, _):
+            if not job.has_ended:
+                jobs.cancel(job, found.position, reason)
+    await wait_end(services, found, CANCEL_WAIT_S)
+
+
+async def cancel_all(
+    services: Services, wanted: JobFilter, who: str, check: Callable[[Job], None]
+) -> list[str]:
+    """Cancel the open jobs that match, if ``check`` refuses none of them; their ids."""
+    jobs = await services.jobs.catch_up()
+    chosen = [job for job in jobs.jobs.values() if wanted.fits(job)]
+    for job in {each.owner: each for each in chosen}.values():
+        check(job)
+    reason = f"was cancelled{_by(who)}"
+    ordered = sorted(chosen, key=lambda job: (job.count("running"), -job.number))
+    for at in range(
+        0, len(ordered), CANCELLED_AT_ONCE
+    ):  # Running ones last: nothing takes their room.
+        if jobs is not await services.jobs.ready():
+            raise ConflictError("the leader of the jobs has changed", hint="ask again")
+        for job in ordered[at : at + CANCELLED_AT_ONCE]:
+            if not job.has_ended and not job.terms.function_id:
+                jobs.cancel(job, None, reason)
+        await services.jobs.written()
+    for job in chosen:
+        if job.terms.function_id:
+            await services.durable.cancel(CallId(job.id), reason.removeprefix("was "))
+    return [job.id for job in chosen]
+
+
+async def _change_waiting(
+    services: Services, found: Found, verb: str, change: Callable[[Job], None]
+) -> None:
+    _refuse_call(found, verb)
+    if found.position is not None:
+        raise InvalidError(f"{verb} is for a whole array, not for one task", hint=found.row.id)
+    async with services.jobs.changing(found.row) as (jobs, job, _):
+        if job.has_ended or job.status.is_cancelled:
+            raise ConflictError(
+                f"{found.title} has ended", hint="hostctl job rerun queues it again"
+            )
+        change(job)
+        jobs.changed(job)
+
+
+def _refuse_call(found: Found, verb: str) -> None:
+    if found.row.terms.function_id:
+        raise ConflictError(
+            f"{found.title} was submitted by hostd 0.1.0, which has no {verb}",
+            hint="submit it again",
+        )
+
+
+async def hold(services: Services, found: Found, who: str) -> None:
+    """Keep what waits of a job from starting."""
+
+    def change(job: Job) -> None:
+        if not job.count("queued") + job.pending:
+            raise ConflictError(f"{found.title} runs already", hint="hostctl job cancel ends it")
+        job.hold(f"was put on hold{_by(who)}")
+
+    await _change_waiting(services, found, "hold", change)
+
+
+async def release(services: Services, found: Found) -> None:
+    """Undo ``hold``."""
+    now_us = services.clock.wall_us()
+    await _change_waiting(services, found, "release", lambda job: job.unhold(now_us))
+
+
+async def set_priority(services: Services, found: Found, priority: int) -> None:
+    """Move a job among its owner's work."""
+    await _change_waiting(services, found, "priority", lambda job: job.set_priority(priority))
+
+
+async def rerun(services: Services, found: Found, who: str) -> None:
+    """Queue again what has ended of a job or task; one that runs is stopped first."""
+    _refuse_call(found, "rerun")
+    position = found.position
+    async with services.jobs.changing(found.row) as (jobs, job, targets):
+        running = list(jobs.attempts_of(job, position))
+        if job.status.is_cancelled and not job.has_ended:
+            raise ConflictError(f"{found.title} is still being stopped", hint="wait for its end")
+        if position is None:
+            has_ends = job.has_ended or job.count("failed") or job.count("cancelled")
+        else:
+            has_ends = job.task(position).state in ENDED
+        if has_ends:
+            if job.has_ended:
+                _check_count(services, jobs, job.owner)
+            jobs.rerun(job, position, targets)
+        elif running and not (job.terms.array and position is None):
+            jobs.stop(running[0].row.container_id, "interrupted", f"was restarted{_by(who)}")
+        else:
+            what = "has no task that failed" if job.terms.array and position is None else "waits"
+            raise ConflictError(f"{found.title} {what}, so there is nothing to run again")
+
+
+async def has_ended(services: Services, found: Found) -> bool:
+    """Whether the store has the end of a job or task."""
+    records = services.store.jobs
+    if found.position is not None:
+        task = await records.task(found.row.id, found.position)
+        if task is not None and task.status.state in ENDED:
+            return True
+    row = await records.get(found.row.id)
+    return row is None or row.status.ended_at_us > 0
+
+
+async def wait_end(services: Services, found: Found, timeout_s: float) -> None:
+    """Return when a job or task has ended, or the time is over."""
+    with services.jobs.watch([found.row.id]) as news, contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(timeout_s):
+            while not await has_ended(services, found):
+                await news.wait()
+                news.clear()

@@ -1,0 +1,1 @@
+"""The checks that ``hostd doctor`` runs on a host."""

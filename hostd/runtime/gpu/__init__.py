@@ -1,0 +1,1 @@
+"""The GPUs of this host: discovery, the driver's files, health and use."""

@@ -1,0 +1,57 @@
+"""CUDA's forward compatibility: when an image's own, newer libcuda is used instead of the host's.
+
+NVIDIA's CUDA images carry one in ``/usr/local/cuda/compat``. The rules are those of the container
+toolkit's hook ``enable-cuda-compat``, and one more: GeForce and TITAN cards refuse such a library
+(CUDA error 804), and do better with the host's.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import struct
+from collections.abc import Sequence
+from typing import Final
+
+from hostd.runtime.oci import rootfs
+
+DIRECTORY: Final = "/usr/local/cuda/compat"
+NOTES_BYTES_MAX: Final = 1 << 16
+_SECTION = struct.Struct("<4xI16xQQ24x")
+"""Of elf(5), 64 bits: type, offset, size."""
+_NOTE_SECTION = 7
+
+
+def compat_libraries(root_fd: int, host_version: str, models: Sequence[str]) -> list[str]:
+    """Names of the image's libraries in ``DIRECTORY`` if they shall be used; else none."""
+    if any(re.search("geforce|titan", model, re.IGNORECASE) for model in models):
+        return []
+    names = [n for n in rootfs.list_directory(root_fd, DIRECTORY) if re.match(r"lib.*\.so", n)]
+    found = [m for name in names if (m := re.fullmatch(r"libcuda\.so\.(\d+(\.\d+)+)", name))]
+    if len(found) != 1:
+        return []
+    own, host = _numbers(found[0][1]), _numbers(host_version)
+    branches = _supported_branches(root_fd, f"{DIRECTORY}/{found[0][0]}")
+    is_better = own[0] > host[0] if branches is None else host[0] in branches and own > host
+    return names if is_better else []
+
+
+def _numbers(version: str) -> list[int]:
+    return [int(each) for each in re.findall(r"\d+", version)]
+
+
+def _supported_branches(root_fd: int, path: str) -> list[int] | None:
+    """Major versions of drivers that the note ``.note.cuda.fwd_compatibility`` lists, if any."""
+    try:
+        with rootfs.opened_file(root_fd, path) as fd:
+            table, count = struct.unpack_from("<40xQ12xH", os.pread(fd, 64, 0))
+            for kind, at, size in _SECTION.iter_unpack(os.pread(fd, count * _SECTION.size, table)):
+                note = (
+                    os.pread(fd, min(size, NOTES_BYTES_MAX), at) if kind == _NOTE_SECTION else b""
+                )
+                if found := re.match(rb".{12}NVIDIA Corporation\0+(\{[^\0]*\})", note, re.DOTALL):
+                    return [int(each) for each in json.loads(found[1])["Driver"]]
+    except (OSError, OverflowError, RecursionError, struct.error, ValueError, KeyError, TypeError):
+        return None  # The image's file, which may be anything.
+    return None

@@ -1,0 +1,345 @@
+"""Watches the GPUs of this host: which may be given out, and what their holders do with them.
+
+It ends a container that takes more of a shared GPU than it asked for, and a function's container on
+a GPU that has failed. What happens to jobs and to unused GPUs, the leader decides
+(``control/gpus/gpu_watch.py``).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import pwd
+import time
+from collections.abc import Collection, Mapping
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, Literal
+
+import msgspec
+from msgspec.structs import replace
+
+from hostd.errors import (
+    ConflictError,
+    ContainerExitedError,
+    Error,
+    NotFoundError,
+    OutOfMemoryError,
+    ResourceExhaustedError,
+)
+from hostd.log import get_logger
+from hostd.model.hosts import GPUHold, GPUOutage, GPUSuspect
+from hostd.runtime.gpu import gpu_xids
+from hostd.runtime.gpu.gpu_health import RESUME, GPUHealth
+from hostd.runtime.gpu.nvidia_driver import REBOOT
+from hostd.runtime.gpu.nvml import INVESTIGATE, SILENT
+
+if TYPE_CHECKING:
+    from hostd.ids import HostId
+    from hostd.model import GPU
+    from hostd.peer import Peers
+    from hostd.runtime.allocation import Allocation, Allocations
+    from hostd.runtime.gpu.nvml import GPUMeter, Reading
+
+log = get_logger(__name__)
+
+SERVICE: Final = "gpu.order"
+MIB: Final = 2**20
+LOOK_S: Final = 1.0
+SILENT_S: Final = 60.0
+"""A driver that has not answered for so long hangs."""
+GONE: Final = "it is gone from the bus: the driver lists it no more"
+DESKTOP_MIB_MAX: Final = 2_048
+"""Compositors, browsers and remote desktops hold a compute context beside their graphics context
+("C+G" in nvidia-smi). A simulator that renders while it trains does too, but takes more memory."""
+TO_TERMINALS: Final = r'for t in /dev/pts/[0-9]*; do printf "\r\nhostd: %s\r\n" "$0" > "$t"; done'
+TELL_TIMEOUT_S: Final = 5.0
+
+
+class Order(msgspec.Struct, frozen=True):
+    """From the leader: resume a GPU; tell a container's owner something; end a container.
+
+    ``doubt`` asks to resume a GPU unless its driver confirms the failure. Only a host that has
+    reported suspects gets that order, so no host of an earlier release does.
+    """
+
+    action: Literal["resume", "tell", "end", "doubt"]
+    id: str
+    text: str = ""
+
+
+class GPUGuard:
+    """On the daemon's loop. It keeps ``HostGPUs.offered`` and ``own_outages``."""
+
+    def __init__(
+        self, allocations: Allocations, meter: GPUMeter, file: Path, ignored: Collection[str] = ()
+    ) -> None:
+        """``file`` keeps the failures; ``ignored`` names programs that may use a GPU beside us."""
+        self._allocations = allocations
+        self._gpus = allocations.gpus
+        self._meter = meter
+        self._health = GPUHealth(file, self._suspects)
+        self._ignored = ignored
+        self._known = {key: each.gpu for key, each in self._health.failures.items()}
+        self._readings: Mapping[str, Reading] = {}
+        self._owners: dict[int, str] = {}
+        """The container of each process on a GPU: one that exits leaves its cgroup first."""
+        self._strangers: dict[str, str] = {}
+        """By GPU: a process outside hostd that computes there, in words."""
+        self._used_s: dict[tuple[str, str], float] = {}
+        """When each container last used each of its GPUs."""
+        self._ends: dict[Allocation, Error] = {}
+        self._noted: set[tuple[str, str, int]] = set()
+        """The harmless Xids that are in a container's log, each with that container and its GPU."""
+
+    def holds(self) -> list[GPUHold]:
+        """Of all containers, as far as the driver tells."""
+        return [each for one in self._allocations.live.values() for each in one.gpu_holds]
+
+    async def run(self) -> None:
+        """Look for ever."""
+        async with asyncio.TaskGroup() as tasks:
+            while True:
+                self.look()
+                while self._ends:
+                    tasks.create_task(_end(*self._ends.popitem()))
+                await asyncio.sleep(LOOK_S)
+
+    def look(self) -> None:
+        """Act on the driver's last answer."""
+        listed = {gpu.id: gpu for gpu in self._gpus.devices}
+        self._known = listed | self._known
+        readings, now_s = self._meter.readings, time.monotonic()
+        if readings is not self._readings:  # They are newer than the Xids of all earlier looks.
+            for gpu_id, reading in readings.items():
+                self._health.recheck(gpu_id, reading)
+        self._judge_xids(readings)
+        for gpu_id in readings.keys() & listed.keys():
+            if readings[gpu_id].shareable_mib is not None:
+                self._known[gpu_id] = _measured(listed[gpu_id], readings[gpu_id], listed)
+            self._health.judge(self._known[gpu_id], readings[gpu_id])
+        is_silent = now_s - (self._meter.asking_since_s or now_s) > SILENT_S
+        if is_silent or readings is not self._readings:
+            self._readings = readings
+            self._follow_holders({} if is_silent else readings, now_s)
+        self._gpus.offered[:] = sorted(self._known.values(), key=lambda gpu: gpu.minor)
+        outages = {key: self._outage(key, key in listed, is_silent) for key in self._known}
+        self._gpus.own_outages = {key: each for key, each in outages.items() if each is not None}
+        self._end_functions_on_failed()
+        # Containers that began before an upgrade of the driver go on, and are watched to their end.
+        is_held = any(each.gpus for each in self._allocations.held())
+        outage = self._gpus.driver_outage
+        self._meter.is_paused = outage is not None and outage.fix == REBOOT and not is_held
+
+    def _judge_xids(self, readings: Mapping[str, Reading]) -> None:
+        live = self._allocations.live
+        self._noted = {each for each in self._noted if each[0] in live}
+        harmless = set()
+        while self._meter.xids:
+            gpu_id, xid = self._meter.xids.popleft()
+            gpu = self._known.get(gpu_id)
+            if gpu is not None and not self._health.judge_xid(gpu, xid, readings.get(gpu_id)):
+                harmless.add((gpu_id, xid))
+        for gpu_id, xid in sorted(harmless):
+            log.info("a GPU reported an Xid that is no failure", gpu=gpu_id, xid=xid)
+            if xid in gpu_xids.RESTART_APPLICATION:
+                self._note_xid(gpu_id, xid)
+
+    def _note_xid(self, gpu_id: str, xid: int) -> None:
+        """Explain once, in the log of each holder, why its CUDA calls may fail from here on."""
+        for each in self._allocations.live.values():
+            key = each.id, gpu_id, xid
+            if gpu_id in each.held.gpus and _runs(each) and key not in self._noted:
+                assert each.container is not None, each.id
+                self._noted.add(key)
+                each.container.note(
+                    f"the driver reported Xid {xid} on GPU {gpu_id}: the program that met this"
+                    " error must be restarted, and the GPU stays in use"
+                )
+
+    def _suspects(self, gpu_id: str) -> tuple[GPUSuspect, ...]:
+        return tuple(
+            GPUSuspect(container_id=each.id, kind=each.kind, owner=each.owner, name=each.name)
+            for each in (*self._allocations.held(), *self._gpus.recently_released())
+            if gpu_id in each.gpus
+        )
+
+    def _outage(self, gpu_id: str, is_listed: bool, is_silent: bool) -> GPUOutage | None:
+        if (failure := self._health.failures.get(gpu_id)) is not None:
+            return GPUOutage(
+                reason=failure.reason,
+                has_failed=True,
+                fix=f"{RESUME} {gpu_id}",
+                suspects=failure.suspects,
+                is_doubted=failure.is_doubted and gpu_id in self._readings and not is_silent,
+            )
+        if not is_listed:
+            return GPUOutage(reason=GONE, fix=INVESTIGATE)
+        if is_silent:
+            return GPUOutage(reason=SILENT, fix=INVESTIGATE)
+        if (reading := self._readings.get(gpu_id)) is None:
+            return GPUOutage(reason="the driver has not answered yet")
+        reason = reading.trouble or self._strangers.get(gpu_id)
+        return GPUOutage(reason=reason, fix=reading.fix) if reason else None
+
+    def _end_functions_on_failed(self) -> None:
+        """They would go on taking inputs."""
+        for gpu_id, failure in self._health.failures.items():
+            for each in self._allocations.live.values():
+                if each.held.kind == "function" and gpu_id in each.held.gpus and _runs(each):
+                    self._ends[each] = ContainerExitedError(
+                        f"its GPU has failed ({failure.reason})", hint="the next one gets another"
+                    )
+
+    def _follow_holders(self, readings: Mapping[str, Reading], now_s: float) -> None:
+        holders = [each for each in self._allocations.live.values() if each.held.gpus]
+        owners = self._owners | {pid: each.id for each in holders for pid in _members(each)}
+        pids = {pid for each in readings.values() for pid in (*each.memory, *each.busy)}
+        self._owners = {pid: key for pid, key in owners.items() if pid in pids}
+        # The processes of a container that is being adopted are not known yet.
+        unsure = {gpu for each in holders if each.container is None for gpu in each.held.gpus}
+        for gpu_id in readings.keys() - unsure:
+            others = (_in_words(pid, self._ignored) for pid in self._foreign(readings[gpu_id]))
+            self._strangers[gpu_id] = next(filter(None, others), "")
+        before, self._used_s = self._used_s, {}
+        for each in holders:
+            known = [key for key in each.held.gpus if key in readings and readings[key].use]
+            each.gpu_holds = [
+                self._hold(each, key, readings[key], before.get((each.id, key), now_s), now_s)
+                for key in (known if _runs(each) else ())
+            ]
+            self._limit(each)
+
+    def _foreign(self, reading: Reading) -> list[int]:
+        """Return the processes outside hostd that compute on a GPU, without those of a desktop."""
+        most = DESKTOP_MIB_MAX * MIB
+        desktop = {pid for pid in reading.drawing if reading.memory.get(pid, 0) <= most}
+        return sorted(reading.computing - self._owners.keys() - desktop)
+
+    def _hold(
+        self, allocation: Allocation, gpu_id: str, reading: Reading, used_s: float, now_s: float
+    ) -> GPUHold:
+        """Where it is not known whose load a GPU has, it may be this container's."""
+        assert reading.use is not None, gpu_id
+        own = {pid for pid, key in self._owners.items() if key == allocation.id}
+        busy_pct: float = min(sum(reading.busy.get(pid, 0) for pid in own), 100)
+        is_unknown = own & reading.memory.keys() and not reading.busy
+        if not allocation.held.gpu_memory_mib or is_unknown or self._foreign(reading):
+            busy_pct = max(busy_pct, reading.use.busy_pct)
+        used_s = self._used_s[allocation.id, gpu_id] = now_s if busy_pct else used_s
+        return GPUHold(
+            container_id=allocation.id,
+            gpu_id=gpu_id,
+            memory_used_bytes=sum(reading.memory.get(pid, 0) for pid in own),
+            busy_pct=busy_pct,
+            unused_s=now_s - used_s,
+        )
+
+    def _limit(self, allocation: Allocation) -> None:
+        asked_mib = allocation.held.gpu_memory_mib
+        used = max((each.memory_used_bytes for each in allocation.gpu_holds), default=0)
+        if 0 < asked_mib * MIB < used:
+            option = "--gpu-memory" if allocation.held.kind in ("job", "shell") else "gpu_memory="
+            self._ends[allocation] = OutOfMemoryError(
+                f"it took {-(-used // MIB)} MiB of a shared GPU's memory, and had asked for"
+                f" {asked_mib} MiB",
+                hint=f"raise {option}; CUDA itself takes some hundred MiB for each process",
+                limit_bytes=asked_mib * MIB,
+                peak_bytes=used,
+            )
+
+    # --- orders ----------------------------------------------------------------------------------
+
+    def offer(self, peers: Peers) -> None:
+        """Take the leader's orders."""
+
+        async def answer(_host: HostId, order: Order) -> Order:
+            await self.obey(order)
+            return order
+
+        peers.answer(SERVICE, Order, answer)
+
+    async def obey(self, order: Order) -> None:
+        """Nothing happens to a container that has ended.
+
+        Raises:
+            NotFoundError: the GPU is not known.
+            ConflictError: it cannot be used yet.
+        """
+        if order.action == "resume":
+            self._resume(order.id)
+        elif order.action == "doubt":
+            self._health.doubt(order.id)
+            self.look()
+        elif (allocation := self._allocations.live.get(order.id)) and _runs(allocation):
+            if order.action == "end":
+                hint = "start it anew when you need the GPU"
+                self._ends[allocation] = ResourceExhaustedError(order.text, hint=hint)
+            else:
+                await _tell(allocation, order.text)
+
+    def _resume(self, gpu_id: str) -> None:
+        """A GPU that the driver lists no more is forgotten."""
+        if self._known.pop(gpu_id, None) is None:
+            raise NotFoundError(f"this host has no GPU {gpu_id:.80}")
+        self._health.resume(gpu_id, self._meter.readings.get(gpu_id))
+        self.look()
+        if (outage := self._gpus.outages.get(gpu_id)) is not None:
+            hint = outage.fix or "it returns when that ends"
+            raise ConflictError(
+                f"GPU {gpu_id} stays out of use: {outage.reason}",
+                hint="reboot its host first" if outage.has_failed else hint,
+            )
+
+
+def _measured(gpu: GPU, reading: Reading, listed: Mapping[str, GPU]) -> GPU:
+    """Return a GPU with the memory that can be shared, and with its distances to the others."""
+    by_minor = {listed[key].minor: each for key, each in reading.distances.items() if key in listed}
+    distances = tuple(by_minor.get(minor, 0) for minor in range(max(by_minor, default=-1) + 1))
+    return replace(gpu, memory_mib=reading.shareable_mib or 0, distances=distances)
+
+
+def _runs(allocation: Allocation) -> bool:
+    container = allocation.container
+    return container is not None and container.is_running and allocation.shortage is None
+
+
+def _members(allocation: Allocation) -> list[int]:
+    with contextlib.suppress(OSError):  # It has just been removed.
+        return allocation.container.cgroup.members() if allocation.container else []
+    return []
+
+
+def _in_words(pid: int, ignored: Collection[str]) -> str:
+    """Of a process outside hostd; empty: its program is ignored."""
+    what = f"pid {pid}"
+    with contextlib.suppress(OSError, KeyError):  # It has ended, or its user has no name.
+        file = Path(f"/proc/{pid}/comm")
+        name = file.read_text(errors="replace").strip()
+        if any(name == each[:15] for each in ignored):  # The kernel keeps no more of a name.
+            return ""
+        what = f"{name!r}, {what}"
+        what += f", of {pwd.getpwuid(file.stat().st_uid).pw_name}"
+    return f"a process outside hostd uses it: {what}"
+
+
+async def _end(allocation: Allocation, error: Error) -> None:
+    try:
+        async with allocation.evicting(error):
+            log.info("container ended for its GPU", container=allocation.id, why=error.text)
+    except TimeoutError:
+        log.warning("a container hangs in the GPU's driver", container=allocation.id)
+
+
+async def _tell(allocation: Allocation, text: str) -> None:
+    """In its log; a shell has none."""
+    container = allocation.container
+    assert container is not None, allocation.id
+    if allocation.held.kind != "shell":
+        container.note(text)
+        return
+    with contextlib.suppress(TimeoutError):  # Nobody reads the terminal.
+        async with asyncio.timeout(TELL_TIMEOUT_S):
+            process = await container.exec(["/bin/sh", "-c", TO_TERMINALS, text])
+            async with contextlib.AsyncExitStack() as stack:
+                stack.push_async_callback(process.close)
+                await process.wait()

@@ -1,0 +1,1 @@
+"""The network of containers: the bridge, namespaces, gangs' networks and tunnels."""

@@ -1,0 +1,1 @@
+"""Volumes and host directories: how they are mounted in containers and committed."""
