@@ -44,7 +44,9 @@
 
 Each class has a stable ``code`` (clients match on it), an ``exit_status`` for scripts (table in
 ``docs/cli.md``) and an ``http_status``. Instances carry a ``hint`` and fields. Texts are lower
-case, start with the thing, name value and limit, and have no final period.
+case, start with the thing, name value and limit, and have no final period. Texts are for
+people: what a program must know is in the code or a field. For example, the field ``option`` names
+the option of a job that was refused.
 
 Standard library only and Python 3.9: the SDK imports this module on laptops and in containers.
 """
@@ -57,6 +59,7 @@ import errno
 # Importing typing takes ten times as long as everything else here, in every container.
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from typing import Any
 
 
@@ -169,10 +172,46 @@ class ResourceExhaustedError(Error):
 
 
 class NoCapacityError(ResourceExhaustedError):
-    """No host is large enough, even when idle."""
+    """No host is large enough, even when idle.
+
+    When one resource is the cause, the field ``resource`` is ``cpu``, ``memory``, ``gpu`` or
+    ``nodes``, and ``requested`` is the amount: cores, MiB, the GPU requests, or containers.
+    """
 
     code = "no_capacity"
     http_status = 422
+
+    @classmethod
+    def of_shortage(cls, spelled: str, *, hint: str | None, **fields: Any) -> NoCapacityError:
+        """Make the refusal of a request for more of one resource than any host has.
+
+        Args:
+            spelled: the requested amount as the user would write it, such as ``--cpu 64``.
+            fields: ``resource`` and ``requested``; ``requester``, the work that asks for it;
+                ``available``, the most that there is; and whether the request ``needs_gpus``
+                or ``is_spread`` over hosts.
+        """
+        asks = f"which {fields['requester']} asks for"
+        if fields["resource"] == "nodes":
+            apart = ", each on its own" if fields["is_spread"] else ""
+            text = f"the hosts have no room for {spelled} at once{apart}, {asks}"
+        elif fields["resource"] == "gpu":
+            text = f"no host has {spelled}, {asks} (there is {fields['available'] or 'no GPU'})"
+        else:
+            which = "no host with such GPUs" if fields["needs_gpus"] else "no host"
+            text = f"{which} has {spelled}, {asks} (the largest has {fields['available']:.10g})"
+        return cls(text, hint=hint, **fields)
+
+    def respelled(self, **spellings: Callable[[Any], str]) -> NoCapacityError:
+        """Return this refusal in the words of another interface, such as Slurm's options.
+
+        Each keyword names a resource, and its function spells the requested amount. A refusal
+        that is about none of these resources is returned as it is.
+        """
+        spell = spellings.get(self.fields.get("resource", ""))
+        if spell is None:
+            return self
+        return self.of_shortage(spell(self.fields["requested"]), hint=self.hint, **self.fields)
 
 
 class StorageFullError(ResourceExhaustedError):

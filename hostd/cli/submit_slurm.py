@@ -28,12 +28,15 @@ def from_sbatch(
     if script is None:
         raise InvalidError("--slurm reads a script, and the command names none here")
     try:
-        options = merged(directives(script.text, script.path))
+        written = directives(script.text, script.path)
+    except CommandError as error:  # It names the script and the line.
+        raise InvalidError(error.text, hint=error.hint or None) from None
+    try:
+        options = merged(written)
         launch = {"appends": appends(options)}
         job, warnings = job_of(options, os.path.basename(script.path), launch)
     except CommandError as error:
-        text = error.text if script.path in error.text else f"{script.path}: {error.text}"
-        raise InvalidError(text, hint=error.hint or None) from None
+        raise InvalidError(f"{script.path}: {error.text}", hint=error.hint or None) from None
     _refuse_places(options, script.path)
     for text in warnings:
         warn(text)

@@ -6,7 +6,7 @@ import re
 import signal
 from bisect import bisect_left
 from collections.abc import Iterable, Sequence
-from functools import lru_cache
+from functools import lru_cache, partial
 from itertools import groupby
 from typing import Literal, NamedTuple, get_args
 
@@ -19,6 +19,9 @@ SIGNAL_BEFORE_S = 60.0
 Kind = Literal["after", "afterany", "afterok", "afternotok", "aftercorr", "singleton"]
 KINDS: tuple[Kind, ...] = get_args(Kind)
 _UNCATCHABLE = (signal.SIGKILL, signal.SIGSTOP)
+_bad_array = partial(InvalidError, option="array")
+_bad_dependency = partial(InvalidError, option="dependency")
+_bad_signal = partial(InvalidError, option="signal")
 
 
 class Array(NamedTuple):
@@ -46,15 +49,15 @@ def parse_array(text: str) -> Array:
     ]
     given = f"--array is {text!r:.80}"
     if not all(found) or (has_limit and not re.fullmatch(r"[0-9]{1,9}", limit)):
-        raise InvalidError(f"{given}, expected indexes such as 0-99, 0,6,16-32, 0-15:4 or 0-99%8")
+        raise _bad_array(f"{given}, expected indexes such as 0-99, 0,6,16-32, 0-15:4 or 0-99%8")
     bounds = [(int(m[1]), int(m[2] or m[1]), int(m[3] or 1)) for m in found if m]
     if any(last < first for first, last, _ in bounds):
-        raise InvalidError(f"{given}: a range ends before it begins")
+        raise _bad_array(f"{given}: a range ends before it begins")
     if any(step == 0 for *_, step in bounds) or (has_limit and int(limit) == 0):
-        raise InvalidError(f"{given}: a step, and the number after %, is at least 1")
+        raise _bad_array(f"{given}: a step, and the number after %, is at least 1")
     ranges = [range(first, last + 1, step) for first, last, step in bounds]
     if (count := sum(map(len, ranges))) > TASKS_MAX:
-        raise InvalidError(f"{given}: that is {count:,} tasks, at most {TASKS_MAX:,} may be")
+        raise _bad_array(f"{given}: that is {count:,} tasks, at most {TASKS_MAX:,} may be")
     indexes = ranges[0] if len(ranges) == 1 else sorted({n for each in ranges for n in each})
     return Array(indexes, int(limit) if has_limit else len(indexes))
 
@@ -104,7 +107,7 @@ def parse_dependency(text: str) -> Dependency:
     """``afterok:A:B,afterany:C``, or ``?`` between them for any; an id alone is ``afterany``."""
     given = f"--dependency is {text!r:.80}"
     if "," in text and "?" in text:
-        raise InvalidError(f"{given}: it has both , (all of them) and ? (any of them)")
+        raise _bad_dependency(f"{given}: it has both , (all of them) and ? (any of them)")
     conditions: list[Condition] = []
     for part in re.split(r"[,?]", text.replace(" ", "")) if text else ():
         word, *refs = part.split(":")
@@ -112,20 +115,22 @@ def parse_dependency(text: str) -> Dependency:
             word, refs = "afterany", [word, *refs]
         kind = next((each for each in KINDS if each == word.lower()), None)
         if kind is None or (kind == "singleton") == bool(refs):
-            raise InvalidError(
+            raise _bad_dependency(
                 f"{given}, expected KIND:ID or singleton",
                 hint=f"the kinds are {', '.join(KINDS[:-1])}; afterok:ID:ID waits for both",
             )
         conditions += [_condition(kind, ref, given) for ref in refs] or [Condition(kind)]
     if len(conditions) > CONDITIONS_MAX:
-        raise InvalidError(f"{given}: it names more than {CONDITIONS_MAX} jobs; make them an array")
+        raise _bad_dependency(
+            f"{given}: it names more than {CONDITIONS_MAX} jobs; make them an array"
+        )
     return Dependency(tuple(conditions), "?" in text)
 
 
 def _condition(kind: Kind, text: str, given: str) -> Condition:
     found = re.fullmatch(r"([^+]+)(?:\+([0-9]{1,6}))?", text)
     if found is None or (found[2] and kind != "after"):
-        raise InvalidError(
+        raise _bad_dependency(
             f"{given}: {kind} needs the id of a job after each colon",
             hint="only after:ID takes +MINUTES; an empty shell variable leaves the id out",
         )
@@ -143,11 +148,11 @@ def parse_signal(text: str) -> JobSignal | None:
         each for each in signal.Signals if found and found[2] in (each.name[3:], str(each.value))
     )
     if found is None or (chosen := next(known, None)) is None:
-        raise InvalidError(
+        raise _bad_signal(
             f"--signal is {text!r:.80}, expected a signal and seconds, such as USR1@120"
         )
     if chosen in _UNCATCHABLE:
-        raise InvalidError(f"--signal {text}: no program can catch {chosen.name}")
+        raise _bad_signal(f"--signal {text}: no program can catch {chosen.name}")
     before_s = float(found[3]) if found[3] else SIGNAL_BEFORE_S
     return JobSignal(name=chosen.name, before_s=before_s, is_for_script=bool(found[1]))
 
@@ -157,3 +162,8 @@ def signal_text(given: JobSignal | None) -> str:
     if given is None:
         return ""
     return f"{'B:' if given.is_for_script else ''}{given.name[3:]}@{given.before_s:.0f}"
+
+
+def memory_text(mib: int) -> str:
+    """Spell an amount of memory as ``--memory`` and Slurm's ``--mem`` take it."""
+    return f"{mib // 1024}G" if mib % 1024 == 0 else f"{mib}M"

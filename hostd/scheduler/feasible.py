@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import difflib
 from collections.abc import Collection, Iterable
+from functools import partial
 
 from hostd.errors import NoCapacityError, ResourceExhaustedError
 from hostd.model.allocations import gpu_memory_of
@@ -96,17 +97,17 @@ def check_possible(request: AllocationRequest, hosts: Collection[Host]) -> None:
         ResourceExhaustedError: the settings of all hosts allow no work of its kind.
     """
     constraints, shape = request.constraints, request.shape
-    asks = f"which {request.kind} {request.name}".rstrip() + " asks for"
+    requester = f"{request.kind} {request.name}".rstrip()
     named = [host for host in hosts if matches(constraints, host)]
     known = [
         host for host in named if host.capacity != NOTHING and constraints.disk_mib <= host.disk_mib
     ]
     if not known:
         if all(host.capacity != NOTHING for host in named):
-            raise _no_such_host(constraints, hosts, asks)
+            raise _no_such_host(constraints, hosts, f"which {requester} asks for")
         return
     if sum(_how_many(shape, host.capacity) for host in known) < request.count:
-        raise _too_small(request, [host.capacity for host in known], asks)
+        raise _too_small(request, [host.capacity for host in known], requester)
 
 
 def _how_many(shape: Shape, free: Resources) -> int:
@@ -118,11 +119,17 @@ def _how_many(shape: Shape, free: Resources) -> int:
 
 
 def _too_small(
-    request: AllocationRequest, hosts: Collection[Resources], asks: str
+    request: AllocationRequest, hosts: Collection[Resources], requester: str
 ) -> NoCapacityError | ResourceExhaustedError:
     demand, slot = request.demand, SLOTS[request.kind]
     if not any(getattr(host, slot) for host in hosts):
         return ResourceExhaustedError(f"limits.{slot}_max is 0 on each host that could take it")
+    shortage = partial(
+        NoCapacityError.of_shortage,
+        requester=requester,
+        needs_gpus=bool(demand.gpu),
+        is_spread=request.constraints.is_spread,
+    )
     equipped = [host for host in hosts if not demand.gpu or choose_first(demand.gpu, host.gpus)]
     if not equipped:
         there = "; ".join(dict.fromkeys(described(host.gpus) for host in hosts if host.gpus))
@@ -130,31 +137,42 @@ def _too_small(
             sizes = {gpu.model: gpu.memory_mib for host in hosts for gpu in host.gpus}
             there = ", ".join(f"{mib or 'no'} MiB of {model}" for model, mib in sizes.items())
             return NoCapacityError(
-                f"no host has {in_words(demand.gpu)}, {asks} ({there} can be shared)",
+                f"no host has {in_words(demand.gpu)}, which {requester} asks for"
+                f" ({there} can be shared)",
                 hint="ask for less or for whole GPUs; hostctl doctor --gpu says what is shared",
             )
-        wishes = " or ".join(each.partition("@")[0] for each in demand.gpu)
-        return NoCapacityError(
-            f"no host has gpu={wishes}, {asks} (there is {there or 'no GPU'})",
+        wishes = [each.partition("@")[0] for each in demand.gpu]
+        return shortage(
+            f"gpu={' or '.join(wishes)}",
+            resource="gpu",
+            requested=wishes,
+            available=there,
             hint="ask for GPUs that one host has; hostctl host list shows them, and an operator"
             " can let a name mean others: hostctl gpu map",
         )
-    which = "no host with such GPUs has" if demand.gpu else "no host has"
     if demand.cpu > (most := max(host.cpu for host in equipped)):
-        return NoCapacityError(
-            f"{which} cpu={demand.cpu:g}, {asks} (the largest has {most:g})",
+        return shortage(
+            f"cpu={demand.cpu:g}",
+            resource="cpu",
+            requested=demand.cpu,
+            available=most,
             hint="ask for less cpu",
         )
     most = max(host.memory_mib for host in equipped if demand.cpu <= host.cpu)
     if demand.memory_mib > most:
-        return NoCapacityError(
-            f"{which} memory={demand.memory_mib} MiB, {asks} (the largest has {most})",
+        return shortage(
+            f"memory={demand.memory_mib} MiB",
+            resource="memory",
+            requested=demand.memory_mib,
+            available=most,
             hint="ask for less memory",
         )
-    apart = ", each on its own" if request.constraints.is_spread else ""
     most = sum(_how_many(request.shape, host) for host in hosts)
-    return NoCapacityError(
-        f"the hosts have no room for {request.count} such containers at once{apart}, {asks}",
+    return shortage(
+        f"{request.count} such containers",
+        resource="nodes",
+        requested=request.count,
+        available=most,
         hint=f"ask for fewer or smaller ones: {most} of these fit",
     )
 

@@ -379,7 +379,7 @@ class Client:
     def _unreachable(self, error: Exception) -> ConnectionError:
         reason = getattr(error, "strerror", None) or str(error) or type(error).__name__
         hint = "is the daemon running? HOSTD_URL and HOSTD_SOCKET say where to look"
-        if "certificate verify failed" in reason:
+        if hasattr(error, "verify_code"):  # SSLCertVerificationError, without importing ssl.
             hint = "HOSTD_CA says whom to trust: hostctl host access on a host prints it"
         if isinstance(error, PermissionError) and not self._addresses:
             reason, hint = _outside_group(reason)

@@ -21,6 +21,7 @@ AWAY_S = 120.0
 
 def has_no_jobs(error: Error) -> bool:
     """Whether it is the answer of hostd 0.1.0, or of a cluster with such a host, about jobs."""
+    # Release 0.1.0 has no code for an unknown route, and its sentences cannot change any more.
     unknown = (f"no route GET {JOBS}", f"no route POST {JOBS}", f"{JOBS} does not take")
     return isinstance(error, VersionMismatchError) or error.text.startswith(unknown)
 

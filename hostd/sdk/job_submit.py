@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from typing import TYPE_CHECKING, Any
 
 from hostd.errors import Error, InvalidError, NoCapacityError, NotFoundError
@@ -63,8 +62,12 @@ def submit(
 
     try:
         return {"id": spawn(client, job, attached, observer), "notes": []}
-    except NoCapacityError as error:
-        raise _as_typed(error, job) from None
+    except NoCapacityError as error:  # It names the keywords of a function.
+        raise error.respelled(
+            cpu=lambda cores: f"--cpu {cores:g}",
+            memory=lambda _: f"--memory {job.options['memory']}",
+            gpu=lambda _: f"--gpus {job.options['gpus'] or 1}",
+        ) from None
 
 
 def _post(
@@ -75,7 +78,7 @@ def _post(
         return dict(ask(client, "POST", JOBS + query, request, timeout_s=timeout_s))
     except Error as error:
         if not has_no_jobs(error):
-            raise _as_typed(error, job) from None
+            raise _with_place(error, job) from None
     from hostd.sdk.job_as_call import refuse_newer_options
 
     refuse_newer_options(job)
@@ -109,23 +112,16 @@ def _request(job: JobDraft, attached: dict[str, object]) -> dict[str, Any]:
     }
     for key in ("array", "dependency", "signal"):
         if given[key] == "":  # An unset variable of a shell, as a rule.
-            raise _as_typed(InvalidError(f"--{key} is empty"), job)
+            raise _with_place(InvalidError(f"--{key} is empty", option=key), job)
     return {**attached, **{key: value for key, value in given.items() if value is not None}}
 
 
-def _as_typed(error: Error, job: JobDraft) -> Error:
-    """A refusal of the cluster, with the job's options and the script's line that has them."""
-    options = job.options
-    typed = {
-        "cpu": f"--cpu {options['cpu'] or 1:g}",
-        "memory": f"--memory {options['memory']}",
-        "gpu": f"--gpus {options['gpus'] or 1}",
-    }
-    keyword = r"(?<=has )(cpu|gpu|memory)=[\w.:-]+(?: MiB)?"
-    text = re.sub(keyword, lambda found: typed[found[1]], error.text)
-    if (option := re.match(r"--(\w+)", text)) and option[1] in job.places:
-        text = f"{job.places[option[1]]}: {text}"
-    return type(error)(text, hint=error.hint, **error.fields)
+def _with_place(error: Error, job: JobDraft) -> Error:
+    """Prefix a refusal with the line of the script that has the refused option, if one has."""
+    place = job.places.get(error.fields.get("option", "").replace("-", "_"))
+    if place is None:
+        return error
+    return type(error)(f"{place}: {error.text}", hint=error.hint, **error.fields)
 
 
 def _attached(client: Client, job: JobDraft) -> dict[str, Any]:

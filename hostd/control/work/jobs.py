@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import re
 from collections.abc import Callable
 
 from msgspec.structs import replace
@@ -23,7 +22,7 @@ from hostd.errors import (
 from hostd.ids import CallId, ImageId, new_id
 from hostd.jobs.job import ENDED, Job
 from hostd.jobs.open_jobs import OpenJobs
-from hostd.jobs.options import Condition, parse_array, parse_dependency, parse_signal
+from hostd.jobs.options import Condition, memory_text, parse_array, parse_dependency, parse_signal
 from hostd.jobs.waiting import request_of
 from hostd.model.jobs import TIME_S, JobDetails, JobProgram, JobTerms, NewJob
 from hostd.model.slurm import SlurmJob
@@ -92,7 +91,11 @@ async def _checked(
     if sum(map(len, texts)) > PROGRAM_BYTES_MAX:
         raise InvalidError("the command and variables have more than 1 MB", hint="use a file")
     if wanted.nodes is None and (wanted.spread or wanted.ends_with != "all"):
-        raise InvalidError("--spread and --ends-with are for a gang", hint="add --nodes N")
+        raise InvalidError(
+            "--spread and --ends-with are for a gang",
+            hint="add --nodes N",
+            option="spread" if wanted.spread else "ends-with",
+        )
     if wanted.cloud == "only" and (wanted.nodes or 1) > 1:
         raise InvalidError("a gang runs on the lab's hosts", hint="leave out --cloud only")
     time_s, signal = _time_limit_s(services, wanted), parse_signal(wanted.signal)
@@ -101,6 +104,7 @@ async def _checked(
             f"--signal {wanted.signal} would come {signal.before_s:g} s before the time limit,"
             f" which is only {time_s:g} s",
             hint="name fewer seconds after the @, or a longer --time",
+            option="signal",
         )
     dependency = await _resolved(services, wanted)
     return AddJob(
@@ -163,6 +167,7 @@ def _time_limit_s(services: Services, wanted: NewJob) -> float:
             f"--time {wanted.time_text or f'{wanted.time_s:g}s'} is more than this cluster"
             f" allows, {ceiling_h:g}h",
             hint="the administrator sets limits.job_hours_max",
+            option="time",
         )
     return wanted.time_s
 
@@ -176,15 +181,22 @@ async def _resolved(services: Services, wanted: NewJob) -> str:
         try:
             row, index = await find_job(services, condition.target)
         except (NotFoundError, ConflictError) as error:
-            raise type(error)(f"--dependency: {error.text}", hint=error.hint) from None
+            raise type(error)(
+                f"--dependency: {error.text}", hint=error.hint, option="dependency"
+            ) from None
         if condition.kind == "aftercorr":
             theirs = parse_array(row.terms.array)
             if not (wanted.array and row.terms.array and index is None):
                 raise InvalidError(
-                    f"--dependency {condition} is between two whole arrays", hint="use afterok"
+                    f"--dependency {condition} is between two whole arrays",
+                    hint="use afterok",
+                    option="dependency",
                 )
             if lacking := [n for n in parse_array(wanted.array).indexes if not theirs.has(n)]:
-                raise InvalidError(f"--dependency {condition}: that array has no task {lacking[0]}")
+                raise InvalidError(
+                    f"--dependency {condition}: that array has no task {lacking[0]}",
+                    option="dependency",
+                )
         return condition._replace(job_id=row.id, position=index)
 
     dependency = parse_dependency(wanted.dependency)
@@ -215,18 +227,15 @@ def _check_count(services: Services, jobs: OpenJobs, owner: str) -> None:
 
 
 def _check_possible(services: Services, request: AllocationRequest) -> None:
-    """As the scheduler refuses it, with the options of ``hostctl submit`` for its keywords."""
+    """Raise the scheduler's refusal, if any, spelled with the options of ``hostctl submit``."""
     try:
         services.allocator.check_possible(request)
     except NoCapacityError as error:
-        text = re.sub(r"(?<=has )cpu=", "--cpu ", error.text)
-        text = re.sub(r"(?<=has )gpu=(?:ANY:)?", "--gpus ", text)
-        text = re.sub(r"(?<=has )memory=(\d+) MiB", lambda found: _memory(int(found[1])), text)
-        raise NoCapacityError(text, hint=error.hint) from None
-
-
-def _memory(mib: int) -> str:
-    return f"--memory {mib // 1024}G" if mib % 1024 == 0 else f"--memory {mib}M"
+        raise error.respelled(
+            cpu=lambda cores: f"--cpu {cores:g}",
+            gpu=lambda wishes: f"--gpus {' or '.join(e.removeprefix('ANY:') for e in wishes)}",
+            memory=lambda mib: f"--memory {memory_text(mib)}",
+        ) from None
 
 
 # --- changes --------------------------------------------------------------------------------------
@@ -238,14 +247,14 @@ def _by(who: str) -> str:
 
 async def cancel(services: Services, found: Found, who: str) -> None:
     """End a job or task; nothing when it has ended."""
-    row, reason = found.row, f"was cancelled{_by(who)}"
+    row, cause = found.row, f"cancelled{_by(who)}"
     if row.terms.function_id:
         with contextlib.suppress(NotFoundError):
-            await services.durable.cancel(CallId(row.id), reason.removeprefix("was "))
+            await services.durable.cancel(CallId(row.id), cause)
     else:
         async with services.jobs.changing(row) as (jobs, job, _):
             if not job.has_ended:
-                jobs.cancel(job, found.position, reason)
+                jobs.cancel(job, found.position, f"was {cause}")
     await wait_end(services, found, CANCEL_WAIT_S)
 
 
@@ -257,7 +266,7 @@ async def cancel_all(
     chosen = [job for job in jobs.jobs.values() if wanted.fits(job)]
     for job in {each.owner: each for each in chosen}.values():
         check(job)
-    reason = f"was cancelled{_by(who)}"
+    cause = f"cancelled{_by(who)}"
     ordered = sorted(chosen, key=lambda job: (job.count("running"), -job.number))
     for at in range(
         0, len(ordered), CANCELLED_AT_ONCE
@@ -266,11 +275,11 @@ async def cancel_all(
             raise ConflictError("the leader of the jobs has changed", hint="ask again")
         for job in ordered[at : at + CANCELLED_AT_ONCE]:
             if not job.has_ended and not job.terms.function_id:
-                jobs.cancel(job, None, reason)
+                jobs.cancel(job, None, f"was {cause}")
         await services.jobs.written()
     for job in chosen:
         if job.terms.function_id:
-            await services.durable.cancel(CallId(job.id), reason.removeprefix("was "))
+            await services.durable.cancel(CallId(job.id), cause)
     return [job.id for job in chosen]
 
 

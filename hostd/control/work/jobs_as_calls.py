@@ -90,10 +90,7 @@ def _sentence(job: JobInfo, now_us: int) -> str:
         took = f", after {span(round(job.run_s * 1e6))}" if job.run_s else ""
         return f"{job.reason or job.state}{took}"
     if job.state == "running":
-        where = (
-            job.reason[len("it runs") :] if job.reason.startswith("it runs") else f"; {job.reason}"
-        )
-        return f"runs for {span(round((job.run_s or 0) * 1e6))}{where}"
+        return f"runs for {span(round((job.run_s or 0) * 1e6))}; {job.reason}"
     place = f" ({ordinal(job.place)} in the queue)" if job.place else ""
     return f"is {job.state} for {span(now_us - job.submitted_at_us)}{place}: {job.reason}"
 
@@ -157,7 +154,7 @@ def _attempt(each: JobAttemptInfo) -> AttemptInfo:
         started_at_us=each.started_at_us,
         ended_at_us=each.ended_at_us,
         outcome=_OUTCOMES.get(each.outcome, each.outcome),  # type: ignore[arg-type]  # the others are alike
-        reason=each.reason.removeprefix("was lost: "),
+        reason=each.reason,
         waits_until_us=each.waits_until_us,
     )
 

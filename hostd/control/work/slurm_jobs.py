@@ -16,7 +16,7 @@ from hostd.control.work.job_views import Found
 from hostd.control.work.slurm_hosts import known_nodes, lab_accounts, send_signal, views
 from hostd.errors import ConflictError, InvalidError, NoCapacityError, NotFoundError
 from hostd.jobs.host_system import View
-from hostd.jobs.options import parse_array, parse_signal, signal_text
+from hostd.jobs.options import memory_text, parse_array, parse_signal, signal_text
 from hostd.model.jobs import TIME_S_MAX, JobDetails, NewJob
 from hostd.model.slurm import (
     DEFAULT_PARTITION,
@@ -82,9 +82,13 @@ async def submit(
     except NoCapacityError as error:
         if user is None:
             raise
-        text = re.sub(r"--cpu ([0-9]+)", r"\1 cores (--cpus-per-task for each task)", error.text)
-        text = text.replace("--memory ", "--mem=").replace("such containers", "such --nodes")
-        raise NoCapacityError(f"{REFUSED}: {UNAVAILABLE}: {text}", hint=error.hint) from None
+        refusal = error.respelled(
+            cpu=lambda cores: f"{cores:g} cores (--cpus-per-task for each task)",
+            memory=lambda mib: f"--mem={memory_text(mib)}",
+            nodes=lambda count: f"{count} such --nodes",
+        )
+        text = f"{REFUSED}: {UNAVAILABLE}: {refusal.text}"
+        raise NoCapacityError(text, hint=error.hint, **error.fields) from None
     return replace(job, notes=[*notes, *job.notes])
 
 
