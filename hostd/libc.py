@@ -1,8 +1,8 @@
-"""Linux system calls that a Python built against old headers lacks, made through the C library.
+"""The one handle of the C library, and the system calls that a Python may lack.
 
 conda-forge's Python, which the bundle has and many labs use, is built for glibc 2.17. The machine
 that runs it has the calls all the same. Every interpreter takes this way, so that there is one way
-to test. Standard library only: the shim imports it.
+to test. Standard library only: the shim and ``swap_mount`` import it.
 """
 
 from __future__ import annotations
@@ -27,37 +27,41 @@ _SPAWN_SETSIGDEF, _SPAWN_SETSIGMASK, _SPAWN_SETSID = 0x04, 0x08, 0x80
 _Opaque = ctypes.c_long * 128
 """Room for a posix_spawnattr_t, a posix_spawn_file_actions_t or a sigset_t: at most 336 bytes."""
 
-_libc = ctypes.CDLL(None, use_errno=True)
-_libc.syscall.restype = ctypes.c_long
-_libc.copy_file_range.restype = ctypes.c_ssize_t
-_libc.preadv2.restype = ctypes.c_ssize_t
+c = ctypes.CDLL(None, use_errno=True)
+"""The C library. Pass what its functions return through ``checked``."""
+c.syscall.restype = ctypes.c_long
+c.copy_file_range.restype = ctypes.c_ssize_t
+c.preadv2.restype = ctypes.c_ssize_t
 
 
-def _checked(result: int) -> int:
+def checked(result: int, what: str | None = None) -> int:
+    """Return the result of a C function, or raise errno as an OSError that names ``what``."""
     if result < 0:
         number = ctypes.get_errno()
-        raise OSError(number, os.strerror(number))
+        raise OSError(number, os.strerror(number), what)
     return result
 
 
-def _syscall(*numbers: int) -> int:
-    return _checked(_libc.syscall(*map(ctypes.c_long, numbers)))
+def syscall(number: int, *arguments: object, what: str | None = None) -> int:
+    """Make a system call by its number, with each integer as a whole register. Raises OSError."""
+    words = [ctypes.c_long(each) if isinstance(each, int) else each for each in arguments]
+    return checked(c.syscall(ctypes.c_long(number), *words), what)
 
 
 def pidfd_open(pid: int) -> int:
     """A descriptor of a process, closed on exec: pidfd_open(2)."""
-    return _syscall(_PIDFD_OPEN, pid, 0)
+    return syscall(_PIDFD_OPEN, pid, 0)
 
 
 def pidfd_send_signal(pidfd: int, number: int) -> None:
     """Send a signal to the process of a descriptor: pidfd_send_signal(2)."""
-    _syscall(_PIDFD_SEND_SIGNAL, pidfd, number, 0, 0)
+    syscall(_PIDFD_SEND_SIGNAL, pidfd, number, 0, 0)
 
 
 def memfd_create(name: str, *, can_seal: bool = False) -> int:
     """A descriptor of a new file in memory, closed on exec: memfd_create(2)."""
-    return _checked(
-        _libc.memfd_create(name.encode(), _MFD_CLOEXEC | (_MFD_ALLOW_SEALING if can_seal else 0))
+    return checked(
+        c.memfd_create(name.encode(), _MFD_CLOEXEC | (_MFD_ALLOW_SEALING if can_seal else 0))
     )
 
 
@@ -65,20 +69,19 @@ def copy_file_range(source: int, target: int, *, offset: int, count: int) -> int
     """Copy up to ``count`` bytes to the same offset of another file; returns how many."""
     read_at, write_at = (ctypes.byref(ctypes.c_int64(offset)) for _ in range(2))
     size = ctypes.c_size_t(count)
-    return _checked(_libc.copy_file_range(source, read_at, target, write_at, size, 0))
+    return checked(c.copy_file_range(source, read_at, target, write_at, size, 0))
 
 
 def allocate_ahead(fd: int, size: int) -> None:
     """Give a file the blocks for so many bytes, and leave its size: fallocate(2)."""
-    _checked(_libc.fallocate64(fd, _FALLOC_KEEP_SIZE, ctypes.c_int64(0), ctypes.c_int64(size)))
+    checked(c.fallocate64(fd, _FALLOC_KEEP_SIZE, ctypes.c_int64(0), ctypes.c_int64(size)))
 
 
 def drop_cached_names(mount_point: bytes) -> None:
     """Have a file system let go of the names that nobody uses: it is reconfigured as it is."""
-    path = ctypes.create_string_buffer(mount_point)
-    fd = _syscall(_FSPICK, _AT_FDCWD, ctypes.addressof(path), _FSPICK_CLOEXEC)
+    fd = syscall(_FSPICK, _AT_FDCWD, mount_point, _FSPICK_CLOEXEC)
     try:
-        _syscall(_FSCONFIG, fd, _FSCONFIG_RECONFIGURE, 0, 0, 0)
+        syscall(_FSCONFIG, fd, _FSCONFIG_RECONFIGURE, 0, 0, 0)
     finally:
         os.close(fd)
 
@@ -92,7 +95,7 @@ def read_cached(fd: int, buffer: bytearray | memoryview, offset: int) -> int:
     if not buffer:
         return 0
     iovec = (ctypes.c_size_t * 2)(ctypes.addressof(ctypes.c_char.from_buffer(buffer)), len(buffer))
-    return _checked(_libc.preadv2(fd, iovec, 1, ctypes.c_int64(offset), _RWF_NOWAIT))
+    return checked(c.preadv2(fd, iovec, 1, ctypes.c_int64(offset), _RWF_NOWAIT))
 
 
 def spawn_in_session(
@@ -123,24 +126,24 @@ def spawn_in_session(
             raise OSError(number, os.strerror(number), program)
 
     with ExitStack() as stack:
-        check(_libc.posix_spawn_file_actions_init(actions))
-        stack.callback(_libc.posix_spawn_file_actions_destroy, actions)
+        check(c.posix_spawn_file_actions_init(actions))
+        stack.callback(c.posix_spawn_file_actions_destroy, actions)
         for target, fd in enumerate(stdio):
             if fd == DEVNULL:
-                add_open = _libc.posix_spawn_file_actions_addopen
+                add_open = c.posix_spawn_file_actions_addopen
                 check(add_open(actions, target, b"/dev/null", os.O_RDWR, 0))
             else:
-                check(_libc.posix_spawn_file_actions_adddup2(actions, fd, target))
-        check(_libc.posix_spawnattr_init(attributes))
-        stack.callback(_libc.posix_spawnattr_destroy, attributes)
-        check(_libc.posix_spawnattr_setsigmask(attributes, signals))
+                check(c.posix_spawn_file_actions_adddup2(actions, fd, target))
+        check(c.posix_spawnattr_init(attributes))
+        stack.callback(c.posix_spawnattr_destroy, attributes)
+        check(c.posix_spawnattr_setsigmask(attributes, signals))
         for number in default_signals:
-            _checked(_libc.sigaddset(signals, number))
-        check(_libc.posix_spawnattr_setsigdefault(attributes, signals))
+            checked(c.sigaddset(signals, number))
+        check(c.posix_spawnattr_setsigdefault(attributes, signals))
         flags = ctypes.c_short(_SPAWN_SETSID | _SPAWN_SETSIGMASK | _SPAWN_SETSIGDEF)
-        check(_libc.posix_spawnattr_setflags(attributes, flags))
+        check(c.posix_spawnattr_setflags(attributes, flags))
         path = os.fsencode(program)
-        check(_libc.posix_spawnp(ctypes.byref(pid), path, actions, attributes, argv, envp))
+        check(c.posix_spawnp(ctypes.byref(pid), path, actions, attributes, argv, envp))
     return pid.value
 
 

@@ -24,6 +24,7 @@ from aiohttp.abc import AbstractResolver, ResolveResult
 from aiohttp.resolver import DefaultResolver
 from yarl import URL
 
+from hostd.backoff import backoff_s
 from hostd.build.content_coding import coding_of, decoded
 from hostd.build.site import CA_FILE, Site
 from hostd.errors import RegistryError
@@ -375,7 +376,7 @@ async def _rest(answer: aiohttp.ClientResponse, offset: int) -> AsyncIterator[by
 
 def _pause(attempt: int, retry_after: str | None) -> float:
     asked = float(retry_after) if retry_after and retry_after.isdigit() else 0.0
-    return min(PAUSE_MAX_S, max(asked, FIRST_PAUSE_S * 2**attempt if attempt else 0.0))
+    return min(PAUSE_MAX_S, max(asked, backoff_s(attempt, 2 * FIRST_PAUSE_S, PAUSE_MAX_S)))
 
 
 def _describe(error: BaseException) -> str:

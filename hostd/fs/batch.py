@@ -20,7 +20,7 @@ from typing import Final, Self
 
 from blake3 import blake3
 
-from hostd import libc as compat
+from hostd import libc
 from hostd.fs.cas import CAS, hash_fd
 from hostd.fs.durable import changed, storage_errors, sync_directory
 from hostd.fs.stamps import stamp_of
@@ -241,7 +241,7 @@ def copy_sparse(source: int, target: int, size: int) -> None:
 def _copy_range(source: int, target: int, start: int, end: int) -> None:
     while start < end:
         try:
-            done = compat.copy_file_range(source, target, offset=start, count=end - start)
+            done = libc.copy_file_range(source, target, offset=start, count=end - start)
         except OSError as error:
             if error.errno not in (errno.EXDEV, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOSYS):
                 raise

@@ -22,7 +22,7 @@ from typing import Final, Self
 
 from blake3 import blake3
 
-from hostd import libc as compat
+from hostd import libc
 from hostd.errors import Error
 from hostd.fs import behind_program
 from hostd.fs.behind_program import MESSAGE_BYTES_MAX, Group, Written, write_group
@@ -64,7 +64,7 @@ class WriteBehind:
         with ExitStack() as stack:
             self._disk = stack.enter_context(ThreadPoolExecutor(1, "hostd-sync"))
             stack.callback(self._remove_unfinished)
-            self._memory_fd = compat.memfd_create("hostd-blobs")
+            self._memory_fd = libc.memfd_create("hostd-blobs")
             stack.callback(os.close, self._memory_fd)
             os.ftruncate(self._memory_fd, SLOTS * SLOT_BYTES)
             self._memory = stack.enter_context(mmap.mmap(self._memory_fd, 0))

@@ -20,7 +20,7 @@ from typing import Final
 
 from blake3 import blake3
 
-from hostd import libc as compat
+from hostd import libc
 from hostd.errors import Error
 from hostd.fs.cas import CAS
 from hostd.fs.chunks import CHUNK_BYTES, ChunkStore
@@ -241,7 +241,7 @@ def _read_cached(descriptor: int, size: int, offset: int) -> memoryview:
     """What the page cache has of this range; short or empty when the disk is needed."""
     buffer = _reply[:size] if size <= REPLY_BYTES else memoryview(bytearray(size))
     try:
-        count = compat.read_cached(descriptor, buffer, offset)
+        count = libc.read_cached(descriptor, buffer, offset)
     except OSError as error:
         # EOPNOTSUPP: this file system cannot say; the thread will read.
         if error.errno not in (errno.EAGAIN, errno.EOPNOTSUPP):

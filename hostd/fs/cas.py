@@ -34,7 +34,7 @@ from typing import Final
 
 from blake3 import blake3
 
-from hostd import libc as compat
+from hostd import libc
 from hostd.errors import BlobCorruptError, BlobMissingError, StorageFullError
 from hostd.fs.durable import storage_errors, sync_directory, syncfs
 from hostd.fs.recent import Recent
@@ -243,7 +243,7 @@ class CAS:
         """
         fd = self._open(name)
         try:
-            return compat.read_cached(fd, bytearray(1), 0) == 1
+            return libc.read_cached(fd, bytearray(1), 0) == 1
         except OSError:
             return False
         finally:

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import ctypes
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+from hostd import libc
 from hostd.errors import ConflictError, StorageFullError, is_disk_full
-
-_libc = ctypes.CDLL(None, use_errno=True)
 
 
 @contextmanager
@@ -28,9 +26,7 @@ def storage_errors() -> Iterator[None]:
 
 def syncfs(fd: int) -> None:
     """Put everything on disk that was written to the file system of ``fd`` (syncfs(2))."""
-    if _libc.syncfs(fd) != 0:
-        number = ctypes.get_errno()
-        raise OSError(number, os.strerror(number))
+    libc.checked(libc.c.syncfs(fd))
 
 
 def sync_directory(path: str) -> None:

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import contextlib
-import ctypes
 import os
 import re
-import struct
 import threading
 from typing import Final
 
+from hostd import inotify
 from hostd.log import get_logger
 
 log = get_logger(__name__)
@@ -22,15 +20,12 @@ WATCHES_MAX: Final = 48
 DIRECTORIES_MAX: Final = 50_000
 NAMES_MAX: Final = 100_000
 
-# linux/inotify.h
-_MODIFY, _ATTRIB, _CLOSE_WRITE, _OPEN = 0x2, 0x4, 0x8, 0x20
-_COMES_OR_GOES: Final = 0x40 | 0x80 | 0x100 | 0x200
-_OVERFLOW, _IGNORED, _ONLYDIR, _ISDIR = 0x4000, 0x8000, 0x1000000, 0x40000000
-_MASK: Final = _MODIFY | _ATTRIB | _CLOSE_WRITE | _OPEN | _COMES_OR_GOES | _ONLYDIR
-_EVENT: Final = struct.Struct("iIII")
-_READ_BYTES: Final = 4096
+_COMES_OR_GOES: Final = inotify.MOVED_FROM | inotify.MOVED_TO | inotify.CREATE | inotify.DELETE
+_IS_USED: Final = inotify.MODIFY | inotify.ATTRIB | inotify.CLOSE_WRITE | inotify.OPEN
+_MASK: Final = _IS_USED | _COMES_OR_GOES | inotify.ONLYDIR
+_READS_MAX: Final = 6_250
+"""A container that makes events faster than they are read must not hold the reader for ever."""
 
-_libc = ctypes.CDLL(None, use_errno=True)
 _slots = threading.Semaphore(WATCHES_MAX)
 
 
@@ -51,8 +46,8 @@ def name_in(named: Named | None, path: bytes, *, is_whole: bool = True) -> None:
 class LayerWatch:
     """Of one layer; not for several threads at once."""
 
-    def __init__(self, descriptor: int) -> None:
-        self._descriptor = descriptor
+    def __init__(self, events: inotify.Inotify) -> None:
+        self._inotify = events
         self._paths: dict[int, bytes] = {}
         self._named: dict[bytes, bool] = {}
         self._is_lost = False
@@ -62,18 +57,22 @@ class LayerWatch:
         """None: there is none to be had."""
         if not is_supported() or not _slots.acquire(blocking=False):
             return None
-        if (descriptor := _libc.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC)) < 0:
+        try:
+            return cls(inotify.Inotify())
+        except OSError:
             _slots.release()
             return None
-        return cls(descriptor)
 
     def add(self, fd: int, path: bytes) -> None:
         """Watch an open directory, before it is read. The root's path is empty."""
-        if self._descriptor < 0:
+        if self._inotify.fd < 0:
             return
-        number = _libc.inotify_add_watch(self._descriptor, b"/proc/self/fd/%d" % fd, _MASK)
-        self._paths[number] = path
-        if number < 0 or len(self._paths) > DIRECTORIES_MAX:
+        try:
+            self._paths[self._inotify.add(fd, _MASK)] = path
+            is_full = len(self._paths) > DIRECTORIES_MAX
+        except OSError:
+            is_full = True
+        if is_full:
             log.info("a writable layer has too many directories to be watched")
             self.close()
 
@@ -85,7 +84,7 @@ class LayerWatch:
         """These names and those of the events so far; None: any name may have changed."""
         self._drain(b"")
         events, self._named = self._named, {}
-        is_lost, self._is_lost = self._is_lost or self._descriptor < 0, False
+        is_lost, self._is_lost = self._is_lost or self._inotify.fd < 0, False
         if named is None or is_lost:
             return None
         for path, is_whole in events.items():
@@ -94,31 +93,28 @@ class LayerWatch:
 
     def close(self) -> None:
         """Stop watching. May be repeated."""
-        if self._descriptor >= 0:
-            os.close(self._descriptor)
-            self._descriptor = -1
+        if self._inotify.fd >= 0:
+            self._inotify.close()
             _slots.release()
 
     def __del__(self) -> None:
         self.close()
 
     def _drain(self, opened: bytes) -> None:
-        with contextlib.suppress(BlockingIOError):
-            for _ in range(NAMES_MAX if self._descriptor >= 0 else 0):
-                data, at = os.read(self._descriptor, _READ_BYTES), 0
-                while at < len(data):
-                    number, mask, _, length = _EVENT.unpack_from(data, at)
-                    at += _EVENT.size + length
-                    self._note(number, mask, data[at - length : at].rstrip(b"\0"), opened)
-            self._is_lost = True
+        for _ in range(_READS_MAX if self._inotify.fd >= 0 else 0):
+            if not (events := self._inotify.read()):
+                return
+            for number, mask, name in events:
+                self._note(number, mask, name, opened)
+        self._is_lost = True
 
     def _note(self, number: int, mask: int, name: bytes, opened: bytes) -> None:
-        if mask & _IGNORED:
+        if mask & inotify.IGNORED:
             self._paths.pop(number, None)
-        elif mask & _OVERFLOW or len(self._named) > NAMES_MAX:
+        elif mask & inotify.OVERFLOW or len(self._named) > NAMES_MAX:
             self._is_lost = True
-        elif name and number in self._paths and mask != _OPEN | _ISDIR:
+        elif name and number in self._paths and mask != inotify.OPEN | inotify.ISDIR:
             path = self._paths[number] + b"/" + name
-            if mask != _OPEN or path != opened:
-                is_whole = not mask & _ISDIR or bool(mask & _COMES_OR_GOES)
+            if mask != inotify.OPEN or path != opened:
+                is_whole = not mask & inotify.ISDIR or bool(mask & _COMES_OR_GOES)
                 self._named[path] = is_whole or self._named.get(path, False)

@@ -8,7 +8,6 @@ hostd-fs take over (``handover.py``).
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import os
 import select
 import signal
@@ -17,7 +16,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from hostd import libc as compat
+from hostd import libc
 from hostd.log import get_logger
 
 log = get_logger(__name__)
@@ -25,8 +24,6 @@ log = get_logger(__name__)
 KILL_TIMEOUT_S: Final = 2.0
 _PIDFD_GETFD: Final = 438
 """The same number on every architecture."""
-
-_libc = ctypes.CDLL(None, use_errno=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,7 +43,7 @@ def find(pid_file: Path, run_dir: Path) -> Leftover | None:
     """The hostd-fs of this run directory, if it runs; one without a connection is killed."""
     try:
         pid = int(pid_file.read_text())
-        pidfd = compat.pidfd_open(pid)
+        pidfd = libc.pidfd_open(pid)
     except (OSError, ValueError):
         return None
     command = _command(pid)
@@ -54,9 +51,10 @@ def find(pid_file: Path, run_dir: Path) -> Leftover | None:
         os.close(pidfd)  # The number belongs to another program by now.
         return None
     there = int(command[command.index("--fuse") + 1])
-    fuse = _libc.syscall(_PIDFD_GETFD, pidfd, there, 0)
-    if fuse < 0:
-        log.warning("hostd-fs has no connection to give", why=os.strerror(ctypes.get_errno()))
+    try:
+        fuse = libc.syscall(_PIDFD_GETFD, pidfd, there, 0)
+    except OSError as error:
+        log.warning("hostd-fs has no connection to give", why=error.strerror)
         kill(pidfd)
         os.close(pidfd)
         return None
@@ -66,7 +64,7 @@ def find(pid_file: Path, run_dir: Path) -> Leftover | None:
 def kill(pidfd: int) -> None:
     """Kill a process that may not be our child, and wait until it has ended."""
     with contextlib.suppress(ProcessLookupError):
-        compat.pidfd_send_signal(pidfd, signal.SIGKILL)
+        libc.pidfd_send_signal(pidfd, signal.SIGKILL)
     poll = select.poll()  # select(2) takes no descriptor above 1,023.
     poll.register(pidfd, select.POLLIN)
     poll.poll(KILL_TIMEOUT_S * 1000)

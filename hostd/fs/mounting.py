@@ -22,6 +22,8 @@ from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from hostd import libc
+
 MS_RDONLY = 1
 MS_NOSUID = 2
 MS_NODEV = 4
@@ -63,8 +65,6 @@ _LO_FLAGS_AUTOCLEAR = 4
 _LOOP_CONFIG = struct.Struct("<II 52x I 176x 64x")
 _LOOP_TRIES = 16
 
-_libc = ctypes.CDLL(None, use_errno=True)
-
 
 @dataclass(frozen=True, slots=True)
 class MountEntry:
@@ -105,18 +105,10 @@ def mount(source: str, target: Path, fstype: str, *, flags: int, options: str) -
             errno.E2BIG, f"mount options are {len(data)} bytes, at most 4095 fit", options
         )
     arguments = (os.fsencode(source), os.fsencode(target), fstype.encode(), flags, data)
-    if _libc.mount(arguments[0], arguments[1], arguments[2], ctypes.c_ulong(flags), data) != 0:
+    if libc.c.mount(arguments[0], arguments[1], arguments[2], ctypes.c_ulong(flags), data) != 0:
         code = ctypes.get_errno()
         text = f"mount of {fstype} {source} ({options}): {os.strerror(code)}"
         raise OSError(code, text, str(target))
-
-
-def _syscall(number: int, *arguments: int | bytes | None) -> int:
-    found = int(_libc.syscall(ctypes.c_long(number), *arguments))
-    if found < 0:
-        code = ctypes.get_errno()
-        raise OSError(code, os.strerror(code))
-    return found
 
 
 @contextlib.contextmanager
@@ -125,12 +117,12 @@ def detached_tmpfs() -> Iterator[int]:
 
     It goes with the descriptor, unless it was given to ``attach``.
     """
-    context = _syscall(_SYS_FSOPEN, b"tmpfs", _CLOEXEC)
+    context = libc.syscall(_SYS_FSOPEN, b"tmpfs", _CLOEXEC)
     try:
         for option in (b"size", b"nr_inodes"):
-            _syscall(_SYS_FSCONFIG, context, _FSCONFIG_SET_STRING, option, b"0", 0)
-        _syscall(_SYS_FSCONFIG, context, _FSCONFIG_CMD_CREATE, None, None, 0)
-        detached = _syscall(_SYS_FSMOUNT, context, _CLOEXEC, 0)
+            libc.syscall(_SYS_FSCONFIG, context, _FSCONFIG_SET_STRING, option, b"0", 0)
+        libc.syscall(_SYS_FSCONFIG, context, _FSCONFIG_CMD_CREATE, None, None, 0)
+        detached = libc.syscall(_SYS_FSMOUNT, context, _CLOEXEC, 0)
     finally:
         os.close(context)
     try:
@@ -142,7 +134,7 @@ def detached_tmpfs() -> Iterator[int]:
 def attach(detached: int, target: Path) -> None:
     """Mount what was mounted nowhere, read-only from now on."""
     where = os.fsencode(target)
-    _syscall(_SYS_MOVE_MOUNT, detached, b"", _AT_FDCWD, where, _MOVE_MOUNT_F_EMPTY_PATH)
+    libc.syscall(_SYS_MOVE_MOUNT, detached, b"", _AT_FDCWD, where, _MOVE_MOUNT_F_EMPTY_PATH)
     flags = MS_REMOUNT | MS_BIND | MS_RDONLY | MS_NOSUID | MS_NODEV
     mount("none", target, "none", flags=flags, options="")
 
@@ -153,7 +145,7 @@ def unmount(target: Path, *, lazy: bool = False) -> bool:
     ``lazy`` takes it out of the tree at once and lets it go when its last user has gone.
     """
     flags = UMOUNT_NOFOLLOW | (MNT_DETACH if lazy else 0)
-    if _libc.umount2(os.fsencode(target), flags) == 0:
+    if libc.c.umount2(os.fsencode(target), flags) == 0:
         return True
     code = ctypes.get_errno()
     if code in (errno.EINVAL, errno.ENOENT):
@@ -221,7 +213,7 @@ def sweep(directory: Path, *, spare: Collection[Path] = ()) -> int:
             abort_fuse(entry.device)
         elif entry.path.parent == directory and entry.fstype != "overlay":
             # The bind of a host directory may be its peer, and would pass our unmounts on to it.
-            _libc.mount(None, os.fsencode(entry.path), None, ctypes.c_ulong(_PRIVATE_TREE), None)
+            libc.c.mount(None, os.fsencode(entry.path), None, ctypes.c_ulong(_PRIVATE_TREE), None)
     removed = 0
     for _ in range(SWEEP_PASSES_MAX):
         entries = mounts_below(directory, spare=spare)
@@ -242,7 +234,7 @@ def make_tree_read_only(top: Path) -> None:
     """
     attributes = struct.pack("QQQQ", _READ_ONLY_NOSUID_NODEV, 0, 0, 0)
     path, size = os.fsencode(top), len(attributes)
-    _syscall(_SYS_MOUNT_SETATTR, _AT_FDCWD, path, _AT_RECURSIVE, attributes, size)
+    libc.syscall(_SYS_MOUNT_SETATTR, _AT_FDCWD, path, _AT_RECURSIVE, attributes, size)
 
 
 def abort_fuse(device: str) -> bool:

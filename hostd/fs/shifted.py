@@ -13,7 +13,6 @@ container afterwards.
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import os
 import struct
 import subprocess
@@ -21,6 +20,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
+from hostd import libc
 from hostd.fs import mounting
 
 FIRST_ID: Final = 0x7000_0000
@@ -40,9 +40,6 @@ _OPEN_TREE_CLONE: Final = 1
 _MOVE_MOUNT_F_EMPTY_PATH: Final = 4
 _MOUNT_ATTR_IDMAP: Final = 0x0010_0000
 _UNSHARE_TIMEOUT_S: Final = 10.0
-
-_libc = ctypes.CDLL(None, use_errno=True)
-_libc.syscall.restype = ctypes.c_long
 
 
 def exchanged(one: int, other: int) -> str:
@@ -113,24 +110,16 @@ class Shift:
             OSError: its file system cannot do it.
         """
         flags = _OPEN_TREE_CLONE | os.O_CLOEXEC
-        tree = _call(_OPEN_TREE, _AT_FDCWD, os.fsencode(source), flags, what=source)
+        tree = libc.syscall(_OPEN_TREE, _AT_FDCWD, os.fsencode(source), flags, what=str(source))
         try:
             attributes = struct.pack("QQQQ", _MOUNT_ATTR_IDMAP, 0, 0, self._fd)
             size = len(attributes)
-            _call(_MOUNT_SETATTR, tree, b"", _AT_EMPTY_PATH, attributes, size, what=source)
+            libc.syscall(
+                _MOUNT_SETATTR, tree, b"", _AT_EMPTY_PATH, attributes, size, what=str(source)
+            )
             flags = _MOVE_MOUNT_F_EMPTY_PATH
-            _call(_MOVE_MOUNT, tree, b"", _AT_FDCWD, os.fsencode(target), flags, what=target)
+            libc.syscall(
+                _MOVE_MOUNT, tree, b"", _AT_FDCWD, os.fsencode(target), flags, what=str(target)
+            )
         finally:
             os.close(tree)
-
-
-def _call(number: int, *arguments: int | bytes, what: Path) -> int:
-    result: int = _libc.syscall(ctypes.c_long(number), *map(_argument, arguments))
-    if result < 0:
-        code = ctypes.get_errno()
-        raise OSError(code, os.strerror(code), str(what))
-    return result
-
-
-def _argument(value: int | bytes) -> ctypes.c_long | ctypes.c_char_p:
-    return ctypes.c_long(value) if isinstance(value, int) else ctypes.c_char_p(value)

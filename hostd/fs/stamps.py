@@ -26,6 +26,8 @@ from typing import Final
 
 from blake3 import blake3
 
+from hostd import libc
+
 _RECORD: Final = Struct("<32s32s")
 STAMP: Final = Struct("<QQqq")
 _REWRITE_FACTOR: Final = 4
@@ -37,7 +39,6 @@ _STATX_MNT_ID_UNIQUE: Final = 0x4000
 _STATX_BYTES: Final = 256
 _STATX_MNT_ID_AT: Final = 0x90
 _AT_FDCWD: Final = -100
-_libc = ctypes.CDLL(None, use_errno=True)
 
 
 def era_of(directory: Path) -> bytes:
@@ -47,7 +48,7 @@ def era_of(directory: Path) -> bytes:
     """
     status = ctypes.create_string_buffer(_STATX_BYTES)
     path = os.fsencode(directory)
-    if _libc.statx(_AT_FDCWD, path, 0, _STATX_MNT_ID_UNIQUE, status) == 0:
+    if libc.c.statx(_AT_FDCWD, path, 0, _STATX_MNT_ID_UNIQUE, status) == 0:
         answered = int.from_bytes(status.raw[:4], sys.byteorder)
         if answered & _STATX_MNT_ID_UNIQUE:
             boot = Path("/proc/sys/kernel/random/boot_id").read_bytes()

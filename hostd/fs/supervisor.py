@@ -40,7 +40,8 @@ import msgspec
 from blake3 import blake3
 
 import hostd
-from hostd import libc as compat
+from hostd import libc
+from hostd.backoff import backoff_s
 from hostd.errors import BlobMissingError, ContainerStartError, Error
 from hostd.fs import control, leftover
 from hostd.fs.fusemount import FuseMount
@@ -70,8 +71,8 @@ STOP_TIMEOUT_S = 2.0
 DEATH_KNOWN_S = 1.0
 """By then the loop has heard of a death, even when it is busy."""
 
-BACKOFF_S = (0.0, 0.1, 0.5, 2.0, 5.0)
-"""Waits before restarts in a row; the first is at once. The last repeats."""
+RESTART_FIRST_S, RESTART_MAX_S = 0.1, 5.0
+"""The first restart is at once; these bound the pauses before further restarts in a row."""
 
 HEALTHY_AFTER_S = 30.0
 """A hostd-fs that lived this long begins a new row."""
@@ -220,7 +221,7 @@ class Supervisor:
                 log.warning("hostd-fs is gone", pid=server.pid, lived_s=round(lived_s, 1))
                 # A request that kills its server is sent to the next one, too.
                 await self._bury(server, keep_mount=attempt < TAKEOVERS_MAX)
-            await asyncio.sleep(BACKOFF_S[min(attempt, len(BACKOFF_S) - 1)])
+            await asyncio.sleep(backoff_s(attempt, RESTART_FIRST_S, RESTART_MAX_S, factor=5))
             attempt += 1
             self._restarts += 1
             try:
@@ -248,7 +249,7 @@ class Supervisor:
             await self._in_thread(self._mount.open)
         # Inline, a millisecond: a thread could start it just when this task is cancelled.
         child = self._popen()
-        server = self._supervise(child.pid, compat.pidfd_open(child.pid), child)
+        server = self._supervise(child.pid, libc.pidfd_open(child.pid), child)
         try:
             async with asyncio.timeout(READY_TIMEOUT_S):
                 await self._prepare(server)
@@ -357,7 +358,7 @@ class Supervisor:
         """
         self._ready.clear()
         if not server.ended.is_set():
-            compat.pidfd_send_signal(server.pidfd, signal.SIGKILL)
+            libc.pidfd_send_signal(server.pidfd, signal.SIGKILL)
             await server.ended.wait()
         if server.writer is not None:
             server.writer.close()

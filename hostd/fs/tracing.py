@@ -20,7 +20,7 @@ from dataclasses import dataclass, field
 from itertools import count
 from typing import Final, Protocol, TypeVar
 
-from hostd import libc as compat
+from hostd import libc
 from hostd.errors import Error
 from hostd.fs.chunks import BIG_BLOB_MIN
 from hostd.fs.fetch import Fetcher
@@ -234,7 +234,7 @@ class Tracer:
         except FileNotFoundError:
             return False
         try:
-            return compat.read_cached(fd, bytearray(1), 0) == 0
+            return libc.read_cached(fd, bytearray(1), 0) == 0
         except OSError:
             return True
         finally:

@@ -16,6 +16,8 @@ import math
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from hostd.backoff import backoff_s
+
 START_US_DEFAULT = 300_000
 """What a start takes as long as none was measured (0.25 s above the imports)."""
 START_US_MIN = 50_000
@@ -106,9 +108,7 @@ def containers_to_stop(
 
 def backoff_us(failures: int) -> int:
     """How long to wait before the next start, after so many failures in a row."""
-    if failures <= 0:
-        return 0
-    return int(min(BACKOFF_FIRST_US * 2.0 ** (min(failures, 32) - 1), BACKOFF_MAX_US))
+    return round(backoff_s(failures, BACKOFF_FIRST_US / 1e6, BACKOFF_MAX_US / 1e6) * 1e6)
 
 
 def check(load: Load, limits: Limits) -> None:

@@ -24,6 +24,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import TYPE_CHECKING
 
+from hostd.backoff import backoff_s
 from hostd.ids import AppId, CallId, FunctionId
 from hostd.model import Retries
 
@@ -175,9 +176,8 @@ def may_retry(retries: Retries, kinds: frozenset[str]) -> bool:
 def retry_delay_s(retries: Retries, failures: int) -> float:
     """How long to wait after the n-th failure: initial x coefficient^(n-1), at most the maximum."""
     assert failures >= 1, failures
-    # The exponent is bounded by max_retries (100) and the coefficient by 10: no overflow.
-    delay_s = retries.initial_delay_s * retries.backoff_coefficient ** (failures - 1)
-    return min(delay_s, retries.max_delay_s)
+    first_s, factor = retries.initial_delay_s, retries.backoff_coefficient
+    return backoff_s(failures, first_s, retries.max_delay_s, factor=factor)
 
 
 class Call:

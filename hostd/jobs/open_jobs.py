@@ -6,6 +6,7 @@ No I/O and no waiting: each method changes the jobs and the scheduler's queue, a
 
 from __future__ import annotations
 
+import math
 from collections import Counter, deque
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -13,6 +14,7 @@ from typing import NamedTuple
 
 from msgspec.structs import astuple, replace
 
+from hostd.backoff import backoff_s
 from hostd.clock import Clock, scaled
 from hostd.ids import ContainerId, HostId, new_id
 from hostd.jobs.decisions import Decisions
@@ -147,7 +149,7 @@ class OpenJobs:
         task = job.task(row.position)
         is_worth_a_pause = task.losses or (end.outcome != "preempted" and not job.terms.array)
         if task.state == "queued" and end.stop is None and is_worth_a_pause:
-            pause_us = round(PAUSE_S * 2 ** max(task.losses - 1, 0) * 1e6)
+            pause_us = round(backoff_s(max(task.losses, 1), PAUSE_S, math.inf) * 1e6)
             self._paused[job] = self._clock.wall_us() + pause_us
         self.changed(job)
 

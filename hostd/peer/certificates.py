@@ -18,7 +18,7 @@ from subprocess import PIPE
 
 import msgspec
 
-from hostd import libc as compat
+from hostd import libc
 from hostd.clock import Clock
 from hostd.config import WebConfig
 from hostd.errors import ConnectionError, Error
@@ -161,7 +161,7 @@ async def _run_order(**arguments: str) -> str:
 def _context_of(pem: str) -> ssl.SSLContext:
     """``ssl`` reads keys from files only; this one never touches a disk."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    with open(compat.memfd_create("certificate"), "w") as file:
+    with open(libc.memfd_create("certificate"), "w") as file:
         file.write(pem)
         file.flush()
         context.load_cert_chain(f"/proc/self/fd/{file.fileno()}")

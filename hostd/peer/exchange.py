@@ -30,7 +30,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 import msgspec
 
-from hostd import libc as compat
+from hostd import libc
 from hostd.errors import BlobMissingError, ConnectionError, Error, NotFoundError
 from hostd.fs.chunks import BIG_BLOB_MIN, CHUNK_BYTES
 from hostd.fs.sources import BATCH_BLOBS_MAX, Bytes, Sink
@@ -555,7 +555,7 @@ def _read_cached(file: int, length: int, offset: int) -> bytes:
     """What the page cache has of it, without waiting for a disk; empty when that is nothing."""
     buffer = bytearray(length)
     try:
-        size = compat.read_cached(file, buffer, offset)
+        size = libc.read_cached(file, buffer, offset)
     except OSError:  # EAGAIN: not cached. EOPNOTSUPP: not on this file system.
         return b""
     return bytes(memoryview(buffer)[:size])

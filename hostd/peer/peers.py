@@ -28,6 +28,7 @@ from typing import TypeVar
 import msgspec
 
 from hostd import __version__
+from hostd.backoff import backoff_s
 from hostd.errors import (
     AlreadyExistsError,
     AuthError,
@@ -433,12 +434,11 @@ class Peers:
     # --- dialling -------------------------------------------------------------------------------
 
     async def _keep(self, host_id: HostId) -> None:
-        pause_s, longest_s = GUEST_BACK_OFF_S if is_guest(host_id) else BACK_OFF_S
-        told = ""
+        first_s, longest_s = GUEST_BACK_OFF_S if is_guest(host_id) else BACK_OFF_S
+        failures, told = 0, ""
         for turn in itertools.count():
             if host_id in self._connections:
-                pause_s = BACK_OFF_S[0]
-                told = ""
+                failures, told = 0, ""
                 self._changed.clear()
                 await self._changed.wait()
                 continue
@@ -451,8 +451,9 @@ class Peers:
                 if why != told and host_id not in self._connections:
                     log.info("host cannot be reached", host=host_id, why=why)
                     told = why
+                failures += 1
+                pause_s = backoff_s(failures, first_s, longest_s)
                 await asyncio.sleep(pause_s * self._random.uniform(0.5, 1))
-                pause_s = min(pause_s * 2, longest_s)
 
     async def find_at(self, address: str) -> HostId:
         """Connect to whichever host of the lab listens at an address.

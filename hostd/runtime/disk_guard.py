@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from hostd import libc as compat
+from hostd import libc
 from hostd.errors import StorageFullError
 from hostd.fs.rootfs import TRASH
 from hostd.fs.shedding import BLOCK_BYTES, shed
@@ -97,7 +97,7 @@ class DiskGuard:
         with contextlib.suppress(OSError), (self._data_dir / "state.db-wal").open("r+b") as file:
             size = min(AHEAD_BYTES_MAX, self._reserve_bytes)
             if os.fstat(file.fileno()).st_blocks * disk_use.BLOCK_BYTES < size:
-                compat.allocate_ahead(file.fileno(), size)
+                libc.allocate_ahead(file.fileno(), size)
 
     def _lacking(self) -> tuple[int, bool]:
         """What the reserve lacks in bytes, and whether inodes run out."""
@@ -180,7 +180,7 @@ def _let_go(roots: Path, uppers: Sequence[Path]) -> None:
     """An overlay keeps the inodes of files that it has seen, also when they are dropped."""
     for upper in uppers:
         with contextlib.suppress(OSError):  # It is not mounted any more.
-            compat.drop_cached_names(os.fsencode(roots / upper.parent.name))
+            libc.drop_cached_names(os.fsencode(roots / upper.parent.name))
 
 
 def _leaves(allocation: Allocation) -> bool:

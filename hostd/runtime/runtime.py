@@ -25,7 +25,7 @@ from pathlib import Path
 
 import msgspec
 
-from hostd import libc as compat
+from hostd import libc
 from hostd.clock import Clock
 from hostd.config import RuntimeConfig
 from hostd.errors import (
@@ -540,7 +540,7 @@ class Runtime:
 
     def _hold(self, container_id: str, pid: int, output: ContainerOutput) -> None:
         """By the pidfd the shim kills the container when no daemon comes back."""
-        pidfd = compat.pidfd_open(pid)
+        pidfd = libc.pidfd_open(pid)
         try:
             self.shim.hold(HELD_CONTAINERS + container_id, [pidfd, *output.read_fds], pid=pid)
         finally:
@@ -719,7 +719,7 @@ def _stdin(data: bytes | None) -> int:
     """A descriptor that yields these bytes; memory, so nothing has to be pumped."""
     if data is None:
         return Stdio().stdin
-    fd = compat.memfd_create("stdin")
+    fd = libc.memfd_create("stdin")
     with contextlib.ExitStack() as stack:
         stack.callback(os.close, fd)
         view = memoryview(data)

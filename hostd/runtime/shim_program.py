@@ -34,14 +34,12 @@ from collections.abc import Iterator
 from pathlib import Path
 
 sys.path.append(str(Path(__file__).parents[2]))  # The shim starts without site-packages.
-from hostd import libc as compat
+from hostd import libc
 
 MESSAGE_BYTES_MAX = 65_536
 DESCRIPTORS_MAX = 8
 PR_SET_CHILD_SUBREAPER = 36
 CLONE_NEWNS, MS_REC, MS_SLAVE, MNT_DETACH = 0x20000, 0x4000, 0x80000, 2
-
-_libc = ctypes.CDLL(None, use_errno=True)
 
 
 def receive(connection: socket.socket) -> tuple[bytes, list[int]]:
@@ -113,14 +111,14 @@ class Holdings:
         for _, fds in self.held.values():
             for fd in fds:
                 with contextlib.suppress(OSError):  # Most are something else.
-                    compat.pidfd_send_signal(fd, signal.SIGKILL)
+                    libc.pidfd_send_signal(fd, signal.SIGKILL)
 
 
 def _spawn(args: list[str], env: dict[str, str], stdio: list[int], hidden: str = "") -> int:
     ignored = (signal.SIGPIPE, signal.SIGXFSZ)
     try:
         with _without_mount(hidden) if hidden else contextlib.nullcontext():
-            return compat.spawn_in_session(
+            return libc.spawn_in_session(
                 args[0], args, env=env, stdio=stdio, default_signals=ignored
             )
     except OSError as error:
@@ -133,19 +131,19 @@ def _without_mount(path: str) -> Iterator[None]:
     with open("/proc/self/ns/mnt", "rb", 0) as home:
         try:
             if (
-                _libc.unshare(CLONE_NEWNS)
-                or _libc.mount(b"none", b"/", None, ctypes.c_ulong(MS_REC | MS_SLAVE), None)
-                or _libc.umount2(os.fsencode(path), MNT_DETACH)
+                libc.c.unshare(CLONE_NEWNS)
+                or libc.c.mount(b"none", b"/", None, ctypes.c_ulong(MS_REC | MS_SLAVE), None)
+                or libc.c.umount2(os.fsencode(path), MNT_DETACH)
             ):
                 raise OSError(ctypes.get_errno(), path)
             yield
         finally:
-            _libc.setns(home.fileno(), CLONE_NEWNS)
+            libc.c.setns(home.fileno(), CLONE_NEWNS)
 
 
 def main(wait_s: float) -> None:
     """Serve one daemon after the other."""
-    _libc.prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
+    libc.c.prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
     signals, wake = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)

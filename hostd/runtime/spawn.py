@@ -16,13 +16,13 @@ import struct
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
-from hostd import libc as compat
+from hostd import libc
 from hostd.runtime import small_files, syscalls
 
 GROUP_POLL_S = 0.002
 """Between looks at a killed group; its members end within some milliseconds."""
 
-DEVNULL = compat.DEVNULL
+DEVNULL = libc.DEVNULL
 """Stands for /dev/null as a standard descriptor."""
 
 PIDFD_INFO = struct.Struct("Q52xi")
@@ -53,7 +53,7 @@ def spawn(
     Raises:
         OSError: it cannot be executed.
     """
-    pid = compat.spawn_in_session(
+    pid = libc.spawn_in_session(
         executable or args[0],
         args,
         env=env,
@@ -71,7 +71,7 @@ class Process:
 
     def __init__(self, pid: int) -> None:
         self.pid = pid
-        self._pidfd = compat.pidfd_open(pid)
+        self._pidfd = libc.pidfd_open(pid)
         self._exited: asyncio.Future[int] | None = None
         self.peak_rss_bytes = 0
 
@@ -119,7 +119,7 @@ class Process:
     def exists(self) -> bool:
         """Whether its pid still means this process, be it a zombie."""
         try:
-            compat.pidfd_send_signal(self._pidfd, 0)
+            libc.pidfd_send_signal(self._pidfd, 0)
         except OSError:
             return False
         return True
@@ -128,7 +128,7 @@ class Process:
         """Send a signal; nothing happens when it has ended. Never hits another process."""
         if self._pidfd >= 0:
             with contextlib.suppress(ProcessLookupError):
-                compat.pidfd_send_signal(self._pidfd, number)
+                libc.pidfd_send_signal(self._pidfd, number)
 
 
 def _status_of_stranger(pid: int, pidfd: int) -> int:

@@ -13,6 +13,8 @@ import platform
 import struct
 from collections.abc import Sequence
 
+from hostd import libc
+
 MS_RDONLY = 1
 MS_NOSUID = 2
 MS_NODEV = 4
@@ -40,20 +42,12 @@ _SETGROUPS = {"x86_64": 116, "aarch64": 159, "riscv64": 159, "ppc64le": 81, "s39
 _PR_SET_CHILD_SUBREAPER = 36
 _SOL_SOCKET, _SO_PEERGROUPS, _NGROUPS_MAX = 1, 59, 65_536
 
-_libc = ctypes.CDLL(None, use_errno=True)
-_libc.syscall.restype = ctypes.c_long
-
-
-def _check(result: int, what: str) -> int:
-    if result < 0:
-        number = ctypes.get_errno()
-        raise OSError(number, os.strerror(number), what)
-    return result
-
 
 def set_subreaper(*, is_on: bool) -> None:
     """Make this process the parent of its orphaned descendants, or no more (prctl(2))."""
-    _check(_libc.prctl(_PR_SET_CHILD_SUBREAPER, int(is_on), 0, 0, 0), "PR_SET_CHILD_SUBREAPER")
+    libc.checked(
+        libc.c.prctl(_PR_SET_CHILD_SUBREAPER, int(is_on), 0, 0, 0), "PR_SET_CHILD_SUBREAPER"
+    )
 
 
 def mount(
@@ -61,38 +55,38 @@ def mount(
 ) -> None:
     """mount(2)."""
     where = os.fsencode(target)
-    result = _libc.mount(
+    result = libc.c.mount(
         os.fsencode(source),
         where,
         kind.encode() or None,
         ctypes.c_ulong(flags),
         data.encode() or None,
     )
-    _check(result, os.fsdecode(where))
+    libc.checked(result, os.fsdecode(where))
 
 
 def unmount(target: str | os.PathLike[str]) -> None:
     """umount2(2), lazily: what is still open there goes on."""
     where = os.fsencode(target)
-    _check(_libc.umount2(where, MNT_DETACH | UMOUNT_NOFOLLOW), os.fsdecode(where))
+    libc.checked(libc.c.umount2(where, MNT_DETACH | UMOUNT_NOFOLLOW), os.fsdecode(where))
 
 
 def unshare(flags: int) -> None:
     """unshare(2), for the calling thread."""
-    _check(_libc.unshare(flags), "unshare")
+    libc.checked(libc.c.unshare(flags), "unshare")
 
 
 def setns(fd: int, kind: int) -> None:
     """setns(2), for the calling thread."""
-    _check(_libc.setns(fd, kind), "setns")
+    libc.checked(libc.c.setns(fd, kind), "setns")
 
 
 def peer_groups(fd: int) -> tuple[int, ...]:
     """The supplementary groups of who connected a unix socket; Python's call takes 256 at most."""
     groups = (ctypes.c_uint32 * _NGROUPS_MAX)()
     size = ctypes.c_uint32(ctypes.sizeof(groups))
-    found = _libc.getsockopt(fd, _SOL_SOCKET, _SO_PEERGROUPS, groups, ctypes.byref(size))
-    _check(found, "SO_PEERGROUPS")
+    found = libc.c.getsockopt(fd, _SOL_SOCKET, _SO_PEERGROUPS, groups, ctypes.byref(size))
+    libc.checked(found, "SO_PEERGROUPS")
     return tuple(groups[: size.value // ctypes.sizeof(ctypes.c_uint32)])
 
 
@@ -102,9 +96,8 @@ def set_thread_file_ids(uid: int, gid: int, groups: Sequence[int]) -> None:
     The C library's ``setgroups`` would change every thread, so the system call is made directly.
     """
     listed = (ctypes.c_uint32 * len(groups))(*groups)
-    number = ctypes.c_long(_SETGROUPS[platform.machine()])
-    _check(_libc.syscall(number, ctypes.c_long(len(groups)), listed), "setgroups")
-    for change, wanted in ((_libc.setfsgid, gid), (_libc.setfsuid, uid)):
+    libc.syscall(_SETGROUPS[platform.machine()], len(groups), listed, what="setgroups")
+    for change, wanted in ((libc.c.setfsgid, gid), (libc.c.setfsuid, uid)):
         change(ctypes.c_uint32(wanted))
         if change(-1) & 0xFFFF_FFFF != wanted:  # These calls report no errors.
             raise OSError(errno.EPERM, os.strerror(errno.EPERM), change.__name__)
@@ -122,15 +115,7 @@ def open_beneath(root_fd: int, path: str, flags: int) -> int:
 
 def _openat2(root_fd: int, path: str, flags: int, mode: int, resolve: int) -> int:
     how = struct.pack("QQQ", flags | os.O_CLOEXEC, mode, resolve)
-    buffer = ctypes.create_string_buffer(how, len(how))
     where = os.fsencode(path)
     if b"\0" in where:  # The kernel would take what is before it for the whole path.
         raise OSError(errno.EINVAL, os.strerror(errno.EINVAL), path)
-    result = _libc.syscall(
-        ctypes.c_long(_OPENAT2),
-        ctypes.c_long(root_fd),
-        ctypes.c_char_p(where),
-        buffer,
-        ctypes.c_size_t(len(how)),
-    )
-    return _check(result, path)
+    return libc.syscall(_OPENAT2, root_fd, where, how, len(how), what=path)

@@ -12,7 +12,7 @@ import struct
 
 import msgspec
 
-from hostd import libc as compat
+from hostd import libc
 from hostd.sandbox.spool import BYTES_MAX
 
 _HEADER = struct.Struct("<QQ?i")
@@ -33,7 +33,7 @@ class Command(msgspec.Struct, frozen=True, kw_only=True):
 
 def memory_file(data: bytes, at: int = 0) -> int:
     """The descriptor of a file without a name that has these bytes."""
-    fd = compat.memfd_create("hostd-sandbox")
+    fd = libc.memfd_create("hostd-sandbox")
     os.pwrite(fd, data, at)
     return fd
 

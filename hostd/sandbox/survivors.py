@@ -15,7 +15,7 @@ from pathlib import Path
 
 import msgspec
 
-from hostd import libc as compat
+from hostd import libc
 from hostd.ids import HostId, ImageId
 from hostd.log import get_logger
 from hostd.model import ImageConfig, SandboxRequest
@@ -60,7 +60,7 @@ def keep(shim: Shim, kept: KeptSandbox) -> None:
     """Let the next daemon find a sandbox whose container runs."""
     fds = [memory_file(msgspec.msgpack.encode(kept, enc_hook=os.fspath))]
     try:
-        fds.append(compat.pidfd_open(kept.container.pid))
+        fds.append(libc.pidfd_open(kept.container.pid))
         shim.hold(kept.container.id, fds)
     except ProcessLookupError:
         pass  # It has just ended.

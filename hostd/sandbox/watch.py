@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import ctypes
 import os
-import struct
 from collections.abc import AsyncGenerator
 from typing import Literal
 
+from hostd import inotify
 from hostd.errors import FileError
 from hostd.model import FileEvent
 from hostd.runtime import syscalls
@@ -17,24 +16,17 @@ from hostd.sandbox.files import Files
 
 DIRECTORIES_MAX = 10_000
 """Watched below one directory; the kernel's own limit is per user."""
-EVENTS_BYTES = 64 * 1024
-_EVENT = struct.Struct("iIII")
 
 Kind = Literal["created", "modified", "removed", "moved", "attributes", "lost"]
-# linux/inotify.h
 _KINDS: tuple[tuple[int, Kind], ...] = (
-    (0x4000, "lost"),  # IN_Q_OVERFLOW
-    (0x100, "created"),
-    (0xA, "modified"),  # IN_MODIFY, IN_CLOSE_WRITE: gVisor closes files late
-    (0x200, "removed"),
-    (0xC0, "moved"),
-    (0x4, "attributes"),
+    (inotify.OVERFLOW, "lost"),
+    (inotify.CREATE, "created"),
+    (inotify.MODIFY | inotify.CLOSE_WRITE, "modified"),  # gVisor closes files late
+    (inotify.DELETE, "removed"),
+    (inotify.MOVED_FROM | inotify.MOVED_TO, "moved"),
+    (inotify.ATTRIB, "attributes"),
 )
-_IS_DIRECTORY = 0x4000_0000
-_IGNORED = 0x8000
 _MASK = sum(bits for bits, _ in _KINDS[1:])
-
-_libc = ctypes.CDLL(None, use_errno=True)
 
 
 class _Watcher:
@@ -45,13 +37,15 @@ class _Watcher:
         self._recursive = recursive
         self._paths: dict[int, str] = {}
         """Of the directories that are watched."""
-        self.fd = _libc.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC)
-        if self.fd < 0:
-            raise FileError(f"{path} cannot be watched: too many watches on this host", path=path)
+        try:
+            self.inotify = inotify.Inotify()
+        except OSError:
+            text = f"{path} cannot be watched: too many watches on this host"
+            raise FileError(text, path=path) from None
         try:
             self._add(path)
         except BaseException:
-            os.close(self.fd)
+            self.inotify.close()
             raise
 
     def _add(self, path: str) -> None:
@@ -59,11 +53,7 @@ class _Watcher:
         with self._files.entered(path) as root_fd:
             fd = syscalls.open_in_root(root_fd, path, os.O_PATH)
             try:
-                where = f"/proc/self/fd/{fd}".encode()
-                number = _libc.inotify_add_watch(self.fd, where, ctypes.c_uint32(_MASK))
-                if number < 0:
-                    code = ctypes.get_errno()
-                    raise OSError(code, os.strerror(code), path)
+                number = self.inotify.add(fd, _MASK)
             finally:
                 os.close(fd)
         self._paths[number] = path
@@ -74,17 +64,10 @@ class _Watcher:
 
     def take(self) -> list[FileEvent]:
         """What happened since the last time; follows new directories."""
-        try:
-            data = os.read(self.fd, EVENTS_BYTES)
-        except BlockingIOError:
-            return []
         found: list[FileEvent] = []
-        offset = 0
-        while offset < len(data):
-            number, mask, _, length = _EVENT.unpack_from(data, offset)
-            offset += _EVENT.size + length
-            name = os.fsdecode(data[offset - length : offset].rstrip(b"\0"))
-            if mask & _IGNORED:  # The directory is gone; this is the last that is heard of it.
+        for number, mask, raw_name in self.inotify.read():
+            name = os.fsdecode(raw_name)
+            if mask & inotify.IGNORED:  # The directory is gone, and this is its last event.
                 self._paths.pop(number, None)
             kind = next((kind for bits, kind in _KINDS if mask & bits), None)
             if kind is None:
@@ -93,7 +76,7 @@ class _Watcher:
             event = FileEvent(kind=kind, path=path or self._paths.get(number, ""))
             if event not in found[-1:]:  # One write of a large file is many events.
                 found.append(event)
-            if self._recursive and mask & _IS_DIRECTORY and kind in ("created", "moved"):
+            if self._recursive and mask & inotify.ISDIR and kind in ("created", "moved"):
                 self._follow(path)
         return found
 
@@ -116,9 +99,9 @@ async def changes(
     try:
         yield []
         while True:
-            await wait_readable([watcher.fd], None, timeout_s=None)
+            await wait_readable([watcher.inotify.fd], None, timeout_s=None)
             events = await asyncio.to_thread(watcher.take)
             if events:
                 yield events
     finally:
-        os.close(watcher.fd)
+        watcher.inotify.close()

@@ -11,6 +11,7 @@ import hashlib
 import time
 from typing import TYPE_CHECKING
 
+from hostd.backoff import backoff_s
 from hostd.errors import ConnectionError, DaemonStoppedError
 from hostd.ids import new_id
 from hostd.sdk.client import REQUEST_TIMEOUT_S, Client
@@ -62,7 +63,7 @@ def repeat(client: Client, act: Callable[[], T]) -> T:
         Error: what the host says; ConnectionError when none was ever there, or for too long.
     """
     lost = None  # Counted from then: a build or a wait may have taken long before it.
-    pause_s = PAUSE_S
+    failures = 0
     while True:
         try:
             return act()
@@ -73,8 +74,8 @@ def repeat(client: Client, act: Callable[[], T]) -> T:
                 again_s = CONTAINER_AGAIN_S
             if is_interrupted() or time.monotonic() >= lost + again_s:
                 raise
-            time.sleep(pause_s)
-            pause_s = min(PAUSE_S_MAX, 2 * pause_s)
+            failures += 1
+            time.sleep(backoff_s(failures, PAUSE_S, PAUSE_S_MAX))
 
 
 def request_id() -> str:

@@ -19,7 +19,6 @@ Concurrency: everything runs on the event loop; a message takes microseconds.
 from __future__ import annotations
 
 import asyncio
-import ctypes
 import fcntl
 import mmap
 import os
@@ -28,6 +27,7 @@ import struct
 from contextlib import suppress
 from pathlib import Path
 
+from hostd import libc
 from hostd.errors import InvalidError
 from hostd.log import get_logger
 from hostd.model import PAYLOAD_BYTES_MAX
@@ -246,13 +246,13 @@ def _process_of(peer: socket.socket) -> int:
 
 def _huge_files() -> int:
     """A descriptor of the root of a new tmpfs that is gone with it."""
-    context = _call(_FSOPEN, b"tmpfs", _FSOPEN_CLOEXEC)
+    context = libc.syscall(_FSOPEN, b"tmpfs", _FSOPEN_CLOEXEC)
     try:
         # No limit of its own: a hole that cannot be filled would kill whoever reads it.
         for key, value in ((b"huge", b"always"), (b"size", b"0"), (b"mode", b"0700")):
-            _call(_FSCONFIG, context, _SET_STRING, key, value, 0)
-        _call(_FSCONFIG, context, _CREATE, None, None, 0)
-        return _call(_FSMOUNT, context, _FSMOUNT_CLOEXEC, _ATTRIBUTES)
+            libc.syscall(_FSCONFIG, context, _SET_STRING, key, value, 0)
+        libc.syscall(_FSCONFIG, context, _CREATE, None, None, 0)
+        return libc.syscall(_FSMOUNT, context, _FSMOUNT_CLOEXEC, _ATTRIBUTES)
     finally:
         os.close(context)
 
@@ -267,14 +267,3 @@ def _new_file(directory: int, size: int) -> int:
         os.close(file)
         raise
     return file
-
-
-_libc = ctypes.CDLL(None, use_errno=True)
-
-
-def _call(number: int, *arguments: int | bytes | None) -> int:
-    result: int = _libc.syscall(number, *arguments)
-    if result < 0:
-        error = ctypes.get_errno()
-        raise OSError(error, os.strerror(error))
-    return result

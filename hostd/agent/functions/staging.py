@@ -26,7 +26,15 @@ from hostd.log import get_logger
 
 log = get_logger(__name__)
 
-MODULES = ("__init__.py", "dockerconfig.py", "errors.py", "exception.py", "ids.py", "memory.py")
+MODULES = (
+    "__init__.py",
+    "backoff.py",
+    "dockerconfig.py",
+    "errors.py",
+    "exception.py",
+    "ids.py",
+    "memory.py",
+)
 PACKAGES = ("sdk", "runner", "slurm")
 LIBRARIES = ("cloudpickle",)
 """For values that the standard pickler refuses, also in images that do not have it."""

@@ -13,6 +13,7 @@ import struct
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 
+from hostd import inotify, libc
 from hostd.fs import CAS, ImageStore, IndexReader, Node, RootFS, Tree, whiteout
 from hostd.fs.batch import Batch
 from hostd.fs.erofs_format import INLINE_MAX
@@ -27,12 +28,11 @@ GPU_CONTROL = "/dev/nvidiactl"
 WATCHED_MAX = 256
 """Files and directories that each start of a copy looks at: the largest that the template read."""
 
-_IN_OPEN = _FAN_OPEN = 0x20
+_FAN_OPEN = 0x20
 _FAN_MODIFY, _FAN_CLOSE_WRITE, _FAN_ONDIR = 0x2, 0x8, 0x4000_0000
 _FAN_CLOEXEC_NONBLOCK, _FAN_MARK_ADD_MOUNT = 0x3, 0x11
 _EVENT = struct.Struct("IBBHQii")
 """``struct fanotify_event_metadata``."""
-_libc = ctypes.CDLL(None, use_errno=True)
 
 Stamp = tuple[int, int] | frozenset[str] | None
 """Size and time of a file, the names in a directory, or nothing."""
@@ -99,15 +99,15 @@ class Watch:
         """Begin, before the container starts; ``close`` must follow."""
         self._root = Path(f"/proc/{pid}/root")
         self._targets = targets
-        self._files = self._gpu = -1
+        self._files = -1
+        self._gpu: inotify.Inotify | None = None
         try:
             if has_gpu:
-                self._gpu = _checked(_libc.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC))
-                node = os.fsencode(f"{self._root}{GPU_CONTROL}")
-                _checked(_libc.inotify_add_watch(self._gpu, node, _IN_OPEN))
+                self._gpu = inotify.Inotify()
+                self._gpu.add(f"{self._root}{GPU_CONTROL}", inotify.OPEN)
             if targets:
                 flags = os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC
-                self._files = _checked(_libc.fanotify_init(_FAN_CLOEXEC_NONBLOCK, flags))
+                self._files = _checked(libc.c.fanotify_init(_FAN_CLOEXEC_NONBLOCK, flags))
                 self.mark()
         except BaseException:
             self.close()
@@ -121,20 +121,21 @@ class Watch:
                 top = syscalls.open_in_root(root_fd, target, os.O_PATH)
                 try:
                     path = b"/proc/self/fd/%d" % top
-                    _checked(_libc.fanotify_mark(self._files, _FAN_MARK_ADD_MOUNT, mask, -1, path))
+                    _checked(libc.c.fanotify_mark(self._files, _FAN_MARK_ADD_MOUNT, mask, -1, path))
                 finally:
                     os.close(top)
 
     def close(self) -> None:
         """Stop watching."""
-        for descriptor in (self._files, self._gpu):
-            if descriptor >= 0:
-                os.close(descriptor)
-        self._files = self._gpu = -1
+        if self._files >= 0:
+            os.close(self._files)
+        if self._gpu:
+            self._gpu.close()
+        self._files, self._gpu = -1, None
 
     def has_sought_gpu(self) -> bool:
         """Whether anything has asked the driver."""
-        return self._gpu >= 0 and bool(_read(self._gpu))
+        return bool(self._gpu and self._gpu.read())
 
     def stamps(self) -> dict[str, Stamp]:
         """What it has read and not written, by its paths in the container, as it is now."""

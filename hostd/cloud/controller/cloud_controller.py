@@ -13,6 +13,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final, Literal
 
+from hostd.backoff import backoff_s
 from hostd.clock import scaled
 from hostd.cloud.bootstrap.boot import Boot
 from hostd.cloud.controller.cloud_launches import Launches, deadline_us
@@ -200,7 +201,7 @@ class Controller:
         """Run a step, unless the last of its kind still runs, or has ended too recently."""
         chore = self._chores.setdefault((kind, key), _Chore())
         if chore.failures:
-            every_s = min(AGAIN_S * 2 ** min(chore.failures - 1, 16), AGAIN_S_MAX)
+            every_s = backoff_s(chore.failures, AGAIN_S, AGAIN_S_MAX)
         rested_s = (self.parts.clock.monotonic_us() - chore.ended_us) / 1e6
         if (chore.task is None or chore.task.done()) and rested_s >= every_s:
             chore.label = label

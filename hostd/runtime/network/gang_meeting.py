@@ -11,9 +11,11 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import itertools
 import socket
 from collections.abc import AsyncIterator
 
+from hostd.backoff import backoff_s
 from hostd.errors import ConnectionError
 from hostd.model.gangs import Gang, digest, rank_name
 from hostd.runtime.firewall.firewall import GANG_PORT
@@ -87,9 +89,10 @@ class Meeting:
                         link.close()
 
     async def _call(self, network: Network) -> None:
-        try_s, place = TRY_S_MIN, (self.names[rank_name(0)], self._gang.master_port)
+        place = (self.names[rank_name(0)], self._gang.master_port)
         name = digest(self._gang.members[self._rank].container_id)
-        while True:
+        for tries in itertools.count(1):
+            try_s = backoff_s(tries, TRY_S_MIN, TRY_S_MAX, factor=1.3)
             until = self._loop.time() + try_s
             with await network.socket_in(self.namespace) as link, contextlib.suppress(OSError):
                 async with asyncio.timeout(try_s):
@@ -98,7 +101,6 @@ class Meeting:
                 self._links[0] = link.dup()
                 return
             await asyncio.sleep(until - self._loop.time())
-            try_s = min(try_s * 1.3, TRY_S_MAX)
 
     async def wait_all(self) -> None:
         """This rank is ready: return when all are.

@@ -8,7 +8,7 @@ import fcntl
 import os
 from pathlib import Path
 
-from hostd import libc as compat
+from hostd import libc
 
 FILTER_ANNOTATION = "run.oci.seccomp_bpf_data"
 PROC_REMOUNT = {
@@ -38,7 +38,7 @@ class CrunShortcuts:
         with contextlib.suppress(OSError):  # It works without.
             content = Path(program).read_bytes()
             if content.startswith(b"\x7fELF") and b"$ORIGIN" not in content:
-                self._copy = compat.memfd_create("crun", can_seal=True)
+                self._copy = libc.memfd_create("crun", can_seal=True)
                 os.write(self._copy, content)
                 fcntl.fcntl(self._copy, _ADD_SEALS, _ALL_SEALS)
                 if os.access(path := f"/proc/{os.getpid()}/fd/{self._copy}", os.X_OK):

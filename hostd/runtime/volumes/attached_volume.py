@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import math
 import os
 import time
 from collections.abc import Sequence
@@ -23,6 +24,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from hostd.backoff import backoff_s
 from hostd.clock import Clock, scaled
 from hostd.errors import (
     ConflictError,
@@ -264,7 +266,7 @@ class AttachedVolume:
                 log.warning("volume not committed", volume=self.mount.volume_id, error=str(error))
                 if isinstance(error, QuotaExceededError):
                     break  # Waiting does not help.
-                await asyncio.sleep(LAST_PAUSE_S * 2**attempt)
+                await asyncio.sleep(backoff_s(attempt + 1, LAST_PAUSE_S, math.inf))
             else:
                 return True
         return False

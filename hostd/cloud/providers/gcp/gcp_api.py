@@ -13,6 +13,7 @@ from typing import Any
 import aiohttp
 import jwt
 
+from hostd.backoff import backoff_s
 from hostd.clock import Clock, scaled
 from hostd.cloud.providers.provider import CloudError, RefusalKind
 from hostd.model.cloud import Pool
@@ -200,12 +201,12 @@ class Api:
         """
         until_us = self._clock.monotonic_us() + within_s * 1e6
         why = f"Google's operation {operation['name']} is not done after {within_s:g} s"
-        pause_s = LOOK_S / 16
+        polls = 0
         while operation["status"] != "DONE":
             if self._clock.monotonic_us() > until_us:
                 raise CloudError("unknown", why)
-            await asyncio.sleep(scaled(pause_s))
-            pause_s = min(pause_s * 2, LOOK_S)
+            polls += 1
+            await asyncio.sleep(scaled(backoff_s(polls, LOOK_S / 16, LOOK_S)))
             try:
                 operation = await self.look(operation)
             except CloudError as error:

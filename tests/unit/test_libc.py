@@ -6,12 +6,12 @@ import signal
 
 import pytest
 
-from hostd import libc as compat
+from hostd import libc
 
 
-def spawn(*args, stdout=compat.DEVNULL, env=None, default_signals=()):
-    stdio = (compat.DEVNULL, stdout, compat.DEVNULL)
-    return compat.spawn_in_session(
+def spawn(*args, stdout=libc.DEVNULL, env=None, default_signals=()):
+    stdio = (libc.DEVNULL, stdout, libc.DEVNULL)
+    return libc.spawn_in_session(
         args[0], args, env=env or {}, stdio=stdio, default_signals=default_signals
     )
 
@@ -28,12 +28,12 @@ def output_of(*args, **options):
 
 def test_spawned_program_leads_a_session_and_ends_by_its_pidfd():
     pid = spawn("sleep", "60")
-    pidfd = compat.pidfd_open(pid)
+    pidfd = libc.pidfd_open(pid)
     assert (os.getsid(pid), os.get_inheritable(pidfd)) == (pid, False)
-    compat.pidfd_send_signal(pidfd, signal.SIGKILL)
+    libc.pidfd_send_signal(pidfd, signal.SIGKILL)
     assert os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) == -signal.SIGKILL
     with pytest.raises(ProcessLookupError):
-        compat.pidfd_send_signal(pidfd, signal.SIGKILL)
+        libc.pidfd_send_signal(pidfd, signal.SIGKILL)
     os.close(pidfd)
 
 
@@ -62,9 +62,9 @@ def test_what_cannot_be_spawned_is_an_error():
 
 def test_ranges_are_copied_and_read_beyond_four_gibibytes():
     far = 5 << 30
-    source, target = compat.memfd_create("source"), compat.memfd_create("target")
+    source, target = libc.memfd_create("source"), libc.memfd_create("target")
     os.pwrite(source, b"abcdef", far)
-    assert compat.copy_file_range(source, target, offset=far + 1, count=100) == 5
+    assert libc.copy_file_range(source, target, offset=far + 1, count=100) == 5
     assert (os.pread(target, 10, far), os.get_inheritable(target)) == (b"\0bcdef", False)
     os.close(source)
     os.close(target)
@@ -74,12 +74,12 @@ def test_cached_bytes_are_read_and_others_are_not_waited_for():
     read, write = os.pipe()
     buffer = bytearray(4)
     with pytest.raises(OSError, match="Errno") as refused:
-        compat.read_cached(read, buffer, -1)
+        libc.read_cached(read, buffer, -1)
     assert refused.value.errno in (errno.EAGAIN, errno.EOPNOTSUPP)
     os.close(read)
     os.close(write)
     with open(__file__, "rb") as file:
         text = file.read()
-        assert compat.read_cached(file.fileno(), memoryview(buffer)[1:], 3) == 3
-        assert compat.read_cached(file.fileno(), bytearray(), 0) == 0
+        assert libc.read_cached(file.fileno(), memoryview(buffer)[1:], 3) == 3
+        assert libc.read_cached(file.fileno(), bytearray(), 0) == 0
     assert buffer == b"\0" + text[3:6]
