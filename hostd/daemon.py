@@ -23,7 +23,7 @@ if sys.version_info < (3, 11):  # noqa: UP036
     )
 
 from hostd import __version__, restore
-from hostd.assembly import lock_directory
+from hostd.assembly.directories import lock_directory
 from hostd.config import Config, known_keys, load
 from hostd.control.hosts.doctor import all_checks
 from hostd.errors import ConflictError, ConnectionError, Error, from_problem

@@ -15,7 +15,7 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
 
-from hostd.assembly import lock_directory
+from hostd.assembly.directories import lock_directory
 from hostd.backup import restoring
 from hostd.backup.keys import open_keys
 from hostd.backup.places import BUCKET, open_place

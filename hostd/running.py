@@ -287,7 +287,7 @@ async def run_daemon(config: Config, orders: Orders, ready: Callable[[], None]) 
             parts: list[Callable[[], Awaitable[None]]] = [
                 endpoints.run,
                 services.fs.run,
-                assembly.runtime.watch_network,
+                assembly.host.runtime.watch_network,
                 services.keeper.run,
                 partial(keep_expiring_unsaved, config, services.clock),
                 services.launcher.run,
@@ -299,10 +299,10 @@ async def run_daemon(config: Config, orders: Orders, ready: Callable[[], None]) 
                 services.meter.run,
                 services.everywhere.run,
                 services.attachments.run,
-                assembly.deferred.run,
-                assembly.disk_guard.run,
+                assembly.host.deferred.run,
+                assembly.host.disk_guard.run,
                 services.gpu_guard.run,
-                partial(tell_shortages, services, assembly.allocations),
+                partial(tell_shortages, services, assembly.host.allocations),
                 services.sandboxes.run,
                 services.job_agent.run,
                 services.cluster.run,
@@ -327,7 +327,7 @@ async def run_daemon(config: Config, orders: Orders, ready: Callable[[], None]) 
                 await stop.wait()
                 log.info("stopping")
                 services.stopping.set()
-                assembly.deferred.stop_waiting()
+                assembly.host.deferred.stop_waiting()
                 services.reporter.is_stopping = True
                 services.monitor.refresh_here()
                 await hand_over(services)

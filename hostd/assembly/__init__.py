@@ -1,0 +1,156 @@
+"""The parts of a host: made, started and wired in the order in which they need each other.
+
+Each module wires one area, and nothing else knows all parts. What a lower part needs from a higher
+one is a ``Protocol`` that it declares itself; here it gets the object.
+"""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Callable
+from contextlib import AsyncExitStack
+
+from hostd.assembly.content import Content
+from hostd.assembly.host import Host, make_runtime
+from hostd.assembly.scheduling import Scheduling
+from hostd.assembly.state import State
+from hostd.assembly.work import Survivors, Work
+from hostd.clock import Clock
+from hostd.config import Config
+from hostd.control.services import Services
+from hostd.control.storage.holdings import StateRoots
+from hostd.control.usage.metrics import Metrics
+from hostd.fs import (
+    StoreKeeper,
+)
+from hostd.peer import Upgrades
+from hostd.peer.certificates import DomainCertificates
+from hostd.peer.people import PeopleTLS
+
+
+class Assembly:
+    """Builds the areas of one daemon, one after the other; ``stack`` undoes it in reverse order."""
+
+    def __init__(
+        self,
+        config: Config,
+        clock: Clock,
+        stack: AsyncExitStack,
+        restart: Callable[[], None],
+        begin_anew: Callable[[], None],
+    ) -> None:
+        """``restart`` ends everything first; ``begin_anew`` lets containers go on."""
+        self.state = State(config, clock, stack)
+        self.restart = restart
+        self.begin_anew = begin_anew
+
+    async def build(self) -> Services:
+        """Make and start everything.
+
+        Raises:
+            ConflictError: another daemon has one of the directories.
+        """
+        state = self.state
+        await state.open()
+        content = self.content = Content(state)
+        runtime = make_runtime(state)
+        # Containers that cannot go on are removed first, because they hold the old mounts.
+        survivors = Survivors()
+        await survivors.find(state, runtime)
+        await content.start(keep=survivors.mounted_images(), spare=survivors.mounted_directories())
+        host = self.host = Host(state, content, runtime)
+        await host.start(survivors.mounts, survivors.live, survivors.gpus())
+        scheduling = self.scheduling = Scheduling(state, host)
+        self.tls = PeopleTLS(state.config, state.cluster, state.clock)
+        work = self.work = Work(
+            state, content, host, scheduling, survivors, self.tls, lambda: self.services
+        )
+        self.keeper = StoreKeeper(
+            content.images,
+            content.fetcher,
+            roots=[StateRoots(state.store, state.clock), content.fs, host.deferred, *work.roots()],
+            budget_bytes=state.config.fs.cas_bytes_max,
+            deleted=content.fs.expect_deletions,
+        )
+        self.keeper.clock_ahead_us = state.cluster.agreed_clock.machine_ahead_us
+        self.upgrades = Upgrades(
+            data_dir=state.data, fs=content.fs, cas=content.cas, begin_anew=self.begin_anew
+        )
+        content.offer(self.keeper, host.machine_end)
+        work.offer()
+        host.offer()
+        state.cluster.offer(scheduling.monitor.offer)
+        state.cluster.offer(self.upgrades.offer)
+        self.services: Services = self._services()
+        host.gpu_guard.look()  # Only now has the table all that an earlier daemon left.
+        scheduling.monitor.refresh_here()
+        work.offer_to_guests(self.services)
+        return self.services
+
+    def _services(self) -> Services:
+        state, content, host = self.state, self.content, self.host
+        scheduling, work = self.scheduling, self.work
+        metrics = Metrics(
+            clock=state.clock,
+            ledger=scheduling.allocator.ledger,
+            scheduler=work.scheduler,
+            monitor=scheduling.monitor,
+            reporter=host.reporter,
+            host_id=state.host_id,
+            path=state.data / "charts",
+        )
+        return Services(
+            config=state.config,
+            clock=state.clock,
+            host_id=state.host_id,
+            started_at_us=state.started_at_us,
+            token=state.shared_key("api-token", lambda: f"hd_{secrets.token_hex(20)}"),
+            credentials=work.credentials,
+            store=state.store,
+            sealer=state.sealer,
+            issuer=state.issuer,
+            volumes=host.volumes,
+            attachments=host.attachments,
+            history=state.history,
+            cas=content.cas,
+            images=content.images,
+            fs=content.fs,
+            fetcher=content.fetcher,
+            keeper=self.keeper,
+            runtime=host.runtime,
+            launcher=work.launcher,
+            builder=work.builder,
+            scheduler=work.scheduler,
+            durable=work.durable,
+            attempts=work.attempts,
+            custody=work.custody,
+            container_service=work.container_service,
+            jobs=work.jobs,
+            job_wakeups=work.job_wakeups,
+            job_agent=work.job_agent,
+            job_log_copies=work.job_log_copies,
+            placer=work.placer,
+            shells=work.shells,
+            sandboxes=work.sandboxes,
+            schedules=work.schedules,
+            tunnels=work.tunnels,
+            logs=state.logs,
+            cluster=state.cluster,
+            guests=work.guests,
+            lab=state.lab,
+            everywhere=work.everywhere,
+            allocator=scheduling.allocator,
+            monitor=scheduling.monitor,
+            reporter=host.reporter,
+            copies=content.copies,
+            sites=content.sites,
+            tls=self.tls,
+            certificates=DomainCertificates(
+                state.config.web, store=state.store, sealer=state.sealer, clock=state.clock
+            ),
+            metrics=metrics,
+            meter=host.meter,
+            gpu_guard=host.gpu_guard,
+            upgrades=self.upgrades,
+            restart=self.restart,
+        )

@@ -1,0 +1,139 @@
+"""The wiring of content: blobs, images, their mounts, and their copies on other hosts."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Collection, Sequence
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from hostd.assembly.state import State
+from hostd.cloud.bootstrap.instance import MachineEnd, offer_instance
+from hostd.config import Config
+from hostd.control.storage.holdings import StoredTraces
+from hostd.fs import (
+    CAS,
+    BlobSource,
+    DirectorySource,
+    Fetcher,
+    FileSystem,
+    ImageStore,
+    StoreKeeper,
+)
+from hostd.ids import ImageId, is_guest
+from hostd.peer import Peers
+from hostd.peer.copies import Copies
+from hostd.peer.exchange import BlobServer, sources_of
+from hostd.peer.first_reads import LabTraces, offer_traces
+from hostd.peer.joining import PKI
+from hostd.peer.site import Sites, join_site
+from hostd.peer.trust import Trust
+from hostd.runtime.disk_guard import reserve_of
+
+if TYPE_CHECKING:
+    from hostd.cloud.buckets.blob_bucket import BlobBucket
+
+
+def blob_sources(config: Config) -> list[BlobSource]:
+    """Where missing blobs are asked for."""
+    if not config.fs.source_dir:
+        return []
+    return [DirectorySource(Path(config.fs.source_dir))]
+
+
+def join_blobs(
+    config: Config, fetcher: Fetcher, server: BlobServer, bucket: Sequence[BlobSource], peers: Peers
+) -> None:
+    """Let hosts have each other's blobs; the bucket is asked last."""
+    server.offer(peers)
+    fetcher.sources = [*blob_sources(config), *sources_of(peers), *bucket]
+
+
+def open_bucket(config: Config, cas: CAS, images: ImageStore) -> BlobBucket | None:
+    """The bucket that holds all content too, if there is one."""
+    if not config.peer.bucket:
+        return None
+    # boto3 costs 40 MB and a quarter of a second: only who needs it loads it.
+    from hostd.cloud.buckets.blob_bucket import BlobBucket, options_of  # noqa: PLC0415
+
+    return BlobBucket(
+        options_of(config.peer.bucket, config.peer.bucket_endpoint, os.environ), cas, images
+    )
+
+
+class Content:
+    """The content store of this host, and the parts that fetch, mount and replicate it."""
+
+    def __init__(self, state: State) -> None:
+        self._state = state
+        self.cas = CAS(state.data / "cas")
+        self.cas.reserve_bytes = reserve_of(state.data, state.config.runtime.disk_reserve_mib)
+        self.images = ImageStore(self.cas, state.data / "images")
+
+    async def start(self, *, keep: Collection[str], spare: Sequence[Path]) -> None:
+        """Start the file system. The mounts in ``keep`` and ``spare`` are still in use."""
+        state = self._state
+        config, data = state.config, state.data
+        self.bucket = (
+            None if is_guest(state.host_id) else open_bucket(config, self.cas, self.images)
+        )
+        if self.bucket is not None:
+            state.stack.callback(self.bucket.close)
+        sources = [*blob_sources(config), *self._buckets()]
+        self.fetcher = Fetcher(self.cas, sources, config.fs.fetch_timeout_s)
+        # Containers that outlived the last daemon ask before ``join_blobs`` has run.
+        self.fetcher.expects_sources = Trust.exists(data / PKI)
+        self.traces = (
+            LabTraces() if is_guest(state.host_id) else StoredTraces(state.store, state.clock)
+        )
+        self.fs = FileSystem(
+            cas=self.cas,
+            images=self.images,
+            data_dir=data,
+            run_dir=state.run,
+            mode=config.fs.mode,
+            fetcher=self.fetcher,
+            traces=self.traces,
+            may_hide=config.fs.fuse_bypass,
+        )
+        await self.fs.start(keep=keep, spare=spare)
+        state.stack.push_async_callback(self.fs.close)
+        peer = state.config.peer
+        self.copies = Copies(
+            state.cluster,
+            self.fs,
+            self.cas,
+            replicas=peer.replicas,
+            vault=self.bucket,
+            vault_counts=peer.bucket_counts,
+        )
+        self.sites = Sites(partial(state.store.hosts.all, removed=True))
+
+    def offer(self, keeper: StoreKeeper, machine_end: MachineEnd) -> None:
+        """Let other hosts fetch content from this one."""
+        config, cluster = self._state.config, self._state.cluster
+        blobs = BlobServer(self.cas, self.images, self.fetcher, keeper)
+        cluster.offer(partial(join_blobs, config, self.fetcher, blobs, self._buckets()))
+        cluster.offer(self.copies.offer)
+        cluster.offer(partial(self._join_site, machine_end))
+
+    async def secure(self, image: ImageId) -> None:
+        """Return when enough hosts have an image."""
+        if self._state.lab is not None:
+            await self._state.lab.deliver(image)
+        else:
+            await self.copies.secure(images=[image])
+
+    def _buckets(self) -> list[BlobSource]:
+        return [] if self.bucket is None else [self.bucket]
+
+    def _join_site(self, machine_end: MachineEnd, peers: Peers) -> None:
+        """What a guest hears from the lab, or what the lab has for guests."""
+        if isinstance(self.traces, LabTraces):
+            self.traces.offer(peers)
+            join_site(peers)
+            offer_instance(self._state.clock, peers, machine_end)
+        else:
+            offer_traces(self.traces, self.fs, self.images, peers)
+            self.sites.offer(peers)

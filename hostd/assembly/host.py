@@ -1,0 +1,157 @@
+"""The wiring of what runs containers on this host: runtime, mounts, GPUs and their guards."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+from collections.abc import Collection, Mapping, Sequence
+from functools import partial
+from pathlib import Path
+
+from hostd.assembly.content import Content
+from hostd.assembly.state import State
+from hostd.cloud.bootstrap.instance import MachineEnd
+from hostd.cloud.buckets.bucket_mounts import BucketMounts
+from hostd.control.hosts.host_directories import offer_directories
+from hostd.control.objects.volume_users import offer_volume_users
+from hostd.control.work.slurm_hosts import offer_slurm
+from hostd.ids import new_id
+from hostd.model import EventInfo
+from hostd.peer.reports import Reporter
+from hostd.runtime import Runtime
+from hostd.runtime.allocation import Allocations
+from hostd.runtime.attachments import Attachments, KeptMounts
+from hostd.runtime.disk_guard import DiskGuard
+from hostd.runtime.gpu.gpu_guard import GPUGuard
+from hostd.runtime.gpu.gpus import HostGPUs
+from hostd.runtime.gpu.nvml import FIRST_ANSWER_S, GPUMeter
+from hostd.runtime.host_access import offered
+from hostd.runtime.meter import Meter
+from hostd.runtime.network.site_network import proxy_environment
+from hostd.runtime.volumes.attached_volume import VolumeParts
+from hostd.runtime.volumes.deferred_commits import DeferredCommits
+from hostd.runtime.volumes.token_files import TokenFiles
+from hostd.runtime.volumes.volumes import VolumeWriter
+
+
+def make_runtime(state: State) -> Runtime:
+    """Create the container runtime of this host. The caller starts it."""
+    runtime = Runtime(
+        config=state.config.runtime,
+        run_dir=state.run,
+        clock=state.clock,
+        proxies=proxy_environment(state.config, os.environ),
+    )
+    runtime.network.restored = partial(_note_restored, state)
+    return runtime
+
+
+def _note_restored(state: State, what: str) -> None:
+    """Show among the events that a part of the firewall was put back."""
+    state.history.record_event(
+        EventInfo(
+            id=new_id("ev"),
+            at_us=state.clock.wall_us(),
+            actor=f"hostd ({socket.gethostname()})",
+            action=f"Restore the containers' firewall: {what}",
+            target=state.host_id,
+            outcome="done",
+            request="",
+        )
+    )
+
+
+class Host:
+    """The parts that give a container its share of this host, whatever kind of work it runs."""
+
+    def __init__(self, state: State, content: Content, runtime: Runtime) -> None:
+        self._state = state
+        self._content = content
+        self.runtime = runtime
+        self.machine_end = MachineEnd()
+
+    async def start(
+        self, mounts: Mapping[str, KeptMounts], live: Collection[str], held_gpus: Sequence[str]
+    ) -> None:
+        """Create the parts, and adopt the mounts and GPUs of the containers in ``live``."""
+        state, content, runtime = self._state, self._content, self.runtime
+        config, clock = state.config, state.clock
+        self.volumes = VolumeWriter(
+            store=state.store,
+            images=content.images,
+            fs=content.fs,
+            clock=clock,
+            secure=content.secure,
+        )
+        self.deferred = DeferredCommits(state.data / "deferred-commits", self.volumes)
+        buckets = BucketMounts(state.run)
+        kept = [Path(path) for each in mounts.values() for path in each.buckets]
+        await asyncio.to_thread(buckets.start, kept)
+        state.stack.push_async_callback(buckets.close)
+        self.attachments = Attachments(
+            store=state.store,
+            sealer=state.sealer,
+            volumes=VolumeParts(
+                fs=content.fs,
+                cas=content.cas,
+                writer=self.volumes,
+                clock=clock,
+                deferred=self.deferred,
+                data_dir=state.data,
+            ),
+            runtime=runtime,
+            host_directories=state.config.runtime.host_directories,
+            run_dir=state.run,
+            buckets=buckets,
+            tokens=TokenFiles(state.issuer, state.run),
+            ask_leader=state.lab.variables if state.lab is not None else None,
+        )
+        await self.attachments.adopt(mounts, live)
+        self.gpus = await asyncio.to_thread(
+            HostGPUs, Path("/"), ids_file=state.data / "gpu-ids.json", held=held_gpus
+        )
+        state.stack.callback(self.gpus.watch())
+        self.gpu_meter = GPUMeter(self.gpus.devices, address_of=self.gpus.address_of)
+        state.stack.callback(self.gpu_meter.close)
+        await asyncio.to_thread(self.gpu_meter.has_tried.wait, FIRST_ANSWER_S)
+        self.meter = Meter(state.store, clock, lambda: self.gpu_meter.latest)
+        self.allocations = Allocations(
+            fs=content.fs,
+            runtime=runtime,
+            gpus=self.gpus,
+            attachments=self.attachments,
+            meter=self.meter,
+        )
+        ignored = state.config.runtime.gpu_ignored_programs.replace(",", " ").split()
+        self.gpu_guard = GPUGuard(
+            self.allocations, self.gpu_meter, state.data / "gpu-failures.json", ignored
+        )
+        self.disk_guard = DiskGuard(
+            self.allocations, state.data, content.cas.reserve_bytes, state.logs.size_of
+        )
+        self.reporter = Reporter(
+            state.data,
+            self.gpus.offered,
+            lambda: self.gpu_meter.latest,
+            content.fs.mounted_images,
+            self.allocations.held,
+            config.limits,
+        )
+        self.reporter.offers = lambda: offered(config.runtime)
+        self.reporter.gpu_outages = lambda: self.gpus.outages
+        self.reporter.gpu_holds = self.gpu_guard.holds
+        self.reporter.saving = self.allocations.saving
+
+    def offer(self) -> None:
+        """Let the leader ask this host about its resources."""
+        config = self._state.config
+        for register in (
+            self.reporter.offer,
+            self.meter.offer,
+            self.gpu_guard.offer,
+            partial(offer_directories, config),
+            partial(offer_slurm, config, self.allocations),
+            partial(offer_volume_users, self.attachments),
+        ):
+            self._state.cluster.offer(register)

@@ -1,0 +1,25 @@
+"""The wiring of the scheduler: the one queue and ledger, and the monitor of the hosts."""
+
+from __future__ import annotations
+
+from hostd.assembly.host import Host
+from hostd.assembly.state import State
+from hostd.scheduler.loop import Allocator
+from hostd.scheduler.monitor import HostMonitor
+
+
+class Scheduling:
+    """The parts that place work. They decide on the leader, and are idle on other hosts."""
+
+    def __init__(self, state: State, host: Host) -> None:
+        config, clock = state.config, state.clock
+        self.allocator = Allocator(clock, preempt_after_s=config.limits.preempt_after_s)
+        self.allocator.is_upgraded = lambda: state.store.all_hosts_know(3)
+        self.monitor = HostMonitor(
+            self.allocator,
+            state.cluster,
+            clock,
+            report_here=host.reporter.report,
+            limits=config.limits,
+        )
+        state.cluster.hosts_changed = self.monitor.update

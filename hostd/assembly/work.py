@@ -1,0 +1,313 @@
+"""The wiring of every kind of work: functions, jobs, sandboxes, shells and build steps."""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+from collections.abc import Awaitable, Callable
+from functools import partial
+from pathlib import Path
+
+from hostd.agent.functions.credentials import ContainerCredentials
+from hostd.agent.functions.custody import Custody
+from hostd.agent.functions.launcher import Launcher
+from hostd.agent.functions.remote_service import ContainerService
+from hostd.agent.functions.remote_web import RemoteWeb
+from hostd.agent.functions.survivors import read_survivors
+from hostd.agent.shells import Shells
+from hostd.api.routes.sandbox_network import open_gate
+from hostd.assembly.content import Content
+from hostd.assembly.directories import kept_secret
+from hostd.assembly.host import Host
+from hostd.assembly.scheduling import Scheduling
+from hostd.assembly.state import State
+from hostd.build import Builder
+from hostd.control.access.guest_grants import GuestGrants
+from hostd.control.access.guest_requests import offer_requests
+from hostd.control.services import Services
+from hostd.control.storage.holdings import AppRoots
+from hostd.control.work.placer import Placer
+from hostd.fs.garbage import GarbageRoots
+from hostd.functions import Scheduler
+from hostd.functions.attempt_log import AttemptLog
+from hostd.functions.claims import Claims
+from hostd.functions.cluster_launcher import ClusterLauncher
+from hostd.functions.durable import DurableCalls
+from hostd.functions.schedules import Schedules
+from hostd.ids import Digest
+from hostd.jobs.agent import JobAgent
+from hostd.jobs.attempt import HostParts
+from hostd.jobs.controller import JobController
+from hostd.jobs.kept import find_attempts
+from hostd.jobs.log_copies import LogCopies
+from hostd.jobs.reports import Reports
+from hostd.jobs.saved_logs import LogSaver
+from hostd.jobs.wakeups import Wakeups
+from hostd.model.allocations import HeldAllocation
+from hostd.peer.people import PeopleTLS
+from hostd.runtime import Runtime
+from hostd.runtime.attachments import read_mounts
+from hostd.runtime.network.tunnels import Tunnels
+from hostd.runtime.patience import Patience
+from hostd.sandbox import Sandboxes
+from hostd.sandbox.snapshots import Snapshots
+from hostd.sandbox.survivors import find_sandboxes
+
+
+class Survivors:
+    """The containers that an earlier daemon left running, and the resources that they hold."""
+
+    async def find(self, state: State, runtime: Runtime) -> None:
+        """Start the runtime. It keeps the containers that can go on, and removes the others."""
+        found = await asyncio.to_thread(read_survivors, state.run, state.host_id)
+        self.mounts = await asyncio.to_thread(read_mounts, state.run)
+        sandboxes = await asyncio.to_thread(find_sandboxes, runtime, state.host_id)
+        self.attempts = await asyncio.to_thread(find_attempts, state.run, runtime.shim)
+        containers = [each.container for each in found] + [each.container for each in sandboxes]
+        containers += {each.template.id: each.template for each in found if each.template}.values()
+        of_jobs = [each.container for each in self.attempts]
+        live = await runtime.start(containers + of_jobs)
+        # What a job has written is saved also when its container is gone.
+        self.live = live = live.union(each.id for each in of_jobs)
+        self.sandboxes = [each for each in sandboxes if each.container.id in live]
+        self.functions = [each for each in found if each.id in live]
+        state.stack.push_async_callback(runtime.close)
+
+    def mounted_images(self) -> set[str]:
+        """Return the keys of the image mounts that must stay."""
+        return set(self.live).union(
+            *(each.roots for each in self.mounts.values()),
+            *(each.places.images.values() for each in self.sandboxes),
+        )
+
+    def mounted_directories(self) -> list[Path]:
+        """Return the directories that are attached to containers, and must stay mounted."""
+        return [Path(path) for each in self.mounts.values() for path in each.directories]
+
+    def gpus(self) -> list[str]:
+        """Return the GPUs that these containers hold."""
+        held = [gpu for each in self.functions for gpu in each.gpus]
+        held += [gpu for each in self.sandboxes for gpu in each.gpus]
+        return held + [gpu for each in self.attempts for gpu in each.held.gpus]
+
+
+class Work:
+    """The parts that run work: those that decide on the leader, and those that act on each host."""
+
+    def __init__(
+        self,
+        state: State,
+        content: Content,
+        host: Host,
+        scheduling: Scheduling,
+        survivors: Survivors,
+        tls: PeopleTLS,
+        services: Callable[[], Services],
+    ) -> None:
+        """``services`` may be called only after all areas are wired."""
+        self._state = state
+        self._content = content
+        self._host = host
+        self._scheduling = scheduling
+        self._survivors = survivors
+        host.allocations.on_released = self._free_at_once
+        self._wire_functions()
+        self._wire_jobs()
+        self._wire_shells_and_builds()
+        self._wire_sandboxes(tls, services)
+
+    def offer(self) -> None:
+        """Let other hosts start and reach work on this one."""
+        cluster = self._state.cluster
+        self._state.stack.callback(self.container_service.close)
+        for register in (
+            self.container_service.offer,
+            self.claims.offer,
+            RemoteWeb(self.launcher.web, cluster).offer,
+            self.builder.dispatcher.offer,
+            self.shells.offer,
+            self.job_wakeups.offer,
+            self.job_log_copies.offer,
+        ):
+            cluster.offer(register)
+
+    def offer_to_guests(self, services: Services) -> None:
+        """Answer the requests of guests, unless this host is a guest itself."""
+        if self._state.lab is None:
+            self._state.cluster.offer(partial(offer_requests, services))
+
+    def roots(self) -> list[GarbageRoots]:
+        """Return the parts that know which content the running work needs."""
+        return [AppRoots(self.scheduler), self.job_agent]
+
+    def _wire_functions(self) -> None:
+        """Create the parts that run function containers and dispatch calls to them."""
+        state, content, host, scheduling = self._state, self._content, self._host, self._scheduling
+        config, clock = state.config, state.clock
+        key = "container-key" if state.lab is None else "own-container-key"
+        self.credentials = ContainerCredentials(
+            kept_secret(state.data / key, lambda: secrets.token_hex(32))
+        )
+        self.launcher = Launcher(
+            allocations=host.allocations,
+            images=content.images,
+            cas=content.cas,
+            run_dir=state.run,
+            clock=clock,
+            config=state.config,
+            credentials=self.credentials,
+            survivors=self._survivors.functions,
+        )
+        self.launcher.libs_in_use = [each.lib for each in self._survivors.attempts]
+        self.custody = Custody(self.launcher, config.runtime, state.run, state.logs.last_at_us)
+        self.container_service = ContainerService(self.custody, state.cluster)
+        self.everywhere = ClusterLauncher(
+            self.custody,
+            state.cluster,
+            refused=scheduling.monitor.refused,
+            logged_until=state.logs.last_at_us,
+        )
+        self.scheduler = Scheduler(
+            launcher=self.everywhere,
+            allocator=scheduling.allocator,
+            clock=clock,
+            history=state.history,
+            logs=state.logs,
+        )
+        self.durable = DurableCalls(
+            scheduler=self.scheduler,
+            store=state.store,
+            blobs=content.copies,
+            clock=clock,
+            results_days=config.limits.results_days,
+        )
+        self.claims = Claims(
+            self.everywhere, state.cluster, clock, claim_here=self.container_service.claim_here
+        )
+        self.guests = GuestGrants(state.store, scheduling.allocator, clock)
+        self.everywhere.on_guest = self.guests.give_function
+        scheduling.monitor.check_guest = self.guests.checked_report
+        self.claims.check_guest = self.guests.checked_claim
+        self.attempts = AttemptLog(
+            scheduler=self.scheduler,
+            launcher=self.everywhere,
+            claims=self.claims,
+            journal=self.durable.journal,
+            store=state.store,
+            cluster=state.cluster,
+            clock=clock,
+            patience=Patience.of(config.runtime),
+        )
+        self.schedules = Schedules(store=state.store, durable=self.durable, clock=clock)
+
+    def _wire_jobs(self) -> None:
+        """Create the leader's controller of jobs and this host's agent."""
+        state, content, host, scheduling = self._state, self._content, self._host, self._scheduling
+        config, clock = state.config, state.clock
+        self.job_wakeups = Wakeups(state.cluster, state.store)
+        self.jobs = JobController(
+            store=state.store,
+            allocator=scheduling.allocator,
+            cluster=state.cluster,
+            wakeups=self.job_wakeups,
+            clock=clock,
+            patience_of=self.attempts.patience_of,
+            refused=scheduling.monitor.refused,
+            kept_days=config.limits.job_days,
+        )
+        wakeups = self.job_wakeups
+        parts = HostParts(
+            config=state.config,
+            clock=state.clock,
+            store=state.store,
+            allocations=host.allocations,
+            images=content.images,
+            logs=state.logs,
+            credentials=self.credentials,
+            reports=Reports(
+                state.store,
+                state.clock,
+                state.data / "job-ends",
+                wakeups.wake_leader,
+                host.deferred.awaits_leader,
+            ),
+            host_name=state.host_name,
+            wait_lib=self.launcher.wait_lib,
+            secure=content.secure,
+            on_ended=scheduling.allocator.release,
+            log_saver=None if state.lab is not None else self._log_saver(),
+        )
+        self.job_agent = JobAgent(
+            parts, state.host_id, wakeups, self._survivors.attempts, host.machine_end.left_s
+        )
+        self.job_log_copies = LogCopies(state.cluster, state.store, state.logs)
+
+    def _log_saver(self) -> LogSaver:
+        """Create the part that saves the logs of ended attempts in the cluster."""
+        state, content = self._state, self._content
+
+        def secure(blob: Digest) -> Awaitable[object]:
+            return content.copies.secure(blobs=[blob])
+
+        return LogSaver(state.logs, state.store, content.cas, state.clock, secure)
+
+    def _wire_shells_and_builds(self) -> None:
+        """Create the placer, and the shells and the builder that use it."""
+        state, content, host, scheduling = self._state, self._content, self._host, self._scheduling
+        config, clock = state.config, state.clock
+        self.placer = Placer(
+            allocator=scheduling.allocator,
+            cluster=state.cluster,
+            clock=clock,
+            web_listen=config.web.listen,
+        )
+        self.shells = Shells(
+            allocations=host.allocations, store=state.store, wait_lib=self.launcher.wait_lib
+        )
+        self.builder = Builder(
+            allocations=host.allocations,
+            placer=self.placer,
+            finished=content.secure,
+            cas=content.cas,
+            images=content.images,
+            store=state.store,
+            config=config.build,
+            clock=clock,
+            data_dir=state.data,
+            run_dir=state.run,
+        )
+        self.builder.on_ended = state.history.record_build
+
+    def _wire_sandboxes(self, tls: PeopleTLS, services: Callable[[], Services]) -> None:
+        """Create the sandboxes of this host and their tunnels."""
+        state, content, host = self._state, self._content, self._host
+        listen = state.config.web.listen.rpartition(":")[0] or "127.0.0.1"
+        self.tunnels = Tunnels(listen, tls, shim=host.runtime.shim)
+        snapshots = Snapshots(
+            attachments=host.attachments,
+            builder=self.builder,
+            images=content.images,
+            cas=content.cas,
+            fs=content.fs,
+            store=state.store,
+            clock=state.clock,
+            host_id=state.host_id,
+            secure=content.secure,
+        )
+        self.sandboxes = Sandboxes(
+            allocations=host.allocations,
+            manifests=content.images,
+            snapshots=snapshots,
+            issuer=state.issuer,
+            store=state.store,
+            host_id=state.host_id,
+            clock=state.clock,
+            tunnels=self.tunnels,
+            survivors=self._survivors.sandboxes,
+            open_gate=partial(open_gate, services),
+        )
+
+    def _free_at_once(self, ended: HeldAllocation) -> None:
+        """Tell this host's ledger before the next report does; calls and jobs do it alone."""
+        if ended.kind not in ("function", "job"):
+            self._scheduling.allocator.release(ended.id)
