@@ -26,6 +26,7 @@ from hostd.api.auth.admission import FORWARDED, caller_of, identity_header
 from hostd.api.auth.unix_identity import CODE_OF, author_of
 from hostd.api.problems import PROBLEM
 from hostd.api.reader_address import READER, reader_of
+from hostd.api.route import endpoint_of
 from hostd.api.services import services_of
 from hostd.control.hosts.host_client import HERE
 from hostd.control.work.containers import container_info
@@ -58,16 +59,14 @@ _FROM_GUEST = frozenset(
 )
 _INERT = {"Content-Security-Policy": "sandbox", "X-Content-Type-Options": "nosniff"}
 _TO_GUEST = "to_guest"
-HANDLERS_OF_STATE: web.AppKey[frozenset[Handler]] = web.AppKey("handlers_of_state", frozenset)
-"""Those that need the state and no app."""
-HANDLERS_HERE: web.AppKey[frozenset[Handler]] = web.AppKey("handlers_here", frozenset)
 
 
 @web.middleware
 async def pass_on(request: web.Request, handler: Handler) -> web.StreamResponse:
     """Answer here what can be answered here; pass the rest on to the leader."""
     services = services_of(request)
-    if request.match_info.handler in request.app[HANDLERS_HERE] or HERE in request.headers:
+    endpoint = endpoint_of(request)
+    if endpoint is None or endpoint.route.here or HERE in request.headers:
         return await handler(request)
     if services.cluster.leads and services.cluster.is_alone:
         return await _answer_as_leader(services, request, handler)
@@ -95,7 +94,7 @@ async def _answer_as_leader(
     services: Services, request: web.Request, handler: Handler
 ) -> web.StreamResponse:
     with leading(services, request):
-        if request.match_info.handler not in request.app[HANDLERS_OF_STATE]:
+        if (endpoint := endpoint_of(request)) is None or not endpoint.route.state_only:
             await services.restored.wait()  # A new leader may have to fetch an image first.
         return await handler(request)
 

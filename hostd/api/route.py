@@ -1,20 +1,21 @@
-"""What a route is: one row per operation, from which both the server and OpenAPI are made.
+"""How an operation of the API is declared: once, by ``@route`` on its handler.
 
-Each module of handlers ends with its ``ROUTES``; ``server.py`` joins them.
+The router, the access checks, the events and the OpenAPI document all read that declaration.
 """
 
 from __future__ import annotations
 
+import asyncio
 import re
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import KW_ONLY, dataclass
-from typing import Any, TypeVar
+from typing import Any, TypedDict, TypeVar, Unpack, get_args, get_origin
 
 import msgspec
 from aiohttp import web
 
+from hostd.api.binding import Parts, annotations_of, bind, is_record, parts_named_by
 from hostd.errors import InvalidError
-from hostd.ids import ContainerId
 from hostd.model import Record, Role
 
 R = TypeVar("R", bound=Record)
@@ -23,8 +24,12 @@ V1 = "/api/v1"
 LINES = "application/x-ndjson"
 """Media type of replies that are records line by line."""
 
-Guard = Callable[[web.Request, ContainerId], Awaitable[None]]
-"""Raises PermissionDeniedError for what the code of this container may not do."""
+Handler = Callable[..., Awaitable[Any]]
+H = TypeVar("H", bound=Handler)
+Guard = Callable[..., Awaitable[None]]
+"""Takes its parts, the request and the calling container; refuses what that code may not do."""
+Rule = Callable[..., Awaitable[None]]
+"""Takes its parts and the request; refuses what only the owner of a thing may do."""
 
 JSON_BODY_BYTES_MAX = 64 * 2**20
 """A recipe may list every file of a large build context."""
@@ -33,6 +38,7 @@ INTEGER_MAX = 2**63 - 1
 SEARCHED_BYTES_MAX = 2**20
 """For such numbers, to name their field; further on, ``problems.py`` refuses what overflows."""
 _LONG_NUMBER = re.compile(rb"[:,\[\s-](?:9[0-9]{18}|[0-9]{20})")
+_PARAMETER = re.compile(r"\{(\w+)")
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,30 +47,131 @@ class Route:
 
     method: str
     path: str
-    handler: Callable[[web.Request], Awaitable[web.StreamResponse]]
+    handler: Handler
     summary: str
     _: KW_ONLY
     request: type | None = None
+    """The record in the request's body."""
     reply: type | None = None
-    """None: no JSON document (a stream, raw bytes or a WebSocket); ``media`` says what."""
+    """The record in the answer. None means a stream, raw bytes or a WebSocket: see ``media``."""
     many: bool = False
     """The reply is a list of ``reply`` in the list envelope."""
+    status: int = 200
+    """The status of the answer when the handler returns a record."""
     media: str = "application/json"
     query: tuple[tuple[str, str], ...] = ()
     """Query parameters and what they mean."""
     role: Role | None = None
-    """The least that a caller must be; None: a viewer for what only reads, a user for the rest."""
+    """The least role of a caller. By default a viewer may GET, and a user may do the rest."""
     public: bool = False
-    """Needs neither socket nor token nor session."""
+    """The route needs neither socket nor token nor session."""
     here: bool = False
-    """Is about the host that is asked, and not for the leader to answer."""
+    """The host that is asked answers, and does not pass the request on to the leader."""
+    state_only: bool = False
+    """The route needs no app, so a new leader answers it before it has restored the apps."""
     containers: Guard | None = None
-    """Code in containers may use it too, within what this guard lets pass (see ``border``)."""
+    """Code in containers may use the route too, as far as this guard allows (see ``border``)."""
+    rule: Rule | None = None
+    """The owner's rule, which the leader applies before the handler (see ``owner_rules``)."""
+    claims_name: bool = False
+    """The route creates or replaces a thing by its name, so its requests run one at a time."""
+    event: str = ""
+    """The text for the list of events, in the past tense; ``{}`` stands for the thing's name."""
 
     @property
     def needs(self) -> Role:
         """The least role that may use it."""
         return self.role or ("viewer" if self.method == "GET" else "user")
+
+
+class _Options(TypedDict, total=False):
+    """The fields of ``Route`` that ``@route`` takes."""
+
+    request: type
+    reply: type
+    many: bool
+    status: int
+    media: str
+    query: tuple[tuple[str, str], ...]
+    role: Role
+    public: bool
+    here: bool
+    state_only: bool
+    containers: Guard
+    rule: Rule
+    claims_name: bool
+    event: str
+
+
+DECLARED: list[Route] = []
+"""The routes of all modules that have been imported."""
+
+
+def route(operation: str, *, prefix: str = V1, **options: Unpack[_Options]) -> Callable[[H], H]:
+    """Declare the handler of an operation such as ``"POST /jobs/{id}/hold"``.
+
+    The first line of the handler's docstring is the summary. Its first parameters are the parts
+    that it needs (see ``binding``). Among the others, a ``web.Request`` gets the request, each
+    ``str`` the next parameter of the path, and a record the decoded body.
+
+    The handler returns a record, a list of records or a finished response. ``request``, ``reply``
+    and ``many`` are taken from its annotations, and need to be given only where those do not say.
+    """
+    method, path = operation.split()
+
+    def declare(handler: H) -> H:
+        kinds, result = annotations_of(handler)
+        found: _Options = {}
+        for kind in filter(is_record, kinds):
+            found["request"] = kind
+        if get_origin(result) is list:
+            found |= {"reply": get_args(result)[0], "many": True}
+        elif isinstance(result, type) and issubclass(result, msgspec.Struct):
+            found["reply"] = result
+        summary = (handler.__doc__ or "").partition("\n")[0].removesuffix(".")
+        DECLARED.append(Route(method, prefix + path, handler, summary, **(found | options)))
+        return handler
+
+    return declare
+
+
+class Endpoint:
+    """A route in one daemon: its handler, guard and rule have the parts that they name."""
+
+    def __init__(self, declared: Route, parts: Parts) -> None:
+        self.route = declared
+        self.guard = declared.containers and bind(declared.containers, parts)
+        self.rule = declared.rule and bind(declared.rule, parts)
+        self.name_lock = asyncio.Lock() if declared.claims_name else None
+        self._handler = bind(declared.handler, parts)
+        kinds = annotations_of(declared.handler)[0][len(parts_named_by(declared.handler)) :]
+        names = iter(_PARAMETER.findall(declared.path))
+        self._sources = [next(names) if kind is str else kind for kind in kinds]
+
+    async def handle(self, request: web.Request) -> web.StreamResponse:
+        """Decode the handler's arguments, call it, and encode its result."""
+        arguments: list[object] = []
+        for source in self._sources:
+            if source is web.Request:
+                arguments.append(request)
+            elif isinstance(source, str):
+                arguments.append(request.match_info[source])
+            else:
+                arguments.append(await body_of(request, source))
+        result = await self._handler(*arguments)
+        if isinstance(result, web.StreamResponse):
+            return result
+        return reply_list(result) if self.route.many else reply(result, status=self.route.status)
+
+
+ENDPOINTS: web.AppKey[Mapping[tuple[str, str], Endpoint]] = web.AppKey("endpoints", dict)
+"""The endpoints of an application, by method and path."""
+
+
+def endpoint_of(request: web.Request) -> Endpoint | None:
+    """Return the endpoint that a request is for; None for the web UI and for unknown paths."""
+    found = getattr(request.match_info.handler, "__self__", None)
+    return found if isinstance(found, Endpoint) else None
 
 
 def reply(record: Any, *, status: int = 200) -> web.Response:

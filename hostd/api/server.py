@@ -1,75 +1,35 @@
-"""The API server: the route table, its middlewares, and the two places where it listens."""
+"""The API server: its routes, its middlewares, and the two places where it listens."""
 
 from __future__ import annotations
 
 import grp
+import importlib
 import os
+import pkgutil
+from dataclasses import replace
 from pathlib import Path
 
 from aiohttp import web
 
-from hostd.api import openapi, webui
-from hostd.api.auth import owner_rules, proxy_auth, sessions
-from hostd.api.auth.admission import FOR_CONTAINERS, NEEDS, OPEN_ACCESS, SIGN_INS, admit, needs
+from hostd.api import openapi, routes, webui
+from hostd.api.auth import owner_rules, sessions
+from hostd.api.auth.admission import OPEN_ACCESS, SIGN_INS, admit
 from hostd.api.auth.border import keep_border
 from hostd.api.auth.open_access import OpenAccess
-from hostd.api.forwarding import HANDLERS_HERE, HANDLERS_OF_STATE, pass_on
-from hostd.api.gateway import tunnels
+from hostd.api.event_texts import TEXTS
+from hostd.api.forwarding import pass_on
 from hostd.api.problems import answer_problems
-from hostd.api.route import JSON_BODY_BYTES_MAX, V1, Route, reply
-from hostd.api.routes import (
-    access,
-    apps,
-    artifacts,
-    backups,
-    blobs,
-    builds,
-    calls,
-    cloud,
-    cluster,
-    containers,
-    content,
-    deleted_volumes,
-    deployments,
-    dicts,
-    endpoints,
-    events,
-    functions,
-    gpu_names,
-    host_details,
-    hosts,
-    identity,
-    image_files,
-    images,
-    inside,
-    job_files,
-    jobs,
-    json_calls,
-    live,
-    login,
-    logs,
-    metrics,
-    notifications,
-    objects,
-    queues,
-    results,
-    sandbox_files,
-    sandbox_network,
-    sandbox_start,
-    sandboxes,
-    schedules,
-    secrets,
-    shares,
-    slurm,
-    status,
-    stream,
-    terminal,
-    upgrades,
-    usage,
-    users,
-    volume_usage,
-    volumes,
+from hostd.api.route import (
+    DECLARED,
+    ENDPOINTS,
+    JSON_BODY_BYTES_MAX,
+    V1,
+    Endpoint,
+    Route,
+    reply,
+    route,
 )
+from hostd.api.routes import events, image_files, live, queues, status, stream
 from hostd.api.services import SERVICES
 from hostd.control.services import Services
 from hostd.errors import ConfigError
@@ -82,67 +42,30 @@ GROUP = "hostd"
 """Members may use the unix socket."""
 
 
-async def openapi_document(request: web.Request) -> web.Response:
-    """GET /api/v1/openapi.json."""
+@route("GET /openapi.json")
+async def openapi_document() -> web.Response:
+    """This document."""
     return reply(openapi.document(ROUTES))
 
 
-ROUTES: tuple[Route, ...] = (
-    Route("GET", V1 + "/openapi.json", openapi_document, "This document"),
-    *status.ROUTES,
-    *access.ROUTES,
-    *hosts.ROUTES,
-    *host_details.ROUTES,
-    *blobs.ROUTES,
-    *cluster.ROUTES,
-    *upgrades.ROUTES,
-    *backups.ROUTES,
-    *cloud.ROUTES,
-    *builds.ROUTES,
-    *images.ROUTES,
-    *content.ROUTES,
-    *image_files.ROUTES,
-    *apps.ROUTES,
-    *deployments.ROUTES,
-    *containers.ROUTES,
-    *inside.ROUTES,
-    *functions.ROUTES,
-    *terminal.ROUTES,
-    *calls.ROUTES,
-    *jobs.ROUTES,
-    *job_files.ROUTES,
-    *slurm.ROUTES,
-    *results.ROUTES,
-    *artifacts.ROUTES,
-    *json_calls.ROUTES,
-    *schedules.ROUTES,
-    *logs.ROUTES,
-    *objects.ROUTES,
-    *dicts.ROUTES,
-    *queues.ROUTES,
-    *secrets.ROUTES,
-    *endpoints.ROUTES,
-    *proxy_auth.ROUTES,
-    *tunnels.ROUTES,
-    *sandbox_start.ROUTES,
-    *sandboxes.ROUTES,
-    *sandbox_files.ROUTES,
-    *sandbox_network.ROUTES,
-    *volumes.ROUTES,
-    *volume_usage.ROUTES,
-    *deleted_volumes.ROUTES,
-    *stream.ROUTES,
-    *events.ROUTES,
-    *metrics.ROUTES,
-    *usage.ROUTES,
-    *live.ROUTES,
-    *login.ROUTES,
-    *users.ROUTES,
-    *shares.ROUTES,
-    *gpu_names.ROUTES,
-    *notifications.ROUTES,
-    *identity.ROUTES,
-)
+def _all_routes() -> tuple[Route, ...]:
+    """Import every module of handlers, and return the routes that they declare."""
+    names = [f"routes.{each.name}" for each in pkgutil.iter_modules(routes.__path__)]
+    names += ["auth.proxy_auth", "gateway.tunnels", "gateway.web_relay"]
+    modules = [importlib.import_module(f"hostd.api.{name}") for name in names]
+    rows = [
+        replace(
+            row,
+            rule=row.rule or owner_rules.rule_of(row),
+            event=row.event or TEXTS.get(f"{row.method} {row.path.removeprefix(V1)}", ""),
+        )
+        for module in modules
+        for row in getattr(module, "ROUTES", ())
+    ]
+    return tuple(sorted([*DECLARED, *rows], key=lambda each: each.handler.__module__))
+
+
+ROUTES = _all_routes()
 
 
 def application(services: Services) -> web.Application:
@@ -160,36 +83,20 @@ def application(services: Services) -> web.Application:
     )
     app[SERVICES] = services
     app[stream.OPEN_STREAMS] = set()
-    app[FOR_CONTAINERS] = {each.handler: each.containers for each in ROUTES if each.containers}
-    app[HANDLERS_HERE] = frozenset(
-        (webui.show_asset, webui.show_page, *(each.handler for each in ROUTES if each.here))
-    )
-    app[HANDLERS_OF_STATE] = frozenset(
-        each.handler
-        for each in (
-            *dicts.ROUTES,
-            *queues.ROUTES,
-            *objects.ROUTES,
-            *secrets.ROUTES,
-            *cluster.ROUTES,
-        )
-    )
-    app[NEEDS] = needs(ROUTES)
+    parts: dict[object, object] = {Services: services}
+    app[ENDPOINTS] = {(each.method, each.path): Endpoint(each, parts) for each in ROUTES}
     app[OPEN_ACCESS] = OpenAccess(services)
     app[SIGN_INS] = FailedSignIns(services.clock, lambda e: services.history.record_event(e))
-    owner_rules.install(app, ROUTES)
     app[sessions.SESSIONS] = sessions.Sessions(services.token)
     app[status.ADDRESSES] = []
-    app[events.SUMMARIES] = events.summaries(ROUTES)
-    app[events.OPENINGS] = events.openings(ROUTES)
     app.on_response_prepare.append(events.note_opening)
     app[live.OPEN_WATCHES] = set()
     app[image_files.TOTALS] = image_files.ImageTotals()
     app.on_shutdown.append(live.end_watches)
     app.on_shutdown.append(stream.close_streams)
     app.on_shutdown.append(queues.end_waits)
-    for route in ROUTES:
-        app.router.add_route(route.method, route.path, route.handler)
+    for (method, path), endpoint in app[ENDPOINTS].items():
+        app.router.add_route(method, path, endpoint.handle)
     # What follows is no API: the web UI, which takes every path that is left.
     app.router.add_get("/ui/{version}/{path:.+}", webui.show_asset)
     app.router.add_get("/{path:.*}", webui.show_page)

@@ -3,8 +3,7 @@
 import re
 from pathlib import Path
 
-from hostd.api.event_texts import TEXTS
-from hostd.api.routes.events import summaries
+from hostd.api.route import V1
 from hostd.api.server import ROUTES
 from hostd.model import PHASES
 from hostd.phase_names import PHASE_NAMES
@@ -16,6 +15,12 @@ def test_phases_have_the_same_names_in_hostctl_and_the_web_ui():
     assert tuple(PHASE_NAMES) == PHASES
 
 
-def test_every_change_that_is_noted_has_its_words():
-    noted = summaries(ROUTES).values()
-    assert {f"{each.method} {each.path.removeprefix('/api/v1')}" for each in noted} == set(TEXTS)
+UNNOTED = ("/blobs", "/call/", "/dicts/", "/queues/", "/results", "/objects/heartbeat")
+"""Paths below /api/v1 that carry data or keep something alive."""
+
+
+def test_every_change_has_its_words_for_the_list_of_events():
+    for route in ROUTES:
+        if route.method != "GET":
+            is_noted = not route.public and not route.path.removeprefix(V1).startswith(UNNOTED)
+            assert bool(route.event) == is_noted, route.path

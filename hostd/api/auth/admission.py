@@ -14,7 +14,6 @@ import hmac
 import os
 import socket
 import struct
-from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 import msgspec
@@ -24,7 +23,7 @@ from hostd.api.auth.open_access import OpenAccess
 from hostd.api.auth.sessions import COOKIE, check_own_page, session_of
 from hostd.api.auth.unix_users import identity_as, unix_user_of
 from hostd.api.problems import Handler
-from hostd.api.route import Guard, Route
+from hostd.api.route import endpoint_of
 from hostd.api.services import services_of
 from hostd.clock import scaled
 from hostd.control.access.standing import Standing
@@ -54,13 +53,13 @@ async def admit(request: web.Request, handler: Handler) -> web.StreamResponse:
     The credential of a container counts at every door, so that another host can pass its requests
     on; it opens the routes that say so.
     """
-    services, route = services_of(request), request.match_info.handler
+    services, endpoint = services_of(request), endpoint_of(request)
     scheme, _, given = request.headers.get("Authorization", "").partition(" ")
     token = given if scheme.lower() == "bearer" else ""
     is_plain = bool(token) and token.isascii()
     container = services.credentials.container_of(token) if is_plain else None
     if container is not None:
-        if route not in request.app[FOR_CONTAINERS]:
+        if endpoint is None or endpoint.guard is None:
             raise PermissionDeniedError(
                 f"{request.method} {request.path} is not for code in containers",
                 hint="do it from a client: a laptop, or a shell on the host",
@@ -68,8 +67,7 @@ async def admit(request: web.Request, handler: Handler) -> web.StreamResponse:
         request[_CALLER] = container
         welcome(request)
         return await handler(request)
-    needed = request.app[NEEDS].get(route)
-    if needed is None:
+    if endpoint is None or endpoint.route.public:
         return await handler(_small(request))
     identity = await _from_socket(request, services.config.socket)
     if (user := unix_user_of(request)) is not None:
@@ -77,7 +75,7 @@ async def admit(request: web.Request, handler: Handler) -> web.StreamResponse:
     if identity is None:
         identity = await (_with_token(request, token) if given else _with_session(request))
         welcome(request)
-    _check(identity, needed)
+    _check(identity, endpoint.route.needs)
     request[_IDENTITY] = identity
     with request.app[OPEN_ACCESS].during(request, await _standing_of(request, identity)):
         return await handler(request)
@@ -255,14 +253,5 @@ def identity_header(request: web.BaseRequest) -> dict[str, str]:
     return {} if identity is None else {FORWARDED: msgspec.json.encode(identity).decode()}
 
 
-def needs(routes: Sequence[Route]) -> dict[Handler, Role]:
-    """What each handler needs; those that anybody may use are absent."""
-    return {each.handler: each.needs for each in routes if not each.public}
-
-
 OPEN_ACCESS = web.AppKey("open_access", OpenAccess)
 SIGN_INS = web.AppKey("sign_ins", FailedSignIns)
-FOR_CONTAINERS: web.AppKey[Mapping[Handler, Guard]] = web.AppKey("for_containers", dict)
-"""Handlers of the routes that containers may use, and what keeps them within their environment."""
-NEEDS: web.AppKey[Mapping[Handler, Role]] = web.AppKey("needs", dict)
-"""The least role for each handler; absent: anybody."""

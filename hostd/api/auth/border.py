@@ -17,8 +17,9 @@ from typing import Final
 
 from aiohttp import web
 
-from hostd.api.auth.admission import FOR_CONTAINERS, caller_of, is_from_host
+from hostd.api.auth.admission import caller_of, is_from_host
 from hostd.api.problems import Handler
+from hostd.api.route import endpoint_of
 from hostd.api.services import services_of
 from hostd.control.apps.calls import find_call
 from hostd.control.hosts.host_client import HERE
@@ -43,7 +44,10 @@ async def keep_border(request: web.Request, handler: Handler) -> web.StreamRespo
     if caller is not None and not (HERE in request.headers and is_from_host(request)):
         await _wait_adopted(services_of(request), caller)
         await jobs_as_calls.admit(services_of(request), caller)
-        await request.app[FOR_CONTAINERS][request.match_info.handler](request, caller)
+        endpoint = endpoint_of(request)
+        assert endpoint is not None, "admit lets containers reach routes only"
+        assert endpoint.guard is not None, "admit lets containers reach guarded routes only"
+        await endpoint.guard(request, caller)
     return await handler(request)
 
 

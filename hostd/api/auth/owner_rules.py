@@ -1,4 +1,4 @@
-"""Which of owners' rules (``ownership``) each route has; the leader applies it before the handler.
+"""The owners' rules that routes name (``Route.rule``). The leader applies one before the handler.
 
 A rule finds the thing as its handler does, so an unknown one gets the handler's error. The stream,
 shells and the routes that submit or change jobs, or make objects, check for themselves.
@@ -6,8 +6,7 @@ shells and the routes that submit or change jobs, or make objects, check for the
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 
 from aiohttp import web
@@ -23,7 +22,7 @@ from hostd.api.auth.ownership import (
     is_exempt,
 )
 from hostd.api.problems import Handler
-from hostd.api.route import V1, Route, body_of
+from hostd.api.route import V1, Route, Rule, body_of, endpoint_of
 from hostd.api.services import services_of
 from hostd.control.apps import schedules
 from hostd.control.apps.apps import find_app
@@ -49,17 +48,12 @@ from hostd.model import (
 )
 from hostd.model.images import CommandStep
 
-Rule = Callable[[web.Request], Awaitable[None]]
-RULES: web.AppKey[Mapping[Handler, Rule]] = web.AppKey("owner_rules", dict)
-NAMING: web.AppKey[Mapping[Rule, asyncio.Lock]] = web.AppKey("naming", dict)
-"""For requests that make a thing or replace the one of its name: of two, one sees the other's."""
-
 
 @web.middleware
 async def keep_owners(request: web.Request, handler: Handler) -> web.StreamResponse:
     """Apply the route's rule."""
-    rule = request.app[RULES].get(request.match_info.handler)
-    if rule is None or is_exempt(request):
+    endpoint = endpoint_of(request)
+    if endpoint is None or (rule := endpoint.rule) is None or is_exempt(request):
         return await handler(request)
     if HERE in request.headers:
         if not is_from_host(request):
@@ -67,7 +61,7 @@ async def keep_owners(request: web.Request, handler: Handler) -> web.StreamRespo
                 "only the leader knows who may do this", hint=f"leave the header {HERE} out"
             )
         return await handler(request)
-    if (lock := request.app[NAMING].get(rule)) is None:
+    if (lock := endpoint.name_lock) is None:
         await rule(request)
         return await handler(request)
     await request.read()
@@ -79,7 +73,8 @@ async def keep_owners(request: web.Request, handler: Handler) -> web.StreamRespo
 # --- apps, calls and containers -------------------------------------------------------------------
 
 
-async def _job(request: web.Request) -> None:
+async def job_owner(request: web.Request) -> None:
+    """Allow only the owner of the job."""
     found = await find_job(services_of(request), request.match_info["id"])
     check_owner(request, found.row.owner, found.title)
 
@@ -94,20 +89,24 @@ async def _check_specs(request: web.Request, specs: Sequence[FunctionSpec]) -> N
     await check_objects(request, secrets, [mount for spec in specs for mount in spec.mounts])
 
 
-async def _app(request: web.Request) -> None:
+async def app_owner(request: web.Request) -> None:
+    """Allow only the owner of the app."""
     await _check_app(request, request.match_info["id"])
 
 
-async def _new_app(request: web.Request) -> None:
+async def new_app(request: web.Request) -> None:
+    """Refuse functions with secrets or volumes that the caller may not use."""
     await _check_specs(request, (await body_of(request, ClientAppRequest)).functions)
 
 
-async def _changed_app(request: web.Request) -> None:
-    await _app(request)
+async def changed_app(request: web.Request) -> None:
+    """Allow only the owner of the app, and only secrets and volumes that they may use."""
+    await app_owner(request)
     await _check_specs(request, (await body_of(request, AppRequest)).functions)
 
 
-async def _deployment(request: web.Request) -> None:
+async def deployment(request: web.Request) -> None:
+    """Refuse to replace another user's app or web endpoint, or to use their private objects."""
     await _check_deployed(request, await body_of(request, DeployRequest))
 
 
@@ -129,8 +128,9 @@ async def _check_deployed(request: web.Request, wanted: DeployRequest) -> None:
                 check_owner(request, other.pool.owner, f"web endpoint {other.label}")
 
 
-async def _rollback(request: web.Request) -> None:
-    await _app(request)
+async def rollback(request: web.Request) -> None:
+    """Allow only the owner of the app, and only if they could deploy that version now."""
+    await app_owner(request)
     services, wanted = services_of(request), await body_of(request, RollbackRequest)
     row = await services.store.apps.get((await find_app(services, request.match_info["id"])).id)
     if row is not None and (version := wanted.version or row.version - 1):
@@ -139,29 +139,32 @@ async def _rollback(request: web.Request) -> None:
         await _check_deployed(request, again)
 
 
-async def _variant(request: web.Request) -> None:
+async def variant(request: web.Request) -> None:
+    """Refuse options that give a function what the caller may not use."""
     await check_variant(request, request.match_info["id"])  # Asking for one makes it.
 
 
-async def _function(request: web.Request) -> None:
+async def function_owner(request: web.Request) -> None:
+    """Allow only the owner of the function's app."""
     function_id = Reference.parse(request.match_info["id"]).function_id
     await _check_app(request, services_of(request).scheduler.definition(function_id).app_id)
-    await _variant(request)
+    await variant(request)
 
 
-async def _schedule(request: web.Request) -> None:
+async def schedule_owner(request: web.Request) -> None:
+    """Allow only the owner of the schedule's app."""
     services = services_of(request)
     row = await schedules.find(services, request.match_info["id"])
     if (app := await services.store.apps.get(row.app_id)) is not None:
         check_owner(request, app.owner, f"app {app.name} ({app.id})")
 
 
-async def _call(request: web.Request) -> None:
-    """It is its caller's, and also the business of the app's owner."""
+async def call_owner(request: web.Request) -> None:
+    """Allow only the user who made the call, and the owner of its app."""
     services, ref = services_of(request), request.match_info["id"]
     if ref.startswith("fc-"):
         with suppress(NotFoundError):
-            await _job(request)
+            await job_owner(request)
     try:
         call = await find_call(services, ref)
     except NotFoundError:  # The files of a call outlast its history.
@@ -188,16 +191,19 @@ async def _check_container(request: web.Request, ref: str) -> None:
     check_owner(request, owner, f"container {container.id} of {container.app}")
 
 
-async def _container(request: web.Request) -> None:
+async def container_owner(request: web.Request) -> None:
+    """Allow only the owner of the container."""
     await _check_container(request, request.match_info["id"])
 
 
-async def _tunnel(request: web.Request) -> None:
+async def tunnel_owner(request: web.Request) -> None:
+    """Allow only the owner of the container that the tunnel leads to."""
     if caller_of(request) is None:  # Code opens its own container's.
         await _check_container(request, request.query.get("container", ""))
 
 
-async def _build(request: web.Request) -> None:
+async def build(request: web.Request) -> None:
+    """Refuse steps with secrets or volumes that the caller may not use."""
     wanted = await body_of(request, BuildRequest)
     steps = [step for step in wanted.recipe.steps if isinstance(step, CommandStep)]
     secrets = [*filter(None, [wanted.registry_secret]), *(e for s in steps for e in s.secrets)]
@@ -207,22 +213,26 @@ async def _build(request: web.Request) -> None:
 # --- sandboxes ------------------------------------------------------------------------------------
 
 
-async def _sandbox(request: web.Request) -> None:
+async def sandbox_owner(request: web.Request) -> None:
+    """Allow only the owner of the sandbox."""
     row = await row_of(services_of(request), request.match_info["id"])
     check_owner(request, row.owner, f"sandbox {row.id}")
 
 
-async def _new_sandbox(request: web.Request) -> None:
+async def new_sandbox(request: web.Request) -> None:
+    """Refuse a sandbox with secrets or volumes that the caller may not use."""
     wanted = await body_of(request, SandboxRequest)
     await check_objects(request, wanted.secrets, wanted.mounts)
 
 
-async def _process(request: web.Request) -> None:
-    await _sandbox(request)
+async def new_process(request: web.Request) -> None:
+    """Allow only the owner of the sandbox, and only secrets that they may use."""
+    await sandbox_owner(request)
     await check_objects(request, (await body_of(request, ProcessRequest)).secrets)
 
 
-async def _restored_sandbox(request: web.Request) -> None:
+async def restored_sandbox(request: web.Request) -> None:
+    """Allow only the owner of the snapshot, if they may still use its secrets and volumes."""
     services = services_of(request)
     ref, now_us = request.match_info["snapshot"], services.clock.wall_us()
     snapshot = await services.store.memory_snapshots.get(ref, now_us)
@@ -233,26 +243,30 @@ async def _restored_sandbox(request: web.Request) -> None:
 # --- secrets and volumes --------------------------------------------------------------------------
 
 
-async def _object(request: web.Request) -> None:
+async def object_owner(request: web.Request) -> None:
+    """Allow only the owner of the object."""
     if (row := await services_of(request).store.objects.find(request.match_info["id"])) is not None:
         check_owner(request, row.owner_name, f"{row.kind} {row.name}")
 
 
-async def _used_object(request: web.Request) -> None:
+async def object_user(request: web.Request) -> None:
+    """Refuse another user's private object, and changes to one that is shared read-only."""
     if (row := await services_of(request).store.objects.find(request.match_info["id"])) is not None:
         check_use(request, row)
         if request.method not in ("GET", "HEAD"):
             check_write(request, row)
 
 
-async def _deleted_volume(request: web.Request) -> None:
+async def deleted_volume_owner(request: web.Request) -> None:
+    """Allow only the owner of the deleted volume."""
     services, volume_id = services_of(request), request.match_info["id"]
     now_us = services.clock.wall_us()
     for row in await services.store.deleted_volumes.all(now_us, volume_id=volume_id):
         check_owner(request, row.owner, f"volume {row.name}")
 
 
-async def _secret(request: web.Request) -> None:
+async def secret_owner(request: web.Request) -> None:
+    """Refuse to replace or change another user's secret."""
     wanted = await body_of(request, SecretPut)
     row = await services_of(request).store.objects.named("secret", wanted.name, wanted.environment)
     if row is not None and not acts_for(request, row.owner_name):
@@ -262,57 +276,17 @@ async def _secret(request: web.Request) -> None:
         )
 
 
-_BY_ROUTE: Mapping[str, Rule | None] = {
-    "GET /jobs/{id}/files/content": _job,
-    "POST /jobs/{id}/files/batch": _job,
-    "POST /apps": _new_app,
-    "PUT /apps/{id}": _changed_app,
-    "PUT /apps/{id}/tags": _app,
-    "POST /apps/{id}/stop": _app,
-    "POST /apps/{id}/rollback": _rollback,
-    "POST /deployments": _deployment,
-    "GET /functions/{id}": _variant,
-    "GET /functions/{id}/stats": _variant,
-    "PATCH /functions/{id}/autoscaler": _function,
-    "GET /schedules/{id}/fires": None,
-    "POST /calls/{id}/cancel": _call,
-    "GET /calls/{id}/artifacts/file": _call,
-    "POST /calls/{id}/artifacts/links": _call,
-    "GET /tunnels": _tunnel,
-    "POST /builds": _build,
-    "POST /sandboxes": _new_sandbox,
-    "POST /sandboxes/{id}/processes": _process,
-    "POST /memory-snapshots/{snapshot}/sandboxes": _restored_sandbox,
-    "DELETE /objects/{id}": _object,
-    "DELETE /deleted-volumes/{id}": _deleted_volume,
-    "PUT /secrets": _secret,
-    "GET /secrets/{id}": _used_object,
-    "POST /volumes/{id}/restore": _object,
-    "POST /volumes/{id}/prune": _object,
-    "GET /volumes/{id}/usage": None,
-    "POST /volumes/{id}/commit": None,  # Of a volume that the asking container has mounted.
-    "POST /volumes/{id}/reload": None,
+_BY_ROUTE: Mapping[str, Rule] = {
+    "POST /sandboxes": new_sandbox,
+    "POST /sandboxes/{id}/processes": new_process,
+    "POST /memory-snapshots/{snapshot}/sandboxes": restored_sandbox,
 }
-_BELOW: Mapping[str, Rule] = {
-    "schedules": _schedule,
-    "containers": _container,
-    "sandboxes": _sandbox,
-    "objects": _object,
-    "volumes": _used_object,
-    "deleted-volumes": _deleted_volume,
-}
+_BELOW: Mapping[str, Rule] = {"containers": container_owner, "sandboxes": sandbox_owner}
 """For all other routes below ``/KIND/{id}/``, so that a new one has a rule from the start."""
 
 
-def install(app: web.Application, routes: Iterable[Route]) -> None:
-    """Give the application what ``keep_owners`` needs."""
-    app[RULES] = {each.handler: rule for each in routes if (rule := rule_of(each)) is not None}
-    naming: tuple[Rule, ...] = (_deployment, _secret)
-    app[NAMING] = {rule: asyncio.Lock() for rule in naming}
-
-
 def rule_of(route: Route) -> Rule | None:
-    """The rule of a route, if it has one."""
+    """Return the rule of a route that is a row of a ``ROUTES`` table, if it has one."""
     path = route.path.removeprefix(V1)
     kind = path[1:].partition("/{id}/")[0] if "/{id}/" in path else ""
     return _BY_ROUTE.get(f"{route.method} {path}", _BELOW.get(kind))

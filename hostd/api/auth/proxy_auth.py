@@ -11,8 +11,7 @@ from aiohttp import web
 from multidict import CIMultiDict
 
 from hostd.api.auth.admission import identity_of, identity_with, request_id_of
-from hostd.api.route import V1, Route, body_of, reply, reply_list
-from hostd.api.services import services_of
+from hostd.api.route import route
 from hostd.clock import scaled
 from hostd.control.access import users
 from hostd.control.access.users import TOKEN_PREFIX
@@ -89,41 +88,27 @@ def _is_ours(services: Services, token: str) -> bool:
     )
 
 
-async def list_proxy_tokens(request: web.Request) -> web.Response:
-    """GET /api/v1/proxy-tokens."""
-    return reply_list(await services_of(request).store.proxy_tokens.all())
+@route("GET /proxy-tokens")
+async def list_proxy_tokens(services: Services) -> list[ProxyTokenInfo]:
+    """List proxy auth tokens."""
+    return await services.store.proxy_tokens.all()
 
 
-async def create_proxy_token(request: web.Request) -> web.Response:
-    """POST /api/v1/proxy-tokens."""
-    wanted = await body_of(request, ProxyTokenRequest)
-    token = await users.create_proxy_token(services_of(request), identity_of(request), wanted)
-    return reply(token, status=201)
+@route("POST /proxy-tokens", status=201, event="made a proxy auth token")
+async def create_proxy_token(
+    services: Services, request: web.Request, wanted: ProxyTokenRequest
+) -> ProxyTokenInfo:
+    """Make a proxy auth token."""
+    token = await users.create_proxy_token(services, identity_of(request), wanted)
+    return token
 
 
-async def revoke_proxy_token(request: web.Request) -> web.Response:
-    """DELETE /api/v1/proxy-tokens/{id}: by whoever made it, or an admin."""
-    services, request_id = services_of(request), await request_id_of(request)
-    who, key = identity_of(request), request.match_info["id"]
-    return reply(await users.revoke_proxy_token(services, request_id, who, key))
+@route("DELETE /proxy-tokens/{id}", event="revoked proxy auth token {}")
+async def revoke_proxy_token(services: Services, request: web.Request, key: str) -> ProxyTokenInfo:
+    """Revoke a proxy auth token.
 
-
-ALL = V1 + "/proxy-tokens"
-ROUTES = (
-    Route("GET", ALL, list_proxy_tokens, "List proxy auth tokens", reply=ProxyTokenInfo, many=True),
-    Route(
-        "POST",
-        ALL,
-        create_proxy_token,
-        "Make a proxy auth token",
-        request=ProxyTokenRequest,
-        reply=ProxyTokenInfo,
-    ),
-    Route(
-        "DELETE",
-        ALL + "/{id}",
-        revoke_proxy_token,
-        "Revoke a proxy auth token",
-        reply=ProxyTokenInfo,
-    ),
-)
+    By whoever made it, or an admin.
+    """
+    request_id = await request_id_of(request)
+    who = identity_of(request)
+    return await users.revoke_proxy_token(services, request_id, who, key)

@@ -8,13 +8,13 @@ import contextlib
 import msgspec
 from aiohttp import WSMsgType, web
 
+from hostd.api.auth import owner_rules
 from hostd.api.auth.admission import caller_of
 from hostd.api.auth.border import unguarded
 from hostd.api.auth.unix_identity import check_may_enter
 from hostd.api.forwarding import ask_its_host
 from hostd.api.reader_address import tunnel_for
-from hostd.api.route import V1, Route, line_of, start_lines
-from hostd.api.services import services_of
+from hostd.api.route import line_of, route, start_lines
 from hostd.control.hosts.host_client import HERE
 from hostd.control.services import Services
 from hostd.control.work.containers import container_info
@@ -52,9 +52,25 @@ def _port(text: str) -> int:
     return int(text)
 
 
-async def open_tunnel(request: web.Request) -> web.StreamResponse:
-    """GET /api/v1/tunnels: one line with the address; the tunnel lasts as long as the response."""
-    services = services_of(request)
+@route(
+    "GET /tunnels",
+    reply=Tunnel,
+    media="application/x-ndjson",
+    query=(
+        ("container", "its id; code in containers has its own"),
+        ("port", "in it"),
+        ("kind", "tcp, tls or h2"),
+    ),
+    containers=unguarded,
+    role="user",
+    rule=owner_rules.tunnel_owner,
+    event="opened a tunnel to container {}",
+)
+async def open_tunnel(services: Services, request: web.Request) -> web.StreamResponse:
+    """Give a container's port an address, until the client hangs up.
+
+    One line with the address; the tunnel lasts as long as the response.
+    """
     ref = caller_of(request) or request.query.get("container", "")
     port = _port(request.query.get("port", ""))
     kind = msgspec.convert(request.query.get("kind", "tcp"), TunnelKind)
@@ -75,15 +91,26 @@ async def open_tunnel(request: web.Request) -> web.StreamResponse:
     return response
 
 
-async def connect_to_port(request: web.Request) -> web.StreamResponse:
-    """GET /api/v1/containers/{id}/ports/{port}: binary messages; an empty one ends a direction.
+@route(
+    "GET /containers/{id}/ports/{port}",
+    media="application/octet-stream",
+    role="user",
+    rule=owner_rules.container_owner,
+    event="connected to a port of container {}",
+)
+async def connect_to_port(
+    services: Services, request: web.Request, ref: str, port_text: str
+) -> web.StreamResponse:
+    """One TCP connection to a container or sandbox, as a WebSocket.
+
+    Binary messages; an empty one ends a direction.
 
     Without ``Upgrade`` the answer is a line now and then, for as long as the container runs.
     """
-    ref, port = request.match_info["id"], _port(request.match_info["port"])
+    port = _port(port_text)
     if (answer := await ask_its_host(request, ref)) is not None:
         return answer
-    container = await find_container(services_of(request), ref, is_here=HERE in request.headers)
+    container = await find_container(services, ref, is_here=HERE in request.headers)
     await check_may_enter(request, container.id)
     address = reachable(container.address, port)
     socket = web.WebSocketResponse(compress=False)
@@ -144,30 +171,3 @@ async def _receive(socket: web.WebSocketResponse, writer: asyncio.StreamWriter) 
             writer.write_eof()
         if message.type is WSMsgType.BINARY:
             await socket.receive()
-
-
-ROUTES = (
-    Route(
-        "GET",
-        V1 + "/containers/{id}/ports/{port}",
-        connect_to_port,
-        "One TCP connection to a container or sandbox, as a WebSocket",
-        media="application/octet-stream",
-        role="user",
-    ),
-    Route(
-        "GET",
-        V1 + "/tunnels",
-        open_tunnel,
-        "Give a container's port an address, until the client hangs up",
-        reply=Tunnel,
-        media="application/x-ndjson",
-        query=(
-            ("container", "its id; code in containers has its own"),
-            ("port", "in it"),
-            ("kind", "tcp, tls or h2"),
-        ),
-        containers=unguarded,
-        role="user",
-    ),
-)

@@ -13,9 +13,10 @@ import socket
 from aiohttp import web
 
 from hostd.api.auth.admission import caller_of
+from hostd.api.auth.border import unguarded
 from hostd.api.gateway.tunnels import carry
-from hostd.api.route import whole_number
-from hostd.api.services import services_of
+from hostd.api.route import route, whole_number
+from hostd.control.services import Services
 from hostd.errors import NotFoundError, PermissionDeniedError
 from hostd.peer.people import is_beyond_loopback
 from hostd.runtime.network.tunnels import CHUNK_BYTES
@@ -23,12 +24,21 @@ from hostd.runtime.network.tunnels import CHUNK_BYTES
 _PREFIX = b"\0hostd-web/"
 
 
-async def relay(request: web.Request) -> web.StreamResponse:
-    """GET /api/v1/web-relay: binary messages; an empty one ends a direction.
+@route(
+    "GET /web-relay",
+    query=(("port", "on the loopback of the leader"),),
+    media="application/octet-stream",
+    role="user",
+    containers=unguarded,
+)
+async def relay(services: Services, request: web.Request) -> web.StreamResponse:
+    """For containers: reach the web endpoints or a tunnel of its environment (WebSocket).
+
+    Binary messages; an empty one ends a direction.
 
     Without ``Upgrade`` it only tells whether the port leads somewhere.
     """
-    services, caller = services_of(request), caller_of(request)
+    caller = caller_of(request)
     function = None if caller is None else services.scheduler.function_of(caller)
     if function is None or function.spec.block_network:
         raise PermissionDeniedError("only functions that have a network reach web endpoints so")

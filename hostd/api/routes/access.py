@@ -7,7 +7,7 @@ import asyncio
 from aiohttp import web
 
 from hostd.api.auth.admission import identity_of, is_on_own_socket
-from hostd.api.route import V1, Route, reply
+from hostd.api.route import route
 from hostd.api.routes.status import ADDRESSES
 from hostd.api.services import services_of
 from hostd.control.access import users
@@ -20,17 +20,18 @@ from hostd.peer.people import is_beyond_loopback
 OPEN_THE_API = 'set api.listen = "0.0.0.0:7900" and restart hostd'
 
 
-async def show_ca(request: web.Request) -> web.Response:
-    """GET /ca.crt."""
-    tls = services_of(request).tls
+@route("GET /ca.crt", prefix="", media="application/x-pem-file", public=True, here=True)
+async def show_ca(services: Services) -> web.Response:
+    """Certificate of the CA that signs for the hosts."""
+    tls = services.tls
     if not tls.ca_certificate:
         raise NotFoundError("this host has the certificate of its site, or none")
     return web.Response(text=tls.ca_certificate, content_type="application/x-pem-file")
 
 
-async def give_access(request: web.Request) -> web.Response:
-    """POST /api/v1/access."""
-    services = services_of(request)
+@route("POST /access", here=True, role="admin", event="read the cluster's token")
+async def give_access(services: Services, request: web.Request) -> ClientAccess:
+    """What clients on other machines need, the token included."""
     host, _, port = services.config.api.listen.rpartition(":")
     if not is_beyond_loopback(services.config.api.listen):
         raise ConflictError(
@@ -39,7 +40,7 @@ async def give_access(request: web.Request) -> web.Response:
         )
     urls = _urls_of_hosts(services, port)
     token = await _token_for(request)
-    return reply(ClientAccess(urls=urls, ca=services.tls.ca_fingerprint, token=token))
+    return ClientAccess(urls=urls, ca=services.tls.ca_fingerprint, token=token)
 
 
 async def _token_for(request: web.Request) -> str:
@@ -81,18 +82,19 @@ def _curl_pin(services: Services) -> str:
     return services.tls.curl_pin if is_beyond_loopback(services.config.api.listen) else ""
 
 
-async def show_client_command(request: web.Request) -> web.Response:
-    """GET /api/v1/client."""
-    services = services_of(request)
+@route("GET /client", here=True)
+async def show_client_command(services: Services, request: web.Request) -> ClientCommand:
+    """The line that installs the client on a laptop."""
     command = installer.client_command(_own_url(request), _curl_pin(services))
     is_open = is_beyond_loopback(services.config.api.listen)
     limit = f"other machines reach this host only through an SSH tunnel: {OPEN_THE_API}"
-    return reply(ClientCommand(command=command, hint="" if is_open else limit))
+    return ClientCommand(command=command, hint="" if is_open else limit)
 
 
-async def show_client_script(request: web.Request) -> web.Response:
-    """GET /client.sh."""
-    services, url = services_of(request), _own_url(request)
+@route("GET /client.sh", prefix="", media="text/x-shellscript", public=True, here=True)
+async def show_client_script(services: Services, request: web.Request) -> web.Response:
+    """Script that installs hostctl and the SDK on a laptop, and logs in."""
+    url = _own_url(request)
     urls, ca = [url], ""
     if is_beyond_loopback(services.config.api.listen):
         ca = services.tls.ca_fingerprint
@@ -103,56 +105,9 @@ async def show_client_script(request: web.Request) -> web.Response:
     return web.Response(text=script, content_type="text/x-shellscript")
 
 
-async def send_wheel(_: web.Request) -> web.Response:
-    """GET /hostd.whl."""
+@route("GET /hostd.whl", prefix="", media="application/octet-stream", public=True, here=True)
+async def send_wheel() -> web.Response:
+    """This host's version of hostd as a wheel."""
     name = f'attachment; filename="{installer.wheel_name()}"'
     wheel = await asyncio.to_thread(installer.wheel)
     return web.Response(body=wheel, headers={"Content-Disposition": name})
-
-
-ROUTES = (
-    Route(
-        "GET",
-        "/ca.crt",
-        show_ca,
-        "Certificate of the CA that signs for the hosts",
-        media="application/x-pem-file",
-        public=True,
-        here=True,
-    ),
-    Route(
-        "GET",
-        "/client.sh",
-        show_client_script,
-        "Script that installs hostctl and the SDK on a laptop, and logs in",
-        media="text/x-shellscript",
-        public=True,
-        here=True,
-    ),
-    Route(
-        "GET",
-        "/hostd.whl",
-        send_wheel,
-        "This host's version of hostd as a wheel",
-        media="application/octet-stream",
-        public=True,
-        here=True,
-    ),
-    Route(
-        "GET",
-        V1 + "/client",
-        show_client_command,
-        "The line that installs the client on a laptop",
-        reply=ClientCommand,
-        here=True,
-    ),
-    Route(
-        "POST",
-        V1 + "/access",
-        give_access,
-        "What clients on other machines need, the token included",
-        reply=ClientAccess,
-        here=True,
-        role="admin",
-    ),
-)

@@ -7,9 +7,10 @@ from urllib.parse import urlencode
 
 from aiohttp import web
 
+from hostd.api.auth import owner_rules
 from hostd.api.auth.admission import OPEN_ACCESS, caller_of, standing_of
 from hostd.api.auth.border import own_call, unguarded
-from hostd.api.route import V1, Route, body_of, reply, reply_list
+from hostd.api.route import V1, body_of, route
 from hostd.api.routes.job_files import send_file
 from hostd.api.services import services_of
 from hostd.control.access.standing import Standing
@@ -24,12 +25,20 @@ from hostd.model import ArtifactInfo, ArtifactLink, ArtifactLinkRequest, NewArti
 from hostd.peer.listener import welcome
 from hostd.store.job_records import JobRow
 
+_PATH = ("path", "as the list has it")
 
-async def add_artifacts(request: web.Request) -> web.Response:
-    """POST /api/v1/artifacts: a container reaches only the calls whose inputs it has."""
+
+@route(
+    "POST /artifacts", request=NewArtifacts, containers=unguarded, event="attached files to a call"
+)
+async def add_artifacts(services: Services, request: web.Request) -> web.Response:
+    """From a container: attach files to the calls that it works on.
+
+    A container reaches only the calls whose inputs it has.
+    """
     if (caller := caller_of(request)) is None:
         raise PermissionDeniedError("only containers add artifacts", hint="write to $HOSTD_OUTPUT")
-    await artifacts.add(services_of(request), caller, await body_of(request, NewArtifacts))
+    await artifacts.add(services, caller, await body_of(request, NewArtifacts))
     return web.Response(status=204)
 
 
@@ -59,30 +68,43 @@ async def _call_id(request: web.Request) -> str:
     return (await find_call(services, ref)).id
 
 
-async def list_artifacts(request: web.Request) -> web.Response:
-    """GET /api/v1/calls/{id}/artifacts."""
-    services, call_id = services_of(request), await _call_id(request)
+@route("GET /calls/{id}/artifacts", containers=own_call)
+async def list_artifacts(services: Services, request: web.Request) -> list[ArtifactInfo]:
+    """List the files of a call."""
+    call_id = await _call_id(request)
     found = await _job(services, call_id)
     if found is None or found[0].terms.function_id:
-        return reply_list(await services.store.artifacts.of_call(call_id))
-    return reply_list(
-        [
-            ArtifactInfo(path=path, size_bytes=node.size, created_at_us=node.mtime_ns // 1_000)
-            for path, node, _ in filter(
-                lambda each: each.is_file, await job_files.entries(services, *found, outputs=True)
-            )
-        ]
-    )
+        return await services.store.artifacts.of_call(call_id)
+    return [
+        ArtifactInfo(path=path, size_bytes=node.size, created_at_us=node.mtime_ns // 1_000)
+        for path, node, _ in filter(
+            lambda each: each.is_file, await job_files.entries(services, *found, outputs=True)
+        )
+    ]
 
 
+@route(
+    "GET /calls/{id}/artifacts/file",
+    media="application/octet-stream",
+    query=(_PATH,),
+    role="user",
+    containers=own_call,
+    rule=owner_rules.call_owner,
+)
 async def read_artifact(request: web.Request) -> web.StreamResponse:
-    """GET /api/v1/calls/{id}/artifacts/file."""
+    """Download a file of a call."""
     return await _send(request, await _call_id(request), request.query.get("path", ""))
 
 
-async def link_artifact(request: web.Request) -> web.Response:
-    """POST /api/v1/calls/{id}/artifacts/links."""
-    services, call_id = services_of(request), await _call_id(request)
+@route(
+    "POST /calls/{id}/artifacts/links",
+    request=ArtifactLinkRequest,
+    rule=owner_rules.call_owner,
+    event="published a file of call {}",
+)
+async def link_artifact(services: Services, request: web.Request) -> ArtifactLink:
+    """Make a public link to a file of a call."""
+    call_id = await _call_id(request)
     wanted = await body_of(request, ArtifactLinkRequest)
     await _file(services, call_id, wanted.path)
     until_us = services.clock.wall_us() + wanted.expires_s * 1_000_000
@@ -92,12 +114,24 @@ async def link_artifact(request: web.Request) -> web.Response:
     fields |= {} if standing.is_lasting else {"by": standing.text}
     signature = services.sealer.sign("artifact", call_id, *fields.values())
     query = urlencode(fields | {"signature": signature})
-    return reply(ArtifactLink(path=f"{V1}/artifacts/{call_id}?{query}", ends_at_us=until_us))
+    return ArtifactLink(path=f"{V1}/artifacts/{call_id}?{query}", ends_at_us=until_us)
 
 
-async def read_linked_artifact(request: web.Request) -> web.StreamResponse:
-    """GET /api/v1/artifacts/{id}."""
-    services, call_id = services_of(request), request.match_info["id"]
+@route(
+    "GET /artifacts/{id}",
+    media="application/octet-stream",
+    query=(
+        _PATH,
+        ("until_us", "when the link expires"),
+        ("by", "with whose access it ends"),
+        ("signature", "of the link"),
+    ),
+    public=True,
+)
+async def read_linked_artifact(
+    services: Services, request: web.Request, call_id: str
+) -> web.StreamResponse:
+    """Download a file of a call by its public link."""
     path, until_us, by, given = (
         request.query.get(key, "") for key in ("path", "until_us", "by", "signature")
     )
@@ -114,57 +148,3 @@ async def read_linked_artifact(request: web.Request) -> web.StreamResponse:
 
 async def _send(request: web.Request, call_id: str, path: str) -> web.StreamResponse:
     return await send_file(request, path, await _file(services_of(request), call_id, path))
-
-
-_PATH = ("path", "as the list has it")
-ROUTES = (
-    Route(
-        "POST",
-        V1 + "/artifacts",
-        add_artifacts,
-        "From a container: attach files to the calls that it works on",
-        request=NewArtifacts,
-        containers=unguarded,
-    ),
-    Route(
-        "GET",
-        V1 + "/calls/{id}/artifacts",
-        list_artifacts,
-        "List the files of a call",
-        reply=ArtifactInfo,
-        many=True,
-        containers=own_call,
-    ),
-    Route(
-        "GET",
-        V1 + "/calls/{id}/artifacts/file",
-        read_artifact,
-        "Download a file of a call",
-        media="application/octet-stream",
-        query=(_PATH,),
-        role="user",
-        containers=own_call,
-    ),
-    Route(
-        "POST",
-        V1 + "/calls/{id}/artifacts/links",
-        link_artifact,
-        "Make a public link to a file of a call",
-        request=ArtifactLinkRequest,
-        reply=ArtifactLink,
-    ),
-    Route(
-        "GET",
-        V1 + "/artifacts/{id}",
-        read_linked_artifact,
-        "Download a file of a call by its public link",
-        media="application/octet-stream",
-        query=(
-            _PATH,
-            ("until_us", "when the link expires"),
-            ("by", "with whose access it ends"),
-            ("signature", "of the link"),
-        ),
-        public=True,
-    ),
-)

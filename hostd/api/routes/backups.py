@@ -7,77 +7,49 @@ import asyncio
 from aiohttp import web
 
 from hostd.api.auth.admission import owner_of
-from hostd.api.route import V1, Route, body_of, reply
+from hostd.api.route import route
 from hostd.api.routes.cluster import RESTART_AFTER_S
-from hostd.api.services import services_of
 from hostd.backup.restoring import PENDING
+from hostd.control.services import Services
 from hostd.control.storage import backups
 from hostd.errors import ConflictError
 from hostd.model.backups import BackupRequest, BackupRun, BackupSettings, BackupStatus
 
 
-async def show_backups(request: web.Request) -> web.Response:
-    """GET /api/v1/backups."""
-    return reply(await backups.show(services_of(request)))
+@route("GET /backups", role="admin")
+async def show_backups(services: Services) -> BackupStatus:
+    """Show the plan of full backups, and the backups."""
+    return await backups.show(services)
 
 
-async def plan_backups(request: web.Request) -> web.Response:
-    """PATCH /api/v1/backups: a directory is one of the host that is asked."""
-    wanted = await body_of(request, BackupSettings)
-    await backups.set_plan(services_of(request), wanted, owner_of(request))
-    return await show_backups(request)
+@route("PATCH /backups", role="admin", here=True, event="changed the plan of backups")
+async def plan_backups(
+    services: Services, request: web.Request, wanted: BackupSettings
+) -> BackupStatus:
+    """Set where backups go, how often, and how many stay.
+
+    A directory is one of the host that is asked.
+    """
+    await backups.set_plan(services, wanted, owner_of(request))
+    return await show_backups(services)
 
 
-async def begin_backup(request: web.Request) -> web.Response:
-    """POST /api/v1/backups: it goes on without the client."""
-    wanted = await body_of(request, BackupRequest)
-    return reply(await backups.begin(services_of(request), verify=wanted.verify))
+@route("POST /backups", role="admin", event="asked for a backup")
+async def begin_backup(services: Services, wanted: BackupRequest) -> BackupRun:
+    """Begin a full backup.
+
+    It goes on without the client.
+    """
+    return await backups.begin(services, verify=wanted.verify)
 
 
-async def take_restored(request: web.Request) -> web.Response:
-    """POST /api/v1/backups/restore: the last step of ``hostd restore``."""
-    services = services_of(request)
+@route("POST /backups/restore", role="admin", here=True, event="restored a full backup")
+async def take_restored(services: Services, request: web.Request) -> BackupStatus:
+    """Start again with the backup that hostd restore has prepared.
+
+    The last step of ``hostd restore``.
+    """
     if not (services.config.data_dir / PENDING).exists():
         raise ConflictError("no restore is prepared on this host", hint="run hostd restore there")
     asyncio.get_running_loop().call_later(RESTART_AFTER_S, services.restart)
-    return await show_backups(request)
-
-
-ROUTES = (
-    Route(
-        "GET",
-        V1 + "/backups",
-        show_backups,
-        "Show the plan of full backups, and the backups",
-        reply=BackupStatus,
-        role="admin",
-    ),
-    Route(
-        "PATCH",
-        V1 + "/backups",
-        plan_backups,
-        "Set where backups go, how often, and how many stay",
-        request=BackupSettings,
-        reply=BackupStatus,
-        role="admin",
-        here=True,
-    ),
-    Route(
-        "POST",
-        V1 + "/backups",
-        begin_backup,
-        "Begin a full backup",
-        request=BackupRequest,
-        reply=BackupRun,
-        role="admin",
-    ),
-    Route(
-        "POST",
-        V1 + "/backups/restore",
-        take_restored,
-        "Start again with the backup that hostd restore has prepared",
-        reply=BackupStatus,
-        role="admin",
-        here=True,
-    ),
-)
+    return await show_backups(services)

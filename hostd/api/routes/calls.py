@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from aiohttp import web
 
+from hostd.api.auth import owner_rules
 from hostd.api.auth.admission import owner_of
 from hostd.api.auth.border import own_call
-from hostd.api.route import V1, Route, reply, reply_list, whole_number
-from hostd.api.services import services_of
+from hostd.api.route import reply_list, route, whole_number
 from hostd.control.apps import calls
+from hostd.control.services import Services
 from hostd.errors import InvalidError
 from hostd.functions import CallFilter
 from hostd.model import CallDetails, CallInfo, CallInputs, CallNode, Explanation
@@ -23,8 +24,23 @@ def number_of(request: web.Request, name: str, default: int, most: int) -> int:
     return default if text is None else whole_number(name, text, most)
 
 
-async def list_calls(request: web.Request) -> web.Response:
-    """GET /api/v1/calls: newest first, running ones before finished ones."""
+@route(
+    "GET /calls",
+    reply=CallInfo,
+    many=True,
+    query=(
+        ("limit", "how many, 1,000 at most"),
+        ("cursor", "next_cursor of the reply before: ended calls that are older"),
+        ("state", "only those that are so"),
+        ("function", "only functions whose name contains this"),
+        ("app", "only those of the app with this id"),
+    ),
+)
+async def list_calls(services: Services, request: web.Request) -> web.Response:
+    """List calls, newest first.
+
+    Newest first, running ones before finished ones.
+    """
     limit = number_of(request, "limit", LIMIT_DEFAULT, LIMIT_MAX)
     query = request.query
     wanted = CallFilter(
@@ -33,7 +49,7 @@ async def list_calls(request: web.Request) -> web.Response:
         app_id=query.get("app", ""),
         before=_place_of(query["cursor"]) if query.get("cursor") else None,
     )
-    found = await calls.list_calls(services_of(request), wanted, limit=limit)
+    found = await calls.list_calls(services, wanted, limit=limit)
     is_whole = not found or len(found) < limit or found[-1].finished_at_us is None
     last = None if is_whole else f"{found[-1].created_at_us}.{found[-1].id}"
     return reply_list(found, last)
@@ -46,77 +62,36 @@ def _place_of(cursor: str) -> tuple[int, str]:
     return int(at_us), call_id
 
 
-async def list_call_inputs(request: web.Request) -> web.Response:
-    """GET /api/v1/calls/{id}/inputs."""
-    return reply(await calls.inputs_of(services_of(request), request.match_info["id"]))
+@route("GET /calls/{id}/inputs")
+async def list_call_inputs(services: Services, call_id: str) -> CallInputs:
+    """How each input of a map is."""
+    return await calls.inputs_of(services, call_id)
 
 
-async def show_call(request: web.Request) -> web.Response:
-    """GET /api/v1/calls/{id}."""
-    return reply(await calls.details_of(services_of(request), request.match_info["id"]))
+@route("GET /calls/{id}")
+async def show_call(services: Services, call_id: str) -> CallDetails:
+    """Show a call."""
+    return await calls.details_of(services, call_id)
 
 
-async def show_graph(request: web.Request) -> web.Response:
-    """GET /api/v1/calls/{id}/graph."""
-    return reply(await calls.graph_of(services_of(request), request.match_info["id"]))
+@route("GET /calls/{id}/graph", containers=own_call)
+async def show_graph(services: Services, call_id: str) -> CallNode:
+    """A call and those that its code made."""
+    return await calls.graph_of(services, call_id)
 
 
-async def cancel_call(request: web.Request) -> web.Response:
-    """POST /api/v1/calls/{id}/cancel."""
-    services, ref = services_of(request), request.match_info["id"]
-    return reply(await calls.cancel(services, ref, owner_of(request)))
-
-
-async def explain(request: web.Request) -> web.Response:
-    """GET /api/v1/explain/{id}."""
-    return reply(await calls.explanation_of(services_of(request), request.match_info["id"]))
-
-
-ROUTES = (
-    Route(
-        "GET",
-        V1 + "/calls",
-        list_calls,
-        "List calls, newest first",
-        reply=CallInfo,
-        many=True,
-        query=(
-            ("limit", "how many, 1,000 at most"),
-            ("cursor", "next_cursor of the reply before: ended calls that are older"),
-            ("state", "only those that are so"),
-            ("function", "only functions whose name contains this"),
-            ("app", "only those of the app with this id"),
-        ),
-    ),
-    Route(
-        "GET",
-        V1 + "/calls/{id}/inputs",
-        list_call_inputs,
-        "How each input of a map is",
-        reply=CallInputs,
-    ),
-    Route("GET", V1 + "/calls/{id}", show_call, "Show a call", reply=CallDetails),
-    Route(
-        "GET",
-        V1 + "/calls/{id}/graph",
-        show_graph,
-        "A call and those that its code made",
-        reply=CallNode,
-        containers=own_call,
-    ),
-    Route(
-        "POST",
-        V1 + "/calls/{id}/cancel",
-        cancel_call,
-        "Cancel a call",
-        reply=CallInfo,
-        containers=own_call,
-    ),
-    Route(
-        "GET",
-        V1 + "/explain/{id}",
-        explain,
-        "Why something waits, is slow or failed",
-        reply=Explanation,
-    ),
+@route(
+    "POST /calls/{id}/cancel",
+    containers=own_call,
+    rule=owner_rules.call_owner,
+    event="cancelled call {}",
 )
+async def cancel_call(services: Services, request: web.Request, ref: str) -> CallInfo:
+    """Cancel a call."""
+    return await calls.cancel(services, ref, owner_of(request))
+
+
+@route("GET /explain/{id}")
+async def explain(services: Services, ref: str) -> Explanation:
+    """Why something waits, is slow or failed."""
+    return await calls.explanation_of(services, ref)

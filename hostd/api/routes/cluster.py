@@ -11,7 +11,7 @@ from pathlib import Path
 from aiohttp import web
 
 from hostd.api.forwarding import forward
-from hostd.api.route import V1, Route, body_of, reply, reply_list
+from hostd.api.route import reply_list, route
 from hostd.api.services import services_of
 from hostd.control.cloud import cloud
 from hostd.control.hosts import cluster_check, policy
@@ -30,35 +30,37 @@ RESTART_AFTER_S = 0.2
 STATE = "state.db"
 
 
-async def list_members(request: web.Request) -> web.Response:
-    """GET /api/v1/cluster/members."""
-    store = services_of(request).store
+@route("GET /cluster/members", state_only=True)
+async def list_members(services: Services) -> list[MemberInfo]:
+    """List the copies of the state."""
+    store = services.store
     view = store.cluster
-    return reply_list(
-        [
-            MemberInfo(
-                id=each.member,
-                role="voter" if each.member in view.membership.voters else "learner",
-                is_leader=each.member == view.leader,
-                is_here=each.member == view.member,
-                behind=each.behind,
-                silent_s=each.silent_s,
-            )
-            for each in await store.member_states()
-        ]
-    )
+    return [
+        MemberInfo(
+            id=each.member,
+            role="voter" if each.member in view.membership.voters else "learner",
+            is_leader=each.member == view.leader,
+            is_here=each.member == view.member,
+            behind=each.behind,
+            silent_s=each.silent_s,
+        )
+        for each in await store.member_states()
+    ]
 
 
-async def show_leader(request: web.Request) -> web.Response:
-    """GET /api/v1/cluster/leader."""
-    view = services_of(request).store.cluster
-    return reply(LeaderInfo(member=view.leader, term=view.term))
+@route("GET /cluster/leader", here=True, state_only=True)
+async def show_leader(services: Services) -> LeaderInfo:
+    """Show who leads."""
+    view = services.store.cluster
+    return LeaderInfo(member=view.leader, term=view.term)
 
 
-async def move_leader(request: web.Request) -> web.Response:
-    """PUT /api/v1/cluster/leader: hand the leadership over."""
-    change = await body_of(request, LeaderChange)
-    services = services_of(request)
+@route("PUT /cluster/leader", role="operator", state_only=True, event="handed the leadership over")
+async def move_leader(services: Services, request: web.Request, change: LeaderChange) -> LeaderInfo:
+    """Hand the leadership over.
+
+    Hand the leadership over.
+    """
     if request.transport is not None:
         services.led.discard(request.transport)  # The answer comes when this host leads no more.
     await services.store.transfer_leadership(change.member)
@@ -67,15 +69,24 @@ async def move_leader(request: web.Request) -> web.Response:
             async for view in services.store.watch():
                 if view.leader:
                     break
-    return await show_leader(request)
+    return await show_leader(services)
 
 
-async def check_cluster(request: web.Request) -> web.StreamResponse:
-    """GET /api/v1/cluster/check: what the cluster can bear to lose, and what is wrong.
+@route(
+    "GET /cluster/check",
+    reply=DoctorCheck,
+    many=True,
+    query=(("fresh", "look for missing content now; else that may be a minute old"),),
+    here=True,
+    state_only=True,
+)
+async def check_cluster(services: Services, request: web.Request) -> web.StreamResponse:
+    """What the cluster can bear to lose, and what is wrong.
+
+    What the cluster can bear to lose, and what is wrong.
 
     The host that is asked finds out whether there is a majority; the leader knows the rest.
     """
-    services = services_of(request)
     if (failure := await cluster_check.lost_majority(services.store)) is not None:
         return reply_list([failure])
     if not services.store.cluster.is_leader:
@@ -86,23 +97,34 @@ async def check_cluster(request: web.Request) -> web.StreamResponse:
     return reply_list([*found, *await cloud.findings(services)])
 
 
-async def show_policy(request: web.Request) -> web.Response:
-    """GET /api/v1/cluster/policy."""
-    return reply(services_of(request).store.policy)
+@route("GET /cluster/policy", state_only=True)
+async def show_policy(services: Services) -> Policy:
+    """Show the cluster's policy."""
+    return services.store.policy
 
 
-async def change_policy(request: web.Request) -> web.Response:
-    """PATCH /api/v1/cluster/policy."""
-    await policy.change(services_of(request), await body_of(request, PolicyChange))
-    return await show_policy(request)
+@route("PATCH /cluster/policy", role="admin", state_only=True, event="changed the cluster's policy")
+async def change_policy(services: Services, request: web.Request, wanted: PolicyChange) -> Policy:
+    """Turn ownership, preemption or Slurm's commands on or off."""
+    await policy.change(services, wanted)
+    return await show_policy(services)
 
 
 # --- backups --------------------------------------------------------------------------------------
 
 
-async def create_backup(request: web.Request) -> web.StreamResponse:
-    """GET /api/v1/cluster/backup: a copy of the state of this moment."""
-    services = services_of(request)
+@route(
+    "GET /cluster/backup",
+    media="application/vnd.sqlite3",
+    role="admin",
+    state_only=True,
+    event="downloaded a backup",
+)
+async def create_backup(services: Services, request: web.Request) -> web.StreamResponse:
+    """A copy of the state.
+
+    A copy of the state of this moment.
+    """
     async with _scratch(services, "backup") as path:
         await asyncio.to_thread(snapshot.copy_state, services.config.data_dir / STATE, path)
         response = web.StreamResponse(headers={"Cache-Control": "no-store"})
@@ -116,15 +138,22 @@ async def create_backup(request: web.Request) -> web.StreamResponse:
         return response
 
 
-async def verify_backup(request: web.Request) -> web.Response:
-    """POST /api/v1/cluster/backup/verify: the body is a backup."""
+@route("POST /cluster/backup/verify", role="admin", state_only=True, event="checked a backup")
+async def verify_backup(request: web.Request) -> BackupInfo:
+    """Check the backup in the body.
+
+    The body is a backup.
+    """
     async with _received(request) as (path, found):
-        return reply(_info(path, found))
+        return _info(path, found)
 
 
-async def restore_backup(request: web.Request) -> web.Response:
-    """POST /api/v1/cluster/backup/restore: the daemon starts again, with this state."""
-    services = services_of(request)
+@route("POST /cluster/backup/restore", role="admin", state_only=True, event="restored a backup")
+async def restore_backup(services: Services, request: web.Request) -> BackupInfo:
+    """Use the backup in the body; the daemon starts again.
+
+    The daemon starts again, with this state.
+    """
     peers = services.cluster.peers
     if peers is not None and (others := peers.connected):
         raise ConflictError(
@@ -135,7 +164,7 @@ async def restore_backup(request: web.Request) -> web.Response:
         info = _info(path, found)
         os.replace(path, services.config.data_dir / f"{STATE}.{recovery.STAGED}")
     asyncio.get_running_loop().call_later(RESTART_AFTER_S, services.restart)
-    return reply(info)
+    return info
 
 
 def _info(path: Path, found: StateCopy) -> BackupInfo:
@@ -167,71 +196,3 @@ async def _received(request: web.Request) -> AsyncIterator[tuple[Path, StateCopy
                 hint="hostctl backup create makes one",
             ) from error
         yield path, found
-
-
-ROUTES = (
-    Route(
-        "GET",
-        V1 + "/cluster/members",
-        list_members,
-        "List the copies of the state",
-        reply=MemberInfo,
-        many=True,
-    ),
-    Route(
-        "GET", V1 + "/cluster/leader", show_leader, "Show who leads", reply=LeaderInfo, here=True
-    ),
-    Route(
-        "PUT",
-        V1 + "/cluster/leader",
-        move_leader,
-        "Hand the leadership over",
-        request=LeaderChange,
-        reply=LeaderInfo,
-        role="operator",
-    ),
-    Route(
-        "GET",
-        V1 + "/cluster/check",
-        check_cluster,
-        "What the cluster can bear to lose, and what is wrong",
-        reply=DoctorCheck,
-        many=True,
-        query=(("fresh", "look for missing content now; else that may be a minute old"),),
-        here=True,
-    ),
-    Route("GET", V1 + "/cluster/policy", show_policy, "Show the cluster's policy", reply=Policy),
-    Route(
-        "PATCH",
-        V1 + "/cluster/policy",
-        change_policy,
-        "Turn ownership, preemption or Slurm's commands on or off",
-        request=PolicyChange,
-        reply=Policy,
-        role="admin",
-    ),
-    Route(
-        "GET",
-        V1 + "/cluster/backup",
-        create_backup,
-        "A copy of the state",
-        media="application/vnd.sqlite3",
-        role="admin",
-    ),
-    Route(
-        "POST",
-        V1 + "/cluster/backup/verify",
-        verify_backup,
-        "Check the backup in the body",
-        reply=BackupInfo,
-        role="admin",
-    ),
-    Route(
-        "POST",
-        V1 + "/cluster/backup/restore",
-        restore_backup,
-        "Use the backup in the body; the daemon starts again",
-        reply=BackupInfo,
-        role="admin",
-    ),
-)

@@ -10,8 +10,12 @@ from contextlib import aclosing
 
 from aiohttp import web
 
-from hostd.api.route import LINES, V1, Route, body_of, line_of, reply, reply_list, start_lines
-from hostd.api.services import services_of
+from hostd.api.route import (
+    LINES,
+    line_of,
+    route,
+    start_lines,
+)
 from hostd.control.apps.registration import readable_image
 from hostd.control.services import Services
 from hostd.control.storage.disk_usage import disk_usage
@@ -31,12 +35,15 @@ from hostd.store import TraceRow
 _IMAGE_ID = re.compile(r"im-[0-9a-z]{26}")
 
 
-async def image_reads(request: web.Request) -> web.Response:
-    """GET /api/v1/images/{ref}/reads: files that starts of functions read, in order."""
-    services = services_of(request)
-    image = await readable_image(services, request.match_info["ref"])
+@route("GET /images/{ref}/reads")
+async def image_reads(services: Services, ref: str) -> list[ImageReads]:
+    """Files of an image that starts of functions read, in order.
+
+    Files that starts of functions read, in order.
+    """
+    image = await readable_image(services, ref)
     rows = await services.store.traces.of(image)
-    return reply_list(await asyncio.to_thread(_reads, services, image, rows) if rows else [])
+    return await asyncio.to_thread(_reads, services, image, rows) if rows else []
 
 
 def _reads(services: Services, image: ImageId, rows: Sequence[TraceRow]) -> list[ImageReads]:
@@ -66,32 +73,33 @@ def _reads(services: Services, image: ImageId, rows: Sequence[TraceRow]) -> list
     return found
 
 
-async def show_store(request: web.Request) -> web.Response:
-    """GET /api/v1/cas."""
-    services = services_of(request)
+@route("GET /cas")
+async def show_store(services: Services) -> StoreInfo:
+    """What lies in the host's store."""
     use = await services.keeper.use()
-    return reply(
-        StoreInfo(
-            id=services.host_id,
-            blobs=use.blobs,
-            bytes=use.bytes,
-            partial=use.partial,
-            quarantined=use.quarantined,
-            images=use.images,
-            budget_bytes=use.budget_bytes,
-        )
+    return StoreInfo(
+        id=services.host_id,
+        blobs=use.blobs,
+        bytes=use.bytes,
+        partial=use.partial,
+        quarantined=use.quarantined,
+        images=use.images,
+        budget_bytes=use.budget_bytes,
     )
 
 
-async def show_disk(request: web.Request) -> web.Response:
-    """GET /api/v1/disk: it looks at every file."""
-    return reply(await disk_usage(services_of(request)))
+@route("GET /disk", role="operator", here=True)
+async def show_disk(services: Services) -> DiskUsage:
+    """What fills the host's disk, and whose it is.
+
+    It looks at every file.
+    """
+    return await disk_usage(services)
 
 
-async def collect_garbage(request: web.Request) -> web.Response:
-    """POST /api/v1/cas/gc."""
-    services = services_of(request)
-    wanted = await body_of(request, CollectRequest)
+@route("POST /cas/gc", role="operator", event="cleaned the store")
+async def collect_garbage(services: Services, wanted: CollectRequest) -> CollectReply:
+    """Delete blobs that nobody needs."""
     deleted = [ImageId(each) for each in wanted.images if _IMAGE_ID.fullmatch(each)]
     if len(deleted) < len(wanted.images):
         raise InvalidError("images has something that is no image's whole id")
@@ -100,23 +108,31 @@ async def collect_garbage(request: web.Request) -> web.Response:
     done = await services.keeper.collect(
         grace_s=wanted.grace_s, dry_run=wanted.dry_run, deleted=deleted
     )
-    return reply(
-        CollectReply(
-            id=services.host_id,
-            blobs=done.blobs,
-            bytes=done.bytes,
-            images=done.images,
-            kept=done.kept,
-            young=done.young,
-            dry_run=wanted.dry_run,
-        )
+    return CollectReply(
+        id=services.host_id,
+        blobs=done.blobs,
+        bytes=done.bytes,
+        images=done.images,
+        kept=done.kept,
+        young=done.young,
+        dry_run=wanted.dry_run,
     )
 
 
-async def verify_store(request: web.Request) -> web.StreamResponse:
-    """POST /api/v1/cas/verify: JSON lines of VerifyProgress; ends when the client goes."""
+@route(
+    "POST /cas/verify",
+    reply=VerifyProgress,
+    media=LINES,
+    role="operator",
+    event="verified the store",
+)
+async def verify_store(services: Services, request: web.Request) -> web.StreamResponse:
+    """Hash every blob; damaged ones are replaced.
+
+    JSON lines of VerifyProgress; ends when the client goes.
+    """
     response = await start_lines(request)
-    async with aclosing(services_of(request).keeper.verify()) as parts:
+    async with aclosing(services.keeper.verify()) as parts:
         async for found in parts:
             progress = VerifyProgress(
                 blobs=found.blobs,
@@ -128,43 +144,3 @@ async def verify_store(request: web.Request) -> web.StreamResponse:
             await response.write(line_of(progress))
     await response.write_eof()
     return response
-
-
-ROUTES = (
-    Route(
-        "GET",
-        V1 + "/images/{ref}/reads",
-        image_reads,
-        "Files of an image that starts of functions read, in order",
-        reply=ImageReads,
-        many=True,
-    ),
-    Route(
-        "GET",
-        V1 + "/disk",
-        show_disk,
-        "What fills the host's disk, and whose it is",
-        reply=DiskUsage,
-        role="operator",
-        here=True,
-    ),
-    Route("GET", V1 + "/cas", show_store, "What lies in the host's store", reply=StoreInfo),
-    Route(
-        "POST",
-        V1 + "/cas/gc",
-        collect_garbage,
-        "Delete blobs that nobody needs",
-        request=CollectRequest,
-        reply=CollectReply,
-        role="operator",
-    ),
-    Route(
-        "POST",
-        V1 + "/cas/verify",
-        verify_store,
-        "Hash every blob; damaged ones are replaced",
-        reply=VerifyProgress,
-        media=LINES,
-        role="operator",
-    ),
-)

@@ -7,14 +7,15 @@ from contextlib import suppress
 from aiohttp import web
 from msgspec.structs import replace
 
+from hostd.api.auth import owner_rules
 from hostd.api.auth.admission import check_may, owner_of, request_id_of
 from hostd.api.auth.border import check_environment, unguarded
 from hostd.api.auth.unix_identity import check_new_code
-from hostd.api.route import V1, Route, body_of, reply, reply_list, whole_number
-from hostd.api.services import services_of
+from hostd.api.route import body_of, route, whole_number
 from hostd.control.apps import deployments
 from hostd.control.apps.apps import find_app
 from hostd.control.apps.pinned import with_version
+from hostd.control.services import Services
 from hostd.control.work import jobs, jobs_as_calls
 from hostd.errors import NotFoundError
 from hostd.ids import AppId
@@ -31,159 +32,106 @@ from hostd.model import (
 )
 
 
-async def deploy(request: web.Request) -> web.Response:
-    """POST /api/v1/deployments."""
-    services, request_id = services_of(request), await request_id_of(request)
-    wanted, owner = await body_of(request, DeployRequest), owner_of(request)
+@route(
+    "POST /deployments",
+    status=201,
+    rule=owner_rules.deployment,
+    claims_name=True,
+    event="deployed app {}",
+)
+async def deploy(services: Services, request: web.Request, wanted: DeployRequest) -> Deployment:
+    """Publish an app, or a new version of it."""
+    request_id = await request_id_of(request)
+    owner = owner_of(request)
     if wanted.kind == "deployed" and services.store.policy.ownership:  # The app keeps its owner.
         with suppress(NotFoundError):
             row = await services.store.apps.deployed(wanted.environment, wanted.name)
             check_new_code(request, row.owner, wanted.functions)
-    return reply(await deployments.deploy(services, request_id, wanted, owner), status=201)
+    return await deployments.deploy(services, request_id, wanted, owner)
 
 
-async def show_deployment(request: web.Request) -> web.Response:
-    """GET /api/v1/deployments/{environment}/{name}."""
-    services, environment = services_of(request), request.match_info["environment"]
+@route(
+    "GET /deployments/{environment}/{name}",
+    query=(("version", "its number; none: the newest"),),
+    containers=unguarded,
+)
+async def show_deployment(
+    services: Services, request: web.Request, environment: str, name: str
+) -> Deployment:
+    """Show the deployed app of a name; with a version that one, which runs beside the newest."""
     check_environment(request, environment)
-    row = await services.store.apps.deployed(environment, request.match_info["name"])
+    row = await services.store.apps.deployed(environment, name)
     if text := request.query.get("version"):
         if (version := whole_number("version", text)) != row.version:
             check_may(request, "user")  # Asking for an earlier version makes it run.
         pinned = await with_version(services, row, version)
         found = await deployments.deployment_of(services, pinned, is_changed=False)
-        return reply(replace(found, version=version))
-    return reply(await deployments.deployment_of(services, row, is_changed=False))
+        return replace(found, version=version)
+    return await deployments.deployment_of(services, row, is_changed=False)
 
 
-async def replace_app(request: web.Request) -> web.Response:
-    """PUT /api/v1/apps/{id}."""
-    services = services_of(request)
-    app = await find_app(services, request.match_info["id"])
+@route("PUT /apps/{id}", request=AppRequest, rule=owner_rules.changed_app, event="reloaded app {}")
+async def replace_app(services: Services, request: web.Request, ref: str) -> AppInfo:
+    """Let an app of a client go on with other functions."""
+    app = await find_app(services, ref)
     wanted = await body_of(request, AppRequest)
     check_new_code(request, app.owner, wanted.functions)
     await deployments.replace(services, AppId(app.id), wanted)
-    return reply(await find_app(services, app.id))
+    return await find_app(services, app.id)
 
 
-async def list_versions(request: web.Request) -> web.Response:
-    """GET /api/v1/apps/{id}/versions: newest first."""
-    return reply_list(await deployments.versions(services_of(request), request.match_info["id"]))
+@route("GET /apps/{id}/versions")
+async def list_versions(services: Services, ref: str) -> list[AppVersion]:
+    """List the versions of an app.
+
+    Newest first.
+    """
+    return await deployments.versions(services, ref)
 
 
-async def roll_back(request: web.Request) -> web.Response:
-    """POST /api/v1/apps/{id}/rollback: the old definition becomes the newest version."""
-    services, request_id = services_of(request), await request_id_of(request)
-    ref, wanted = request.match_info["id"], await body_of(request, RollbackRequest)
-    return reply(await deployments.roll_back(services, request_id, ref, wanted, owner_of(request)))
+@route("POST /apps/{id}/rollback", rule=owner_rules.rollback, event="rolled back app {}")
+async def roll_back(
+    services: Services, request: web.Request, ref: str, wanted: RollbackRequest
+) -> Deployment:
+    """Run an earlier version of an app again.
+
+    The old definition becomes the newest version.
+    """
+    request_id = await request_id_of(request)
+    return await deployments.roll_back(services, request_id, ref, wanted, owner_of(request))
 
 
-async def stop_app(request: web.Request) -> web.Response:
-    """POST /api/v1/apps/{id}/stop."""
-    services = services_of(request)
-    app = await find_app(services, request.match_info["id"])
+@route("POST /apps/{id}/stop", request=AppEnd, rule=owner_rules.app_owner, event="stopped app {}")
+async def stop_app(services: Services, request: web.Request, ref: str) -> AppInfo:
+    """Stop an app and its containers."""
+    app = await find_app(services, ref)
     end = await body_of(request, AppEnd) if await request.read() else AppEnd()
     if (job := await jobs_as_calls.find(services, app.id)) is not None:
         await jobs.cancel(services, job, owner_of(request))
     else:
         await deployments.stop(services, AppId(app.id), end.reason)
-    return reply(await find_app(services, app.id))
+    return await find_app(services, app.id)
 
 
-async def list_environments(request: web.Request) -> web.Response:
-    """GET /api/v1/environments."""
-    found = await services_of(request).store.apps.environments()
-    return reply_list(
-        [EnvironmentInfo(id=name, created_at_us=at_us, apps=apps) for name, at_us, apps in found]
-    )
+@route("GET /environments")
+async def list_environments(services: Services) -> list[EnvironmentInfo]:
+    """List environments."""
+    found = await services.store.apps.environments()
+    return [EnvironmentInfo(id=name, created_at_us=at_us, apps=apps) for name, at_us, apps in found]
 
 
-async def create_environment(request: web.Request) -> web.Response:
-    """POST /api/v1/environments."""
-    services, request_id = services_of(request), await request_id_of(request)
-    wanted = await body_of(request, EnvironmentRequest)
-    return reply(
-        await deployments.create_environment(services, request_id, wanted.name), status=201
-    )
+@route("POST /environments", status=201, event="created environment {}")
+async def create_environment(
+    services: Services, request: web.Request, wanted: EnvironmentRequest
+) -> EnvironmentInfo:
+    """Create an environment."""
+    request_id = await request_id_of(request)
+    return await deployments.create_environment(services, request_id, wanted.name)
 
 
-async def delete_environment(request: web.Request) -> web.Response:
-    """DELETE /api/v1/environments/{name}."""
-    services, request_id = services_of(request), await request_id_of(request)
-    await deployments.delete_environment(services, request_id, request.match_info["name"])
+@route("DELETE /environments/{name}", event="deleted environment {}")
+async def delete_environment(services: Services, request: web.Request, name: str) -> web.Response:
+    """Delete an environment without apps."""
+    request_id = await request_id_of(request)
+    await deployments.delete_environment(services, request_id, name)
     return web.Response(status=204)
-
-
-ROUTES = (
-    Route(
-        "POST",
-        V1 + "/deployments",
-        deploy,
-        "Publish an app, or a new version of it",
-        request=DeployRequest,
-        reply=Deployment,
-    ),
-    Route(
-        "GET",
-        V1 + "/deployments/{environment}/{name}",
-        show_deployment,
-        "Show the deployed app of a name; with a version that one, which runs beside the newest",
-        reply=Deployment,
-        query=(("version", "its number; none: the newest"),),
-        containers=unguarded,
-    ),
-    Route(
-        "PUT",
-        V1 + "/apps/{id}",
-        replace_app,
-        "Let an app of a client go on with other functions",
-        request=AppRequest,
-        reply=AppInfo,
-    ),
-    Route(
-        "GET",
-        V1 + "/apps/{id}/versions",
-        list_versions,
-        "List the versions of an app",
-        reply=AppVersion,
-        many=True,
-    ),
-    Route(
-        "POST",
-        V1 + "/apps/{id}/rollback",
-        roll_back,
-        "Run an earlier version of an app again",
-        request=RollbackRequest,
-        reply=Deployment,
-    ),
-    Route(
-        "POST",
-        V1 + "/apps/{id}/stop",
-        stop_app,
-        "Stop an app and its containers",
-        request=AppEnd,
-        reply=AppInfo,
-    ),
-    Route(
-        "GET",
-        V1 + "/environments",
-        list_environments,
-        "List environments",
-        reply=EnvironmentInfo,
-        many=True,
-    ),
-    Route(
-        "POST",
-        V1 + "/environments",
-        create_environment,
-        "Create an environment",
-        request=EnvironmentRequest,
-        reply=EnvironmentInfo,
-    ),
-    Route(
-        "DELETE",
-        V1 + "/environments/{name}",
-        delete_environment,
-        "Delete an environment without apps",
-    ),
-)

@@ -5,10 +5,8 @@ from __future__ import annotations
 from aiohttp import web
 
 from hostd.api.auth.border import check_environment, unguarded
-from hostd.api.gateway.web_relay import relay
 from hostd.api.reader_address import Reader, loopback_hint, reader_of
-from hostd.api.route import V1, Route, reply, reply_list
-from hostd.api.services import services_of
+from hostd.api.route import route
 from hostd.config import WebConfig
 from hostd.control.services import Services
 from hostd.errors import NotFoundError
@@ -57,49 +55,22 @@ def _info(services: Services, reader: Reader, endpoint: Endpoint) -> EndpointInf
     )
 
 
-async def list_endpoints(request: web.Request) -> web.Response:
-    """GET /api/v1/endpoints."""
-    services, environment = services_of(request), check_environment(request, None)
+@route("GET /endpoints", containers=unguarded)
+async def list_endpoints(services: Services, request: web.Request) -> list[EndpointInfo]:
+    """List web endpoints."""
+    environment = check_environment(request, None)
     reader = reader_of(services, request)
-    return reply_list(
-        [
-            _info(services, reader, each)
-            for each in services.scheduler.endpoints.all()
-            if environment in (None, each.pool.function.environment)
-        ]
-    )
+    return [
+        _info(services, reader, each)
+        for each in services.scheduler.endpoints.all()
+        if environment in (None, each.pool.function.environment)
+    ]
 
 
-async def show_endpoint(request: web.Request) -> web.Response:
-    """GET /api/v1/endpoints/{label}."""
-    services, label = services_of(request), request.match_info["label"]
+@route("GET /endpoints/{label}")
+async def show_endpoint(services: Services, request: web.Request, label: str) -> EndpointInfo:
+    """Show a web endpoint."""
     endpoint = services.scheduler.endpoints.find(label)
     if endpoint is None:
         raise NotFoundError(f"there is no web endpoint {label}", hint="hostctl endpoint list")
-    return reply(_info(services, reader_of(services, request), endpoint))
-
-
-ROUTES = (
-    Route(
-        "GET",
-        V1 + "/endpoints",
-        list_endpoints,
-        "List web endpoints",
-        reply=EndpointInfo,
-        many=True,
-        containers=unguarded,
-    ),
-    Route(
-        "GET", V1 + "/endpoints/{label}", show_endpoint, "Show a web endpoint", reply=EndpointInfo
-    ),
-    Route(
-        "GET",
-        V1 + "/web-relay",
-        relay,
-        "For containers: reach the web endpoints or a tunnel of its environment (WebSocket)",
-        query=(("port", "on the loopback of the leader"),),
-        media="application/octet-stream",
-        role="user",
-        containers=unguarded,
-    ),
-)
+    return _info(services, reader_of(services, request), endpoint)

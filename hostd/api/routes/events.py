@@ -8,16 +8,13 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Mapping
 
 import msgspec
 from aiohttp import web
 
-from hostd.api import event_texts
 from hostd.api.auth.admission import caller_of, identity_of, is_from_host, owner_of
-from hostd.api.event_texts import text_of
 from hostd.api.problems import Handler, problem_of
-from hostd.api.route import V1, Route, reply_list
+from hostd.api.route import V1, Route, endpoint_of, route
 from hostd.api.routes.calls import number_of
 from hostd.api.services import services_of
 from hostd.control.hosts.host_client import HERE
@@ -30,13 +27,6 @@ from hostd.model import EventInfo
 
 LIMIT_DEFAULT = 100
 LIMIT_MAX = 10_000
-UNNOTED = ("/blobs", "/call/", "/dicts/", "/queues/", "/results", "/objects/heartbeat")
-"""Paths below /api/v1 that carry data or keep something alive."""
-
-SUMMARIES: web.AppKey[Mapping[Handler, Route]] = web.AppKey("summaries", dict)
-"""The route of each handler of a change."""
-OPENINGS: web.AppKey[Mapping[Handler, Route]] = web.AppKey("openings", dict)
-"""Those that are noted when their answer begins, since it may last for days."""
 _OPENED = web.RequestKey("opened", str)
 SANDBOX_EXEC = V1 + "/sandboxes/{id}/processes"
 COMMAND_CHARS_MAX = 80
@@ -46,10 +36,12 @@ OBJECT_PREFIXES = tuple(f"{each}-" for each in PREFIXES.values())
 @web.middleware
 async def note_changes(request: web.Request, handler: Handler) -> web.StreamResponse:
     """Record the request and its outcome, when it changes something."""
-    if request.match_info.handler in request.app[OPENINGS]:
+    endpoint = endpoint_of(request)
+    if endpoint is None or not (route := endpoint.route).event:
+        return await handler(request)
+    if route.method == "GET":  # It is noted when its answer begins, since that may last for days.
         return await _open(request, handler)
-    route = request.app[SUMMARIES].get(request.match_info.handler)
-    if route is None or (caller_of(request) is not None and not _is_exec_of_code(request, route)):
+    if caller_of(request) is not None and not _is_exec_of_code(request, route):
         return await handler(request)
     outcome, target = "done", "/".join(request.match_info.values())
     known, made = await _name_of(services_of(request), target), _Made()
@@ -80,13 +72,12 @@ def _record(request: web.Request, route: Route, name: str, target: str, outcome:
         actor = f"{owner_of(request) or 'code'} ({caller})"
     else:
         actor = f"{identity_of(request).name} ({identity_of(request).via})"
-    key = f"{route.method} {route.path.removeprefix(V1)}"
     event = EventInfo(
         id=new_id("ev"),
         at_us=services.clock.wall_us(),
         actor=actor,
         action=route.summary,
-        text=text_of(key, name, is_done=outcome == "done"),
+        text=route.event.format(name).strip() if outcome == "done" else "",
         target=target,
         outcome=outcome,
         request=f"{request.method} {request.path}",
@@ -109,22 +100,13 @@ async def _open(request: web.Request, handler: Handler) -> web.StreamResponse:
 
 
 def _note_opened(request: web.Request, outcome: str) -> None:
-    if (ref := request.pop(_OPENED, None)) is not None:
-        _record(request, request.app[OPENINGS][request.match_info.handler], ref, ref, outcome)
+    if (ref := request.pop(_OPENED, None)) is not None and (endpoint := endpoint_of(request)):
+        _record(request, endpoint.route, ref, ref, outcome)
 
 
 async def note_opening(request: web.Request, response: web.StreamResponse) -> None:
     """Record a shell, exec or tunnel whose answer begins."""
     _note_opened(request, "done" if response.status < 400 else "refused")
-
-
-def openings(routes: tuple[Route, ...]) -> dict[Handler, Route]:
-    """The handlers for ``note_opening``."""
-    return {
-        each.handler: each
-        for each in routes
-        if f"{each.method} {each.path.removeprefix(V1)}" in event_texts.OPENINGS
-    }
 
 
 async def _name_of(services: Services, ident: str) -> str:
@@ -184,31 +166,11 @@ def _made(response: web.StreamResponse) -> _Made:
         return _Made()
 
 
-def summaries(routes: tuple[Route, ...]) -> dict[Handler, Route]:
-    """The handlers whose requests are noted."""
-    return {
-        each.handler: each
-        for each in routes
-        if each.method != "GET"
-        and not each.public
-        and not each.path.removeprefix(V1).startswith(UNNOTED)
-    }
+@route("GET /events", query=(("limit", "how many, 10,000 at most"),))
+async def list_events(services: Services, request: web.Request) -> list[EventInfo]:
+    """What people and programs changed, newest first.
 
-
-async def list_events(request: web.Request) -> web.Response:
-    """GET /api/v1/events: newest first."""
+    Newest first.
+    """
     limit = number_of(request, "limit", LIMIT_DEFAULT, LIMIT_MAX)
-    return reply_list(await services_of(request).history.events(limit=limit))
-
-
-ROUTES = (
-    Route(
-        "GET",
-        V1 + "/events",
-        list_events,
-        "What people and programs changed, newest first",
-        reply=EventInfo,
-        many=True,
-        query=(("limit", "how many, 10,000 at most"),),
-    ),
-)
+    return await services.history.events(limit=limit)

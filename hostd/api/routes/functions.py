@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from aiohttp import web
 
+from hostd.api.auth import owner_rules
 from hostd.api.auth.admission import caller_of, check_may
 from hostd.api.auth.border import unguarded
-from hostd.api.route import V1, Route, body_of, reply
+from hostd.api.route import route
 from hostd.api.services import services_of
+from hostd.control.services import Services
 from hostd.functions.variants import Reference
 from hostd.model import AutoscalerUpdate, FunctionDetails, FunctionStats
 
@@ -22,47 +24,28 @@ def _reference(request: web.Request) -> str:
     return reference
 
 
-async def show_function(request: web.Request) -> web.Response:
-    """GET /api/v1/functions/{id}."""
-    return reply(services_of(request).scheduler.function_details(_reference(request)))
+@route("GET /functions/{id}", rule=owner_rules.variant)
+async def show_function(services: Services, request: web.Request) -> FunctionDetails:
+    """What a function needs, and how many containers it may have."""
+    return services.scheduler.function_details(_reference(request))
 
 
-async def show_function_stats(request: web.Request) -> web.Response:
-    """GET /api/v1/functions/{id}/stats."""
-    return reply(services_of(request).scheduler.function_stats(_reference(request)))
+@route("GET /functions/{id}/stats", containers=unguarded, rule=owner_rules.variant)
+async def show_function_stats(services: Services, request: web.Request) -> FunctionStats:
+    """How many inputs wait and run, and in how many containers."""
+    return services.scheduler.function_stats(_reference(request))
 
 
-async def update_autoscaler(request: web.Request) -> web.Response:
-    """PATCH /api/v1/functions/{id}/autoscaler."""
-    update = await body_of(request, AutoscalerUpdate)
-    scheduler, reference = services_of(request).scheduler, _reference(request)
-    scheduler.update_autoscaler(reference, update)
-    return reply(scheduler.function_stats(reference))
-
-
-ROUTES = (
-    Route(
-        "GET",
-        V1 + "/functions/{id}",
-        show_function,
-        "What a function needs, and how many containers it may have",
-        reply=FunctionDetails,
-    ),
-    Route(
-        "GET",
-        V1 + "/functions/{id}/stats",
-        show_function_stats,
-        "How many inputs wait and run, and in how many containers",
-        reply=FunctionStats,
-        containers=unguarded,
-    ),
-    Route(
-        "PATCH",
-        V1 + "/functions/{id}/autoscaler",
-        update_autoscaler,
-        "Change how many containers a function has, until it is deployed again",
-        request=AutoscalerUpdate,
-        reply=FunctionStats,
-        containers=unguarded,
-    ),
+@route(
+    "PATCH /functions/{id}/autoscaler",
+    containers=unguarded,
+    rule=owner_rules.function_owner,
+    event="scaled function {}",
 )
+async def update_autoscaler(
+    services: Services, request: web.Request, update: AutoscalerUpdate
+) -> FunctionStats:
+    """Change how many containers a function has, until it is deployed again."""
+    scheduler, reference = services.scheduler, _reference(request)
+    scheduler.update_autoscaler(reference, update)
+    return scheduler.function_stats(reference)

@@ -2,74 +2,63 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
-
 from aiohttp import web
 
 from hostd.api.forwarding import forward
-from hostd.api.route import V1, Route
-from hostd.api.routes import content, status
-from hostd.api.services import services_of
+from hostd.api.route import ENDPOINTS, V1, route
+from hostd.control.services import Services
 from hostd.ids import HostId
 from hostd.model import CollectReply, CollectRequest, DoctorCheck, HostStatus, StoreInfo
 from hostd.model.disk import DiskUsage
 
-Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
+
+async def _ask(services: Services, request: web.Request, ref: str, path: str) -> web.StreamResponse:
+    """Let a host answer the route that it has about itself at ``path``."""
+    host = await services.store.hosts.find(ref)
+    if host.id == services.host_id:
+        return await request.app[ENDPOINTS][request.method, V1 + path].handle(request)
+    return await forward(services, request, HostId(host.id), path=V1 + path)
 
 
-def _asks(name: str, path: str, answer: Handler) -> Handler:
-    """A handler that lets the host of the path answer, as it answers about itself."""
-
-    async def handler(request: web.Request) -> web.StreamResponse:
-        services = services_of(request)
-        host = await services.store.hosts.find(request.match_info["id"])
-        if host.id == services.host_id:
-            return await answer(request)
-        return await forward(services, request, HostId(host.id), path=V1 + path)
-
-    handler.__name__ = name
-    return handler
+@route("GET /hosts/{id}/status", reply=HostStatus)
+async def show_host_status(
+    services: Services, request: web.Request, host: str
+) -> web.StreamResponse:
+    """A host in one record, from itself."""
+    return await _ask(services, request, host, "/status")
 
 
-ONE = V1 + "/hosts/{id}"
-ROUTES = (
-    Route(
-        "GET",
-        ONE + "/status",
-        _asks("show_host_status", "/status", status.show_status),
-        "A host in one record, from itself",
-        reply=HostStatus,
-    ),
-    Route(
-        "GET",
-        ONE + "/doctor",
-        _asks("show_host_doctor", "/doctor", status.doctor),
-        "What a host can and lacks",
-        reply=DoctorCheck,
-        many=True,
-    ),
-    Route(
-        "GET",
-        ONE + "/cas",
-        _asks("show_host_store", "/cas", content.show_store),
-        "What lies in a host's store",
-        reply=StoreInfo,
-    ),
-    Route(
-        "GET",
-        ONE + "/disk",
-        _asks("show_host_disk", "/disk", content.show_disk),
-        "What fills a host's disk, and whose it is",
-        reply=DiskUsage,
-        role="operator",
-    ),
-    Route(
-        "POST",
-        ONE + "/cas/gc",
-        _asks("collect_host_garbage", "/cas/gc", content.collect_garbage),
-        "Delete blobs that nobody needs from a host's store",
-        request=CollectRequest,
-        reply=CollectReply,
-        role="operator",
-    ),
+@route("GET /hosts/{id}/doctor", reply=DoctorCheck, many=True)
+async def show_host_doctor(
+    services: Services, request: web.Request, host: str
+) -> web.StreamResponse:
+    """What a host can and lacks."""
+    return await _ask(services, request, host, "/doctor")
+
+
+@route("GET /hosts/{id}/cas", reply=StoreInfo)
+async def show_host_store(
+    services: Services, request: web.Request, host: str
+) -> web.StreamResponse:
+    """What lies in a host's store."""
+    return await _ask(services, request, host, "/cas")
+
+
+@route("GET /hosts/{id}/disk", reply=DiskUsage, role="operator")
+async def show_host_disk(services: Services, request: web.Request, host: str) -> web.StreamResponse:
+    """What fills a host's disk, and whose it is."""
+    return await _ask(services, request, host, "/disk")
+
+
+@route(
+    "POST /hosts/{id}/cas/gc",
+    request=CollectRequest,
+    reply=CollectReply,
+    role="operator",
+    event="cleaned the store of host {}",
 )
+async def collect_host_garbage(
+    services: Services, request: web.Request, host: str
+) -> web.StreamResponse:
+    """Delete blobs that nobody needs from a host's store."""
+    return await _ask(services, request, host, "/cas/gc")

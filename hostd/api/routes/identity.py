@@ -4,29 +4,17 @@ from __future__ import annotations
 
 from aiohttp import web
 
-from hostd.api.route import Route, reply
-from hostd.api.services import services_of
-from hostd.store.identity import KEYS_PATH
+from hostd.api.route import reply, route
+from hostd.control.services import Services
 
 
-async def show_issuer(request: web.Request) -> web.Response:
-    """GET /.well-known/openid-configuration."""
-    return reply(services_of(request).issuer.configuration())
+@route("GET /.well-known/openid-configuration", prefix="", public=True, here=True)
+async def show_issuer(services: Services) -> web.Response:
+    """Describe the issuer of identity tokens."""
+    return reply(services.issuer.configuration())
 
 
-async def show_issuer_keys(request: web.Request) -> web.Response:
-    """GET /.well-known/jwks.json."""
-    return reply(services_of(request).issuer.keys())
-
-
-ROUTES = (
-    Route(
-        "GET",
-        "/.well-known/openid-configuration",
-        show_issuer,
-        "Describe the issuer of identity tokens",
-        public=True,
-        here=True,
-    ),
-    Route("GET", KEYS_PATH, show_issuer_keys, "The key of identity tokens", public=True, here=True),
-)
+@route("GET /.well-known/jwks.json", prefix="", public=True, here=True)
+async def show_issuer_keys(services: Services) -> web.Response:
+    """The key of identity tokens."""
+    return reply(services.issuer.keys())

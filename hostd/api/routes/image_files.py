@@ -10,9 +10,8 @@ from typing import Literal
 
 from aiohttp import web
 
-from hostd.api.route import V1, Route, reply_list
+from hostd.api.route import route
 from hostd.api.routes.sandbox_files import absolute_path
-from hostd.api.services import services_of
 from hostd.control.apps.registration import readable_image
 from hostd.control.services import Services
 from hostd.errors import InvalidError, NotFoundError
@@ -48,15 +47,20 @@ class ImageTotals:
 TOTALS: web.AppKey[ImageTotals] = web.AppKey("image_totals", ImageTotals)
 
 
-async def list_image_directory(request: web.Request) -> web.Response:
-    """GET /api/v1/images/{ref}/tree: one directory of the image, the largest first."""
-    services = services_of(request)
-    image = await readable_image(services, request.match_info["ref"])
+@route("GET /images/{ref}/tree", query=(("path", "absolute, in the image"),))
+async def list_image_directory(
+    services: Services, request: web.Request, ref: str
+) -> list[ImageFile]:
+    """List a directory of an image, and what of it starts of functions read.
+
+    One directory of the image, the largest first.
+    """
+    image = await readable_image(services, ref)
     rows = await services.store.traces.of(image)
     read = frozenset(nid for row in rows for nid in row.reads)
     path = absolute_path(request)
     known = request.app[TOTALS]
-    return reply_list(await asyncio.to_thread(_list, services, known, image, path, read))
+    return await asyncio.to_thread(_list, services, known, image, path, read)
 
 
 def _list(
@@ -83,16 +87,3 @@ def _list(
             )
         )
     return sorted(found, key=lambda each: (-each.size_bytes, each.name))
-
-
-ROUTES = (
-    Route(
-        "GET",
-        V1 + "/images/{ref}/tree",
-        list_image_directory,
-        "List a directory of an image, and what of it starts of functions read",
-        reply=ImageFile,
-        many=True,
-        query=(("path", "absolute, in the image"),),
-    ),
-)

@@ -9,11 +9,11 @@ from urllib.parse import quote
 
 from aiohttp import web
 
+from hostd.api.auth import owner_rules
 from hostd.api.auth.border import own_job
-from hostd.api.route import V1, Route, body_of, line_of, reply
+from hostd.api.route import line_of, route
 from hostd.api.routes.blobs import READ_BYTES, send_blob
 from hostd.api.routes.calls import number_of
-from hostd.api.services import services_of
 from hostd.control.services import Services
 from hostd.control.work import job_files
 from hostd.control.work.job_files import Entry
@@ -26,24 +26,37 @@ GROUP_FILES = 64
 """Small files that are fetched and read together."""
 
 
-async def list_job_files(request: web.Request) -> web.Response:
-    """GET /api/v1/jobs/{id}/files."""
-    services, path = services_of(request), request.query.get("path", "")
+@route(
+    "GET /jobs/{id}/files",
+    query=(("path", "only this file or directory"), ("limit", "at most so many")),
+    containers=own_job,
+)
+async def list_job_files(services: Services, request: web.Request, ref: str) -> JobFileList:
+    """List what a job has written."""
+    path = request.query.get("path", "")
     limit = number_of(request, "limit", LIMIT_MAX, LIMIT_MAX)
-    job, index = await find_job(services, request.match_info["id"])
+    job, index = await find_job(services, ref)
     found = await job_files.entries(services, job, index, path)
     if not found and path.strip("./"):
         raise job_files.no_such_file(job, path)
     items = await asyncio.to_thread(lambda: [each.shown() for each in found[:limit]])
     attempts = await services.store.jobs.attempts(job.id, index)
     saved_at_us = max((each.saved_at_us for each in attempts), default=0) or None
-    return reply(JobFileList(items=items, total=len(found), saved_at_us=saved_at_us))
+    return JobFileList(items=items, total=len(found), saved_at_us=saved_at_us)
 
 
-async def read_job_file(request: web.Request) -> web.StreamResponse:
-    """GET /api/v1/jobs/{id}/files/content."""
-    services, path = services_of(request), request.query.get("path", "")
-    job, index = await find_job(services, request.match_info["id"])
+@route(
+    "GET /jobs/{id}/files/content",
+    media="application/octet-stream",
+    query=(("path", "as the list has it"),),
+    role="user",
+    containers=own_job,
+    rule=owner_rules.job_owner,
+)
+async def read_job_file(services: Services, request: web.Request, ref: str) -> web.StreamResponse:
+    """Download a file of a job."""
+    path = request.query.get("path", "")
+    job, index = await find_job(services, ref)
     return await send_file(request, path, await job_files.one_file(services, job, index, path))
 
 
@@ -59,11 +72,22 @@ async def send_file(request: web.Request, path: str, node: Node) -> web.StreamRe
     return web.Response(body=node.inline, headers=headers, content_type="application/octet-stream")
 
 
-async def read_job_files(request: web.Request) -> web.StreamResponse:
-    """POST /api/v1/jobs/{id}/files/batch: of each that exists its line of JSON, then its bytes."""
-    services = services_of(request)
-    wanted = set((await body_of(request, JobFileSelection)).paths)
-    job, index = await find_job(services, request.match_info["id"])
+@route(
+    "POST /jobs/{id}/files/batch",
+    media="application/octet-stream",
+    containers=own_job,
+    rule=owner_rules.job_owner,
+    event="downloaded files of job {}",
+)
+async def read_job_files(
+    services: Services, request: web.Request, ref: str, body: JobFileSelection
+) -> web.StreamResponse:
+    """Download files of a job: of each its record as a line of JSON, then its bytes.
+
+    Of each that exists its line of JSON, then its bytes.
+    """
+    wanted = set((body).paths)
+    job, index = await find_job(services, ref)
     found = await job_files.entries(services, job, index)
     files = [each for each in found if each.is_file and each.path in wanted]
     small = [each for each in files if each.node.size <= READ_BYTES]
@@ -94,36 +118,3 @@ def _packed(services: Services, files: Sequence[Entry]) -> bytes:
         blob = each.node.digest
         parts += line_of(each.shown()), services.cas.read(blob) if blob else each.node.inline or b""
     return b"".join(parts)
-
-
-FILES = V1 + "/jobs/{id}/files"
-ROUTES = (
-    Route(
-        "GET",
-        FILES,
-        list_job_files,
-        "List what a job has written",
-        reply=JobFileList,
-        query=(("path", "only this file or directory"), ("limit", "at most so many")),
-        containers=own_job,
-    ),
-    Route(
-        "GET",
-        FILES + "/content",
-        read_job_file,
-        "Download a file of a job",
-        media="application/octet-stream",
-        query=(("path", "as the list has it"),),
-        role="user",
-        containers=own_job,
-    ),
-    Route(
-        "POST",
-        FILES + "/batch",
-        read_job_files,
-        "Download files of a job: of each its record as a line of JSON, then its bytes",
-        request=JobFileSelection,
-        media="application/octet-stream",
-        containers=own_job,
-    ),
-)

@@ -11,11 +11,12 @@ from msgspec.structs import replace
 from hostd.api.auth.admission import check_may, owner_of
 from hostd.api.auth.border import own_job
 from hostd.api.auth.ownership import check_attachments, check_owner
-from hostd.api.route import V1, Route, body_of, reply
+from hostd.api.route import body_of, reply, route
 from hostd.api.routes.calls import number_of
 from hostd.api.services import services_of
 from hostd.control.notify.notifier import notes_on
 from hostd.control.notify.notify_targets import check_notify
+from hostd.control.services import Services
 from hostd.control.work import jobs, slurm_jobs
 from hostd.control.work.job_views import Found, JobFilter, details_of, find_job, list_jobs
 from hostd.errors import InvalidError, PermissionDeniedError
@@ -33,9 +34,14 @@ LIMIT_DEFAULT, LIMIT_MAX = 100, 10_000
 WAIT_S_MAX = 55
 
 
-async def submit_job(request: web.Request) -> web.Response:
-    """POST /api/v1/jobs."""
-    services, wanted = services_of(request), await body_of(request, NewJob)
+@route(
+    "POST /jobs",
+    reply=JobDetails,
+    query=(("dry_run", "1: only check it; its image and files need not be there"),),
+    event="submitted {}",
+)
+async def submit_job(services: Services, request: web.Request, wanted: NewJob) -> web.Response:
+    """Submit a job."""
     if wanted.work_class == "urgent":
         try:
             check_may(request, "operator")
@@ -54,8 +60,20 @@ async def submit_job(request: web.Request) -> web.Response:
     return reply(job, status=200 if is_dry else 201)
 
 
-async def show_queue(request: web.Request) -> web.Response:
-    """GET /api/v1/jobs."""
+@route(
+    "GET /jobs",
+    query=(
+        ("mine", "1: only those of who asks"),
+        ("owner", "only those of this user"),
+        ("name", "only those with this name"),
+        ("text", "only those whose name, owner or id contains this"),
+        ("state", "only those that are so"),
+        ("all", "1: also those that have ended"),
+        ("limit", "how many, 10,000 at most"),
+    ),
+)
+async def show_queue(services: Services, request: web.Request) -> JobList:
+    """List the jobs that run and wait."""
     query = request.query
     if (state := query.get("state", "")) not in ("", *get_args(JobState)):
         raise InvalidError(f"state is {state[:40]!r}, expected {', '.join(get_args(JobState))}")
@@ -66,15 +84,20 @@ async def show_queue(request: web.Request) -> web.Response:
         state=state,
     )
     limit, ended = number_of(request, "limit", LIMIT_DEFAULT, LIMIT_MAX), query.get("all") == "1"
-    return reply(await list_jobs(services_of(request), wanted, ended=ended, limit=limit))
+    return await list_jobs(services, wanted, ended=ended, limit=limit)
 
 
-async def show_job(request: web.Request) -> web.Response:
-    """GET /api/v1/jobs/{id}."""
-    services, text = services_of(request), request.query.get("wait_s", "0")
+@route(
+    "GET /jobs/{id}",
+    query=(("wait_s", "answer when it has ended, or after so many seconds, 55 at most"),),
+    containers=own_job,
+)
+async def show_job(services: Services, request: web.Request, ref: str) -> JobDetails:
+    """Show a job, or a task of an array."""
+    text = request.query.get("wait_s", "0")
     if not re.fullmatch(r"[0-9]{1,2}(\.[0-9]*)?", text) or (wait_s := float(text)) > WAIT_S_MAX:
         raise InvalidError(f"wait_s is {text[:40]!r}, expected 0 to {WAIT_S_MAX}")
-    found = await find_job(services, request.match_info["id"])
+    found = await find_job(services, ref)
     if not found.row.status.ended_at_us:
         await services.jobs.ready()
         if wait_s:
@@ -82,7 +105,7 @@ async def show_job(request: web.Request) -> web.Response:
     details = await details_of(services, found)
     if not wait_s and details.owner == owner_of(request):
         details = replace(details, notes=await notes_on(services, found.row))
-    return reply(details)
+    return details
 
 
 async def _own(request: web.Request) -> Found:
@@ -95,110 +118,60 @@ async def _changed(request: web.Request, found: Found) -> web.Response:
     return reply(await details_of(services_of(request), found, forecasts=False))
 
 
-async def cancel_job(request: web.Request) -> web.Response:
-    """POST /api/v1/jobs/{id}/cancel."""
-    await jobs.cancel(services_of(request), found := await _own(request), owner_of(request))
+@route("POST /jobs/{id}/cancel", reply=JobDetails, containers=own_job, event="cancelled job {}")
+async def cancel_job(services: Services, request: web.Request) -> web.Response:
+    """Cancel a job."""
+    await jobs.cancel(services, found := await _own(request), owner_of(request))
     return await _changed(request, found)
 
 
-async def hold_job(request: web.Request) -> web.Response:
-    """POST /api/v1/jobs/{id}/hold."""
-    await jobs.hold(services_of(request), found := await _own(request), owner_of(request))
+@route("POST /jobs/{id}/hold", reply=JobDetails, event="held job {}")
+async def hold_job(services: Services, request: web.Request) -> web.Response:
+    """Keep a job from starting."""
+    await jobs.hold(services, found := await _own(request), owner_of(request))
     return await _changed(request, found)
 
 
-async def release_job(request: web.Request) -> web.Response:
-    """POST /api/v1/jobs/{id}/release."""
-    await jobs.release(services_of(request), found := await _own(request))
+@route("POST /jobs/{id}/release", reply=JobDetails, event="released job {}")
+async def release_job(services: Services, request: web.Request) -> web.Response:
+    """Let a held job start."""
+    await jobs.release(services, found := await _own(request))
     return await _changed(request, found)
 
 
-async def rerun_job(request: web.Request) -> web.Response:
-    """POST /api/v1/jobs/{id}/rerun."""
-    await jobs.rerun(services_of(request), found := await _own(request), owner_of(request))
+@route("POST /jobs/{id}/rerun", reply=JobDetails, containers=own_job, event="reran job {}")
+async def rerun_job(services: Services, request: web.Request) -> web.Response:
+    """Run a job again."""
+    await jobs.rerun(services, found := await _own(request), owner_of(request))
     return await _changed(request, found)
 
 
-async def set_job_priority(request: web.Request) -> web.Response:
-    """POST /api/v1/jobs/{id}/priority."""
+@route(
+    "POST /jobs/{id}/priority",
+    request=JobPriority,
+    reply=JobDetails,
+    event="changed the priority of job {}",
+)
+async def set_job_priority(services: Services, request: web.Request) -> web.Response:
+    """Change the priority of a job."""
     found, wanted = await _own(request), await body_of(request, JobPriority)
-    await jobs.set_priority(services_of(request), found, wanted.priority)
+    await jobs.set_priority(services, found, wanted.priority)
     return await _changed(request, found)
 
 
-async def cancel_jobs(request: web.Request) -> web.Response:
-    """POST /api/v1/jobs/cancel."""
-    chosen, who = await body_of(request, JobSelection), owner_of(request)
+@route("POST /jobs/cancel", event="cancelled jobs by their owner or name")
+async def cancel_jobs(
+    services: Services, request: web.Request, chosen: JobSelection
+) -> JobsCancelled:
+    """Cancel the jobs of a user or a name."""
+    who = owner_of(request)
     if chosen == JobSelection():
         raise InvalidError("the request names no jobs", hint="give mine, owner or name")
     wanted = JobFilter(owner=who if chosen.mine else chosen.owner, name=chosen.name)
     ids = await jobs.cancel_all(
-        services_of(request),
+        services,
         wanted,
         who,
         lambda job: check_owner(request, job.owner, f"job {job.name} ({job.id})"),
     )
-    return reply(JobsCancelled(ids=ids))
-
-
-_JOB = V1 + "/jobs/{id}"
-ROUTES = (
-    Route(
-        "POST",
-        V1 + "/jobs",
-        submit_job,
-        "Submit a job",
-        request=NewJob,
-        reply=JobDetails,
-        query=(("dry_run", "1: only check it; its image and files need not be there"),),
-    ),
-    Route(
-        "GET",
-        V1 + "/jobs",
-        show_queue,
-        "List the jobs that run and wait",
-        reply=JobList,
-        query=(
-            ("mine", "1: only those of who asks"),
-            ("owner", "only those of this user"),
-            ("name", "only those with this name"),
-            ("text", "only those whose name, owner or id contains this"),
-            ("state", "only those that are so"),
-            ("all", "1: also those that have ended"),
-            ("limit", "how many, 10,000 at most"),
-        ),
-    ),
-    Route(
-        "POST",
-        V1 + "/jobs/cancel",
-        cancel_jobs,
-        "Cancel the jobs of a user or a name",
-        request=JobSelection,
-        reply=JobsCancelled,
-    ),
-    Route(
-        "GET",
-        _JOB,
-        show_job,
-        "Show a job, or a task of an array",
-        reply=JobDetails,
-        query=(("wait_s", "answer when it has ended, or after so many seconds, 55 at most"),),
-        containers=own_job,
-    ),
-    Route(
-        "POST", _JOB + "/cancel", cancel_job, "Cancel a job", reply=JobDetails, containers=own_job
-    ),
-    Route("POST", _JOB + "/hold", hold_job, "Keep a job from starting", reply=JobDetails),
-    Route("POST", _JOB + "/release", release_job, "Let a held job start", reply=JobDetails),
-    Route(
-        "POST", _JOB + "/rerun", rerun_job, "Run a job again", reply=JobDetails, containers=own_job
-    ),
-    Route(
-        "POST",
-        _JOB + "/priority",
-        set_job_priority,
-        "Change the priority of a job",
-        request=JobPriority,
-        reply=JobDetails,
-    ),
-)
+    return JobsCancelled(ids=ids)

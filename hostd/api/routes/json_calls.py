@@ -10,10 +10,11 @@ from msgspec.structs import replace
 
 from hostd.api import cbor
 from hostd.api.auth.admission import owner_of, request_id_of
-from hostd.api.route import V1, Route, reply
+from hostd.api.route import V1, reply, route
 from hostd.api.routes.calls import number_of
 from hostd.api.services import services_of
 from hostd.control.apps.json_calls import find_function, result_of, returns_of, spawn
+from hostd.control.services import Services
 from hostd.errors import InvalidError
 from hostd.ids import CallId
 from hostd.model import JSONCall, JSONResult
@@ -23,9 +24,10 @@ WAIT_S_MAX = 55
 """Proxies commonly give up after 60 s."""
 
 
-async def call_function(request: web.Request) -> web.Response:
-    """POST /api/v1/call/{environment}/{app}/{function}."""
-    services, path = services_of(request), request.match_info
+@route("POST /call/{environment}/{app}/{function}", request=JSONCall, reply=JSONResult)
+async def call_function(services: Services, request: web.Request) -> web.Response:
+    """Call a deployed function with JSON."""
+    path = request.match_info
     target = await find_function(services, path["environment"], path["app"], path["function"])
     try:
         call = await _call_of(request)
@@ -44,10 +46,16 @@ async def _call_of(request: web.Request) -> JSONCall:
     return msgspec.json.decode(body, type=JSONCall) if body else JSONCall()
 
 
-async def show_result(request: web.Request) -> web.Response:
-    """GET /api/v1/calls/{id}/result."""
+@route(
+    "GET /calls/{id}/result",
+    reply=JSONResult,
+    query=(("wait_s", "whole seconds to wait for it, 55 at most"),),
+    role="user",
+)
+async def show_result(request: web.Request, call_id: str) -> web.Response:
+    """The result of a call that was made with JSON."""
     wait_s = number_of(request, "wait_s", 0, WAIT_S_MAX)
-    return await _answer(request, CallId(request.match_info["id"]), wait_s)
+    return await _answer(request, CallId(call_id), wait_s)
 
 
 async def _answer(request: web.Request, call_id: CallId, wait_s: float) -> web.Response:
@@ -66,24 +74,3 @@ async def _answer(request: web.Request, call_id: CallId, wait_s: float) -> web.R
         response = reply(outcome, status=status)
     response.headers["Location"] = f"{V1}/calls/{call_id}/result"
     return response
-
-
-ROUTES = (
-    Route(
-        "POST",
-        V1 + "/call/{environment}/{app}/{function}",
-        call_function,
-        "Call a deployed function with JSON",
-        request=JSONCall,
-        reply=JSONResult,
-    ),
-    Route(
-        "GET",
-        V1 + "/calls/{id}/result",
-        show_result,
-        "The result of a call that was made with JSON",
-        reply=JSONResult,
-        query=(("wait_s", "whole seconds to wait for it, 55 at most"),),
-        role="user",
-    ),
-)

@@ -13,8 +13,7 @@ from collections.abc import Callable
 import msgspec
 from aiohttp import WSMsgType, web
 
-from hostd.api.route import V1, Route
-from hostd.api.services import services_of
+from hostd.api.route import route
 from hostd.control.services import Services
 from hostd.errors import InvalidError
 from hostd.model import Record
@@ -57,9 +56,12 @@ VERSIONS: dict[str, Callable[[Services], object]] = {
 apps, volumes …); ``work``, containers and calls; ``metrics``, every two seconds."""
 
 
-async def watch(request: web.Request) -> web.StreamResponse:
-    """GET /api/v1/live (WebSocket): ``{"topics": […]}`` in, ``{"changed": […]}`` out."""
-    services = services_of(request)
+@route("GET /live", media="application/octet-stream")
+async def watch(services: Services, request: web.Request) -> web.StreamResponse:
+    """Hear what has changed (WebSocket).
+
+    (WebSocket): ``{"topics": […]}`` in, ``{"changed": […]}`` out.
+    """
     socket = web.WebSocketResponse(heartbeat=PING_S, max_msg_size=64 * 1024)
     await socket.prepare(request)
     request.app[OPEN_WATCHES].add(socket)
@@ -104,14 +106,3 @@ async def end_watches(app: web.Application) -> None:
     """Close every watch when the daemon stops; browsers connect again by themselves."""
     for socket in [*app[OPEN_WATCHES]]:
         await socket.close(code=1012, message=b"the daemon stops")
-
-
-ROUTES = (
-    Route(
-        "GET",
-        V1 + "/live",
-        watch,
-        "Hear what has changed (WebSocket)",
-        media="application/octet-stream",
-    ),
-)

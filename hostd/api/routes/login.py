@@ -10,7 +10,7 @@ from msgspec import Meta
 
 from hostd.api.auth.admission import SIGN_INS, identity_of, identity_with
 from hostd.api.auth.sessions import COOKIE, SESSIONS, Statement, check_own_page, identity_in
-from hostd.api.route import V1, Route, body_of, reply
+from hostd.api.route import body_of, reply, route
 from hostd.api.services import services_of
 from hostd.control.access.standing import Standing, end_within
 from hostd.control.services import Services
@@ -47,10 +47,10 @@ def _now_s(services: Services) -> int:
     return services.clock.wall_us() // 1_000_000
 
 
-async def make_link(request: web.Request) -> web.Response:
-    """POST /api/v1/session/links."""
-    services, who = services_of(request), identity_of(request)
-    wanted = await body_of(request, LinkRequest)
+@route("POST /session/links", role="viewer", here=True, event="made a link to sign in")
+async def make_link(services: Services, request: web.Request, wanted: LinkRequest) -> LinkReply:
+    """Make a link that signs a browser in, once."""
+    who = identity_of(request)
     name, behind, most = who.name, who.user_id, who.role
     if wanted.user:
         user = await services.store.users.find(wanted.user)
@@ -65,7 +65,7 @@ async def make_link(request: web.Request) -> web.Response:
     link = Statement("link", role, ends_at_s, "", name, behind, standing)
     code = request.app[SESSIONS].sign(link)
     # After the "#" nothing is sent to servers or noted in their logs.
-    return reply(LinkReply(path=f"/login#{code}", ends_at_us=ends_at_s * 1_000_000))
+    return LinkReply(path=f"/login#{code}", ends_at_us=ends_at_s * 1_000_000)
 
 
 async def _session_for(request: web.Request, code: str) -> tuple[Statement, Identity]:
@@ -85,8 +85,9 @@ async def _session_for(request: web.Request, code: str) -> tuple[Statement, Iden
     return session, identity
 
 
-async def begin_session(request: web.Request) -> web.Response:
-    """POST /api/v1/session."""
+@route("POST /session", request=SessionRequest, reply=Identity, public=True, here=True)
+async def begin_session(services: Services, request: web.Request) -> web.Response:
+    """Sign a browser in."""
     check_own_page(request)
     code = (await body_of(request, SessionRequest)).code.strip()
     try:
@@ -99,7 +100,7 @@ async def begin_session(request: web.Request) -> web.Response:
     response.set_cookie(
         COOKIE,
         request.app[SESSIONS].sign(session),
-        max_age=session.ends_at_s - _now_s(services_of(request)),
+        max_age=session.ends_at_s - _now_s(services),
         path="/",
         secure=True,
         httponly=True,
@@ -108,41 +109,15 @@ async def begin_session(request: web.Request) -> web.Response:
     return response
 
 
-async def show_session(request: web.Request) -> web.Response:
-    """GET /api/v1/session."""
-    return reply(identity_of(request))
+@route("GET /session", here=True)
+async def show_session(request: web.Request) -> Identity:
+    """Who asks, and their role."""
+    return identity_of(request)
 
 
-async def end_session(request: web.Request) -> web.Response:
-    """DELETE /api/v1/session."""
+@route("DELETE /session", public=True, here=True)
+async def end_session() -> web.Response:
+    """Sign this browser out."""
     response = web.Response(status=204)
     response.del_cookie(COOKIE, path="/", secure=True, httponly=True, samesite="Strict")
     return response
-
-
-ROUTES = (
-    Route(
-        "GET", V1 + "/session", show_session, "Who asks, and their role", reply=Identity, here=True
-    ),
-    Route(
-        "POST",
-        V1 + "/session",
-        begin_session,
-        "Sign a browser in",
-        request=SessionRequest,
-        reply=Identity,
-        public=True,
-        here=True,
-    ),
-    Route("DELETE", V1 + "/session", end_session, "Sign this browser out", public=True, here=True),
-    Route(
-        "POST",
-        V1 + "/session/links",
-        make_link,
-        "Make a link that signs a browser in, once",
-        request=LinkRequest,
-        reply=LinkReply,
-        role="viewer",
-        here=True,
-    ),
-)

@@ -2,40 +2,24 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from aiohttp import web
 
-from hostd.api.route import V1, Route, reply
-from hostd.api.services import services_of
+from hostd.api.route import route
+from hostd.control.services import Services
 from hostd.model import MetricsHistory
 
-if TYPE_CHECKING:
-    pass
 
-
-async def show_history(request: web.Request) -> web.Response:
-    """GET /api/v1/metrics."""
+@route("GET /metrics", query=(("span", "15m, a sample every 2 s, or 24h, one every minute"),))
+async def show_history(services: Services, request: web.Request) -> MetricsHistory:
+    """How busy the hosts were."""
     span = request.query.get("span", "15m")
-    return reply(services_of(request).metrics.history(span))
+    return services.metrics.history(span)
 
 
-async def scrape(request: web.Request) -> web.Response:
-    """GET /metrics."""
+@route("GET /metrics", prefix="", media="text/plain")
+async def scrape(services: Services) -> web.Response:
+    """The cluster's figures, for Prometheus."""
     from hostd.control.usage import prometheus  # noqa: PLC0415 - most clusters are never scraped
 
-    body = await prometheus.exposition(services_of(request))
+    body = await prometheus.exposition(services)
     return web.Response(body=body, headers={"Content-Type": prometheus.MEDIA_TYPE})
-
-
-ROUTES = (
-    Route("GET", "/metrics", scrape, "The cluster's figures, for Prometheus", media="text/plain"),
-    Route(
-        "GET",
-        V1 + "/metrics",
-        show_history,
-        "How busy the hosts were",
-        reply=MetricsHistory,
-        query=(("span", "15m, a sample every 2 s, or 24h, one every minute"),),
-    ),
-)

@@ -7,11 +7,12 @@ import asyncio
 from aiohttp import web
 
 from hostd.api.auth.admission import owner_of
-from hostd.api.route import V1, Route, body_of, reply, reply_list
+from hostd.api.route import body_of, route
 from hostd.api.services import services_of
 from hostd.control.notify.notifier import set_default, undelivered
 from hostd.control.notify.notify_messages import send, trial_for
 from hostd.control.notify.notify_targets import HINT, check_notify, targets_of
+from hostd.control.services import Services
 from hostd.errors import InvalidError
 from hostd.model.notifications import NotifySettings, NotifyTargets, NotifyTrial
 
@@ -19,11 +20,12 @@ TRIAL_MAIL_S = 75.0
 """``hostctl notify test`` waits 90 s, and shall hear that the mail server is slow."""
 
 
-async def show_notifications(request: web.Request) -> web.Response:
-    """GET /api/v1/notifications."""
-    services, owner = services_of(request), owner_of(request)
+@route("GET /notifications", role="user")
+async def show_notifications(services: Services, request: web.Request) -> NotifySettings:
+    """Show your default targets, and what has not reached you."""
+    owner = owner_of(request)
     targets = await services.store.notifications.default_of(owner)
-    return reply(NotifySettings(targets=targets, failures=await undelivered(services, owner)))
+    return NotifySettings(targets=targets, failures=await undelivered(services, owner))
 
 
 async def _texts_in(request: web.Request) -> list[str]:
@@ -35,15 +37,20 @@ async def _texts_in(request: web.Request) -> list[str]:
     return texts
 
 
-async def set_notifications(request: web.Request) -> web.Response:
-    """PUT /api/v1/notifications."""
-    await set_default(services_of(request), owner_of(request), await _texts_in(request))
-    return await show_notifications(request)
+@route("PUT /notifications", request=NotifyTargets, event="set where to be notified")
+async def set_notifications(services: Services, request: web.Request) -> NotifySettings:
+    """Set where your jobs notify by default."""
+    await set_default(services, owner_of(request), await _texts_in(request))
+    return await show_notifications(services, request)
 
 
-async def try_notifications(request: web.Request) -> web.Response:
-    """POST /api/v1/notifications/test: to the targets of the body, else to the default."""
-    services, owner = services_of(request), owner_of(request)
+@route("POST /notifications/test", request=NotifyTargets, event="sent a test notification")
+async def try_notifications(services: Services, request: web.Request) -> list[NotifyTrial]:
+    """Send a test notification.
+
+    To the targets of the body, else to the default.
+    """
+    owner = owner_of(request)
     texts = await _texts_in(request) or await services.store.notifications.default_of(owner)
     if not (targets := targets_of(texts)):
         raise InvalidError(f"{owner} has no default target", hint="hostctl notify set ADDRESS")
@@ -51,34 +58,4 @@ async def try_notifications(request: web.Request) -> web.Response:
         *(send(services, each, trial_for(owner), mail_within_s=TRIAL_MAIL_S) for each in targets)
     )
     pairs = zip(targets, failures, strict=True)
-    return reply_list([NotifyTrial(target=each.shown, failure=why) for each, why in pairs])
-
-
-OWN = V1 + "/notifications"
-ROUTES = (
-    Route(
-        "GET",
-        OWN,
-        show_notifications,
-        "Show your default targets, and what has not reached you",
-        reply=NotifySettings,
-        role="user",
-    ),
-    Route(
-        "PUT",
-        OWN,
-        set_notifications,
-        "Set where your jobs notify by default",
-        request=NotifyTargets,
-        reply=NotifySettings,
-    ),
-    Route(
-        "POST",
-        OWN + "/test",
-        try_notifications,
-        "Send a test notification",
-        request=NotifyTargets,
-        reply=NotifyTrial,
-        many=True,
-    ),
-)
+    return [NotifyTrial(target=each.shown, failure=why) for each, why in pairs]

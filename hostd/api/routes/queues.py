@@ -6,11 +6,17 @@ from aiohttp import web
 
 from hostd.api.auth.admission import request_id_of
 from hostd.api.auth.border import own_object
-from hostd.api.route import V1, Route, body_of, reply
-from hostd.api.services import SERVICES, services_of
+from hostd.api.route import route
+from hostd.api.services import SERVICES
 from hostd.control.objects import queues
 from hostd.control.objects.objects import required
+from hostd.control.services import Services
 from hostd.model import Done, QueueClear, QueueItems, QueuePut, QueueReturn, QueueScan, QueueTake
+
+OF_PARTITION = (
+    ("partition", "of this partition; none: the default one"),
+    ("total", "of all partitions"),
+)
 
 
 async def end_waits(app: web.Application) -> None:
@@ -18,107 +24,43 @@ async def end_waits(app: web.Application) -> None:
     app[SERVICES].waiters.close()
 
 
-async def put_items(request: web.Request) -> web.Response:
-    """POST /api/v1/queues/{id}/put."""
-    wanted = await body_of(request, QueuePut)
-    return reply(await queues.put(services_of(request), request.match_info["id"], wanted))
+@route("POST /queues/{id}/put", containers=own_object, state_only=True)
+async def put_items(services: Services, queue_id: str, wanted: QueuePut) -> Done:
+    """Append items to a queue, or wait for room."""
+    return await queues.put(services, queue_id, wanted)
 
 
-async def take_items(request: web.Request) -> web.Response:
-    """POST /api/v1/queues/{id}/take."""
-    wanted = await body_of(request, QueueTake)
-    return reply(await queues.take(services_of(request), request.match_info["id"], wanted))
+@route("POST /queues/{id}/take", containers=own_object, state_only=True)
+async def take_items(services: Services, queue_id: str, wanted: QueueTake) -> QueueItems:
+    """Take items from a queue, or wait for one."""
+    return await queues.take(services, queue_id, wanted)
 
 
-async def return_items(request: web.Request) -> web.Response:
-    """POST /api/v1/queues/{id}/return."""
-    wanted = await body_of(request, QueueReturn)
-    return reply(await queues.give_back(services_of(request), request.match_info["id"], wanted))
+@route("POST /queues/{id}/return", containers=own_object, state_only=True)
+async def return_items(services: Services, queue_id: str, wanted: QueueReturn) -> Done:
+    """Put back what a request took."""
+    return await queues.give_back(services, queue_id, wanted)
 
 
-async def scan_queue(request: web.Request) -> web.Response:
-    """POST /api/v1/queues/{id}/items."""
-    wanted = await body_of(request, QueueScan)
-    return reply(await queues.scan(services_of(request), request.match_info["id"], wanted))
+@route("POST /queues/{id}/items", containers=own_object, role="viewer", state_only=True)
+async def scan_queue(services: Services, queue_id: str, wanted: QueueScan) -> QueueItems:
+    """Read items of a queue, which stay there."""
+    return await queues.scan(services, queue_id, wanted)
 
 
-async def count_items(request: web.Request) -> web.Response:
-    """GET /api/v1/queues/{id}/count."""
-    services = services_of(request)
-    row = await required(services, request.match_info["id"], "queue")
+@route("GET /queues/{id}/count", query=OF_PARTITION, containers=own_object, state_only=True)
+async def count_items(services: Services, request: web.Request, queue_id: str) -> Done:
+    """How many items a queue has."""
+    row = await required(services, queue_id, "queue")
     partition = None if "total" in request.query else request.query.get("partition", "")
     now_us = services.clock.wall_us()
-    return reply(Done(count=await services.store.queues.length(row.id, partition, now_us=now_us)))
+    return Done(count=await services.store.queues.length(row.id, partition, now_us=now_us))
 
 
-async def clear_queue(request: web.Request) -> web.Response:
-    """POST /api/v1/queues/{id}/clear."""
-    services, request_id = services_of(request), await request_id_of(request)
-    wanted = await body_of(request, QueueClear)
-    return reply(
-        Done(count=await queues.clear(services, request_id, request.match_info["id"], wanted))
-    )
-
-
-ONE = V1 + "/queues/{id}"
-OF_PARTITION = (
-    ("partition", "of this partition; none: the default one"),
-    ("total", "of all partitions"),
-)
-ROUTES = (
-    Route(
-        "POST",
-        ONE + "/put",
-        put_items,
-        "Append items to a queue, or wait for room",
-        request=QueuePut,
-        reply=Done,
-        containers=own_object,
-    ),
-    Route(
-        "POST",
-        ONE + "/take",
-        take_items,
-        "Take items from a queue, or wait for one",
-        request=QueueTake,
-        reply=QueueItems,
-        containers=own_object,
-    ),
-    Route(
-        "POST",
-        ONE + "/return",
-        return_items,
-        "Put back what a request took",
-        request=QueueReturn,
-        reply=Done,
-        containers=own_object,
-    ),
-    Route(
-        "POST",
-        ONE + "/items",
-        scan_queue,
-        "Read items of a queue, which stay there",
-        request=QueueScan,
-        reply=QueueItems,
-        containers=own_object,
-        role="viewer",
-    ),
-    Route(
-        "GET",
-        ONE + "/count",
-        count_items,
-        "How many items a queue has",
-        reply=Done,
-        query=OF_PARTITION,
-        containers=own_object,
-    ),
-    Route(
-        "POST",
-        ONE + "/clear",
-        clear_queue,
-        "Drop the items of a queue",
-        request=QueueClear,
-        reply=Done,
-        containers=own_object,
-    ),
-)
+@route("POST /queues/{id}/clear", containers=own_object, state_only=True)
+async def clear_queue(
+    services: Services, request: web.Request, queue_id: str, wanted: QueueClear
+) -> Done:
+    """Drop the items of a queue."""
+    request_id = await request_id_of(request)
+    return Done(count=await queues.clear(services, request_id, queue_id, wanted))

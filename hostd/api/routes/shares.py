@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from aiohttp import web
 
-from hostd.api.route import V1, Route, body_of, reply, reply_list
-from hostd.api.services import services_of
+from hostd.api.route import reply, route
+from hostd.control.services import Services
 from hostd.control.usage import shares
 from hostd.errors import NotFoundError
 from hostd.model.shares import ShareChange, ShareInfo, ShareKind
@@ -19,47 +19,21 @@ def _subject(request: web.Request) -> tuple[ShareKind, str]:
     return kind, request.match_info["name"]
 
 
-async def list_shares(request: web.Request) -> web.Response:
-    """GET /api/v1/shares."""
-    return reply_list(await shares.list_all(services_of(request)))
+@route("GET /shares")
+async def list_shares(services: Services) -> list[ShareInfo]:
+    """List users and groups with their rules, usage, shares and holdings."""
+    return await shares.list_all(services)
 
 
-async def change_share(request: web.Request) -> web.Response:
-    """PATCH /api/v1/shares/{kind}/{name}."""
-    wanted = await body_of(request, ShareChange)
-    return reply(await shares.change(services_of(request), *_subject(request), wanted))
+@route("PATCH /shares/{kind}/{name}", role="operator", event="set the share of {}")
+async def change_share(services: Services, request: web.Request, wanted: ShareChange) -> ShareInfo:
+    """Set the weight, guarantee, caps or group of one of the `users` or `groups`."""
+    return await shares.change(services, *_subject(request), wanted)
 
 
-async def delete_share(request: web.Request) -> web.Response:
-    """DELETE /api/v1/shares/{kind}/{name}."""
+@route("DELETE /shares/{kind}/{name}", role="operator", event="removed the share of {}")
+async def delete_share(services: Services, request: web.Request) -> web.Response:
+    """Remove a user's rule, or a group."""
     kind, name = _subject(request)
-    await shares.delete(services_of(request), kind, name)
+    await shares.delete(services, kind, name)
     return reply({"kind": kind, "name": name})
-
-
-ROUTES = (
-    Route(
-        "GET",
-        V1 + "/shares",
-        list_shares,
-        "List users and groups with their rules, usage, shares and holdings",
-        reply=ShareInfo,
-        many=True,
-    ),
-    Route(
-        "PATCH",
-        V1 + "/shares/{kind}/{name}",
-        change_share,
-        "Set the weight, guarantee, caps or group of one of the `users` or `groups`",
-        request=ShareChange,
-        reply=ShareInfo,
-        role="operator",
-    ),
-    Route(
-        "DELETE",
-        V1 + "/shares/{kind}/{name}",
-        delete_share,
-        "Remove a user's rule, or a group",
-        role="operator",
-    ),
-)

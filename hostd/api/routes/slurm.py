@@ -5,8 +5,9 @@ from __future__ import annotations
 from aiohttp import web
 
 from hostd.api.auth.admission import check_may, identity_of
-from hostd.api.route import V1, Route, body_of, reply, reply_list, whole_number
+from hostd.api.route import body_of, reply, route, whole_number
 from hostd.api.services import services_of
+from hostd.control.services import Services
 from hostd.control.work import jobs, slurm_jobs, slurm_views
 from hostd.control.work.job_views import Found
 from hostd.control.work.slurm_hosts import list_nodes
@@ -19,9 +20,16 @@ WAIT_S_MAX = 30
 _NOT_AS_USER = ("image_id", "source", "env", "secrets", "mounts", "hosts", "rdma")
 
 
-async def submit_slurm_job(request: web.Request) -> web.Response:
-    """POST /api/v1/slurm/jobs."""
-    services, who = services_of(request), identity_of(request)
+@route(
+    "POST /slurm/jobs",
+    request=NewJob,
+    reply=SlurmSubmitted,
+    query=(("dry_run", "1: only check it"),),
+    event="submitted job {} with Slurm's commands",
+)
+async def submit_slurm_job(services: Services, request: web.Request) -> web.Response:
+    """Submit a job that runs as the Unix user who asks."""
+    who = identity_of(request)
     if who.unix is None:
         raise PermissionDeniedError(
             "only sbatch and srun on a host can tell as which Unix user a job runs",
@@ -39,9 +47,19 @@ async def submit_slurm_job(request: web.Request) -> web.Response:
     return reply(answer, status=200 if is_dry else 201)
 
 
-async def list_slurm_jobs(request: web.Request) -> web.Response:
-    """GET /api/v1/slurm/jobs."""
-    services, query = services_of(request), request.query
+@route(
+    "GET /slurm/jobs",
+    query=(
+        ("id", "only this job or task; repeatable, as are user and name"),
+        ("user", "only those of this user"),
+        ("name", "only those with this name"),
+        ("since", "also those that have ended since this Unix time"),
+        ("forecast", "1: with their expected starts"),
+    ),
+)
+async def list_slurm_jobs(services: Services, request: web.Request) -> list[SlurmTask]:
+    """List jobs, for squeue and sacct."""
+    query = request.query
     now_s = services.clock.wall_us() // 10**6
     tasks = await slurm_views.list_tasks(
         services,
@@ -52,30 +70,35 @@ async def list_slurm_jobs(request: web.Request) -> web.Response:
     )
     if query.get("forecast") == "1":
         tasks = await slurm_views.with_forecasts(services, tasks)
-    return reply_list(tasks)
+    return tasks
 
 
-async def show_slurm_job(request: web.Request) -> web.Response:
-    """GET /api/v1/slurm/jobs/{id}."""
-    services, event = services_of(request), request.query.get("wait")
+@route(
+    "GET /slurm/jobs/{id}",
+    query=(
+        ("wait", "start or end: answer after that"),
+        ("wait_s", "or after so long, 30 at most"),
+    ),
+)
+async def show_slurm_job(services: Services, request: web.Request, ref: str) -> SlurmProgress:
+    """Show where a job runs or how it has ended, for srun."""
+    event = request.query.get("wait")
     if event not in (None, "start", "end"):
         raise InvalidError(f"wait is {event!r:.40}, expected start or end")
     wait_s = whole_number("wait_s", request.query.get("wait_s", str(WAIT_S_MAX)), WAIT_S_MAX)
-    found = await slurm_jobs.find(services, request.match_info["id"])
+    found = await slurm_jobs.find(services, ref)
     user = identity_of(request).unix
-    return reply(await slurm_views.progress(services, found, user, event or "", wait_s))
+    return await slurm_views.progress(services, found, user, event or "", wait_s)
 
 
-async def show_slurm_cluster(request: web.Request) -> web.Response:
-    """GET /api/v1/slurm/cluster."""
-    services = services_of(request)
-    return reply(
-        SlurmCluster(
-            nodes=list_nodes(services),
-            limit_s=round(services.config.limits.job_hours_max * 3_600),
-            accounts=await services.store.shares.groups(),
-            is_operator=may(identity_of(request).role, "operator"),
-        )
+@route("GET /slurm/cluster")
+async def show_slurm_cluster(services: Services, request: web.Request) -> SlurmCluster:
+    """Show the hosts, for sinfo."""
+    return SlurmCluster(
+        nodes=list_nodes(services),
+        limit_s=round(services.config.limits.job_hours_max * 3_600),
+        accounts=await services.store.shares.groups(),
+        is_operator=may(identity_of(request).role, "operator"),
     )
 
 
@@ -94,100 +117,55 @@ def _changed(request: web.Request) -> web.Response:
     return reply(SlurmSubmitted(id=request.match_info["id"]))
 
 
-async def cancel_slurm_job(request: web.Request) -> web.Response:
-    """POST /api/v1/slurm/jobs/{id}/cancel."""
-    await slurm_jobs.cancel(services_of(request), await _own(request), identity_of(request).name)
+@route("POST /slurm/jobs/{id}/cancel", reply=SlurmSubmitted, event="cancelled job {}")
+async def cancel_slurm_job(services: Services, request: web.Request) -> web.Response:
+    """Cancel a job, for scancel."""
+    await slurm_jobs.cancel(services, await _own(request), identity_of(request).name)
     return _changed(request)
 
 
-async def signal_slurm_job(request: web.Request) -> web.Response:
-    """POST /api/v1/slurm/jobs/{id}/signal."""
+@route(
+    "POST /slurm/jobs/{id}/signal",
+    request=SlurmSignal,
+    reply=SlurmSubmitted,
+    event="signalled job {}",
+)
+async def signal_slurm_job(services: Services, request: web.Request) -> web.Response:
+    """Signal a job, for scancel."""
     found, wanted = await _own(request), await body_of(request, SlurmSignal)
-    await slurm_jobs.signal(services_of(request), found, wanted)
+    await slurm_jobs.signal(services, found, wanted)
     return _changed(request)
 
 
-async def requeue_slurm_job(request: web.Request) -> web.Response:
-    """POST /api/v1/slurm/jobs/{id}/requeue."""
-    await slurm_jobs.requeue(services_of(request), await _own(request), identity_of(request).name)
+@route("POST /slurm/jobs/{id}/requeue", reply=SlurmSubmitted, event="requeued job {}")
+async def requeue_slurm_job(services: Services, request: web.Request) -> web.Response:
+    """Start a job again, for scontrol."""
+    await slurm_jobs.requeue(services, await _own(request), identity_of(request).name)
     return _changed(request)
 
 
-async def hold_slurm_job(request: web.Request) -> web.Response:
-    """POST /api/v1/slurm/jobs/{id}/hold."""
-    await jobs.hold(services_of(request), await _own(request), identity_of(request).name)
+@route("POST /slurm/jobs/{id}/hold", reply=SlurmSubmitted, event="held job {}")
+async def hold_slurm_job(services: Services, request: web.Request) -> web.Response:
+    """Keep a job from starting, for scontrol."""
+    await jobs.hold(services, await _own(request), identity_of(request).name)
     return _changed(request)
 
 
-async def release_slurm_job(request: web.Request) -> web.Response:
-    """POST /api/v1/slurm/jobs/{id}/release."""
-    await jobs.release(services_of(request), await _own(request))
+@route("POST /slurm/jobs/{id}/release", reply=SlurmSubmitted, event="released job {}")
+async def release_slurm_job(services: Services, request: web.Request) -> web.Response:
+    """Let a held job start, for scontrol."""
+    await jobs.release(services, await _own(request))
     return _changed(request)
 
 
-async def set_slurm_priority(request: web.Request) -> web.Response:
-    """POST /api/v1/slurm/jobs/{id}/priority."""
+@route(
+    "POST /slurm/jobs/{id}/priority",
+    request=JobPriority,
+    reply=SlurmSubmitted,
+    event="changed the priority of job {}",
+)
+async def set_slurm_priority(services: Services, request: web.Request) -> web.Response:
+    """Change a job's priority, for scontrol."""
     found, wanted = await _own(request), await body_of(request, JobPriority)
-    await jobs.set_priority(services_of(request), found, wanted.priority)
+    await jobs.set_priority(services, found, wanted.priority)
     return _changed(request)
-
-
-_JOBS = V1 + "/slurm/jobs"
-_CHANGES = (
-    ("cancel", cancel_slurm_job, "Cancel a job, for scancel", None),
-    ("signal", signal_slurm_job, "Signal a job, for scancel", SlurmSignal),
-    ("requeue", requeue_slurm_job, "Start a job again, for scontrol", None),
-    ("hold", hold_slurm_job, "Keep a job from starting, for scontrol", None),
-    ("release", release_slurm_job, "Let a held job start, for scontrol", None),
-    ("priority", set_slurm_priority, "Change a job's priority, for scontrol", JobPriority),
-)
-ROUTES = (
-    Route(
-        "POST",
-        _JOBS,
-        submit_slurm_job,
-        "Submit a job that runs as the Unix user who asks",
-        request=NewJob,
-        reply=SlurmSubmitted,
-        query=(("dry_run", "1: only check it"),),
-    ),
-    Route(
-        "GET",
-        _JOBS,
-        list_slurm_jobs,
-        "List jobs, for squeue and sacct",
-        reply=SlurmTask,
-        many=True,
-        query=(
-            ("id", "only this job or task; repeatable, as are user and name"),
-            ("user", "only those of this user"),
-            ("name", "only those with this name"),
-            ("since", "also those that have ended since this Unix time"),
-            ("forecast", "1: with their expected starts"),
-        ),
-    ),
-    Route(
-        "GET",
-        _JOBS + "/{id}",
-        show_slurm_job,
-        "Show where a job runs or how it has ended, for srun",
-        reply=SlurmProgress,
-        query=(
-            ("wait", "start or end: answer after that"),
-            ("wait_s", "or after so long, 30 at most"),
-        ),
-    ),
-    *(
-        Route(
-            "POST", f"{_JOBS}/{{id}}/{verb}", handler, summary, request=body, reply=SlurmSubmitted
-        )
-        for verb, handler, summary, body in _CHANGES
-    ),
-    Route(
-        "GET",
-        V1 + "/slurm/cluster",
-        show_slurm_cluster,
-        "Show the hosts, for sinfo",
-        reply=SlurmCluster,
-    ),
-)

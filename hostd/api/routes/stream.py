@@ -33,9 +33,10 @@ from hostd.api.auth.ownership import check_callee, check_owner, check_variant, i
 from hostd.api.auth.unix_identity import is_admin
 from hostd.api.forwarding import RELAYED
 from hostd.api.problems import problem_of
-from hostd.api.route import V1, Route
+from hostd.api.route import route
 from hostd.api.services import services_of
 from hostd.api.websocket import Buffer, ServerSocket
+from hostd.control.services import Services
 from hostd.errors import ConnectionError, Error, InvalidError, PermissionDeniedError, to_problem
 from hostd.functions.adoption import CLAIM_S
 from hostd.ids import AppId, CallId, ContainerId, FunctionId
@@ -460,10 +461,11 @@ async def close_streams(app: web.Application) -> None:
         stream.end()
 
 
-async def open_stream(request: web.Request) -> web.StreamResponse:
-    """GET /api/v1/stream."""
+@route("GET /stream", media="application/octet-stream", containers=unguarded, role="user")
+async def open_stream(services: Services, request: web.Request) -> web.StreamResponse:
+    """The client stream (WebSocket): ClientMessage in, ServerMessage out."""
     caller = caller_of(request)
-    if caller is not None and not services_of(request).scheduler.has_container(caller):
+    if caller is not None and not services.scheduler.has_container(caller):
         # Its client makes its app again after a restart; then it is known, and may call.
         raise ConnectionError(f"container {caller} is not known (yet)")
     socket = ServerSocket(request, message_bytes_max=MESSAGE_BYTES_MAX)
@@ -482,16 +484,3 @@ async def open_stream(request: web.Request) -> web.StreamResponse:
     finally:
         request.app[OPEN_STREAMS].discard(stream)
     return web.Response()  # To nobody: the connection has ended.
-
-
-ROUTES = (
-    Route(
-        "GET",
-        V1 + "/stream",
-        open_stream,
-        "The client stream (WebSocket): ClientMessage in, ServerMessage out",
-        media="application/octet-stream",
-        containers=unguarded,
-        role="user",
-    ),
-)

@@ -10,74 +10,48 @@ from typing import TYPE_CHECKING
 
 from aiohttp import web
 
-from hostd.api.route import V1, Route, body_of, reply, reply_list
-from hostd.api.services import services_of
+from hostd.api.route import route
 from hostd.control.hosts import upgrades
+from hostd.control.services import Services
 from hostd.model import BundleRef, HostUpgrade, HostVersionChange, UpgradePlan
 
 if TYPE_CHECKING:
     pass
 
 
-async def plan_upgrade(request: web.Request) -> web.Response:
-    """POST /api/v1/upgrade/plan: the body is a wheel; without one, the newest version here."""
-    return reply(await upgrades.plan(services_of(request), await request.read()))
+@route("POST /upgrade/plan", role="admin", event="planned an upgrade")
+async def plan_upgrade(services: Services, request: web.Request) -> UpgradePlan:
+    """What an upgrade to the wheel in the body would do, or to the newest version here.
+
+    The body is a wheel; without one, the newest version here.
+    """
+    return await upgrades.plan(services, await request.read())
 
 
-async def list_host_versions(request: web.Request) -> web.Response:
-    """GET /api/v1/upgrade."""
-    return reply_list(await upgrades.list_hosts(services_of(request)))
+@route("GET /upgrade")
+async def list_host_versions(services: Services) -> list[HostUpgrade]:
+    """Which version of hostd each host runs, and installs."""
+    return await upgrades.list_hosts(services)
 
 
-async def install_version(request: web.Request) -> web.Response:
-    """POST /api/v1/upgrade/install: begin on all that can be reached and run another version."""
-    await upgrades.install(services_of(request), await body_of(request, BundleRef))
-    return await list_host_versions(request)
+@route("POST /upgrade/install", role="admin", event="installed a version of hostd")
+async def install_version(
+    services: Services, request: web.Request, wanted: BundleRef
+) -> list[HostUpgrade]:
+    """Begin to install a version on all hosts, beside the running one.
+
+    Begin on all that can be reached and run another version.
+    """
+    await upgrades.install(services, wanted)
+    return await list_host_versions(services)
 
 
-async def change_version(request: web.Request) -> web.Response:
-    """POST /api/v1/upgrade/change: one host starts again as the version that was installed there.
+@route("POST /upgrade/change", role="admin", event="restarted a host as another version")
+async def change_version(services: Services, wanted: HostVersionChange) -> HostUpgrade:
+    """Let a host start again as an installed version.
+
+    One host starts again as the version that was installed there.
 
     Refused, with the field ``waits``, while its vote is needed for a majority.
     """
-    wanted = await body_of(request, HostVersionChange)
-    return reply(await upgrades.change(services_of(request), wanted))
-
-
-ROUTES = (
-    Route(
-        "GET",
-        V1 + "/upgrade",
-        list_host_versions,
-        "Which version of hostd each host runs, and installs",
-        reply=HostUpgrade,
-        many=True,
-    ),
-    Route(
-        "POST",
-        V1 + "/upgrade/plan",
-        plan_upgrade,
-        "What an upgrade to the wheel in the body would do, or to the newest version here",
-        reply=UpgradePlan,
-        role="admin",
-    ),
-    Route(
-        "POST",
-        V1 + "/upgrade/install",
-        install_version,
-        "Begin to install a version on all hosts, beside the running one",
-        request=BundleRef,
-        reply=HostUpgrade,
-        many=True,
-        role="admin",
-    ),
-    Route(
-        "POST",
-        V1 + "/upgrade/change",
-        change_version,
-        "Let a host start again as an installed version",
-        request=HostVersionChange,
-        reply=HostUpgrade,
-        role="admin",
-    ),
-)
+    return await upgrades.change(services, wanted)

@@ -5,12 +5,22 @@ from __future__ import annotations
 from aiohttp import web
 
 from hostd.api.auth.admission import identity_of
-from hostd.api.route import V1, Route, reply, reply_list
+from hostd.api.route import route
 from hostd.api.services import services_of
+from hostd.control.services import Services
 from hostd.control.usage import accounting
 from hostd.control.usage.curves import curves_of
 from hostd.errors import InvalidError
 from hostd.model.usage import AttemptCurves, UsageReport
+
+_QUERY = (
+    ("by", "user (the default), group, week, kind, or several with commas"),
+    ("since", "the first day (2026-03-02), or so many days or weeks (7d; 4w, the default)"),
+    ("until", "the last day; today by default"),
+    ("owner", "only this user's"),
+    ("mine", "1: only one's own"),
+    ("group", "only this group's"),
+)
 
 
 async def _report(request: web.Request) -> UsageReport:
@@ -29,13 +39,15 @@ async def _report(request: web.Request) -> UsageReport:
     )
 
 
-async def show_usage(request: web.Request) -> web.Response:
-    """GET /api/v1/usage."""
-    return reply(await _report(request))
+@route("GET /usage", query=_QUERY)
+async def show_usage(request: web.Request) -> UsageReport:
+    """GPU-hours and core-hours, held and used."""
+    return await _report(request)
 
 
+@route("GET /usage.csv", media="text/csv", query=_QUERY)
 async def download_usage(request: web.Request) -> web.Response:
-    """GET /api/v1/usage.csv."""
+    """Usage as CSV."""
     usage = await _report(request)
     headers = {
         "Content-Disposition": f'attachment; filename="usage-{usage.since}-{usage.until}.csv"',
@@ -44,37 +56,8 @@ async def download_usage(request: web.Request) -> web.Response:
     return web.Response(text=accounting.as_csv(usage), content_type="text/csv", headers=headers)
 
 
-async def list_job_curves(request: web.Request) -> web.Response:
-    """GET /api/v1/jobs/{id}/curves."""
-    services = services_of(request)
-    job, position = await services.store.jobs.find(request.match_info["id"])
-    return reply_list(await curves_of(services, job, position))
-
-
-_QUERY = (
-    ("by", "user (the default), group, week, kind, or several with commas"),
-    ("since", "the first day (2026-03-02), or so many days or weeks (7d; 4w, the default)"),
-    ("until", "the last day; today by default"),
-    ("owner", "only this user's"),
-    ("mine", "1: only one's own"),
-    ("group", "only this group's"),
-)
-ROUTES = (
-    Route(
-        "GET",
-        V1 + "/usage",
-        show_usage,
-        "GPU-hours and core-hours, held and used",
-        reply=UsageReport,
-        query=_QUERY,
-    ),
-    Route("GET", V1 + "/usage.csv", download_usage, "Usage as CSV", media="text/csv", query=_QUERY),
-    Route(
-        "GET",
-        V1 + "/jobs/{id}/curves",
-        list_job_curves,
-        "CPU, memory and GPU over each attempt of a job",
-        reply=AttemptCurves,
-        many=True,
-    ),
-)
+@route("GET /jobs/{id}/curves")
+async def list_job_curves(services: Services, ref: str) -> list[AttemptCurves]:
+    """CPU, memory and GPU over each attempt of a job."""
+    job, position = await services.store.jobs.find(ref)
+    return await curves_of(services, job, position)

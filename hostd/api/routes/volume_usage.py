@@ -4,35 +4,61 @@ from __future__ import annotations
 
 from aiohttp import web
 
+from hostd.api.auth import owner_rules
 from hostd.api.auth.admission import request_id_of
-from hostd.api.route import V1, Route, body_of, reply, reply_list
+from hostd.api.route import body_of, reply, route
 from hostd.api.services import services_of
 from hostd.control.objects import volumes
 from hostd.control.objects.objects import required
+from hostd.control.services import Services
 from hostd.model import Done, VolumeQuota, VolumeUsage
 
 
-async def show_volume_usage(request: web.Request) -> web.Response:
-    """GET /api/v1/volumes/{id}/usage: reads the index of every version, and no file."""
-    services = services_of(request)
-    row = await required(services, request.match_info["id"], "volume")
-    return reply(await volumes.usage(services, [row], subject=row.id, name=row.name))
+@route("GET /volumes/{id}/usage")
+async def show_volume_usage(services: Services, volume_id: str) -> VolumeUsage:
+    """Show what a volume takes.
+
+    Reads the index of every version, and no file.
+    """
+    row = await required(services, volume_id, "volume")
+    return await volumes.usage(services, [row], subject=row.id, name=row.name)
 
 
-async def list_usage_by_user(request: web.Request) -> web.Response:
-    """GET /api/v1/volume-usage: over all environments."""
-    return reply_list(await volumes.usage_by_user(services_of(request)))
+@route("GET /volume-usage")
+async def list_usage_by_user(services: Services) -> list[VolumeUsage]:
+    """List what the volumes of each user take.
+
+    Over all environments.
+    """
+    return await volumes.usage_by_user(services)
 
 
-async def set_volume_quota(request: web.Request) -> web.Response:
-    """PUT /api/v1/volumes/{id}/quota."""
-    row = await required(services_of(request), request.match_info["id"], "volume")
+@route(
+    "PUT /volumes/{id}/quota",
+    request=VolumeQuota,
+    reply=VolumeQuota,
+    role="operator",
+    rule=owner_rules.object_user,
+    event="set the quota of {}",
+)
+async def set_volume_quota(
+    services: Services, request: web.Request, volume_id: str
+) -> web.Response:
+    """Set the quota of a volume."""
+    row = await required(services, volume_id, "volume")
     return await _set_quota(request, row.id)
 
 
-async def set_user_quota(request: web.Request) -> web.Response:
-    """PUT /api/v1/users/{id}/quota."""
-    user = await services_of(request).store.users.find(request.match_info["id"])
+@route(
+    "PUT /users/{id}/quota",
+    request=VolumeQuota,
+    reply=VolumeQuota,
+    role="operator",
+    event="set the quota of user {}",
+)
+async def set_user_quota(services: Services, request: web.Request, ref: str) -> web.Response:
+    """Set the quota of a user's volumes."""
+    user = await services.store.users.find(ref)
     return await _set_quota(request, user.id)
 
 
@@ -42,40 +68,15 @@ async def _set_quota(request: web.Request, subject: str) -> web.Response:
     return reply(wanted)
 
 
-async def prune_volume(request: web.Request) -> web.Response:
-    """POST /api/v1/volumes/{id}/prune: the garbage collector frees the blobs later."""
-    services, request_id = services_of(request), await request_id_of(request)
-    return reply(Done(count=await volumes.prune(services, request_id, request.match_info["id"])))
-
-
-ONE = V1 + "/volumes/{id}"
-ROUTES = (
-    Route("GET", ONE + "/usage", show_volume_usage, "Show what a volume takes", reply=VolumeUsage),
-    Route(
-        "GET",
-        V1 + "/volume-usage",
-        list_usage_by_user,
-        "List what the volumes of each user take",
-        reply=VolumeUsage,
-        many=True,
-    ),
-    Route(
-        "PUT",
-        ONE + "/quota",
-        set_volume_quota,
-        "Set the quota of a volume",
-        request=VolumeQuota,
-        reply=VolumeQuota,
-        role="operator",
-    ),
-    Route(
-        "PUT",
-        V1 + "/users/{id}/quota",
-        set_user_quota,
-        "Set the quota of a user's volumes",
-        request=VolumeQuota,
-        reply=VolumeQuota,
-        role="operator",
-    ),
-    Route("POST", ONE + "/prune", prune_volume, "Drop a volume's earlier versions", reply=Done),
+@route(
+    "POST /volumes/{id}/prune",
+    rule=owner_rules.object_owner,
+    event="dropped earlier versions of {}",
 )
+async def prune_volume(services: Services, request: web.Request, volume_id: str) -> Done:
+    """Drop a volume's earlier versions.
+
+    The garbage collector frees the blobs later.
+    """
+    request_id = await request_id_of(request)
+    return Done(count=await volumes.prune(services, request_id, volume_id))

@@ -9,10 +9,10 @@ from contextlib import ExitStack
 import msgspec
 from aiohttp import web
 
+from hostd.api.auth import owner_rules
 from hostd.api.auth.admission import caller_of, request_id_of
 from hostd.api.auth.border import own_object, unguarded
-from hostd.api.route import V1, Route, body_of, reply, reply_list, whole_number
-from hostd.api.services import services_of
+from hostd.api.route import reply, route, whole_number
 from hostd.control.objects import volumes
 from hostd.control.objects.objects import required
 from hostd.control.services import Services
@@ -33,6 +33,7 @@ from hostd.model import (
 )
 
 READ_BYTES = 1 << 20
+AT = (("path", "in the volume"), ("version", "of this version; none: the newest"))
 
 
 async def _tree(services: Services, request: web.Request) -> Tree:
@@ -49,17 +50,32 @@ def _done(version: int) -> web.Response:
     return reply(VolumeDone(version=version))
 
 
-async def list_volume_files(request: web.Request) -> web.Response:
-    """GET /api/v1/volumes/{id}/files."""
-    tree = await _tree(services_of(request), request)
+@route(
+    "GET /volumes/{id}/files",
+    query=(*AT, ("recursive", "directories below as well")),
+    containers=own_object,
+    rule=owner_rules.object_user,
+)
+async def list_volume_files(services: Services, request: web.Request) -> list[VolumeFile]:
+    """List files of a volume."""
+    tree = await _tree(services, request)
     path, recursive = request.query.get("path", "/"), "recursive" in request.query
     found = await asyncio.to_thread(lambda: list(listing(tree, path, recursive=recursive)))
-    return reply_list([msgspec.convert(each, VolumeFile, from_attributes=True) for each in found])
+    return [msgspec.convert(each, VolumeFile, from_attributes=True) for each in found]
 
 
-async def read_volume_file(request: web.Request) -> web.StreamResponse:
-    """GET /api/v1/volumes/{id}/content: a file, or ``length`` bytes of it from ``offset`` on."""
-    services = services_of(request)
+@route(
+    "GET /volumes/{id}/content",
+    media="application/octet-stream",
+    query=(*AT, ("offset", "first byte"), ("length", "how many bytes")),
+    containers=own_object,
+    rule=owner_rules.object_user,
+)
+async def read_volume_file(services: Services, request: web.Request) -> web.StreamResponse:
+    """Read a file of a volume.
+
+    A file, or ``length`` bytes of it from ``offset`` on.
+    """
     path = request.query.get("path", "")
     node = find(await _tree(services, request), path)
     if node.is_dir:
@@ -97,42 +113,72 @@ async def _opened(services: Services, piece: Piece, stack: ExitStack) -> int | N
     return descriptor
 
 
-async def upload_volume_files(request: web.Request) -> web.Response:
-    """POST /api/v1/volumes/{id}/upload."""
-    services, request_id = services_of(request), await request_id_of(request)
-    wanted = await body_of(request, VolumeUpload)
-    return _done(await volumes.upload(services, request_id, request.match_info["id"], wanted))
+@route(
+    "POST /volumes/{id}/upload",
+    reply=VolumeDone,
+    containers=own_object,
+    rule=owner_rules.object_user,
+    event="put files into {}",
+)
+async def upload_volume_files(
+    services: Services, request: web.Request, volume_id: str, wanted: VolumeUpload
+) -> web.Response:
+    """Put uploaded files into a volume."""
+    request_id = await request_id_of(request)
+    return _done(await volumes.upload(services, request_id, volume_id, wanted))
 
 
-async def remove_volume_file(request: web.Request) -> web.Response:
-    """POST /api/v1/volumes/{id}/remove."""
-    services, request_id = services_of(request), await request_id_of(request)
-    wanted = await body_of(request, VolumeRemove)
-    return _done(await volumes.remove(services, request_id, request.match_info["id"], wanted))
+@route(
+    "POST /volumes/{id}/remove",
+    reply=VolumeDone,
+    containers=own_object,
+    rule=owner_rules.object_user,
+    event="removed files of {}",
+)
+async def remove_volume_file(
+    services: Services, request: web.Request, volume_id: str, wanted: VolumeRemove
+) -> web.Response:
+    """Remove a file or directory of a volume."""
+    request_id = await request_id_of(request)
+    return _done(await volumes.remove(services, request_id, volume_id, wanted))
 
 
-async def copy_volume_files(request: web.Request) -> web.Response:
-    """POST /api/v1/volumes/{id}/copy."""
-    services, request_id = services_of(request), await request_id_of(request)
-    wanted = await body_of(request, VolumeCopy)
-    return _done(await volumes.copy(services, request_id, request.match_info["id"], wanted))
+@route(
+    "POST /volumes/{id}/copy",
+    reply=VolumeDone,
+    containers=own_object,
+    rule=owner_rules.object_user,
+    event="copied files in {}",
+)
+async def copy_volume_files(
+    services: Services, request: web.Request, volume_id: str, wanted: VolumeCopy
+) -> web.Response:
+    """Copy files inside a volume."""
+    request_id = await request_id_of(request)
+    return _done(await volumes.copy(services, request_id, volume_id, wanted))
 
 
-async def list_volume_versions(request: web.Request) -> web.Response:
-    """GET /api/v1/volumes/{id}/versions."""
-    services = services_of(request)
-    row = await required(services, request.match_info["id"], "volume")
+@route("GET /volumes/{id}/versions", containers=own_object, rule=owner_rules.object_user)
+async def list_volume_versions(services: Services, volume_id: str) -> list[VolumeVersion]:
+    """List the versions of a volume, newest first."""
+    row = await required(services, volume_id, "volume")
     versions = await services.store.volumes.versions(row.id)
-    return reply_list(
-        [msgspec.convert(each, VolumeVersion, from_attributes=True) for each in versions]
-    )
+    return [msgspec.convert(each, VolumeVersion, from_attributes=True) for each in versions]
 
 
-async def restore_volume(request: web.Request) -> web.Response:
-    """POST /api/v1/volumes/{id}/restore."""
-    services, request_id = services_of(request), await request_id_of(request)
-    wanted = await body_of(request, VolumeRestore)
-    return _done(await volumes.restore(services, request_id, request.match_info["id"], wanted))
+@route(
+    "POST /volumes/{id}/restore",
+    reply=VolumeDone,
+    containers=own_object,
+    rule=owner_rules.object_owner,
+    event="restored an earlier version of {}",
+)
+async def restore_volume(
+    services: Services, request: web.Request, volume_id: str, wanted: VolumeRestore
+) -> web.Response:
+    """Make an earlier version of a volume the newest."""
+    request_id = await request_id_of(request)
+    return _done(await volumes.restore(services, request_id, volume_id, wanted))
 
 
 def _container(request: web.Request) -> ContainerId:
@@ -145,101 +191,33 @@ def _container(request: web.Request) -> ContainerId:
     return caller
 
 
-async def commit_volume(request: web.Request) -> web.Response:
-    """POST /api/v1/volumes/{id}/commit: by code in a container, on that container's host."""
-    attachments, caller = services_of(request).attachments, _container(request)
-    return _done(await attachments.commit(caller, request.match_info["id"]))
-
-
-async def reload_volume(request: web.Request) -> web.Response:
-    """POST /api/v1/volumes/{id}/reload: by code in a container, on that container's host."""
-    attachments, caller = services_of(request).attachments, _container(request)
-    return _done(await attachments.reload(caller, request.match_info["id"]))
-
-
-ONE = V1 + "/volumes/{id}"
-AT = (("path", "in the volume"), ("version", "of this version; none: the newest"))
-ROUTES = (
-    Route(
-        "GET",
-        ONE + "/files",
-        list_volume_files,
-        "List files of a volume",
-        reply=VolumeFile,
-        many=True,
-        query=(*AT, ("recursive", "directories below as well")),
-        containers=own_object,
-    ),
-    Route(
-        "GET",
-        ONE + "/content",
-        read_volume_file,
-        "Read a file of a volume",
-        media="application/octet-stream",
-        query=(*AT, ("offset", "first byte"), ("length", "how many bytes")),
-        containers=own_object,
-    ),
-    Route(
-        "POST",
-        ONE + "/upload",
-        upload_volume_files,
-        "Put uploaded files into a volume",
-        request=VolumeUpload,
-        reply=VolumeDone,
-        containers=own_object,
-    ),
-    Route(
-        "POST",
-        ONE + "/remove",
-        remove_volume_file,
-        "Remove a file or directory of a volume",
-        request=VolumeRemove,
-        reply=VolumeDone,
-        containers=own_object,
-    ),
-    Route(
-        "POST",
-        ONE + "/copy",
-        copy_volume_files,
-        "Copy files inside a volume",
-        request=VolumeCopy,
-        reply=VolumeDone,
-        containers=own_object,
-    ),
-    Route(
-        "GET",
-        ONE + "/versions",
-        list_volume_versions,
-        "List the versions of a volume, newest first",
-        reply=VolumeVersion,
-        many=True,
-        containers=own_object,
-    ),
-    Route(
-        "POST",
-        ONE + "/restore",
-        restore_volume,
-        "Make an earlier version of a volume the newest",
-        request=VolumeRestore,
-        reply=VolumeDone,
-        containers=own_object,
-    ),
-    Route(
-        "POST",
-        ONE + "/commit",
-        commit_volume,
-        "Commit what the calling container wrote",
-        reply=VolumeDone,
-        here=True,
-        containers=unguarded,
-    ),
-    Route(
-        "POST",
-        ONE + "/reload",
-        reload_volume,
-        "Show the calling container the newest version",
-        reply=VolumeDone,
-        here=True,
-        containers=unguarded,
-    ),
+@route(
+    "POST /volumes/{id}/commit",
+    reply=VolumeDone,
+    here=True,
+    containers=unguarded,
+    event="committed {}",
 )
+async def commit_volume(services: Services, request: web.Request, volume_id: str) -> web.Response:
+    """Commit what the calling container wrote.
+
+    By code in a container, on that container's host.
+    """
+    attachments, caller = services.attachments, _container(request)
+    return _done(await attachments.commit(caller, volume_id))
+
+
+@route(
+    "POST /volumes/{id}/reload",
+    reply=VolumeDone,
+    here=True,
+    containers=unguarded,
+    event="reloaded {}",
+)
+async def reload_volume(services: Services, request: web.Request, volume_id: str) -> web.Response:
+    """Show the calling container the newest version.
+
+    By code in a container, on that container's host.
+    """
+    attachments, caller = services.attachments, _container(request)
+    return _done(await attachments.reload(caller, volume_id))

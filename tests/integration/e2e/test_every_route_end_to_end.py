@@ -19,7 +19,6 @@ from hypothesis import HealthCheck, Phase, given, settings
 from hypothesis.errors import Unsatisfiable
 
 from hostd.api import openapi
-from hostd.api.auth.owner_rules import rule_of
 from hostd.api.route import V1
 from hostd.api.server import ROUTES
 from hostd.model import ROLES, may
@@ -103,7 +102,7 @@ def is_forbidden(request: Request, role: str, who: str) -> bool:
     is_of_job = request.key.startswith(("POST /jobs/", "POST /slurm/jobs/"))
     is_new = request.key.endswith(("POST /apps", "POST /builds", "/sandboxes"))
     is_open = request.key.startswith("GET /functions/")
-    is_hers = is_of_job or (rule_of(request.route) is not None and not is_new and not is_open)
+    is_hers = is_of_job or (request.route.rule is not None and not is_new and not is_open)
     return is_hers and who == "bob" and not may(role, "operator")
 
 

@@ -7,7 +7,6 @@ from contextlib import nullcontext
 
 import pytest
 
-from hostd.api.auth.owner_rules import rule_of
 from hostd.api.route import V1
 from hostd.api.server import ROUTES
 from hostd.cli.group import run_command_line
@@ -214,6 +213,24 @@ def test_every_route_with_which_a_user_changes_something_has_a_rule_or_needs_non
     assert [
         f"{route.method} {route.path}"
         for route in ROUTES
-        if route.needs == "user" and not route.public and rule_of(route) is None
+        if route.needs == "user" and not route.public and route.rule is None
         if not route.path.removeprefix(V1).startswith((*FREE, *CHECKED_BY_HANDLER))
     ] == []
+
+
+OWNED = ("schedules", "containers", "sandboxes", "objects", "volumes", "deleted-volumes")
+
+
+def test_every_route_below_an_owned_thing_has_a_rule():
+    below = tuple(f"{V1}/{kind}/{{id}}/" for kind in OWNED)
+    assert {
+        f"{route.method} {route.path.removeprefix(V1)}"
+        for route in ROUTES
+        if route.path.startswith(below) and route.rule is None
+    } == {
+        "GET /schedules/{id}/fires",
+        "GET /volumes/{id}/usage",
+        # These two are about a volume that the asking container has mounted.
+        "POST /volumes/{id}/commit",
+        "POST /volumes/{id}/reload",
+    }
