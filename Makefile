@@ -16,7 +16,7 @@ STRICT := HOSTD_TEST_STRICT=1
 # Tests start hundreds of daemons and clients; without bytecode each would compile all of hostd.
 unexport PYTHONDONTWRITEBYTECODE
 SHELL_FILES := install.sh .ci/run $(shell find hostd scripts tests benchmarks examples -name '*.sh')
-BENCHMARKS := $(filter-out arrays distance measure functions forked_functions docker_engine peer_calls queue_replay,$(basename $(notdir $(wildcard benchmarks/*.py))))
+BENCHMARKS := $(filter-out arrays distance measure functions forked_functions docker_engine peer_calls queue_replay,$(basename $(notdir $(wildcard benchmarks/*.py)))) libraries
 FORMATTED := hostd tests benchmarks scripts examples
 # What `make test` leaves to `make test-slow` and `make test-vm`.
 QUICK := not long and not vm
@@ -85,7 +85,7 @@ mutants: $(READY) ## Deliberate bugs in the core of the store, each of which the
 	$(PYTHON) -m tests.sim.mutants
 
 bench: $(TEST_READY) ## Benchmarks, as JSON; docs/benchmarks.md names the peers to install
-	$(PYTHON) -m pip install -q numpy uvicorn
+	$(PYTHON) -m pip install -q numpy uvicorn jsonschema pyroute2 dnspython
 	@for name in $(BENCHMARKS); do echo "== benchmarks/$$name.py"; $(PYTHON) -m benchmarks.$$name || exit 1; done
 
 screenshots: $(READY) ## Pictures of the web UI in docs/ui, from a real host
