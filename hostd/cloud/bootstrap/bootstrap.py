@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 from hostd.cloud.bootstrap.boot import BootError, Step, Target
 from hostd.cloud.bootstrap.payload import payload_for
-from hostd.cloud.bootstrap.pinned_ssh import Session, connect
+from hostd.cloud.bootstrap.session import Session, connect
 from hostd.cloud.bootstrap.user_data import BOOT_DIRECTORY, SEAL_SCRIPT, Keys
 from hostd.errors import ConnectionError
 from hostd.log import get_logger

@@ -1,4 +1,4 @@
-"""Runs a script on another machine over SSH. The home of paramiko.
+"""Runs the installer as root on another machine, for ``hostctl host add``.
 
 The machine proves itself by its host key, as with ssh(1): one from known_hosts, or the fingerprint
 that the caller names, which is then remembered. An unknown key ends the connection before anything
@@ -7,23 +7,22 @@ is sent. The script and sudo's password travel as standard input, so they are on
 
 from __future__ import annotations
 
-import base64
 import contextlib
 import getpass
-import hashlib
 import hmac
 import socket
 from collections import deque
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 import paramiko
 
+from hostd.cloud.bootstrap.ssh_client import FAILURES, Client, fingerprint_of, marked
 from hostd.errors import AuthError, ConnectionError, Error, ExecutionError, InvalidError
 
 PORT = 22
-CONNECT_TIMEOUT_S = 15.0
 SILENCE_S = 600.0
 """Between two pieces of output: installing packages may be silent for minutes."""
 SUDO_ANSWER_S = 60.0
@@ -83,38 +82,20 @@ class Login:
         )
 
 
-def fingerprint_of(key: paramiko.PKey) -> str:
-    """A key as ssh(1) shows it."""
-    digest = hashlib.sha256(key.asbytes()).digest()
-    return "SHA256:" + base64.b64encode(digest).decode().rstrip("=")
-
-
-class _Policy(paramiko.MissingHostKeyPolicy):  # type: ignore[misc]  # paramiko has no types
-    """Accepts the key that the caller named, and no other."""
-
-    def __init__(self, login: Login, known: Path) -> None:
-        self._login = login
-        self._known = known
-
-    def missing_host_key(
-        self, client: paramiko.SSHClient, hostname: str, key: paramiko.PKey
-    ) -> None:
-        """Called for machines that are not in known_hosts."""
-        found = fingerprint_of(key)
-        if self._login.fingerprint is None:
-            raise AuthError(
-                f"the key of {self._login.host} is not known: {found}",
-                hint=f"if that is right: add --host-key {found}",
-            )
-        if not hmac.compare_digest(found, self._login.fingerprint):
-            raise AuthError(
-                f"the key of {self._login.host} is {found}, not {self._login.fingerprint}",
-                hint="a machine has several keys; on it, ssh-keygen -lf FILE shows the fingerprint"
-                " of each /etc/ssh/ssh_host_*_key.pub. If none matches, somebody may stand between",
-            )
-        self._known.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        client.get_host_keys().add(hostname, key.get_name(), key)
-        client.save_host_keys(str(self._known))
+def _check_key(login: Login, key: paramiko.PKey) -> None:
+    """Accept the key that the caller named, and no other."""
+    found = fingerprint_of(key)
+    if login.fingerprint is None:
+        raise AuthError(
+            f"the key of {login.host} is not known: {found}",
+            hint=f"if that is right: add --host-key {found}",
+        )
+    if not hmac.compare_digest(found, login.fingerprint):
+        raise AuthError(
+            f"the key of {login.host} is {found}, not {login.fingerprint}",
+            hint="a machine has several keys; on it, ssh-keygen -lf FILE shows the fingerprint"
+            " of each /etc/ssh/ssh_host_*_key.pub. If none matches, somebody may stand between",
+        )
 
 
 def run_script(login: Login, script: str, *, known: Path, line: Callable[[str], None]) -> None:
@@ -137,28 +118,22 @@ def run_script(login: Login, script: str, *, known: Path, line: Callable[[str], 
         last.append(text)
         line(text)
 
-    with contextlib.closing(paramiko.SSHClient()) as client:
+    with contextlib.closing(Client(partial(_check_key, login), known=known)) as client:
         try:
             _log_in(client, login, known)
             command, preamble = _root_shell(client, login)
             status = _run(client, command, preamble + script, pass_on, SILENCE_S)
         except Error:
             raise
-        except (OSError, EOFError, UnicodeError, paramiko.SSHException) as error:
+        except (*FAILURES, UnicodeError) as error:
             raise _unusable(login, error) from error
     if status != 0:
         raise _script_failure(login, status, last)
 
 
-def _log_in(client: paramiko.SSHClient, login: Login, known: Path) -> None:
-    client.load_system_host_keys()
-    if known.exists():
-        client.load_host_keys(str(known))
-    client.set_missing_host_key_policy(_Policy(login, known))
+def _log_in(client: Client, login: Login, known: Path) -> None:
     try:
-        client.connect(
-            login.host, login.port, login.user, login.password, timeout=CONNECT_TIMEOUT_S
-        )
+        client.log_in(login.user, (login.host, login.port), password=login.password)
     except paramiko.BadHostKeyException as error:
         name = login.host if login.port == PORT else f"'[{login.host}]:{login.port}'"
         raise AuthError(
@@ -166,13 +141,8 @@ def _log_in(client: paramiko.SSHClient, login: Login, known: Path) -> None:
             hint="somebody may stand between; if the machine is new, remove its old key as root on"
             f" {socket.gethostname()}: ssh-keygen -R {name}, and the same with -f {known}",
         ) from error
-    except paramiko.SSHException as error:
-        # Without a usable key, paramiko raises no AuthenticationException.
-        transport = client.get_transport()
-        is_connected = transport is not None and transport.is_active() and transport.session_id
-        if is_connected or isinstance(error, paramiko.AuthenticationException):
-            raise _login_refusal(login, error) from error
-        raise
+    except paramiko.AuthenticationException as error:
+        raise _login_refusal(login, error) from error
 
 
 def _login_refusal(login: Login, error: Exception) -> AuthError:
@@ -212,7 +182,7 @@ def _unusable(login: Login, error: Exception) -> ConnectionError:
     return ConnectionError(f"{login.host}:{login.port} cannot be used: {why}", hint=hint)
 
 
-def _root_shell(client: paramiko.SSHClient, login: Login) -> tuple[str, str]:
+def _root_shell(client: Client, login: Login) -> tuple[str, str]:
     """Return the command that runs its input as root, and the input that must precede a script.
 
     Each way is tried without a script first. After a wrong password, sudo would take the script's
@@ -251,8 +221,7 @@ def _sudo_refusal(login: Login, status: int, said: list[str]) -> AuthError:
 
 def _script_failure(login: Login, status: int, last: Collection[str]) -> ExecutionError:
     """Make an error of the script's last ``error:`` and ``hint:`` lines."""
-    errors = [text.removeprefix("error: ") for text in last if text.startswith("error: ")]
-    hints = [text.removeprefix("hint: ") for text in last if text.startswith("hint: ")]
+    errors, hints = marked(last, "error"), marked(last, "hint")
     why = "; ".join(errors or list(last)[-1:])
     hint = f"on {login.host}: {hints[-1]}" if hints else None
     return ExecutionError(
@@ -263,47 +232,24 @@ def _script_failure(login: Login, status: int, last: Collection[str]) -> Executi
 
 
 def _run(
-    client: paramiko.SSHClient,
-    command: str,
-    text: str,
-    line: Callable[[str], None],
-    silence_s: float,
+    client: Client, command: str, text: str, line: Callable[[str], None], silence_s: float
 ) -> int:
-    """Run a command with a text as its input, and return its exit status."""
-    transport = client.get_transport()
-    assert transport is not None
-    transport.set_keepalive(CONNECT_TIMEOUT_S)  # paramiko's own waits end only with the connection.
-    with transport.open_session(timeout=CONNECT_TIMEOUT_S) as channel:
-        channel.settimeout(silence_s)
-        channel.set_combine_stderr(True)
-        channel.exec_command(command)
-        try:
-            channel.sendall(text.encode())
-            channel.shutdown_write()
-        except OSError:
-            if (
-                not channel.closed
-            ):  # Otherwise the command has ended early, and its output says why.
-                raise
-        for each in _lines(channel):
-            line(each)
-        channel.status_event.wait(silence_s)
-        if channel.exit_status < 0:
-            raise EOFError("the connection ended before the command did")
-        return int(channel.exit_status)
-
-
-def _lines(channel: paramiko.Channel) -> Iterator[str]:
+    """Run a command with a text as its input, pass on its lines, and return its exit status."""
     rest = b""
+
+    def split(piece: bytes) -> None:
+        nonlocal rest
+        *whole, rest = (rest + piece).split(b"\n")
+        for each in whole:
+            line(each.decode(errors="replace"))
+
     try:
-        while piece := channel.recv(65_536):
-            *whole, rest = (rest + piece).split(b"\n")
-            for each in whole:
-                yield each.decode(errors="replace")
+        return client.run(command, [text.encode()], split, silence_s=silence_s)
     except TimeoutError as error:
         raise ConnectionError(
-            f"the machine was silent for {channel.gettimeout():.0f} s",
+            f"the machine was silent for {silence_s:.0f} s",
             hint="run the line of hostctl host token on the machine, to see what it waits for",
         ) from error
-    if rest:
-        yield rest.decode(errors="replace")
+    finally:
+        if rest:
+            line(rest.decode(errors="replace"))

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 import pytest
 
 from hostd.cloud.bootstrap.boot import BootError
-from hostd.cloud.bootstrap.pinned_ssh import connect
+from hostd.cloud.bootstrap.session import connect
 from hostd.cloud.bootstrap.user_data import LEASE_FILE, Keys, new_keys, user_data
 from hostd.errors import ConnectionError
 from hostd.runtime import syscalls

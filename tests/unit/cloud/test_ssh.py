@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import socket
 import subprocess
 import threading
@@ -11,7 +12,11 @@ from pathlib import Path
 import paramiko
 import pytest
 
-from hostd.cloud.bootstrap.ssh import Login, fingerprint_of, run_script
+from hostd.cloud.bootstrap.boot import BootError
+from hostd.cloud.bootstrap.session import connect
+from hostd.cloud.bootstrap.ssh import Login, run_script
+from hostd.cloud.bootstrap.ssh_client import fingerprint_of
+from hostd.cloud.bootstrap.user_data import Keys, new_keys
 from hostd.errors import AuthError, ConnectionError, ExecutionError, InvalidError
 
 PASSWORD = "right"
@@ -304,3 +309,25 @@ def test_targets_are_read(target, place) -> None:
         assert "USER@MACHINE:PORT" in refusal(InvalidError, Login.parse, target)
     else:
         assert (Login.parse(target).host, Login.parse(target).port) == place
+
+
+async def test_an_instance_is_trusted_by_the_keys_of_its_launch_alone(machine, tmp_path) -> None:
+    keys = Keys.parse(new_keys())
+    with pytest.raises(BootError, match="not that of this launch"):
+        async with connect("127.0.0.1", machine.port, keys):
+            pass
+    machine.key = paramiko.Ed25519Key(file_obj=io.StringIO(keys.host))
+    machine.authorized = make_key(tmp_path)
+    with pytest.raises(ConnectionError, match="no login"):
+        async with connect("127.0.0.1", machine.port, keys):
+            pass
+    assert not machine.commands
+    machine.authorized = paramiko.Ed25519Key(file_obj=io.StringIO(keys.client))
+    async with connect("127.0.0.1", machine.port, keys) as session:
+        assert await session.run("the copy", "cat", [b"one ", b"two\n"]) == "one two\n"
+        with pytest.raises(BootError, match="the step failed: no disk") as raised:
+            await session.run("the step", "echo error: no disk; echo hint: add one; exit 3")
+        assert raised.value.hint == "add one"
+        with pytest.raises(ConnectionError, match="the connection was lost"):
+            await session.run("the step", "kill -9 $$")
+    assert not list(tmp_path.rglob("known*"))
