@@ -103,6 +103,9 @@ dotted name in upper case with ``_``; the flag is ``--`` and the dotted name wit
     bundle_dir = ""                 archives of make bundle for instances; "": this host's own
     metadata_url = "http://169.254.169.254"   where spot instances ask for their notice
 
+A setting whose name has a unit (``_s``, ``_hours``, ``_days``, ``_bytes``, ``_mib``) also takes a
+text with units, such as "1h30m" or "16G".
+
 Unknown keys are errors that name the nearest known one.
 """
 
@@ -114,11 +117,12 @@ import ipaddress
 import operator
 import re
 import tomllib
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, get_type_hints
+from typing import Any, NamedTuple, get_type_hints
 
+from hostd import units
 from hostd.errors import ConfigError
 
 DEFAULT_PATH = Path("/etc/hostd/hostd.toml")
@@ -432,6 +436,31 @@ def _build(values: Mapping[str, tuple[Any, str]]) -> Config:
     return config
 
 
+class Unit(NamedTuple):
+    """The unit of a setting that is a duration or a size."""
+
+    parse: Callable[[str, int], float | None]
+    length: int
+    """In seconds or bytes."""
+    expected: str
+
+
+_TIME = f"a number, or a time such as {units.DURATION_EXAMPLES}"
+_SIZE = f"a number, or a size such as {units.SIZE_EXAMPLES}"
+_UNITS = {
+    "s": Unit(units.parse_duration, units.SECOND, _TIME),
+    "hours": Unit(units.parse_duration, units.HOUR, _TIME),
+    "days": Unit(units.parse_duration, units.DAY, _TIME),
+    "bytes": Unit(units.parse_size, units.BYTE, _SIZE),
+    "mib": Unit(units.parse_size, units.MIB, _SIZE),
+}
+
+
+def unit_of(key: str) -> Unit | None:
+    """Return the unit that ends the name of a setting, before any ``_max``; None if it has none."""
+    return _UNITS.get(key.removesuffix("_max").rpartition("_")[2])
+
+
 def _convert(key: str, value: Any, wanted: Any, source: str) -> Any:
     problem = ConfigError(
         f"{source}: {key} is {value!r}, expected {getattr(wanted, '__name__', 'a table')}"
@@ -447,7 +476,12 @@ def _convert(key: str, value: Any, wanted: Any, source: str) -> Any:
         try:
             return wanted(value)
         except (TypeError, ValueError):
-            raise problem from None
+            if not isinstance(value, str) or (unit := unit_of(key)) is None:
+                raise problem from None
+        amount = unit.parse(value, unit.length)
+        if amount is None:
+            raise ConfigError(f"{source}: {key} is {value!r}, expected {unit.expected}")
+        return units.round_up(amount) if wanted is int else amount
     if wanted is str and isinstance(value, str):
         return value
     if wanted == Mapping[str, str]:

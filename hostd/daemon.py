@@ -34,6 +34,7 @@ from hostd.peer.upgrade import use_bundled_programs
 from hostd.running import agent
 from hostd.store import recovery
 from hostd.store.sqlite_version import require_sqlite
+from hostd.units import DURATION_EXAMPLES, parse_duration
 
 RECONNECT_S = 60.0
 STATUS_TIMEOUT_S = 30.0
@@ -234,6 +235,12 @@ def recover(config: Config, *, is_sure: bool) -> int:
     return 0
 
 
+def _seconds(text: str) -> float:
+    if (seconds := parse_duration(text)) is None:
+        raise argparse.ArgumentTypeError(f"{text!r} is no time such as {DURATION_EXAMPLES}")
+    return seconds
+
+
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="hostd", description="The hostd daemon of one host.")
     parser.add_argument("--version", action="version", version=f"hostd {__version__}")
@@ -268,10 +275,10 @@ def _parser() -> argparse.ArgumentParser:
         if name == "leave":
             command.add_argument(
                 "--deadline-s",
-                type=float,
+                type=_seconds,
                 default=3600,
-                metavar="SECONDS",
-                help="stop what still runs here then (3600)",
+                metavar="TIME",
+                help="stop what still runs here then (1h)",
             )
         if name == "reconnect":
             command.add_argument(

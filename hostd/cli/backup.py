@@ -11,12 +11,13 @@ from typing import Any
 
 import click
 
+from hostd.cli.amounts import Duration
 from hostd.cli.group import CommandGroup
-from hostd.cli.host import duration_s
 from hostd.cli.output import Columns, Item, print_list, print_record
 from hostd.cli.settings import Settings, is_terminal
 from hostd.cli.units import duration, moment, plain, size
 from hostd.errors import ConflictError, ConnectionError, ExecutionError, InvalidError, TimeoutError
+from hostd.units import DAY
 
 BACKUP = "/api/v1/cluster/backup"
 BACKUPS = "/api/v1/backups"
@@ -49,7 +50,11 @@ def command() -> None:
 
 @command.command("set")
 @click.argument("destination", required=False)
-@click.option("--every", metavar="TIME", help="Between backups: 6h, 1d (at first), or never.")
+@click.option(
+    "--every",
+    type=Duration(most=366 * DAY, off="never"),
+    help="Between backups: 6h, 1d (at first), or never.",
+)
 @click.option("--keep", type=click.IntRange(1, 1000), help="Whole backups that stay (14 at first).")
 @click.option("--endpoint", default="", metavar="URL", help="Of an S3 service, if not Amazon's.")
 @click.option("--passphrase-file", type=PASSPHRASE_FILE, help="Its first line seals the keys.")
@@ -58,7 +63,7 @@ def command() -> None:
 def set_plan(
     settings: Settings,
     destination: str | None,
-    every: str | None,
+    every: float | None,
     keep: int | None,
     endpoint: str,
     passphrase_file: str | None,
@@ -71,9 +76,7 @@ def set_plan(
     """
     wanted: dict[str, Any] = {"destination": destination, "endpoint": endpoint, "keep": keep}
     if every is not None:
-        wanted["every_s"] = 0 if every == "never" else duration_s(every)
-        if not 0 <= wanted["every_s"] <= 366 * 86_400:
-            raise click.BadParameter(f"{every!r} is no time up to 366d", param_hint="--every")
+        wanted["every_s"] = every
     if notify:
         wanted["notify"] = notify
     if destination and destination.startswith("s3://") and "AWS_ACCESS_KEY_ID" in os.environ:

@@ -9,6 +9,7 @@ from urllib.parse import quote, urlencode
 
 import click
 
+from hostd.cli.amounts import Duration
 from hostd.cli.group import CommandGroup
 from hostd.cli.output import Columns, print_list, print_record
 from hostd.cli.settings import Settings
@@ -170,7 +171,9 @@ def get_artifact(settings: Settings, call: str, path: str, local: str | None) ->
 @command.command("link")
 @click.argument("call")
 @click.argument("path")
-@click.option("--expires", default=3_600, metavar="S", help="Seconds that it is valid (3600).")
+@click.option(
+    "--expires", type=Duration(is_whole=True), default="1h", help="How long it is valid (1h)."
+)
 @click.pass_obj
 def link_artifact(settings: Settings, call: str, path: str, expires: int) -> None:
     """Print an address at which anybody can download a file of a call."""

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import json
-import re
 import sys
 
 import click
 
+from hostd.cli.amounts import Duration
 from hostd.cli.group import CommandGroup
 from hostd.cli.output import print_record
 from hostd.cli.settings import Settings
@@ -16,7 +16,6 @@ from hostd.errors import BlobCorruptError, InvalidError
 
 GRACE_MIN_S = 60
 """As the API has it."""
-_UNITS_S = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
 
 
 @click.group(cls=CommandGroup)
@@ -42,11 +41,16 @@ def stats(settings: Settings) -> None:
 
 @command.command("gc")
 @click.option("-n", "--dry-run", is_flag=True, help="Only say what would be deleted.")
-@click.option("--grace", default="1d", metavar="AGE", help="Keep what is younger: 90s, 30m, 1d.")
+@click.option("--grace", type=Duration(), default="1d", help="Keep what is younger: 90s, 30m, 1d.")
 @click.pass_obj
-def collect(settings: Settings, dry_run: bool, grace: str) -> None:
+def collect(settings: Settings, dry_run: bool, grace: float) -> None:
     """Delete blobs that no image, app or other object needs."""
-    body = {"grace_s": _seconds(grace), "dry_run": dry_run}
+    if grace < GRACE_MIN_S:
+        raise InvalidError(
+            f"--grace {grace:g}s is less than {GRACE_MIN_S}s",
+            hint="builds and uploads store content before anything names it",
+        )
+    body = {"grace_s": grace, "dry_run": dry_run}
     record = settings.client().request("POST", "/api/v1/cas/gc", body, timeout=settings.timeout_s)
     lines = [
         ("would delete" if dry_run else "deleted", f"{record['blobs']:,} blobs"),
@@ -80,21 +84,3 @@ def verify(settings: Settings) -> None:
             f"{len(last['damaged']) - last['healed']} damaged blobs could not be replaced",
             hint="build the images that need them again",
         )
-
-
-def age_seconds(option: str, text: str) -> float:
-    """Return the seconds of an option's value such as ``30m``; InvalidError."""
-    found = re.fullmatch(r"(\d+(?:\.\d+)?)([smhd])", text)
-    if found is None:
-        raise InvalidError(f"{option} {text} is no age", hint="for example 90s, 30m, 12h or 1d")
-    return float(found[1]) * _UNITS_S[found[2]]
-
-
-def _seconds(text: str) -> float:
-    seconds = age_seconds("--grace", text)
-    if seconds < GRACE_MIN_S:
-        raise InvalidError(
-            f"--grace {text} is less than {GRACE_MIN_S}s",
-            hint="builds and uploads store content before anything names it",
-        )
-    return seconds

@@ -8,9 +8,11 @@ from typing import Any
 
 import click
 
-from hostd.sdk.job_options import _duration_s
+from hostd.cli.amounts import Duration, Size
+from hostd.units import GIB
 
 _LISTS = ("types", "zones", "subnets", "lab_addresses", "users")
+_TIME = Duration(most=1e12)
 
 
 def _dollars(text: str) -> float:
@@ -22,13 +24,6 @@ def _dollars(text: str) -> float:
 def _budget(text: str) -> float | str:
     """Empty stands for none, since None is an option that was not given."""
     return "" if text in ("", "none") else _dollars(text)
-
-
-def _seconds(text: str) -> float:
-    seconds = _duration_s(text, "s")
-    if seconds is None or seconds > 1e12:
-        raise ValueError(f"{text!r} is no time, such as 90s, 5m or 7d")
-    return seconds
 
 
 def _types(text: str) -> list[dict[str, Any]]:
@@ -61,13 +56,15 @@ _OPTIONS = (
     click.option("--spot/--on-demand", "is_spot", default=None, help="The market (on demand)."),
     _option("--spare", "spare", int, "N", "Free places to keep while there is work (0)."),
     _option("--min", "min", int, "N", "Instances that always run (0)."),
-    _option("--idle", "idle_s", _seconds, "TIME", "An idle instance ends after this (5m)."),
-    _option("--burst-after", "burst_after_s", _seconds, "TIME", "Wait so much beyond a boot (0)."),
-    _option("--lifetime", "lifetime_s", _seconds, "TIME", "No instance lives longer (7d)."),
+    _option("--idle", "idle_s", _TIME, "TIME", "An idle instance ends after this (5m)."),
+    _option("--burst-after", "burst_after_s", _TIME, "TIME", "Wait so much beyond a boot (0)."),
+    _option("--lifetime", "lifetime_s", _TIME, "TIME", "No instance lives longer (7d)."),
     _option("--user", "users", _words, "NAME", "A user or @GROUP that may use it (all)."),
     _option("--zone", "zones", _words, "NAME", "A zone to use (all)."),
     _option("--image", "image", str, "ID", "To boot (Ubuntu 24.04)."),
-    _option("--disk", "disk_gib", int, "GIB", "Of each instance (100)."),
+    _option(
+        "--disk", "disk_gib", Size(GIB), "SIZE", "Of each instance (100G); GiB without a unit."
+    ),
     _option("--subnet", "subnets", _words, "ID", "To launch in (the default network's)."),
     _option("--firewall", "firewall", str, "ID", "Your security group or tag (hostd makes one)."),
     _option("--lab-address", "lab_addresses", _words, "NETWORK", "The lab's public one (found)."),

@@ -7,6 +7,7 @@ from typing import Any
 
 import click
 
+from hostd.cli.amounts import Duration
 from hostd.cli.app import app_id
 from hostd.cli.group import CommandGroup
 from hostd.cli.output import print_record
@@ -66,7 +67,7 @@ def show(settings: Settings, function: str) -> None:
 @click.option("--min", "least", type=click.IntRange(0), help="Containers that always run.")
 @click.option("--max", "most", type=click.IntRange(1), help="Containers at most.")
 @click.option("--buffer", type=click.IntRange(0), help="Idle ones beside those that work.")
-@click.option("--scaledown", type=click.FloatRange(2, 3_600), help="Idle seconds before one ends.")
+@click.option("--scaledown", type=Duration(least=2, most=3_600), help="Idle time before one ends.")
 @click.pass_obj
 def scale(
     settings: Settings,

@@ -9,6 +9,7 @@ from urllib.parse import quote
 
 import click
 
+from hostd.cli.amounts import Duration
 from hostd.cli.doctor import print_check
 from hostd.cli.group import CommandGroup
 from hostd.cli.output import Columns, Item, print_list, print_record
@@ -27,7 +28,6 @@ COLUMNS: Columns = (
     ("GPUS", lambda item: _gpus(item) or "-"),
     ("LABELS", lambda item: _labels(item) or "-"),
 )
-UNITS_S = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
 
 
 def _state(host: Item) -> str:
@@ -41,15 +41,6 @@ def _gpus(host: Item) -> str:
 
 def _labels(host: Item) -> str:
     return ",".join(f"{key}={value}" for key, value in host["labels"].items())
-
-
-def duration_s(text: str) -> float:
-    """``90``, ``90s``, ``15m``, ``1h``, ``2d`` as seconds."""
-    number, unit = (text[:-1], text[-1]) if text[-1:] in UNITS_S else (text, "s")
-    try:
-        return float(number) * UNITS_S[unit]
-    except ValueError:
-        raise click.BadParameter(f"{text!r} is no duration such as 90s, 15m, 1h or 2d") from None
 
 
 def parse_labels(texts: tuple[str, ...]) -> dict[str, str]:
@@ -143,7 +134,7 @@ def doctor(settings: Settings, host: str) -> int:
     help="Of these hosts (member).",
 )
 @click.option("--uses", type=click.IntRange(1, 1_000), default=1, help="Hosts that may use it.")
-@click.option("--valid", type=duration_s, default="1h", help="How long (1h).")
+@click.option("--valid", type=Duration(), default="1h", help="How long (1h).")
 @click.option("--label", "labels", multiple=True, metavar="KEY=VALUE", help="Given to these hosts.")
 @click.pass_obj
 def token(settings: Settings, role: str, uses: int, valid: float, labels: tuple[str, ...]) -> None:
@@ -235,7 +226,7 @@ def uncordon(settings: Settings, host: str) -> None:
 
 @command.command("drain")
 @click.argument("host")
-@click.option("--deadline", type=duration_s, default="1h", help="Stop what still runs then (1h).")
+@click.option("--deadline", type=Duration(), default="1h", help="Stop what still runs then (1h).")
 @click.option("--reason", default="", help="Shown to others.")
 @click.pass_obj
 def drain(settings: Settings, host: str, deadline: float, reason: str) -> None:

@@ -9,7 +9,7 @@ from urllib.parse import quote
 
 import click
 
-from hostd.cli.cas import age_seconds
+from hostd.cli.amounts import Duration
 from hostd.cli.exchange import COMMANDS as EXCHANGE
 from hostd.cli.group import CommandGroup
 from hostd.cli.output import Columns, print_list, print_record
@@ -103,16 +103,18 @@ def delete_images(settings: Settings, images: tuple[str, ...]) -> None:
 
 
 @command.command("prune")
-@click.option("--unused", default="0s", metavar="AGE", help="Only what is unused for so long: 7d.")
+@click.option(
+    "--unused", type=Duration(), default="0s", help="Only what is unused for so long: 7d."
+)
 @click.option("-n", "--dry-run", is_flag=True, help="Only say what would be deleted.")
 @click.pass_obj
-def prune_images(settings: Settings, unused: str, dry_run: bool) -> None:
+def prune_images(settings: Settings, unused: float, dry_run: bool) -> None:
     """Delete everybody's cached build steps and unnamed images, and free their space.
 
     Named images, snapshots and imports stay, and so does what an app, a kept job or a sandbox uses.
     The next build runs the deleted steps again.
     """
-    body = {"unused_s": age_seconds("--unused", unused), "dry_run": dry_run}
+    body = {"unused_s": unused, "dry_run": dry_run}
     if is_terminal(sys.stdin) and not (settings.yes or dry_run):
         click.confirm("Delete all users' unnamed images and build steps?", abort=True, err=True)
     record = settings.client().request("POST", "/api/v1/images/prune", body, timeout=PRUNE_S)

@@ -13,6 +13,7 @@ from hostd.cli.output import Columns, Item, print_table, table_lines
 from hostd.cli.progress import clipped
 from hostd.cli.settings import is_terminal
 from hostd.cli.units import moment, plain, size
+from hostd.units import spell_duration
 
 ID_LENGTH_MIN = 13
 """Of a shortened id: its prefix and the millisecond in which it was made."""
@@ -23,18 +24,7 @@ LAYOUTS = ((32, True), (22, True), (16, True), (22, False), (16, False), (12, Fa
 
 def span(seconds: float | None) -> str:
     """A length of time as ``--time`` takes it, in its two largest units."""
-    if seconds is None:
-        return "-"
-    whole = max(0, round(seconds))
-    for (large, length), (small, part) in (
-        (("d", 86_400), ("h", 3_600)),
-        (("h", 3_600), ("m", 60)),
-        (("m", 60), ("s", 1)),
-    ):
-        if whole >= length:
-            rest = whole % length // part
-            return f"{whole // length}{large}" + (f"{rest}{small}" if rest else "")
-    return f"{whole}s"
+    return "-" if seconds is None else spell_duration(seconds)
 
 
 def resources(job: Item) -> str:

@@ -7,11 +7,13 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from hostd.cli.amounts import Duration, Size
 from hostd.cli.group import Command
 from hostd.cli.output import print_record
 from hostd.cli.settings import Settings, environment_option, is_terminal
 from hostd.cli.units import duration
 from hostd.errors import NotFoundError, SandboxTerminatedError
+from hostd.units import HOUR, MIB
 
 if TYPE_CHECKING:
     from hostd.sdk.image import Image
@@ -29,22 +31,20 @@ LIFE_H_MAX = 7 * 24
 @click.argument("volume", default="notebooks")
 @click.option("--image", help="Id or name of an image; JupyterLab is added (Debian with Python).")
 @click.option("--cpu", type=float, help="Cores it may use.")
-@click.option("--memory", type=int, help="MiB it may use.")
+@click.option("--memory", type=Size(MIB), help="Memory it may use: 16G; MiB without a unit.")
 @click.option("--gpu", metavar="KIND[:COUNT]", help="GPUs of its own: any, H100:2.")
 @click.option("--gpu-memory", metavar="SIZE", help="Share a GPU, and take so much of it: 10G.")
 @click.option(
     "--idle",
-    type=click.FloatRange(min=0.01, max=LIFE_H_MAX),
+    type=Duration(HOUR, least=0.01, most=LIFE_H_MAX),
     default=1.0,
-    metavar="H",
-    help="End after so many hours without use (1).",
+    help="End after so long without use (1h); hours without a unit.",
 )
 @click.option(
     "--hours",
-    type=click.FloatRange(min=0.01, max=LIFE_H_MAX),
+    type=Duration(HOUR, least=0.01, most=LIFE_H_MAX),
     default=24.0,
-    metavar="H",
-    help="End after so many hours in any case (24).",
+    help="End after so long in any case (24h); hours without a unit.",
 )
 @click.option("--print", "only_print", is_flag=True, help="Print the address, start no browser.")
 @environment_option

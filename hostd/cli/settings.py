@@ -9,6 +9,8 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from hostd.cli.amounts import Duration
+
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
@@ -203,9 +205,8 @@ def global_options(*, hidden: bool) -> list[click.Option]:
         _global(
             "--timeout",
             "timeout_s",
-            type=click.FloatRange(min=0, min_open=True),
-            metavar="S",
-            help_text=f"Seconds that one request may take ({TIMEOUT_DEFAULT_S:g}).",
+            type=Duration(is_positive=True),
+            help_text=f"How long one request may take ({TIMEOUT_DEFAULT_S:g}s).",
             hidden=hidden,
         ),
         _global("-y", "--yes", is_flag=True, help_text="Do not ask.", hidden=hidden),

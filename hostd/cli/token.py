@@ -6,11 +6,13 @@ import sys
 
 import click
 
+from hostd.cli.amounts import Duration
 from hostd.cli.group import CommandGroup
 from hostd.cli.output import Columns, print_list, print_record
 from hostd.cli.settings import Settings
 from hostd.cli.units import age, moment
 from hostd.errors import Error
+from hostd.units import DAY
 
 COLUMNS: Columns = (
     ("TOKEN", lambda item: item["id"]),
@@ -41,7 +43,10 @@ def list_tokens(settings: Settings) -> None:
 @click.option("--user", default="", metavar="NAME", help="Whose it is (yours).")
 @click.option("--for", "name", default="", metavar="TEXT", help="What it is for.")
 @click.option(
-    "--days", type=click.FloatRange(0), default=90, show_default=True, help="0: until revoked."
+    "--days",
+    type=Duration(DAY),
+    default=90,
+    help="How long it lasts: days, or 12h; 0: until revoked (90).",
 )
 @click.pass_obj
 def create(settings: Settings, user: str, name: str, days: float) -> None:
@@ -49,7 +54,7 @@ def create(settings: Settings, user: str, name: str, days: float) -> None:
 
     With it comes the line that installs hostctl and the SDK on a laptop and logs in.
     """
-    wanted = {"user": user, "name": name, "valid_s": days * 86_400 or None}
+    wanted = {"user": user, "name": name, "valid_s": days * DAY or None}
     record = settings.client().request("POST", "/api/v1/tokens", wanted)
     lines = [("token", record["token"]), ("user", record["user"]), ("id", record["id"])]
     lines.append(("ends", _end(record["expires_at_us"])))
@@ -62,7 +67,7 @@ def create(settings: Settings, user: str, name: str, days: float) -> None:
         lines.append(("laptop", record["command"]))
     print_record(settings, record, lines)
     lasts_s = (record["expires_at_us"] - record["created_at_us"]) / 1e6
-    if record["expires_at_us"] and not 0 < days * 86_400 < lasts_s + 60 and not settings.quiet:
+    if record["expires_at_us"] and not 0 < days * DAY < lasts_s + 60 and not settings.quiet:
         print("note: it ends with your own token; make a lasting one on a host", file=sys.stderr)
     if hint and settings.output == "table" and not settings.quiet:
         print(f"hint: {hint}", file=sys.stderr)

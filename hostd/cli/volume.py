@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 import os
-import re
 import sys
 from typing import TYPE_CHECKING, Any
 
 import click
 
+from hostd.cli.amounts import Size
 from hostd.cli.group import CommandGroup
 from hostd.cli.objects import add_shared_commands, environment_option
 from hostd.cli.output import Columns, print_list, print_record
 from hostd.cli.settings import Settings, is_terminal
 from hostd.cli.units import age, moment, size
+from hostd.units import BYTE
 
 if TYPE_CHECKING:
     from hostd.sdk.volumes import Volume
@@ -279,10 +280,7 @@ def quota(settings: Settings, name: str, limit: str, is_user: bool, environment:
     """Limit the size of a volume's files: 500M, 2T, or none."""
     from urllib.parse import quote
 
-    found = re.fullmatch(r"(\d{1,19}(?:\.\d+)?) ?([KMGT]?)(?:I?B)?", limit.upper())
-    if found is None and limit != "none":
-        raise click.UsageError(f"{limit!r:.40} is no size: expected 500M, 2T or none")
-    size_bytes = round(float(found[1]) * 1024 ** "BKMGT".index(found[2] or "B")) if found else None
+    size_bytes = None if limit == "none" else Size(BYTE)(limit)
     if is_user:
         subject = f"users/{quote(name, safe='')}"
     else:

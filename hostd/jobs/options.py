@@ -12,10 +12,13 @@ from typing import Literal, NamedTuple, get_args
 
 from hostd.errors import InvalidError
 from hostd.model.jobs import JobSignal
+from hostd.units import MINUTE, parse_duration, round_up
+from hostd.units import memory_text as memory_text
 
 TASKS_MAX = 100_000
 CONDITIONS_MAX = 128
-SIGNAL_BEFORE_S = 60.0
+SIGNAL_BEFORE_S, SIGNAL_BEFORE_S_MAX = 60.0, 9_999_999
+DELAY_MINUTES_MAX = 999_999
 Kind = Literal["after", "afterany", "afterok", "afternotok", "aftercorr", "singleton"]
 KINDS: tuple[Kind, ...] = get_args(Kind)
 _UNCATCHABLE = (signal.SIGKILL, signal.SIGSTOP)
@@ -128,33 +131,38 @@ def parse_dependency(text: str) -> Dependency:
 
 
 def _condition(kind: Kind, text: str, given: str) -> Condition:
-    found = re.fullmatch(r"([^+]+)(?:\+([0-9]{1,6}))?", text)
-    if found is None or (found[2] and kind != "after"):
+    found = re.fullmatch(r"([^+]+)(?:\+([^+]+))?", text)
+    minutes = parse_duration(found[2] or "0", MINUTE) if found else None
+    is_delay = minutes is not None and minutes <= DELAY_MINUTES_MAX
+    if found is None or not is_delay or (found[2] and kind != "after"):
         raise _bad_dependency(
             f"{given}: {kind} needs the id of a job after each colon",
             hint="only after:ID takes +MINUTES; an empty shell variable leaves the id out",
         )
     task = re.fullmatch(r"(fc-[0-9a-z]+)_([0-9]{1,9})", found[1])
     job_id, index = (task[1], int(task[2])) if task else (found[1], None)
-    return Condition(kind, job_id, index, int(found[2] or 0))
+    return Condition(kind, job_id, index, round_up(minutes or 0))
 
 
 def parse_signal(text: str) -> JobSignal | None:
-    """``[B:]USR1[@SECONDS]``, by name or number."""
+    """``[B:]USR1[@TIME]``, by name or number; a bare TIME is seconds."""
     if not text:
         return None
-    found = re.fullmatch(r"(B:)?(?:SIG)?(\w+)(?:@([0-9]{1,7})S?)?", text.strip().upper(), re.ASCII)
+    found = re.fullmatch(r"(B:)?(?:SIG)?(\w+)(?:@(.+))?", text.strip().upper(), re.ASCII)
     known = (
         each for each in signal.Signals if found and found[2] in (each.name[3:], str(each.value))
     )
-    if found is None or (chosen := next(known, None)) is None:
+    before_s = parse_duration(found[3]) if found and found[3] else SIGNAL_BEFORE_S
+    chosen = next(known, None)
+    if found is None or chosen is None or before_s is None or before_s > SIGNAL_BEFORE_S_MAX:
         raise _bad_signal(
             f"--signal is {text!r:.80}, expected a signal and seconds, such as USR1@120"
         )
     if chosen in _UNCATCHABLE:
         raise _bad_signal(f"--signal {text}: no program can catch {chosen.name}")
-    before_s = float(found[3]) if found[3] else SIGNAL_BEFORE_S
-    return JobSignal(name=chosen.name, before_s=before_s, is_for_script=bool(found[1]))
+    return JobSignal(
+        name=chosen.name, before_s=float(round_up(before_s)), is_for_script=bool(found[1])
+    )
 
 
 def signal_text(given: JobSignal | None) -> str:
@@ -162,8 +170,3 @@ def signal_text(given: JobSignal | None) -> str:
     if given is None:
         return ""
     return f"{'B:' if given.is_for_script else ''}{given.name[3:]}@{given.before_s:.0f}"
-
-
-def memory_text(mib: int) -> str:
-    """Spell an amount of memory as ``--memory`` and Slurm's ``--mem`` take it."""
-    return f"{mib // 1024}G" if mib % 1024 == 0 else f"{mib}M"

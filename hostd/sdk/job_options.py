@@ -9,15 +9,12 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from hostd.errors import InvalidError
+from hostd.units import DURATION_EXAMPLES, MIB, MINUTE, SIZE_EXAMPLES, parse_duration, parse_size
 
 YEAR_S = 365 * 86_400
 GRACE_S, GRACE_S_MAX = 30.0, 3_600.0
 CLASSES = ("normal", "nonpreemptible", "scavenger", "urgent")
 PRIORITY_MAX, RETRIES_MAX, NODES_MAX = 1_000_000, 100, 250
-_UNITS_S = {"d": 86_400, "h": 3_600, "m": 60, "s": 1}
-_NUMBER = r"\d{1,12}(?:\.\d+)?"
-_PART = rf"({_NUMBER})\s*(d(?:ays?)?|h(?:ours?|rs?)?|m(?:in(?:ute)?s?)?|s(?:ec(?:ond)?s?)?)\s*"
-_SLURM = r"(?:(\d{1,9})-)?(\d{1,9}(?::[0-5]?\d){0,2})"
 
 
 class Mount(NamedTuple):
@@ -32,11 +29,9 @@ def time_limit_s(text: str | None) -> float:
     """``--time``; a number alone is minutes."""
     if text is None:
         return 86_400.0
-    seconds = _duration_s(text, "m")
+    seconds = parse_duration(text, bare=MINUTE)
     if seconds is None or seconds < 0.01:
-        raise InvalidError(
-            f"--time is {text!r}, expected a time such as 30m, 1h30m, 3d, 02:00:00 or 1-12:00:00"
-        )
+        raise InvalidError(f"--time is {text!r}, expected a time such as {DURATION_EXAMPLES}")
     return min(seconds, 100.0 * YEAR_S)
 
 
@@ -44,25 +39,10 @@ def grace_s(text: str | None) -> float | None:
     """``--grace``; a number alone is seconds."""
     if text is None:
         return None
-    seconds = _duration_s(text, "s")
+    seconds = parse_duration(text)
     if seconds is None or seconds > GRACE_S_MAX:
         raise InvalidError(f"--grace is {text!r}, expected a time such as 30s or 5m, at most 1h")
     return seconds
-
-
-def _duration_s(text: str, bare_unit: str) -> float | None:
-    text = text.strip().lower()
-    if re.fullmatch(_NUMBER, text):
-        return float(text) * _UNITS_S[bare_unit]
-    if re.fullmatch(f"(?:{_PART})+", text):
-        return sum(float(count) * _UNITS_S[unit[0]] for count, unit in re.findall(_PART, text))
-    found = re.fullmatch(_SLURM, text)
-    if found is None:
-        return None
-    parts = [int(part) for part in found[2].split(":")]
-    units = "ms" if found[1] is None and len(parts) == 2 else "hms"
-    days = int(found[1] or 0)
-    return float(days * 86_400 + sum(count * _UNITS_S[units[n]] for n, count in enumerate(parts)))
 
 
 def cores(count: float | None) -> float | None:
@@ -81,15 +61,17 @@ def mebibytes(text: str | None, option: str = "--memory", least: int = 0) -> int
     least = least or MEMORY_MIB_MIN
     if text is None:
         return None
-    found = re.fullmatch(rf"({_NUMBER})\s*([KMGT]?)(?:i?B?)", text.strip(), re.IGNORECASE)
-    if found is None:
-        raise InvalidError(f"{option} is {text!r}, expected a size such as 512M or 16G")
-    factor = {"": 1.0, "K": 1 / 1024, "M": 1.0, "G": 1024.0, "T": 1024.0**2}[found[2].upper()]
-    count = round(float(found[1]) * factor)
-    if not least <= count <= MEMORY_MIB_MAX:
+    # Up to release 0.2.0, "512B" meant 512 MiB here. As bytes, such a number would be too small.
+    bare = re.fullmatch(r"([\d.]+)\s*i?b?", text.strip().lower())
+    amount = parse_size(bare[1], MIB) if bare else None
+    if amount is None or amount > MEMORY_MIB_MAX:
+        amount = parse_size(text, MIB)
+    if amount is None:
+        raise InvalidError(f"{option} is {text!r}, expected a size such as {SIZE_EXAMPLES}")
+    if not least <= (count := round(amount)) <= MEMORY_MIB_MAX:
         raise InvalidError(
             f"{option} is {text!r}, expected {least}M to 16T",
-            hint=None if found[2] else f"a number alone is MiB; gigabytes are {found[1]}G",
+            hint=f"a number alone is MiB; gigabytes are {bare[1]}G" if bare else None,
         )
     return count
 

@@ -432,15 +432,16 @@ def _as_number(name: str, value: object) -> str | None:
     """What to write for an amount that was given as a text, such as ``"16G"`` or ``"2h"``."""
     if not isinstance(value, str):
         return None
-    keyword, text = name.split()[0], value.strip().lower()
-    amount = text.rstrip("abcdefghijklmnopqrstuvwxyz ")
-    units: dict[str, float] = {"": 1}
-    what = "a number"
+    from hostd import units
+
+    keyword = name.split()[0]
     if keyword in ("memory", "ephemeral_disk"):
-        what, units = "a number of MiB", {"": 1, "m": 1, "g": 1 << 10, "t": 1 << 20}
+        what, amount = "a number of MiB", units.parse_size(value, units.MIB)
     elif keyword.endswith(("timeout", "window")):
-        what, units = "a number of seconds", {"": 1, "s": 1, "m": 60, "h": 3_600, "d": 86_400}
-    factor = units.get(text[len(amount) :].strip()[:1])
-    if factor is None or not (amount.isascii() and amount.replace(".", "", 1).isdigit()):
+        what, amount = "a number of seconds", units.parse_duration(value)
+    else:
+        is_number = value.strip().replace(".", "", 1).isdecimal()
+        what, amount = "a number", float(value) if is_number else None
+    if amount is None:
         return f"{keyword} is {what}, without quotes"
-    return f"{keyword} is {what}: write {keyword}={float(amount) * factor:.10g}"
+    return f"{keyword} is {what}: write {keyword}={amount:.10g}"

@@ -7,7 +7,8 @@ import re
 import time
 
 from hostd.slurm import CommandError
-from hostd.slurm.notation import numbers_of, size_text
+from hostd.slurm.notation import numbers_of
+from hostd.units import memory_text
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -113,5 +114,5 @@ def resources_text(row: Record) -> str:
     nodes, memory_mib = row["node_count"], row["memory_mib"]
     parts = [f"billing={row['cpus']}", f"cpu={row['cpus']}"]
     parts += [f"gres/gpu={int(row['gpu'].rpartition(':')[2]) * nodes}"] if row["gpu"] else []
-    parts += [f"mem={size_text(memory_mib * nodes)}"] if memory_mib else []
+    parts += [f"mem={memory_text(memory_mib * nodes)}"] if memory_mib else []
     return ",".join([*parts, f"node={nodes}"])

@@ -18,7 +18,7 @@ job-name J NAME | of the job
 partition p NAMES | hosts with the label partition=NAME; "all" has every host
 account A GROUP | your group, as hostctl share list shows it
 qos q CLASS | normal, nonpreemptible, scavenger or urgent
-time t TIME | the limit: MIN, MIN:SEC, H:MIN:SEC, DAYS-H[:MIN[:SEC]]
+time t TIME | the limit: MIN, MIN:SEC, H:MIN:SEC, DAYS-H[:MIN[:SEC]], or 1h30m
 nodes N N | hosts; of MIN-MAX the first
 ntasks n N | tasks that srun starts
 ntasks-per-node - N | the same for each node

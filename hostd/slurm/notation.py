@@ -6,6 +6,7 @@ import re
 import time
 
 from hostd.slurm import CommandError
+from hostd.units import MIB, MINUTE, parse_duration, parse_size, round_up
 
 HOSTS_MAX = 65_536
 NO_INDEX = "4294967294"
@@ -16,26 +17,14 @@ def minutes_of(text: str) -> int | None:
     """``--time``, rounded up as Slurm does; 0: no limit. None: it is no time."""
     if text.lower() in ("infinite", "unlimited", "-1"):
         return 0
-    found = re.fullmatch(r"(?:([0-9]{1,5})-)?([0-9]{1,8}(?::[0-9]{1,8}){0,2})", text)
-    if found is None:
-        return None
-    parts = [int(part) for part in found[2].split(":")]
-    units = (3_600, 60, 1) if found[1] or len(parts) == 3 else (60, 1)
-    seconds = int(found[1] or 0) * 86_400 + sum(n * units[at] for at, n in enumerate(parts))
-    return -(-seconds // 60)
+    minutes = parse_duration(text, MINUTE)
+    return None if minutes is None else round_up(minutes)
 
 
 def mebibytes_of(text: str) -> int | None:
     """``16G``, ``16GB``; a number alone is MiB. None: it is no size."""
-    found = re.fullmatch(r"([0-9]{1,12})(?:([KMGT])B?)?", text.upper())
-    if found is None:
-        return None
-    return -(-(int(found[1]) << 10 * "KMGT".index(found[2] or "M")) // 1_024)
-
-
-def size_text(mebibytes: int) -> str:
-    """``100M``, ``16G``."""
-    return f"{mebibytes // 1_024}G" if mebibytes and not mebibytes % 1_024 else f"{mebibytes}M"
+    mebibytes = parse_size(text, MIB)
+    return None if mebibytes is None else round_up(mebibytes)
 
 
 def duration_text(seconds: int, *, is_short: bool = False) -> str:
@@ -54,9 +43,9 @@ def moment_text(at_s: float, absent: str = "Unknown") -> str:
 
 def moment_of(text: str, now_s: float) -> float:
     """``2026-01-02T03:00``, ``01/02/26``, ``13:00``, ``now-2days``, ``today``."""
-    units = {"": 1, "second": 1, "minute": 60, "hour": 3_600, "day": 86_400, "week": 604_800}
-    if found := re.fullmatch(rf"now(?:([+-][0-9]{{1,9}})({'|'.join(units)})s?)?", text.lower()):
-        return now_s + int(found[1] or 0) * units[found[2] or ""]
+    found = re.fullmatch(r"now(?:([+-])(.+))?", text.lower())
+    if found and (seconds := parse_duration(found[2] or "0")) is not None:
+        return now_s - seconds if found[1] == "-" else now_s + seconds
     today = time.localtime(now_s)
     text = {"today": "00:00", "midnight": "00:00", "noon": "12:00"}.get(text.lower(), text)
     dates = (

@@ -16,8 +16,8 @@ from hostd.slurm.notation import (
     hosts_text,
     moment_of,
     moment_text,
-    size_text,
 )
+from hostd.units import memory_text
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -119,7 +119,7 @@ def _job(row: Record) -> Record:
         **{"NNodes": row["node_count"], "ReqNodes": row["node_count"]},
         "AllocNodes": len(row["nodes"]),
         "NodeList": hosts_text(row["nodes"]) or "None assigned",
-        "ReqMem": size_text(row["memory_mib"] * row["node_count"]) if row["memory_mib"] else "",
+        "ReqMem": memory_text(row["memory_mib"] * row["node_count"]) if row["memory_mib"] else "",
         "ReqTRES": job_list.resources_text(row),
         "AllocTRES": job_list.resources_text(row) if row["nodes"] else "",
         "State": state + (f" by {_uid(row['cancelled_by'])}" if row["cancelled_by"] else ""),

@@ -16,9 +16,9 @@ from hostd.slurm.notation import (
     hosts_of,
     hosts_text,
     moment_text,
-    size_text,
 )
 from hostd.slurm.sinfo import DEFAULT_PARTITION, gres_text, partitions_of
+from hostd.units import memory_text
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -176,7 +176,7 @@ def _job(row: Record) -> list[str]:
         f"NumNodes={row['node_count']} NumCPUs={row['cpus']} NumTasks={row['tasks']}"
         f" CPUs/Task={row['cpus_per_task']}",
         f"TRES={job_list.resources_text(row)}",
-        f"MinMemoryNode={row['memory_mib'] and size_text(row['memory_mib'])}",
+        f"MinMemoryNode={row['memory_mib'] and memory_text(row['memory_mib'])}",
         f"Features={row['constraint'] or '(null)'}",
         f"Command={row['command'] or '(null)'}",
         f"WorkDir={row['directory']}",

@@ -10,7 +10,8 @@ from hostd.slurm import CommandError, job_list
 from hostd.slurm.arguments import Table
 from hostd.slurm.columns import Format, show
 from hostd.slurm.job_list import OPEN, RECENT_S, STATES, run_s
-from hostd.slurm.notation import duration_text, hosts_of, hosts_text, moment_text, size_text
+from hostd.slurm.notation import duration_text, hosts_of, hosts_text, moment_text
+from hostd.units import memory_text
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -88,7 +89,7 @@ FIELDS: Fields = (
         "m",
         "minmemory",
         "MIN_MEMORY",
-        lambda row: row["memory_mib"] and size_text(row["memory_mib"]),
+        lambda row: row["memory_mib"] and memory_text(row["memory_mib"]),
     ),
     ("b", "tres-per-node", "TRES_PER_NODE", lambda row: job_list.gres_text(row) or "N/A"),
     ("", "tres-alloc", "TRES_ALLOC", job_list.resources_text),

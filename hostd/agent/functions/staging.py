@@ -34,6 +34,7 @@ MODULES = (
     "exception.py",
     "ids.py",
     "memory.py",
+    "units.py",
 )
 PACKAGES = ("sdk", "runner", "slurm")
 LIBRARIES = ("cloudpickle",)

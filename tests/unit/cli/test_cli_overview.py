@@ -54,6 +54,7 @@ def test_help_imports_no_command_and_nothing_heavy():
     assert done.returncode == 0, done.stderr
     parts = (
         "cli",
+        "cli.amounts",
         "cli.failures",
         "cli.group",
         "cli.interrupt",
@@ -148,7 +149,7 @@ def test_global_options_reach_the_settings():
         (["ps", "--frob"], "error: no such option"),
         (["explain"], "error: missing argument 'ID'\nhint: hostctl explain --help\n"),
         (["ps", "-o", "yaml"], "is not one of"),
-        (["ps", "--timeout", "0"], "x>0"),
+        (["ps", "--timeout", "0"], "more than 0"),
     ],
 )
 def test_usage_errors_exit_2_and_say_where_help_is(arguments, said, capsys):

@@ -78,7 +78,7 @@ def test_time(job, text, seconds):
 @pytest.mark.parametrize(
     ("option", "value"),
     [
-        ("--time", "0"), ("--time", "1h30"), ("--time", "1:75:00"), ("--time", "soon"),
+        ("--time", "0"), ("--time", "1h30"), ("--time", "1:15:00:00"), ("--time", "soon"),
         ("--grace", "2h"), ("--memory", "8"), ("--memory", "much"), ("--cpu", "0"),
         ("--cpu", "nan"), ("--gpus", "100"), ("--gpus", "A100:"), ("--label", "fast"),
         ("--name", "my job"), ("--env", "a-b=c"), ("--host", ""), ("--volume", "v:data"),

@@ -1,0 +1,214 @@
+"""Every flag and setting that takes a duration or a size takes the same spellings."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator
+from functools import partial
+from operator import attrgetter
+from pathlib import Path
+
+import click
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from hostd import config, daemon
+from hostd.cli.amounts import Duration, Size
+from hostd.cli.group import hostctl
+from hostd.errors import ConfigError, InvalidError
+from hostd.jobs.options import parse_dependency, parse_signal
+from hostd.sdk import job_options
+from hostd.slurm import notation
+from hostd.units import (
+    BYTE,
+    DAY,
+    GIB,
+    HOUR,
+    MIB,
+    MINUTE,
+    SECOND,
+    memory_text,
+    parse_duration,
+    parse_size,
+    round_up,
+    spell_duration,
+)
+
+HALF_HOUR = ["1800s", "30m", "30M", "30 min", ".5h", "0.5 hours", "29m60s", "0h 30m", "1.8e3s",
+             "1_800s", "1800000ms", "30:00", "00:30:00", "0-00:30", "0-0:29:60", " 30m "]  # fmt: skip
+TWO_GIB = ["2G", "2g", "2GB", "2Gi", "2 GiB", "2048M", "2097152k", "2.0G", "2147483648B"]
+NO_AMOUNTS = ["", "h", "G", "1x", "-5", "-5m", "nan", "inf", "1e999", "1h30", "1:2:3:4", "1,5", "9" * 400]  # fmt: skip
+
+DURATION_FLAGS = {
+    "--timeout": SECOND,
+    "backup set --every": SECOND,
+    "calls link --expires": SECOND,
+    "cas gc --grace": SECOND,
+    **{f"cloud {verb} --{flag}": SECOND for verb in ("add", "set") for flag in ("idle", "burst-after", "lifetime")},
+    "function scale --scaledown": SECOND,
+    "host drain --deadline": SECOND,
+    "host token --valid": SECOND,
+    "image prune --unused": SECOND,
+    "jupyter --hours": HOUR,
+    "jupyter --idle": HOUR,
+    "token create --days": DAY,
+}  # fmt: skip
+"""Each flag with the unit that its bare numbers have had since it was released."""
+SIZE_FLAGS = {"cloud add --disk": GIB, "cloud set --disk": GIB, "jupyter --memory": MIB}
+JOB_FLAGS = {
+    **dict.fromkeys(("submit --time", "shell --time"), job_options.time_limit_s),
+    **dict.fromkeys(("submit --memory", "shell --memory"), job_options.mebibytes),
+    **{f"{each} --gpu-memory": job_options.gpu_memory for each in ("submit", "shell", "jupyter", "sandbox create")},
+    "submit --grace": job_options.grace_s,
+}  # fmt: skip
+"""These flags are texts to click, because the SDK and script lines share their readers."""
+BARE_NUMBERS_ONLY = {f"sandbox create --{flag}" for flag in ("timeout-s", "idle-timeout", "memory")}
+
+
+def options(command: click.Command, path: str = "") -> Iterator[tuple[str, click.Option]]:
+    for each in command.params:
+        if isinstance(each, click.Option) and not (each.hidden or each.is_flag):
+            yield f"{path} {each.opts[-1]}".strip(), each
+    if isinstance(command, click.Group):
+        context = click.Context(command)
+        for name in command.list_commands(context):
+            found = command.get_command(context, name)
+            assert found is not None
+            yield from options(found, f"{path} {name}")
+
+
+OPTIONS = dict(options(hostctl()))
+
+
+def test_no_flag_has_a_parser_of_its_own() -> None:
+    names = r"time|deadline|grace|idle|every|valid|expire|-(after|s|days|hours|disk)$|memory"
+    words = r"(?i)\b(seconds|minutes|MiB|GiB)\b"
+    amounts = {
+        flag
+        for flag, each in OPTIONS.items()
+        if isinstance(each.type, Duration | Size)
+        or each.metavar in ("TIME", "SIZE", "AGE", "S", "H")
+        or re.search(names, each.opts[-1])
+        or re.search(words, each.help or "")
+    }
+    counts = {"share set --max-gpu-hours"}
+    assert amounts - counts == {*DURATION_FLAGS, *SIZE_FLAGS, *JOB_FLAGS, *BARE_NUMBERS_ONLY}
+
+
+def in_base_unit(read: Callable[[str], float | None], unit: int, text: str) -> float | None:
+    """Return seconds or bytes, or None however the flag refuses the text."""
+    try:
+        amount = read(text)
+    except (click.BadParameter, InvalidError, SystemExit):
+        return None
+    return None if amount is None else amount * unit
+
+
+def signal_s(text: str) -> float | None:
+    found = parse_signal(f"USR1@{text}")
+    return found and found.before_s
+
+
+def leave_deadline_s(text: str) -> float:
+    return float(daemon._parser().parse_args(["leave", f"--deadline-s={text}"]).deadline_s)
+
+
+DURATIONS = {
+    **{flag: (partial(in_base_unit, OPTIONS[flag].type, unit), unit) for flag, unit in DURATION_FLAGS.items()},
+    "submit --time": (partial(in_base_unit, job_options.time_limit_s, SECOND), MINUTE),
+    "submit --grace": (partial(in_base_unit, job_options.grace_s, SECOND), SECOND),
+    "submit --signal": (partial(in_base_unit, signal_s, SECOND), SECOND),
+    "sbatch --time": (partial(in_base_unit, notation.minutes_of, MINUTE), MINUTE),
+    "hostd leave --deadline-s": (partial(in_base_unit, leave_deadline_s, SECOND), SECOND),
+}  # fmt: skip
+SIZES = {
+    **{flag: (partial(in_base_unit, OPTIONS[flag].type, unit), unit) for flag, unit in SIZE_FLAGS.items()},
+    "submit --memory": (partial(in_base_unit, job_options.mebibytes, MIB), MIB),
+    "submit --gpu-memory": (partial(in_base_unit, job_options.gpu_memory, MIB), MIB),
+    "sbatch --mem": (partial(in_base_unit, notation.mebibytes_of, MIB), MIB),
+    "volume quota": (partial(in_base_unit, Size(BYTE), BYTE), BYTE),
+}  # fmt: skip
+
+
+@pytest.mark.parametrize("flag", DURATIONS)
+def test_every_flag_takes_every_spelling_of_a_duration(flag: str) -> None:
+    read, bare = DURATIONS[flag]
+    assert [read(text) for text in HALF_HOUR] == pytest.approx([1_800] * len(HALF_HOUR))
+    assert read("7") == 7 * bare
+    assert [text for text in NO_AMOUNTS if read(text) is not None] == []
+
+
+@pytest.mark.parametrize("flag", SIZES)
+def test_every_flag_takes_every_spelling_of_a_size(flag: str) -> None:
+    read, bare = SIZES[flag]
+    assert {read(text) for text in TWO_GIB} == {2 * GIB}
+    assert read("512") == 512 * bare
+    assert [text for text in NO_AMOUNTS if read(text) is not None] == []
+
+
+def setting(key: str, text: str, tmp_path: Path) -> float:
+    (path := tmp_path / "hostd.toml").write_text(f'{key} = "{text}"')
+    return float(attrgetter(key)(config.load(flags={}, environ={}, path=path)))
+
+
+@pytest.mark.parametrize("key", [key for key in config.known_keys() if config.unit_of(key)])
+def test_every_setting_with_a_unit_takes_the_spellings(key: str, tmp_path: Path) -> None:
+    unit = config.unit_of(key)
+    assert unit is not None
+    if unit.parse is parse_size:
+        amount, texts = 2 * GIB, TWO_GIB
+    elif unit.length == SECOND:
+        amount, texts = 60, ["1m", "0m60s", "1:00", "0-0:1"]
+    else:
+        amount, texts = 7 * DAY, ["1w", "6d24h", "168:00:00", "7-0"]
+    assert {setting(key, text, tmp_path) * unit.length for text in texts} == {amount}
+    assert setting(key, "60", tmp_path) == 60
+    with pytest.raises(ConfigError, match=f"{key} is '1x', expected a number, or a"):
+        setting(key, "1x", tmp_path)
+
+
+def test_a_setting_in_whole_units_is_rounded_up_and_a_count_has_no_unit(tmp_path: Path) -> None:
+    assert setting("limits.image_days", "1h", tmp_path) == 1  # 0 would turn the expiry off.
+    with pytest.raises(ConfigError, match="expected int"):
+        setting("limits.containers_max", "1k", tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("text", "seconds"),
+    [("90", 5_400), ("1:30", 90), ("1:90", 150), ("1:02:03", 3_723), ("2-3", 183_600), ("2-3:04", 183_840), ("2-03:04:05", 183_845)],
+)  # fmt: skip
+def test_slurms_forms_keep_their_meaning(text: str, seconds: int) -> None:
+    assert job_options.time_limit_s(text) == seconds
+    assert notation.minutes_of(text) == -(-seconds // 60)
+
+
+def test_spellings_that_only_one_flag_has_keep_their_meaning() -> None:
+    assert job_options.mebibytes("512B") == 512
+    assert OPTIONS["backup set --every"].type("never") == 0
+    assert notation.minutes_of("UNLIMITED") == 0
+    assert notation.moment_of("now-2weeks", 2e6) == 2e6 - 14 * DAY
+    assert str(parse_dependency("after:fc-a+1h30m,after:fc-b+5")) == "after:fc-a+90,after:fc-b+5"
+
+
+def test_a_flag_refuses_what_is_out_of_its_range() -> None:
+    with pytest.raises(click.BadParameter, match="'61m' is more than 1h"):
+        OPTIONS["function scale --scaledown"].type("61m")
+    with pytest.raises(click.BadParameter, match="more than 0"):
+        OPTIONS["--timeout"].type("0")
+
+
+def test_rounding_up_ignores_the_error_of_binary_fractions() -> None:
+    assert [round_up(each) for each in (1.1 * HOUR, 0, 1e-9, 1.5, 2.5, 2.0**40 + 0.5)] == [3_960, 0, 1, 2, 3, 2**40 + 1]  # fmt: skip
+
+
+@given(st.integers(0, 3_599), st.integers(0, 2**24))
+def test_what_is_spelled_is_read_again(seconds: int, mib: int) -> None:
+    assert parse_duration(spell_duration(seconds)) == seconds
+    assert parse_size(memory_text(mib), MIB) == mib
+
+
+@given(st.text("0123456789.e+-_: dhmsgib\u0663"))
+def test_any_text_is_an_amount_or_none(text: str) -> None:
+    for amount in (parse_duration(text), parse_size(text)):
+        assert amount is None or round_up(amount) >= 0
