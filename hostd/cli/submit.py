@@ -13,12 +13,13 @@ from hostd.cli.group import Command
 from hostd.cli.settings import Settings, environment_option
 from hostd.cli.units import plain, size
 from hostd.errors import ConnectionError, InvalidError, TimeoutError
-from hostd.sdk.job_draft import GANG, TEXTS, VALUES, JobDraft
-from hostd.sdk.job_options import CLASSES, GRACE_S
+from hostd.sdk.job_arguments import ScriptOptions
+from hostd.sdk.job_draft import JobDraft
+from hostd.sdk.job_options import GRACE_S, OPTIONS
 from hostd.sdk.job_script import directives, find_script
 
-_SCRIPT, _PLACES = "hostd.submit.script", "hostd.submit.places"
-"""In the context's ``meta``: the script, and the line of it that each option is from."""
+_SCRIPT, _WRITTEN = "hostd.submit.script", "hostd.submit.written"
+"""In the context's ``meta``: the script, and the ``ScriptOptions`` of its lines."""
 _SLURM = "hostd.submit.slurm"
 """There too: what its ``#SBATCH`` lines ask for beyond the options."""
 LARGEST_SHOWN = 5
@@ -37,30 +38,35 @@ class _Submit(Command):
         given = list(args)
         rest = super().parse_args(ctx, args)
         script = ctx.meta[_SCRIPT] = find_script(ctx.params["words"])
-        places = ctx.meta[_PLACES] = {}
+        written = ctx.meta[_WRITTEN] = ScriptOptions()
         reads = ctx.params["slurm"]
-        written: list[str] = []
+        lines = []
         if reads:
             from hostd.cli.submit_slurm import from_sbatch
 
-            written, ctx.meta[_SLURM] = from_sbatch(script, _warn)
-            places.update(dict.fromkeys(self._named(ctx, "#SBATCH", written), "#SBATCH"))
-        for where, words in directives(script, _warn, reads_sbatch=reads) if script else ():
-            places.update(dict.fromkeys(self._named(ctx, where, words), where))
+            words, ctx.meta[_SLURM] = from_sbatch(script, _warn)
+            lines.append(("#SBATCH", words))
+        lines += directives(script, _warn, reads_sbatch=reads) if script else ()
+        # A line may also have flags of the command itself, such as --wait, which click reads.
+        own: list[str] = []
+        places: dict[str | None, str] = {}
+        for where, words in lines:
+            if others := written.read_line(where, words):
+                places.update(dict.fromkeys(self._named(ctx, where, others), where))
+                own += others
             if "slurm" in places:
                 raise InvalidError(
                     f"{where}: --slurm is for the command line", hint="hostctl submit --slurm FILE"
                 )
-            written += words
-        if not written:
+        if not own:
             return rest
         for name in self.make_parser(ctx).parse_args(list(given))[0]:
             places.pop(name, None)
         ctx.params.clear()
         try:
-            return super().parse_args(ctx, [*written, *given])
+            return super().parse_args(ctx, [*own, *given])
         except click.BadParameter as error:
-            where = places.get(error.param and error.param.name, "#HOSTD")
+            where = places.get(error.param.name if error.param else None, "#HOSTD")
             raise InvalidError(f"{where}: {error.format_message()}") from None
 
     def _named(self, ctx: click.Context, where: str, words: list[str]) -> list[str]:
@@ -84,58 +90,31 @@ def _warn(text: str) -> None:
         print(f"warning: {text}", file=sys.stderr)
 
 
+def _job_options(command: Any) -> Any:
+    """Give the command a flag for each row of the table."""
+    for each in reversed(OPTIONS):
+        command = click.option(
+            f"--{each.flag}",
+            each.key,
+            type=each.kind if each.kind in (int, float) else None,
+            is_flag=each.kind is bool or None,  # To click, False means that a value is optional.
+            multiple=each.kind is list,
+            metavar=each.metavar,
+            help=each.help,
+        )(command)
+    return command
+
+
 @click.command(cls=_Submit, context_settings={"allow_interspersed_args": False})
-@click.option("--name", help="Of the job; default: its script's, and four characters.")
-@click.option("--image", help="Name or id of an image, or a Dockerfile; default: Debian, Python.")
-@click.option(
-    "--pip", multiple=True, metavar="PACKAGE", help="Install it in the image; repeatable."
-)
-@click.option(
-    "--requirements",
-    multiple=True,
-    metavar="FILE",
-    help="Install requirements.txt, pyproject.toml, uv.lock or environment.yml; repeatable.",
-)
-@click.option("--cpu", type=float, metavar="CORES", help="Cores asked for.")
-@click.option("--memory", metavar="SIZE", help="Memory asked for: 512M, 16G; MiB without a unit.")
-@click.option("--gpus", metavar="N|TYPE[:N]", help="GPUs for it alone: 2, A100, H100:2.")
-@click.option("--gpu-memory", metavar="SIZE", help="Share a GPU, and take so much of it: 10G.")
-@click.option("--nodes", type=int, metavar="N", help="Run a gang of N ranks, each of that size.")
-@click.option("--spread", is_flag=True, help="Each rank on a host of its own.")
-@click.option("--ends-with", metavar="all|rank0", help="Whose success ends the gang (all).")
-@click.option("--network", metavar="own|host", help="The hosts' own, if they allow it (own).")
-@click.option("--rdma", is_flag=True, help="The hosts' InfiniBand devices and network.")
-@click.option("--host", multiple=True, metavar="HOST", help="Run on one of these; repeatable.")
-@click.option("--label", multiple=True, metavar="KEY=VALUE", help="Of its host; repeatable.")
-@click.option(
-    "--cloud", metavar="never|auto|only", help="Use a cloud pool (auto: if the lab is full)."
-)
-@click.option("--time", metavar="TIME", help="Its limit: 1h30m, 3d, 02:00:00, 1-12:00:00 (24h).")
-@click.option("--grace", metavar="TIME", help="Between SIGTERM and SIGKILL at a stop (30s).")
-@click.option("--retries", type=click.IntRange(0, 100), default=0, help="After failures.")
-@click.option("--array", metavar="INDEXES", help="A task for each: 0-99%8 ($HOSTD_ARRAY_INDEX).")
-@click.option("--dependency", metavar="KIND:ID", help="Start after other jobs: afterok:ID.")
-@click.option("--priority", type=int, metavar="N", help="Among your own jobs; higher goes first.")
-@click.option("--class", "work_class", metavar="CLASS", help=f"{', '.join(CLASSES)}.")
-@click.option("--hold", is_flag=True, help="Keep it waiting until hostctl job release.")
-@click.option("--signal", metavar="SIG[@S]", help="Before its limit and preemption: USR1@120.")
-@click.option("--notify", multiple=True, metavar="TARGET", help="Tell of its end; repeatable.")
-@click.option("--env", multiple=True, metavar="KEY[=VALUE]", help="Set it, or pass it on.")
-@click.option("--secret", multiple=True, metavar="NAME", help="Set its variables; repeatable.")
-@click.option("--volume", multiple=True, metavar="NAME:PATH[:ro]", help="Mount it; repeatable.")
-@click.option(
-    "--host-dir", multiple=True, metavar="DIR[:PATH][:ro]", help="Mount the host's; repeatable."
-)
+@_job_options
 @click.option("--slurm", is_flag=True, help="Read the script's #SBATCH lines, and give it srun.")
-@click.option("--gitignore", is_flag=True, help="Leave out the files that git ignores.")
-@click.option("--no-files", is_flag=True, help="Do not bring the current directory.")
 @click.option("--dry-run", is_flag=True, help="Show what would be submitted, and stop.")
 @click.option("--wait", is_flag=True, help="Follow it, and end with its exit status.")
 @environment_option
 @click.argument("words", nargs=-1, required=True, type=click.UNPROCESSED, metavar="[--] COMMAND...")
 @click.pass_obj
 def command(
-    settings: Settings, /, words: tuple[str, ...], wait: bool, **options: Any
+    settings: Settings, /, words: tuple[str, ...], wait: bool, dry_run: bool, **flags: Any
 ) -> int | None:
     """Queue a command as a batch job.
 
@@ -149,11 +128,16 @@ def command(
     from hostd.sdk.job_submit import submit
 
     meta = click.get_current_context().meta
-    options["slurm"] = meta.get(_SLURM)
-    job = JobDraft(words, meta[_SCRIPT], options, meta[_PLACES], _warn)
+    given = {
+        key: list(value) if isinstance(value, tuple) else value
+        for key, value in flags.items()
+        if value is not False  # A switch that is not on the command line leaves the script's.
+    }
+    options, places = meta[_WRITTEN].merged({**given, "slurm": meta.get(_SLURM)})
+    job = JobDraft(words, meta[_SCRIPT], options, places, _warn)
     if not (options["gitignore"] or settings.quiet) and (hint := job.files.git_hint()):
         print(f"hint: {hint}", file=sys.stderr)
-    if options["dry_run"]:
+    if dry_run:
         _dry_run(settings, job)
         return None
     shown = progress(settings)
@@ -195,12 +179,14 @@ def _show(settings: Settings, job: JobDraft) -> None:
     sizes = {path.removeprefix(f"{job.directory}/"): n for path, n in job.files.sizes.items()}
     record = {
         "id": "",
+        **{
+            each.key: values[each.key]
+            for each in OPTIONS
+            if each.key not in ("memory", "time", "grace")  # These have their unit in the name.
+        },
         "name": job.name,
         "command": job.command,
         "directory": job.directory,
-        **{key: options[key] for key in ("image", "requirements", "pip", "hold", *TEXTS)},
-        **{key: values[key] for key in ("retries", "priority", "work_class", *GANG)},
-        **{key: values[key] for key in ("cpu", "gpus", "host", "label", "cloud", "secret")},
         **{key: [each._asdict() for each in values[key]] for key in ("volume", "host_dir")},
         "memory_mib": values["memory"],
         "time_s": values["time"],
@@ -209,10 +195,10 @@ def _show(settings: Settings, job: JobDraft) -> None:
         "files": sizes,
     }
     lines: list[tuple[str, object]] = [("name", job.name), ("command", shlex.join(job.command))]
-    shown = {**options, "time": options["time"] or "24h", "env": tuple(values["env"])}
-    for key in ("image", "requirements", "pip", *list(VALUES)[1:], *TEXTS, "hold"):
-        given = shown[key] if isinstance(shown[key], tuple) else [shown[key]]
-        lines += [(key.removeprefix("work_").replace("_", "-"), each) for each in given if each]
+    shown = {**options, "name": None, "time": options["time"] or "24h", "env": record["env"]}
+    for option in OPTIONS:
+        given = shown[option.key] if option.kind is list else [shown[option.key]]
+        lines += [(option.flag, each) for each in given if each]
     lines.append(("files", f"{len(sizes):,}, {size(sum(sizes.values()))}"))
     largest = sorted(sizes, key=lambda path: -sizes[path])[:LARGEST_SHOWN]
     print_record(settings, record, [*lines, *(("", f"{size(sizes[p]):>9}  {p}") for p in largest)])

@@ -8,7 +8,7 @@ from hostd.errors import VersionMismatchError
 from hostd.sdk import job as runner
 from hostd.sdk.app import App
 from hostd.sdk.image import Image
-from hostd.sdk.job_draft import GANG, TEXTS
+from hostd.sdk.job_options import OPTIONS
 from hostd.sdk.options import TIMEOUT_S_MAX
 
 if TYPE_CHECKING:
@@ -19,11 +19,12 @@ if TYPE_CHECKING:
 
 def refuse_newer_options(job: JobDraft) -> None:
     """Raise VersionMismatchError if the job asks for what a call cannot do."""
-    newer = [f"--{key}" for key in (*TEXTS, "grace", "priority", "hold") if job.options[key]]
-    newer += [f"--{key.replace('_', '-')}" for key in (*GANG, "gpu_memory") if job.values[key]]
+    newer = [
+        f"--{each.flag}"
+        for each in OPTIONS
+        if not each.is_in_0_1 and job.values[each.key] != each.read(each.absent())
+    ]
     newer += ["--slurm"] if job.options.get("slurm") else []
-    if job.values["work_class"] != "normal":
-        newer.append("--class")
     if job.values["cloud"] == "only":
         newer.append("--cloud only")
     if job.values["time"] > TIMEOUT_S_MAX:

@@ -4,40 +4,13 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from hostd.errors import InvalidError
 from hostd.sdk import job_options
+from hostd.sdk.job_options import OPTIONS, Option
 from hostd.sdk.job_script import SHELL_SUFFIXES, SUFFIXES, Script, Warn, script_position
-
-VALUES: dict[str, Callable[[Any], Any]] = {
-    "name": job_options.name,
-    "cpu": job_options.cores,
-    "memory": job_options.mebibytes,
-    "gpus": job_options.gpus,
-    "gpu_memory": job_options.gpu_memory,
-    "nodes": job_options.nodes,
-    "spread": bool,
-    "ends_with": job_options.ends_with,
-    "network": job_options.network,
-    "rdma": bool,
-    "host": job_options.hosts,
-    "label": job_options.labels,
-    "cloud": job_options.cloud,
-    "time": job_options.time_limit_s,
-    "grace": job_options.grace_s,
-    "env": job_options.variables,
-    "secret": job_options.secrets,
-    "volume": job_options.volumes,
-    "host_dir": job_options.host_directories,
-    "retries": job_options.retries,
-    "priority": job_options.priority,
-    "work_class": job_options.work_class,
-}
-"""What reads each option that the client checks. The cluster checks ``TEXTS``."""
-GANG = ("nodes", "spread", "ends_with", "network", "rdma")
-TEXTS = ("array", "dependency", "signal", "notify")
 
 
 class JobDraft:
@@ -64,7 +37,7 @@ class JobDraft:
         self.options = options
         """As they were typed."""
         self.places = places
-        self.values = {key: _value(key, options[key], places.get(key)) for key in VALUES}
+        self.values = {each.key: _value(each, options[each.key], places) for each in OPTIONS}
         if self.values["gpu_memory"] and options["gpus"] is not None and not self.values["gpus"]:
             raise InvalidError("--gpu-memory cannot be given with --gpus 0")
         self.name: str = self.values["name"] or _default_name(words)
@@ -105,11 +78,11 @@ class JobDraft:
             raise InvalidError(f"{path} is not a file in {os.getcwd()}")
 
 
-def _value(key: str, typed: object, where: str | None) -> Any:
+def _value(option: Option, typed: object, places: Mapping[str, str]) -> Any:
     try:
-        return VALUES[key](typed)
+        return option.read(typed)
     except InvalidError as error:
-        if where is None:
+        if (where := places.get(option.key)) is None:
             raise
         raise InvalidError(f"{where}: {error.text}", hint=error.hint) from None
 

@@ -1,12 +1,17 @@
-"""The values of ``hostctl submit``'s options. Each error names the option as it was typed."""
+"""The options of a job: the table ``OPTIONS`` at the end, and the functions that read their values.
+
+``hostctl submit``, ``#HOSTD`` lines and ``Job.submit`` all take their options from that table.
+DESIGN.md has the steps for adding one. Each error names the option as it was typed.
+"""
 
 from __future__ import annotations
 
 import os
 import posixpath
 import re
-from collections.abc import Sequence
-from typing import NamedTuple
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from typing import Any, NamedTuple
 
 from hostd.errors import InvalidError
 from hostd.units import DURATION_EXAMPLES, MIB, MINUTE, SIZE_EXAMPLES, parse_duration, parse_size
@@ -15,6 +20,55 @@ YEAR_S = 365 * 86_400
 GRACE_S, GRACE_S_MAX = 30.0, 3_600.0
 CLASSES = ("normal", "nonpreemptible", "scavenger", "urgent")
 PRIORITY_MAX, RETRIES_MAX, NODES_MAX = 1_000_000, 100, 250
+
+
+def _unchanged(value: Any) -> Any:
+    return value
+
+
+class Option:
+    """One option of a job, with its names in each interface.
+
+    Args:
+        flag: its name on the command line and in script lines, without the dashes.
+        kind: ``str``, ``int`` or ``float``; ``bool`` for a switch; ``list`` if it is repeatable.
+        read: checks what was typed, or ``absent()``, and returns the value. Without it, the text
+            goes to the cluster as it is, and is checked there.
+        key: its name in ``JobDraft``; by default the flag with underscores.
+        keyword: its parameter of ``Job.submit``; by default the key. None: there is none.
+        from_keyword: converts the argument of ``Job.submit`` to what would be typed.
+        field: the field of ``NewJob`` that receives the value; by default the key. None: the
+            client acts on the value itself.
+        is_in_0_1: whether a cluster of hostd 0.1.0, which runs a job as a call, can honour it.
+    """
+
+    def __init__(  # noqa: PLR0913 - the columns of the table
+        self,
+        flag: str,
+        metavar: str | None = None,
+        *,
+        help: str,
+        kind: type = str,
+        read: Callable[[Any], Any] = _unchanged,
+        key: str = "",
+        keyword: str | None = "",
+        from_keyword: Callable[[Any], Any] = _unchanged,
+        field: str | None = "",
+        is_in_0_1: bool = False,
+    ) -> None:
+        self.flag, self.metavar, self.help, self.kind = flag, metavar, help, kind
+        self.read, self.from_keyword, self.is_in_0_1 = read, from_keyword, is_in_0_1
+        self.key = key or flag.replace("-", "_")
+        self.keyword = self.key if keyword == "" else keyword
+        self.field = self.key if field == "" else field
+
+    def absent(self) -> Any:
+        """Return what stands for this option when it was not given."""
+        return self.kind() if self.kind in (bool, list) else None
+
+    def is_given(self, typed: object) -> bool:
+        """Return whether the user gave this option."""
+        return typed is not None and typed != self.absent()
 
 
 class Mount(NamedTuple):
@@ -243,3 +297,222 @@ def _mount(option: str, form: str, text: str, default_prefix: str) -> Mount:
     if path in ("/", "/root", "/root/job"):
         raise InvalidError(f"{option} {text}: {path} would hide the job's working directory")
     return Mount(parts[0], path, mode == "ro")
+
+
+def _not_empty(flag: str, text: str | None) -> str | None:
+    if text == "":  # An unset variable of a shell, as a rule.
+        raise InvalidError(f"{flag} is empty")
+    return text
+
+
+def _text(value: float | str, unit: str = "") -> str:
+    return value if isinstance(value, str) else f"{value:.12g}{unit}"
+
+
+def _pairs(mapping: Mapping[str, str]) -> list[str]:
+    return [f"{key}={value}" for key, value in mapping.items()]
+
+
+def _env_pairs(env: Mapping[str, str]) -> list[str]:
+    from hostd.sdk.options import check_env
+
+    return _pairs(check_env("env", env))
+
+
+OPTIONS = (
+    Option(
+        "name",
+        help="Of the job; default: its script's, and four characters.",
+        read=name,
+        field=None,
+        is_in_0_1=True,
+    ),
+    Option(
+        "image",
+        help="Name or id of an image, or a Dockerfile; default: Debian, Python.",
+        field=None,
+        is_in_0_1=True,
+    ),
+    Option(
+        "pip",
+        "PACKAGE",
+        help="Install it in the image; repeatable.",
+        kind=list,
+        field=None,
+        is_in_0_1=True,
+    ),
+    Option(
+        "requirements",
+        "FILE",
+        help="Install requirements.txt, pyproject.toml, uv.lock or environment.yml; repeatable.",
+        kind=list,
+        from_keyword=lambda paths: [os.fspath(each) for each in paths],
+        field=None,
+        is_in_0_1=True,
+    ),
+    Option("cpu", "CORES", help="Cores asked for.", kind=float, read=cores, is_in_0_1=True),
+    Option(
+        "memory",
+        "SIZE",
+        help="Memory asked for: 512M, 16G; MiB without a unit.",
+        read=mebibytes,
+        from_keyword=_text,
+        field="memory_mib",
+        is_in_0_1=True,
+    ),
+    Option(
+        "gpus",
+        "N|TYPE[:N]",
+        help="GPUs for it alone: 2, A100, H100:2.",
+        read=gpus,
+        keyword="gpu",
+        from_keyword=_text,
+        field=None,
+        is_in_0_1=True,
+    ),
+    Option(
+        "gpu-memory",
+        "SIZE",
+        help="Share a GPU, and take so much of it: 10G.",
+        read=gpu_memory,
+        from_keyword=_text,
+        field=None,
+    ),
+    Option("nodes", "N", help="Run a gang of N ranks, each of that size.", kind=int, read=nodes),
+    Option("spread", help="Each rank on a host of its own.", kind=bool),
+    Option("ends-with", "all|rank0", help="Whose success ends the gang (all).", read=ends_with),
+    Option("network", "own|host", help="The hosts' own, if they allow it (own).", read=network),
+    Option("rdma", help="The hosts' InfiniBand devices and network.", kind=bool),
+    Option(
+        "host",
+        "HOST",
+        help="Run on one of these; repeatable.",
+        kind=list,
+        read=hosts,
+        keyword="hosts",
+        field="hosts",
+        is_in_0_1=True,
+    ),
+    Option(
+        "label",
+        "KEY=VALUE",
+        help="Of its host; repeatable.",
+        kind=list,
+        read=labels,
+        keyword="labels",
+        from_keyword=_pairs,
+        field="labels",
+        is_in_0_1=True,
+    ),
+    Option(
+        "cloud",
+        "never|auto|only",
+        help="Use a cloud pool (auto: if the lab is full).",
+        read=cloud,
+        is_in_0_1=True,
+    ),
+    Option(
+        "time",
+        "TIME",
+        help="Its limit: 1h30m, 3d, 02:00:00, 1-12:00:00 (24h).",
+        read=time_limit_s,
+        from_keyword=partial(_text, unit="s"),
+        field="time_s",
+        is_in_0_1=True,
+    ),
+    Option(
+        "grace",
+        "TIME",
+        help="Between SIGTERM and SIGKILL at a stop (30s).",
+        read=grace_s,
+        from_keyword=partial(_text, unit="s"),
+        field="grace_s",
+    ),
+    Option(
+        "retries",
+        "N",
+        help=f"After failures; at most {RETRIES_MAX}.",
+        kind=int,
+        read=retries,
+        is_in_0_1=True,
+    ),
+    Option(
+        "array",
+        "INDEXES",
+        help="A task for each: 0-99%8 ($HOSTD_ARRAY_INDEX).",
+        read=partial(_not_empty, "--array"),
+    ),
+    Option(
+        "dependency",
+        "KIND:ID",
+        help="Start after other jobs: afterok:ID.",
+        read=partial(_not_empty, "--dependency"),
+    ),
+    Option(
+        "priority", "N", help="Among your own jobs; higher goes first.", kind=int, read=priority
+    ),
+    Option("class", "CLASS", help=f"{', '.join(CLASSES)}.", read=work_class, key="work_class"),
+    Option("hold", help="Keep it waiting until hostctl job release.", kind=bool, field="is_held"),
+    Option(
+        "signal",
+        "SIG[@TIME]",
+        help="Before its limit and preemption: USR1@120.",
+        read=partial(_not_empty, "--signal"),
+    ),
+    Option("notify", "TARGET", help="Tell of its end; repeatable.", kind=list),
+    Option(
+        "env",
+        "KEY[=VALUE]",
+        help="Set it, or pass it on.",
+        kind=list,
+        read=variables,
+        from_keyword=_env_pairs,
+        is_in_0_1=True,
+    ),
+    # Job.submit takes the SDK's objects in place of the next three, as `secrets` and `volumes`.
+    Option(
+        "secret",
+        "NAME",
+        help="Set its variables; repeatable.",
+        kind=list,
+        read=secrets,
+        keyword=None,
+        field=None,
+        is_in_0_1=True,
+    ),
+    Option(
+        "volume",
+        "NAME:PATH[:ro]",
+        help="Mount it; repeatable.",
+        kind=list,
+        read=volumes,
+        keyword=None,
+        field=None,
+        is_in_0_1=True,
+    ),
+    Option(
+        "host-dir",
+        "DIR[:PATH][:ro]",
+        help="Mount the host's; repeatable.",
+        kind=list,
+        read=host_directories,
+        keyword=None,
+        field=None,
+        is_in_0_1=True,
+    ),
+    Option(
+        "gitignore",
+        help="Leave out the files that git ignores.",
+        kind=bool,
+        field=None,
+        is_in_0_1=True,
+    ),
+    Option(
+        "no-files",
+        help="Do not bring the current directory.",
+        kind=bool,
+        field=None,
+        is_in_0_1=True,
+    ),
+)
+"""All options of a job, in the order of ``hostctl submit --help``."""

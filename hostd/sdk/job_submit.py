@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from hostd.errors import Error, InvalidError, NoCapacityError, NotFoundError
+from hostd.errors import Error, NoCapacityError, NotFoundError
 from hostd.ids import new_id
 from hostd.sdk.asking import ask
 from hostd.sdk.attached import resolved
 from hostd.sdk.client import REQUEST_TIMEOUT_S
 from hostd.sdk.context import environment_of
-from hostd.sdk.job_draft import GANG, TEXTS
+from hostd.sdk.job_options import OPTIONS
 from hostd.sdk.job_routes import JOBS, has_no_jobs
 from hostd.sdk.options import gpu_wishes, shared_gpus
 
@@ -86,39 +86,34 @@ def _post(
 
 
 def _request(job: JobDraft, attached: dict[str, object]) -> dict[str, Any]:
-    """A NewJob record, but for its image and its files."""
+    """Return a NewJob record, but for its image and its files.
+
+    An option that was not given is left out, so that a daemon that does not know it takes the job.
+    """
     options, values = job.options, job.values
     given = {
-        **{key: options[key] for key in TEXTS},
         **{
-            key: values[key] for key in ("cpu", "cloud", "env", "retries", "priority", "work_class")
+            each.field: values[each.key]
+            for each in OPTIONS
+            if each.field and each.is_given(options[each.key])
         },
-        **{key: values[key] for key in GANG},
         "name": job.name,
         "environment": environment_of(options["environment"]),
         "image_id": "",
         "command": job.command,
         "directory": job.directory,
-        "memory_mib": values["memory"],
         "gpu": shared_gpus(gpu_wishes("--gpus", values["gpus"] or []), values["gpu_memory"])
         or None,
-        "hosts": values["host"],
-        "labels": values["label"],
-        "time_s": options["time"] and values["time"],
         "time_text": options["time"] and options["time"].strip()[:64],
-        "grace_s": values["grace"],
-        "is_held": options["hold"],
         "slurm": options.get("slurm"),
     }
-    for key in ("array", "dependency", "signal"):
-        if given[key] == "":  # An unset variable of a shell, as a rule.
-            raise _with_place(InvalidError(f"--{key} is empty", option=key), job)
     return {**attached, **{key: value for key, value in given.items() if value is not None}}
 
 
 def _with_place(error: Error, job: JobDraft) -> Error:
     """Prefix a refusal with the line of the script that has the refused option, if one has."""
-    place = job.places.get(error.fields.get("option", "").replace("-", "_"))
+    refused = error.fields.get("option")
+    place = next((job.places.get(each.key) for each in OPTIONS if each.flag == refused), None)
     if place is None:
         return error
     return type(error)(f"{place}: {error.text}", hint=error.hint, **error.fields)

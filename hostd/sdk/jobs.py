@@ -102,47 +102,19 @@ class Job:
             InvalidError: an option is wrong, or a file cannot go along.
             Error: the cluster refuses the job, or its image cannot be built.
         """
+        keywords = dict(locals())  # The table of options says what becomes of each.
         from hostd.sdk.attached import attached_fields
+        from hostd.sdk.job_arguments import from_keywords, options_of
         from hostd.sdk.job_draft import JobDraft
-        from hostd.sdk.job_keywords import options_of
         from hostd.sdk.job_script import find_script
         from hostd.sdk.job_submit import submit
-        from hostd.sdk.options import check_env
         from hostd.sdk.output import default_observer
 
         if not command:
             raise InvalidError("Job.submit has no command", hint='Job.submit("python", "train.py")')
         given = {
             **attached_fields("Job.submit", secrets, volumes or {}),
-            "name": name,
-            "image": image,
-            "pip": [*pip],
-            "requirements": [os.fspath(each) for each in requirements],
-            "cpu": cpu,
-            "memory": _text(memory),
-            "gpus": _text(gpu),
-            "gpu_memory": _text(gpu_memory),
-            "nodes": nodes,
-            "spread": spread,
-            "ends_with": ends_with,
-            "network": network,
-            "rdma": rdma,
-            "host": [*hosts],
-            "label": [f"{key}={value}" for key, value in (labels or {}).items()],
-            "cloud": cloud,
-            "time": _text(time, "s"),
-            "grace": _text(grace, "s"),
-            "signal": signal,
-            "retries": retries,
-            "array": array,
-            "dependency": dependency,
-            "priority": priority,
-            "work_class": work_class,
-            "hold": hold,
-            "notify": [*notify],
-            "env": [f"{key}={value}" for key, value in check_env("env", env).items()],
-            "gitignore": gitignore,
-            "no_files": no_files,
+            **from_keywords(keywords),
             "environment": environment_name or None,
         }
         script = find_script(command)
@@ -246,10 +218,6 @@ class Job:
 
     def __repr__(self) -> str:
         return f"<hostd.Job {self.object_id}>"
-
-
-def _text(value: float | str | None, unit: str = "") -> str | None:
-    return value if value is None or isinstance(value, str) else f"{value:.12g}{unit}"
 
 
 def _warn(text: str) -> None:

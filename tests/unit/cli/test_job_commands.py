@@ -10,7 +10,7 @@ from hostd.cli.group import run_command_line
 from hostd.errors import VersionMismatchError
 from hostd.model.allocations import StartRange
 from hostd.model.jobs import JobInfo, JobList
-from hostd.sdk.job_keywords import options_of
+from hostd.sdk.job_arguments import options_of
 from tests.fakes.fake_records_api import FakeRecordsAPI
 
 NOW_US = time.time_ns() // 1000
