@@ -112,8 +112,12 @@ def _request(job: JobDraft, attached: dict[str, object]) -> dict[str, Any]:
 
 def _with_place(error: Error, job: JobDraft) -> Error:
     """Prefix a refusal with the line of the script that has the refused option, if one has."""
-    refused = error.fields.get("option")
-    place = next((job.places.get(each.key) for each in OPTIONS if each.flag == refused), None)
+    # A daemon of 0.2.0 has no such field, and begins its sentence with the flag instead.
+    first_word = error.text.partition(" ")[0].rstrip(":")
+    refused = f"--{error.fields['option']}" if "option" in error.fields else first_word
+    place = next(
+        (job.places.get(each.key) for each in OPTIONS if f"--{each.flag}" == refused), None
+    )
     if place is None:
         return error
     return type(error)(f"{place}: {error.text}", hint=error.hint, **error.fields)
