@@ -60,6 +60,11 @@ class WaitingRequest(Reply, frozen=True, kw_only=True):
     """In the whole queue, counted from 1."""
     reason: str
     """In plain words."""
+    cause: str = ""
+    """The code of the reason: ``rule``, ``host``, ``room``, ``reserved``, ``reclaim`` or
+    ``starts``. It is empty until the scheduler has considered the request."""
+    obstacle: str = ""
+    """The reason without the part that says what the request needs."""
     is_further: bool = False
     """Its function has a container, and asks for one more."""
     app_id: str = ""

@@ -347,6 +347,8 @@ class Allocator:
         request = self.queue.get(request_id)
         if request is None:
             return None
+        reason = self._plan.reason(request)
+        sentence = self._sentence(request, now_us=self._clock.wall_us())
         return WaitingRequest(
             id=request.id,
             kind=request.kind,
@@ -354,7 +356,9 @@ class Allocator:
             name=request.name,
             submitted_at_us=request.submitted_at_us,
             place=self.places()[request_id],
-            reason=self._sentence(request, now_us=self._clock.wall_us()),
+            reason=str(sentence),
+            cause=reason.cause.value if reason else "",
+            obstacle=sentence.obstacle,
             is_further=request.tier is Tier.FURTHER,
             app_id=request.app_id,
         )
@@ -374,7 +378,7 @@ class Allocator:
             self._places = {each.id: place for place, each in enumerate(order, 1)}
         return self._places
 
-    def _sentence(self, request: AllocationRequest, *, now_us: int) -> str:
+    def _sentence(self, request: AllocationRequest, *, now_us: int) -> reasons.Sentence:
         request = self.queue.get(request.id) or request
         cloud = self.cloud.sentence(request, self.rules, now_us=now_us)
         return reasons.sentence(request, self._plan.reason(request), now_us=now_us, cloud=cloud)

@@ -100,39 +100,55 @@ def _nearness(shape: Shape) -> Callable[[Candidate], tuple[int, float, int]]:
     return key
 
 
+class Sentence(NamedTuple):
+    """A reason in words, in two parts, so that a view that shows the demand can leave it out."""
+
+    obstacle: str
+    needs: str = ""
+
+    def __str__(self) -> str:
+        needs = f"it needs {self.needs}" if self.needs else ""
+        return "; ".join(filter(None, (needs, self.obstacle)))
+
+
 def sentence(
     request: AllocationRequest, reason: Reason | None, *, now_us: int, cloud: str = ""
-) -> str:
+) -> Sentence:
     """The reason in plain words; ``now_us`` is the wall clock, ``cloud`` what pools do about it."""
     if reason is None:
-        return "waiting for the scheduler's next pass"
+        return Sentence("waiting for the scheduler's next pass")
     closed = _closed(request, [each for each in reason.closed if not (cloud and each.site)])
     also = "".join(f"; {each}" for each in (closed, cloud) if each)
     where = reason.host.name if reason.host is not None else ""
     match reason.cause:
         case Cause.RULE:
-            return reason.rule
+            return Sentence(reason.rule)
         case Cause.HOST if cloud:
-            return f"it needs {_needs(request)}{also}"
+            return Sentence("; ".join(filter(None, (closed, cloud))), _needs(request))
         case Cause.HOST:
             wanted = feasible.wanted_host(request.constraints)
             which = f"a host with {wanted}" if wanted else "a host"
-            return f"waiting for {which}{also or f' that has {_needs(request)}; there is none'}"
+            rest = also or f" that has {_needs(request)}; there is none"
+            return Sentence(f"waiting for {which}{rest}")
         case Cause.RESERVED:
             assert reason.reservation is not None
-            return (
-                f"it needs {_needs(request, reason.host)}; what is free on {where} is reserved"
-                f" for {reason.reservation.request.title}, which is ahead in the queue{also}"
+            return Sentence(
+                f"what is free on {where} is reserved for {reason.reservation.request.title},"
+                f" which is ahead in the queue{also}",
+                _needs(request, reason.host),
             )
         case Cause.ROOM:
-            return f"{_lack(request, reason)}{_next(reason.reservation, now_us)}{also}"
+            lack, needs = _lack(request, reason)
+            return Sentence(f"{lack}{_next(reason.reservation, now_us)}{also}", needs)
         case Cause.RECLAIM:
             needs = _needs(request, reason.host)
-            return f"it needs {needs}; containers on {where} are ending to make room"
+            return Sentence(f"containers on {where} are ending to make room", needs)
         case Cause.STARTS:
             assert reason.host is not None
             most = reason.host.capacity.starts
-            return f"other containers are starting; {where} starts no more than {most} at a time"
+            return Sentence(
+                f"other containers are starting; {where} starts no more than {most} at a time"
+            )
         case _:
             assert_never(reason.cause)
 
@@ -155,7 +171,7 @@ def _cores(count: float) -> str:
     return f"{count:g} core{'' if count == 1 else 's'}"
 
 
-def _lack(request: AllocationRequest, reason: Reason) -> str:
+def _lack(request: AllocationRequest, reason: Reason) -> Sentence:
     """What the nearest host is short of."""
     host, free, demand = reason.host, reason.free, request.demand
     assert host is not None
@@ -177,10 +193,10 @@ def _lack(request: AllocationRequest, reason: Reason) -> str:
     if getattr(free, slot) < 1:
         most = getattr(capacity, slot)
         what = slot.replace("_", " ")
-        return f"{host.name} runs as many {what} as it may, limits.{slot}_max = {most}"
+        return Sentence(f"{host.name} runs as many {what} as it may, limits.{slot}_max = {most}")
     if not short:
-        return f"it needs {_needs(request)}; not all of that is free yet"
-    return f"it needs {_needs(request)}; {host.name} has {' and '.join(short)} free{out}"
+        return Sentence("not all of that is free yet", _needs(request))
+    return Sentence(f"{host.name} has {' and '.join(short)} free{out}", _needs(request))
 
 
 def _next(reservation: Reservation | None, now_us: int) -> str:

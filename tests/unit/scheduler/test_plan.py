@@ -78,6 +78,9 @@ def test_small_work_does_not_overtake_a_large_request_for_ever():
         'it needs 1 core; what is free on one is reserved for bo\'s job "large",'
         " which is ahead in the queue"
     )
+    large, small = (lab.allocator.waiting(each) for each in ("large", "small"))
+    assert (large.cause, small.cause) == ("room", "reserved")
+    assert small.reason == f"it needs 1 core; {small.obstacle}"
     lab.end("first")
     assert (lab.hosts_of("large"), lab.waiting) == (["one"], ["small"])
 
