@@ -13,21 +13,20 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from hostd.build import base, base_apt, reach
-from hostd.build.aptsources import parse_lines
+from hostd.build import base, reach
 from hostd.build.layers import Layers
 from hostd.build.lines import problem
 from hostd.build.pulling import Puller, RemoteImage, credentials_for
 from hostd.build.recipe import BaseRequest
 from hostd.build.reference import Reference, hub_spellings, parse_reference
-from hostd.build.site import Site, with_sources
+from hostd.build.site import Site
 from hostd.clock import Clock
+from hostd.compat.v0_1 import base_image
 from hostd.config import BuildConfig
 from hostd.dockerconfig import split_registry
 from hostd.errors import (
     AuthError,
     Error,
-    ImageBuildError,
     InvalidError,
     NotFoundError,
     RegistryError,
@@ -104,24 +103,13 @@ class Bases:
             return self._site
 
     async def site_for_step(self, parent: ImageId) -> Site:
-        """The settings for a step on an image.
-
-        The base image of hostd 0.1.0 has no package sources. Where the host has none of Debian's
-        either, its steps get those of today's base image.
-        """
-        site = await self.site()
-        if site.sources or await self._source_list(parent) != base_apt.EMPTY_SOURCES:
-            return site
-        try:
-            listed = await self._source_list(await self.make_debian(lambda text: None))
-        except ImageBuildError as error:  # The step may need no packages.
-            log.warning("build step has no package sources", error=error.text)
-            return site
-        return with_sources(site, parse_lines(listed.decode()))
-
-    async def _source_list(self, image: ImageId) -> bytes:
-        node = (await self._layers.tree(image)).lookup(b"/etc/apt/sources.list")
-        return (node and node.inline) or b""
+        """Return the settings for a step on an image."""
+        return await base_image.with_missing_sources(
+            await self.site(),
+            parent,
+            tree_of=self._layers.tree,
+            make_base=lambda: self.make_debian(lambda text: None),
+        )
 
     def _read_site(self) -> Site:
         return base.read_site(self._config)

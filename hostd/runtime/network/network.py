@@ -20,6 +20,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TypeVar
 
+from hostd.compat.v0_2 import bridge as bridge_of_0_2
 from hostd.errors import ConfigError, ContainerStartError, ResourceExhaustedError
 from hostd.log import get_logger
 from hostd.model.gangs import Gang
@@ -425,7 +426,9 @@ class Network:
             self._mtu = _uplink_mtu(outside)
             self._addresses = _Addresses(block)
             self._addresses.keep(each.address for each in kept)
-            self._label_kept_bridge(outside, block)
+            bridge_of_0_2.add_missing_label(
+                outside, self._bridge_index, _gateway_of(block), self._names.bridge_label
+            )
         else:
             self._make_block(outside)
         self._firewall = FirewallKeeper(
@@ -461,28 +464,12 @@ class Network:
         outside.run(
             [
                 rtnetlink.without_ipv6(name),
-                *self._labelled_gateway(block),
+                *rtnetlink.add_labelled_address(
+                    self._bridge_index, _gateway_of(block), self._names.bridge_label
+                ),
                 rtnetlink.set_up(self._bridge_index),
             ]
         )
-
-    def _labelled_gateway(self, block: ipaddress.IPv4Network) -> list[rtnetlink.Message]:
-        """The label is a name of the link too: Open MPI and Java ask the kernel about it."""
-        index, label = self._bridge_index, self._names.bridge_label
-        return [
-            rtnetlink.add_alternative_name(index, label),
-            rtnetlink.add_address(index, _gateway_of(block), label),
-        ]
-
-    def _label_kept_bridge(
-        self, outside: rtnetlink.RouteSocket, block: ipaddress.IPv4Network
-    ) -> None:
-        """The bridge of release 0.2.0 has no label. One system call replaces its address."""
-        try:
-            socket.if_nametoindex(self._names.bridge_label)
-        except OSError:
-            unlabelled = rtnetlink.delete_address(self._bridge_index, _gateway_of(block))
-            outside.run([unlabelled, *self._labelled_gateway(block)])
 
     def _load_rules(self, resolver: Resolver) -> None:
         self._keeper().load(self._rules_for(resolver))

@@ -248,6 +248,11 @@ def add_alternative_name(index: int, name: str) -> Message:
     return Message(RTM_NEWLINKPROP, _CREATE | _EXCLUSIVE, body, name)
 
 
+def add_labelled_address(index: int, address: ipaddress.IPv4Interface, label: str) -> list[Message]:
+    """Give a link an address whose label also names the link: Open MPI and Java look it up."""
+    return [add_alternative_name(index, label), add_address(index, address, label)]
+
+
 def add_address6(index: int, address: ipaddress.IPv6Interface) -> Message:
     """Give a link an IPv6 address that can be used at once."""
     body = _IFADDR.pack(socket.AF_INET6, address.network.prefixlen, _IFA_F_NODAD, 0, index)

@@ -1,0 +1,1 @@
+"""Code for the state, containers, hosts and clients of hostd 0.2.0."""
