@@ -55,7 +55,7 @@ def through_api(files: int, per_directory: int) -> dict[str, float]:
         )
         for number in range(files):
             place(layer, b"%d/%d" % (number // per_directory, number), small_file(b"x" * 100))
-        host.do(host.services.volumes.change(volume.object_id, lambda _: layer))
+        host.do(host.parts.volumes.change(volume.object_id, lambda _: layer))
 
         def commit(number: int) -> float:
             begun_s = time.perf_counter()

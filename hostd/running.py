@@ -29,27 +29,16 @@ from typing import NoReturn
 import uvloop
 
 from hostd import ids
-from hostd.api.gateway.web_server import WebServer
-from hostd.api.server import APIServer
 from hostd.assembly import Assembly
+from hostd.assembly.api import servers
 from hostd.clock import SystemClock
 from hostd.config import Config
-from hostd.control.apps import deployments
-from hostd.control.apps.custom_domains import keep_certificates
-from hostd.control.apps.problems import alert_owners
-from hostd.control.calls_as_jobs import carry_over_jobs
-from hostd.control.cloud.cloud_access import keep_credentials
-from hostd.control.cloud.cloud_lab import keep_cloud, restore_cloud
-from hostd.control.cloud.cloud_trials import end_abandoned
+from hostd.control.cloud.cloud_lab import LeaderLab, keep_cloud, restore_cloud
+from hostd.control.cloud.instance_boot import InstanceBoot
 from hostd.control.gpus.gpu_watch import GPUWatch
 from hostd.control.hosts import past
 from hostd.control.hosts.draining import drain_hosts
 from hostd.control.hosts.shortages import tell_shortages
-from hostd.control.images.image_expiry import expire_images
-from hostd.control.notify import callbacks
-from hostd.control.notify.notifier import notify_owners
-from hostd.control.services import Services
-from hostd.control.storage.backups import make_backups, schedule_backups
 from hostd.control.storage.holdings import StateRoots
 from hostd.control.usage.usage import keep_usage, restore_usage
 from hostd.control.work.sandbox_places import keep_sandboxes
@@ -64,6 +53,8 @@ from hostd.runtime.volumes.unsaved import keep_expiring_unsaved
 from hostd.store import Housekeeper
 
 log = get_logger(__name__)
+
+Loop = Callable[[], Awaitable[None]]
 
 THREADS = 64
 SETTLE_S = 0.1
@@ -126,20 +117,21 @@ def is_restarted() -> bool:
     return any("restart" in line.split() for line in done.stdout.splitlines())
 
 
-async def leave(services: Services, orders: Orders) -> None:
+async def leave(daemon: Assembly, orders: Orders) -> None:
     """When told so, go and let containers live: the next daemon finds them."""
+    state, host, work = daemon.state, daemon.host, daemon.work
     await orders.leave.wait()
     log.info("restarting; functions and sandboxes go on")
-    services.runtime.pause_output()
-    services.container_service.close()
+    host.runtime.pause_output()
+    work.container_service.close()
     await asyncio.sleep(SETTLE_S)
-    await services.meter.record()
-    await hand_over(services)
-    services.launcher.note_inputs()
-    services.logs.close()
-    services.history.close()
+    await host.meter.record()
+    await hand_over(daemon)
+    work.launcher.note_inputs()
+    state.logs.close()
+    state.history.close()
     if next_version() == VERSION_WITHOUT_GATE:
-        xfrm.remove_gate(Names.of(services.config.run_dir))
+        xfrm.remove_gate(Names.of(state.config.run_dir))
     if orders.begins_anew:
         begin_anew()
     os._exit(0)
@@ -154,118 +146,190 @@ def begin_anew() -> NoReturn:
     os.execv(command[0], command)  # noqa: S606
 
 
-async def lead(services: Services, ready: asyncio.Event) -> None:
+async def lead(daemon: Assembly, ready: asyncio.Event) -> None:
     """Do the leader's work whenever this host leads; a host alone leads always.
 
     Args:
-        services: the daemon's parts.
+        daemon: the daemon's parts.
         ready: set when the apps are back for the first time.
     """
-    await services.sandboxes.begun.wait()
+    state = daemon.state
+    await daemon.work.sandboxes.begun.wait()
     while True:
-        term = await services.cluster.wait_elected()
-        services.cluster.leads = True
+        term = await state.cluster.wait_elected()
+        state.cluster.leads = True
         async with asyncio.TaskGroup() as tasks:
-            work = tasks.create_task(_work_while_leading(services, ready))
-            await services.cluster.wait_deposed(term)
+            leading = tasks.create_task(_work_while_leading(daemon, ready))
+            await state.cluster.wait_deposed(term)
             log.warning("this host leads no more", term=term)
-            step_down(services)
-            work.cancel()
+            step_down(daemon)
+            leading.cancel()
 
 
-async def _work_while_leading(services: Services, ready: asyncio.Event) -> None:
+async def _work_while_leading(daemon: Assembly, ready: asyncio.Event) -> None:
     """A cancel takes some turns of the loop to reach all loops, which may meet forgotten state."""
+    state = daemon.state
     try:
-        await _work_as_leader(services, ready)
+        await _work_as_leader(daemon, ready)
     except Exception as error:
-        if services.cluster.leads and ready.is_set():
+        if state.cluster.leads and ready.is_set():
             raise RuntimeError("a loop of the leader has ended") from error
-        if services.cluster.leads:
+        if state.cluster.leads:
             raise  # At the start: its message tells the admin what to do.
         log.debug("the work of a leader that has stepped down ended in an error", exc_info=True)
 
 
-async def _work_as_leader(services: Services, ready: asyncio.Event) -> None:
-    await asyncio.gather(services.monitor.rebuild(), services.attempts.begin())
-    await restore_usage(services)
-    await restore_cloud(services)
-    await deployments.restore(services)
-    services.restored.set()
+async def _work_as_leader(daemon: Assembly, ready: asyncio.Event) -> None:
+    state, scheduling, control = daemon.state, daemon.scheduling, daemon.control
+    await asyncio.gather(scheduling.monitor.rebuild(), daemon.work.attempts.begin())
+    await restore_usage(state.store, state.clock, scheduling.allocator, control.shares)
+    await _restore_cloud(daemon)
+    await control.deployments.restore()
+    state.lifecycle.restored.set()
     ready.set()
-    needed = StateRoots(services.store, services.clock).needed
     async with asyncio.TaskGroup() as tasks:
-        parts: list[Callable[[], Awaitable[None]]] = [
-            partial(services.copies.run, needed),
-            partial(services.copies.fill_vault, needed),
-            services.sites.run,
-            partial(drain_hosts, services.scheduler, services.cluster, services.clock),
-            partial(keep_usage, services),
-            partial(keep_cloud, services),
-            partial(end_abandoned, services),
-            services.guests.run,
-            services.durable.run,
-            services.attempts.run,
-            services.job_log_copies.run,
-            services.jobs.run,
-            partial(carry_over_jobs, services),
-            partial(callbacks.deliver, services),
-            partial(notify_owners, services),
-            partial(alert_owners, services),
-            GPUWatch(services).run,
-            partial(
-                keep_sandboxes,
-                services.store,
-                services.cluster,
-                services.clock,
-                services.attempts.patience_of,
-            ),
-            services.schedules.run,
-            partial(schedule_backups, services),
-            services.metrics.run,
-            partial(past.gather, services),
-            Housekeeper(services.store, services.clock).run,
-            partial(expire_images, services),
-            partial(deployments.tend, services),
-            partial(keep_certificates, services),
-        ]
-        for part in parts:
+        for part in _leader_loops(daemon):
             tasks.create_task(_run_part(part))
 
 
-def step_down(services: Services) -> None:
+async def _restore_cloud(daemon: Assembly) -> None:
+    """Give the cloud's controller of this term its links to the leader and to the instances."""
+    state, scheduling, work, control = daemon.state, daemon.scheduling, daemon.work, daemon.control
+    lab = LeaderLab(
+        state.store,
+        state.clock,
+        state.cluster,
+        state.sealer,
+        state.history,
+        scheduling.allocator,
+        scheduling.monitor,
+        work.scheduler,
+        work.jobs,
+        work.job_log_copies,
+        control.cloud_credentials,
+    )
+    boot = InstanceBoot(state.config, state.store, state.clock, state.cluster)
+    await restore_cloud(state.store, state.clock, scheduling.allocator, control.leading, lab, boot)
+
+
+def _leader_loops(daemon: Assembly) -> list[Loop]:
+    """Return the loops that run while this host leads. Each term gets new ones."""
+    state, content, scheduling = daemon.state, daemon.content, daemon.scheduling
+    work, control = daemon.work, daemon.control
+    store, clock, cluster = state.store, state.clock, state.cluster
+    needed = StateRoots(store, clock).needed
+    gpu_watch = GPUWatch(
+        state.config,
+        store,
+        clock,
+        state.host_id,
+        cluster,
+        state.history,
+        daemon.host.gpu_guard,
+        scheduling.allocator,
+        scheduling.monitor,
+        work.jobs,
+    )
+    return [
+        partial(content.copies.run, needed),
+        partial(content.copies.fill_vault, needed),
+        content.sites.run,
+        partial(drain_hosts, work.scheduler, cluster, clock),
+        partial(keep_usage, store, scheduling.allocator, control.shares),
+        partial(keep_cloud, control.leading),
+        control.pool_trials.end_abandoned,
+        work.guests.run,
+        work.durable.run,
+        work.attempts.run,
+        work.job_log_copies.run,
+        work.jobs.run,
+        control.calls_as_jobs.carry_over_jobs,
+        control.callbacks.deliver,
+        control.notifier.notify_owners,
+        control.app_problems.alert_owners,
+        gpu_watch.run,
+        partial(keep_sandboxes, store, cluster, clock, work.attempts.patience_of),
+        work.schedules.run,
+        control.backups.schedule_backups,
+        daemon.metrics.run,
+        partial(past.gather, cluster, state.history, daemon.metrics),
+        Housekeeper(store, clock).run,
+        control.image_expiry.expire_images,
+        control.deployments.tend,
+        control.custom_domains.keep_certificates,
+    ]
+
+
+def step_down(daemon: Assembly) -> None:
     """Forget what is another host's business now; clients ask there again.
 
     No await until all is forgotten: nobody may change it any more.
     """
-    services.cluster.leads = False
-    services.restored.clear()
-    services.attempts.forget()
-    services.jobs.forget()
-    services.scheduler.forget()
-    services.custody.lose_leader()
-    services.allocator.reset()
-    services.pinned.clear()
-    for transport in tuple(services.led):
+    state, work = daemon.state, daemon.work
+    state.cluster.leads = False
+    state.lifecycle.restored.clear()
+    work.attempts.forget()
+    work.jobs.forget()
+    work.scheduler.forget()
+    work.custody.lose_leader()
+    daemon.scheduling.allocator.reset()
+    daemon.control.deployments.pinned.clear()
+    for transport in tuple(state.lifecycle.led):
         transport.abort()
 
 
-async def hand_over(services: Services) -> None:
+async def hand_over(daemon: Assembly) -> None:
     """Let another voter lead before this host stops, so that work on the others goes on."""
-    await services.attempts.finish_writing()
-    if not services.cluster.leads or services.cluster.is_alone:
+    state = daemon.state
+    await daemon.work.attempts.finish_writing()
+    if not state.cluster.leads or state.cluster.is_alone:
         return
     try:
-        await services.store.transfer_leadership()
+        await state.store.transfer_leadership()
     except Error as error:
         log.warning("no other host takes the lead", why=str(error))
     else:
-        step_down(services)
+        step_down(daemon)
 
 
 def _clock_of(config: Config) -> AgreedClock:
     clock = AgreedClock(SystemClock(), config.data_dir)
     ids.use_clock(clock.wall_us)
     return clock
+
+
+def _host_loops(daemon: Assembly) -> list[Loop]:
+    """Return the loops that run on every host, for as long as its daemon does."""
+    state, host, scheduling = daemon.state, daemon.host, daemon.scheduling
+    work, control = daemon.work, daemon.control
+    return [
+        daemon.content.fs.run,
+        host.runtime.watch_network,
+        daemon.keeper.run,
+        partial(keep_expiring_unsaved, state.config, state.clock),
+        work.launcher.run,
+        work.custody.run,
+        work.builder.run,
+        work.scheduler.run,
+        scheduling.allocator.run,
+        scheduling.monitor.run,
+        host.meter.run,
+        work.everywhere.run,
+        host.attachments.run,
+        host.deferred.run,
+        host.disk_guard.run,
+        host.gpu_guard.run,
+        partial(
+            tell_shortages, state.store, state.clock, state.cluster, state.history, host.allocations
+        ),
+        work.sandboxes.run,
+        work.job_agent.run,
+        state.cluster.run,
+        state.tls.run,
+        daemon.upgrades.run,
+        control.cloud_credentials.keep_credentials,
+        control.backups.make_backups,
+    ]
 
 
 async def run_daemon(config: Config, orders: Orders, ready: Callable[[], None]) -> bool:
@@ -279,65 +343,42 @@ async def run_daemon(config: Config, orders: Orders, ready: Callable[[], None]) 
         stop.set()
 
     async with AsyncExitStack() as stack:
-        assembly = Assembly(config, _clock_of(config), stack, restart, orders.begin_anew)
-        services = await assembly.build()
+        daemon = Assembly(config, _clock_of(config), stack, restart, orders.begin_anew)
+        await daemon.build()
+        state, host, work = daemon.state, daemon.host, daemon.work
         async with asyncio.TaskGroup() as tasks:
-            endpoints = WebServer(services)
+            server, endpoints = servers(daemon)
             leads = asyncio.Event()
-            parts: list[Callable[[], Awaitable[None]]] = [
+            parts: list[Loop] = [
                 endpoints.run,
-                services.fs.run,
-                assembly.host.runtime.watch_network,
-                services.keeper.run,
-                partial(keep_expiring_unsaved, config, services.clock),
-                services.launcher.run,
-                services.custody.run,
-                services.builder.run,
-                services.scheduler.run,
-                services.allocator.run,
-                services.monitor.run,
-                services.meter.run,
-                services.everywhere.run,
-                services.attachments.run,
-                assembly.host.deferred.run,
-                assembly.host.disk_guard.run,
-                services.gpu_guard.run,
-                partial(tell_shortages, services, assembly.host.allocations),
-                services.sandboxes.run,
-                services.job_agent.run,
-                services.cluster.run,
-                services.tls.run,
-                services.upgrades.run,
-                partial(keep_credentials, services),
-                partial(make_backups, services),
-                partial(lead, services, leads),
-                partial(leave, services, orders),
+                *_host_loops(daemon),
+                partial(lead, daemon, leads),
+                partial(leave, daemon, orders),
             ]
-            running = [tasks.create_task(_run_or_crash(services, part)) for part in parts]
-            server = APIServer(services)
+            running = [tasks.create_task(_run_or_crash(daemon, part)) for part in parts]
             try:
-                await services.builder.begun.wait()
-                await services.sandboxes.adopted.wait()
-                if services.cluster.is_alone:
-                    await _wait_restored(services, leads)
+                await work.builder.begun.wait()
+                await work.sandboxes.adopted.wait()
+                if state.cluster.is_alone:
+                    await _wait_restored(daemon, leads)
                 await endpoints.start()
                 await server.start()  # Last: when the API answers, everything listens.
-                log.info("ready", socket=str(config.socket), fs=services.fs.mode)
+                log.info("ready", socket=str(config.socket), fs=daemon.content.fs.mode)
                 ready()
                 await stop.wait()
                 log.info("stopping")
-                services.stopping.set()
-                assembly.host.deferred.stop_waiting()
-                services.reporter.is_stopping = True
-                services.monitor.refresh_here()
-                await hand_over(services)
+                state.lifecycle.stopping.set()
+                host.deferred.stop_waiting()
+                host.reporter.is_stopping = True
+                daemon.scheduling.monitor.refresh_here()
+                await hand_over(daemon)
                 async with asyncio.TaskGroup() as ends:
-                    ends.create_task(services.scheduler.drain())
-                    ends.create_task(services.launcher.drain())
-                    ends.create_task(services.sandboxes.drain())
-                    ends.create_task(services.job_agent.drain())
-                await services.attempts.note_stopped()
-                await services.meter.record()
+                    ends.create_task(work.scheduler.drain())
+                    ends.create_task(work.launcher.drain())
+                    ends.create_task(work.sandboxes.drain())
+                    ends.create_task(work.job_agent.drain())
+                await work.attempts.note_stopped()
+                await host.meter.record()
             finally:
                 await endpoints.close()
                 await server.close()
@@ -346,23 +387,23 @@ async def run_daemon(config: Config, orders: Orders, ready: Callable[[], None]) 
     return restarts
 
 
-async def _wait_restored(services: Services, restored: asyncio.Event) -> None:
+async def _wait_restored(daemon: Assembly, restored: asyncio.Event) -> None:
     """Until the apps are back, or the lead is gone: on etcd, even a host alone can lose it."""
-    while services.cluster.is_elected and not restored.is_set():
+    while daemon.state.cluster.is_elected and not restored.is_set():
         with suppress(TimeoutError):
             await asyncio.wait_for(restored.wait(), SETTLE_S)
 
 
-async def _run_part(part: Callable[[], Awaitable[None]]) -> None:
+async def _run_part(part: Loop) -> None:
     await part()
 
 
-async def _run_or_crash(services: Services, part: Callable[[], Awaitable[None]]) -> None:
+async def _run_or_crash(daemon: Assembly, part: Loop) -> None:
     try:
         await part()
     except Exception as error:
         is_bug = ExceptionGroup("", [error]).split(Error)[1] is not None
-        if not is_bug or services.stopping.is_set():
+        if not is_bug or daemon.state.lifecycle.stopping.is_set():
             raise
         try:
             log.exception("hostd ends because of a bug; containers go on for the next daemon")

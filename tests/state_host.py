@@ -3,21 +3,23 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 import threading
 from concurrent.futures import Future
-from dataclasses import fields
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 from aiohttp import web
 
 from hostd.agent.functions.credentials import ContainerCredentials
 from hostd.api.server import application
+from hostd.assembly.api import api_parts
+from hostd.assembly.control import Control
 from hostd.clock import Clock, SystemClock
 from hostd.config import Config
-from hostd.control.objects.waiting import Waiters
-from hostd.control.services import Services
-from hostd.control.storage.content_check import ContentCheck
+from hostd.control.access.identities import Identities
+from hostd.control.lifecycle import Lifecycle
 from hostd.fs import CAS, Fetcher, ImageStore
 from hostd.peer.copies import Copies
 from hostd.runtime.volumes.volumes import VolumeWriter
@@ -49,6 +51,13 @@ class Alone:
     peers = None
 
 
+class Parts(SimpleNamespace):
+    """Stands for every area of ``hostd.assembly``. A part that this host lacks is None."""
+
+    def __getattr__(self, name: str) -> None:
+        return None
+
+
 class StateHost:
     """A context manager; ``restart`` closes the store and opens it again, as a daemon would."""
 
@@ -56,7 +65,8 @@ class StateHost:
         self.data_dir = data_dir
         self.socket = data_dir / "hostd.sock"
         self.clock = clock or SystemClock()
-        self.services: Services
+        self.parts: Parts
+        self.control: Control
         self._parts = parts
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._loop.run_forever, daemon=True)
@@ -84,37 +94,36 @@ class StateHost:
     async def _open(self) -> None:
         cas = CAS(self.data_dir / "cas")
         store = await Store.open(self.data_dir / "state.db", clock=self.clock, ballast_bytes=0)
-        parts = dict.fromkeys((field.name for field in fields(Services)), None)
-        parts["cluster"] = Alone()
-        parts["copies"] = Copies(parts["cluster"], None, cas, replicas=1)
-        restored = asyncio.Event()
-        restored.set()
-        parts |= {
-            "config": Config(data_dir=self.data_dir, run_dir=self.data_dir),
-            "clock": self.clock,
-            "store": store,
-            "history": History(self.data_dir / "history.db", clock=self.clock),
-            "cas": cas,
-            "images": ImageStore(cas, self.data_dir / "images"),
-            "token": TOKEN,
-            "credentials": ContainerCredentials(TOKEN),
-            "fs": Local(),
-            "attachments": NoContainers(),
-            "fetcher": Fetcher(cas, [], 20),
-            "content": ContentCheck(),
-            "sealer": Sealer("5e" * 32),
-            "allocator": Allocator(self.clock),
-            "led": set(),
-            "waiters": Waiters(),
-            "restored": restored,
-            **self._parts,
-        }
-        parts["volumes"] = VolumeWriter(
-            store=store, images=parts["images"], fs=None, clock=self.clock
+        cluster, images = Alone(), ImageStore(cas, self.data_dir / "images")
+        given = dict(self._parts)
+        lifecycle = Lifecycle(0, given.pop("restart", lambda: None))
+        lifecycle.restored.set()
+        parts = self.parts = Parts(
+            config=Config(data_dir=self.data_dir, run_dir=self.data_dir),
+            clock=self.clock,
+            store=store,
+            cluster=cluster,
+            lifecycle=lifecycle,
+            identities=Identities(store, self.clock, TOKEN),
+            history=History(self.data_dir / "history.db", clock=self.clock),
+            cas=cas,
+            images=images,
+            copies=Copies(cluster, None, cas, replicas=1),
+            credentials=ContainerCredentials(TOKEN),
+            fs=Local(),
+            attachments=NoContainers(),
+            fetcher=Fetcher(cas, [], 20),
+            sealer=Sealer("5e" * 32),
+            allocator=Allocator(self.clock),
+            volumes=VolumeWriter(store=store, images=images, fs=None, clock=self.clock),
         )
-        self.services = Services(**parts)
+        vars(parts).update(given)
+        self.control = Control(parts, parts, parts, parts, parts, None, None, None)
+        areas = dict.fromkeys(("state", "content", "host", "scheduling", "work", "services"), parts)
         self._runner = web.AppRunner(
-            application(self.services), handler_cancellation=True, shutdown_timeout=1
+            application(api_parts(Parts(control=self.control, **areas))),
+            handler_cancellation=True,
+            shutdown_timeout=1,
         )
         await self._runner.setup()
         self.socket.unlink(missing_ok=True)
@@ -125,5 +134,11 @@ class StateHost:
 
     async def _close(self) -> None:
         await self._runner.cleanup()
-        await self.services.store.close()
-        self.services.history.close()
+        await self.parts.store.close()
+        self.parts.history.close()
+
+
+def with_parts(kind: Any, **parts: Any) -> Any:
+    """Make a class of ``control/`` with only the parts that a test needs; the others are None."""
+    required = [e.name for e in inspect.signature(kind).parameters.values() if e.default is e.empty]
+    return kind(**dict.fromkeys(required) | parts)

@@ -10,7 +10,7 @@ import inspect
 from collections.abc import Awaitable, Callable, Mapping
 from functools import cache, partial
 from itertools import takewhile
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 from aiohttp import web
 
@@ -44,6 +44,11 @@ def parts_named_by(function: Callable[..., object]) -> tuple[object, ...]:
             kinds,
         )
     )
+
+
+def part_of(parts: Parts, kind: type[T]) -> T:
+    """Return the part of this type, for the code that builds the server."""
+    return cast(T, parts[kind])
 
 
 def bind(function: Callable[..., Awaitable[T]], parts: Parts) -> Callable[..., Awaitable[T]]:

@@ -15,8 +15,10 @@ and a browser takes its answers for data, not for pages of the API's origin.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Literal
+from dataclasses import dataclass
+from typing import Literal
 
 import aiohttp
 import msgspec
@@ -24,21 +26,20 @@ from aiohttp import WSCloseCode, WSMsgType, web
 
 from hostd.api.auth.admission import FORWARDED, caller_of, identity_header
 from hostd.api.auth.unix_identity import CODE_OF, author_of
-from hostd.api.problems import PROBLEM
-from hostd.api.reader_address import READER, reader_of
+from hostd.api.problems import PROBLEM, Handler
+from hostd.api.reader_address import READER, ReaderAddresses
 from hostd.api.route import endpoint_of
 from hostd.api.services import services_of
 from hostd.control.hosts.host_client import HERE
+from hostd.control.lifecycle import Lifecycle
+from hostd.control.services import Services
 from hostd.control.work.containers import container_info
 from hostd.errors import ConnectionError, PermissionDeniedError
 from hostd.ids import HostId, is_guest
 from hostd.log import get_logger
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Iterator
-
-    from hostd.api.problems import Handler
-    from hostd.control.services import Services
+from hostd.peer import Cluster
+from hostd.peer.guest_store import Lab
+from hostd.store import Store
 
 log = get_logger(__name__)
 
@@ -61,27 +62,34 @@ _INERT = {"Content-Security-Policy": "sandbox", "X-Content-Type-Options": "nosni
 _TO_GUEST = "to_guest"
 
 
-@web.middleware
-async def pass_on(request: web.Request, handler: Handler) -> web.StreamResponse:
+async def pass_on(
+    store: Store,
+    host_id: HostId,
+    cluster: Cluster,
+    lab: Lab | None,
+    lifecycle: Lifecycle,
+    forwarder: Forwarder,
+    request: web.Request,
+    handler: Handler,
+) -> web.StreamResponse:
     """Answer here what can be answered here; pass the rest on to the leader."""
-    services = services_of(request)
     endpoint = endpoint_of(request)
     if endpoint is None or endpoint.route.here or HERE in request.headers:
         return await handler(request)
-    if services.cluster.leads and services.cluster.is_alone:
-        return await _answer_as_leader(services, request, handler)
-    if services.lab is not None:
+    if cluster.leads and cluster.is_alone:
+        return await _answer_as_leader(lifecycle, request, handler)
+    if lab is not None:
         _container_of(request)
     again_until_s = asyncio.get_running_loop().time() + AGAIN_S
     while True:
-        while (leader := await services.cluster.wait_leader()) == services.host_id:
+        while (leader := await cluster.wait_leader()) == host_id:
             # A leader that was stopped or cut off does not know yet that another one has taken
             # over: what it would read is old.
-            await services.store.barrier()
-            if services.cluster.is_elected:
-                return await _answer_as_leader(services, request, handler)
+            await store.barrier()
+            if cluster.is_elected:
+                return await _answer_as_leader(lifecycle, request, handler)
         try:
-            return await forward(services, request, leader)
+            return await forwarder.forward(request, leader)
         except ConnectionError:
             # The leader was lost; a mere question may be put to the next one.
             is_late = asyncio.get_running_loop().time() > again_until_s
@@ -91,25 +99,25 @@ async def pass_on(request: web.Request, handler: Handler) -> web.StreamResponse:
 
 
 async def _answer_as_leader(
-    services: Services, request: web.Request, handler: Handler
+    lifecycle: Lifecycle, request: web.Request, handler: Handler
 ) -> web.StreamResponse:
-    with leading(services, request):
+    with leading(lifecycle, request):
         if (endpoint := endpoint_of(request)) is None or not endpoint.route.state_only:
-            await services.restored.wait()  # A new leader may have to fetch an image first.
+            await lifecycle.restored.wait()  # A new leader may have to fetch an image first.
         return await handler(request)
 
 
 @contextmanager
-def leading(services: Services, request: web.BaseRequest) -> Iterator[None]:
+def leading(lifecycle: Lifecycle, request: web.BaseRequest) -> Iterator[None]:
     """While a request is answered here only because this host leads."""
     transport = request.transport
     if transport is None:
         raise ConnectionError("the client has gone")
-    services.led.add(transport)
+    lifecycle.led.add(transport)
     try:
         yield
     finally:
-        services.led.discard(transport)
+        lifecycle.led.discard(transport)
 
 
 async def ask_its_host(request: web.Request, ref: str) -> web.StreamResponse | None:
@@ -129,52 +137,64 @@ async def ask_its_host(request: web.Request, ref: str) -> web.StreamResponse | N
     return await forward(services, request, HostId(host_id), path=path)
 
 
-async def forward(
-    services: Services,
-    request: web.BaseRequest,
-    host_id: HostId,
-    *,
-    path: str = "",
-    target: Literal["api", "web"] = "api",
-) -> web.StreamResponse:
-    """Let another host answer. With a ``path`` it is asked about itself, and asks nobody else."""
-    relay = services.cluster.relay
-    assert relay is not None, "a host that is alone leads"
-    socket = relay.path(host_id, target)
-    headers = end_to_end(request) | identity_header(request)
-    if is_guest(host_id) or services.lab is not None:
-        headers = {k: v for k, v in headers.items() if k.lower() not in _OF_CALLER}
-        request[_TO_GUEST] = is_guest(host_id)
-    if services.lab is not None:
-        credential = await services.lab.credential(_container_of(request))
-        headers["Authorization"] = f"Bearer {credential}"
-    if path:
-        headers[HERE] = "1"
-        if isinstance(request, web.Request) and caller_of(request) and services.cluster.leads:
-            headers[CODE_OF] = author_of(request)
-    if target == "api":
-        headers[RELAYED] = "1"
-        headers[READER] = msgspec.json.encode(reader_of(services, request)).decode()
-    else:
-        headers["Host"] = request.headers.get("Host", "")
-        headers["X-Forwarded-For"] = seen_from(request)
-        headers["X-Forwarded-Proto"] = scheme_of(request)
-    path = path or request.path_qs
-    connector = aiohttp.UnixConnector(str(socket), force_close=True)
-    timeout = aiohttp.ClientTimeout(total=None, sock_connect=10)
-    async with aiohttp.ClientSession(
-        connector=connector, timeout=timeout, auto_decompress=False
-    ) as session:
-        try:
-            return await proxy(
-                request,
-                session,
-                url=f"http://localhost{path}",
-                headers=headers,
-                is_stopping=services.stopping.is_set,
-            )
-        except aiohttp.ClientError as error:
-            raise ConnectionError(f"host {host_id} did not answer: {error}") from error
+@dataclass(frozen=True)
+class Forwarder:
+    """Passes requests on to other hosts."""
+
+    cluster: Cluster
+    lab: Lab | None
+    lifecycle: Lifecycle
+    addresses: ReaderAddresses
+
+    async def forward(
+        self,
+        request: web.BaseRequest,
+        host_id: HostId,
+        *,
+        path: str = "",
+        target: Literal["api", "web"] = "api",
+    ) -> web.StreamResponse:
+        """Let another host answer.
+
+        With a ``path`` it is asked about itself, and asks nobody else.
+        """
+        relay = self.cluster.relay
+        assert relay is not None, "a host that is alone leads"
+        socket = relay.path(host_id, target)
+        headers = end_to_end(request) | identity_header(request)
+        if is_guest(host_id) or self.lab is not None:
+            headers = {k: v for k, v in headers.items() if k.lower() not in _OF_CALLER}
+            request[_TO_GUEST] = is_guest(host_id)
+        if self.lab is not None:
+            credential = await self.lab.credential(_container_of(request))
+            headers["Authorization"] = f"Bearer {credential}"
+        if path:
+            headers[HERE] = "1"
+            if isinstance(request, web.Request) and caller_of(request) and self.cluster.leads:
+                headers[CODE_OF] = author_of(request)
+        if target == "api":
+            headers[RELAYED] = "1"
+            headers[READER] = msgspec.json.encode(self.addresses.reader_of(request)).decode()
+        else:
+            headers["Host"] = request.headers.get("Host", "")
+            headers["X-Forwarded-For"] = seen_from(request)
+            headers["X-Forwarded-Proto"] = scheme_of(request)
+        path = path or request.path_qs
+        connector = aiohttp.UnixConnector(str(socket), force_close=True)
+        timeout = aiohttp.ClientTimeout(total=None, sock_connect=10)
+        async with aiohttp.ClientSession(
+            connector=connector, timeout=timeout, auto_decompress=False
+        ) as session:
+            try:
+                return await proxy(
+                    request,
+                    session,
+                    url=f"http://localhost{path}",
+                    headers=headers,
+                    is_stopping=self.lifecycle.stopping.is_set,
+                )
+            except aiohttp.ClientError as error:
+                raise ConnectionError(f"host {host_id} did not answer: {error}") from error
 
 
 def _container_of(request: web.BaseRequest) -> str:
@@ -231,11 +251,7 @@ async def _forward_request(
     request: web.BaseRequest, session: aiohttp.ClientSession, url: str, headers: dict[str, str]
 ) -> web.StreamResponse:
     async with session.request(
-        request.method,
-        url,
-        headers=headers,
-        data=await _body_of(request),
-        allow_redirects=False,
+        request.method, url, headers=headers, data=await _body_of(request), allow_redirects=False
     ) as answer:
         response = web.StreamResponse(status=answer.status, reason=answer.reason)
         to_guest = request.get(_TO_GUEST)
@@ -303,3 +319,12 @@ async def _copy(
                 await target.send_str(message.data)
         except (OSError, aiohttp.ClientError):
             return
+
+
+async def forward(
+    services: Services, request: web.BaseRequest, host_id: HostId, *, path: str = ""
+) -> web.StreamResponse:
+    """Serve the callers that still take ``Services``."""
+    addresses = ReaderAddresses(services.config, services.host_id, services.tls)
+    forwarder = Forwarder(services.cluster, services.lab, services.lifecycle, addresses)
+    return await forwarder.forward(request, host_id, path=path)

@@ -7,14 +7,17 @@ reader in a header, which travels with the request to the leader and to a sandbo
 from __future__ import annotations
 
 import contextlib
+from dataclasses import dataclass
 
 import msgspec
 from aiohttp import web
 from msgspec.structs import replace
 
+from hostd.config import Config
 from hostd.control.services import Services
+from hostd.ids import HostId
 from hostd.model import SandboxInfo, Tunnel
-from hostd.peer.people import ANY_ADDRESS, OPEN_THE_WEB, is_beyond_loopback
+from hostd.peer.people import ANY_ADDRESS, OPEN_THE_WEB, PeopleTLS, is_beyond_loopback
 
 READER = "Hostd-Reader"
 
@@ -31,45 +34,70 @@ class Reader(msgspec.Struct, frozen=True):
     """The client is on another machine."""
 
 
-def reader_of(services: Services, request: web.BaseRequest) -> Reader:
-    """Return the reader of the reply. A forged header misleads only its own sender."""
-    with contextlib.suppress(KeyError, msgspec.DecodeError):
-        return msgspec.json.decode(request.headers[READER], type=Reader)
-    asked = ""
-    with contextlib.suppress(ValueError):
-        asked = (request.url.host or "") if request.remote else ""  # A unix socket has no remote.
-    name, listen = services.tls.name_for(asked), services.config.web.listen
-    is_open = bool(listen) and is_beyond_loopback(listen)
-    return Reader(
-        host_id=services.host_id,
-        name=name,
-        web_url=services.tls.url_at(listen, name) if is_open else "",
-        is_remote=bool(request.remote) and is_beyond_loopback(f"{request.remote}:0"),
-    )
+@dataclass(frozen=True)
+class ReaderAddresses:
+    """Chooses the addresses of this host that the reader of a reply can use."""
 
+    config: Config
+    host_id: HostId
+    tls: PeopleTLS
 
-def loopback_hint(services: Services, reader: Reader, port: int | str) -> str:
-    """Return the advice for a reader who cannot reach a port of this host; empty if they can."""
-    listen = services.config.web.listen
-    is_here = reader.host_id == services.host_id
-    if (listen and is_beyond_loopback(listen)) or (is_here and not reader.is_remote):
-        return ""
-    name = reader.name if is_here else services.tls.name_for()
-    return (
-        f"port {port} is open on the loopback of {name} only: run ssh -L {port}:127.0.0.1:{port}"
-        f" {name} first, or ask an admin to {OPEN_THE_WEB}"
-    )
+    def reader_of(self, request: web.BaseRequest) -> Reader:
+        """Return the reader of the reply. A forged header misleads only its own sender."""
+        with contextlib.suppress(KeyError, msgspec.DecodeError):
+            return msgspec.json.decode(request.headers[READER], type=Reader)
+        asked = ""
+        with contextlib.suppress(ValueError):
+            asked = (
+                (request.url.host or "") if request.remote else ""
+            )  # A unix socket has no remote.
+        name, listen = self.tls.name_for(asked), self.config.web.listen
+        is_open = bool(listen) and is_beyond_loopback(listen)
+        return Reader(
+            host_id=self.host_id,
+            name=name,
+            web_url=self.tls.url_at(listen, name) if is_open else "",
+            is_remote=bool(request.remote) and is_beyond_loopback(f"{request.remote}:0"),
+        )
+
+    def loopback_hint(self, reader: Reader, port: int | str) -> str:
+        """Return the advice for a reader who cannot reach a port of this host.
+
+        Empty if they can.
+        """
+        listen = self.config.web.listen
+        is_here = reader.host_id == self.host_id
+        if (listen and is_beyond_loopback(listen)) or (is_here and not reader.is_remote):
+            return ""
+        name = reader.name if is_here else self.tls.name_for()
+        return (
+            f"port {port} is open on the loopback of {name} only: run ssh -L"
+            f" {port}:127.0.0.1:{port}"
+            f" {name} first, or ask an admin to {OPEN_THE_WEB}"
+        )
+
+    def tunnel_for(self, request: web.BaseRequest, tunnel: Tunnel) -> Tunnel:
+        """Return a tunnel of this host with the address that the reader can use."""
+        reader = self.reader_of(request)
+        if tunnel.host not in ANY_ADDRESS:
+            return replace(tunnel, hint=self.loopback_hint(reader, tunnel.host_port))
+        is_here = reader.host_id == self.host_id
+        return replace(tunnel, host=reader.name if is_here else self.tls.name_for())
+
+    def sandbox_for(self, request: web.BaseRequest, info: SandboxInfo) -> SandboxInfo:
+        """Return a sandbox with the addresses that the reader can use."""
+        return replace(info, tunnels=[self.tunnel_for(request, each) for each in info.tunnels])
 
 
 def tunnel_for(services: Services, request: web.BaseRequest, tunnel: Tunnel) -> Tunnel:
-    """Return a tunnel of this host with the address that the reader can use."""
-    reader = reader_of(services, request)
-    if tunnel.host not in ANY_ADDRESS:
-        return replace(tunnel, hint=loopback_hint(services, reader, tunnel.host_port))
-    is_here = reader.host_id == services.host_id
-    return replace(tunnel, host=reader.name if is_here else services.tls.name_for())
+    """Serve the callers that still take ``Services``."""
+    return ReaderAddresses(services.config, services.host_id, services.tls).tunnel_for(
+        request, tunnel
+    )
 
 
 def sandbox_for(services: Services, request: web.BaseRequest, info: SandboxInfo) -> SandboxInfo:
-    """Return a sandbox with the addresses that the reader can use."""
-    return replace(info, tunnels=[tunnel_for(services, request, each) for each in info.tunnels])
+    """Serve the callers that still take ``Services``."""
+    return ReaderAddresses(services.config, services.host_id, services.tls).sandbox_for(
+        request, info
+    )

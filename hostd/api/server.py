@@ -16,6 +16,8 @@ from hostd.api.auth import owner_rules, sessions
 from hostd.api.auth.admission import OPEN_ACCESS, SIGN_INS, admit
 from hostd.api.auth.border import keep_border
 from hostd.api.auth.open_access import OpenAccess
+from hostd.api.auth.parts import AUTH_PARTS, AuthParts
+from hostd.api.binding import Parts, bind, part_of
 from hostd.api.event_texts import TEXTS
 from hostd.api.forwarding import pass_on
 from hostd.api.problems import answer_problems
@@ -25,17 +27,21 @@ from hostd.api.route import (
     JSON_BODY_BYTES_MAX,
     V1,
     Endpoint,
+    Handler,
     Route,
     reply,
     route,
 )
 from hostd.api.routes import events, image_files, live, queues, status, stream
 from hostd.api.services import SERVICES
+from hostd.config import Config
+from hostd.control.access.identities import Identities
 from hostd.control.services import Services
 from hostd.errors import ConfigError
 from hostd.model.slurm import SOCKET as SLURM_SOCKET
 from hostd.peer.listener import Listener
 from hostd.peer.pace import FailedSignIns
+from hostd.peer.people import PeopleTLS
 
 SHUTDOWN_TIMEOUT_S = 2.0
 GROUP = "hostd"
@@ -68,33 +74,35 @@ def _all_routes() -> tuple[Route, ...]:
 ROUTES = _all_routes()
 
 
-def application(services: Services) -> web.Application:
-    """The aiohttp application of one daemon."""
+def application(parts: Parts) -> web.Application:
+    """Build the aiohttp application of one daemon, from the parts that its functions name."""
+    middlewares: list[Handler] = [
+        admit,
+        pass_on,
+        keep_border,
+        events.note_changes,
+        owner_rules.keep_owners,
+    ]
     app = web.Application(
-        middlewares=[
-            answer_problems,
-            admit,
-            pass_on,
-            keep_border,
-            events.note_changes,
-            owner_rules.keep_owners,
-        ],
+        middlewares=[answer_problems, *(web.middleware(bind(each, parts)) for each in middlewares)],
         client_max_size=JSON_BODY_BYTES_MAX,
     )
-    app[SERVICES] = services
-    app[stream.OPEN_STREAMS] = set()
-    parts: dict[object, object] = {Services: services}
+    app[SERVICES] = part_of(parts, Services)
     app[ENDPOINTS] = {(each.method, each.path): Endpoint(each, parts) for each in ROUTES}
-    app[OPEN_ACCESS] = OpenAccess(services)
-    app[SIGN_INS] = FailedSignIns(services.clock, lambda e: services.history.record_event(e))
-    app[sessions.SESSIONS] = sessions.Sessions(services.token)
+    app[AUTH_PARTS] = part_of(parts, AuthParts)
+    identities = part_of(parts, Identities)
+    app[OPEN_ACCESS] = OpenAccess(identities)
+    app[SIGN_INS] = part_of(parts, FailedSignIns)
+    app[sessions.SESSIONS] = sessions.Sessions(identities.host_token)
+    app[stream.OPEN_STREAMS] = set()
+    app[stream.APP_OWNERS] = {}
     app[status.ADDRESSES] = []
-    app.on_response_prepare.append(events.note_opening)
+    app.on_response_prepare.append(bind(events.note_opening, parts))
     app[live.OPEN_WATCHES] = set()
     app[image_files.TOTALS] = image_files.ImageTotals()
     app.on_shutdown.append(live.end_watches)
     app.on_shutdown.append(stream.close_streams)
-    app.on_shutdown.append(queues.end_waits)
+    app.on_shutdown.append(bind(queues.end_waits, parts))
     for (method, path), endpoint in app[ENDPOINTS].items():
         app.router.add_route(method, path, endpoint.handle)
     # What follows is no API: the web UI, which takes every path that is left.
@@ -106,11 +114,11 @@ def application(services: Services) -> web.Application:
 class APIServer:
     """Listens on the unix socket and, when configured, on TCP."""
 
-    def __init__(self, services: Services) -> None:
-        self._services = services
-        self._app = application(services)
+    def __init__(self, config: Config, tls: PeopleTLS, app: web.Application) -> None:
+        self._config = config
+        self._tls = tls
+        self._app = app
         self._listener: Listener | None = None
-        services.cluster.sign_ins = self._app[SIGN_INS]
         self._runner = web.AppRunner(
             self._app,
             handler_cancellation=True,
@@ -124,7 +132,7 @@ class APIServer:
         Raises:
             ConfigError: the port is taken, or the site's certificate cannot be used.
         """
-        config = self._services.config
+        config = self._config
         await self._runner.setup()
         config.socket.unlink(missing_ok=True)
         await web.UnixSite(self._runner, str(config.socket)).start()
@@ -135,7 +143,7 @@ class APIServer:
             return
         assert self._runner.server is not None
         try:
-            context = await self._services.tls.context(config.api.listen)
+            context = await self._tls.context(config.api.listen)
             self._listener = Listener(self._runner.server, context)
             await self._listener.start(config.api.listen)
         except OSError as error:
@@ -160,9 +168,9 @@ class APIServer:
         if self._listener is not None:
             await self._listener.close()
         await self._runner.cleanup()
-        self._services.config.socket.unlink(missing_ok=True)
-        self._services.config.container_socket.unlink(missing_ok=True)
-        (self._services.config.run_dir / SLURM_SOCKET).unlink(missing_ok=True)
+        self._config.socket.unlink(missing_ok=True)
+        self._config.container_socket.unlink(missing_ok=True)
+        (self._config.run_dir / SLURM_SOCKET).unlink(missing_ok=True)
 
 
 def _admit_group(path: Path) -> None:

@@ -6,11 +6,11 @@ one is a ``Protocol`` that it declares itself; here it gets the object.
 
 from __future__ import annotations
 
-import secrets
 from collections.abc import Callable
 from contextlib import AsyncExitStack
 
 from hostd.assembly.content import Content
+from hostd.assembly.control import Control
 from hostd.assembly.host import Host, make_runtime
 from hostd.assembly.scheduling import Scheduling
 from hostd.assembly.state import State
@@ -20,12 +20,8 @@ from hostd.config import Config
 from hostd.control.services import Services
 from hostd.control.storage.holdings import StateRoots
 from hostd.control.usage.metrics import Metrics
-from hostd.fs import (
-    StoreKeeper,
-)
+from hostd.fs import StoreKeeper
 from hostd.peer import Upgrades
-from hostd.peer.certificates import DomainCertificates
-from hostd.peer.people import PeopleTLS
 
 
 class Assembly:
@@ -40,11 +36,10 @@ class Assembly:
         begin_anew: Callable[[], None],
     ) -> None:
         """``restart`` ends everything first; ``begin_anew`` lets containers go on."""
-        self.state = State(config, clock, stack)
-        self.restart = restart
+        self.state = State(config, clock, stack, restart)
         self.begin_anew = begin_anew
 
-    async def build(self) -> Services:
+    async def build(self) -> None:
         """Make and start everything.
 
         Raises:
@@ -61,9 +56,8 @@ class Assembly:
         host = self.host = Host(state, content, runtime)
         await host.start(survivors.mounts, survivors.live, survivors.gpus())
         scheduling = self.scheduling = Scheduling(state, host)
-        self.tls = PeopleTLS(state.config, state.cluster, state.clock)
         work = self.work = Work(
-            state, content, host, scheduling, survivors, self.tls, lambda: self.services
+            state, content, host, scheduling, survivors, state.tls, lambda: self.services
         )
         self.keeper = StoreKeeper(
             content.images,
@@ -76,6 +70,18 @@ class Assembly:
         self.upgrades = Upgrades(
             data_dir=state.data, fs=content.fs, cas=content.cas, begin_anew=self.begin_anew
         )
+        self.metrics = Metrics(
+            clock=state.clock,
+            ledger=scheduling.allocator.ledger,
+            scheduler=work.scheduler,
+            monitor=scheduling.monitor,
+            reporter=host.reporter,
+            host_id=state.host_id,
+            path=state.data / "charts",
+        )
+        self.control = Control(
+            state, content, host, scheduling, work, self.keeper, self.metrics, self.upgrades
+        )
         content.offer(self.keeper, host.machine_end)
         work.offer()
         host.offer()
@@ -85,26 +91,14 @@ class Assembly:
         host.gpu_guard.look()  # Only now has the table all that an earlier daemon left.
         scheduling.monitor.refresh_here()
         work.offer_to_guests(self.services)
-        return self.services
 
     def _services(self) -> Services:
         state, content, host = self.state, self.content, self.host
         scheduling, work = self.scheduling, self.work
-        metrics = Metrics(
-            clock=state.clock,
-            ledger=scheduling.allocator.ledger,
-            scheduler=work.scheduler,
-            monitor=scheduling.monitor,
-            reporter=host.reporter,
-            host_id=state.host_id,
-            path=state.data / "charts",
-        )
         return Services(
             config=state.config,
             clock=state.clock,
             host_id=state.host_id,
-            started_at_us=state.started_at_us,
-            token=state.shared_key("api-token", lambda: f"hd_{secrets.token_hex(20)}"),
             credentials=work.credentials,
             store=state.store,
             sealer=state.sealer,
@@ -144,13 +138,10 @@ class Assembly:
             reporter=host.reporter,
             copies=content.copies,
             sites=content.sites,
-            tls=self.tls,
-            certificates=DomainCertificates(
-                state.config.web, store=state.store, sealer=state.sealer, clock=state.clock
-            ),
-            metrics=metrics,
+            tls=state.tls,
             meter=host.meter,
             gpu_guard=host.gpu_guard,
-            upgrades=self.upgrades,
-            restart=self.restart,
+            lifecycle=state.lifecycle,
+            registration=self.control.registration,
+            jobs_as_calls=self.control.jobs_as_calls,
         )

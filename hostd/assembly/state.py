@@ -13,11 +13,15 @@ from hostd.assembly.directories import kept_secret, lock_directory
 from hostd.backup.restoring import apply_restore, finish_restore
 from hostd.clock import Clock
 from hostd.config import Config
+from hostd.control.access.identities import Identities
 from hostd.control.hosts.policy import begin_policy
+from hostd.control.lifecycle import Lifecycle
 from hostd.ids import HostId, is_guest, new_id
 from hostd.log import get_logger
 from hostd.peer import Cluster, apply_leaving, apply_pending
+from hostd.peer.certificates import DomainCertificates
 from hostd.peer.guest_store import GuestStore, Lab, LabIssuer
+from hostd.peer.people import PeopleTLS
 from hostd.runtime.logs.logstore import TOTAL_BYTES_MAX, LogStore
 from hostd.store import History, Sealer, Store, recovery
 from hostd.store.etcd import EtcdStore
@@ -29,12 +33,14 @@ log = get_logger(__name__)
 class State:
     """The parts that every other area needs: settings, clock, store, cluster, history and logs."""
 
-    def __init__(self, config: Config, clock: Clock, stack: AsyncExitStack) -> None:
+    def __init__(
+        self, config: Config, clock: Clock, stack: AsyncExitStack, restart: Callable[[], None]
+    ) -> None:
         """Every area registers its cleanup on ``stack``, which runs it in reverse order."""
         self.config = config
         self.clock = clock
         self.stack = stack
-        self.started_at_us = clock.wall_us()
+        self.lifecycle = Lifecycle(clock.wall_us(), restart)
         self.data, self.run = config.data_dir, config.run_dir
 
     async def open(self) -> None:
@@ -78,13 +84,19 @@ class State:
             spares_found=self.lab is None,
         )
         self.stack.callback(self.logs.close)
-        self.sealer = Sealer(self.shared_key("secret-key", lambda: secrets.token_hex(32)))
+        self.sealer = Sealer(self._shared_key("secret-key", lambda: secrets.token_hex(32)))
         self.issuer = Issuer(self.config.api.oidc_issuer, sealer=self.sealer, clock=clock)
         if self.lab is not None:
             assert isinstance(self.store, GuestStore)
             self.lab.cluster = self.cluster
             self.store.follow(self.lab)
             self.issuer = LabIssuer(self.lab, sealer=self.sealer, clock=clock)
+        token = self._shared_key("api-token", lambda: f"hd_{secrets.token_hex(20)}")
+        self.identities = Identities(self.store, clock, token)
+        self.tls = PeopleTLS(self.config, self.cluster, clock)
+        self.certificates = DomainCertificates(
+            self.config.web, store=self.store, sealer=self.sealer, clock=clock
+        )
 
     async def _open_store(self, *, joins: bool) -> Store:
         path, clock = self.data / "state.db", self.clock
@@ -94,7 +106,7 @@ class State:
             return await EtcdStore.open_on(self.config.store, path, clock=clock, joins=joins)
         return await Store.open(path, clock=clock, joins=joins)
 
-    def shared_key(self, name: str, make: Callable[[], str]) -> str:
+    def _shared_key(self, name: str, make: Callable[[], str]) -> str:
         """One that all hosts of the lab have. A guest's opens nothing, and is not kept."""
         return kept_secret(self.data / name, make) if self.lab is None else make()
 

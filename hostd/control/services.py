@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from hostd.agent.functions.credentials import ContainerCredentials
@@ -14,10 +12,8 @@ from hostd.agent.functions.remote_service import ContainerService
 from hostd.agent.shells import Shells
 from hostd.build import Builder
 from hostd.clock import Clock
-from hostd.cloud.controller.cloud_controller import Leading
 from hostd.config import Config
-from hostd.control.objects.waiting import Waiters
-from hostd.control.storage.content_check import ContentCheck
+from hostd.control.lifecycle import Lifecycle
 from hostd.fs import CAS, Fetcher, FileSystem, ImageStore, StoreKeeper
 from hostd.functions import Scheduler
 from hostd.functions.attempt_log import AttemptLog
@@ -29,8 +25,7 @@ from hostd.jobs.agent import JobAgent
 from hostd.jobs.controller import JobController
 from hostd.jobs.log_copies import LogCopies
 from hostd.jobs.wakeups import Wakeups
-from hostd.peer import Cluster, Upgrades
-from hostd.peer.certificates import DomainCertificates
+from hostd.peer import Cluster
 from hostd.peer.copies import Copies
 from hostd.peer.guest_store import Lab
 from hostd.peer.people import PeopleTLS
@@ -51,7 +46,8 @@ from hostd.store.identity import Issuer
 
 if TYPE_CHECKING:
     from hostd.control.access.guest_grants import GuestGrants
-    from hostd.control.usage.metrics import Metrics
+    from hostd.control.apps.registration import Registration
+    from hostd.control.work.jobs_as_calls import JobsAsCalls
     from hostd.control.work.placer import Placer
 
 
@@ -62,9 +58,6 @@ class Services:
     config: Config
     clock: Clock
     host_id: HostId
-    started_at_us: int
-    token: str
-    """What a caller over TCP must present."""
     credentials: ContainerCredentials
     """What containers present."""
     store: Store
@@ -115,31 +108,9 @@ class Services:
     """Sees that accepted content is on enough hosts."""
     tls: PeopleTLS
     """Of the ports for people."""
-    certificates: DomainCertificates
-    metrics: Metrics
     meter: Meter
     """Of what the containers on this host hold and use."""
     gpu_guard: GPUGuard
-    upgrades: Upgrades
-    """Of this host to other versions of hostd."""
-    restart: Callable[[], None]
-    """End the daemon in order and start it again in its place."""
-    cloud: Leading = field(default_factory=Leading)
-    """The controller of cloud pools."""
-    content: ContentCheck = field(default_factory=ContentCheck)
-    deploying: asyncio.Lock = field(default_factory=asyncio.Lock)
-    """Held while an app is published, brought back or stopped."""
-    restored: asyncio.Event = field(default_factory=asyncio.Event)
-    """Set while this host leads and has all apps."""
-    stopping: asyncio.Event = field(default_factory=asyncio.Event)
-    """Set from the beginning of a clean stop on."""
-    owners: dict[str, object] = field(default_factory=dict)
-    """Of each ephemeral app the client stream that attached to it last, and with which it ends."""
-    led: set[asyncio.Transport] = field(default_factory=set)
-    """Connections whose requests this host answers as the leader; they end with its lead."""
-    waiters: Waiters = field(default_factory=Waiters)
-    """Requests that wait for an item of a queue, or for room in one."""
-    versions: dict[str, int] = field(default_factory=dict)
-    """The version of each deployed or detached app that the scheduler runs."""
-    pinned: dict[str, int] = field(default_factory=dict)
-    """Apps that run an earlier version, and when somebody asked for them last (monotonic)."""
+    lifecycle: Lifecycle
+    registration: Registration
+    jobs_as_calls: JobsAsCalls

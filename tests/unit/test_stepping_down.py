@@ -21,8 +21,8 @@ def host(monkeypatch):
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(loop())
 
-    def step_down(services):
-        services.cluster.leads = False
+    def step_down(daemon):
+        daemon.state.cluster.leads = False
         woken.set()
 
     monkeypatch.setattr(running, "_work_as_leader", work)
@@ -31,8 +31,11 @@ def host(monkeypatch):
     begun.set()
     elected.put_nowait(1)
     cluster = SimpleNamespace(wait_elected=elected.get, wait_deposed=lambda _: deposed.wait())
-    services = SimpleNamespace(cluster=cluster, sandboxes=SimpleNamespace(begun=begun))
-    return SimpleNamespace(services=services, deposed=deposed, woken=woken)
+    daemon = SimpleNamespace(
+        state=SimpleNamespace(cluster=cluster),
+        work=SimpleNamespace(sandboxes=SimpleNamespace(begun=begun)),
+    )
+    return SimpleNamespace(daemon=daemon, deposed=deposed, woken=woken)
 
 
 async def turns():
@@ -42,7 +45,7 @@ async def turns():
 
 @pytest.mark.parametrize(("event", "ends"), [("deposed", False), ("woken", True)])
 async def test_only_an_error_of_a_host_that_still_leads_ends_it(host, event, ends):
-    leading = asyncio.create_task(running.lead(host.services, asyncio.Event()))
+    leading = asyncio.create_task(running.lead(host.daemon, asyncio.Event()))
     await turns()
     getattr(host, event).set()
     await turns()

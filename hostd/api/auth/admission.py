@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-import hmac
 import os
 import socket
 import struct
@@ -19,22 +18,26 @@ from pathlib import Path
 import msgspec
 from aiohttp import web
 
+from hostd.agent.functions.credentials import ContainerCredentials
 from hostd.api.auth.open_access import OpenAccess
+from hostd.api.auth.parts import auth_parts
 from hostd.api.auth.sessions import COOKIE, check_own_page, session_of
 from hostd.api.auth.unix_users import identity_as, unix_user_of
 from hostd.api.problems import Handler
 from hostd.api.route import endpoint_of
-from hostd.api.services import services_of
-from hostd.clock import scaled
+from hostd.clock import Clock, scaled
+from hostd.config import Config
+from hostd.control.access.identities import Identities
 from hostd.control.access.standing import Standing
 from hostd.control.hosts.host_client import HERE
-from hostd.control.services import Services
 from hostd.errors import AuthError, PayloadTooLargeError, PermissionDeniedError
 from hostd.ids import ContainerId
 from hostd.model import Identity, Role, may
+from hostd.peer import Cluster
 from hostd.peer.listener import welcome
 from hostd.peer.pace import PENALTY_S, FailedSignIns
 from hostd.runtime.accounts import name_of_uid
+from hostd.store import Store
 
 FORWARDED = "Hostd-Identity"
 """Who asked the host that passes a request on; believed from hostd itself alone."""
@@ -46,18 +49,26 @@ _IDENTITY = web.RequestKey("identity", Identity)
 _UCRED = struct.Struct("3i")
 
 
-@web.middleware
-async def admit(request: web.Request, handler: Handler) -> web.StreamResponse:
+async def admit(
+    config: Config,
+    store: Store,
+    clock: Clock,
+    cluster: Cluster,
+    identities: Identities,
+    credentials: ContainerCredentials,
+    request: web.Request,
+    handler: Handler,
+) -> web.StreamResponse:
     """Find out who asks, and refuse what they may not do.
 
     The credential of a container counts at every door, so that another host can pass its requests
     on; it opens the routes that say so.
     """
-    services, endpoint = services_of(request), endpoint_of(request)
+    endpoint = endpoint_of(request)
     scheme, _, given = request.headers.get("Authorization", "").partition(" ")
     token = given if scheme.lower() == "bearer" else ""
     is_plain = bool(token) and token.isascii()
-    container = services.credentials.container_of(token) if is_plain else None
+    container = credentials.container_of(token) if is_plain else None
     if container is not None:
         if endpoint is None or endpoint.guard is None:
             raise PermissionDeniedError(
@@ -69,15 +80,21 @@ async def admit(request: web.Request, handler: Handler) -> web.StreamResponse:
         return await handler(request)
     if endpoint is None or endpoint.route.public:
         return await handler(_small(request))
-    identity = await _from_socket(request, services.config.socket)
+    identity = await _from_socket(request, config.socket)
     if (user := unix_user_of(request)) is not None:
         identity = await identity_as(request, user)
     if identity is None:
-        identity = await (_with_token(request, token) if given else _with_session(request))
+        identity = await (
+            _with_token(identities, request, token)
+            if given
+            else _with_session(store, clock, identities, request)
+        )
         welcome(request)
     _check(identity, endpoint.route.needs)
     request[_IDENTITY] = identity
-    with request.app[OPEN_ACCESS].during(request, await _standing_of(request, identity)):
+    with request.app[OPEN_ACCESS].during(
+        request, await _standing_of(cluster, identities, request, identity)
+    ):
         return await handler(request)
 
 
@@ -90,18 +107,20 @@ def _small(request: web.Request) -> web.Request:
     return request.clone(client_max_size=PUBLIC_BODY_BYTES_MAX) if request.body_exists else request
 
 
-async def _standing_of(request: web.Request, identity: Identity) -> Standing | None:
+async def _standing_of(
+    cluster: Cluster, identities: Identities, request: web.Request, identity: Identity
+) -> Standing | None:
     """What must hold while the request is open; None: nothing that this host has to watch.
 
     The leader checks what a follower has admitted, whose copy of the state may be old.
     """
-    services, standing = services_of(request), Standing.of(identity, identity.role)
+    standing = Standing.of(identity, identity.role)
     if standing.is_lasting:
         return None
     if is_from_host(request):
-        if HERE in request.headers or not services.cluster.leads:
+        if HERE in request.headers or not cluster.leads:
             return None
-        if not await standing.is_confirmed(services):
+        if not await standing.is_confirmed(identities):
             raise AuthError(f"the access of {identity.name} has ended")
     return standing
 
@@ -127,26 +146,8 @@ async def _from_socket(request: web.Request, path: Path) -> Identity | None:
     return Identity(name=name or f"uid {uid}", role="admin", via="socket")
 
 
-async def identity_with(services: Services, token: str) -> Identity | None:
-    """Whose token this is: a person's, or the host's own, which may do everything."""
-    if hmac.compare_digest(token.encode(errors="replace"), services.token.encode()):
-        return Identity(name="api-token", role="admin", via="token")
-    found = await services.store.users.with_token(token, services.clock.wall_us())
-    if found is None:
-        return None
-    row, user = found
-    return Identity(
-        name=user.name,
-        role=user.role,
-        via="token",
-        user_id=user.id,
-        ends_at_us=row.expires_at_us,
-        makers={row.id: "viewer"},
-    )
-
-
-async def _with_token(request: web.Request, token: str) -> Identity:
-    identity = await identity_with(services_of(request), token)
+async def _with_token(identities: Identities, request: web.Request, token: str) -> Identity:
+    identity = await identities.with_token(token)
     if identity is None:
         asked = f"{request.method} {request.path}"
         is_flood = request.app[SIGN_INS].note(request.remote or "", "a token", asked)
@@ -159,8 +160,12 @@ async def _with_token(request: web.Request, token: str) -> Identity:
     return identity
 
 
-async def _with_session(request: web.Request) -> Identity:
-    identity = await session_of(request) if COOKIE in request.cookies else None
+async def _with_session(
+    store: Store, clock: Clock, identities: Identities, request: web.Request
+) -> Identity:
+    identity = (
+        await session_of(store, clock, identities, request) if COOKIE in request.cookies else None
+    )
     if identity is None:
         raise AuthError(
             "the bearer token is missing",
@@ -172,12 +177,12 @@ async def _with_session(request: web.Request) -> Identity:
 
 def is_on_own_socket(request: web.Request) -> bool:
     """Whether it came through the host's own socket, which no container has."""
-    return _peer_of(request, services_of(request).config.socket) is not None
+    return _peer_of(request, auth_parts(request).config.socket) is not None
 
 
 def is_from_host(request: web.Request) -> bool:
     """Whether another host sent it: those come through the relay, which runs in this process."""
-    peer = _peer_of(request, services_of(request).config.socket)
+    peer = _peer_of(request, auth_parts(request).config.socket)
     return peer is not None and peer[0] == os.getpid()
 
 
@@ -199,7 +204,7 @@ def owner_of(request: web.Request) -> str:
     owners of containers.
     """
     if (caller := caller_of(request)) is not None:
-        return services_of(request).scheduler.owner_of(caller)
+        return auth_parts(request).dispatcher.owner_of(caller)
     return identity_of(request).name
 
 
@@ -213,7 +218,7 @@ async def request_id_of(request: web.Request) -> str:
     who = caller_of(request) or identity_of(request).name
     body = (await asyncio.to_thread(hashlib.sha256, await request.read())).hexdigest()
     parts = (who, request.method, request.path_qs, body, key)
-    return services_of(request).sealer.sign("request", *parts)  # A body may hold a secret.
+    return auth_parts(request).sealer.sign("request", *parts)  # A body may hold a secret.
 
 
 def standing_of(request: web.Request, role: Role) -> Standing:

@@ -18,16 +18,21 @@ from typing import Final
 from aiohttp import web
 
 from hostd.api.auth.admission import caller_of, is_from_host
+from hostd.api.auth.parts import auth_parts
 from hostd.api.problems import Handler
 from hostd.api.route import endpoint_of
-from hostd.api.services import services_of
-from hostd.control.apps.calls import find_call
+from hostd.control.apps.calls import Calls
 from hostd.control.hosts.host_client import HERE
-from hostd.control.services import Services
-from hostd.control.work import jobs_as_calls
-from hostd.control.work.job_views import find_job
+from hostd.control.lifecycle import Lifecycle
+from hostd.control.work.job_views import resolve_job
+from hostd.control.work.jobs_as_calls import JobsAsCalls, find
 from hostd.errors import NotFoundError, PermissionDeniedError
+from hostd.functions import Scheduler
+from hostd.functions.cluster_launcher import ClusterLauncher
 from hostd.ids import AppId, ContainerId
+from hostd.jobs.controller import JobController
+from hostd.peer import Cluster
+from hostd.store import Store
 
 ADOPTION_S: Final = 45.0
 """Less than clients wait for an answer."""
@@ -36,14 +41,21 @@ READING: Final = frozenset(("GET", "HEAD"))
 HINT: Final = "code in containers uses what is in its own environment: deploy the app there, too"
 
 
-@web.middleware
-async def keep_border(request: web.Request, handler: Handler) -> web.StreamResponse:
+async def keep_border(
+    cluster: Cluster,
+    lifecycle: Lifecycle,
+    everywhere: ClusterLauncher,
+    job_controller: JobController,
+    jobs_as_calls: JobsAsCalls,
+    request: web.Request,
+    handler: Handler,
+) -> web.StreamResponse:
     """Ask the route's guard about requests of code in containers."""
     caller = caller_of(request)
     # What the leader asks another host on a container's behalf has passed the guard there.
     if caller is not None and not (HERE in request.headers and is_from_host(request)):
-        await _wait_adopted(services_of(request), caller)
-        await jobs_as_calls.admit(services_of(request), caller)
+        await _wait_adopted(cluster, lifecycle, everywhere, job_controller, caller)
+        await jobs_as_calls.admit(caller)
         endpoint = endpoint_of(request)
         assert endpoint is not None, "admit lets containers reach routes only"
         assert endpoint.guard is not None, "admit lets containers reach guarded routes only"
@@ -51,14 +63,20 @@ async def keep_border(request: web.Request, handler: Handler) -> web.StreamRespo
     return await handler(request)
 
 
-async def _wait_adopted(services: Services, caller: ContainerId) -> None:
+async def _wait_adopted(
+    cluster: Cluster,
+    lifecycle: Lifecycle,
+    everywhere: ClusterLauncher,
+    job_controller: JobController,
+    caller: ContainerId,
+) -> None:
     """Code that outlived a leader may ask before the next one has taken its container over."""
     loop = asyncio.get_running_loop()
     until_s = loop.time() + ADOPTION_S
-    while services.cluster.is_elected and loop.time() < until_s:
+    while cluster.is_elected and loop.time() < until_s:
         # A job is in the state: it need not wait for a host that does not say what it runs.
-        is_job = (jobs := services.jobs.current) is not None and caller in jobs.running
-        if services.restored.is_set() and (is_job or not services.everywhere.may_appear(caller)):
+        is_job = (jobs := job_controller.current) is not None and caller in jobs.running
+        if lifecycle.restored.is_set() and (is_job or not everywhere.may_appear(caller)):
             return
         await asyncio.sleep(LOOK_S)
 
@@ -69,20 +87,22 @@ async def unguarded(request: web.Request, caller: ContainerId) -> None:
     """
 
 
-async def own_object(request: web.Request, caller: ContainerId) -> None:
+async def own_object(
+    store: Store, dispatcher: Scheduler, request: web.Request, caller: ContainerId
+) -> None:
     """The object of the path is of the container's environment.
 
     Raises:
         PermissionDeniedError: it is of another one, or would be a changed secret.
     """
-    services, object_id = services_of(request), request.match_info["id"]
-    row = await services.store.objects.find(object_id)
+    object_id = request.match_info["id"]
+    row = await store.objects.find(object_id)
     if row is None:
         return  # The handler says so.
     reads = request.method in READING
     if row.kind == "secret" and not reads:
         await no_code(request, caller)
-    function = services.scheduler.function_of(caller)
+    function = dispatcher.function_of(caller)
     if row.environment != function.environment and not (reads and object_id in function.given):
         raise _beyond(f"{row.kind} {row.name}", row.environment, function.environment)
 
@@ -95,47 +115,56 @@ async def no_code(request: web.Request, caller: ContainerId) -> None:
     )
 
 
-async def own_app(request: web.Request, caller: ContainerId) -> None:
+async def own_app(
+    store: Store, dispatcher: Scheduler, request: web.Request, caller: ContainerId
+) -> None:
     """The app of the path is of the container's environment; its id is whole."""
-    await check_apps(services_of(request), caller, request.match_info["id"])
+    await check_apps(store, dispatcher, caller, request.match_info["id"])
 
 
-async def own_call(request: web.Request, caller: ContainerId) -> None:
+async def own_call(
+    store: Store, dispatcher: Scheduler, calls: Calls, request: web.Request, caller: ContainerId
+) -> None:
     """The call of the path is of the container's environment."""
-    services, call_id = services_of(request), request.match_info["id"]
-    await check_apps(services, caller, (await find_call(services, call_id)).app_id)
+    call_id = request.match_info["id"]
+    await check_apps(store, dispatcher, caller, (await calls.find_call(call_id)).app_id)
 
 
-async def own_job(request: web.Request, caller: ContainerId) -> None:
+async def own_job(
+    store: Store, dispatcher: Scheduler, request: web.Request, caller: ContainerId
+) -> None:
     """The job of the path is of the container's environment."""
-    services = services_of(request)
-    job = await find_job(services, request.match_info["id"])
-    own = services.scheduler.function_of(caller).environment
+    job = await resolve_job(store, request.match_info["id"])
+    own = dispatcher.function_of(caller).environment
     if job.row.environment != own:
         raise _beyond(job.title, job.row.environment, own)
 
 
-async def own_sandbox(request: web.Request, caller: ContainerId) -> None:
+async def own_sandbox(
+    store: Store, dispatcher: Scheduler, request: web.Request, caller: ContainerId
+) -> None:
     """The sandbox of the path is of the container's environment."""
-    services, ref = services_of(request), request.match_info["id"]
-    own = services.scheduler.function_of(caller).environment
-    row = await services.store.sandboxes.find(ref)
+    ref = request.match_info["id"]
+    own = dispatcher.function_of(caller).environment
+    row = await store.sandboxes.find(ref)
     if row is None:
         raise NotFoundError(f"sandbox {ref} does not exist")
     if row.environment != own:
         raise _beyond(f"sandbox {row.id}", row.environment, own)
 
 
-async def check_apps(services: Services, caller: ContainerId | None, *app_ids: str) -> None:
+async def check_apps(
+    store: Store, dispatcher: Scheduler, caller: ContainerId | None, *app_ids: str
+) -> None:
     """Refuse code in containers that asks about apps, or their calls, of other environments."""
     if caller is None:
         return
-    own = services.scheduler.function_of(caller).environment
+    own = dispatcher.function_of(caller).environment
     for app_id in set(app_ids):
-        environment = services.scheduler.environment_of(AppId(app_id))
+        environment = dispatcher.environment_of(AppId(app_id))
         if environment is None:
-            job = await jobs_as_calls.find(services, app_id)
-            row = await services.store.apps.get(app_id) if job is None else job.row
+            job = await find(store, app_id)
+            row = await store.apps.get(app_id) if job is None else job.row
             if row is None:
                 raise NotFoundError(f"app {app_id} does not exist")
             environment = row.environment
@@ -152,7 +181,7 @@ def check_environment(request: web.Request, environment: str | None) -> str | No
     caller = caller_of(request)
     if caller is None:
         return environment
-    own = services_of(request).scheduler.function_of(caller).environment
+    own = auth_parts(request).dispatcher.function_of(caller).environment
     if environment not in (None, own):
         raise PermissionDeniedError(
             f"environment {environment} was asked for, and this code runs in {own}", hint=HINT
@@ -162,6 +191,5 @@ def check_environment(request: web.Request, environment: str | None) -> str | No
 
 def _beyond(what: str, environment: str, own: str) -> PermissionDeniedError:
     return PermissionDeniedError(
-        f"{what} is in environment {environment}, and this code runs in {own}",
-        hint=HINT,
+        f"{what} is in environment {environment}, and this code runs in {own}", hint=HINT
     )

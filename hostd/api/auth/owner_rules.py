@@ -23,16 +23,18 @@ from hostd.api.auth.ownership import (
 )
 from hostd.api.problems import Handler
 from hostd.api.route import V1, Route, Rule, body_of, endpoint_of
-from hostd.api.services import services_of
+from hostd.clock import Clock
 from hostd.control.apps import schedules
-from hostd.control.apps.apps import find_app
-from hostd.control.apps.calls import find_call
+from hostd.control.apps.apps import Apps
+from hostd.control.apps.calls import Calls
 from hostd.control.apps.registration import with_address
 from hostd.control.hosts.host_client import HERE
+from hostd.control.services import Services
 from hostd.control.work.containers import container_info
-from hostd.control.work.job_views import find_job
+from hostd.control.work.job_views import resolve_job
 from hostd.control.work.sandboxes import row_of
 from hostd.errors import AlreadyExistsError, NotFoundError, PermissionDeniedError
+from hostd.functions import Scheduler
 from hostd.functions.variants import Reference
 from hostd.ids import AppId
 from hostd.model import (
@@ -47,9 +49,9 @@ from hostd.model import (
     SecretPut,
 )
 from hostd.model.images import CommandStep
+from hostd.store import Store
 
 
-@web.middleware
 async def keep_owners(request: web.Request, handler: Handler) -> web.StreamResponse:
     """Apply the route's rule."""
     endpoint = endpoint_of(request)
@@ -73,14 +75,14 @@ async def keep_owners(request: web.Request, handler: Handler) -> web.StreamRespo
 # --- apps, calls and containers -------------------------------------------------------------------
 
 
-async def job_owner(request: web.Request) -> None:
+async def job_owner(store: Store, request: web.Request) -> None:
     """Allow only the owner of the job."""
-    found = await find_job(services_of(request), request.match_info["id"])
+    found = await resolve_job(store, request.match_info["id"])
     check_owner(request, found.row.owner, found.title)
 
 
-async def _check_app(request: web.Request, ref: str) -> None:
-    app = await find_app(services_of(request), ref)
+async def _check_app(apps: Apps, request: web.Request, ref: str) -> None:
+    app = await apps.find_app(ref)
     check_owner(request, app.owner, f"app {app.name} ({app.id})")
 
 
@@ -89,9 +91,9 @@ async def _check_specs(request: web.Request, specs: Sequence[FunctionSpec]) -> N
     await check_objects(request, secrets, [mount for spec in specs for mount in spec.mounts])
 
 
-async def app_owner(request: web.Request) -> None:
+async def app_owner(apps: Apps, request: web.Request) -> None:
     """Allow only the owner of the app."""
-    await _check_app(request, request.match_info["id"])
+    await _check_app(apps, request, request.match_info["id"])
 
 
 async def new_app(request: web.Request) -> None:
@@ -99,24 +101,25 @@ async def new_app(request: web.Request) -> None:
     await _check_specs(request, (await body_of(request, ClientAppRequest)).functions)
 
 
-async def changed_app(request: web.Request) -> None:
+async def changed_app(apps: Apps, request: web.Request) -> None:
     """Allow only the owner of the app, and only secrets and volumes that they may use."""
-    await app_owner(request)
+    await app_owner(apps, request)
     await _check_specs(request, (await body_of(request, AppRequest)).functions)
 
 
-async def deployment(request: web.Request) -> None:
+async def deployment(store: Store, dispatcher: Scheduler, request: web.Request) -> None:
     """Refuse to replace another user's app or web endpoint, or to use their private objects."""
-    await _check_deployed(request, await body_of(request, DeployRequest))
+    await _check_deployed(store, dispatcher, request, await body_of(request, DeployRequest))
 
 
-async def _check_deployed(request: web.Request, wanted: DeployRequest) -> None:
-    services = services_of(request)
+async def _check_deployed(
+    store: Store, dispatcher: Scheduler, request: web.Request, wanted: DeployRequest
+) -> None:
     await _check_specs(request, wanted.functions)
     if wanted.kind != "deployed":
         return
     with suppress(NotFoundError):
-        row = await services.store.apps.deployed(wanted.environment, wanted.name)
+        row = await store.apps.deployed(wanted.environment, wanted.name)
         if not acts_for(request, row.owner):
             raise PermissionDeniedError(
                 f"app {row.name} ({row.id}) belongs to {row.owner}",
@@ -124,19 +127,19 @@ async def _check_deployed(request: web.Request, wanted: DeployRequest) -> None:
             )
     for spec in (with_address(each, wanted, is_deployed=True) for each in wanted.functions):
         for each in filter(None, (spec.web, *(method.web for method in spec.methods))):
-            if (other := services.scheduler.endpoints.find(each.label or "")) is not None:
+            if (other := dispatcher.endpoints.find(each.label or "")) is not None:
                 check_owner(request, other.pool.owner, f"web endpoint {other.label}")
 
 
-async def rollback(request: web.Request) -> None:
+async def rollback(store: Store, dispatcher: Scheduler, apps: Apps, request: web.Request) -> None:
     """Allow only the owner of the app, and only if they could deploy that version now."""
-    await app_owner(request)
-    services, wanted = services_of(request), await body_of(request, RollbackRequest)
-    row = await services.store.apps.get((await find_app(services, request.match_info["id"])).id)
+    await app_owner(apps, request)
+    wanted = await body_of(request, RollbackRequest)
+    row = await store.apps.get((await apps.find_app(request.match_info["id"])).id)
     if row is not None and (version := wanted.version or row.version - 1):
-        specs = (await services.store.apps.definition(row.id, version)).specs()
+        specs = (await store.apps.definition(row.id, version)).specs()
         again = DeployRequest(name=row.name, environment=row.environment, functions=specs)
-        await _check_deployed(request, again)
+        await _check_deployed(store, dispatcher, request, again)
 
 
 async def variant(request: web.Request) -> None:
@@ -144,42 +147,42 @@ async def variant(request: web.Request) -> None:
     await check_variant(request, request.match_info["id"])  # Asking for one makes it.
 
 
-async def function_owner(request: web.Request) -> None:
+async def function_owner(dispatcher: Scheduler, apps: Apps, request: web.Request) -> None:
     """Allow only the owner of the function's app."""
     function_id = Reference.parse(request.match_info["id"]).function_id
-    await _check_app(request, services_of(request).scheduler.definition(function_id).app_id)
+    await _check_app(apps, request, dispatcher.definition(function_id).app_id)
     await variant(request)
 
 
-async def schedule_owner(request: web.Request) -> None:
+async def schedule_owner(store: Store, request: web.Request) -> None:
     """Allow only the owner of the schedule's app."""
-    services = services_of(request)
-    row = await schedules.find(services, request.match_info["id"])
-    if (app := await services.store.apps.get(row.app_id)) is not None:
+    row = await schedules.find(store, request.match_info["id"])
+    if (app := await store.apps.get(row.app_id)) is not None:
         check_owner(request, app.owner, f"app {app.name} ({app.id})")
 
 
-async def call_owner(request: web.Request) -> None:
+async def call_owner(
+    store: Store, dispatcher: Scheduler, calls: Calls, request: web.Request
+) -> None:
     """Allow only the user who made the call, and the owner of its app."""
-    services, ref = services_of(request), request.match_info["id"]
+    ref = request.match_info["id"]
     if ref.startswith("fc-"):
         with suppress(NotFoundError):
-            await job_owner(request)
+            await job_owner(store, request)
     try:
-        call = await find_call(services, ref)
+        call = await calls.find_call(ref)
     except NotFoundError:  # The files of a call outlast its history.
-        if await services.store.artifacts.has_call(ref):
+        if await store.artifacts.has_call(ref):
             return
         raise
-    author = services.scheduler.owner_of_app(AppId(call.app_id))
+    author = dispatcher.owner_of_app(AppId(call.app_id))
     if author and acts_for(request, author):
         return
     check_owner(request, call.owner, f"call {call.id} of {call.function}")
 
 
-async def _check_container(request: web.Request, ref: str) -> None:
+async def _check_container(apps: Apps, services: Services, request: web.Request, ref: str) -> None:
     """A function's container has its app's secrets, whoever has called it."""
-    services = services_of(request)
     if ref.startswith("sb-"):
         row = await row_of(services, ref)
         check_owner(request, row.owner, f"sandbox {row.id}")
@@ -187,19 +190,19 @@ async def _check_container(request: web.Request, ref: str) -> None:
     container = await container_info(services, ref)
     owner = container.owner
     with suppress(NotFoundError):
-        owner = (await find_app(services, container.app_id)).owner
+        owner = (await apps.find_app(container.app_id)).owner
     check_owner(request, owner, f"container {container.id} of {container.app}")
 
 
-async def container_owner(request: web.Request) -> None:
+async def container_owner(apps: Apps, services: Services, request: web.Request) -> None:
     """Allow only the owner of the container."""
-    await _check_container(request, request.match_info["id"])
+    await _check_container(apps, services, request, request.match_info["id"])
 
 
-async def tunnel_owner(request: web.Request) -> None:
+async def tunnel_owner(apps: Apps, services: Services, request: web.Request) -> None:
     """Allow only the owner of the container that the tunnel leads to."""
     if caller_of(request) is None:  # Code opens its own container's.
-        await _check_container(request, request.query.get("container", ""))
+        await _check_container(apps, services, request, request.query.get("container", ""))
 
 
 async def build(request: web.Request) -> None:
@@ -213,9 +216,9 @@ async def build(request: web.Request) -> None:
 # --- sandboxes ------------------------------------------------------------------------------------
 
 
-async def sandbox_owner(request: web.Request) -> None:
+async def sandbox_owner(services: Services, request: web.Request) -> None:
     """Allow only the owner of the sandbox."""
-    row = await row_of(services_of(request), request.match_info["id"])
+    row = await row_of(services, request.match_info["id"])
     check_owner(request, row.owner, f"sandbox {row.id}")
 
 
@@ -225,17 +228,16 @@ async def new_sandbox(request: web.Request) -> None:
     await check_objects(request, wanted.secrets, wanted.mounts)
 
 
-async def new_process(request: web.Request) -> None:
+async def new_process(services: Services, request: web.Request) -> None:
     """Allow only the owner of the sandbox, and only secrets that they may use."""
-    await sandbox_owner(request)
+    await sandbox_owner(services, request)
     await check_objects(request, (await body_of(request, ProcessRequest)).secrets)
 
 
-async def restored_sandbox(request: web.Request) -> None:
+async def restored_sandbox(store: Store, clock: Clock, request: web.Request) -> None:
     """Allow only the owner of the snapshot, if they may still use its secrets and volumes."""
-    services = services_of(request)
-    ref, now_us = request.match_info["snapshot"], services.clock.wall_us()
-    snapshot = await services.store.memory_snapshots.get(ref, now_us)
+    ref, now_us = request.match_info["snapshot"], clock.wall_us()
+    snapshot = await store.memory_snapshots.get(ref, now_us)
     check_owner(request, snapshot.owner, f"snapshot {snapshot.id}")
     await check_objects(request, snapshot.request.secrets, snapshot.request.mounts)
 
@@ -243,32 +245,32 @@ async def restored_sandbox(request: web.Request) -> None:
 # --- secrets and volumes --------------------------------------------------------------------------
 
 
-async def object_owner(request: web.Request) -> None:
+async def object_owner(store: Store, request: web.Request) -> None:
     """Allow only the owner of the object."""
-    if (row := await services_of(request).store.objects.find(request.match_info["id"])) is not None:
+    if (row := await store.objects.find(request.match_info["id"])) is not None:
         check_owner(request, row.owner_name, f"{row.kind} {row.name}")
 
 
-async def object_user(request: web.Request) -> None:
+async def object_user(store: Store, request: web.Request) -> None:
     """Refuse another user's private object, and changes to one that is shared read-only."""
-    if (row := await services_of(request).store.objects.find(request.match_info["id"])) is not None:
+    if (row := await store.objects.find(request.match_info["id"])) is not None:
         check_use(request, row)
         if request.method not in ("GET", "HEAD"):
             check_write(request, row)
 
 
-async def deleted_volume_owner(request: web.Request) -> None:
+async def deleted_volume_owner(store: Store, clock: Clock, request: web.Request) -> None:
     """Allow only the owner of the deleted volume."""
-    services, volume_id = services_of(request), request.match_info["id"]
-    now_us = services.clock.wall_us()
-    for row in await services.store.deleted_volumes.all(now_us, volume_id=volume_id):
+    volume_id = request.match_info["id"]
+    now_us = clock.wall_us()
+    for row in await store.deleted_volumes.all(now_us, volume_id=volume_id):
         check_owner(request, row.owner, f"volume {row.name}")
 
 
-async def secret_owner(request: web.Request) -> None:
+async def secret_owner(store: Store, request: web.Request) -> None:
     """Refuse to replace or change another user's secret."""
     wanted = await body_of(request, SecretPut)
-    row = await services_of(request).store.objects.named("secret", wanted.name, wanted.environment)
+    row = await store.objects.named("secret", wanted.name, wanted.environment)
     if row is not None and not acts_for(request, row.owner_name):
         raise (AlreadyExistsError if wanted.mode == "new" else PermissionDeniedError)(
             f"secret {row.name} exists already and belongs to {row.owner_name}",

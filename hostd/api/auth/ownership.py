@@ -12,11 +12,12 @@ from collections.abc import Iterable, Sequence
 from aiohttp import web
 
 from hostd.api.auth.admission import caller_of, identity_of, is_from_host, owner_of
+from hostd.api.auth.parts import auth_parts
 from hostd.api.auth.unix_identity import check_account_owner, has_host_directories, is_admin
-from hostd.api.services import services_of
+from hostd.control.apps.deployments import Deployments
 from hostd.control.hosts.host_client import HERE
-from hostd.control.hosts.host_directories import check_directories
 from hostd.errors import PermissionDeniedError
+from hostd.functions import Scheduler
 from hostd.functions.variants import Reference, variant_of
 from hostd.model import BucketMount, HostMount, Mount, VolumeMount, may
 from hostd.model.apps import JOB_MODULE
@@ -26,7 +27,7 @@ from hostd.store.sealing import PREFIX as SEALED
 
 def is_exempt(request: web.Request) -> bool:
     """Whether owners' rules do not bind who asks."""
-    if not services_of(request).store.policy.ownership:
+    if not auth_parts(request).store.policy.ownership:
         return True
     if caller_of(request) is not None:  # Only the leader knows containers; it has checked.
         return HERE in request.headers and is_from_host(request)
@@ -38,7 +39,7 @@ def acts_for(request: web.Request, owner: str) -> bool:
     if not owner or is_exempt(request) or owner_of(request) == owner:
         return True
     caller = caller_of(request)
-    return caller is not None and owner in services_of(request).scheduler.owners_of(caller)
+    return caller is not None and owner in auth_parts(request).dispatcher.owners_of(caller)
 
 
 def check_owner(request: web.Request, owner: str, what: str) -> None:
@@ -59,7 +60,7 @@ def may_use(request: web.Request, row: ObjectRow) -> bool:
         return True
     if (caller := caller_of(request)) is None:
         return False
-    spec = services_of(request).scheduler.function_of(caller).spec
+    spec = auth_parts(request).dispatcher.function_of(caller).spec
     return row.id in objects_in(spec.secrets, spec.mounts)
 
 
@@ -78,7 +79,7 @@ def check_write(request: web.Request, row: ObjectRow) -> None:
     if not row.is_protected or acts_for(request, row.owner_name):
         return
     if (caller := caller_of(request)) is not None:  # Code may write what it has mounted so.
-        mounts = services_of(request).scheduler.function_of(caller).spec.mounts
+        mounts = auth_parts(request).dispatcher.function_of(caller).spec.mounts
         if row.id in _written_volumes(mounts):
             return
     raise PermissionDeniedError(
@@ -110,7 +111,7 @@ async def check_objects(
         return
     written = _written_volumes(mounts)
     for object_id in sorted(objects_in(secrets, mounts)):
-        if (row := await services_of(request).store.objects.find(object_id)) is not None:
+        if (row := await auth_parts(request).store.objects.find(object_id)) is not None:
             check_use(request, row)
             if object_id in written:
                 check_write(request, row)
@@ -126,17 +127,18 @@ async def check_attachments(
     """
     await check_objects(request, secrets, mounts)
     directories = [mount for mount in mounts if isinstance(mount, HostMount)]
-    await check_directories(services_of(request), directories, owner_of(request))
+    await auth_parts(request).host_directories.check_directories(directories, owner_of(request))
 
 
-def check_callee(request: web.Request, reference: str) -> None:
+def check_callee(
+    dispatcher: Scheduler, deployments: Deployments, request: web.Request, reference: str
+) -> None:
     """Refuse to call a function that another user has not published: of a job, or of ``run``."""
     if is_admin(request):
         return
-    services = services_of(request)
-    function = services.scheduler.definition(Reference.parse(reference).function_id)
-    if function.spec.module == JOB_MODULE or function.app_id not in services.versions:
-        owner = services.scheduler.owner_of_app(function.app_id) or ""
+    function = dispatcher.definition(Reference.parse(reference).function_id)
+    if function.spec.module == JOB_MODULE or function.app_id not in deployments.running_versions:
+        owner = dispatcher.owner_of_app(function.app_id) or ""
         what = f"function {function.spec.name}, which is not deployed,"
         check_owner(request, owner, what)
         if has_host_directories(function.spec.mounts):
@@ -152,14 +154,14 @@ async def check_variant(request: web.Request, reference: str) -> None:
     parts = Reference.parse(reference)
     if not parts.difference or is_admin(request):
         return
-    scheduler = services_of(request).scheduler
-    base = scheduler.definition(parts.function_id)
+    dispatcher = auth_parts(request).dispatcher
+    base = dispatcher.definition(parts.function_id)
     spec = variant_of(base, parts.difference).spec
     names = ("env", "secrets", "mounts", "callback_url")
     if all(getattr(spec, name) == getattr(base.spec, name) for name in names):
         return
     await check_objects(request, spec.secrets, spec.mounts)
     if has_host_directories(spec.mounts):  # They are mounted as the app's owner.
-        app = scheduler.app(base.app_id)
+        app = dispatcher.app(base.app_id)
         check_owner(request, app.owner, f"app {app.name}, which would mount a host directory,")
         check_account_owner(request, app.owner, f"app {app.name}")

@@ -10,15 +10,17 @@ from dataclasses import dataclass, field
 from aiohttp import web
 from multidict import CIMultiDict
 
-from hostd.api.auth.admission import identity_of, identity_with, request_id_of
+from hostd.agent.functions.credentials import ContainerCredentials
+from hostd.api.auth.admission import identity_of, request_id_of
 from hostd.api.route import route
 from hostd.clock import scaled
-from hostd.control.access import users
-from hostd.control.access.users import TOKEN_PREFIX
-from hostd.control.services import Services
+from hostd.control.access.identities import Identities
+from hostd.control.access.standing import Records
+from hostd.control.access.users import TOKEN_PREFIX, Users
 from hostd.errors import AuthError
 from hostd.model import ProxyTokenInfo, ProxyTokenRequest, may
 from hostd.peer.pace import PENALTY_S, FailedSignIns
+from hostd.store import Store
 
 TOKEN_HEADERS = ("Hostd-Token", "Modal-Key", "Modal-Secret")
 PROXY_TOKEN = re.compile(r"(wk-[0-9a-z]+)\.(ws-[\w-]+)")
@@ -31,19 +33,20 @@ class Shown:
 
     token: str = field(repr=False)
     environment: str
+    identities: Identities = field(compare=False, repr=False)
 
-    async def holds(self, services: Services) -> bool:
+    async def holds(self, records: Records) -> bool:
         """Whether it is a proxy auth token of the environment, or an API token that runs code."""
         if pair := PROXY_TOKEN.fullmatch(self.token):
-            return await services.store.proxy_tokens.opens(
-                self.environment, key=pair[1], secret=pair[2], now_us=services.clock.wall_us()
+            return await records.store.proxy_tokens.opens(
+                self.environment, key=pair[1], secret=pair[2], now_us=records.clock.wall_us()
             )
-        found = await identity_with(services, self.token)
+        found = await self.identities.with_token(self.token)
         return found is not None and may(found.role, "user")
 
 
 async def check_proxy_auth(
-    services: Services, request: web.BaseRequest, environment: str, sign_ins: FailedSignIns
+    identities: Identities, request: web.BaseRequest, environment: str, sign_ins: FailedSignIns
 ) -> Shown:
     """The token that admits a request to the endpoints of an environment.
 
@@ -54,7 +57,8 @@ async def check_proxy_auth(
     pair = f"{key}.{secret}" if secret.startswith("ws-") else secret
     tokens = (pair, own, _bearer(request.headers.get("Authorization", "")))
     for token in filter(None, tokens):
-        if token.isascii() and await (shown := Shown(token, environment)).holds(services):
+        shown = Shown(token, environment, identities)
+        if token.isascii() and await shown.holds(identities):
             return shown
     if any(tokens):
         # Without an address, another host has passed it on and added that of its client.
@@ -69,46 +73,48 @@ def _bearer(authorization: str) -> str:
     return token.strip() if scheme.lower() == "bearer" else ""
 
 
-def drop_tokens(services: Services, headers: CIMultiDict[str]) -> None:
+def drop_tokens(
+    identities: Identities, credentials: ContainerCredentials, headers: CIMultiDict[str]
+) -> None:
     """Remove the cluster's credentials, needed or not; an app's own Authorization stays."""
     for name in TOKEN_HEADERS:
         headers.popall(name, None)
     for value in headers.popall("Authorization", ()):
-        if not _is_ours(services, _bearer(value)):
+        if not _is_ours(identities, credentials, _bearer(value)):
             headers.add("Authorization", value)
 
 
-def _is_ours(services: Services, token: str) -> bool:
+def _is_ours(identities: Identities, credentials: ContainerCredentials, token: str) -> bool:
     # By form where there is one: a token that opens nothing here may do so elsewhere, or later.
     return token.isascii() and (
         token.startswith(TOKEN_PREFIX)
         or PROXY_TOKEN.fullmatch(token) is not None
-        or hmac.compare_digest(token.encode(), services.token.encode())
-        or services.credentials.container_of(token) is not None
+        or hmac.compare_digest(token.encode(), identities.host_token.encode())
+        or credentials.container_of(token) is not None
     )
 
 
 @route("GET /proxy-tokens")
-async def list_proxy_tokens(services: Services) -> list[ProxyTokenInfo]:
+async def list_proxy_tokens(store: Store) -> list[ProxyTokenInfo]:
     """List proxy auth tokens."""
-    return await services.store.proxy_tokens.all()
+    return await store.proxy_tokens.all()
 
 
 @route("POST /proxy-tokens", status=201, event="made a proxy auth token")
 async def create_proxy_token(
-    services: Services, request: web.Request, wanted: ProxyTokenRequest
+    users: Users, request: web.Request, wanted: ProxyTokenRequest
 ) -> ProxyTokenInfo:
     """Make a proxy auth token."""
-    token = await users.create_proxy_token(services, identity_of(request), wanted)
+    token = await users.create_proxy_token(identity_of(request), wanted)
     return token
 
 
 @route("DELETE /proxy-tokens/{id}", event="revoked proxy auth token {}")
-async def revoke_proxy_token(services: Services, request: web.Request, key: str) -> ProxyTokenInfo:
+async def revoke_proxy_token(users: Users, request: web.Request, key: str) -> ProxyTokenInfo:
     """Revoke a proxy auth token.
 
     By whoever made it, or an admin.
     """
     request_id = await request_id_of(request)
     who = identity_of(request)
-    return await users.revoke_proxy_token(services, request_id, who, key)
+    return await users.revoke_proxy_token(request_id, who, key)

@@ -14,12 +14,12 @@ import msgspec
 from aiohttp import web
 
 from hostd.api.auth.border import check_environment, own_sandbox
+from hostd.api.auth.parts import auth_parts
 from hostd.api.route import Route, body_of
-from hostd.api.services import services_of
 from hostd.build.base import NAMES
 from hostd.build.resolution import SCRATCH
-from hostd.control.services import Services
 from hostd.errors import PermissionDeniedError
+from hostd.functions import Scheduler
 from hostd.ids import ContainerId
 from hostd.model import (
     BuildRequest,
@@ -34,6 +34,7 @@ from hostd.model import (
     SandboxRequest,
     VolumeMount,
 )
+from hostd.store import Store
 from hostd.store.sealing import PREFIX as SEALED
 
 IMAGE_HINT = "begin with Image.debian_slim(), or build it with hostctl build and use Image.from_id"
@@ -51,40 +52,46 @@ async def new_sandbox(request: web.Request, caller: ContainerId) -> None:
 
 async def check_sandbox(request: web.Request, caller: ContainerId, wanted: SandboxRequest) -> None:
     """The sandbox would be of the container's environment, and have no more than that has."""
-    services = services_of(request)
-    function = services.scheduler.function_of(caller)
+    parts = auth_parts(request)
+    function = parts.dispatcher.function_of(caller)
     check_environment(request, wanted.environment)
     _check_secrets(function, wanted.secrets)
-    await _check_image(services, wanted.image_id)
+    await _check_image(parts.store, wanted.image_id)
     if function.spec.block_network and not wanted.block_network:
         raise _not_its_own(function, "the network")
     for mount in wanted.mounts:
-        if not await _may_mount(services, function, mount):
+        if not await _may_mount(parts.store, function, mount):
             raise _not_its_own(function, f"what is to be mounted at {mount.path}")
 
 
-async def new_process(request: web.Request, caller: ContainerId) -> None:
+async def new_process(
+    store: Store, dispatcher: Scheduler, request: web.Request, caller: ContainerId
+) -> None:
     """As ``own_sandbox``, and the command gets only secrets that the container has."""
-    await own_sandbox(request, caller)
-    function = services_of(request).scheduler.function_of(caller)
+    await own_sandbox(store, dispatcher, request, caller)
+    function = dispatcher.function_of(caller)
     _check_secrets(function, (await body_of(request, ProcessRequest)).secrets)
 
 
-async def new_mount(request: web.Request, caller: ContainerId) -> None:
+async def new_mount(
+    store: Store, dispatcher: Scheduler, request: web.Request, caller: ContainerId
+) -> None:
     """As ``own_sandbox``, and the container knows the image's id."""
-    await own_sandbox(request, caller)
+    await own_sandbox(store, dispatcher, request, caller)
     if (image := (await body_of(request, ImageMountRequest)).image_id) is not None:
-        await _check_image(services_of(request), image)
+        await _check_image(store, image)
 
 
-async def plain_build(request: web.Request, caller: ContainerId) -> None:
+async def plain_build(
+    store: Store, dispatcher: Scheduler, request: web.Request, caller: ContainerId
+) -> None:
     """The build changes nothing that others use, and the daemon fetches nothing that it names.
 
     Dockerfiles have shared caches and addresses; a ``call`` step chooses its own key in the cache,
     and the values of secrets are in none.
     """
-    services, wanted = services_of(request), await body_of(request, BuildRequest)
-    function, steps = services.scheduler.function_of(caller), wanted.recipe.steps
+    wanted = await body_of(request, BuildRequest)
+    function, steps = dispatcher.function_of(caller), wanted.recipe.steps
     if wanted != BuildRequest(recipe=wanted.recipe) or any(
         isinstance(step, Dockerfile | Call)
         or (isinstance(step, Run) and (step.force or step.secrets or step.mounts))
@@ -97,14 +104,14 @@ async def plain_build(request: web.Request, caller: ContainerId) -> None:
         )
     for step in steps:
         if isinstance(step, From) and step.image not in (*NAMES, SCRATCH):
-            await _check_image(services, step.image)
+            await _check_image(store, step.image)
         if isinstance(step, Run) and function.spec.block_network:
             raise _not_its_own(function, "the network for its build")
 
 
-async def _check_image(services: Services, ref: str) -> None:
+async def _check_image(store: Store, ref: str) -> None:
     # Shorter ones are not looked up: the error about an ambiguous beginning tells whole ids.
-    row = await services.store.images.find(ref) if len(ref) == len("im-") + 26 else None
+    row = await store.images.find(ref) if len(ref) == len("im-") + 26 else None
     if row is None or row.id != ref:
         raise PermissionDeniedError(
             f"{ref:.80} is not the whole id of an image, which code in containers must give",
@@ -118,9 +125,9 @@ def _check_secrets(function: FunctionDefinition, secrets: Iterable[str]) -> None
             raise _not_its_own(function, f"secret {secret:.80}")
 
 
-async def _may_mount(services: Services, function: FunctionDefinition, mount: Mount) -> bool:
+async def _may_mount(store: Store, function: FunctionDefinition, mount: Mount) -> bool:
     if isinstance(mount, VolumeMount):
-        row = await services.store.objects.find(mount.volume_id)
+        row = await store.objects.find(mount.volume_id)
         if row is not None and row.environment == function.environment:
             return True
     return any(

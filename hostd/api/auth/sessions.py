@@ -18,12 +18,13 @@ from typing import Literal
 import msgspec
 from aiohttp import web
 
-from hostd.api.services import services_of
+from hostd.clock import Clock
+from hostd.control.access.identities import Identities
 from hostd.control.access.standing import Standing
-from hostd.control.services import Services
 from hostd.errors import AuthError, PermissionDeniedError
 from hostd.model import ROLES, Identity, Role
 from hostd.runtime.network.cookie_filter import COOKIE as COOKIE
+from hostd.store import Store
 
 READING = frozenset({"GET", "HEAD"})
 
@@ -95,23 +96,26 @@ def _text(data: bytes) -> str:
 SESSIONS: web.AppKey[Sessions] = web.AppKey("sessions", Sessions)
 
 
-async def session_of(request: web.Request) -> Identity | None:
+async def session_of(
+    store: Store, clock: Clock, identities: Identities, request: web.Request
+) -> Identity | None:
     """Who the request's cookie stands for; None: nobody, any more."""
-    services = services_of(request)
-    now_us = services.clock.wall_us()
+    now_us = clock.wall_us()
     text = request.cookies.get(COOKIE, "")
     session = request.app[SESSIONS].read(text, "session", now_us // 1_000_000)
-    return None if session is None else await identity_in(services, session)
+    return None if session is None else await identity_in(store, clock, identities, session)
 
 
-async def identity_in(services: Services, session: Statement) -> Identity | None:
+async def identity_in(
+    store: Store, clock: Clock, identities: Identities, session: Statement
+) -> Identity | None:
     """Who a statement stands for; None: their access, or that of who made it, has ended."""
-    if not await session.standing.holds(services):
+    if not await session.standing.holds(identities):
         return None
-    role, user_id, now_us = session.role, "", services.clock.wall_us()
+    role, user_id, now_us = session.role, "", clock.wall_us()
     makers = dict(session.standing.makers)
     if session.behind:
-        user = await services.store.users.behind(session.behind, now_us)
+        user = await store.users.behind(session.behind, now_us)
         if user is None:
             return None
         role, user_id = min(role, user.role, key=ROLES.index), user.id

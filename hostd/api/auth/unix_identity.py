@@ -13,7 +13,7 @@ from typing import Final
 from aiohttp import web
 
 from hostd.api.auth.admission import caller_of, identity_of, is_from_host
-from hostd.api.services import services_of
+from hostd.api.auth.parts import auth_parts
 from hostd.control.hosts.host_client import HERE
 from hostd.errors import PermissionDeniedError
 from hostd.model import FunctionSpec, HostMount, Mount
@@ -41,9 +41,9 @@ def author_of(request: web.Request) -> str:
         return identity_of(request).name
     if HERE in request.headers and is_from_host(request):
         return request.headers.get(CODE_OF, "")
-    scheduler = services_of(request).scheduler
-    owner = scheduler.owner_of_app(scheduler.function_of(caller).app_id)
-    return scheduler.owner_of(caller) if owner is None else owner
+    dispatcher = auth_parts(request).dispatcher
+    owner = dispatcher.owner_of_app(dispatcher.function_of(caller).app_id)
+    return dispatcher.owner_of(caller) if owner is None else owner
 
 
 def check_account_owner(request: web.Request, owner: str, what: str) -> None:
@@ -72,17 +72,17 @@ async def check_may_enter(request: web.Request, container_id: str) -> None:
     Only admins enter a job of Slurm's commands: its owner has shown a Unix login, and a token of
     the same name is not that.
     """
-    services = services_of(request)
-    if is_admin(request) or services.lab is not None:
+    parts = auth_parts(request)
+    if is_admin(request) or parts.lab is not None:
         return
     is_untold = HERE in request.headers and CODE_OF not in request.headers
     # A leader of 0.2.0 does not tell whose code asks, and has applied owners' rules.
-    if not (is_untold and caller_of(request) and not services.store.all_hosts_know(4)):
-        mounter = services.attachments.mounter_of(container_id)
+    if not (is_untold and caller_of(request) and not parts.store.all_hosts_know(4)):
+        mounter = parts.attachments.mounter_of(container_id)
         check_account_owner(request, mounter, f"container {container_id}")
     if container_id.startswith("sb-"):
         return
-    records = services.store.jobs
+    records = parts.store.jobs
     attempt = await records.attempt(container_id)
     job = await records.get(attempt.job_id) if attempt is not None else None
     if job is not None and job.terms.is_as_user:

@@ -13,8 +13,8 @@ import struct
 
 from aiohttp import web
 
+from hostd.api.auth.parts import auth_parts
 from hostd.api.route import V1
-from hostd.api.services import services_of
 from hostd.errors import NotFoundError, PermissionDeniedError
 from hostd.model import Identity, Role
 from hostd.model.slurm import SOCKET, UnixUser
@@ -29,7 +29,7 @@ _UCRED = struct.Struct("iII")
 def unix_user_of(request: web.Request) -> UnixUser | None:
     """None: the request came another way."""
     peer = request.transport.get_extra_info("socket") if request.transport is not None else None
-    path = services_of(request).config.run_dir / SOCKET
+    path = auth_parts(request).config.run_dir / SOCKET
     if peer is None or peer.family != socket.AF_UNIX or peer.getsockname() != str(path):
         return None
     _, uid, gid = _UCRED.unpack(peer.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size))
@@ -42,7 +42,7 @@ async def identity_as(request: web.Request, user: UnixUser) -> Identity:
     Raises:
         PermissionDeniedError: the route is another, the switch is off, or that user is disabled.
     """
-    store = services_of(request).store
+    store = auth_parts(request).store
     if not request.path.startswith(f"{V1}/slurm/"):
         raise PermissionDeniedError("this socket is for Slurm's commands only")
     if not store.policy.slurm and store.all_hosts_know(3):

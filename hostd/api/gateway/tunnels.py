@@ -13,17 +13,17 @@ from hostd.api.auth.admission import caller_of
 from hostd.api.auth.border import unguarded
 from hostd.api.auth.unix_identity import check_may_enter
 from hostd.api.forwarding import ask_its_host
-from hostd.api.reader_address import tunnel_for
+from hostd.api.reader_address import ReaderAddresses
 from hostd.api.route import line_of, route, start_lines
 from hostd.control.hosts.host_client import HERE
 from hostd.control.services import Services
 from hostd.control.work.containers import container_info
 from hostd.control.work.sandboxes import find_running
 from hostd.errors import ConflictError, InvalidError
-from hostd.ids import is_guest
+from hostd.ids import HostId, is_guest
 from hostd.model import Tunnel, TunnelKind
 from hostd.runtime import Container
-from hostd.runtime.network.tunnels import CHUNK_BYTES, CONNECT_TIMEOUT_S, reachable
+from hostd.runtime.network.tunnels import CHUNK_BYTES, CONNECT_TIMEOUT_S, Tunnels, reachable
 
 ALIVE_EVERY_S = 20.0
 """A NAT router forgets connections that are silent for minutes."""
@@ -66,7 +66,13 @@ def _port(text: str) -> int:
     rule=owner_rules.tunnel_owner,
     event="opened a tunnel to container {}",
 )
-async def open_tunnel(services: Services, request: web.Request) -> web.StreamResponse:
+async def open_tunnel(
+    host_id: HostId,
+    tunnels: Tunnels,
+    addresses: ReaderAddresses,
+    services: Services,
+    request: web.Request,
+) -> web.StreamResponse:
     """Give a container's port an address, until the client hangs up.
 
     One line with the address; the tunnel lasts as long as the response.
@@ -76,16 +82,16 @@ async def open_tunnel(services: Services, request: web.Request) -> web.StreamRes
     kind = msgspec.convert(request.query.get("kind", "tcp"), TunnelKind)
     if (answer := await ask_its_host(request, ref)) is not None:
         return answer
-    if is_guest(services.host_id or ""):
+    if is_guest(host_id or ""):
         raise ConflictError(
             "a container on a cloud instance has no address outside",
             hint="hostctl forward reaches its ports through the API",
         )
     container = await find_container(services, ref, is_here=HERE in request.headers)
     await check_may_enter(request, container.id)
-    async with services.tunnels.open(container.address, port, kind=kind) as tunnel:
+    async with tunnels.open(container.address, port, kind=kind) as tunnel:
         response = await start_lines(request)
-        await response.write(line_of(tunnel_for(services, request, tunnel)))
+        await response.write(line_of(addresses.tunnel_for(request, tunnel)))
         # The client's end cancels this; the container's end is the tunnel's, too.
         await container.wait()
     return response

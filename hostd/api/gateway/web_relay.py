@@ -16,10 +16,12 @@ from hostd.api.auth.admission import caller_of
 from hostd.api.auth.border import unguarded
 from hostd.api.gateway.tunnels import carry
 from hostd.api.route import route, whole_number
-from hostd.control.services import Services
+from hostd.config import Config
 from hostd.errors import NotFoundError, PermissionDeniedError
+from hostd.functions import Scheduler
 from hostd.peer.people import is_beyond_loopback
 from hostd.runtime.network.tunnels import CHUNK_BYTES
+from hostd.sandbox import Sandboxes
 
 _PREFIX = b"\0hostd-web/"
 
@@ -31,7 +33,9 @@ _PREFIX = b"\0hostd-web/"
     role="user",
     containers=unguarded,
 )
-async def relay(services: Services, request: web.Request) -> web.StreamResponse:
+async def relay(
+    config: Config, dispatcher: Scheduler, sandboxes: Sandboxes, request: web.Request
+) -> web.StreamResponse:
     """For containers: reach the web endpoints or a tunnel of its environment (WebSocket).
 
     Binary messages; an empty one ends a direction.
@@ -39,16 +43,13 @@ async def relay(services: Services, request: web.Request) -> web.StreamResponse:
     Without ``Upgrade`` it only tells whether the port leads somewhere.
     """
     caller = caller_of(request)
-    function = None if caller is None else services.scheduler.function_of(caller)
+    function = None if caller is None else dispatcher.function_of(caller)
     if function is None or function.spec.block_network:
         raise PermissionDeniedError("only functions that have a network reach web endpoints so")
-    listen, port = (
-        services.config.web.listen,
-        whole_number("port", request.query.get("port", ""), 65_535),
-    )
+    listen, port = (config.web.listen, whole_number("port", request.query.get("port", ""), 65_535))
     is_web = listen.rpartition(":")[2] == str(port)
     if is_beyond_loopback(listen) or not (
-        is_web or services.sandboxes.has_tunnel(function.environment, port)
+        is_web or sandboxes.has_tunnel(function.environment, port)
     ):
         raise NotFoundError(f"port {port} of the loopback leads to no web endpoint and no sandbox")
     carrier = web.WebSocketResponse(compress=False)
@@ -61,7 +62,7 @@ async def relay(services: Services, request: web.Request) -> web.StreamResponse:
     with socket.socket(socket.AF_UNIX) as own:
         own.setblocking(False)
         own.bind(_PREFIX + f"{secrets.token_hex(8)}/{function.environment}".encode())
-        await asyncio.get_running_loop().sock_connect(own, str(services.config.web_socket))
+        await asyncio.get_running_loop().sock_connect(own, str(config.web_socket))
         streams = await asyncio.open_unix_connection(sock=own.dup(), limit=CHUNK_BYTES)
     return await carry(request, carrier, *streams)
 

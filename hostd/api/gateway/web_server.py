@@ -25,9 +25,11 @@ import msgspec
 from aiohttp import WSMsgType, web
 from multidict import CIMultiDict
 
+from hostd.agent.functions.credentials import ContainerCredentials
+from hostd.agent.functions.launcher import Launcher
 from hostd.api.auth.open_access import OpenAccess
 from hostd.api.auth.proxy_auth import check_proxy_auth, drop_tokens
-from hostd.api.forwarding import forward, leading, scheme_of, seen_from
+from hostd.api.forwarding import Forwarder, leading, scheme_of, seen_from
 from hostd.api.gateway.custom_domains import host_name_of, serve_challenges
 from hostd.api.gateway.rate_limit import RateLimits
 from hostd.api.gateway.web_exchange import (
@@ -41,12 +43,20 @@ from hostd.api.gateway.web_exchange import (
     small_request,
 )
 from hostd.api.gateway.web_relay import relayed_from
-from hostd.control.services import Services
+from hostd.clock import Clock
+from hostd.config import Config
+from hostd.control.access.identities import Identities
+from hostd.control.lifecycle import Lifecycle
 from hostd.errors import ConfigError, Error, ResourceExhaustedError, to_problem
+from hostd.functions import Scheduler
 from hostd.functions.endpoints import Endpoint
 from hostd.log import get_logger
+from hostd.peer import Cluster
+from hostd.peer.certificates import DomainCertificates
 from hostd.peer.listener import Listener, welcome
 from hostd.peer.pace import FailedSignIns
+from hostd.peer.people import PeopleTLS
+from hostd.store import History
 
 log = get_logger(__name__)
 
@@ -87,26 +97,49 @@ class Parked:
 class WebServer:
     """Serves the web endpoints of this daemon."""
 
-    def __init__(self, services: Services) -> None:
-        self._services = services
-        self._config = services.config.web
-        self._client = WebClient(services.launcher.web, services.scheduler)
+    def __init__(  # noqa: PLR0913 - one for each part that it uses
+        self,
+        config: Config,
+        clock: Clock,
+        cluster: Cluster,
+        lifecycle: Lifecycle,
+        identities: Identities,
+        credentials: ContainerCredentials,
+        history: History,
+        launcher: Launcher,
+        dispatcher: Scheduler,
+        tls: PeopleTLS,
+        certificates: DomainCertificates,
+        forwarder: Forwarder,
+    ) -> None:
+        self._socket = config.web_socket
+        self._clock = clock
+        self._cluster = cluster
+        self._lifecycle = lifecycle
+        self._identities = identities
+        self._credentials = credentials
+        self._dispatcher = dispatcher
+        self._tls = tls
+        self._certificates = certificates
+        self._forwarder = forwarder
+        self._config = config.web
+        self._client = WebClient(launcher.web, dispatcher)
         self._parked: dict[str, Parked] = {}
         self._rates = RateLimits()
-        self._access = OpenAccess(services)
-        self._sign_ins = FailedSignIns(services.clock, services.history.record_event)
+        self._access = OpenAccess(identities)
+        self._sign_ins = FailedSignIns(clock, history.record_event)
         self._listeners: list[Listener] = []
         self._tasks: asyncio.TaskGroup | None = None
         server = web.Server(self._serve, handler_cancellation=True, access_log=None)
         self._runner = web.ServerRunner(server, shutdown_timeout=SHUTDOWN_TIMEOUT_S)
-        plain = web.Server(partial(serve_challenges, services), access_log=None)
+        plain = web.Server(partial(serve_challenges, config, certificates), access_log=None)
         self._challenges = web.ServerRunner(plain, shutdown_timeout=SHUTDOWN_TIMEOUT_S)
 
     async def run(self) -> None:
         """Carry requests that outlive their connection, until cancelled."""
         async with asyncio.TaskGroup() as self._tasks:
             if self._config.custom_domains:
-                self._tasks.create_task(self._services.certificates.follow())
+                self._tasks.create_task(self._certificates.follow())
             await asyncio.Event().wait()
 
     async def start(self) -> None:
@@ -116,16 +149,16 @@ class WebServer:
             ConfigError: the port is taken.
         """
         await self._runner.setup()
-        path = self._services.config.web_socket
+        path = self._socket
         path.unlink(missing_ok=True)
         await web.UnixSite(self._runner, str(path)).start()
         path.chmod(0o600)
         if not self._config.listen:
             return
-        context = await self._services.tls.context(self._config.listen)
+        context = await self._tls.context(self._config.listen)
         if context is not None and self._config.custom_domains:
-            await self._services.certificates.load()
-            context = self._services.certificates.context(context)
+            await self._certificates.load()
+            context = self._certificates.context(context)
             if self._config.acme_directory:
                 await self._challenges.setup()
                 plain = self._config.acme_listen
@@ -149,14 +182,14 @@ class WebServer:
         try:
             if request.body_exists and _is_small(request):
                 await request.read()  # In a stranger's time, and before anything is spent on it.
-            if not self._services.cluster.leads:
+            if not self._cluster.leads:
                 if relayed_from(request) is not None:  # The next leader would not know whose it is.
                     return _plain(503, "the leader has changed")
                 welcome(request, is_signed_in=False)
-                leader = await self._services.cluster.wait_leader()
-                return await forward(self._services, request, leader, target="web")
-            with leading(self._services, request):
-                await self._services.restored.wait()
+                leader = await self._cluster.wait_leader()
+                return await self._forwarder.forward(request, leader, target="web")
+            with leading(self._lifecycle, request):
+                await self._lifecycle.restored.wait()
                 return await self._serve_here(request)
         except Error as error:
             log.info("a web request was not answered", path=request.path, why=error.text)
@@ -176,7 +209,7 @@ class WebServer:
         shown, endpoint = None, place.endpoint
         if endpoint.spec.requires_proxy_auth:
             environment = endpoint.pool.function.environment
-            shown = await check_proxy_auth(self._services, request, environment, self._sign_ins)
+            shown = await check_proxy_auth(self._identities, request, environment, self._sign_ins)
         if endpoint.pool.queued >= WAITING_MAX:
             raise ResourceExhaustedError(f"{WAITING_MAX} requests wait for {endpoint.name} already")
         welcome(request, is_signed_in=shown is not None)
@@ -187,7 +220,7 @@ class WebServer:
         if (again := request.query.get(RESULT_PARAMETER)) is not None:
             return await self._take_up(request, again)
         if (rate := place.endpoint.spec.rate_limit) is not None:
-            now_us = self._services.clock.monotonic_us()
+            now_us = self._clock.monotonic_us()
             if wait_s := self._rates.take(place.endpoint.label, rate, now_us=now_us):
                 error = ResourceExhaustedError(f"this endpoint takes {rate:g} requests a second")
                 return _problem(error, retry_after_s=math.ceil(wait_s))
@@ -203,7 +236,7 @@ class WebServer:
         path = path[1:] if path.startswith("//") else path
         name = host_name_of(request)
         if "." in name and self._config.allows(name):
-            endpoint = self._services.scheduler.endpoints.find(name)
+            endpoint = self._dispatcher.endpoints.find(name)
             if endpoint is not None:
                 return Place(endpoint, path, "")
         if domain:
@@ -223,13 +256,13 @@ class WebServer:
         return self._place(label, target, f"{BY_PATH}{label}")
 
     def _place(self, label: str, target: str, prefix: str) -> Place | web.Response:
-        endpoint = self._services.scheduler.endpoints.find(label)
+        endpoint = self._dispatcher.endpoints.find(label)
         if endpoint is None:
             return _plain(404, f"there is no web endpoint {label}")
         return Place(endpoint, target, prefix)
 
     async def _http(self, request: web.BaseRequest, place: Place) -> web.StreamResponse:
-        headers = _request_headers(self._services, request, place)
+        headers = _request_headers(self._identities, self._credentials, request, place)
         body: bytes | aiohttp.StreamReader | None = request.content if request.body_exists else None
         small = b""
         if _is_small(request):
@@ -255,10 +288,7 @@ class WebServer:
         return await self._answer(request, exchange, response)
 
     async def _answer(
-        self,
-        request: web.BaseRequest,
-        exchange: Exchange,
-        response: Coming,
+        self, request: web.BaseRequest, exchange: Exchange, response: Coming
     ) -> web.StreamResponse:
         """Pass the response on, or say where it will be."""
         limit_s = self._config.redirect_after_s or None
@@ -281,12 +311,7 @@ class WebServer:
 
     # --- responses that take long -----------------------------------------------------------------
 
-    def _park(
-        self,
-        request: web.BaseRequest,
-        exchange: Exchange,
-        response: Coming,
-    ) -> web.Response:
+    def _park(self, request: web.BaseRequest, exchange: Exchange, response: Coming) -> web.Response:
         key = secrets.token_urlsafe(18)
         timer = asyncio.get_running_loop().call_later(
             PARKED_S, self._drop, key, "nobody asked for the response"
@@ -316,7 +341,9 @@ class WebServer:
         exchange = Exchange(self._client, place.endpoint.reference, session=session_of(request))
         offered = request.headers.get("Sec-WebSocket-Protocol", "")
         protocols = [name.strip() for name in offered.split(",") if name.strip()]
-        headers = _request_headers(self._services, request, place, drop=WEBSOCKET_HEADERS)
+        headers = _request_headers(
+            self._identities, self._credentials, request, place, drop=WEBSOCKET_HEADERS
+        )
         try:
             inner = await exchange.websocket(place.target, headers, protocols)
         except aiohttp.WSServerHandshakeError as refused:
@@ -409,14 +436,15 @@ def _is_small(request: web.BaseRequest) -> bool:
 
 
 def _request_headers(
-    services: Services,
+    identities: Identities,
+    credentials: ContainerCredentials,
     request: web.BaseRequest,
     place: Place,
     *,
     drop: frozenset[str] = frozenset(),
 ) -> CIMultiDict[str]:
     headers = forwarded(mutable(request.headers), drop)
-    drop_tokens(services, headers)
+    drop_tokens(identities, credentials, headers)
     headers["X-Forwarded-For"] = "127.0.0.1" if relayed_from(request) else seen_from(request)
     headers["X-Forwarded-Proto"] = scheme_of(request)
     headers.setdefault("X-Forwarded-Host", request.headers.get("Host", ""))

@@ -9,56 +9,62 @@ from aiohttp import web
 from hostd.api.auth.admission import identity_of, is_on_own_socket
 from hostd.api.route import route
 from hostd.api.routes.status import ADDRESSES
-from hostd.api.services import services_of
-from hostd.control.access import users
-from hostd.control.services import Services
+from hostd.config import Config
+from hostd.control.access.identities import Identities
+from hostd.control.access.users import Users
 from hostd.errors import ConflictError, NotFoundError, PermissionDeniedError
 from hostd.model import ClientAccess, ClientCommand, TokenRequest
-from hostd.peer import installer
-from hostd.peer.people import is_beyond_loopback
+from hostd.peer import Cluster, installer
+from hostd.peer.people import PeopleTLS, is_beyond_loopback
 
 OPEN_THE_API = 'set api.listen = "0.0.0.0:7900" and restart hostd'
 
 
 @route("GET /ca.crt", prefix="", media="application/x-pem-file", public=True, here=True)
-async def show_ca(services: Services) -> web.Response:
+async def show_ca(tls: PeopleTLS) -> web.Response:
     """Certificate of the CA that signs for the hosts."""
-    tls = services.tls
     if not tls.ca_certificate:
         raise NotFoundError("this host has the certificate of its site, or none")
     return web.Response(text=tls.ca_certificate, content_type="application/x-pem-file")
 
 
 @route("POST /access", here=True, role="admin", event="read the cluster's token")
-async def give_access(services: Services, request: web.Request) -> ClientAccess:
+async def give_access(
+    config: Config,
+    cluster: Cluster,
+    identities: Identities,
+    tls: PeopleTLS,
+    users: Users,
+    request: web.Request,
+) -> ClientAccess:
     """What clients on other machines need, the token included."""
-    host, _, port = services.config.api.listen.rpartition(":")
-    if not is_beyond_loopback(services.config.api.listen):
+    host, _, port = config.api.listen.rpartition(":")
+    if not is_beyond_loopback(config.api.listen):
         raise ConflictError(
             f"other machines cannot reach this host's API: api.listen is {host or 'empty'}",
             hint=OPEN_THE_API,
         )
-    urls = _urls_of_hosts(services, port)
-    token = await _token_for(request)
-    return ClientAccess(urls=urls, ca=services.tls.ca_fingerprint, token=token)
+    urls = _urls_of_hosts(cluster, tls, port)
+    token = await _token_for(identities, users, request)
+    return ClientAccess(urls=urls, ca=tls.ca_fingerprint, token=token)
 
 
-async def _token_for(request: web.Request) -> str:
+async def _token_for(identities: Identities, users: Users, request: web.Request) -> str:
     """The cluster's token, which never ends, only for those whose own access never does."""
-    services, who = services_of(request), identity_of(request)
+    who = identity_of(request)
     if who.user_id:
         wanted = TokenRequest(name="host access", valid_s=None)
-        return (await users.create_token(services, who, wanted)).token
+        return (await users.create_token(who, wanted)).token
     if who.ends_at_us:
         raise PermissionDeniedError(
             "a browser's session does not get the cluster's token",
             hint="run hostctl host access on a host",
         )
-    return services.token
+    return identities.host_token
 
 
-def _urls_of_hosts(services: Services, port: str) -> list[str]:
-    cluster, is_of_site = services.cluster, services.tls.is_of_site
+def _urls_of_hosts(cluster: Cluster, tls: PeopleTLS, port: str) -> list[str]:
+    is_of_site = tls.is_of_site
     hellos = cluster.peers.hellos() if cluster.peers is not None else ()
     told = {cluster.host_id: cluster.name_for_people} | {key: e.for_people for key, e in hellos}
     names = [
@@ -68,39 +74,42 @@ def _urls_of_hosts(services: Services, port: str) -> list[str]:
     return [f"https://{name}:{port}" for name in names if name]
 
 
-def _own_url(request: web.Request) -> str:
+def _own_url(tls: PeopleTLS, request: web.Request) -> str:
     """Where a laptop finds this host: where the request found it, unless that was the socket."""
-    services = services_of(request)
     if not request.app[ADDRESSES]:
         raise ConflictError("this host listens on its socket only", hint=OPEN_THE_API)
     if not is_on_own_socket(request):
         return f"{request.scheme}://{request.host}"
-    return services.tls.url_at(request.app[ADDRESSES][0])
+    return tls.url_at(request.app[ADDRESSES][0])
 
 
-def _curl_pin(services: Services) -> str:
-    return services.tls.curl_pin if is_beyond_loopback(services.config.api.listen) else ""
+def _curl_pin(config: Config, tls: PeopleTLS) -> str:
+    return tls.curl_pin if is_beyond_loopback(config.api.listen) else ""
 
 
 @route("GET /client", here=True)
-async def show_client_command(services: Services, request: web.Request) -> ClientCommand:
+async def show_client_command(
+    config: Config, tls: PeopleTLS, request: web.Request
+) -> ClientCommand:
     """The line that installs the client on a laptop."""
-    command = installer.client_command(_own_url(request), _curl_pin(services))
-    is_open = is_beyond_loopback(services.config.api.listen)
+    command = installer.client_command(_own_url(tls, request), _curl_pin(config, tls))
+    is_open = is_beyond_loopback(config.api.listen)
     limit = f"other machines reach this host only through an SSH tunnel: {OPEN_THE_API}"
     return ClientCommand(command=command, hint="" if is_open else limit)
 
 
 @route("GET /client.sh", prefix="", media="text/x-shellscript", public=True, here=True)
-async def show_client_script(services: Services, request: web.Request) -> web.Response:
+async def show_client_script(
+    config: Config, cluster: Cluster, tls: PeopleTLS, request: web.Request
+) -> web.Response:
     """Script that installs hostctl and the SDK on a laptop, and logs in."""
-    url = _own_url(request)
+    url = _own_url(tls, request)
     urls, ca = [url], ""
-    if is_beyond_loopback(services.config.api.listen):
-        ca = services.tls.ca_fingerprint
-        urls += _urls_of_hosts(services, request.app[ADDRESSES][0].rpartition(":")[2])
+    if is_beyond_loopback(config.api.listen):
+        ca = tls.ca_fingerprint
+        urls += _urls_of_hosts(cluster, tls, request.app[ADDRESSES][0].rpartition(":")[2])
     script = installer.client_script(
-        url=url, curl_pin=_curl_pin(services), urls=list(dict.fromkeys(urls)), ca=ca
+        url=url, curl_pin=_curl_pin(config, tls), urls=list(dict.fromkeys(urls)), ca=ca
     )
     return web.Response(text=script, content_type="text/x-shellscript")
 

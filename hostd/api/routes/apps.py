@@ -8,47 +8,44 @@ from hostd.api.auth import owner_rules
 from hostd.api.auth.admission import owner_of
 from hostd.api.auth.border import own_app
 from hostd.api.route import body_of, reply, route
-from hostd.control.apps import apps, problems
-from hostd.control.apps.apps import find_app, tag
-from hostd.control.services import Services
+from hostd.control.apps.apps import Apps
+from hostd.control.apps.problems import AppProblems
 from hostd.ids import AppId
 from hostd.model import AppInfo, AppTags, ClientAppRequest
 from hostd.model.problems import AppProblem
 
 
 @route("POST /apps", reply=AppInfo, rule=owner_rules.new_app, event="ran app {}")
-async def create_app(
-    services: Services, request: web.Request, wanted: ClientAppRequest
-) -> web.Response:
+async def create_app(apps: Apps, request: web.Request, wanted: ClientAppRequest) -> web.Response:
     """Create an ephemeral app."""
-    info, is_new = await apps.create(services, wanted, owner_of(request))
+    info, is_new = await apps.create(wanted, owner_of(request))
     return reply(info, status=201 if is_new else 200)
 
 
 @route(
     "GET /apps", query=(("jobs", "0: without the latest jobs, which are listed as detached apps"),)
 )
-async def list_apps(services: Services, request: web.Request) -> list[AppInfo]:
+async def list_apps(apps: Apps, request: web.Request) -> list[AppInfo]:
     """List apps."""
     with_jobs = request.query.get("jobs") != "0"
-    return await apps.list_all(services, with_jobs=with_jobs)
+    return await apps.list_all(with_jobs=with_jobs)
 
 
 @route("GET /apps/{id}", containers=own_app)
-async def show_app(services: Services, ref: str) -> AppInfo:
+async def show_app(apps: Apps, ref: str) -> AppInfo:
     """Show an app."""
-    return await find_app(services, ref)
+    return await apps.find_app(ref)
 
 
 @route("GET /problems")
-async def list_problems(services: Services) -> list[AppProblem]:
+async def list_problems(app_problems: AppProblems) -> list[AppProblem]:
     """List functions whose containers crash in a loop, and schedules that fail."""
-    return await problems.list_problems(services)
+    return await app_problems.list_problems()
 
 
 @route("PUT /apps/{id}/tags", request=AppTags, rule=owner_rules.app_owner, event="tagged app {}")
-async def set_app_tags(services: Services, request: web.Request, ref: str) -> AppInfo:
+async def set_app_tags(apps: Apps, request: web.Request, ref: str) -> AppInfo:
     """Replace the tags of an app."""
-    app = await find_app(services, ref)
-    await tag(services, AppId(app.id), (await body_of(request, AppTags)).tags)
-    return await find_app(services, app.id)
+    app = await apps.find_app(ref)
+    await apps.tag(AppId(app.id), (await body_of(request, AppTags)).tags)
+    return await apps.find_app(app.id)

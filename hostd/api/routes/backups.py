@@ -10,46 +10,49 @@ from hostd.api.auth.admission import owner_of
 from hostd.api.route import route
 from hostd.api.routes.cluster import RESTART_AFTER_S
 from hostd.backup.restoring import PENDING
-from hostd.control.services import Services
-from hostd.control.storage import backups
+from hostd.config import Config
+from hostd.control.lifecycle import Lifecycle
+from hostd.control.storage.backups import Backups
 from hostd.errors import ConflictError
 from hostd.model.backups import BackupRequest, BackupRun, BackupSettings, BackupStatus
 
 
 @route("GET /backups", role="admin")
-async def show_backups(services: Services) -> BackupStatus:
+async def show_backups(backups: Backups) -> BackupStatus:
     """Show the plan of full backups, and the backups."""
-    return await backups.show(services)
+    return await backups.show()
 
 
 @route("PATCH /backups", role="admin", here=True, event="changed the plan of backups")
 async def plan_backups(
-    services: Services, request: web.Request, wanted: BackupSettings
+    backups: Backups, request: web.Request, wanted: BackupSettings
 ) -> BackupStatus:
     """Set where backups go, how often, and how many stay.
 
     A directory is one of the host that is asked.
     """
-    await backups.set_plan(services, wanted, owner_of(request))
-    return await show_backups(services)
+    await backups.set_plan(wanted, owner_of(request))
+    return await show_backups(backups)
 
 
 @route("POST /backups", role="admin", event="asked for a backup")
-async def begin_backup(services: Services, wanted: BackupRequest) -> BackupRun:
+async def begin_backup(backups: Backups, wanted: BackupRequest) -> BackupRun:
     """Begin a full backup.
 
     It goes on without the client.
     """
-    return await backups.begin(services, verify=wanted.verify)
+    return await backups.begin(verify=wanted.verify)
 
 
 @route("POST /backups/restore", role="admin", here=True, event="restored a full backup")
-async def take_restored(services: Services, request: web.Request) -> BackupStatus:
+async def take_restored(
+    config: Config, lifecycle: Lifecycle, backups: Backups, request: web.Request
+) -> BackupStatus:
     """Start again with the backup that hostd restore has prepared.
 
     The last step of ``hostd restore``.
     """
-    if not (services.config.data_dir / PENDING).exists():
+    if not (config.data_dir / PENDING).exists():
         raise ConflictError("no restore is prepared on this host", hint="run hostd restore there")
-    asyncio.get_running_loop().call_later(RESTART_AFTER_S, services.restart)
-    return await show_backups(services)
+    asyncio.get_running_loop().call_later(RESTART_AFTER_S, lifecycle.restart)
+    return await show_backups(backups)

@@ -9,11 +9,9 @@ from aiohttp import web
 
 from hostd.api.auth.border import unguarded
 from hostd.api.route import route
-from hostd.api.services import services_of
-from hostd.control.apps.registration import digests_of
-from hostd.control.objects.values import store_upload
-from hostd.control.services import Services
+from hostd.control.objects.values import Uploads
 from hostd.errors import InvalidError
+from hostd.fs import CAS, FileSystem
 from hostd.ids import Digest, is_digest
 from hostd.model import BlobReply, MissingReply, MissingRequest
 
@@ -21,37 +19,36 @@ READ_BYTES = 1 << 20
 
 
 @route("POST /blobs/missing", containers=unguarded)
-async def list_missing(services: Services, wanted: MissingRequest) -> MissingReply:
+async def list_missing(uploads: Uploads, wanted: MissingRequest) -> MissingReply:
     """Which content must be uploaded."""
-    have = await digests_of(services, wanted.digests)
+    have = await uploads.digests_of(wanted.digests)
     return MissingReply(missing=[name for name in wanted.digests if name not in have])
 
 
 @route("PUT /blobs/{digest}", containers=unguarded)
-async def put_blob(services: Services, request: web.Request, name: str) -> BlobReply:
+async def put_blob(uploads: Uploads, request: web.Request, name: str) -> BlobReply:
     """Upload content by its SHA-256.
 
     Streamed into the store; kept only when it hashes to its name.
     """
     chunks = request.content.iter_chunked(READ_BYTES)
-    return await store_upload(services, name, chunks)
+    return await uploads.store_upload(name, chunks)
 
 
 @route("GET /blobs/{digest}", media="application/octet-stream", containers=unguarded)
-async def get_blob(request: web.Request, name: str) -> web.StreamResponse:
+async def get_blob(cas: CAS, fs: FileSystem, request: web.Request, name: str) -> web.StreamResponse:
     """Download a blob."""
     if not is_digest(name):
         raise InvalidError(f"blob name {name[:80]!r} is not blake3: and 64 hexadecimal digits")
-    return await send_blob(request, Digest(name), {})
+    return await send_blob(cas, fs, request, Digest(name), {})
 
 
 async def send_blob(
-    request: web.Request, blob: Digest, headers: dict[str, str]
+    cas: CAS, fs: FileSystem, request: web.Request, blob: Digest, headers: dict[str, str]
 ) -> web.StreamResponse:
     """A blob of any host, verified before the first byte leaves."""
-    services = services_of(request)
-    await services.fs.have_blob(blob)
-    descriptor = await asyncio.to_thread(services.cas.open, blob)
+    await fs.have_blob(blob)
+    descriptor = await asyncio.to_thread(cas.open, blob)
     try:
         response = web.StreamResponse(
             headers={"Content-Type": "application/octet-stream", **headers}

@@ -12,22 +12,16 @@ from aiohttp import web
 from hostd.api.auth import owner_rules
 from hostd.api.auth.admission import caller_of, owner_of
 from hostd.api.auth.sandbox_border import plain_build
-from hostd.api.route import (
-    LINES,
-    body_of,
-    line_of,
-    route,
-    start_lines,
-)
+from hostd.api.route import LINES, body_of, line_of, route, start_lines
 from hostd.api.routes.calls import LIMIT_DEFAULT, LIMIT_MAX, number_of
-from hostd.build import Build
-from hostd.control.images import build_history
+from hostd.build import Build, Builder
+from hostd.control.images.build_history import BuildHistory
 from hostd.control.images.builds import with_own_cache, with_secrets
-from hostd.control.services import Services
 from hostd.errors import InvalidError
 from hostd.ids import BuildId
 from hostd.model import AgentAnswer, BuildEvent, BuildRequest
 from hostd.model.builds import BuildInfo
+from hostd.runtime.attachments import Attachments
 from hostd.runtime.placed import Requester
 
 
@@ -40,7 +34,7 @@ from hostd.runtime.placed import Requester
     event="asked for an image",
 )
 async def build_image(
-    services: Services, request: web.Request, wanted: BuildRequest
+    attachments: Attachments, builder: Builder, request: web.Request, wanted: BuildRequest
 ) -> web.StreamResponse:
     """Build an image and follow its log.
 
@@ -49,31 +43,31 @@ async def build_image(
     if caller_of(request) is not None:
         wanted = msgspec.structs.replace(wanted, shares_packages=False)
     requester = Requester(owner_of(request), parent=caller_of(request) or "")
-    wanted = with_own_cache(await with_secrets(services, wanted), requester.owner)
-    build = services.builder.build(wanted, requester)
+    wanted = with_own_cache(await with_secrets(attachments, wanted), requester.owner)
+    build = builder.build(wanted, requester)
     return await follow(request, build)
 
 
 @route("GET /builds", query=(("limit", "how many, 1,000 at most"),))
-async def list_builds(services: Services, request: web.Request) -> list[BuildInfo]:
+async def list_builds(build_history: BuildHistory, request: web.Request) -> list[BuildInfo]:
     """List builds that ran a step or failed, newest first."""
     limit = number_of(request, "limit", LIMIT_DEFAULT, LIMIT_MAX)
-    return await build_history.list_builds(services, limit=limit)
+    return await build_history.list_builds(limit=limit)
 
 
 @route("GET /builds/{id}")
-async def show_build(services: Services, ref: str) -> BuildInfo:
+async def show_build(build_history: BuildHistory, ref: str) -> BuildInfo:
     """Show a build."""
-    return await build_history.find_build(services, ref)
+    return await build_history.find_build(ref)
 
 
 @route("POST /builds/{id}/agent", request=AgentAnswer, event="lent an SSH agent to build {}")
-async def answer_for_agent(services: Services, request: web.Request, ref: str) -> web.Response:
+async def answer_for_agent(builder: Builder, request: web.Request, ref: str) -> web.Response:
     """Answer a build step's question to an SSH agent.
 
     For a step with ``RUN --mount=type=ssh``.
     """
-    build = services.builder.find(BuildId(ref))
+    build = builder.find(BuildId(ref))
     answer = await body_of(request, AgentAnswer)
     try:
         message = base64.b64decode(answer.message, validate=True)

@@ -8,8 +8,7 @@ from hostd.api.auth import owner_rules
 from hostd.api.auth.admission import owner_of
 from hostd.api.auth.border import own_call
 from hostd.api.route import reply_list, route, whole_number
-from hostd.control.apps import calls
-from hostd.control.services import Services
+from hostd.control.apps.calls import Calls
 from hostd.errors import InvalidError
 from hostd.functions import CallFilter
 from hostd.model import CallDetails, CallInfo, CallInputs, CallNode, Explanation
@@ -36,7 +35,7 @@ def number_of(request: web.Request, name: str, default: int, most: int) -> int:
         ("app", "only those of the app with this id"),
     ),
 )
-async def list_calls(services: Services, request: web.Request) -> web.Response:
+async def list_calls(calls: Calls, request: web.Request) -> web.Response:
     """List calls, newest first.
 
     Newest first, running ones before finished ones.
@@ -49,7 +48,7 @@ async def list_calls(services: Services, request: web.Request) -> web.Response:
         app_id=query.get("app", ""),
         before=_place_of(query["cursor"]) if query.get("cursor") else None,
     )
-    found = await calls.list_calls(services, wanted, limit=limit)
+    found = await calls.list_calls(wanted, limit=limit)
     is_whole = not found or len(found) < limit or found[-1].finished_at_us is None
     last = None if is_whole else f"{found[-1].created_at_us}.{found[-1].id}"
     return reply_list(found, last)
@@ -63,21 +62,21 @@ def _place_of(cursor: str) -> tuple[int, str]:
 
 
 @route("GET /calls/{id}/inputs")
-async def list_call_inputs(services: Services, call_id: str) -> CallInputs:
+async def list_call_inputs(calls: Calls, call_id: str) -> CallInputs:
     """How each input of a map is."""
-    return await calls.inputs_of(services, call_id)
+    return await calls.inputs_of(call_id)
 
 
 @route("GET /calls/{id}")
-async def show_call(services: Services, call_id: str) -> CallDetails:
+async def show_call(calls: Calls, call_id: str) -> CallDetails:
     """Show a call."""
-    return await calls.details_of(services, call_id)
+    return await calls.details_of(call_id)
 
 
 @route("GET /calls/{id}/graph", containers=own_call)
-async def show_graph(services: Services, call_id: str) -> CallNode:
+async def show_graph(calls: Calls, call_id: str) -> CallNode:
     """A call and those that its code made."""
-    return await calls.graph_of(services, call_id)
+    return await calls.graph_of(call_id)
 
 
 @route(
@@ -86,12 +85,12 @@ async def show_graph(services: Services, call_id: str) -> CallNode:
     rule=owner_rules.call_owner,
     event="cancelled call {}",
 )
-async def cancel_call(services: Services, request: web.Request, ref: str) -> CallInfo:
+async def cancel_call(calls: Calls, request: web.Request, ref: str) -> CallInfo:
     """Cancel a call."""
-    return await calls.cancel(services, ref, owner_of(request))
+    return await calls.cancel(ref, owner_of(request))
 
 
 @route("GET /explain/{id}")
-async def explain(services: Services, ref: str) -> Explanation:
+async def explain(calls: Calls, ref: str) -> Explanation:
     """Why something waits, is slow or failed."""
-    return await calls.explanation_of(services, ref)
+    return await calls.explanation_of(ref)

@@ -9,17 +9,12 @@ from aiohttp import web
 
 from hostd.api.auth.admission import owner_of
 from hostd.api.problems import problem_of
-from hostd.api.route import (
-    LINES,
-    line_of,
-    reply,
-    route,
-    start_lines,
-)
-from hostd.api.services import services_of
+from hostd.api.route import LINES, line_of, reply, route, start_lines
 from hostd.cloud.providers.policy import policy
-from hostd.control.cloud import cloud, cloud_setup, cloud_trials
-from hostd.control.services import Services
+from hostd.control.cloud import cloud_trials
+from hostd.control.cloud.cloud import CloudPools
+from hostd.control.cloud.cloud_setup import PoolEditor
+from hostd.control.cloud.cloud_trials import PoolTrials
 from hostd.errors import InvalidError, NotFoundError, to_problem
 from hostd.model.cloud import Costs, LaunchInfo, PoolInfo
 from hostd.model.cloud_setup import CheckRequest, CloudEvent, PoolChange, PoolRequest, PoolSetup
@@ -36,28 +31,28 @@ def _flag(request: web.Request, name: str, *, default: bool) -> bool:
     "GET /cloud/pools",
     query=(("cloud", "only of this provider or name"), ("region", "only in it; repeatable")),
 )
-async def list_pools(services: Services, request: web.Request) -> list[PoolInfo]:
+async def list_pools(cloud_pools: CloudPools, request: web.Request) -> list[PoolInfo]:
     """List cloud pools."""
     wish = request.query.get("cloud", "auto"), request.query.getall("region", [])
-    return await cloud.list_pools(services, *wish)
+    return await cloud_pools.list_pools(*wish)
 
 
 @route("POST /cloud/pools", role="admin", event="added cloud pool {}")
-async def add_pool(services: Services, wanted: PoolRequest) -> PoolSetup:
+async def add_pool(pool_editor: PoolEditor, wanted: PoolRequest) -> PoolSetup:
     """Check and add a cloud pool."""
-    return await cloud_setup.add(services, wanted)
+    return await pool_editor.add(wanted)
 
 
 @route("GET /cloud/pools/{name}")
-async def show_pool(services: Services, name: str) -> PoolInfo:
+async def show_pool(cloud_pools: CloudPools, name: str) -> PoolInfo:
     """Show a pool and its instances."""
-    return await cloud.show_pool(services, name)
+    return await cloud_pools.show_pool(name)
 
 
 @route("PATCH /cloud/pools/{name}", role="admin", event="changed cloud pool {}")
-async def change_pool(services: Services, name: str, wanted: PoolChange) -> PoolSetup:
+async def change_pool(pool_editor: PoolEditor, name: str, wanted: PoolChange) -> PoolSetup:
     """Change, pause or resume a cloud pool."""
-    return await cloud_setup.change(services, name, wanted)
+    return await pool_editor.change(name, wanted)
 
 
 @route(
@@ -66,23 +61,25 @@ async def change_pool(services: Services, name: str, wanted: PoolChange) -> Pool
     role="admin",
     event="removed cloud pool {}",
 )
-async def remove_pool(services: Services, request: web.Request, name: str) -> PoolInfo:
+async def remove_pool(cloud_pools: CloudPools, request: web.Request, name: str) -> PoolInfo:
     """Remove a cloud pool and terminate its instances."""
     force = _flag(request, "force", default=False)
-    return await cloud.remove_pool(services, name, force=force)
+    return await cloud_pools.remove_pool(name, force=force)
 
 
 @route("GET /cloud/launches/{id}")
-async def show_launch(services: Services, ref: str) -> LaunchInfo:
+async def show_launch(cloud_pools: CloudPools, ref: str) -> LaunchInfo:
     """Show a launch."""
-    return await cloud.show_launch(services, ref)
+    return await cloud_pools.show_launch(ref)
 
 
 async def _tell_of(
-    request: web.Request, work: Callable[[cloud_trials.Tell], Awaitable[None]]
+    cloud_pools: CloudPools,
+    request: web.Request,
+    work: Callable[[cloud_trials.Tell], Awaitable[None]],
 ) -> web.StreamResponse:
     """Send the events of work on a pool as they come. A client that leaves cancels it."""
-    await cloud.show_pool(services_of(request), request.match_info["name"])
+    await cloud_pools.show_pool(request.match_info["name"])
     events: asyncio.Queue[CloudEvent] = asyncio.Queue()
 
     async def run() -> None:
@@ -116,13 +113,17 @@ async def _tell_of(
     event="checked cloud pool {}",
 )
 async def check_pool(
-    services: Services, request: web.Request, name: str, wanted: CheckRequest
+    cloud_pools: CloudPools,
+    pool_trials: PoolTrials,
+    request: web.Request,
+    name: str,
+    wanted: CheckRequest,
 ) -> web.StreamResponse:
     """Check a cloud pool, if asked with an instance."""
     user = owner_of(request)
     launch = (wanted).launch
     return await _tell_of(
-        request, lambda tell: cloud_trials.check(services, name, user, tell, launch=launch)
+        cloud_pools, request, lambda tell: pool_trials.check(name, user, tell, launch=launch)
     )
 
 
@@ -133,16 +134,18 @@ async def check_pool(
     role="admin",
     event="asked to bake the images of cloud pool {}",
 )
-async def bake_pool(services: Services, request: web.Request, name: str) -> web.StreamResponse:
+async def bake_pool(
+    cloud_pools: CloudPools, pool_trials: PoolTrials, request: web.Request, name: str
+) -> web.StreamResponse:
     """Bake a cloud pool's images."""
     user = owner_of(request)
-    return await _tell_of(request, lambda tell: cloud_trials.bake(services, name, user, tell))
+    return await _tell_of(cloud_pools, request, lambda tell: pool_trials.bake(name, user, tell))
 
 
 @route("GET /cloud/costs", query=(("user", "only this one beside the pools"),))
-async def show_costs(services: Services, request: web.Request) -> Costs:
+async def show_costs(cloud_pools: CloudPools, request: web.Request) -> Costs:
     """What pools and users have spent, against their budgets."""
-    return await cloud.costs(services, request.query.get("user"))
+    return await cloud_pools.costs(request.query.get("user"))
 
 
 @route(

@@ -10,17 +10,21 @@ from pathlib import Path
 
 from aiohttp import web
 
-from hostd.api.forwarding import forward
+from hostd.api.forwarding import Forwarder
 from hostd.api.route import reply_list, route
-from hostd.api.services import services_of
-from hostd.control.cloud import cloud
+from hostd.clock import Clock
+from hostd.config import Config
+from hostd.control.cloud.cloud import CloudPools
 from hostd.control.hosts import cluster_check, policy
-from hostd.control.services import Services
-from hostd.control.storage import backups
+from hostd.control.lifecycle import Lifecycle
+from hostd.control.storage.backups import Backups, finding
+from hostd.control.storage.content_check import ContentCheck
+from hostd.control.usage.shares import Shares
 from hostd.errors import ConflictError, InternalError, InvalidError
 from hostd.model import BackupInfo, DoctorCheck, LeaderChange, LeaderInfo, MemberInfo
 from hostd.model.policy import Policy, PolicyChange
-from hostd.store import StateCopy, recovery, snapshot
+from hostd.peer import Cluster
+from hostd.store import StateCopy, Store, recovery, snapshot
 
 CHUNK_BYTES = 2**20
 ELECTION_S = 5.0
@@ -31,9 +35,8 @@ STATE = "state.db"
 
 
 @route("GET /cluster/members", state_only=True)
-async def list_members(services: Services) -> list[MemberInfo]:
+async def list_members(store: Store) -> list[MemberInfo]:
     """List the copies of the state."""
-    store = services.store
     view = store.cluster
     return [
         MemberInfo(
@@ -49,27 +52,29 @@ async def list_members(services: Services) -> list[MemberInfo]:
 
 
 @route("GET /cluster/leader", here=True, state_only=True)
-async def show_leader(services: Services) -> LeaderInfo:
+async def show_leader(store: Store) -> LeaderInfo:
     """Show who leads."""
-    view = services.store.cluster
+    view = store.cluster
     return LeaderInfo(member=view.leader, term=view.term)
 
 
 @route("PUT /cluster/leader", role="operator", state_only=True, event="handed the leadership over")
-async def move_leader(services: Services, request: web.Request, change: LeaderChange) -> LeaderInfo:
+async def move_leader(
+    store: Store, lifecycle: Lifecycle, request: web.Request, change: LeaderChange
+) -> LeaderInfo:
     """Hand the leadership over.
 
     Hand the leadership over.
     """
     if request.transport is not None:
-        services.led.discard(request.transport)  # The answer comes when this host leads no more.
-    await services.store.transfer_leadership(change.member)
+        lifecycle.led.discard(request.transport)  # The answer comes when this host leads no more.
+    await store.transfer_leadership(change.member)
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(ELECTION_S):
-            async for view in services.store.watch():
+            async for view in store.watch():
                 if view.leader:
                     break
-    return await show_leader(services)
+    return await show_leader(store)
 
 
 @route(
@@ -80,34 +85,46 @@ async def move_leader(services: Services, request: web.Request, change: LeaderCh
     here=True,
     state_only=True,
 )
-async def check_cluster(services: Services, request: web.Request) -> web.StreamResponse:
+async def check_cluster(  # noqa: PLR0913 - one for each part that it uses
+    config: Config,
+    store: Store,
+    clock: Clock,
+    cluster: Cluster,
+    cloud_pools: CloudPools,
+    content_check: ContentCheck,
+    backups: Backups,
+    forwarder: Forwarder,
+    request: web.Request,
+) -> web.StreamResponse:
     """What the cluster can bear to lose, and what is wrong.
 
     What the cluster can bear to lose, and what is wrong.
 
     The host that is asked finds out whether there is a majority; the leader knows the rest.
     """
-    if (failure := await cluster_check.lost_majority(services.store)) is not None:
+    if (failure := await cluster_check.lost_majority(store)) is not None:
         return reply_list([failure])
-    if not services.store.cluster.is_leader:
-        return await forward(services, request, await services.cluster.wait_leader())
-    found = await cluster_check.findings(services.store, services.config.store)
-    found += await services.content.findings(services, is_fresh="fresh" in request.query)
-    found.append(backups.finding(await backups.show(services), services.clock.wall_us()))
-    return reply_list([*found, *await cloud.findings(services)])
+    if not store.cluster.is_leader:
+        return await forwarder.forward(request, await cluster.wait_leader())
+    found = await cluster_check.findings(store, config.store)
+    found += await content_check.findings(is_fresh="fresh" in request.query)
+    found.append(finding(await backups.show(), clock.wall_us()))
+    return reply_list([*found, *await cloud_pools.findings()])
 
 
 @route("GET /cluster/policy", state_only=True)
-async def show_policy(services: Services) -> Policy:
+async def show_policy(store: Store) -> Policy:
     """Show the cluster's policy."""
-    return services.store.policy
+    return store.policy
 
 
 @route("PATCH /cluster/policy", role="admin", state_only=True, event="changed the cluster's policy")
-async def change_policy(services: Services, request: web.Request, wanted: PolicyChange) -> Policy:
+async def change_policy(
+    store: Store, clock: Clock, shares: Shares, request: web.Request, wanted: PolicyChange
+) -> Policy:
     """Turn ownership, preemption or Slurm's commands on or off."""
-    await policy.change(services, wanted)
-    return await show_policy(services)
+    await policy.change(store, clock, shares, wanted)
+    return await show_policy(store)
 
 
 # --- backups --------------------------------------------------------------------------------------
@@ -120,13 +137,13 @@ async def change_policy(services: Services, request: web.Request, wanted: Policy
     state_only=True,
     event="downloaded a backup",
 )
-async def create_backup(services: Services, request: web.Request) -> web.StreamResponse:
+async def create_backup(config: Config, request: web.Request) -> web.StreamResponse:
     """A copy of the state.
 
     A copy of the state of this moment.
     """
-    async with _scratch(services, "backup") as path:
-        await asyncio.to_thread(snapshot.copy_state, services.config.data_dir / STATE, path)
+    async with _scratch(config, "backup") as path:
+        await asyncio.to_thread(snapshot.copy_state, config.data_dir / STATE, path)
         response = web.StreamResponse(headers={"Cache-Control": "no-store"})
         response.content_type = "application/vnd.sqlite3"
         response.content_length = path.stat().st_size
@@ -139,31 +156,33 @@ async def create_backup(services: Services, request: web.Request) -> web.StreamR
 
 
 @route("POST /cluster/backup/verify", role="admin", state_only=True, event="checked a backup")
-async def verify_backup(request: web.Request) -> BackupInfo:
+async def verify_backup(config: Config, request: web.Request) -> BackupInfo:
     """Check the backup in the body.
 
     The body is a backup.
     """
-    async with _received(request) as (path, found):
+    async with _received(config, request) as (path, found):
         return _info(path, found)
 
 
 @route("POST /cluster/backup/restore", role="admin", state_only=True, event="restored a backup")
-async def restore_backup(services: Services, request: web.Request) -> BackupInfo:
+async def restore_backup(
+    config: Config, cluster: Cluster, lifecycle: Lifecycle, request: web.Request
+) -> BackupInfo:
     """Use the backup in the body; the daemon starts again.
 
     The daemon starts again, with this state.
     """
-    peers = services.cluster.peers
+    peers = cluster.peers
     if peers is not None and (others := peers.connected):
         raise ConflictError(
             f"{len(others)} other hosts would go on with the present state of the cluster",
             hint="let them go first (hostd leave on each); they can join again after the restore",
         )
-    async with _received(request) as (path, found):
+    async with _received(config, request) as (path, found):
         info = _info(path, found)
-        os.replace(path, services.config.data_dir / f"{STATE}.{recovery.STAGED}")
-    asyncio.get_running_loop().call_later(RESTART_AFTER_S, services.restart)
+        os.replace(path, config.data_dir / f"{STATE}.{recovery.STAGED}")
+    asyncio.get_running_loop().call_later(RESTART_AFTER_S, lifecycle.restart)
     return info
 
 
@@ -172,8 +191,8 @@ def _info(path: Path, found: StateCopy) -> BackupInfo:
 
 
 @contextlib.asynccontextmanager
-async def _scratch(services: Services, name: str) -> AsyncIterator[Path]:
-    path = services.config.data_dir / f"{STATE}.{name}-{os.urandom(4).hex()}"
+async def _scratch(config: Config, name: str) -> AsyncIterator[Path]:
+    path = config.data_dir / f"{STATE}.{name}-{os.urandom(4).hex()}"
     try:
         yield path
     finally:
@@ -181,9 +200,9 @@ async def _scratch(services: Services, name: str) -> AsyncIterator[Path]:
 
 
 @contextlib.asynccontextmanager
-async def _received(request: web.Request) -> AsyncIterator[tuple[Path, StateCopy]]:
+async def _received(config: Config, request: web.Request) -> AsyncIterator[tuple[Path, StateCopy]]:
     """The backup in the body, checked."""
-    async with _scratch(services_of(request), "received") as path:
+    async with _scratch(config, "received") as path:
         with path.open("wb") as file:
             async for chunk in request.content.iter_chunked(CHUNK_BYTES):
                 await asyncio.to_thread(file.write, chunk)

@@ -10,17 +10,12 @@ from contextlib import aclosing
 
 from aiohttp import web
 
-from hostd.api.route import (
-    LINES,
-    line_of,
-    route,
-    start_lines,
-)
+from hostd.api.route import LINES, line_of, route, start_lines
 from hostd.control.apps.registration import readable_image
-from hostd.control.services import Services
-from hostd.control.storage.disk_usage import disk_usage
+from hostd.control.storage.disk_usage import DiskReport
 from hostd.errors import InvalidError
-from hostd.ids import ImageId
+from hostd.fs import FileSystem, ImageStore, StoreKeeper
+from hostd.ids import HostId, ImageId
 from hostd.model import (
     CollectReply,
     CollectRequest,
@@ -30,28 +25,30 @@ from hostd.model import (
     VerifyProgress,
 )
 from hostd.model.disk import DiskUsage
-from hostd.store import TraceRow
+from hostd.store import Store, TraceRow
 
 _IMAGE_ID = re.compile(r"im-[0-9a-z]{26}")
 
 
 @route("GET /images/{ref}/reads")
-async def image_reads(services: Services, ref: str) -> list[ImageReads]:
+async def image_reads(
+    store: Store, images: ImageStore, fs: FileSystem, ref: str
+) -> list[ImageReads]:
     """Files of an image that starts of functions read, in order.
 
     Files that starts of functions read, in order.
     """
-    image = await readable_image(services, ref)
-    rows = await services.store.traces.of(image)
-    return await asyncio.to_thread(_reads, services, image, rows) if rows else []
+    image = await readable_image(store, fs, ref)
+    rows = await store.traces.of(image)
+    return await asyncio.to_thread(_reads, images, image, rows) if rows else []
 
 
-def _reads(services: Services, image: ImageId, rows: Sequence[TraceRow]) -> list[ImageReads]:
+def _reads(images: ImageStore, image: ImageId, rows: Sequence[TraceRow]) -> list[ImageReads]:
     """In a thread: node numbers become paths."""
-    reader = services.images.open_index(image)
+    reader = images.open_index(image)
     wanted = {nid for row in rows for nid in row.reads}
     paths = {nid: path for path, nid in reader.walk() if nid in wanted}
-    total = max(1, services.images.manifest(image).size_bytes)
+    total = max(1, images.manifest(image).size_bytes)
     found = []
     for row in rows:
         files = [
@@ -74,11 +71,11 @@ def _reads(services: Services, image: ImageId, rows: Sequence[TraceRow]) -> list
 
 
 @route("GET /cas")
-async def show_store(services: Services) -> StoreInfo:
+async def show_store(host_id: HostId, keeper: StoreKeeper) -> StoreInfo:
     """What lies in the host's store."""
-    use = await services.keeper.use()
+    use = await keeper.use()
     return StoreInfo(
-        id=services.host_id,
+        id=host_id,
         blobs=use.blobs,
         bytes=use.bytes,
         partial=use.partial,
@@ -89,27 +86,27 @@ async def show_store(services: Services) -> StoreInfo:
 
 
 @route("GET /disk", role="operator", here=True)
-async def show_disk(services: Services) -> DiskUsage:
+async def show_disk(disk_report: DiskReport) -> DiskUsage:
     """What fills the host's disk, and whose it is.
 
     It looks at every file.
     """
-    return await disk_usage(services)
+    return await disk_report.disk_usage()
 
 
 @route("POST /cas/gc", role="operator", event="cleaned the store")
-async def collect_garbage(services: Services, wanted: CollectRequest) -> CollectReply:
+async def collect_garbage(
+    store: Store, host_id: HostId, keeper: StoreKeeper, wanted: CollectRequest
+) -> CollectReply:
     """Delete blobs that nobody needs."""
     deleted = [ImageId(each) for each in wanted.images if _IMAGE_ID.fullmatch(each)]
     if len(deleted) < len(wanted.images):
         raise InvalidError("images has something that is no image's whole id")
     if deleted:
-        await services.store.barrier()
-    done = await services.keeper.collect(
-        grace_s=wanted.grace_s, dry_run=wanted.dry_run, deleted=deleted
-    )
+        await store.barrier()
+    done = await keeper.collect(grace_s=wanted.grace_s, dry_run=wanted.dry_run, deleted=deleted)
     return CollectReply(
-        id=services.host_id,
+        id=host_id,
         blobs=done.blobs,
         bytes=done.bytes,
         images=done.images,
@@ -126,13 +123,13 @@ async def collect_garbage(services: Services, wanted: CollectRequest) -> Collect
     role="operator",
     event="verified the store",
 )
-async def verify_store(services: Services, request: web.Request) -> web.StreamResponse:
+async def verify_store(keeper: StoreKeeper, request: web.Request) -> web.StreamResponse:
     """Hash every blob; damaged ones are replaced.
 
     JSON lines of VerifyProgress; ends when the client goes.
     """
     response = await start_lines(request)
-    async with aclosing(services.keeper.verify()) as parts:
+    async with aclosing(keeper.verify()) as parts:
         async for found in parts:
             progress = VerifyProgress(
                 blobs=found.blobs,

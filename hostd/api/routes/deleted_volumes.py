@@ -7,17 +7,20 @@ from aiohttp import web
 from hostd.api.auth import owner_rules
 from hostd.api.auth.admission import request_id_of
 from hostd.api.route import route
-from hostd.control.objects import volumes
-from hostd.control.services import Services
+from hostd.clock import Clock
+from hostd.control.objects.volumes import Volumes
 from hostd.model import ObjectInfo
 from hostd.model.objects import DeletedVolume, VolumeUndelete
+from hostd.store import Store
 
 
 @route("GET /deleted-volumes", query=(("environment", "only of this environment"),))
-async def list_deleted_volumes(services: Services, request: web.Request) -> list[DeletedVolume]:
+async def list_deleted_volumes(
+    store: Store, clock: Clock, request: web.Request
+) -> list[DeletedVolume]:
     """List the deleted volumes that can be brought back, the latest first."""
     environment = request.query.get("environment")
-    found = await services.store.deleted_volumes.all(services.clock.wall_us())
+    found = await store.deleted_volumes.all(clock.wall_us())
     return [each for each in found if environment in (None, each.environment)]
 
 
@@ -27,11 +30,11 @@ async def list_deleted_volumes(services: Services, request: web.Request) -> list
     event="brought back volume {}",
 )
 async def undelete_volume(
-    services: Services, request: web.Request, ref: str, wanted: VolumeUndelete
+    volumes: Volumes, request: web.Request, ref: str, wanted: VolumeUndelete
 ) -> ObjectInfo:
     """Bring a deleted volume back."""
     request_id = await request_id_of(request)
-    return await volumes.undelete(services, request_id, ref, wanted)
+    return await volumes.undelete(request_id, ref, wanted)
 
 
 @route(
@@ -39,10 +42,10 @@ async def undelete_volume(
     rule=owner_rules.deleted_volume_owner,
     event="gave up deleted volume {}",
 )
-async def purge_volume(services: Services, request: web.Request, ref: str) -> DeletedVolume:
+async def purge_volume(volumes: Volumes, request: web.Request, ref: str) -> DeletedVolume:
     """Give up a deleted volume.
 
     The garbage collector frees the blobs later.
     """
     request_id = await request_id_of(request)
-    return await volumes.purge(services, request_id, ref)
+    return await volumes.purge(request_id, ref)

@@ -12,11 +12,11 @@ from hostd.api.auth.admission import check_may, owner_of, request_id_of
 from hostd.api.auth.border import check_environment, unguarded
 from hostd.api.auth.unix_identity import check_new_code
 from hostd.api.route import body_of, route, whole_number
-from hostd.control.apps import deployments
-from hostd.control.apps.apps import find_app
-from hostd.control.apps.pinned import with_version
-from hostd.control.services import Services
-from hostd.control.work import jobs, jobs_as_calls
+from hostd.control.apps.apps import Apps
+from hostd.control.apps.deployments import Deployments
+from hostd.control.apps.pinned import EarlierVersions
+from hostd.control.work import jobs_as_calls
+from hostd.control.work.jobs import Jobs
 from hostd.errors import NotFoundError
 from hostd.ids import AppId
 from hostd.model import (
@@ -30,6 +30,7 @@ from hostd.model import (
     EnvironmentRequest,
     RollbackRequest,
 )
+from hostd.store import Store
 
 
 @route(
@@ -39,15 +40,17 @@ from hostd.model import (
     claims_name=True,
     event="deployed app {}",
 )
-async def deploy(services: Services, request: web.Request, wanted: DeployRequest) -> Deployment:
+async def deploy(
+    store: Store, deployments: Deployments, request: web.Request, wanted: DeployRequest
+) -> Deployment:
     """Publish an app, or a new version of it."""
     request_id = await request_id_of(request)
     owner = owner_of(request)
-    if wanted.kind == "deployed" and services.store.policy.ownership:  # The app keeps its owner.
+    if wanted.kind == "deployed" and store.policy.ownership:  # The app keeps its owner.
         with suppress(NotFoundError):
-            row = await services.store.apps.deployed(wanted.environment, wanted.name)
+            row = await store.apps.deployed(wanted.environment, wanted.name)
             check_new_code(request, row.owner, wanted.functions)
-    return await deployments.deploy(services, request_id, wanted, owner)
+    return await deployments.deploy(request_id, wanted, owner)
 
 
 @route(
@@ -56,82 +59,93 @@ async def deploy(services: Services, request: web.Request, wanted: DeployRequest
     containers=unguarded,
 )
 async def show_deployment(
-    services: Services, request: web.Request, environment: str, name: str
+    store: Store,
+    deployments: Deployments,
+    earlier_versions: EarlierVersions,
+    request: web.Request,
+    environment: str,
+    name: str,
 ) -> Deployment:
     """Show the deployed app of a name; with a version that one, which runs beside the newest."""
     check_environment(request, environment)
-    row = await services.store.apps.deployed(environment, name)
+    row = await store.apps.deployed(environment, name)
     if text := request.query.get("version"):
         if (version := whole_number("version", text)) != row.version:
             check_may(request, "user")  # Asking for an earlier version makes it run.
-        pinned = await with_version(services, row, version)
-        found = await deployments.deployment_of(services, pinned, is_changed=False)
+        pinned = await earlier_versions.with_version(row, version)
+        found = await deployments.deployment_of(pinned, is_changed=False)
         return replace(found, version=version)
-    return await deployments.deployment_of(services, row, is_changed=False)
+    return await deployments.deployment_of(row, is_changed=False)
 
 
 @route("PUT /apps/{id}", request=AppRequest, rule=owner_rules.changed_app, event="reloaded app {}")
-async def replace_app(services: Services, request: web.Request, ref: str) -> AppInfo:
+async def replace_app(
+    apps: Apps, deployments: Deployments, request: web.Request, ref: str
+) -> AppInfo:
     """Let an app of a client go on with other functions."""
-    app = await find_app(services, ref)
+    app = await apps.find_app(ref)
     wanted = await body_of(request, AppRequest)
     check_new_code(request, app.owner, wanted.functions)
-    await deployments.replace(services, AppId(app.id), wanted)
-    return await find_app(services, app.id)
+    await deployments.replace(AppId(app.id), wanted)
+    return await apps.find_app(app.id)
 
 
 @route("GET /apps/{id}/versions")
-async def list_versions(services: Services, ref: str) -> list[AppVersion]:
+async def list_versions(deployments: Deployments, ref: str) -> list[AppVersion]:
     """List the versions of an app.
 
     Newest first.
     """
-    return await deployments.versions(services, ref)
+    return await deployments.versions(ref)
 
 
 @route("POST /apps/{id}/rollback", rule=owner_rules.rollback, event="rolled back app {}")
 async def roll_back(
-    services: Services, request: web.Request, ref: str, wanted: RollbackRequest
+    deployments: Deployments, request: web.Request, ref: str, wanted: RollbackRequest
 ) -> Deployment:
     """Run an earlier version of an app again.
 
     The old definition becomes the newest version.
     """
     request_id = await request_id_of(request)
-    return await deployments.roll_back(services, request_id, ref, wanted, owner_of(request))
+    return await deployments.roll_back(request_id, ref, wanted, owner_of(request))
 
 
 @route("POST /apps/{id}/stop", request=AppEnd, rule=owner_rules.app_owner, event="stopped app {}")
-async def stop_app(services: Services, request: web.Request, ref: str) -> AppInfo:
+async def stop_app(
+    store: Store, jobs: Jobs, apps: Apps, deployments: Deployments, request: web.Request, ref: str
+) -> AppInfo:
     """Stop an app and its containers."""
-    app = await find_app(services, ref)
+    app = await apps.find_app(ref)
     end = await body_of(request, AppEnd) if await request.read() else AppEnd()
-    if (job := await jobs_as_calls.find(services, app.id)) is not None:
-        await jobs.cancel(services, job, owner_of(request))
+    if (job := await jobs_as_calls.find(store, app.id)) is not None:
+        await jobs.cancel(job, owner_of(request))
     else:
-        await deployments.stop(services, AppId(app.id), end.reason)
-    return await find_app(services, app.id)
+        await deployments.stop(AppId(app.id), end.reason)
+    return await apps.find_app(app.id)
 
 
 @route("GET /environments")
-async def list_environments(services: Services) -> list[EnvironmentInfo]:
+async def list_environments(store: Store) -> list[EnvironmentInfo]:
     """List environments."""
-    found = await services.store.apps.environments()
+    found = await store.apps.environments()
     return [EnvironmentInfo(id=name, created_at_us=at_us, apps=apps) for name, at_us, apps in found]
 
 
 @route("POST /environments", status=201, event="created environment {}")
 async def create_environment(
-    services: Services, request: web.Request, wanted: EnvironmentRequest
+    deployments: Deployments, request: web.Request, wanted: EnvironmentRequest
 ) -> EnvironmentInfo:
     """Create an environment."""
     request_id = await request_id_of(request)
-    return await deployments.create_environment(services, request_id, wanted.name)
+    return await deployments.create_environment(request_id, wanted.name)
 
 
 @route("DELETE /environments/{name}", event="deleted environment {}")
-async def delete_environment(services: Services, request: web.Request, name: str) -> web.Response:
+async def delete_environment(
+    deployments: Deployments, request: web.Request, name: str
+) -> web.Response:
     """Delete an environment without apps."""
     request_id = await request_id_of(request)
-    await deployments.delete_environment(services, request_id, name)
+    await deployments.delete_environment(request_id, name)
     return web.Response(status=204)

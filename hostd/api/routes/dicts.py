@@ -7,50 +7,49 @@ from aiohttp import web
 from hostd.api.auth.admission import request_id_of
 from hostd.api.auth.border import own_object
 from hostd.api.route import route
-from hostd.control.objects import dicts
+from hostd.clock import Clock
+from hostd.control.objects.dicts import Dicts
 from hostd.control.objects.objects import required
-from hostd.control.services import Services
 from hostd.model import DictFound, DictLookup, DictPage, DictPop, DictPut, DictScan, Done
+from hostd.store import Store
 
 
 @route("POST /dicts/{id}/get", containers=own_object, role="viewer", state_only=True)
-async def get_entry(services: Services, dict_id: str, wanted: DictLookup) -> DictFound:
+async def get_entry(dicts: Dicts, dict_id: str, wanted: DictLookup) -> DictFound:
     """Read an entry of a dict."""
-    return await dicts.get(services, dict_id, wanted)
+    return await dicts.get(dict_id, wanted)
 
 
 @route("POST /dicts/{id}/put", containers=own_object, state_only=True)
-async def put_entries(services: Services, dict_id: str, wanted: DictPut) -> Done:
+async def put_entries(dicts: Dicts, dict_id: str, wanted: DictPut) -> Done:
     """Set entries of a dict."""
-    return await dicts.put(services, dict_id, wanted)
+    return await dicts.put(dict_id, wanted)
 
 
 @route("POST /dicts/{id}/pop", containers=own_object, state_only=True)
-async def pop_entry(services: Services, dict_id: str, wanted: DictPop) -> DictFound:
+async def pop_entry(dicts: Dicts, dict_id: str, wanted: DictPop) -> DictFound:
     """Take an entry out of a dict."""
-    return await dicts.pop(services, dict_id, wanted)
+    return await dicts.pop(dict_id, wanted)
 
 
 @route("POST /dicts/{id}/entries", containers=own_object, role="viewer", state_only=True)
-async def scan_dict(services: Services, dict_id: str, wanted: DictScan) -> DictPage:
+async def scan_dict(store: Store, clock: Clock, dict_id: str, wanted: DictScan) -> DictPage:
     """Read the entries of a dict in pages."""
-    row = await required(services, dict_id, "dict")
-    now_us = services.clock.wall_us()
-    return await services.store.dicts.page(
-        row.id, after=wanted.after, values=wanted.values, now_us=now_us
-    )
+    row = await required(store, dict_id, "dict")
+    now_us = clock.wall_us()
+    return await store.dicts.page(row.id, after=wanted.after, values=wanted.values, now_us=now_us)
 
 
 @route("GET /dicts/{id}/count", containers=own_object, state_only=True)
-async def count_entries(services: Services, dict_id: str) -> Done:
+async def count_entries(store: Store, clock: Clock, dict_id: str) -> Done:
     """How many entries a dict has."""
-    row = await required(services, dict_id, "dict")
-    now_us = services.clock.wall_us()
-    return Done(count=await services.store.dicts.length(row.id, now_us=now_us))
+    row = await required(store, dict_id, "dict")
+    now_us = clock.wall_us()
+    return Done(count=await store.dicts.length(row.id, now_us=now_us))
 
 
 @route("POST /dicts/{id}/clear", containers=own_object, state_only=True)
-async def clear_dict(services: Services, request: web.Request, dict_id: str) -> Done:
+async def clear_dict(dicts: Dicts, request: web.Request, dict_id: str) -> Done:
     """Drop all entries of a dict."""
     request_id = await request_id_of(request)
-    return Done(count=await dicts.clear(services, request_id, dict_id))
+    return Done(count=await dicts.clear(request_id, dict_id))

@@ -5,24 +5,23 @@ from __future__ import annotations
 from aiohttp import web
 
 from hostd.api.auth.border import check_environment, unguarded
-from hostd.api.reader_address import Reader, loopback_hint, reader_of
+from hostd.api.reader_address import Reader, ReaderAddresses
 from hostd.api.route import route
-from hostd.config import WebConfig
-from hostd.control.services import Services
+from hostd.config import Config, WebConfig
 from hostd.errors import NotFoundError
+from hostd.functions import Scheduler
 from hostd.functions.endpoints import Endpoint
 from hostd.model import EndpointInfo
-from hostd.peer.people import scheme_at
+from hostd.peer.people import PeopleTLS, scheme_at
 
 
-def url_of(services: Services, reader: Reader, label: str) -> str:
+def url_of(config: WebConfig, tls: PeopleTLS, reader: Reader, label: str) -> str:
     """Where an endpoint is; empty when this host serves none. Any host passes its requests on."""
-    config = services.config.web
     if not config.listen:
         return ""
     if config.domain:
         return url_at_domain(config, f"{label}.{config.domain}")
-    return f"{reader.web_url or services.tls.url_at(config.listen)}/web/{label}/"
+    return f"{reader.web_url or tls.url_at(config.listen)}/web/{label}/"
 
 
 def url_at_domain(config: WebConfig, domain: str) -> str:
@@ -30,18 +29,25 @@ def url_at_domain(config: WebConfig, domain: str) -> str:
     return f"{scheme_at(config.listen)}://{domain}:{config.listen.rpartition(':')[2]}/"
 
 
-def _info(services: Services, reader: Reader, endpoint: Endpoint) -> EndpointInfo:
-    port = services.config.web.listen.rpartition(":")[2]
+def _info(
+    config: Config,
+    dispatcher: Scheduler,
+    tls: PeopleTLS,
+    addresses: ReaderAddresses,
+    reader: Reader,
+    endpoint: Endpoint,
+) -> EndpointInfo:
+    port = config.web.listen.rpartition(":")[2]
     pool = endpoint.pool
     function = next(
         each
-        for each in services.scheduler.app(pool.function.app_id).functions
+        for each in dispatcher.app(pool.function.app_id).functions
         if each.id == pool.function.id
     )
     return EndpointInfo(
         id=endpoint.label,
-        url=url_of(services, reader, endpoint.label),
-        hint="" if reader.web_url or not port else loopback_hint(services, reader, port),
+        url=url_of(config.web, tls, reader, endpoint.label),
+        hint="" if reader.web_url or not port else addresses.loopback_hint(reader, port),
         kind=endpoint.spec.kind,
         app_id=pool.function.app_id,
         app=pool.app_name,
@@ -51,26 +57,39 @@ def _info(services: Services, reader: Reader, endpoint: Endpoint) -> EndpointInf
         containers=function.containers,
         requests_queued=function.inputs_queued,
         requests_running=function.inputs_running,
-        custom_urls=[url_at_domain(services.config.web, d) for d in endpoint.spec.custom_domains],
+        custom_urls=[url_at_domain(config.web, d) for d in endpoint.spec.custom_domains],
     )
 
 
 @route("GET /endpoints", containers=unguarded)
-async def list_endpoints(services: Services, request: web.Request) -> list[EndpointInfo]:
+async def list_endpoints(
+    config: Config,
+    dispatcher: Scheduler,
+    tls: PeopleTLS,
+    addresses: ReaderAddresses,
+    request: web.Request,
+) -> list[EndpointInfo]:
     """List web endpoints."""
     environment = check_environment(request, None)
-    reader = reader_of(services, request)
+    reader = addresses.reader_of(request)
     return [
-        _info(services, reader, each)
-        for each in services.scheduler.endpoints.all()
+        _info(config, dispatcher, tls, addresses, reader, each)
+        for each in dispatcher.endpoints.all()
         if environment in (None, each.pool.function.environment)
     ]
 
 
 @route("GET /endpoints/{label}")
-async def show_endpoint(services: Services, request: web.Request, label: str) -> EndpointInfo:
+async def show_endpoint(
+    config: Config,
+    dispatcher: Scheduler,
+    tls: PeopleTLS,
+    addresses: ReaderAddresses,
+    request: web.Request,
+    label: str,
+) -> EndpointInfo:
     """Show a web endpoint."""
-    endpoint = services.scheduler.endpoints.find(label)
+    endpoint = dispatcher.endpoints.find(label)
     if endpoint is None:
         raise NotFoundError(f"there is no web endpoint {label}", hint="hostctl endpoint list")
-    return _info(services, reader_of(services, request), endpoint)
+    return _info(config, dispatcher, tls, addresses, addresses.reader_of(request), endpoint)

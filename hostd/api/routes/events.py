@@ -16,14 +16,17 @@ from hostd.api.auth.admission import caller_of, identity_of, is_from_host, owner
 from hostd.api.problems import Handler, problem_of
 from hostd.api.route import V1, Route, endpoint_of, route
 from hostd.api.routes.calls import number_of
-from hostd.api.services import services_of
+from hostd.clock import Clock
 from hostd.control.hosts.host_client import HERE
 from hostd.control.objects.objects import PREFIXES
 from hostd.control.services import Services
 from hostd.control.work.containers import container_info
 from hostd.errors import Error
+from hostd.functions import Scheduler
 from hostd.ids import FunctionId, HostId, new_id
 from hostd.model import EventInfo
+from hostd.peer import Cluster
+from hostd.store import History, Store
 
 LIMIT_DEFAULT = 100
 LIMIT_MAX = 10_000
@@ -33,18 +36,26 @@ COMMAND_CHARS_MAX = 80
 OBJECT_PREFIXES = tuple(f"{each}-" for each in PREFIXES.values())
 
 
-@web.middleware
-async def note_changes(request: web.Request, handler: Handler) -> web.StreamResponse:
+async def note_changes(
+    store: Store,
+    clock: Clock,
+    cluster: Cluster,
+    history: History,
+    dispatcher: Scheduler,
+    services: Services,
+    request: web.Request,
+    handler: Handler,
+) -> web.StreamResponse:
     """Record the request and its outcome, when it changes something."""
     endpoint = endpoint_of(request)
     if endpoint is None or not (route := endpoint.route).event:
         return await handler(request)
     if route.method == "GET":  # It is noted when its answer begins, since that may last for days.
-        return await _open(request, handler)
+        return await _open(clock, history, services, request, handler)
     if caller_of(request) is not None and not _is_exec_of_code(request, route):
         return await handler(request)
     outcome, target = "done", "/".join(request.match_info.values())
-    known, made = await _name_of(services_of(request), target), _Made()
+    known, made = await _name_of(store, cluster, dispatcher, target), _Made()
     try:
         response = await handler(request)
         made = _made(response)
@@ -59,22 +70,29 @@ async def note_changes(request: web.Request, handler: Handler) -> web.StreamResp
         if not target and made.is_changed and isinstance(made.version, int) and made.version > 1:
             name += f", replacing version {made.version - 1}"
         if outcome != "done" or request.query.get("dry_run") != "1":
-            _record(request, route, name, target or made.target, outcome)
+            _record(clock, history, request, route, name, target or made.target, outcome)
 
 
 def _is_exec_of_code(request: web.Request, route: Route) -> bool:
     return route.path == SANDBOX_EXEC and HERE not in request.headers
 
 
-def _record(request: web.Request, route: Route, name: str, target: str, outcome: str) -> None:
-    services = services_of(request)
+def _record(
+    clock: Clock,
+    history: History,
+    request: web.Request,
+    route: Route,
+    name: str,
+    target: str,
+    outcome: str,
+) -> None:
     if (caller := caller_of(request)) is not None:
         actor = f"{owner_of(request) or 'code'} ({caller})"
     else:
         actor = f"{identity_of(request).name} ({identity_of(request).via})"
     event = EventInfo(
         id=new_id("ev"),
-        at_us=services.clock.wall_us(),
+        at_us=clock.wall_us(),
         actor=actor,
         action=route.summary,
         text=route.event.format(name).strip() if outcome == "done" else "",
@@ -82,40 +100,44 @@ def _record(request: web.Request, route: Route, name: str, target: str, outcome:
         outcome=outcome,
         request=f"{request.method} {request.path}",
     )
-    services.history.record_event(event)
+    history.record_event(event)
 
 
-async def _open(request: web.Request, handler: Handler) -> web.StreamResponse:
+async def _open(
+    clock: Clock, history: History, services: Services, request: web.Request, handler: Handler
+) -> web.StreamResponse:
     if caller_of(request) is not None or (HERE in request.headers and is_from_host(request)):
         return await handler(request)
     ref = request.match_info.get("id", request.query.get("container", ""))
     with contextlib.suppress(Error):
-        ref = (await container_info(services_of(request), ref)).id if ref else ""
+        ref = (await container_info(services, ref)).id if ref else ""
     request[_OPENED] = ref
     try:
         return await handler(request)
     except Exception as error:
-        _note_opened(request, problem_of(error).code)
+        _note_opened(clock, history, request, problem_of(error).code)
         raise
 
 
-def _note_opened(request: web.Request, outcome: str) -> None:
+def _note_opened(clock: Clock, history: History, request: web.Request, outcome: str) -> None:
     if (ref := request.pop(_OPENED, None)) is not None and (endpoint := endpoint_of(request)):
-        _record(request, endpoint.route, ref, ref, outcome)
+        _record(clock, history, request, endpoint.route, ref, ref, outcome)
 
 
-async def note_opening(request: web.Request, response: web.StreamResponse) -> None:
+async def note_opening(
+    clock: Clock, history: History, request: web.Request, response: web.StreamResponse
+) -> None:
     """Record a shell, exec or tunnel whose answer begins."""
-    _note_opened(request, "done" if response.status < 400 else "refused")
+    _note_opened(clock, history, request, "done" if response.status < 400 else "refused")
 
 
-async def _name_of(services: Services, ident: str) -> str:
+async def _name_of(store: Store, cluster: Cluster, dispatcher: Scheduler, ident: str) -> str:
     """Of a host, function or object, which may be gone afterwards; empty: it is something else."""
-    if ident.startswith("ho-") and (host := services.cluster.hosts.get(HostId(ident))):
+    if ident.startswith("ho-") and (host := cluster.hosts.get(HostId(ident))):
         return host.name
     if ident.startswith("fu-"):
-        return services.scheduler.function_name(FunctionId(ident))
-    row = await services.store.objects.find(ident) if ident.startswith(OBJECT_PREFIXES) else None
+        return dispatcher.function_name(FunctionId(ident))
+    row = await store.objects.find(ident) if ident.startswith(OBJECT_PREFIXES) else None
     return f"{row.kind} {row.name or row.id}" if row is not None else ""
 
 
@@ -167,10 +189,10 @@ def _made(response: web.StreamResponse) -> _Made:
 
 
 @route("GET /events", query=(("limit", "how many, 10,000 at most"),))
-async def list_events(services: Services, request: web.Request) -> list[EventInfo]:
+async def list_events(history: History, request: web.Request) -> list[EventInfo]:
     """What people and programs changed, newest first.
 
     Newest first.
     """
     limit = number_of(request, "limit", LIMIT_DEFAULT, LIMIT_MAX)
-    return await services.history.events(limit=limit)
+    return await history.events(limit=limit)

@@ -8,32 +8,31 @@ from hostd.api.auth import owner_rules
 from hostd.api.auth.admission import caller_of, check_may
 from hostd.api.auth.border import unguarded
 from hostd.api.route import route
-from hostd.api.services import services_of
-from hostd.control.services import Services
+from hostd.functions import Scheduler
 from hostd.functions.variants import Reference
 from hostd.model import AutoscalerUpdate, FunctionDetails, FunctionStats
 
 
-def _reference(request: web.Request) -> str:
+def _reference(dispatcher: Scheduler, request: web.Request) -> str:
     """The function that is meant; asking for a variant makes it."""
     reference = request.match_info["id"]
     if Reference.parse(reference).difference:
         check_may(request, "user")
     if (caller := caller_of(request)) is not None:
-        services_of(request).scheduler.check_asked_in_container(reference, caller)
+        dispatcher.check_asked_in_container(reference, caller)
     return reference
 
 
 @route("GET /functions/{id}", rule=owner_rules.variant)
-async def show_function(services: Services, request: web.Request) -> FunctionDetails:
+async def show_function(dispatcher: Scheduler, request: web.Request) -> FunctionDetails:
     """What a function needs, and how many containers it may have."""
-    return services.scheduler.function_details(_reference(request))
+    return dispatcher.function_details(_reference(dispatcher, request))
 
 
 @route("GET /functions/{id}/stats", containers=unguarded, rule=owner_rules.variant)
-async def show_function_stats(services: Services, request: web.Request) -> FunctionStats:
+async def show_function_stats(dispatcher: Scheduler, request: web.Request) -> FunctionStats:
     """How many inputs wait and run, and in how many containers."""
-    return services.scheduler.function_stats(_reference(request))
+    return dispatcher.function_stats(_reference(dispatcher, request))
 
 
 @route(
@@ -43,9 +42,9 @@ async def show_function_stats(services: Services, request: web.Request) -> Funct
     event="scaled function {}",
 )
 async def update_autoscaler(
-    services: Services, request: web.Request, update: AutoscalerUpdate
+    dispatcher: Scheduler, request: web.Request, update: AutoscalerUpdate
 ) -> FunctionStats:
     """Change how many containers a function has, until it is deployed again."""
-    scheduler, reference = services.scheduler, _reference(request)
-    scheduler.update_autoscaler(reference, update)
-    return scheduler.function_stats(reference)
+    reference = _reference(dispatcher, request)
+    dispatcher.update_autoscaler(reference, update)
+    return dispatcher.function_stats(reference)

@@ -6,35 +6,36 @@ from aiohttp import web
 
 from hostd.api.auth.border import unguarded
 from hostd.api.route import reply, route
-from hostd.api.services import services_of
-from hostd.control.gpus import gpu_names
-from hostd.control.services import Services
-from hostd.control.usage.shares import load_rules
+from hostd.control.gpus.gpu_names import GPUNames
+from hostd.control.usage.shares import Shares
 from hostd.model.gpu_names import GPUMeaning, GPUName
 
 
 @route("GET /gpu-names", containers=unguarded)
-async def list_names(services: Services) -> list[GPUName]:
+async def list_names(gpu_names: GPUNames, shares: Shares) -> list[GPUName]:
     """List the names of GPUs that mean other GPUs here."""
-    if names := await gpu_names.list_all(services):
-        await load_rules(services)  # Work follows: a host that has just joined counts for it.
+    if names := await gpu_names.list_all():
+        await shares.load_rules()  # Work follows: a host that has just joined counts for it.
     return names
 
 
 @route("PUT /gpu-names/{name}", reply=GPUName, role="operator", event="mapped gpu {}")
-async def set_name(request: web.Request, wanted: GPUMeaning) -> web.Response:
+async def set_name(
+    gpu_names: GPUNames, shares: Shares, request: web.Request, wanted: GPUMeaning
+) -> web.Response:
     """Say which GPUs work gets that asks for this name."""
-    return await _change(request, (wanted).means)
+    return await _change(gpu_names, shares, request, (wanted).means)
 
 
 @route("DELETE /gpu-names/{name}", reply=GPUName, role="operator", event="unmapped gpu {}")
-async def delete_name(request: web.Request) -> web.Response:
+async def delete_name(gpu_names: GPUNames, shares: Shares, request: web.Request) -> web.Response:
     """Let a name of GPUs mean itself again."""
-    return await _change(request, [])
+    return await _change(gpu_names, shares, request, [])
 
 
-async def _change(request: web.Request, means: list[str]) -> web.Response:
-    services = services_of(request)
-    changed = await gpu_names.change(services, request.match_info["name"], means)
-    await load_rules(services)
+async def _change(
+    gpu_names: GPUNames, shares: Shares, request: web.Request, means: list[str]
+) -> web.Response:
+    changed = await gpu_names.change(request.match_info["name"], means)
+    await shares.load_rules()
     return reply(changed)

@@ -4,50 +4,54 @@ from __future__ import annotations
 
 from aiohttp import web
 
-from hostd.api.forwarding import forward
+from hostd.api.forwarding import Forwarder
 from hostd.api.route import ENDPOINTS, V1, route
-from hostd.control.services import Services
 from hostd.ids import HostId
 from hostd.model import CollectReply, CollectRequest, DoctorCheck, HostStatus, StoreInfo
 from hostd.model.disk import DiskUsage
+from hostd.store import Store
 
 
-async def _ask(services: Services, request: web.Request, ref: str, path: str) -> web.StreamResponse:
+async def _ask(
+    store: Store, host_id: HostId, forwarder: Forwarder, request: web.Request, ref: str, path: str
+) -> web.StreamResponse:
     """Let a host answer the route that it has about itself at ``path``."""
-    host = await services.store.hosts.find(ref)
-    if host.id == services.host_id:
+    host = await store.hosts.find(ref)
+    if host.id == host_id:
         return await request.app[ENDPOINTS][request.method, V1 + path].handle(request)
-    return await forward(services, request, HostId(host.id), path=V1 + path)
+    return await forwarder.forward(request, HostId(host.id), path=V1 + path)
 
 
 @route("GET /hosts/{id}/status", reply=HostStatus)
 async def show_host_status(
-    services: Services, request: web.Request, host: str
+    store: Store, host_id: HostId, forwarder: Forwarder, request: web.Request, host: str
 ) -> web.StreamResponse:
     """A host in one record, from itself."""
-    return await _ask(services, request, host, "/status")
+    return await _ask(store, host_id, forwarder, request, host, "/status")
 
 
 @route("GET /hosts/{id}/doctor", reply=DoctorCheck, many=True)
 async def show_host_doctor(
-    services: Services, request: web.Request, host: str
+    store: Store, host_id: HostId, forwarder: Forwarder, request: web.Request, host: str
 ) -> web.StreamResponse:
     """What a host can and lacks."""
-    return await _ask(services, request, host, "/doctor")
+    return await _ask(store, host_id, forwarder, request, host, "/doctor")
 
 
 @route("GET /hosts/{id}/cas", reply=StoreInfo)
 async def show_host_store(
-    services: Services, request: web.Request, host: str
+    store: Store, host_id: HostId, forwarder: Forwarder, request: web.Request, host: str
 ) -> web.StreamResponse:
     """What lies in a host's store."""
-    return await _ask(services, request, host, "/cas")
+    return await _ask(store, host_id, forwarder, request, host, "/cas")
 
 
 @route("GET /hosts/{id}/disk", reply=DiskUsage, role="operator")
-async def show_host_disk(services: Services, request: web.Request, host: str) -> web.StreamResponse:
+async def show_host_disk(
+    store: Store, host_id: HostId, forwarder: Forwarder, request: web.Request, host: str
+) -> web.StreamResponse:
     """What fills a host's disk, and whose it is."""
-    return await _ask(services, request, host, "/disk")
+    return await _ask(store, host_id, forwarder, request, host, "/disk")
 
 
 @route(
@@ -58,7 +62,7 @@ async def show_host_disk(services: Services, request: web.Request, host: str) ->
     event="cleaned the store of host {}",
 )
 async def collect_host_garbage(
-    services: Services, request: web.Request, host: str
+    store: Store, host_id: HostId, forwarder: Forwarder, request: web.Request, host: str
 ) -> web.StreamResponse:
     """Delete blobs that nobody needs from a host's store."""
-    return await _ask(services, request, host, "/cas/gc")
+    return await _ask(store, host_id, forwarder, request, host, "/cas/gc")

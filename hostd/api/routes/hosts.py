@@ -7,19 +7,16 @@ import asyncio
 from aiohttp import web
 
 from hostd.api.auth.admission import identity_of, request_id_of
-from hostd.api.route import (
-    LINES,
-    line_of,
-    reply,
-    route,
-    start_lines,
-)
+from hostd.api.route import LINES, line_of, reply, route, start_lines
+from hostd.clock import Clock
+from hostd.config import Config
 from hostd.control.access.standing import derive, end_within
 from hostd.control.gpus import gpu_watch
-from hostd.control.gpus.gpus import gpus
-from hostd.control.hosts import hosts
-from hostd.control.services import Services
+from hostd.control.gpus.gpus import GPUViews
+from hostd.control.hosts.hosts import Hosts
+from hostd.control.hosts.membership import Membership
 from hostd.errors import Error, to_problem
+from hostd.ids import HostId
 from hostd.model import (
     GPUInfo,
     HostAddition,
@@ -33,77 +30,87 @@ from hostd.model import (
     JoinTokenRequest,
 )
 from hostd.model.hosts import ReconnectOrder, ReconnectOutcome
+from hostd.peer import Cluster
+from hostd.runtime.gpu.gpu_guard import GPUGuard
+from hostd.scheduler.monitor import HostMonitor
+from hostd.store import Store
 
 
 @route("GET /hosts")
-async def list_hosts(services: Services) -> list[HostInfo]:
+async def list_hosts(store: Store, hosts: Hosts) -> list[HostInfo]:
     """List the cluster's hosts."""
-    return [hosts.info_of(services, row) for row in await services.store.hosts.all()]
+    return [hosts.info_of(row) for row in await store.hosts.all()]
 
 
 @route("GET /gpus")
-async def list_gpus(services: Services) -> list[GPUInfo]:
+async def list_gpus(gpu_views: GPUViews) -> list[GPUInfo]:
     """List GPUs and who has them.
 
     All GPUs of the cluster, host by host.
     """
-    return await gpus(services)
+    return await gpu_views.gpus()
 
 
 @route("POST /hosts/{id}/gpus/{gpu}/resume", role="operator", event="resumed a GPU of host {}")
-async def resume_gpu(services: Services, ref: str, gpu_id: str) -> web.Response:
+async def resume_gpu(
+    store: Store,
+    host_id: HostId,
+    cluster: Cluster,
+    gpu_guard: GPUGuard,
+    monitor: HostMonitor,
+    ref: str,
+    gpu_id: str,
+) -> web.Response:
     """Take a GPU that has failed back into use."""
-    await gpu_watch.resume(services, ref, gpu_id)
+    await gpu_watch.resume(store, host_id, cluster, gpu_guard, monitor, ref, gpu_id)
     return reply({"id": gpu_id})
 
 
 @route("GET /hosts/{id}")
-async def show_host(services: Services, ref: str) -> HostInfo:
+async def show_host(store: Store, hosts: Hosts, ref: str) -> HostInfo:
     """Show a host.
 
     By id, unique prefix or name.
     """
-    return hosts.info_of(services, await services.store.hosts.find(ref))
+    return hosts.info_of(await store.hosts.find(ref))
 
 
 @route("PATCH /hosts/{id}", role="operator", event="changed host {}")
-async def change_host(services: Services, ref: str, wanted: HostChange) -> HostInfo:
+async def change_host(hosts: Hosts, ref: str, wanted: HostChange) -> HostInfo:
     """Cordon, drain, take back or label a host.
 
     Cordon, drain, let go, take back, label.
     """
-    return await hosts.change(services, ref, wanted)
+    return await hosts.change(ref, wanted)
 
 
 @route("DELETE /hosts/{id}", role="admin", event="removed host {}")
-async def remove_host(services: Services, request: web.Request, ref: str) -> HostInfo:
+async def remove_host(hosts: Hosts, request: web.Request, ref: str) -> HostInfo:
     """Remove a host from the cluster.
 
     It may not come back without a new token.
     """
     request_id = await request_id_of(request)
-    return await hosts.remove(services, request_id, ref)
+    return await hosts.remove(request_id, ref)
 
 
 @route("POST /hosts/{id}/lost", role="admin", event="declared host {} lost")
-async def lose_host(
-    services: Services, request: web.Request, ref: str, wanted: HostLoss
-) -> HostInfo:
+async def lose_host(hosts: Hosts, request: web.Request, ref: str, wanted: HostLoss) -> HostInfo:
     """Declare a silent host lost: its work starts again elsewhere.
 
     Nothing waits for it any more.
     """
     loss = wanted if await request.read() else HostLoss()
-    return await hosts.declare_lost(services, ref, loss.reason)
+    return await hosts.declare_lost(ref, loss.reason)
 
 
 @route("GET /host-tokens", role="operator")
-async def list_tokens(services: Services) -> list[JoinTokenInfo]:
+async def list_tokens(store: Store, clock: Clock) -> list[JoinTokenInfo]:
     """List join tokens.
 
     Those that can still be used, without their secrets.
     """
-    rows = await services.store.hosts.tokens(services.clock.wall_us())
+    rows = await store.hosts.tokens(clock.wall_us())
     return [
         JoinTokenInfo(
             id=row.id,
@@ -118,18 +125,18 @@ async def list_tokens(services: Services) -> list[JoinTokenInfo]:
 
 @route("POST /host-tokens", role="admin", status=201, event="made a join token")
 async def make_token(
-    services: Services, request: web.Request, wanted: JoinTokenRequest
+    store: Store, clock: Clock, cluster: Cluster, request: web.Request, wanted: JoinTokenRequest
 ) -> JoinTokenInfo:
     """Make a join token."""
-    who, now_us = identity_of(request), services.clock.wall_us()
+    who, now_us = identity_of(request), clock.wall_us()
     expires_at_us = end_within(who, now_us + round(wanted.valid_s * 1e6))
-    token, command = await services.cluster.make_token(
+    token, command = await cluster.make_token(
         role=wanted.role,
         uses=wanted.uses,
         valid_s=(expires_at_us - now_us) / 1e6,
         labels=wanted.labels,
     )
-    await derive(services, who, token.id, "admin")
+    await derive(store, clock, who, token.id, "admin")
     return JoinTokenInfo(
         id=token.id,
         role=wanted.role,
@@ -142,10 +149,10 @@ async def make_token(
 
 
 @route("DELETE /host-tokens/{id}", role="admin", event="revoked join token {}")
-async def drop_token(services: Services, request: web.Request, ref: str) -> web.Response:
+async def drop_token(hosts: Hosts, request: web.Request, ref: str) -> web.Response:
     """Make a join token useless."""
     request_id = await request_id_of(request)
-    await hosts.drop_token(services, request_id, ref)
+    await hosts.drop_token(request_id, ref)
     return reply({"id": ref})
 
 
@@ -157,7 +164,7 @@ async def drop_token(services: Services, request: web.Request, ref: str) -> web.
     event="added a host over SSH",
 )
 async def add_host(
-    services: Services, request: web.Request, wanted: HostAddition
+    config: Config, cluster: Cluster, request: web.Request, wanted: HostAddition
 ) -> web.StreamResponse:
     """Install hostd on a machine over SSH and let it join.
 
@@ -167,9 +174,9 @@ async def add_host(
     from hostd.cloud.bootstrap.ssh import Login, run_script  # noqa: PLC0415
 
     login = Login.parse(wanted.target, password=wanted.password, fingerprint=wanted.host_key)
-    script = await services.cluster.join_script(role=wanted.role, labels=wanted.labels)
-    known = services.config.data_dir / "ssh" / "known_hosts"
-    before = frozenset(services.cluster.hosts)
+    script = await cluster.join_script(role=wanted.role, labels=wanted.labels)
+    known = config.data_dir / "ssh" / "known_hosts"
+    before = frozenset(cluster.hosts)
     loop, lines = asyncio.get_running_loop(), asyncio.Queue[str | None]()
 
     def tell(text: str | None) -> None:
@@ -187,7 +194,7 @@ async def add_host(
         await response.write(line_of(HostAdditionEvent(type="line", text=text)))
     try:
         await installing
-        host_id = await services.cluster.wait_new(before)
+        host_id = await cluster.wait_new(before)
         event = HostAdditionEvent(type="done", host_id=host_id)
     except Error as error:
         event = HostAdditionEvent(type="failed", text=error.text, problem=to_problem(error))
@@ -196,12 +203,12 @@ async def add_host(
 
 
 @route("POST /join", role="admin", here=True, event="let this host join another cluster")
-async def join(services: Services, wanted: JoinOrder) -> JoinOutcome:
+async def join(membership: Membership, wanted: JoinOrder) -> JoinOutcome:
     """Let this host join another cluster.
 
     This host joins another cluster; its daemon restarts as a part of it.
     """
-    return await hosts.join(services, wanted)
+    return await membership.join(wanted)
 
 
 @route(
@@ -210,22 +217,22 @@ async def join(services: Services, wanted: JoinOrder) -> JoinOutcome:
     here=True,
     event="let this host look for another one at a new address",
 )
-async def reconnect(services: Services, order: ReconnectOrder) -> ReconnectOutcome:
+async def reconnect(cluster: Cluster, order: ReconnectOrder) -> ReconnectOutcome:
     """Let this host look for another one at a new address.
 
     It needs no leader, since there is none when all hosts have moved.
     """
-    host = await services.cluster.find_at(order.address)
+    host = await cluster.find_at(order.address)
     return ReconnectOutcome(id=host.id, name=host.name)
 
 
 @route("POST /leave", role="admin", here=True, event="let this host leave its cluster")
-async def leave(services: Services) -> web.Response:
+async def leave(host_id: HostId, membership: Membership) -> web.Response:
     """Let this host leave its cluster.
 
     The last step of ``hostd leave``; refused as long as this host is in use.
 
     The error's field ``waits`` says that it is worth asking again.
     """
-    await hosts.leave(services)
-    return reply({"id": services.host_id})
+    await membership.leave()
+    return reply({"id": host_id})

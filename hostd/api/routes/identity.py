@@ -5,16 +5,16 @@ from __future__ import annotations
 from aiohttp import web
 
 from hostd.api.route import reply, route
-from hostd.control.services import Services
+from hostd.store.identity import Issuer
 
 
 @route("GET /.well-known/openid-configuration", prefix="", public=True, here=True)
-async def show_issuer(services: Services) -> web.Response:
+async def show_issuer(issuer: Issuer) -> web.Response:
     """Describe the issuer of identity tokens."""
-    return reply(services.issuer.configuration())
+    return reply(issuer.configuration())
 
 
 @route("GET /.well-known/jwks.json", prefix="", public=True, here=True)
-async def show_issuer_keys(services: Services) -> web.Response:
+async def show_issuer_keys(issuer: Issuer) -> web.Response:
     """The key of identity tokens."""
-    return reply(services.issuer.keys())
+    return reply(issuer.keys())

@@ -13,11 +13,11 @@ from aiohttp import web
 from hostd.api.route import route
 from hostd.api.routes.sandbox_files import absolute_path
 from hostd.control.apps.registration import readable_image
-from hostd.control.services import Services
 from hostd.errors import InvalidError, NotFoundError
-from hostd.fs import Total, sums_of
+from hostd.fs import FileSystem, ImageStore, Total, sums_of
 from hostd.ids import ImageId
 from hostd.model import ImageFile
+from hostd.store import Store
 
 KINDS: dict[int, Literal["file", "dir", "symlink"]] = {
     stat.S_IFREG: "file",
@@ -34,10 +34,10 @@ class ImageTotals:
     def __init__(self) -> None:
         self._kept: OrderedDict[tuple[ImageId, int], dict[int, Total]] = OrderedDict()
 
-    def of(self, services: Services, image: ImageId, read: frozenset[int]) -> dict[int, Total]:
+    def of(self, images: ImageStore, image: ImageId, read: frozenset[int]) -> dict[int, Total]:
         """By nid."""
         key = (image, len(read))
-        found = self._kept.pop(key, None) or sums_of(services.images.open_index(image), read)
+        found = self._kept.pop(key, None) or sums_of(images.open_index(image), read)
         self._kept[key] = found
         while len(self._kept) > KEPT:
             self._kept.popitem(last=False)
@@ -49,30 +49,30 @@ TOTALS: web.AppKey[ImageTotals] = web.AppKey("image_totals", ImageTotals)
 
 @route("GET /images/{ref}/tree", query=(("path", "absolute, in the image"),))
 async def list_image_directory(
-    services: Services, request: web.Request, ref: str
+    store: Store, images: ImageStore, fs: FileSystem, request: web.Request, ref: str
 ) -> list[ImageFile]:
     """List a directory of an image, and what of it starts of functions read.
 
     One directory of the image, the largest first.
     """
-    image = await readable_image(services, ref)
-    rows = await services.store.traces.of(image)
+    image = await readable_image(store, fs, ref)
+    rows = await store.traces.of(image)
     read = frozenset(nid for row in rows for nid in row.reads)
     path = absolute_path(request)
     known = request.app[TOTALS]
-    return await asyncio.to_thread(_list, services, known, image, path, read)
+    return await asyncio.to_thread(_list, images, known, image, path, read)
 
 
 def _list(
-    services: Services, known: ImageTotals, image: ImageId, path: str, read: frozenset[int]
+    images: ImageStore, known: ImageTotals, image: ImageId, path: str, read: frozenset[int]
 ) -> list[ImageFile]:
-    reader = services.images.open_index(image)
+    reader = images.open_index(image)
     directory = reader.resolve(os.fsencode(path))
     if directory is None:
         raise NotFoundError(f"the image has no {path}")
     if not stat.S_ISDIR(reader.stat(directory).mode):
         raise InvalidError(f"{path} is no directory")
-    sums, nothing = known.of(services, image, read), Total(0, 0, 0, 0)
+    sums, nothing = known.of(images, image, read), Total(0, 0, 0, 0)
     found = []
     for name, nid, kind in reader.readdir(directory):
         total = sums.get(nid, nothing)

@@ -11,15 +11,17 @@ from aiohttp import web
 from hostd.api.auth.admission import owner_of, request_id_of
 from hostd.api.route import LINES, body_of, route
 from hostd.api.routes.builds import follow
+from hostd.build import Builder
 from hostd.build.overlap import IMAGES_MAX, overlap
 from hostd.control.apps.registration import readable_image
-from hostd.control.images.image_expiry import prune
-from hostd.control.images.images import delete, image_info, image_row
-from hostd.control.services import Services
+from hostd.control.images.image_expiry import ImageExpiry
+from hostd.control.images.images import ImageCatalog, image_info, image_row
 from hostd.errors import InvalidError
+from hostd.fs import FileSystem, ImageStore
 from hostd.memory import PIECE_BYTES
 from hostd.model import BuildEvent, ImageInfo, OverlapReply, PushRequest
 from hostd.model.disk import PruneReply, PruneRequest
+from hostd.store import Store
 
 NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_./:-]{0,255}")
 
@@ -33,35 +35,35 @@ def _is_files(request: web.Request) -> bool:
 
 
 @route("GET /images")
-async def list_images(services: Services) -> list[ImageInfo]:
+async def list_images(store: Store) -> list[ImageInfo]:
     """List images."""
-    return [image_info(row) for row in await services.store.images.all()]
+    return [image_info(row) for row in await store.images.all()]
 
 
 @route("GET /images/{ref}")
-async def show_image(services: Services, ref: str) -> ImageInfo:
+async def show_image(store: Store, ref: str) -> ImageInfo:
     """Show an image by id or name."""
-    return image_info(await image_row(services, ref))
+    return image_info(await image_row(store, ref))
 
 
 @route("DELETE /images/{ref}", event="deleted image {}")
-async def delete_image(services: Services, request: web.Request, ref: str) -> ImageInfo:
+async def delete_image(image_catalog: ImageCatalog, request: web.Request, ref: str) -> ImageInfo:
     """Delete an image.
 
     Refused while a running app uses it.
     """
     request_id = await request_id_of(request)
-    return await delete(services, request_id, ref)
+    return await image_catalog.delete(request_id, ref)
 
 
 @route("POST /images/prune", role="operator", event="pruned unnamed images and build steps")
-async def prune_images(services: Services, wanted: PruneRequest) -> PruneReply:
+async def prune_images(image_expiry: ImageExpiry, wanted: PruneRequest) -> PruneReply:
     """Delete the cached build steps and unnamed images that nothing needs."""
-    return await prune(services, wanted)
+    return await image_expiry.prune(wanted)
 
 
 @route("POST /images/import", event="imported images")
-async def import_image(services: Services, request: web.Request) -> list[ImageInfo]:
+async def import_image(store: Store, builder: Builder, request: web.Request) -> list[ImageInfo]:
     """Import images from an archive.
 
     The body is an archive; the images that were in it.
@@ -70,18 +72,20 @@ async def import_image(services: Services, request: web.Request) -> list[ImageIn
     if name is not None and NAME.fullmatch(name) is None:
         raise InvalidError(f"name {name[:80]!r} cannot be an image's")
     pieces = request.content.iter_chunked(PIECE_BYTES)
-    images = await services.builder.exchange.read(pieces, name=name, is_files=_is_files(request))
-    return [image_info(await image_row(services, image)) for image in images]
+    images = await builder.exchange.read(pieces, name=name, is_files=_is_files(request))
+    return [image_info(await image_row(store, image)) for image in images]
 
 
 @route("GET /images/{ref}/archive", media="application/x-tar")
-async def export_image(services: Services, request: web.Request, ref: str) -> web.StreamResponse:
+async def export_image(
+    store: Store, builder: Builder, request: web.Request, ref: str
+) -> web.StreamResponse:
     """Export an image as an archive.
 
     For docker, podman and skopeo; or its files alone.
     """
-    row = await image_row(services, ref)
-    exchange = services.builder.exchange
+    row = await image_row(store, ref)
+    exchange = builder.exchange
     response = web.StreamResponse(headers={"Content-Type": "application/x-tar"})
     source = exchange.files(row) if _is_files(request) else exchange.archive(row)
     async with aclosing(source) as pieces:
@@ -102,18 +106,22 @@ async def export_image(services: Services, request: web.Request, ref: str) -> we
     media=LINES,
     event="pushed image {}",
 )
-async def push_image(services: Services, request: web.Request, ref: str) -> web.StreamResponse:
+async def push_image(
+    store: Store, builder: Builder, request: web.Request, ref: str
+) -> web.StreamResponse:
     """Push an image to a registry and follow the log.
 
     JSON lines of BuildEvent.
     """
-    row = await image_row(services, ref)
+    row = await image_row(store, ref)
     wanted = await body_of(request, PushRequest)
-    return await follow(request, services.builder.push(row, wanted, owner_of(request)))
+    return await follow(request, builder.push(row, wanted, owner_of(request)))
 
 
 @route("GET /images/overlap")
-async def compare_images(services: Services, request: web.Request) -> OverlapReply:
+async def compare_images(
+    store: Store, image_store: ImageStore, fs: FileSystem, request: web.Request
+) -> OverlapReply:
     """Files and bytes that images share.
 
     What the images share.
@@ -121,7 +129,7 @@ async def compare_images(services: Services, request: web.Request) -> OverlapRep
     refs = request.query.getall("image", [])
     if not 2 <= len(refs) <= IMAGES_MAX:
         raise InvalidError(f"{len(refs)} images are named, expected 2 to {IMAGES_MAX}")
-    images = [await readable_image(services, ref) for ref in refs]
-    trees = [await asyncio.to_thread(services.images.tree, image) for image in images]
+    images = [await readable_image(store, fs, ref) for ref in refs]
+    trees = [await asyncio.to_thread(image_store.tree, image) for image in images]
     parts = await asyncio.to_thread(overlap, trees)
     return OverlapReply(images=[*images], parts=parts)

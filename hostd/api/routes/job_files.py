@@ -14,12 +14,11 @@ from hostd.api.auth.border import own_job
 from hostd.api.route import line_of, route
 from hostd.api.routes.blobs import READ_BYTES, send_blob
 from hostd.api.routes.calls import number_of
-from hostd.control.services import Services
-from hostd.control.work import job_files
-from hostd.control.work.job_files import Entry
-from hostd.control.work.job_views import find_job
-from hostd.fs import Node
+from hostd.control.work.job_files import Entry, JobFiles, no_such_file
+from hostd.control.work.job_views import resolve_job
+from hostd.fs import CAS, FileSystem, Node
 from hostd.model.job_files import JobFileList, JobFileSelection
+from hostd.store import Store
 
 LIMIT_MAX = 10**9
 GROUP_FILES = 64
@@ -31,16 +30,18 @@ GROUP_FILES = 64
     query=(("path", "only this file or directory"), ("limit", "at most so many")),
     containers=own_job,
 )
-async def list_job_files(services: Services, request: web.Request, ref: str) -> JobFileList:
+async def list_job_files(
+    store: Store, job_files: JobFiles, request: web.Request, ref: str
+) -> JobFileList:
     """List what a job has written."""
     path = request.query.get("path", "")
     limit = number_of(request, "limit", LIMIT_MAX, LIMIT_MAX)
-    job, index = await find_job(services, ref)
-    found = await job_files.entries(services, job, index, path)
+    job, index = await resolve_job(store, ref)
+    found = await job_files.entries(job, index, path)
     if not found and path.strip("./"):
-        raise job_files.no_such_file(job, path)
+        raise no_such_file(job, path)
     items = await asyncio.to_thread(lambda: [each.shown() for each in found[:limit]])
-    attempts = await services.store.jobs.attempts(job.id, index)
+    attempts = await store.jobs.attempts(job.id, index)
     saved_at_us = max((each.saved_at_us for each in attempts), default=0) or None
     return JobFileList(items=items, total=len(found), saved_at_us=saved_at_us)
 
@@ -53,14 +54,18 @@ async def list_job_files(services: Services, request: web.Request, ref: str) -> 
     containers=own_job,
     rule=owner_rules.job_owner,
 )
-async def read_job_file(services: Services, request: web.Request, ref: str) -> web.StreamResponse:
+async def read_job_file(
+    store: Store, cas: CAS, fs: FileSystem, job_files: JobFiles, request: web.Request, ref: str
+) -> web.StreamResponse:
     """Download a file of a job."""
     path = request.query.get("path", "")
-    job, index = await find_job(services, ref)
-    return await send_file(request, path, await job_files.one_file(services, job, index, path))
+    job, index = await resolve_job(store, ref)
+    return await send_file(cas, fs, request, path, await job_files.one_file(job, index, path))
 
 
-async def send_file(request: web.Request, path: str, node: Node) -> web.StreamResponse:
+async def send_file(
+    cas: CAS, fs: FileSystem, request: web.Request, path: str, node: Node
+) -> web.StreamResponse:
     """Always as a download: a page of a user's would run in the origin of the web UI."""
     headers = {
         "Content-Disposition": f"attachment; filename*=UTF-8''{quote(path.rpartition('/')[2])}",
@@ -68,7 +73,7 @@ async def send_file(request: web.Request, path: str, node: Node) -> web.StreamRe
         "Cache-Control": "no-store",
     }
     if node.digest is not None:
-        return await send_blob(request, node.digest, headers)
+        return await send_blob(cas, fs, request, node.digest, headers)
     return web.Response(body=node.inline, headers=headers, content_type="application/octet-stream")
 
 
@@ -80,15 +85,21 @@ async def send_file(request: web.Request, path: str, node: Node) -> web.StreamRe
     event="downloaded files of job {}",
 )
 async def read_job_files(
-    services: Services, request: web.Request, ref: str, body: JobFileSelection
+    store: Store,
+    cas: CAS,
+    fs: FileSystem,
+    job_files: JobFiles,
+    request: web.Request,
+    ref: str,
+    body: JobFileSelection,
 ) -> web.StreamResponse:
     """Download files of a job: of each its record as a line of JSON, then its bytes.
 
     Of each that exists its line of JSON, then its bytes.
     """
     wanted = set((body).paths)
-    job, index = await find_job(services, ref)
-    found = await job_files.entries(services, job, index)
+    job, index = await resolve_job(store, ref)
+    found = await job_files.entries(job, index)
     files = [each for each in found if each.is_file and each.path in wanted]
     small = [each for each in files if each.node.size <= READ_BYTES]
     response = web.StreamResponse(headers={"Content-Type": "application/octet-stream"})
@@ -96,12 +107,12 @@ async def read_job_files(
     for start in range(0, len(small), GROUP_FILES):
         group = small[start : start + GROUP_FILES]
         blobs = {blob for each in group if (blob := each.node.digest)}
-        await asyncio.gather(*(services.fs.have_blob(b) for b in blobs if not services.cas.has(b)))
-        await response.write(await asyncio.to_thread(_packed, services, group))
+        await asyncio.gather(*(fs.have_blob(b) for b in blobs if not cas.has(b)))
+        await response.write(await asyncio.to_thread(_packed, cas, group))
     for each in files:
         if each.node.digest is not None and each.node.size > READ_BYTES:
-            await services.fs.have_blob(each.node.digest)
-            descriptor = await asyncio.to_thread(services.cas.open, each.node.digest)
+            await fs.have_blob(each.node.digest)
+            descriptor = await asyncio.to_thread(cas.open, each.node.digest)
             try:
                 await response.write(line_of(each.shown()))
                 while chunk := await asyncio.to_thread(os.read, descriptor, READ_BYTES):
@@ -112,9 +123,9 @@ async def read_job_files(
     return response
 
 
-def _packed(services: Services, files: Sequence[Entry]) -> bytes:
+def _packed(cas: CAS, files: Sequence[Entry]) -> bytes:
     parts: list[bytes] = []
     for each in files:
         blob = each.node.digest
-        parts += line_of(each.shown()), services.cas.read(blob) if blob else each.node.inline or b""
+        parts += line_of(each.shown()), cas.read(blob) if blob else each.node.inline or b""
     return b"".join(parts)

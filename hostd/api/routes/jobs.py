@@ -13,13 +13,14 @@ from hostd.api.auth.border import own_job
 from hostd.api.auth.ownership import check_attachments, check_owner
 from hostd.api.route import body_of, reply, route
 from hostd.api.routes.calls import number_of
-from hostd.api.services import services_of
+from hostd.config import Config
 from hostd.control.notify.notifier import notes_on
 from hostd.control.notify.notify_targets import check_notify
-from hostd.control.services import Services
-from hostd.control.work import jobs, slurm_jobs
-from hostd.control.work.job_views import Found, JobFilter, details_of, find_job, list_jobs
+from hostd.control.work.job_views import Found, JobFilter, JobViews, resolve_job
+from hostd.control.work.jobs import Jobs
+from hostd.control.work.slurm_jobs import SlurmJobs
 from hostd.errors import InvalidError, PermissionDeniedError
+from hostd.jobs.controller import JobController
 from hostd.model.jobs import (
     JobDetails,
     JobList,
@@ -29,6 +30,7 @@ from hostd.model.jobs import (
     JobState,
     NewJob,
 )
+from hostd.store import Store
 
 LIMIT_DEFAULT, LIMIT_MAX = 100, 10_000
 WAIT_S_MAX = 55
@@ -40,7 +42,9 @@ WAIT_S_MAX = 55
     query=(("dry_run", "1: only check it; its image and files need not be there"),),
     event="submitted {}",
 )
-async def submit_job(services: Services, request: web.Request, wanted: NewJob) -> web.Response:
+async def submit_job(
+    config: Config, jobs: Jobs, slurm_jobs: SlurmJobs, request: web.Request, wanted: NewJob
+) -> web.Response:
     """Submit a job."""
     if wanted.work_class == "urgent":
         try:
@@ -50,13 +54,13 @@ async def submit_job(services: Services, request: web.Request, wanted: NewJob) -
                 f"--class urgent: {error.text}", hint="--priority moves it among your own jobs"
             ) from None
     if wanted.slurm is None:  # Else mail that cannot be sent is a note.
-        check_notify(services, wanted.notify)
+        check_notify(config, wanted.notify)
     await check_attachments(request, wanted.secrets, wanted.mounts)
     is_dry = request.query.get("dry_run") == "1"
     if wanted.slurm is None:
-        job = await jobs.submit(services, wanted, owner_of(request), is_dry=is_dry)
+        job = await jobs.submit(wanted, owner_of(request), is_dry=is_dry)
     else:
-        job = await slurm_jobs.submit(services, wanted, owner_of(request), None, is_dry=is_dry)
+        job = await slurm_jobs.submit(wanted, owner_of(request), None, is_dry=is_dry)
     return reply(job, status=200 if is_dry else 201)
 
 
@@ -72,7 +76,7 @@ async def submit_job(services: Services, request: web.Request, wanted: NewJob) -
         ("limit", "how many, 10,000 at most"),
     ),
 )
-async def show_queue(services: Services, request: web.Request) -> JobList:
+async def show_queue(job_views: JobViews, request: web.Request) -> JobList:
     """List the jobs that run and wait."""
     query = request.query
     if (state := query.get("state", "")) not in ("", *get_args(JobState)):
@@ -84,7 +88,7 @@ async def show_queue(services: Services, request: web.Request) -> JobList:
         state=state,
     )
     limit, ended = number_of(request, "limit", LIMIT_DEFAULT, LIMIT_MAX), query.get("all") == "1"
-    return await list_jobs(services, wanted, ended=ended, limit=limit)
+    return await job_views.list_jobs(wanted, ended=ended, limit=limit)
 
 
 @route(
@@ -92,58 +96,73 @@ async def show_queue(services: Services, request: web.Request) -> JobList:
     query=(("wait_s", "answer when it has ended, or after so many seconds, 55 at most"),),
     containers=own_job,
 )
-async def show_job(services: Services, request: web.Request, ref: str) -> JobDetails:
+async def show_job(
+    store: Store,
+    job_controller: JobController,
+    job_views: JobViews,
+    jobs: Jobs,
+    request: web.Request,
+    ref: str,
+) -> JobDetails:
     """Show a job, or a task of an array."""
     text = request.query.get("wait_s", "0")
     if not re.fullmatch(r"[0-9]{1,2}(\.[0-9]*)?", text) or (wait_s := float(text)) > WAIT_S_MAX:
         raise InvalidError(f"wait_s is {text[:40]!r}, expected 0 to {WAIT_S_MAX}")
-    found = await find_job(services, ref)
+    found = await resolve_job(store, ref)
     if not found.row.status.ended_at_us:
-        await services.jobs.ready()
+        await job_controller.ready()
         if wait_s:
-            await jobs.wait_end(services, found, wait_s)
-    details = await details_of(services, found)
+            await jobs.wait_end(found, wait_s)
+    details = await job_views.details_of(found)
     if not wait_s and details.owner == owner_of(request):
-        details = replace(details, notes=await notes_on(services, found.row))
+        details = replace(details, notes=await notes_on(store, found.row))
     return details
 
 
-async def _own(request: web.Request) -> Found:
-    found = await find_job(services_of(request), request.match_info["id"])
+async def _own(store: Store, request: web.Request) -> Found:
+    found = await resolve_job(store, request.match_info["id"])
     check_owner(request, found.row.owner, found.title)
     return found
 
 
-async def _changed(request: web.Request, found: Found) -> web.Response:
-    return reply(await details_of(services_of(request), found, forecasts=False))
+async def _changed(job_views: JobViews, request: web.Request, found: Found) -> web.Response:
+    return reply(await job_views.details_of(found, forecasts=False))
 
 
 @route("POST /jobs/{id}/cancel", reply=JobDetails, containers=own_job, event="cancelled job {}")
-async def cancel_job(services: Services, request: web.Request) -> web.Response:
+async def cancel_job(
+    store: Store, job_views: JobViews, jobs: Jobs, request: web.Request
+) -> web.Response:
     """Cancel a job."""
-    await jobs.cancel(services, found := await _own(request), owner_of(request))
-    return await _changed(request, found)
+    await jobs.cancel(found := await _own(store, request), owner_of(request))
+    return await _changed(job_views, request, found)
 
 
 @route("POST /jobs/{id}/hold", reply=JobDetails, event="held job {}")
-async def hold_job(services: Services, request: web.Request) -> web.Response:
+async def hold_job(
+    store: Store, job_views: JobViews, jobs: Jobs, request: web.Request
+) -> web.Response:
     """Keep a job from starting."""
-    await jobs.hold(services, found := await _own(request), owner_of(request))
-    return await _changed(request, found)
+    await jobs.hold(found := await _own(store, request), owner_of(request))
+    return await _changed(job_views, request, found)
 
 
 @route("POST /jobs/{id}/release", reply=JobDetails, event="released job {}")
-async def release_job(services: Services, request: web.Request) -> web.Response:
+async def release_job(
+    store: Store, job_views: JobViews, jobs: Jobs, request: web.Request
+) -> web.Response:
     """Let a held job start."""
-    await jobs.release(services, found := await _own(request))
-    return await _changed(request, found)
+    await jobs.release(found := await _own(store, request))
+    return await _changed(job_views, request, found)
 
 
 @route("POST /jobs/{id}/rerun", reply=JobDetails, containers=own_job, event="reran job {}")
-async def rerun_job(services: Services, request: web.Request) -> web.Response:
+async def rerun_job(
+    store: Store, job_views: JobViews, jobs: Jobs, request: web.Request
+) -> web.Response:
     """Run a job again."""
-    await jobs.rerun(services, found := await _own(request), owner_of(request))
-    return await _changed(request, found)
+    await jobs.rerun(found := await _own(store, request), owner_of(request))
+    return await _changed(job_views, request, found)
 
 
 @route(
@@ -152,26 +171,23 @@ async def rerun_job(services: Services, request: web.Request) -> web.Response:
     reply=JobDetails,
     event="changed the priority of job {}",
 )
-async def set_job_priority(services: Services, request: web.Request) -> web.Response:
+async def set_job_priority(
+    store: Store, job_views: JobViews, jobs: Jobs, request: web.Request
+) -> web.Response:
     """Change the priority of a job."""
-    found, wanted = await _own(request), await body_of(request, JobPriority)
-    await jobs.set_priority(services, found, wanted.priority)
-    return await _changed(request, found)
+    found, wanted = await _own(store, request), await body_of(request, JobPriority)
+    await jobs.set_priority(found, wanted.priority)
+    return await _changed(job_views, request, found)
 
 
 @route("POST /jobs/cancel", event="cancelled jobs by their owner or name")
-async def cancel_jobs(
-    services: Services, request: web.Request, chosen: JobSelection
-) -> JobsCancelled:
+async def cancel_jobs(jobs: Jobs, request: web.Request, chosen: JobSelection) -> JobsCancelled:
     """Cancel the jobs of a user or a name."""
     who = owner_of(request)
     if chosen == JobSelection():
         raise InvalidError("the request names no jobs", hint="give mine, owner or name")
     wanted = JobFilter(owner=who if chosen.mine else chosen.owner, name=chosen.name)
     ids = await jobs.cancel_all(
-        services,
-        wanted,
-        who,
-        lambda job: check_owner(request, job.owner, f"job {job.name} ({job.id})"),
+        wanted, who, lambda job: check_owner(request, job.owner, f"job {job.name} ({job.id})")
     )
     return JobsCancelled(ids=ids)

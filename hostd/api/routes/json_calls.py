@@ -12,31 +12,33 @@ from hostd.api import cbor
 from hostd.api.auth.admission import owner_of, request_id_of
 from hostd.api.route import V1, reply, route
 from hostd.api.routes.calls import number_of
-from hostd.api.services import services_of
-from hostd.control.apps.json_calls import find_function, result_of, returns_of, spawn
-from hostd.control.services import Services
+from hostd.control.apps.json_calls import JSONCalls
 from hostd.errors import InvalidError
+from hostd.functions.durable import DurableCalls
 from hostd.ids import CallId
 from hostd.model import JSONCall, JSONResult
 from hostd.runner.envelope import JSON_MAGIC
+from hostd.store import Store
 
 WAIT_S_MAX = 55
 """Proxies commonly give up after 60 s."""
 
 
 @route("POST /call/{environment}/{app}/{function}", request=JSONCall, reply=JSONResult)
-async def call_function(services: Services, request: web.Request) -> web.Response:
+async def call_function(
+    store: Store, durable: DurableCalls, json_calls: JSONCalls, request: web.Request
+) -> web.Response:
     """Call a deployed function with JSON."""
     path = request.match_info
-    target = await find_function(services, path["environment"], path["app"], path["function"])
+    target = await json_calls.find_function(path["environment"], path["app"], path["function"])
     try:
         call = await _call_of(request)
         payload = JSON_MAGIC + msgspec.json.encode((call.args, call.kwargs))
     except (RecursionError, UnicodeDecodeError) as error:
         raise InvalidError(f"request: {error}", hint="send UTF-8, nested less deeply") from None
     call = replace(call, key=call.key or await request_id_of(request) or None)
-    call_id = await spawn(services, target, call, payload, owner_of(request))
-    return await _answer(request, call_id, call.wait_s)
+    call_id = await json_calls.spawn(target, call, payload, owner_of(request))
+    return await _answer(store, durable, json_calls, request, call_id, call.wait_s)
 
 
 async def _call_of(request: web.Request) -> JSONCall:
@@ -52,23 +54,31 @@ async def _call_of(request: web.Request) -> JSONCall:
     query=(("wait_s", "whole seconds to wait for it, 55 at most"),),
     role="user",
 )
-async def show_result(request: web.Request, call_id: str) -> web.Response:
+async def show_result(
+    store: Store, durable: DurableCalls, json_calls: JSONCalls, request: web.Request, call_id: str
+) -> web.Response:
     """The result of a call that was made with JSON."""
     wait_s = number_of(request, "wait_s", 0, WAIT_S_MAX)
-    return await _answer(request, CallId(call_id), wait_s)
+    return await _answer(store, durable, json_calls, request, CallId(call_id), wait_s)
 
 
-async def _answer(request: web.Request, call_id: CallId, wait_s: float) -> web.Response:
-    services = services_of(request)
-    async with services.durable.watch([call_id]) as changed:
-        row = await services.store.calls.find(call_id)
+async def _answer(
+    store: Store,
+    durable: DurableCalls,
+    json_calls: JSONCalls,
+    request: web.Request,
+    call_id: CallId,
+    wait_s: float,
+) -> web.Response:
+    async with durable.watch([call_id]) as changed:
+        row = await store.calls.find(call_id)
         if wait_s and not row.ended_at_us:
             await changed(wait_s)
-            row = await services.store.calls.find(call_id)
-    outcome, status = await result_of(services, row), 200 if row.ended_at_us else 202
+            row = await store.calls.find(call_id)
+    outcome, status = await json_calls.result_of(row), 200 if row.ended_at_us else 202
     accepted = request.headers.get("Accept", "*/*")
     if cbor.MEDIA in (request.content_type if accepted == "*/*" else accepted):
-        body = await asyncio.to_thread(cbor.encode, outcome, await returns_of(services, row))
+        body = await asyncio.to_thread(cbor.encode, outcome, await json_calls.returns_of(row))
         response = web.Response(body=body, status=status, content_type=cbor.MEDIA)
     else:
         response = reply(outcome, status=status)

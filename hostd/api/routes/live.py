@@ -14,9 +14,11 @@ import msgspec
 from aiohttp import WSMsgType, web
 
 from hostd.api.route import route
-from hostd.control.services import Services
+from hostd.clock import Clock
 from hostd.errors import InvalidError
+from hostd.functions import Scheduler
 from hostd.model import Record
+from hostd.store import Store
 
 NOTICE_S = 0.25
 """A person cannot follow more; a busy host is looked at four times a second whoever watches."""
@@ -31,33 +33,31 @@ class Watch(Record, frozen=True, kw_only=True):
     topics: list[str]
 
 
-def _state(services: Services) -> object:
-    return services.store.statistics().applied
-
-
-def _work(services: Services) -> object:
-    now = services.scheduler.statistics()
+def _work(dispatcher: Scheduler) -> object:
+    now = dispatcher.statistics()
     return (
         now.apps, now.containers, now.containers_starting, now.containers_started, now.calls_open,
         now.calls_done, now.inputs_queued, now.inputs_running, now.inputs_done,
     )  # fmt: skip
 
 
-def _time(services: Services) -> object:
-    return services.clock.monotonic_us() // METRICS_US
+def _versions(store: Store, clock: Clock, dispatcher: Scheduler) -> dict[str, Callable[[], object]]:
+    """Return for each topic a function whose result differs when the topic has changed.
 
-
-VERSIONS: dict[str, Callable[[Services], object]] = {
-    "state": _state,
-    "work": _work,
-    "metrics": _time,
-}
-"""Topic to something that differs when the topic changed: ``state``, what the store keeps (images,
-apps, volumes …); ``work``, containers and calls; ``metrics``, every two seconds."""
+    ``state`` is what the store keeps (images, apps, volumes …), ``work`` is containers and calls,
+    and ``metrics`` changes every two seconds.
+    """
+    return {
+        "state": lambda: store.statistics().applied,
+        "work": lambda: _work(dispatcher),
+        "metrics": lambda: clock.monotonic_us() // METRICS_US,
+    }
 
 
 @route("GET /live", media="application/octet-stream")
-async def watch(services: Services, request: web.Request) -> web.StreamResponse:
+async def watch(
+    store: Store, clock: Clock, dispatcher: Scheduler, request: web.Request
+) -> web.StreamResponse:
     """Hear what has changed (WebSocket).
 
     (WebSocket): ``{"topics": […]}`` in, ``{"changed": […]}`` out.
@@ -65,17 +65,18 @@ async def watch(services: Services, request: web.Request) -> web.StreamResponse:
     socket = web.WebSocketResponse(heartbeat=PING_S, max_msg_size=64 * 1024)
     await socket.prepare(request)
     request.app[OPEN_WATCHES].add(socket)
+    version_of = _versions(store, clock, dispatcher)
     wanted: dict[str, object] = {}
     try:
         async with asyncio.TaskGroup() as tasks:
-            notices = tasks.create_task(_notify(socket, services, wanted))
+            notices = tasks.create_task(_notify(socket, version_of, wanted))
             async for message in socket:
                 if message.type is not WSMsgType.TEXT:
                     raise InvalidError("messages are JSON text")
                 topics = msgspec.json.decode(message.data, type=Watch).topics
-                unknown = sorted(set(topics) - VERSIONS.keys())
+                unknown = sorted(set(topics) - version_of.keys())
                 if unknown or len(topics) > TOPICS_MAX:
-                    raise InvalidError(f"no topic {unknown[:1]}, there are {sorted(VERSIONS)}")
+                    raise InvalidError(f"no topic {unknown[:1]}, there are {sorted(version_of)}")
                 for gone in wanted.keys() - set(topics):
                     del wanted[gone]
                 for topic in topics:
@@ -89,10 +90,12 @@ async def watch(services: Services, request: web.Request) -> web.StreamResponse:
 
 
 async def _notify(
-    socket: web.WebSocketResponse, services: Services, wanted: dict[str, object]
+    socket: web.WebSocketResponse,
+    version_of: dict[str, Callable[[], object]],
+    wanted: dict[str, object],
 ) -> None:
     while not socket.closed:
-        versions = {topic: VERSIONS[topic](services) for topic in wanted}
+        versions = {topic: version_of[topic]() for topic in wanted}
         if changed := [topic for topic, version in versions.items() if wanted[topic] != version]:
             wanted.update(versions)
             await socket.send_str(msgspec.json.encode({"changed": changed}).decode())

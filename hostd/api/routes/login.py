@@ -8,14 +8,15 @@ import msgspec
 from aiohttp import web
 from msgspec import Meta
 
-from hostd.api.auth.admission import SIGN_INS, identity_of, identity_with
+from hostd.api.auth.admission import SIGN_INS, identity_of
 from hostd.api.auth.sessions import COOKIE, SESSIONS, Statement, check_own_page, identity_in
 from hostd.api.route import body_of, reply, route
-from hostd.api.services import services_of
+from hostd.clock import Clock
+from hostd.control.access.identities import Identities
 from hostd.control.access.standing import Standing, end_within
-from hostd.control.services import Services
 from hostd.errors import AuthError, PermissionDeniedError
 from hostd.model import ROLES, Identity, Record, Reply, Role, may
+from hostd.store import Store
 
 LINK_LIFETIME_S = 15 * 60
 SESSION_LIFETIME_S = 7 * 86_400
@@ -43,24 +44,26 @@ class SessionRequest(Record, frozen=True, kw_only=True):
     code: Annotated[str, Meta(min_length=1, max_length=1_000)]
 
 
-def _now_s(services: Services) -> int:
-    return services.clock.wall_us() // 1_000_000
+def _now_s(clock: Clock) -> int:
+    return clock.wall_us() // 1_000_000
 
 
 @route("POST /session/links", role="viewer", here=True, event="made a link to sign in")
-async def make_link(services: Services, request: web.Request, wanted: LinkRequest) -> LinkReply:
+async def make_link(
+    store: Store, clock: Clock, request: web.Request, wanted: LinkRequest
+) -> LinkReply:
     """Make a link that signs a browser in, once."""
     who = identity_of(request)
     name, behind, most = who.name, who.user_id, who.role
     if wanted.user:
-        user = await services.store.users.find(wanted.user)
+        user = await store.users.find(wanted.user)
         if who.role != "admin" and user.id != who.user_id:
             raise PermissionDeniedError(f"only an admin may sign in {user.name}")
         name, behind, most = user.name, user.id, min(user.role, who.role, key=ROLES.index)
     role = wanted.role or most
     if not may(most, role):
         raise PermissionDeniedError(f"{name} is {most}, a link cannot make more of them")
-    ends_at_s = end_within(who, (_now_s(services) + LINK_LIFETIME_S) * 1_000_000) // 1_000_000
+    ends_at_s = end_within(who, (_now_s(clock) + LINK_LIFETIME_S) * 1_000_000) // 1_000_000
     standing = Standing.of(who, "viewer" if behind == who.user_id else "admin")
     link = Statement("link", role, ends_at_s, "", name, behind, standing)
     code = request.app[SESSIONS].sign(link)
@@ -68,11 +71,12 @@ async def make_link(services: Services, request: web.Request, wanted: LinkReques
     return LinkReply(path=f"/login#{code}", ends_at_us=ends_at_s * 1_000_000)
 
 
-async def _session_for(request: web.Request, code: str) -> tuple[Statement, Identity]:
+async def _session_for(
+    store: Store, clock: Clock, identities: Identities, request: web.Request, code: str
+) -> tuple[Statement, Identity]:
     """The session that a token or the code of a link begins; AuthError."""
-    services = services_of(request)
-    now_s = _now_s(services)
-    if (shown := await identity_with(services, code)) is not None:
+    now_s = _now_s(clock)
+    if (shown := await identities.with_token(code)) is not None:
         standing, behind = Standing.of(shown, "viewer"), next(iter(shown.makers), "")
         link = Statement("link", shown.role, now_s, "", shown.name, behind, standing)
     else:
@@ -80,18 +84,20 @@ async def _session_for(request: web.Request, code: str) -> tuple[Statement, Iden
     ends_at_s = now_s + SESSION_LIFETIME_S
     ends_at_s = min(ends_at_s, link.standing.ends_at_us // 1_000_000 or ends_at_s)
     session = msgspec.structs.replace(link, use="session", ends_at_s=ends_at_s)
-    if (identity := await identity_in(services, session)) is None:
+    if (identity := await identity_in(store, clock, identities, session)) is None:
         raise AuthError("the access with which this link was made has ended")
     return session, identity
 
 
 @route("POST /session", request=SessionRequest, reply=Identity, public=True, here=True)
-async def begin_session(services: Services, request: web.Request) -> web.Response:
+async def begin_session(
+    store: Store, clock: Clock, identities: Identities, request: web.Request
+) -> web.Response:
     """Sign a browser in."""
     check_own_page(request)
     code = (await body_of(request, SessionRequest)).code.strip()
     try:
-        session, identity = await _session_for(request, code)
+        session, identity = await _session_for(store, clock, identities, request, code)
     except AuthError:
         asked = f"{request.method} {request.path}"
         await request.app[SIGN_INS].refuse(request.remote or "", "a link or token", asked)
@@ -100,7 +106,7 @@ async def begin_session(services: Services, request: web.Request) -> web.Respons
     response.set_cookie(
         COOKIE,
         request.app[SESSIONS].sign(session),
-        max_age=session.ends_at_s - _now_s(services),
+        max_age=session.ends_at_s - _now_s(clock),
         path="/",
         secure=True,
         httponly=True,

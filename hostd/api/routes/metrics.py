@@ -5,21 +5,36 @@ from __future__ import annotations
 from aiohttp import web
 
 from hostd.api.route import route
-from hostd.control.services import Services
+from hostd.clock import Clock
+from hostd.control.gpus.gpus import GPUViews
+from hostd.control.hosts.hosts import Hosts
+from hostd.control.usage.metrics import Metrics
+from hostd.fs import CAS
+from hostd.functions import Scheduler
 from hostd.model import MetricsHistory
+from hostd.scheduler.loop import Allocator
+from hostd.store import Store
 
 
 @route("GET /metrics", query=(("span", "15m, a sample every 2 s, or 24h, one every minute"),))
-async def show_history(services: Services, request: web.Request) -> MetricsHistory:
+async def show_history(metrics: Metrics, request: web.Request) -> MetricsHistory:
     """How busy the hosts were."""
     span = request.query.get("span", "15m")
-    return services.metrics.history(span)
+    return metrics.history(span)
 
 
 @route("GET /metrics", prefix="", media="text/plain")
-async def scrape(services: Services) -> web.Response:
+async def scrape(
+    store: Store,
+    clock: Clock,
+    cas: CAS,
+    allocator: Allocator,
+    dispatcher: Scheduler,
+    hosts: Hosts,
+    gpu_views: GPUViews,
+) -> web.Response:
     """The cluster's figures, for Prometheus."""
     from hostd.control.usage import prometheus  # noqa: PLC0415 - most clusters are never scraped
 
-    body = await prometheus.exposition(services)
+    body = await prometheus.exposition(store, clock, cas, allocator, dispatcher, hosts, gpu_views)
     return web.Response(body=body, headers={"Content-Type": prometheus.MEDIA_TYPE})

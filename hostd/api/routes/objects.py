@@ -12,22 +12,18 @@ from hostd.api.auth.border import check_environment, own_object, unguarded
 from hostd.api.auth.ownership import check_use
 from hostd.api.auth.unix_identity import author_of
 from hostd.api.route import route
-from hostd.control.objects import objects
-from hostd.control.objects.objects import PREFIXES, object_info, required
-from hostd.control.services import Services
+from hostd.control.objects.objects import PREFIXES, Objects, object_info, required
 from hostd.errors import InvalidError
 from hostd.model import Done, HeartbeatRequest, ObjectInfo, ObjectKind, ObjectRequest, RenameRequest
 from hostd.model.objects import ObjectSharing
+from hostd.store import Store
 
-OF_KIND = (
-    ("kind", "dict, queue, secret or volume"),
-    ("environment", "only of this environment"),
-)
+OF_KIND = (("kind", "dict, queue, secret or volume"), ("environment", "only of this environment"))
 
 
 @route("POST /objects", role="viewer", containers=unguarded, state_only=True, event="opened {}")
 async def create_object(
-    services: Services, request: web.Request, wanted: ObjectRequest
+    objects: Objects, request: web.Request, wanted: ObjectRequest
 ) -> ObjectInfo:
     """Find a dict, queue, secret or volume by name, or make one."""
     request_id = await request_id_of(request)
@@ -35,26 +31,26 @@ async def create_object(
     if wanted.may_create:
         check_may(request, "user")
     user_id = "" if caller_of(request) else identity_of(request).user_id
-    row = await objects.find_or_create(services, request_id, wanted, user_id, author_of(request))
+    row = await objects.find_or_create(request_id, wanted, user_id, author_of(request))
     check_use(request, row)
     return object_info(row)
 
 
 @route("GET /objects", query=OF_KIND, containers=unguarded, state_only=True)
-async def list_objects(services: Services, request: web.Request) -> list[ObjectInfo]:
+async def list_objects(store: Store, request: web.Request) -> list[ObjectInfo]:
     """List the objects of a kind."""
     kind = request.query.get("kind", "")
     if kind not in PREFIXES:
         raise InvalidError(f"kind is {kind[:40]!r}, expected {', '.join(get_args(ObjectKind))}")
     environment = check_environment(request, request.query.get("environment"))
-    rows = await services.store.objects.all(kind, environment)
+    rows = await store.objects.all(kind, environment)
     return [object_info(row) for row in rows]
 
 
 @route("GET /objects/{id}", containers=own_object, state_only=True)
-async def show_object(services: Services, request: web.Request) -> ObjectInfo:
+async def show_object(store: Store, request: web.Request) -> ObjectInfo:
     """Show an object."""
-    return object_info(await required(services, request.match_info["id"]))
+    return object_info(await required(store, request.match_info["id"]))
 
 
 @route(
@@ -64,13 +60,13 @@ async def show_object(services: Services, request: web.Request) -> ObjectInfo:
     rule=owner_rules.object_owner,
     event="deleted {}",
 )
-async def delete_object(services: Services, request: web.Request, object_id: str) -> ObjectInfo:
+async def delete_object(objects: Objects, request: web.Request, object_id: str) -> ObjectInfo:
     """Delete an object with all it holds.
 
     With everything it holds.
     """
     request_id = await request_id_of(request)
-    return await objects.delete(services, request_id, object_id)
+    return await objects.delete(request_id, object_id)
 
 
 @route(
@@ -81,12 +77,12 @@ async def delete_object(services: Services, request: web.Request, object_id: str
     event="renamed {}",
 )
 async def rename_object(
-    services: Services, request: web.Request, object_id: str, wanted: RenameRequest
+    store: Store, objects: Objects, request: web.Request, object_id: str, wanted: RenameRequest
 ) -> ObjectInfo:
     """Give an object another name."""
     request_id = await request_id_of(request)
-    await objects.rename(services, request_id, object_id, wanted.name)
-    return await show_object(services, request)
+    await objects.rename(request_id, object_id, wanted.name)
+    return await show_object(store, request)
 
 
 @route(
@@ -96,19 +92,19 @@ async def rename_object(
     event="changed who may use {}",
 )
 async def share_object(
-    services: Services, request: web.Request, object_id: str, wanted: ObjectSharing
+    store: Store, objects: Objects, request: web.Request, object_id: str, wanted: ObjectSharing
 ) -> ObjectInfo:
     """Make a secret or volume private or shared."""
     owner = wanted.owner or ""
     if owner:
         check_may(request, "operator")
         if owner != identity_of(request).name:
-            owner = (await services.store.users.find(owner)).name
-    await objects.share(services, object_id, wanted, owner=owner)
-    return await show_object(services, request)
+            owner = (await store.users.find(owner)).name
+    await objects.share(object_id, wanted, owner=owner)
+    return await show_object(store, request)
 
 
 @route("POST /objects/heartbeat", containers=unguarded, state_only=True)
-async def keep_objects(services: Services, wanted: HeartbeatRequest) -> Done:
+async def keep_objects(objects: Objects, wanted: HeartbeatRequest) -> Done:
     """Keep ephemeral objects alive."""
-    return Done(count=await objects.keep(services, wanted.ids))
+    return Done(count=await objects.keep(wanted.ids))

@@ -7,11 +7,11 @@ from aiohttp import web
 from hostd.api.auth.admission import request_id_of
 from hostd.api.auth.border import own_object
 from hostd.api.route import route
-from hostd.api.services import SERVICES
-from hostd.control.objects import queues
+from hostd.clock import Clock
 from hostd.control.objects.objects import required
-from hostd.control.services import Services
+from hostd.control.objects.queues import Queues
 from hostd.model import Done, QueueClear, QueueItems, QueuePut, QueueReturn, QueueScan, QueueTake
+from hostd.store import Store
 
 OF_PARTITION = (
     ("partition", "of this partition; none: the default one"),
@@ -19,48 +19,48 @@ OF_PARTITION = (
 )
 
 
-async def end_waits(app: web.Application) -> None:
+async def end_waits(queues: Queues, app: web.Application) -> None:
     """Answer who waits, when the daemon stops."""
-    app[SERVICES].waiters.close()
+    queues.waiters.close()
 
 
 @route("POST /queues/{id}/put", containers=own_object, state_only=True)
-async def put_items(services: Services, queue_id: str, wanted: QueuePut) -> Done:
+async def put_items(queues: Queues, queue_id: str, wanted: QueuePut) -> Done:
     """Append items to a queue, or wait for room."""
-    return await queues.put(services, queue_id, wanted)
+    return await queues.put(queue_id, wanted)
 
 
 @route("POST /queues/{id}/take", containers=own_object, state_only=True)
-async def take_items(services: Services, queue_id: str, wanted: QueueTake) -> QueueItems:
+async def take_items(queues: Queues, queue_id: str, wanted: QueueTake) -> QueueItems:
     """Take items from a queue, or wait for one."""
-    return await queues.take(services, queue_id, wanted)
+    return await queues.take(queue_id, wanted)
 
 
 @route("POST /queues/{id}/return", containers=own_object, state_only=True)
-async def return_items(services: Services, queue_id: str, wanted: QueueReturn) -> Done:
+async def return_items(queues: Queues, queue_id: str, wanted: QueueReturn) -> Done:
     """Put back what a request took."""
-    return await queues.give_back(services, queue_id, wanted)
+    return await queues.give_back(queue_id, wanted)
 
 
 @route("POST /queues/{id}/items", containers=own_object, role="viewer", state_only=True)
-async def scan_queue(services: Services, queue_id: str, wanted: QueueScan) -> QueueItems:
+async def scan_queue(queues: Queues, queue_id: str, wanted: QueueScan) -> QueueItems:
     """Read items of a queue, which stay there."""
-    return await queues.scan(services, queue_id, wanted)
+    return await queues.scan(queue_id, wanted)
 
 
 @route("GET /queues/{id}/count", query=OF_PARTITION, containers=own_object, state_only=True)
-async def count_items(services: Services, request: web.Request, queue_id: str) -> Done:
+async def count_items(store: Store, clock: Clock, request: web.Request, queue_id: str) -> Done:
     """How many items a queue has."""
-    row = await required(services, queue_id, "queue")
+    row = await required(store, queue_id, "queue")
     partition = None if "total" in request.query else request.query.get("partition", "")
-    now_us = services.clock.wall_us()
-    return Done(count=await services.store.queues.length(row.id, partition, now_us=now_us))
+    now_us = clock.wall_us()
+    return Done(count=await store.queues.length(row.id, partition, now_us=now_us))
 
 
 @route("POST /queues/{id}/clear", containers=own_object, state_only=True)
 async def clear_queue(
-    services: Services, request: web.Request, queue_id: str, wanted: QueueClear
+    queues: Queues, request: web.Request, queue_id: str, wanted: QueueClear
 ) -> Done:
     """Drop the items of a queue."""
     request_id = await request_id_of(request)
-    return Done(count=await queues.clear(services, request_id, queue_id, wanted))
+    return Done(count=await queues.clear(request_id, queue_id, wanted))

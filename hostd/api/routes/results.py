@@ -10,14 +10,19 @@ from aiohttp import web
 from hostd.api.auth.admission import caller_of
 from hostd.api.auth.border import check_apps, unguarded
 from hostd.api.route import route
-from hostd.control.apps import results
-from hostd.control.services import Services
+from hostd.control.apps.results import Results
+from hostd.functions import Scheduler
 from hostd.model import ResultsRequest
+from hostd.store import Store
 
 
 @route("POST /results", containers=unguarded, media="application/octet-stream")
 async def read_results(
-    services: Services, request: web.Request, wanted: ResultsRequest
+    store: Store,
+    dispatcher: Scheduler,
+    results: Results,
+    request: web.Request,
+    wanted: ResultsRequest,
 ) -> web.Response:
     """Results of durable calls, as soon as one is there.
 
@@ -25,8 +30,8 @@ async def read_results(
     """
     caller = caller_of(request)
     if caller is not None:
-        await check_apps(services, caller, *await results.apps_of(services, wanted))
-    header, fields = await results.wait_for(services, wanted, caller)
+        await check_apps(store, dispatcher, caller, *await results.apps_of(wanted))
+    header, fields = await results.wait_for(wanted, caller)
     text = msgspec.json.encode(header)
     body = b"".join((struct.pack(">I", len(text)), text, *fields))
     return web.Response(body=body, content_type="application/octet-stream")

@@ -9,13 +9,11 @@ from hostd.api.auth.admission import owner_of, request_id_of
 from hostd.api.auth.border import check_environment, no_code, own_object, unguarded
 from hostd.api.auth.ownership import may_use
 from hostd.api.route import reply, route
-from hostd.api.services import services_of
-from hostd.control.objects import objects, secrets
-from hostd.control.objects.secrets import checked
-from hostd.control.services import Services
+from hostd.control.objects.objects import Objects, required
+from hostd.control.objects.secrets import Secrets, checked
 from hostd.model import SealedSecret, SecretInfo, SecretPut, SecretSeal
 from hostd.model.objects import ObjectSharing
-from hostd.store import ObjectRow, SecretRow
+from hostd.store import ObjectRow, Sealer, SecretRow, Store
 from hostd.store.objects import missing
 
 
@@ -32,8 +30,7 @@ def _info(request: web.Request, row: SecretRow, named: ObjectRow) -> SecretInfo:
     )
 
 
-async def _show(request: web.Request, secret_id: str) -> web.Response:
-    store = services_of(request).store
+async def _show(store: Store, request: web.Request, secret_id: str) -> web.Response:
     row, named = await store.secrets.find(secret_id), await store.objects.find(secret_id)
     if row is None or named is None:
         raise missing("secret", secret_id)
@@ -49,13 +46,15 @@ async def _show(request: web.Request, secret_id: str) -> web.Response:
     claims_name=True,
     event="saved secret {}",
 )
-async def put_secret(services: Services, request: web.Request, wanted: SecretPut) -> web.Response:
+async def put_secret(
+    store: Store, objects: Objects, secret_store: Secrets, request: web.Request, wanted: SecretPut
+) -> web.Response:
     """Make a secret or change its variables."""
     request_id = await request_id_of(request)
-    secret_id = await secrets.put(services, request_id, wanted, owner_of(request))
-    if wanted.is_shared and (await objects.required(services, secret_id)).is_private:
-        await objects.share(services, secret_id, ObjectSharing(is_private=False), owner="")
-    return await _show(request, secret_id)
+    secret_id = await secret_store.put(request_id, wanted, owner_of(request))
+    if wanted.is_shared and (await required(store, secret_id)).is_private:
+        await objects.share(secret_id, ObjectSharing(is_private=False), owner="")
+    return await _show(store, request, secret_id)
 
 
 @route(
@@ -64,9 +63,9 @@ async def put_secret(services: Services, request: web.Request, wanted: SecretPut
     state_only=True,
     event="encrypted variables for a function",
 )
-async def seal_secret(services: Services, wanted: SecretSeal) -> SealedSecret:
+async def seal_secret(sealer: Sealer, wanted: SecretSeal) -> SealedSecret:
     """Encrypt variables for a function, without a name."""
-    return SealedSecret(sealed=services.sealer.seal_text(checked(wanted.env)))
+    return SealedSecret(sealed=sealer.seal_text(checked(wanted.env)))
 
 
 @route(
@@ -75,10 +74,9 @@ async def seal_secret(services: Services, wanted: SecretSeal) -> SealedSecret:
     containers=unguarded,
     state_only=True,
 )
-async def list_secrets(services: Services, request: web.Request) -> list[SecretInfo]:
+async def list_secrets(store: Store, request: web.Request) -> list[SecretInfo]:
     """List secrets and the names of their variables."""
     environment = check_environment(request, request.query.get("environment"))
-    store = services.store
     rows = await store.secrets.all(environment)
     named = {row.id: row for row in await store.objects.all("secret", environment)}
     return [_info(request, row, named[row.id]) for row in rows if row.id in named]
@@ -91,6 +89,6 @@ async def list_secrets(services: Services, request: web.Request) -> list[SecretI
     state_only=True,
     rule=owner_rules.object_user,
 )
-async def show_secret(request: web.Request, secret_id: str) -> web.Response:
+async def show_secret(store: Store, request: web.Request, secret_id: str) -> web.Response:
     """Show a secret without its values."""
-    return await _show(request, secret_id)
+    return await _show(store, request, secret_id)

@@ -5,8 +5,7 @@ from __future__ import annotations
 from aiohttp import web
 
 from hostd.api.route import reply, route
-from hostd.control.services import Services
-from hostd.control.usage import shares
+from hostd.control.usage.shares import Shares
 from hostd.errors import NotFoundError
 from hostd.model.shares import ShareChange, ShareInfo, ShareKind
 
@@ -20,20 +19,20 @@ def _subject(request: web.Request) -> tuple[ShareKind, str]:
 
 
 @route("GET /shares")
-async def list_shares(services: Services) -> list[ShareInfo]:
+async def list_shares(shares: Shares) -> list[ShareInfo]:
     """List users and groups with their rules, usage, shares and holdings."""
-    return await shares.list_all(services)
+    return await shares.list_all()
 
 
 @route("PATCH /shares/{kind}/{name}", role="operator", event="set the share of {}")
-async def change_share(services: Services, request: web.Request, wanted: ShareChange) -> ShareInfo:
+async def change_share(shares: Shares, request: web.Request, wanted: ShareChange) -> ShareInfo:
     """Set the weight, guarantee, caps or group of one of the `users` or `groups`."""
-    return await shares.change(services, *_subject(request), wanted)
+    return await shares.change(*_subject(request), wanted)
 
 
 @route("DELETE /shares/{kind}/{name}", role="operator", event="removed the share of {}")
-async def delete_share(services: Services, request: web.Request) -> web.Response:
+async def delete_share(shares: Shares, request: web.Request) -> web.Response:
     """Remove a user's rule, or a group."""
     kind, name = _subject(request)
-    await shares.delete(services, kind, name)
+    await shares.delete(kind, name)
     return reply({"kind": kind, "name": name})

@@ -6,15 +6,18 @@ from aiohttp import web
 
 from hostd.api.auth.admission import check_may, identity_of
 from hostd.api.route import body_of, reply, route, whole_number
-from hostd.api.services import services_of
-from hostd.control.services import Services
-from hostd.control.work import jobs, slurm_jobs, slurm_views
+from hostd.clock import Clock
+from hostd.config import Config
 from hostd.control.work.job_views import Found
-from hostd.control.work.slurm_hosts import list_nodes
+from hostd.control.work.jobs import Jobs
+from hostd.control.work.slurm_hosts import SlurmHosts
+from hostd.control.work.slurm_jobs import SlurmJobs, find
+from hostd.control.work.slurm_views import SlurmViews
 from hostd.errors import InvalidError, PermissionDeniedError
 from hostd.model import may
 from hostd.model.jobs import JobPriority, NewJob
 from hostd.model.slurm import SlurmCluster, SlurmProgress, SlurmSignal, SlurmSubmitted, SlurmTask
+from hostd.store import Store
 
 WAIT_S_MAX = 30
 _NOT_AS_USER = ("image_id", "source", "env", "secrets", "mounts", "hosts", "rdma")
@@ -27,7 +30,9 @@ _NOT_AS_USER = ("image_id", "source", "env", "secrets", "mounts", "hosts", "rdma
     query=(("dry_run", "1: only check it"),),
     event="submitted job {} with Slurm's commands",
 )
-async def submit_slurm_job(services: Services, request: web.Request) -> web.Response:
+async def submit_slurm_job(
+    store: Store, slurm_jobs: SlurmJobs, request: web.Request
+) -> web.Response:
     """Submit a job that runs as the Unix user who asks."""
     who = identity_of(request)
     if who.unix is None:
@@ -41,8 +46,8 @@ async def submit_slurm_job(services: Services, request: web.Request) -> web.Resp
     if wanted.work_class == "urgent" and not may(who.role, "operator"):
         raise PermissionDeniedError("--qos=urgent is for operators", hint="--nice orders your jobs")
     is_dry = request.query.get("dry_run") == "1"
-    job = await slurm_jobs.submit(services, wanted, who.name, who.unix, is_dry=is_dry)
-    row = await services.store.jobs.get(job.id)
+    job = await slurm_jobs.submit(wanted, who.name, who.unix, is_dry=is_dry)
+    row = await store.jobs.get(job.id)
     answer = SlurmSubmitted(id=str(row.number if row else 0), notes=job.notes)
     return reply(answer, status=200 if is_dry else 201)
 
@@ -57,54 +62,56 @@ async def submit_slurm_job(services: Services, request: web.Request) -> web.Resp
         ("forecast", "1: with their expected starts"),
     ),
 )
-async def list_slurm_jobs(services: Services, request: web.Request) -> list[SlurmTask]:
+async def list_slurm_jobs(
+    clock: Clock, slurm_views: SlurmViews, request: web.Request
+) -> list[SlurmTask]:
     """List jobs, for squeue and sacct."""
     query = request.query
-    now_s = services.clock.wall_us() // 10**6
+    now_s = clock.wall_us() // 10**6
     tasks = await slurm_views.list_tasks(
-        services,
         refs=query.getall("id", []),
         owners=query.getall("user", []),
         names=query.getall("name", []),
         since_s=whole_number("since", query.get("since", str(now_s)), 10**12),
     )
     if query.get("forecast") == "1":
-        tasks = await slurm_views.with_forecasts(services, tasks)
+        tasks = await slurm_views.with_forecasts(tasks)
     return tasks
 
 
 @route(
     "GET /slurm/jobs/{id}",
-    query=(
-        ("wait", "start or end: answer after that"),
-        ("wait_s", "or after so long, 30 at most"),
-    ),
+    query=(("wait", "start or end: answer after that"), ("wait_s", "or after so long, 30 at most")),
 )
-async def show_slurm_job(services: Services, request: web.Request, ref: str) -> SlurmProgress:
+async def show_slurm_job(
+    store: Store, slurm_views: SlurmViews, request: web.Request, ref: str
+) -> SlurmProgress:
     """Show where a job runs or how it has ended, for srun."""
     event = request.query.get("wait")
     if event not in (None, "start", "end"):
         raise InvalidError(f"wait is {event!r:.40}, expected start or end")
     wait_s = whole_number("wait_s", request.query.get("wait_s", str(WAIT_S_MAX)), WAIT_S_MAX)
-    found = await slurm_jobs.find(services, ref)
+    found = await find(store, ref)
     user = identity_of(request).unix
-    return await slurm_views.progress(services, found, user, event or "", wait_s)
+    return await slurm_views.progress(found, user, event or "", wait_s)
 
 
 @route("GET /slurm/cluster")
-async def show_slurm_cluster(services: Services, request: web.Request) -> SlurmCluster:
+async def show_slurm_cluster(
+    config: Config, store: Store, slurm_hosts: SlurmHosts, request: web.Request
+) -> SlurmCluster:
     """Show the hosts, for sinfo."""
     return SlurmCluster(
-        nodes=list_nodes(services),
-        limit_s=round(services.config.limits.job_hours_max * 3_600),
-        accounts=await services.store.shares.groups(),
+        nodes=slurm_hosts.list_nodes(),
+        limit_s=round(config.limits.job_hours_max * 3_600),
+        accounts=await store.shares.groups(),
         is_operator=may(identity_of(request).role, "operator"),
     )
 
 
-async def _own(request: web.Request) -> Found:
+async def _own(store: Store, request: web.Request) -> Found:
     """Also where all is shared: any Unix user of a host may ask."""
-    found = await slurm_jobs.find(services_of(request), request.match_info["id"])
+    found = await find(store, request.match_info["id"])
     if found.row.owner != identity_of(request).name:
         try:
             check_may(request, "operator")
@@ -118,9 +125,11 @@ def _changed(request: web.Request) -> web.Response:
 
 
 @route("POST /slurm/jobs/{id}/cancel", reply=SlurmSubmitted, event="cancelled job {}")
-async def cancel_slurm_job(services: Services, request: web.Request) -> web.Response:
+async def cancel_slurm_job(
+    store: Store, slurm_jobs: SlurmJobs, request: web.Request
+) -> web.Response:
     """Cancel a job, for scancel."""
-    await slurm_jobs.cancel(services, await _own(request), identity_of(request).name)
+    await slurm_jobs.cancel(await _own(store, request), identity_of(request).name)
     return _changed(request)
 
 
@@ -130,31 +139,35 @@ async def cancel_slurm_job(services: Services, request: web.Request) -> web.Resp
     reply=SlurmSubmitted,
     event="signalled job {}",
 )
-async def signal_slurm_job(services: Services, request: web.Request) -> web.Response:
+async def signal_slurm_job(
+    store: Store, slurm_jobs: SlurmJobs, request: web.Request
+) -> web.Response:
     """Signal a job, for scancel."""
-    found, wanted = await _own(request), await body_of(request, SlurmSignal)
-    await slurm_jobs.signal(services, found, wanted)
+    found, wanted = await _own(store, request), await body_of(request, SlurmSignal)
+    await slurm_jobs.signal(found, wanted)
     return _changed(request)
 
 
 @route("POST /slurm/jobs/{id}/requeue", reply=SlurmSubmitted, event="requeued job {}")
-async def requeue_slurm_job(services: Services, request: web.Request) -> web.Response:
+async def requeue_slurm_job(
+    store: Store, slurm_jobs: SlurmJobs, request: web.Request
+) -> web.Response:
     """Start a job again, for scontrol."""
-    await slurm_jobs.requeue(services, await _own(request), identity_of(request).name)
+    await slurm_jobs.requeue(await _own(store, request), identity_of(request).name)
     return _changed(request)
 
 
 @route("POST /slurm/jobs/{id}/hold", reply=SlurmSubmitted, event="held job {}")
-async def hold_slurm_job(services: Services, request: web.Request) -> web.Response:
+async def hold_slurm_job(store: Store, jobs: Jobs, request: web.Request) -> web.Response:
     """Keep a job from starting, for scontrol."""
-    await jobs.hold(services, await _own(request), identity_of(request).name)
+    await jobs.hold(await _own(store, request), identity_of(request).name)
     return _changed(request)
 
 
 @route("POST /slurm/jobs/{id}/release", reply=SlurmSubmitted, event="released job {}")
-async def release_slurm_job(services: Services, request: web.Request) -> web.Response:
+async def release_slurm_job(store: Store, jobs: Jobs, request: web.Request) -> web.Response:
     """Let a held job start, for scontrol."""
-    await jobs.release(services, await _own(request))
+    await jobs.release(await _own(store, request))
     return _changed(request)
 
 
@@ -164,8 +177,8 @@ async def release_slurm_job(services: Services, request: web.Request) -> web.Res
     reply=SlurmSubmitted,
     event="changed the priority of job {}",
 )
-async def set_slurm_priority(services: Services, request: web.Request) -> web.Response:
+async def set_slurm_priority(store: Store, jobs: Jobs, request: web.Request) -> web.Response:
     """Change a job's priority, for scontrol."""
-    found, wanted = await _own(request), await body_of(request, JobPriority)
-    await jobs.set_priority(services, found, wanted.priority)
+    found, wanted = await _own(store, request), await body_of(request, JobPriority)
+    await jobs.set_priority(found, wanted.priority)
     return _changed(request)

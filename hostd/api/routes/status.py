@@ -11,13 +11,24 @@ from aiohttp import web
 
 from hostd import __version__
 from hostd.api.route import reply, route
+from hostd.config import Config
 from hostd.control.gpus import gpu_alerts
 from hostd.control.hosts import policy
 from hostd.control.hosts.doctor import all_checks
+from hostd.control.lifecycle import Lifecycle
 from hostd.control.services import Services
-from hostd.control.storage import backups
+from hostd.control.storage.backups import Backups
 from hostd.control.work.containers import list_containers
+from hostd.fs import CAS, FileSystem
+from hostd.functions import Scheduler
+from hostd.ids import HostId
 from hostd.model import PROTOCOL_VERSION, DoctorCheck, HostStatus
+from hostd.peer import Cluster
+from hostd.peer.people import PeopleTLS
+from hostd.runtime import Runtime
+from hostd.scheduler.loop import Allocator
+from hostd.scheduler.monitor import HostMonitor
+from hostd.store import Store
 
 
 @route("GET /healthz", prefix="", public=True, here=True)
@@ -30,28 +41,39 @@ async def healthz() -> web.Response:
 
 
 @route("GET /status", here=True)
-async def show_status(services: Services, request: web.Request) -> HostStatus:
+async def show_status(  # noqa: PLR0913 - one for each part that it uses
+    config: Config,
+    host_id: HostId,
+    cluster: Cluster,
+    lifecycle: Lifecycle,
+    cas: CAS,
+    fs: FileSystem,
+    runtime: Runtime,
+    dispatcher: Scheduler,
+    tls: PeopleTLS,
+    services: Services,
+    request: web.Request,
+) -> HostStatus:
     """This host in one record."""
-    config = services.config
     statistics: dict[str, Any] = {
-        "fs": services.fs.statistics(),
-        "cas": services.cas.statistics(),
-        "scheduler": services.scheduler.statistics(),
+        "fs": fs.statistics(),
+        "cas": cas.statistics(),
+        "scheduler": dispatcher.statistics(),
     }
-    if services.cluster.peers is not None:
-        statistics["services"] = services.cluster.peers.services
+    if cluster.peers is not None:
+        statistics["services"] = cluster.peers.services
     addresses = request.app[ADDRESSES]
     return HostStatus(
         version=__version__,
         protocol_version=PROTOCOL_VERSION,
-        host_id=services.host_id,
-        started_at_us=services.started_at_us,
+        host_id=host_id,
+        started_at_us=lifecycle.started_at_us,
         data_dir=str(config.data_dir),
         run_dir=str(config.run_dir),
-        fs_mode=services.fs.mode,
-        oci_runtime=services.runtime.program.name,
+        fs_mode=fs.mode,
+        oci_runtime=runtime.program.name,
         listen=addresses[0] if addresses else "",
-        url=services.tls.url_at(addresses[0]) if addresses else "",
+        url=tls.url_at(addresses[0]) if addresses else "",
         containers=len(await list_containers(services, everything=False)),
         cpu_count=os.cpu_count() or 1,
         memory_bytes=os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES"),
@@ -61,27 +83,35 @@ async def show_status(services: Services, request: web.Request) -> HostStatus:
 
 
 @route("GET /doctor", here=True)
-async def doctor(services: Services) -> list[DoctorCheck]:
+async def doctor(
+    config: Config,
+    store: Store,
+    host_id: HostId,
+    cluster: Cluster,
+    allocator: Allocator,
+    monitor: HostMonitor,
+    backups: Backups,
+) -> list[DoctorCheck]:
     """What the host can and lacks.
 
     What this host can and lacks, with fixes.
     """
-    checks = await asyncio.to_thread(all_checks, services.config)
-    checks += await backups.lab_findings(services)
-    checks += gpu_alerts.findings(services)
-    checks += _clock_findings(services)
-    return [*checks, *policy.findings(services.store.policy)]
+    checks = await asyncio.to_thread(all_checks, config)
+    checks += await backups.lab_findings()
+    checks += gpu_alerts.findings(allocator, monitor)
+    checks += _clock_findings(host_id, cluster)
+    return [*checks, *policy.findings(store.policy)]
 
 
 @route("GET /clocks", here=True)
-async def compare_clocks(services: Services) -> list[DoctorCheck]:
+async def compare_clocks(host_id: HostId, cluster: Cluster) -> list[DoctorCheck]:
     """Whether the clocks of this host and the others agree."""
-    return _clock_findings(services)
+    return _clock_findings(host_id, cluster)
 
 
-def _clock_findings(services: Services) -> list[DoctorCheck]:
-    own = services.cluster.hosts.get(services.host_id)
-    return services.cluster.agreed_clock.findings(own.name if own is not None else "this host")
+def _clock_findings(host_id: HostId, cluster: Cluster) -> list[DoctorCheck]:
+    own = cluster.hosts.get(host_id)
+    return cluster.agreed_clock.findings(own.name if own is not None else "this host")
 
 
 ADDRESSES: web.AppKey[list[str]] = web.AppKey("addresses", list)

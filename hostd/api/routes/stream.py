@@ -25,6 +25,7 @@ from typing import cast
 import msgspec
 from aiohttp import WSCloseCode, web
 
+from hostd.agent.functions.launcher import Launcher
 from hostd.agent.functions.shared_memory import Mailbox
 from hostd.api.auth.admission import caller_of, owner_of
 from hostd.api.auth.border import check_apps, unguarded
@@ -34,11 +35,12 @@ from hostd.api.auth.unix_identity import is_admin
 from hostd.api.forwarding import RELAYED
 from hostd.api.problems import problem_of
 from hostd.api.route import route
-from hostd.api.services import services_of
 from hostd.api.websocket import Buffer, ServerSocket
-from hostd.control.services import Services
+from hostd.control.apps.deployments import Deployments
 from hostd.errors import ConnectionError, Error, InvalidError, PermissionDeniedError, to_problem
+from hostd.functions import Scheduler
 from hostd.functions.adoption import CLAIM_S
+from hostd.functions.durable import DurableCalls
 from hostd.ids import AppId, CallId, ContainerId, FunctionId
 from hostd.model import (
     PAYLOAD_BYTES_MAX,
@@ -60,6 +62,7 @@ from hostd.model import (
     SpawnInputs,
     StreamError,
 )
+from hostd.store import Store
 
 MESSAGE_BYTES_MAX = PAYLOAD_BYTES_MAX + 2**20
 LOG_LINES_MAX = 20_000
@@ -175,8 +178,13 @@ class _Outbox:
 class ClientStream:
     """One client's stream; the scheduler's CallSink and AppSink."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - one for each part that it uses
         self,
+        store: Store,
+        launcher: Launcher,
+        dispatcher: Scheduler,
+        durable: DurableCalls,
+        deployments: Deployments,
         request: web.Request,
         socket: ServerSocket,
         caller: ContainerId | None,
@@ -187,7 +195,12 @@ class ClientStream:
     ) -> None:
         """``memory_key``: what the client calls its mailbox (``shared_memory.py``)."""
         self._request = request
-        self._services = services_of(request)
+        self._store = store
+        self._launcher = launcher
+        self._dispatcher = dispatcher
+        self._durable = durable
+        self._deployments = deployments
+        self._owners = request.app[APP_OWNERS]
         self._held: deque[tuple[ClientMessage, memoryview]] = deque()
         """A call whose options are being checked, and what came after it."""
         self._memory_key = memory_key
@@ -269,7 +282,7 @@ class ClientStream:
 
     def _find_mailbox(self) -> None:
         """Only a client that speaks with this very daemon has one here."""
-        self._mailbox = self._services.launcher.memory.of_client(self._memory_key)
+        self._mailbox = self._launcher.memory.of_client(self._memory_key)
         if self._mailbox is not None:
             self._memory_key = ""
             self._mailbox.ready()
@@ -294,7 +307,7 @@ class ClientStream:
                 call_id = CallId(header.call)
                 if self._caller is None or call_id in self._calls:
                     self._check_call(call_id)
-                    self._services.scheduler.cancel_call(call_id, "cancelled by the client")
+                    self._dispatcher.cancel_call(call_id, "cancelled by the client")
             case Attach():
                 self._attach(AppId(header.app), owns=header.owns)
             case Ping():
@@ -309,7 +322,7 @@ class ClientStream:
                 raise refusal
             if header.origin:
                 self._check_call(CallId(header.origin))
-            self._services.scheduler.open_call(
+            self._dispatcher.open_call(
                 call_id,
                 FunctionId(header.function),
                 header.kind,
@@ -330,17 +343,17 @@ class ClientStream:
         """A container works for one user after the other, on the same stream."""
         if self._caller is None:
             return self._owner
-        return self._services.scheduler.owner_of(self._caller, call_id)
+        return self._dispatcher.owner_of(self._caller, call_id)
 
     def _check(self, reference: str) -> None:
         if self._caller is not None:
-            self._services.scheduler.check_asked_in_container(reference, self._caller)
-        check_callee(self._request, reference)
+            self._dispatcher.check_asked_in_container(reference, self._caller)
+        check_callee(self._dispatcher, self._deployments, self._request, reference)
 
     def _check_call(self, call_id: CallId) -> None:
         """Refuse to end another user's call, or to go on in its place."""
         if call_id not in self._calls and not is_exempt(self._request):
-            for owner in self._services.scheduler.owners_of_call(call_id):
+            for owner in self._dispatcher.owners_of_call(call_id):
                 check_owner(self._request, owner, f"call {call_id}")
 
     def _add(self, call_id: CallId, payloads: list[bytes], header: CallOpen | Inputs) -> None:
@@ -348,14 +361,12 @@ class ClientStream:
             return  # It ended while these inputs were on their way.
         if header.numbers and len(header.numbers) != len(payloads):
             raise InvalidError(f"{len(payloads)} inputs came with {len(header.numbers)} numbers")
-        self._services.scheduler.add_inputs(
-            call_id, payloads, last=header.last, numbers=header.numbers
-        )
+        self._dispatcher.add_inputs(call_id, payloads, last=header.last, numbers=header.numbers)
 
     async def _spawn(self, header: Spawn | SpawnInputs, payloads: list[bytes]) -> None:
         """Make a durable call, or more of its inputs, and say so. It does not end with us."""
         call_id = CallId(header.call)
-        durable = self._services.durable
+        durable = self._durable
         try:
             if isinstance(header, Spawn):
                 self._check(header.function)
@@ -372,9 +383,9 @@ class ClientStream:
                 )
             else:
                 if self._caller is not None or not is_exempt(self._request):
-                    row = await self._services.store.calls.find(call_id)
+                    row = await self._store.calls.find(call_id)
                     check_owner(self._request, row.owner, f"call {row.id}")
-                    await check_apps(self._services, self._caller, row.app_id)
+                    await check_apps(self._store, self._dispatcher, self._caller, row.app_id)
                 await durable.add_inputs(call_id, header.first, payloads, last=header.last)
                 known = call_id
         except Error as error:
@@ -388,24 +399,24 @@ class ClientStream:
         if self._caller is not None:
             raise PermissionDeniedError("code in containers cannot own an app")
         if owns and not is_exempt(self._request):  # It would end with this stream.
-            app = self._services.scheduler.app(app_id)
+            app = self._dispatcher.app(app_id)
             check_owner(self._request, app.owner, f"app {app.name} ({app.id})")
-        self._services.scheduler.attach(app_id, self)
+        self._dispatcher.attach(app_id, self)
         self._apps.add(app_id)
         if owns:
-            self._services.owners[app_id] = self
+            self._owners[app_id] = self
 
     def _let_go(self) -> None:
-        scheduler = self._services.scheduler
+        dispatcher = self._dispatcher
         is_cut = self._is_relayed and self._socket.close_code in (None, WSCloseCode.SERVICE_RESTART)
         is_cut = is_cut and not self._request.get(IS_ENDED)
         for call_id in list(self._calls):
             if is_cut:
-                scheduler.release_call(call_id)
+                dispatcher.release_call(call_id)
             else:
-                scheduler.cancel_call(call_id, "the client is gone")
+                dispatcher.cancel_call(call_id, "the client is gone")
         for app_id in self._apps:
-            scheduler.detach(app_id, self)
+            dispatcher.detach(app_id, self)
         if is_cut:
             asyncio.get_running_loop().call_later(CLAIM_S, self._stop_apps)
         else:
@@ -414,9 +425,9 @@ class ClientStream:
     def _stop_apps(self) -> None:
         """Those that it owns, unless its client is back on another stream."""
         for app_id in self._apps:
-            if self._services.owners.get(app_id) is self:
-                del self._services.owners[app_id]
-                self._services.scheduler.stop_app(app_id, "the client is gone")
+            if self._owners.get(app_id) is self:
+                del self._owners[app_id]
+                self._dispatcher.stop_app(app_id, "the client is gone")
 
     # --- what the scheduler calls --------------------------------------------------------------
 
@@ -451,6 +462,8 @@ class ClientStream:
 
 
 Streams = set[ClientStream]
+APP_OWNERS: web.AppKey[dict[str, ClientStream]] = web.AppKey("app_owners", dict)
+"""For each ephemeral app, the stream that attached to it last, and with which it ends."""
 OPEN_STREAMS: web.AppKey[Streams] = web.AppKey("open_streams", set)
 
 
@@ -462,15 +475,27 @@ async def close_streams(app: web.Application) -> None:
 
 
 @route("GET /stream", media="application/octet-stream", containers=unguarded, role="user")
-async def open_stream(services: Services, request: web.Request) -> web.StreamResponse:
+async def open_stream(
+    store: Store,
+    launcher: Launcher,
+    dispatcher: Scheduler,
+    durable: DurableCalls,
+    deployments: Deployments,
+    request: web.Request,
+) -> web.StreamResponse:
     """The client stream (WebSocket): ClientMessage in, ServerMessage out."""
     caller = caller_of(request)
-    if caller is not None and not services.scheduler.has_container(caller):
+    if caller is not None and not dispatcher.has_container(caller):
         # Its client makes its app again after a restart; then it is known, and may call.
         raise ConnectionError(f"container {caller} is not known (yet)")
     socket = ServerSocket(request, message_bytes_max=MESSAGE_BYTES_MAX)
     memory_key = request.query.get("memory", "")
     stream = ClientStream(
+        store,
+        launcher,
+        dispatcher,
+        durable,
+        deployments,
         request,
         socket,
         caller,

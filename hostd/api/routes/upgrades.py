@@ -6,52 +6,46 @@ shows in the versions that run, so whoever asks again goes on where the last one
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from aiohttp import web
 
 from hostd.api.route import route
-from hostd.control.hosts import upgrades
-from hostd.control.services import Services
+from hostd.control.hosts.upgrades import ClusterUpgrades
 from hostd.model import BundleRef, HostUpgrade, HostVersionChange, UpgradePlan
-
-if TYPE_CHECKING:
-    pass
 
 
 @route("POST /upgrade/plan", role="admin", event="planned an upgrade")
-async def plan_upgrade(services: Services, request: web.Request) -> UpgradePlan:
+async def plan_upgrade(upgrades: ClusterUpgrades, request: web.Request) -> UpgradePlan:
     """What an upgrade to the wheel in the body would do, or to the newest version here.
 
     The body is a wheel; without one, the newest version here.
     """
-    return await upgrades.plan(services, await request.read())
+    return await upgrades.plan(await request.read())
 
 
 @route("GET /upgrade")
-async def list_host_versions(services: Services) -> list[HostUpgrade]:
+async def list_host_versions(upgrades: ClusterUpgrades) -> list[HostUpgrade]:
     """Which version of hostd each host runs, and installs."""
-    return await upgrades.list_hosts(services)
+    return await upgrades.list_hosts()
 
 
 @route("POST /upgrade/install", role="admin", event="installed a version of hostd")
 async def install_version(
-    services: Services, request: web.Request, wanted: BundleRef
+    upgrades: ClusterUpgrades, request: web.Request, wanted: BundleRef
 ) -> list[HostUpgrade]:
     """Begin to install a version on all hosts, beside the running one.
 
     Begin on all that can be reached and run another version.
     """
-    await upgrades.install(services, wanted)
-    return await list_host_versions(services)
+    await upgrades.install(wanted)
+    return await list_host_versions(upgrades)
 
 
 @route("POST /upgrade/change", role="admin", event="restarted a host as another version")
-async def change_version(services: Services, wanted: HostVersionChange) -> HostUpgrade:
+async def change_version(upgrades: ClusterUpgrades, wanted: HostVersionChange) -> HostUpgrade:
     """Let a host start again as an installed version.
 
     One host starts again as the version that was installed there.
 
     Refused, with the field ``waits``, while its vote is needed for a majority.
     """
-    return await upgrades.change(services, wanted)
+    return await upgrades.change(wanted)

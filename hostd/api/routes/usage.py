@@ -6,12 +6,13 @@ from aiohttp import web
 
 from hostd.api.auth.admission import identity_of
 from hostd.api.route import route
-from hostd.api.services import services_of
-from hostd.control.services import Services
+from hostd.clock import Clock
 from hostd.control.usage import accounting
-from hostd.control.usage.curves import curves_of
+from hostd.control.usage.curves import UsageCurves
 from hostd.errors import InvalidError
 from hostd.model.usage import AttemptCurves, UsageReport
+from hostd.runtime.meter import Meter
+from hostd.store import Store
 
 _QUERY = (
     ("by", "user (the default), group, week, kind, or several with commas"),
@@ -23,14 +24,16 @@ _QUERY = (
 )
 
 
-async def _report(request: web.Request) -> UsageReport:
+async def _report(store: Store, clock: Clock, meter: Meter, request: web.Request) -> UsageReport:
     query, owner = request.query, request.query.get("owner")
     if query.get("mine") == "1":
         if owner is not None:
             raise InvalidError("mine and owner each name a user", hint="leave one of them out")
         owner = identity_of(request).name
     return await accounting.report(
-        services_of(request),
+        store,
+        clock,
+        meter,
         by=query.get("by", ""),
         since=query.get("since", ""),
         until=query.get("until", ""),
@@ -40,15 +43,17 @@ async def _report(request: web.Request) -> UsageReport:
 
 
 @route("GET /usage", query=_QUERY)
-async def show_usage(request: web.Request) -> UsageReport:
+async def show_usage(store: Store, clock: Clock, meter: Meter, request: web.Request) -> UsageReport:
     """GPU-hours and core-hours, held and used."""
-    return await _report(request)
+    return await _report(store, clock, meter, request)
 
 
 @route("GET /usage.csv", media="text/csv", query=_QUERY)
-async def download_usage(request: web.Request) -> web.Response:
+async def download_usage(
+    store: Store, clock: Clock, meter: Meter, request: web.Request
+) -> web.Response:
     """Usage as CSV."""
-    usage = await _report(request)
+    usage = await _report(store, clock, meter, request)
     headers = {
         "Content-Disposition": f'attachment; filename="usage-{usage.since}-{usage.until}.csv"',
         "X-Content-Type-Options": "nosniff",
@@ -57,7 +62,7 @@ async def download_usage(request: web.Request) -> web.Response:
 
 
 @route("GET /jobs/{id}/curves")
-async def list_job_curves(services: Services, ref: str) -> list[AttemptCurves]:
+async def list_job_curves(store: Store, usage_curves: UsageCurves, ref: str) -> list[AttemptCurves]:
     """CPU, memory and GPU over each attempt of a job."""
-    job, position = await services.store.jobs.find(ref)
-    return await curves_of(services, job, position)
+    job, position = await store.jobs.find(ref)
+    return await usage_curves.curves_of(job, position)

@@ -7,30 +7,29 @@ from aiohttp import web
 from hostd.api.auth import owner_rules
 from hostd.api.auth.admission import request_id_of
 from hostd.api.route import body_of, reply, route
-from hostd.api.services import services_of
-from hostd.control.objects import volumes
 from hostd.control.objects.objects import required
-from hostd.control.services import Services
+from hostd.control.objects.volumes import Volumes
 from hostd.model import Done, VolumeQuota, VolumeUsage
+from hostd.store import Store
 
 
 @route("GET /volumes/{id}/usage")
-async def show_volume_usage(services: Services, volume_id: str) -> VolumeUsage:
+async def show_volume_usage(store: Store, volumes: Volumes, volume_id: str) -> VolumeUsage:
     """Show what a volume takes.
 
     Reads the index of every version, and no file.
     """
-    row = await required(services, volume_id, "volume")
-    return await volumes.usage(services, [row], subject=row.id, name=row.name)
+    row = await required(store, volume_id, "volume")
+    return await volumes.usage([row], subject=row.id, name=row.name)
 
 
 @route("GET /volume-usage")
-async def list_usage_by_user(services: Services) -> list[VolumeUsage]:
+async def list_usage_by_user(volumes: Volumes) -> list[VolumeUsage]:
     """List what the volumes of each user take.
 
     Over all environments.
     """
-    return await volumes.usage_by_user(services)
+    return await volumes.usage_by_user()
 
 
 @route(
@@ -42,11 +41,11 @@ async def list_usage_by_user(services: Services) -> list[VolumeUsage]:
     event="set the quota of {}",
 )
 async def set_volume_quota(
-    services: Services, request: web.Request, volume_id: str
+    store: Store, volumes: Volumes, request: web.Request, volume_id: str
 ) -> web.Response:
     """Set the quota of a volume."""
-    row = await required(services, volume_id, "volume")
-    return await _set_quota(request, row.id)
+    row = await required(store, volume_id, "volume")
+    return await _set_quota(volumes, request, row.id)
 
 
 @route(
@@ -56,15 +55,17 @@ async def set_volume_quota(
     role="operator",
     event="set the quota of user {}",
 )
-async def set_user_quota(services: Services, request: web.Request, ref: str) -> web.Response:
+async def set_user_quota(
+    store: Store, volumes: Volumes, request: web.Request, ref: str
+) -> web.Response:
     """Set the quota of a user's volumes."""
-    user = await services.store.users.find(ref)
-    return await _set_quota(request, user.id)
+    user = await store.users.find(ref)
+    return await _set_quota(volumes, request, user.id)
 
 
-async def _set_quota(request: web.Request, subject: str) -> web.Response:
+async def _set_quota(volumes: Volumes, request: web.Request, subject: str) -> web.Response:
     wanted = await body_of(request, VolumeQuota)
-    await volumes.set_quota(services_of(request), subject, wanted.size_bytes)
+    await volumes.set_quota(subject, wanted.size_bytes)
     return reply(wanted)
 
 
@@ -73,10 +74,10 @@ async def _set_quota(request: web.Request, subject: str) -> web.Response:
     rule=owner_rules.object_owner,
     event="dropped earlier versions of {}",
 )
-async def prune_volume(services: Services, request: web.Request, volume_id: str) -> Done:
+async def prune_volume(volumes: Volumes, request: web.Request, volume_id: str) -> Done:
     """Drop a volume's earlier versions.
 
     The garbage collector frees the blobs later.
     """
     request_id = await request_id_of(request)
-    return Done(count=await volumes.prune(services, request_id, volume_id))
+    return Done(count=await volumes.prune(request_id, volume_id))

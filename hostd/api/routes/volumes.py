@@ -13,11 +13,10 @@ from hostd.api.auth import owner_rules
 from hostd.api.auth.admission import caller_of, request_id_of
 from hostd.api.auth.border import own_object, unguarded
 from hostd.api.route import reply, route, whole_number
-from hostd.control.objects import volumes
 from hostd.control.objects.objects import required
-from hostd.control.services import Services
+from hostd.control.objects.volumes import Volumes
 from hostd.errors import InvalidError
-from hostd.fs import Tree
+from hostd.fs import CAS, FileSystem, Tree
 from hostd.fs.pieces import pieces_of
 from hostd.fs.tree import Piece
 from hostd.fs.volumes import find, listing
@@ -31,19 +30,24 @@ from hostd.model import (
     VolumeUpload,
     VolumeVersion,
 )
+from hostd.runtime.attachments import Attachments
+from hostd.runtime.volumes.volumes import VolumeWriter
+from hostd.store import Store
 
 READ_BYTES = 1 << 20
 AT = (("path", "in the volume"), ("version", "of this version; none: the newest"))
 
 
-async def _tree(services: Services, request: web.Request) -> Tree:
+async def _tree(
+    store: Store, volume_writer: VolumeWriter, volumes: Volumes, request: web.Request
+) -> Tree:
     """The files of the version that the request names, or of the newest."""
-    row = await required(services, request.match_info["id"], "volume")
+    row = await required(store, request.match_info["id"], "volume")
     wanted = request.query.get("version", "")
     if not wanted:
-        return await services.volumes.tree((await services.volumes.newest(row.id))[1])
-    version = await volumes.version_of(services, row, whole_number("version", wanted))
-    return await services.volumes.tree(version.image_id)
+        return await volume_writer.tree((await volume_writer.newest(row.id))[1])
+    version = await volumes.version_of(row, whole_number("version", wanted))
+    return await volume_writer.tree(version.image_id)
 
 
 def _done(version: int) -> web.Response:
@@ -56,9 +60,11 @@ def _done(version: int) -> web.Response:
     containers=own_object,
     rule=owner_rules.object_user,
 )
-async def list_volume_files(services: Services, request: web.Request) -> list[VolumeFile]:
+async def list_volume_files(
+    store: Store, volume_writer: VolumeWriter, volumes: Volumes, request: web.Request
+) -> list[VolumeFile]:
     """List files of a volume."""
-    tree = await _tree(services, request)
+    tree = await _tree(store, volume_writer, volumes, request)
     path, recursive = request.query.get("path", "/"), "recursive" in request.query
     found = await asyncio.to_thread(lambda: list(listing(tree, path, recursive=recursive)))
     return [msgspec.convert(each, VolumeFile, from_attributes=True) for each in found]
@@ -71,13 +77,20 @@ async def list_volume_files(services: Services, request: web.Request) -> list[Vo
     containers=own_object,
     rule=owner_rules.object_user,
 )
-async def read_volume_file(services: Services, request: web.Request) -> web.StreamResponse:
+async def read_volume_file(
+    store: Store,
+    cas: CAS,
+    fs: FileSystem,
+    volume_writer: VolumeWriter,
+    volumes: Volumes,
+    request: web.Request,
+) -> web.StreamResponse:
     """Read a file of a volume.
 
     A file, or ``length`` bytes of it from ``offset`` on.
     """
     path = request.query.get("path", "")
-    node = find(await _tree(services, request), path)
+    node = find(await _tree(store, volume_writer, volumes, request), path)
     if node.is_dir:
         raise InvalidError(f"{path!r} is a directory")
     start = min(node.size, whole_number("offset", request.query.get("offset", "0")))
@@ -92,7 +105,7 @@ async def read_volume_file(services: Services, request: web.Request) -> web.Stre
         at += piece.size
     with ExitStack() as stack:
         # All are opened first: what is missing is an error, and no answer that breaks off.
-        files = [await _opened(services, piece, stack) for piece, _, _ in wanted]
+        files = [await _opened(cas, fs, piece, stack) for piece, _, _ in wanted]
         await response.prepare(request)
         for file, (piece, first, last) in zip(files, wanted, strict=True):
             if file is None:
@@ -104,11 +117,11 @@ async def read_volume_file(services: Services, request: web.Request) -> web.Stre
     return response
 
 
-async def _opened(services: Services, piece: Piece, stack: ExitStack) -> int | None:
+async def _opened(cas: CAS, fs: FileSystem, piece: Piece, stack: ExitStack) -> int | None:
     if piece.digest is None:
         return None
-    await services.fs.have_blob(piece.digest)
-    descriptor = await asyncio.to_thread(services.cas.open, piece.digest)
+    await fs.have_blob(piece.digest)
+    descriptor = await asyncio.to_thread(cas.open, piece.digest)
     stack.callback(os.close, descriptor)
     return descriptor
 
@@ -121,11 +134,11 @@ async def _opened(services: Services, piece: Piece, stack: ExitStack) -> int | N
     event="put files into {}",
 )
 async def upload_volume_files(
-    services: Services, request: web.Request, volume_id: str, wanted: VolumeUpload
+    volumes: Volumes, request: web.Request, volume_id: str, wanted: VolumeUpload
 ) -> web.Response:
     """Put uploaded files into a volume."""
     request_id = await request_id_of(request)
-    return _done(await volumes.upload(services, request_id, volume_id, wanted))
+    return _done(await volumes.upload(request_id, volume_id, wanted))
 
 
 @route(
@@ -136,11 +149,11 @@ async def upload_volume_files(
     event="removed files of {}",
 )
 async def remove_volume_file(
-    services: Services, request: web.Request, volume_id: str, wanted: VolumeRemove
+    volumes: Volumes, request: web.Request, volume_id: str, wanted: VolumeRemove
 ) -> web.Response:
     """Remove a file or directory of a volume."""
     request_id = await request_id_of(request)
-    return _done(await volumes.remove(services, request_id, volume_id, wanted))
+    return _done(await volumes.remove(request_id, volume_id, wanted))
 
 
 @route(
@@ -151,18 +164,18 @@ async def remove_volume_file(
     event="copied files in {}",
 )
 async def copy_volume_files(
-    services: Services, request: web.Request, volume_id: str, wanted: VolumeCopy
+    volumes: Volumes, request: web.Request, volume_id: str, wanted: VolumeCopy
 ) -> web.Response:
     """Copy files inside a volume."""
     request_id = await request_id_of(request)
-    return _done(await volumes.copy(services, request_id, volume_id, wanted))
+    return _done(await volumes.copy(request_id, volume_id, wanted))
 
 
 @route("GET /volumes/{id}/versions", containers=own_object, rule=owner_rules.object_user)
-async def list_volume_versions(services: Services, volume_id: str) -> list[VolumeVersion]:
+async def list_volume_versions(store: Store, volume_id: str) -> list[VolumeVersion]:
     """List the versions of a volume, newest first."""
-    row = await required(services, volume_id, "volume")
-    versions = await services.store.volumes.versions(row.id)
+    row = await required(store, volume_id, "volume")
+    versions = await store.volumes.versions(row.id)
     return [msgspec.convert(each, VolumeVersion, from_attributes=True) for each in versions]
 
 
@@ -174,11 +187,11 @@ async def list_volume_versions(services: Services, volume_id: str) -> list[Volum
     event="restored an earlier version of {}",
 )
 async def restore_volume(
-    services: Services, request: web.Request, volume_id: str, wanted: VolumeRestore
+    volumes: Volumes, request: web.Request, volume_id: str, wanted: VolumeRestore
 ) -> web.Response:
     """Make an earlier version of a volume the newest."""
     request_id = await request_id_of(request)
-    return _done(await volumes.restore(services, request_id, volume_id, wanted))
+    return _done(await volumes.restore(request_id, volume_id, wanted))
 
 
 def _container(request: web.Request) -> ContainerId:
@@ -198,12 +211,14 @@ def _container(request: web.Request) -> ContainerId:
     containers=unguarded,
     event="committed {}",
 )
-async def commit_volume(services: Services, request: web.Request, volume_id: str) -> web.Response:
+async def commit_volume(
+    attachments: Attachments, request: web.Request, volume_id: str
+) -> web.Response:
     """Commit what the calling container wrote.
 
     By code in a container, on that container's host.
     """
-    attachments, caller = services.attachments, _container(request)
+    caller = _container(request)
     return _done(await attachments.commit(caller, volume_id))
 
 
@@ -214,10 +229,12 @@ async def commit_volume(services: Services, request: web.Request, volume_id: str
     containers=unguarded,
     event="reloaded {}",
 )
-async def reload_volume(services: Services, request: web.Request, volume_id: str) -> web.Response:
+async def reload_volume(
+    attachments: Attachments, request: web.Request, volume_id: str
+) -> web.Response:
     """Show the calling container the newest version.
 
     By code in a container, on that container's host.
     """
-    attachments, caller = services.attachments, _container(request)
+    caller = _container(request)
     return _done(await attachments.reload(caller, volume_id))

@@ -3,13 +3,27 @@
 from __future__ import annotations
 
 import base64
+from typing import Protocol
 
 import msgspec
 
-from hostd.control.services import Services
+from hostd.clock import Clock
 from hostd.errors import AuthError
 from hostd.model import Identity, Role, may
+from hostd.store import Store
 from hostd.store.lineage import Derive
+
+
+class Records(Protocol):
+    """Where a standing is looked up."""
+
+    @property
+    def store(self) -> Store:
+        """This host's copy of the state."""
+
+    @property
+    def clock(self) -> Clock:
+        """The clock by which credentials end."""
 
 
 class Standing(msgspec.Struct, frozen=True, array_like=True):
@@ -46,23 +60,23 @@ class Standing(msgspec.Struct, frozen=True, array_like=True):
         data = b"" if self.is_lasting else msgspec.json.encode(self)
         return base64.urlsafe_b64encode(data).decode().rstrip("=")
 
-    async def holds(self, services: Services) -> bool:
+    async def holds(self, records: Records) -> bool:
         """By this host's copy of the state."""
-        now_us = services.clock.wall_us()
+        now_us = records.clock.wall_us()
         if 0 < self.ends_at_us <= now_us:
             return False
         for maker, least in self.makers:
-            user = await services.store.users.behind(maker, now_us)
+            user = await records.store.users.behind(maker, now_us)
             if user is None or not may(user.role, least):
                 return False
         return True
 
-    async def is_confirmed(self, services: Services) -> bool:
+    async def is_confirmed(self, records: Records) -> bool:
         """``holds``, on a host that may not have heard yet of a token that another has taken."""
-        if await self.holds(services):
+        if await self.holds(records):
             return True
-        await services.store.barrier()
-        return await self.holds(services)
+        await records.store.barrier()
+        return await self.holds(records)
 
 
 def end_within(who: Identity, wanted_us: int) -> int:
@@ -70,20 +84,20 @@ def end_within(who: Identity, wanted_us: int) -> int:
     return min(filter(None, (who.ends_at_us, wanted_us)), default=0)
 
 
-async def derive(services: Services, who: Identity, credential: str, role: Role) -> None:
+async def derive(store: Store, clock: Clock, who: Identity, credential: str, role: Role) -> None:
     """Let a stored credential, whose secret nobody has yet, end with who has made it.
 
     Raises:
         AuthError: their access has ended meanwhile; the credential is deleted.
     """
     standing = Standing.of(who, role)
-    if standing.is_lasting or not services.store.all_hosts_know(3):
+    if standing.is_lasting or not store.all_hosts_know(3):
         return
     command = Derive(
-        at_us=services.clock.wall_us(),
+        at_us=clock.wall_us(),
         id=credential,
         makers=dict(standing.makers),
         ends_at_us=standing.ends_at_us,
     )
-    if not await services.store.propose(command):
+    if not await store.propose(command):
         raise AuthError(f"the access of {who.name} has ended")

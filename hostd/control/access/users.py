@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import secrets
+from dataclasses import dataclass
 
 from msgspec.structs import replace
 
+from hostd.clock import Clock
 from hostd.control.access.standing import derive, end_within
-from hostd.control.hosts.host_directories import account_reports
+from hostd.control.hosts.host_directories import HostDirectories
 from hostd.control.objects.repeats import repeatable
-from hostd.control.services import Services
 from hostd.errors import InvalidError, NotFoundError, PermissionDeniedError
 from hostd.ids import new_id
 from hostd.model import (
@@ -25,7 +26,15 @@ from hostd.model import (
     may,
 )
 from hostd.model.users import ROOT_NAMES
-from hostd.store import AddUser, AddUserToken, ChangeUser, DeleteUser, DropUserToken, UserTokenRow
+from hostd.store import (
+    AddUser,
+    AddUserToken,
+    ChangeUser,
+    DeleteUser,
+    DropUserToken,
+    Store,
+    UserTokenRow,
+)
 from hostd.store.proxy_tokens import AddProxyToken, DropProxyToken
 from hostd.store.unix_accounts import LinkUnixAccount
 from hostd.store.users import hash_of
@@ -33,28 +42,177 @@ from hostd.store.users import hash_of
 TOKEN_PREFIX = "hostd_"  # noqa: S105 - by which people and scanners for leaked secrets know them
 
 
-async def list_all(services: Services) -> list[UserInfo]:
-    """All users, by name."""
-    tokens = [each.user_id for each in await services.store.users.tokens(services.clock.wall_us())]
-    links = await services.store.unix_accounts.links()
-    return [
-        UserInfo(
-            id=row.id,
-            name=row.name,
-            role=row.role,
-            is_disabled=row.is_disabled,
-            created_at_us=row.created_at_us,
-            tokens=tokens.count(row.id),
-            unix=links.get(row.name, row.name),
+@dataclass(frozen=True)
+class Users:
+    """Manages users, their tokens, and the tokens for web endpoints."""
+
+    store: Store
+    clock: Clock
+    host_directories: HostDirectories
+
+    async def list_all(self) -> list[UserInfo]:
+        """All users, by name."""
+        tokens = [each.user_id for each in await self.store.users.tokens(self.clock.wall_us())]
+        links = await self.store.unix_accounts.links()
+        return [
+            UserInfo(
+                id=row.id,
+                name=row.name,
+                role=row.role,
+                is_disabled=row.is_disabled,
+                created_at_us=row.created_at_us,
+                tokens=tokens.count(row.id),
+                unix=links.get(row.name, row.name),
+            )
+            for row in await self.store.users.all()
+        ]
+
+    async def find(self, ref: str) -> UserInfo:
+        """A user by id or name; NotFoundError."""
+        row = await self.store.users.find(ref)
+        return next(each for each in await self.list_all() if each.id == row.id)
+
+    @repeatable
+    async def add(self, request_id: str, wanted: UserRequest) -> UserInfo:
+        """Add a user; AlreadyExistsError."""
+        at_us, user_id, name, role = self.clock.wall_us(), new_id("us"), wanted.name, wanted.role
+        _check_name(name, role)
+        info = UserInfo(
+            id=user_id,
+            name=name,
+            role=role,
+            is_disabled=False,
+            created_at_us=at_us,
+            tokens=0,
+            unix=name,
         )
-        for row in await services.store.users.all()
-    ]
+        command = AddUser(at_us=at_us, id=user_id, name=name, role=role)
+        await self.store.propose_once(command, request_id, info)
+        return info
 
+    async def change(self, ref: str, wanted: UserChange) -> UserInfo:
+        """Change a user's role, their Unix account, or whether they may come in."""
+        user, at_us = await self.store.users.find(ref), self.clock.wall_us()
+        notes = []
+        if wanted.role is not None and user.role == "admin":
+            _check_name(user.name, wanted.role)
+        if wanted.unix is not None:
+            notes = await self._check_account(wanted.unix) if wanted.unix else []
+            link = LinkUnixAccount(at_us=at_us, user_name=user.name, account=wanted.unix)
+            await self.store.propose(link)
+        await self.store.propose(
+            ChangeUser(at_us=at_us, id=user.id, role=wanted.role, is_disabled=wanted.is_disabled)
+        )
+        return replace(await self.find(user.id), notes=notes)
 
-async def find(services: Services, ref: str) -> UserInfo:
-    """A user by id or name; NotFoundError."""
-    row = await services.store.users.find(ref)
-    return next(each for each in await list_all(services) if each.id == row.id)
+    async def _check_account(self, name: str) -> list[str]:
+        """Refuse an account that is no person's, and return warnings about hosts that differ."""
+        reports = await self.host_directories.account_reports(name)
+        for host, each in sorted(reports.items()):
+            if each.is_system:
+                raise InvalidError(
+                    f"{name} (uid {each.uid}) is a system account on host {host}",
+                    hint="link a person's account; its uid is at least UID_MIN of /etc/login.defs",
+                )
+        uids = {each.uid for each in reports.values()} - {None}
+        if not uids:
+            raise NotFoundError(
+                f"no host has a Unix account named {name}",
+                hint=f"create it on the hosts first; getent passwd {name} must show it",
+            )
+        notes = []
+        if lacking := sorted(host for host, each in reports.items() if each.uid is None):
+            notes.append(
+                f"{name} does not exist on {', '.join(lacking)}: work runs as nobody there"
+            )
+        if len(uids) > 1:
+            notes.append(f"{name} has different uids on the hosts, and NFS needs the same on all")
+        return notes
+
+    @repeatable
+    async def delete(self, request_id: str, ref: str) -> UserInfo:
+        """Remove a user with all their tokens; what they made stays."""
+        info = await self.find(ref)
+        command = DeleteUser(at_us=self.clock.wall_us(), id=info.id)
+        await self.store.propose_once(command, request_id, info)
+        return info
+
+    async def create_token(self, who: Identity, wanted: TokenRequest) -> TokenInfo:
+        """Make a token: an admin for everybody, others for themselves.
+
+        It ends with their access.
+        """
+        if not (wanted.user or who.user_id):
+            raise InvalidError(
+                f"{who.name} is no user of the cluster, so say whose token it shall be",
+                hint="hostctl user add NAME, then hostctl token create --user NAME",
+            )
+        user = await self.store.users.find(wanted.user or who.user_id)
+        is_all_of_them = user.id == who.user_id and may(who.role, user.role)
+        if who.role != "admin" and not is_all_of_them:
+            raise PermissionDeniedError(
+                f"{who.name}, as {who.role}, may not make tokens of {user.name}"
+            )
+        token, token_id = TOKEN_PREFIX + secrets.token_urlsafe(32), new_id("tk")
+        now_us = self.clock.wall_us()
+        expires_at_us = end_within(
+            who, now_us + round(wanted.valid_s * 1e6) if wanted.valid_s else 0
+        )
+        await self.store.propose(
+            AddUserToken(
+                at_us=now_us,
+                id=token_id,
+                user_id=user.id,
+                name=wanted.name,
+                hash=hash_of(token),
+                expires_at_us=expires_at_us,
+            )
+        )
+        await derive(
+            self.store, self.clock, who, token_id, "viewer" if user.id == who.user_id else "admin"
+        )
+        row = UserTokenRow(token_id, user.id, user.name, wanted.name, now_us, expires_at_us)
+        return token_info(row, token)
+
+    @repeatable
+    async def revoke_token(self, request_id: str, who: Identity, token_id: str) -> None:
+        """Revoke a token: an admin everybody's, others their own."""
+        now_us = self.clock.wall_us()
+        rows = await self.store.users.tokens(now_us)
+        is_own = any(row.id == token_id and row.user_id == who.user_id for row in rows)
+        if who.role != "admin" and not is_own:
+            raise PermissionDeniedError("only an admin may revoke tokens of others")
+        if who.role != "admin" and not may(who.role, (await self.find(who.user_id)).role):
+            raise PermissionDeniedError(f"{who.name}, as {who.role}, may not revoke their tokens")
+        await self.store.propose_once(DropUserToken(at_us=now_us, id=token_id), request_id)
+
+    async def create_proxy_token(self, who: Identity, wanted: ProxyTokenRequest) -> ProxyTokenInfo:
+        """Make a token for the web endpoints of some environments."""
+        for environment in wanted.environments:
+            await self.store.apps.check_environment(environment)
+        key, secret = new_id("wk"), "ws-" + secrets.token_urlsafe(32)
+        await self.store.propose(
+            AddProxyToken(
+                at_us=self.clock.wall_us(),
+                id=key,
+                environments=wanted.environments,
+                name=wanted.name,
+                user_id=who.user_id,
+                hash=hash_of(secret),
+            )
+        )
+        await derive(self.store, self.clock, who, key, "viewer")
+        return replace(await self.store.proxy_tokens.find(key), secret=secret)
+
+    @repeatable
+    async def revoke_proxy_token(self, request_id: str, who: Identity, key: str) -> ProxyTokenInfo:
+        """Revoke a proxy auth token: an admin everybody's, others their own."""
+        token = await self.store.proxy_tokens.find(key)
+        if who.role != "admin" and not (who.user_id and who.name == token.user):
+            raise PermissionDeniedError("only an admin may revoke tokens of others")
+        command = DropProxyToken(at_us=self.clock.wall_us(), id=token.id)
+        await self.store.propose_once(command, request_id, token)
+        return token
 
 
 def token_info(row: UserTokenRow, token: str = "") -> TokenInfo:
@@ -69,154 +227,9 @@ def token_info(row: UserTokenRow, token: str = "") -> TokenInfo:
     )
 
 
-@repeatable
-async def add(services: Services, request_id: str, wanted: UserRequest) -> UserInfo:
-    """Add a user; AlreadyExistsError."""
-    at_us, user_id, name, role = services.clock.wall_us(), new_id("us"), wanted.name, wanted.role
-    _check_name(name, role)
-    info = UserInfo(
-        id=user_id,
-        name=name,
-        role=role,
-        is_disabled=False,
-        created_at_us=at_us,
-        tokens=0,
-        unix=name,
-    )
-    command = AddUser(at_us=at_us, id=user_id, name=name, role=role)
-    await services.store.propose_once(command, request_id, info)
-    return info
-
-
 def _check_name(name: str, role: Role) -> None:
     if name in ROOT_NAMES and role != "admin":
         raise InvalidError(
             f"{name} is the name under which a host's administrator works, so only an admin has it",
             hint="give this user another name",
         )
-
-
-async def change(services: Services, ref: str, wanted: UserChange) -> UserInfo:
-    """Change a user's role, their Unix account, or whether they may come in."""
-    user, at_us = await services.store.users.find(ref), services.clock.wall_us()
-    notes = []
-    if wanted.role is not None and user.role == "admin":
-        _check_name(user.name, wanted.role)
-    if wanted.unix is not None:
-        notes = await _check_account(services, wanted.unix) if wanted.unix else []
-        link = LinkUnixAccount(at_us=at_us, user_name=user.name, account=wanted.unix)
-        await services.store.propose(link)
-    await services.store.propose(
-        ChangeUser(at_us=at_us, id=user.id, role=wanted.role, is_disabled=wanted.is_disabled)
-    )
-    return replace(await find(services, user.id), notes=notes)
-
-
-async def _check_account(services: Services, name: str) -> list[str]:
-    """Refuse an account that is no person's, and return warnings about hosts that differ."""
-    reports = await account_reports(services, name)
-    for host, each in sorted(reports.items()):
-        if each.is_system:
-            raise InvalidError(
-                f"{name} (uid {each.uid}) is a system account on host {host}",
-                hint="link a person's account; its uid is at least UID_MIN of /etc/login.defs",
-            )
-    uids = {each.uid for each in reports.values()} - {None}
-    if not uids:
-        raise NotFoundError(
-            f"no host has a Unix account named {name}",
-            hint=f"create it on the hosts first; getent passwd {name} must show it",
-        )
-    notes = []
-    if lacking := sorted(host for host, each in reports.items() if each.uid is None):
-        notes.append(f"{name} does not exist on {', '.join(lacking)}: work runs as nobody there")
-    if len(uids) > 1:
-        notes.append(f"{name} has different uids on the hosts, and NFS needs the same on all")
-    return notes
-
-
-@repeatable
-async def delete(services: Services, request_id: str, ref: str) -> UserInfo:
-    """Remove a user with all their tokens; what they made stays."""
-    info = await find(services, ref)
-    command = DeleteUser(at_us=services.clock.wall_us(), id=info.id)
-    await services.store.propose_once(command, request_id, info)
-    return info
-
-
-async def create_token(services: Services, who: Identity, wanted: TokenRequest) -> TokenInfo:
-    """Make a token: an admin for everybody, others for themselves. It ends with their access."""
-    if not (wanted.user or who.user_id):
-        raise InvalidError(
-            f"{who.name} is no user of the cluster, so say whose token it shall be",
-            hint="hostctl user add NAME, then hostctl token create --user NAME",
-        )
-    user = await services.store.users.find(wanted.user or who.user_id)
-    is_all_of_them = user.id == who.user_id and may(who.role, user.role)
-    if who.role != "admin" and not is_all_of_them:
-        raise PermissionDeniedError(
-            f"{who.name}, as {who.role}, may not make tokens of {user.name}"
-        )
-    token, token_id = TOKEN_PREFIX + secrets.token_urlsafe(32), new_id("tk")
-    now_us = services.clock.wall_us()
-    expires_at_us = end_within(who, now_us + round(wanted.valid_s * 1e6) if wanted.valid_s else 0)
-    await services.store.propose(
-        AddUserToken(
-            at_us=now_us,
-            id=token_id,
-            user_id=user.id,
-            name=wanted.name,
-            hash=hash_of(token),
-            expires_at_us=expires_at_us,
-        )
-    )
-    await derive(services, who, token_id, "viewer" if user.id == who.user_id else "admin")
-    row = UserTokenRow(token_id, user.id, user.name, wanted.name, now_us, expires_at_us)
-    return token_info(row, token)
-
-
-@repeatable
-async def revoke_token(services: Services, request_id: str, who: Identity, token_id: str) -> None:
-    """Revoke a token: an admin everybody's, others their own."""
-    now_us = services.clock.wall_us()
-    rows = await services.store.users.tokens(now_us)
-    is_own = any(row.id == token_id and row.user_id == who.user_id for row in rows)
-    if who.role != "admin" and not is_own:
-        raise PermissionDeniedError("only an admin may revoke tokens of others")
-    if who.role != "admin" and not may(who.role, (await find(services, who.user_id)).role):
-        raise PermissionDeniedError(f"{who.name}, as {who.role}, may not revoke their tokens")
-    await services.store.propose_once(DropUserToken(at_us=now_us, id=token_id), request_id)
-
-
-async def create_proxy_token(
-    services: Services, who: Identity, wanted: ProxyTokenRequest
-) -> ProxyTokenInfo:
-    """Make a token for the web endpoints of some environments."""
-    for environment in wanted.environments:
-        await services.store.apps.check_environment(environment)
-    key, secret = new_id("wk"), "ws-" + secrets.token_urlsafe(32)
-    await services.store.propose(
-        AddProxyToken(
-            at_us=services.clock.wall_us(),
-            id=key,
-            environments=wanted.environments,
-            name=wanted.name,
-            user_id=who.user_id,
-            hash=hash_of(secret),
-        )
-    )
-    await derive(services, who, key, "viewer")
-    return replace(await services.store.proxy_tokens.find(key), secret=secret)
-
-
-@repeatable
-async def revoke_proxy_token(
-    services: Services, request_id: str, who: Identity, key: str
-) -> ProxyTokenInfo:
-    """Revoke a proxy auth token: an admin everybody's, others their own."""
-    token = await services.store.proxy_tokens.find(key)
-    if who.role != "admin" and not (who.user_id and who.name == token.user):
-        raise PermissionDeniedError("only an admin may revoke tokens of others")
-    command = DropProxyToken(at_us=services.clock.wall_us(), id=token.id)
-    await services.store.propose_once(command, request_id, token)
-    return token

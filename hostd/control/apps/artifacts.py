@@ -3,38 +3,51 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import dataclass
 
-from hostd.control.apps.registration import digests_of
-from hostd.control.services import Services
+from hostd.clock import Clock
+from hostd.control.objects.values import Uploads
 from hostd.errors import InvalidError, NotFoundError
+from hostd.fs import CAS
+from hostd.functions import Scheduler
 from hostd.ids import ContainerId, Digest
 from hostd.model import NewArtifacts
+from hostd.store import Store
 from hostd.store.artifacts import AddArtifacts
 
 
-async def add(services: Services, caller: ContainerId, wanted: NewArtifacts) -> None:
-    """Attach uploaded files to the calls whose inputs a container has."""
-    places = services.scheduler.places_of(caller, wanted.inputs)
-    if not places:
-        raise NotFoundError(f"container {caller} does not work on {wanted.inputs[0][:80]}")
-    files = await _uploaded(services, wanted.files)
-    for call_id, number in places:
-        folder = "" if number is None else f"{number}/"
-        named = tuple((folder + path, blob, size) for path, blob, size in files)
-        at_us = services.clock.wall_us()
-        await services.store.propose(AddArtifacts(at_us=at_us, call_id=call_id, files=named))
+@dataclass(frozen=True)
+class Artifacts:
+    """Attaches uploaded files to calls."""
 
+    store: Store
+    clock: Clock
+    cas: CAS
+    dispatcher: Scheduler
+    uploads: Uploads
 
-async def _uploaded(services: Services, files: dict[str, str]) -> list[tuple[str, Digest, int]]:
-    blobs = await digests_of(services, files.values())
-    for path, name in files.items():
-        if not path.isprintable() or {"", ".", ".."} & set(path.split("/")):
-            raise InvalidError(f"artifact {path[:80]!r} has no plain relative path")
-        if name not in blobs:
-            raise NotFoundError(f"artifact {path[:80]} was not uploaded")
-    return await asyncio.to_thread(
-        lambda: [
-            (path, blobs[name], services.cas.path(blobs[name]).stat().st_size)
-            for path, name in files.items()
-        ]
-    )
+    async def add(self, caller: ContainerId, wanted: NewArtifacts) -> None:
+        """Attach uploaded files to the calls whose inputs a container has."""
+        places = self.dispatcher.places_of(caller, wanted.inputs)
+        if not places:
+            raise NotFoundError(f"container {caller} does not work on {wanted.inputs[0][:80]}")
+        files = await self._uploaded(wanted.files)
+        for call_id, number in places:
+            folder = "" if number is None else f"{number}/"
+            named = tuple((folder + path, blob, size) for path, blob, size in files)
+            at_us = self.clock.wall_us()
+            await self.store.propose(AddArtifacts(at_us=at_us, call_id=call_id, files=named))
+
+    async def _uploaded(self, files: dict[str, str]) -> list[tuple[str, Digest, int]]:
+        blobs = await self.uploads.digests_of(files.values())
+        for path, name in files.items():
+            if not path.isprintable() or {"", ".", ".."} & set(path.split("/")):
+                raise InvalidError(f"artifact {path[:80]!r} has no plain relative path")
+            if name not in blobs:
+                raise NotFoundError(f"artifact {path[:80]} was not uploaded")
+        return await asyncio.to_thread(
+            lambda: [
+                (path, blobs[name], self.cas.path(blobs[name]).stat().st_size)
+                for path, name in files.items()
+            ]
+        )

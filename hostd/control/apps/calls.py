@@ -3,18 +3,22 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from dataclasses import dataclass
 
 from msgspec.structs import asdict, replace
 
-from hostd.control.apps.apps import find_app
+from hostd.control.apps.apps import Apps
 from hostd.control.apps.call_states import state_of
-from hostd.control.apps.problems import list_problems
-from hostd.control.images.build_history import explain_build
-from hostd.control.services import Services
-from hostd.control.work import jobs, jobs_as_calls
-from hostd.control.work.job_views import find_job
+from hostd.control.apps.problems import AppProblems
+from hostd.control.images.build_history import BuildHistory
+from hostd.control.work import jobs_as_calls
+from hostd.control.work.job_views import resolve_job
+from hostd.control.work.jobs import Jobs
+from hostd.control.work.jobs_as_calls import JobsAsCalls
 from hostd.errors import NotFoundError
-from hostd.functions import CallFilter
+from hostd.functions import CallFilter, Scheduler
+from hostd.functions.attempt_log import AttemptLog
+from hostd.functions.durable import DurableCalls
 from hostd.functions.explain import attempt_line, past_call
 from hostd.functions.variants import Reference
 from hostd.ids import CallId
@@ -27,104 +31,181 @@ from hostd.model import (
     Explanation,
     InputState,
 )
+from hostd.peer import Cluster
+from hostd.store import Store
 from hostd.store.calls import CallRow
 
 
-async def find_call(services: Services, ref: str) -> CallInfo:
-    """A call by id or unique prefix; durable ones also when only the store knows them.
+@dataclass(frozen=True)
+class Calls:
+    """Finds, explains and cancels calls."""
 
-    Raises:
-        NotFoundError: there is none.
-        ConflictError: several ids begin so.
-    """
-    if (job := await jobs_as_calls.find(services, ref)) is not None:
-        return await jobs_as_calls.call_details(services, job)
-    try:
-        return await services.scheduler.call(CallId(ref))
-    except NotFoundError as error:
+    store: Store
+    cluster: Cluster
+    dispatcher: Scheduler
+    durable: DurableCalls
+    attempts: AttemptLog
+    build_history: BuildHistory
+    jobs: Jobs
+    jobs_as_calls: JobsAsCalls
+    apps: Apps
+    app_problems: AppProblems
+
+    async def find_call(self, ref: str) -> CallInfo:
+        """A call by id or unique prefix; durable ones also when only the store knows them.
+
+        Raises:
+            NotFoundError: there is none.
+            ConflictError: several ids begin so.
+        """
+        if (job := await jobs_as_calls.find(self.store, ref)) is not None:
+            return await self.jobs_as_calls.call_details(job)
         try:
-            row = await services.store.calls.find(ref)
+            return await self.dispatcher.call(CallId(ref))
+        except NotFoundError as error:
+            try:
+                row = await self.store.calls.find(ref)
+            except NotFoundError:
+                raise error from None
+            return stored_info(row)
+
+    async def list_calls(self, wanted: CallFilter, *, limit: int) -> list[CallInfo]:
+        """Open calls and jobs, then ended ones; newest first."""
+        found = await self.dispatcher.calls(wanted, limit=limit)
+        # A host that follows is asked only for its own history (``past.py``).
+        if not self.cluster.leads:
+            return found
+        found = [_without_traceback(each) for each in found]
+        if of_jobs := [
+            each
+            for each in await self.jobs_as_calls.calls(wanted, limit=limit)
+            if wanted.app_id in ("", each.app_id)
+        ]:
+            found = sorted(
+                [*found, *of_jobs],
+                key=lambda each: (each.finished_at_us is None, each.created_at_us, each.id),
+                reverse=True,
+            )
+        return found[:limit]
+
+    async def explanation_of(self, ref: str) -> Explanation:
+        """Why something is where it is; of a call also its attempts.
+
+        Raises:
+            NotFoundError: nothing has this id or name.
+        """
+        if (job := await jobs_as_calls.find(self.store, ref)) is not None:
+            return await self.jobs_as_calls.explanation(job)
+        if ref.startswith("bd-"):
+            return await self.build_history.explain_build(ref)
+        if not ref.startswith("fc-"):
+            try:
+                return await self._with_problems(await self.dispatcher.explain(ref))
+            except NotFoundError as error:
+                if ref.startswith("ap-"):
+                    app = await self.apps.find_app(ref)
+                    return Explanation(
+                        id=app.id, sentence=f"{app.id} {app.name} stopped: {app.reason}"
+                    )
+                return await self.explanation_of(await self._job_meant(ref, error))
+        call = await self.find_call(ref)
+        try:
+            found = await self.dispatcher.explain(call.id)
+        except NotFoundError:  # Only the store knows it.
+            found = past_call(replace(call, why=call.why or call.state))
+        attempts = await self.attempts.of_work(call.origin or call.id)
+        lines = [attempt_line(each, is_map=call.kind == "map") for each in attempts]
+        return replace(found, lines=[*found.lines, *lines], attempts=attempts)
+
+    async def _with_problems(self, found: Explanation) -> Explanation:
+        """An app's or function's explanation, which begins with what keeps failing in it."""
+        is_app = found.id.startswith("ap-")
+        if not is_app and not found.id.startswith("fu-"):
+            return found
+        problems = await self.app_problems.list_problems(found.id if is_app else "")
+        if not (problems := [each for each in problems if is_app or each.id == found.id]):
+            return found
+        first, *others = [f"{each.function} is failing: {each.text}" for each in problems]
+        see = [f"try     hostctl logs {each.see}" for each in problems]
+        return replace(found, sentence=first, lines=[*others, found.sentence, *found.lines, *see])
+
+    async def _job_meant(self, ref: str, otherwise: NotFoundError) -> str:
+        """The id of the job with this name or container."""
+        for attempt in await self.store.jobs.attempts_like(ref):
+            if (row := await self.store.jobs.get(attempt.job_id)) is not None:
+                return row.task_id(attempt.position)
+        try:
+            return (await resolve_job(self.store, ref)).id
         except NotFoundError:
-            raise error from None
-        return stored_info(row)
+            raise otherwise from None
 
+    async def graph_of(self, ref: str) -> CallNode:
+        """A call, those that its code made, and theirs: level by level, two queries for each."""
+        root = _node(await self.find_call(ref))
+        nodes, level, depth = {root.id: root}, [root.id], 0
+        while level:
+            found, level = await self._children(level), []
+            for call in found:
+                if depth == DEPTH_MAX or len(nodes) == NODES_MAX:
+                    return replace(root, is_truncated=True)
+                if call.id not in nodes:
+                    nodes[call.id] = _node(call)
+                    nodes[call.parent.partition(":")[0]].children.append(nodes[call.id])
+                    level.append(call.id)
+            depth += 1
+        return root
 
-async def list_calls(services: Services, wanted: CallFilter, *, limit: int) -> list[CallInfo]:
-    """Open calls and jobs, then ended ones; newest first."""
-    found = await services.scheduler.calls(wanted, limit=limit)
-    # A host that follows is asked only for its own history (``past.py``).
-    if not services.cluster.leads:
-        return found
-    found = [_without_traceback(each) for each in found]
-    if of_jobs := [
-        each
-        for each in await jobs_as_calls.calls(services, wanted, limit=limit)
-        if wanted.app_id in ("", each.app_id)
-    ]:
-        found = sorted(
-            [*found, *of_jobs],
-            key=lambda each: (each.finished_at_us is None, each.created_at_us, each.id),
-            reverse=True,
-        )
-    return found[:limit]
+    async def _children(self, call_ids: list[str]) -> list[CallInfo]:
+        nested = await self.dispatcher.nested_calls(set(call_ids), limit=NODES_MAX)
+        spawned = await self.store.calls.children(call_ids, limit=NODES_MAX)
+        return sorted([*nested, *map(stored_info, spawned)], key=lambda each: each.created_at_us)
+
+    async def details_of(self, ref: str) -> CallDetails:
+        """A call with what only the store knows of it."""
+        call = await self.find_call(ref)
+        if isinstance(call, CallDetails):
+            return call
+        fields = asdict(call)
+        fields["attempts"] = await self.attempts.of_work(call.origin or call.id)
+        with suppress(NotFoundError):  # The scheduler does not know who spawned a call.
+            fields["parent"] = (await self.store.calls.find(call.id)).parent or ""
+        if (row := await self.store.callbacks.find(call.id)) is not None:
+            fields["callback"] = CallbackInfo(
+                state=row.state, attempts=row.attempts, failure=row.failure
+            )
+        return CallDetails(**fields)
+
+    async def inputs_of(self, ref: str) -> CallInputs:
+        """The state of each input of a call."""
+        if (job := await jobs_as_calls.find(self.store, ref)) is not None:
+            return await self.jobs_as_calls.inputs(job)
+        call = await self.find_call(ref)
+        known = self.dispatcher.call_inputs(CallId(call.id))
+        if known is None:
+            all_alike = not call.inputs_failed and call.inputs_done == call.inputs_total
+            runs: list[tuple[InputState, int]] = (
+                [("succeeded", call.inputs_total)] if all_alike else []
+            )
+            known = CallInputs(id=call.id, total=call.inputs_total, runs=runs)
+        return known
+
+    async def cancel(self, ref: str, who: str) -> CallInfo:
+        """Cancel a call, durable or not, or a job."""
+        if (job := await jobs_as_calls.find(self.store, ref)) is not None:
+            await self.jobs.cancel(job, who)
+            return await self.jobs_as_calls.call_details(job)
+        call = await self.find_call(ref)
+        try:
+            await self.durable.cancel(CallId(call.id), "cancelled by request")
+        except NotFoundError:
+            self.dispatcher.cancel_call(CallId(call.id), "cancelled by request")
+        return await self.find_call(call.id)
 
 
 def _without_traceback(call: CallInfo) -> CallInfo:
     if call.error is None or "traceback" not in call.error:
         return call
     return replace(call, error={k: v for k, v in call.error.items() if k != "traceback"})
-
-
-async def explanation_of(services: Services, ref: str) -> Explanation:
-    """Why something is where it is; of a call also its attempts.
-
-    Raises:
-        NotFoundError: nothing has this id or name.
-    """
-    if (job := await jobs_as_calls.find(services, ref)) is not None:
-        return await jobs_as_calls.explanation(services, job)
-    if ref.startswith("bd-"):
-        return await explain_build(services, ref)
-    if not ref.startswith("fc-"):
-        try:
-            return await _with_problems(services, await services.scheduler.explain(ref))
-        except NotFoundError as error:
-            if ref.startswith("ap-"):
-                app = await find_app(services, ref)
-                return Explanation(id=app.id, sentence=f"{app.id} {app.name} stopped: {app.reason}")
-            return await explanation_of(services, await _job_meant(services, ref, error))
-    call = await find_call(services, ref)
-    try:
-        found = await services.scheduler.explain(call.id)
-    except NotFoundError:  # Only the store knows it.
-        found = past_call(replace(call, why=call.why or call.state))
-    attempts = await services.attempts.of_work(call.origin or call.id)
-    lines = [attempt_line(each, is_map=call.kind == "map") for each in attempts]
-    return replace(found, lines=[*found.lines, *lines], attempts=attempts)
-
-
-async def _with_problems(services: Services, found: Explanation) -> Explanation:
-    """An app's or function's explanation, which begins with what keeps failing in it."""
-    is_app = found.id.startswith("ap-")
-    if not is_app and not found.id.startswith("fu-"):
-        return found
-    problems = await list_problems(services, found.id if is_app else "")
-    if not (problems := [each for each in problems if is_app or each.id == found.id]):
-        return found
-    first, *others = [f"{each.function} is failing: {each.text}" for each in problems]
-    see = [f"try     hostctl logs {each.see}" for each in problems]
-    return replace(found, sentence=first, lines=[*others, found.sentence, *found.lines, *see])
-
-
-async def _job_meant(services: Services, ref: str, otherwise: NotFoundError) -> str:
-    """The id of the job with this name or container."""
-    for attempt in await services.store.jobs.attempts_like(ref):
-        if (row := await services.store.jobs.get(attempt.job_id)) is not None:
-            return row.task_id(attempt.position)
-    try:
-        return (await find_job(services, ref)).id
-    except NotFoundError:
-        raise otherwise from None
 
 
 def stored_info(row: CallRow) -> CallInfo:
@@ -155,29 +236,6 @@ DEPTH_MAX = 100
 """As deep as calls may wait for each other; a chain of spawned ones has no end."""
 
 
-async def graph_of(services: Services, ref: str) -> CallNode:
-    """A call, those that its code made, and theirs: level by level, two queries for each."""
-    root = _node(await find_call(services, ref))
-    nodes, level, depth = {root.id: root}, [root.id], 0
-    while level:
-        found, level = await _children(services, level), []
-        for call in found:
-            if depth == DEPTH_MAX or len(nodes) == NODES_MAX:
-                return replace(root, is_truncated=True)
-            if call.id not in nodes:
-                nodes[call.id] = _node(call)
-                nodes[call.parent.partition(":")[0]].children.append(nodes[call.id])
-                level.append(call.id)
-        depth += 1
-    return root
-
-
-async def _children(services: Services, call_ids: list[str]) -> list[CallInfo]:
-    nested = await services.scheduler.nested_calls(set(call_ids), limit=NODES_MAX)
-    spawned = await services.store.calls.children(call_ids, limit=NODES_MAX)
-    return sorted([*nested, *map(stored_info, spawned)], key=lambda each: each.created_at_us)
-
-
 def _node(call: CallInfo) -> CallNode:
     return CallNode(
         id=call.id,
@@ -188,45 +246,3 @@ def _node(call: CallInfo) -> CallNode:
         parent=call.parent,
         children=[],
     )
-
-
-async def details_of(services: Services, ref: str) -> CallDetails:
-    """A call with what only the store knows of it."""
-    call = await find_call(services, ref)
-    if isinstance(call, CallDetails):
-        return call
-    fields = asdict(call)
-    fields["attempts"] = await services.attempts.of_work(call.origin or call.id)
-    with suppress(NotFoundError):  # The scheduler does not know who spawned a call.
-        fields["parent"] = (await services.store.calls.find(call.id)).parent or ""
-    if (row := await services.store.callbacks.find(call.id)) is not None:
-        fields["callback"] = CallbackInfo(
-            state=row.state, attempts=row.attempts, failure=row.failure
-        )
-    return CallDetails(**fields)
-
-
-async def inputs_of(services: Services, ref: str) -> CallInputs:
-    """The state of each input of a call."""
-    if (job := await jobs_as_calls.find(services, ref)) is not None:
-        return await jobs_as_calls.inputs(services, job)
-    call = await find_call(services, ref)
-    known = services.scheduler.call_inputs(CallId(call.id))
-    if known is None:
-        all_alike = not call.inputs_failed and call.inputs_done == call.inputs_total
-        runs: list[tuple[InputState, int]] = [("succeeded", call.inputs_total)] if all_alike else []
-        known = CallInputs(id=call.id, total=call.inputs_total, runs=runs)
-    return known
-
-
-async def cancel(services: Services, ref: str, who: str) -> CallInfo:
-    """Cancel a call, durable or not, or a job."""
-    if (job := await jobs_as_calls.find(services, ref)) is not None:
-        await jobs.cancel(services, job, who)
-        return await jobs_as_calls.call_details(services, job)
-    call = await find_call(services, ref)
-    try:
-        await services.durable.cancel(CallId(call.id), "cancelled by request")
-    except NotFoundError:
-        services.scheduler.cancel_call(CallId(call.id), "cancelled by request")
-    return await find_call(services, call.id)

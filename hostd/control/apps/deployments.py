@@ -10,18 +10,21 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 import hashlib
+from dataclasses import dataclass, field
 from typing import Literal
 
 import msgspec
 
-from hostd.clock import scaled
-from hostd.control.apps.apps import describe, find_app, tag
-from hostd.control.apps.custom_domains import check_domains
-from hostd.control.apps.registration import define_functions, digests_of
+from hostd.clock import Clock, scaled
+from hostd.control.apps.apps import Apps
+from hostd.control.apps.custom_domains import CustomDomains
+from hostd.control.apps.registration import Registration
 from hostd.control.notify.webhook import check_keys
 from hostd.control.objects.repeats import repeatable
-from hostd.control.services import Services
+from hostd.control.objects.values import Uploads
 from hostd.errors import ConflictError, Error, NotFoundError
+from hostd.functions import Scheduler
+from hostd.functions.schedules import Schedules
 from hostd.ids import AppId, FunctionId, new_id
 from hostd.log import get_logger
 from hostd.model import (
@@ -35,6 +38,8 @@ from hostd.model import (
     RollbackRequest,
     SourceFile,
 )
+from hostd.runtime.attachments import Attachments
+from hostd.store import Store
 from hostd.store.apps import (
     AppRow,
     CreateEnvironment,
@@ -55,120 +60,319 @@ DETACHED_IDLE_S = scaled(3.0)
 """A detached app without open calls and without anybody who watches it ends after this time."""
 
 
-async def deploy(
-    services: Services, request_id: str, request: DeployRequest, owner: str
-) -> Deployment:
-    """Publish an app with its tags; errors as ``publish``."""
-    if request.kind == "detached":
-        request_id = ""  # The app of a lost answer has no calls, and may have ended by now.
-    published = await publish(services, request_id, request, owner)
-    await tag(services, published.app_id, request.tags)
-    return await _deployed(services, published)
+@dataclass(frozen=True)
+class Deployments:
+    """Publishes apps, and keeps the dispatcher running the versions that the state names."""
 
+    store: Store
+    clock: Clock
+    attachments: Attachments
+    dispatcher: Scheduler
+    schedules: Schedules
+    uploads: Uploads
+    registration: Registration
+    apps: Apps
+    custom_domains: CustomDomains
+    deploying: asyncio.Lock = field(default_factory=asyncio.Lock)
+    """Held while an app is published, brought back or stopped."""
+    running_versions: dict[str, int] = field(default_factory=dict)
+    """The version of each deployed or detached app that the dispatcher runs."""
+    pinned: dict[str, int] = field(default_factory=dict)
+    """Apps that run an earlier version, and when somebody asked for them last (monotonic)."""
 
-async def roll_back(
-    services: Services, request_id: str, ref: str, wanted: RollbackRequest, owner: str
-) -> Deployment:
-    """Publish the definition of an earlier version as the newest one."""
-    return await _deployed(
-        services, await _publish_earlier(services, request_id, ref, wanted, owner)
-    )
+    async def deploy(self, request_id: str, request: DeployRequest, owner: str) -> Deployment:
+        """Publish an app with its tags; errors as ``publish``."""
+        if request.kind == "detached":
+            request_id = ""  # The app of a lost answer has no calls, and may have ended by now.
+        published = await self.publish(request_id, request, owner)
+        await self.apps.tag(published.app_id, request.tags)
+        return await self._deployed(published)
 
+    async def roll_back(
+        self, request_id: str, ref: str, wanted: RollbackRequest, owner: str
+    ) -> Deployment:
+        """Publish the definition of an earlier version as the newest one."""
+        return await self._deployed(await self._publish_earlier(request_id, ref, wanted, owner))
 
-@repeatable
-async def _publish_earlier(
-    services: Services, request_id: str, ref: str, wanted: RollbackRequest, owner: str
-) -> Published:
-    row = await _row_of(services, ref)
-    known = [each.version for each in await services.store.apps.versions(row.id)]
-    older = [version for version in known if version < row.version]
-    if wanted.version is None and not older:
-        raise ConflictError(f"app {row.name} has no version before {row.version}")
-    version = wanted.version if wanted.version is not None else max(older)
-    definition = await services.store.apps.definition(row.id, version)
-    request = DeployRequest(
-        name=row.name,
-        environment=row.environment,
-        functions=definition.specs(),
-        tag=f"as version {version}",
-        strategy=wanted.strategy,
-    )
-    return await publish(services, request_id, request, owner)
-
-
-async def _deployed(services: Services, published: Published) -> Deployment:
-    row = await services.store.apps.get(published.app_id)
-    assert row is not None
-    await _restore(services, row)  # An earlier attempt may have ended right after its write.
-    return await deployment_of(services, row, is_changed=published.is_changed)
-
-
-@repeatable
-async def publish(
-    services: Services, request_id: str, request: DeployRequest, owner: str
-) -> Published:
-    """Make a version of an app and run it; nothing happens when it runs already.
-
-    Raises:
-        NotFoundError: the environment, an image or a file is not there.
-        NoCapacityError: a function asks for more than a host has.
-    """
-    await check_keys(services, request)
-    async with services.deploying:
-        known_id, known = await _known(services, request)
-        if services.store.policy.ownership and known_id is not None:
-            earlier = await services.store.apps.get(known_id)  # An operator does not take it away.
-            owner = (earlier.owner if earlier is not None else "") or owner
-        functions = {
-            spec.name: known.get(spec.name) or FunctionId(new_id("fu"))
-            for spec in request.functions
-        }
-        app_id = known_id or AppId(new_id("ap"))
-        plain = AppRequest(
-            name=request.name, environment=request.environment, functions=request.functions
+    @repeatable
+    async def _publish_earlier(
+        self, request_id: str, ref: str, wanted: RollbackRequest, owner: str
+    ) -> Published:
+        row = await self._row_of(ref)
+        known = [each.version for each in await self.store.apps.versions(row.id)]
+        older = [version for version in known if version < row.version]
+        if wanted.version is None and not older:
+            raise ConflictError(f"app {row.name} has no version before {row.version}")
+        version = wanted.version if wanted.version is not None else max(older)
+        definition = await self.store.apps.definition(row.id, version)
+        request = DeployRequest(
+            name=row.name,
+            environment=row.environment,
+            functions=definition.specs(),
+            tag=f"as version {version}",
+            strategy=wanted.strategy,
         )
-        defined = await define_functions(
-            services, app_id, plain, is_deployed=request.kind == "deployed"
-        )
-        definitions = _with_ids(defined, functions)
-        services.scheduler.check_possible(definitions)
-        check_domains(services, definitions)
-        definition = Definition.of(await _settled(services, request.functions))
-        published = await services.store.propose_once(
-            PublishApp(
-                at_us=services.clock.wall_us(),
-                id=app_id,
-                environment=request.environment,
-                name=request.name,
-                state=request.kind,
-                definition=definition,
-                fingerprint=_fingerprint(definition),
-                functions=functions,
-                tag=request.tag,
-                commit_info=request.commit_info,
-                strategy=request.strategy,
-                owner=services.store.storable_owner(owner),
-            ),
-            request_id,
-        )
-        assert isinstance(published, Published)
-        row = await services.store.apps.get(published.app_id)
-        if row is not None and not _runs(services, row):
-            _run(services, row, definitions, request.strategy, is_resumed=False)
-        return published
+        return await self.publish(request_id, request, owner)
 
+    async def _deployed(self, published: Published) -> Deployment:
+        row = await self.store.apps.get(published.app_id)
+        assert row is not None
+        await self._restore(row)  # An earlier attempt may have ended right after its write.
+        return await self.deployment_of(row, is_changed=published.is_changed)
 
-async def _known(
-    services: Services, request: DeployRequest
-) -> tuple[AppId | None, dict[str, FunctionId]]:
-    """The deployed app of this name, and the ids of its functions."""
-    if request.kind == "deployed":
-        try:
-            row = await services.store.apps.deployed(request.environment, request.name)
-        except NotFoundError:
-            return None, {}
-        return row.id, await services.store.apps.functions(row.id)
-    return None, {}
+    @repeatable
+    async def publish(self, request_id: str, request: DeployRequest, owner: str) -> Published:
+        """Make a version of an app and run it; nothing happens when it runs already.
+
+        Raises:
+            NotFoundError: the environment, an image or a file is not there.
+            NoCapacityError: a function asks for more than a host has.
+        """
+        await check_keys(self.attachments, request)
+        async with self.deploying:
+            known_id, known = await self._known(request)
+            if self.store.policy.ownership and known_id is not None:
+                earlier = await self.store.apps.get(known_id)  # An operator does not take it away.
+                owner = (earlier.owner if earlier is not None else "") or owner
+            functions = {
+                spec.name: known.get(spec.name) or FunctionId(new_id("fu"))
+                for spec in request.functions
+            }
+            app_id = known_id or AppId(new_id("ap"))
+            plain = AppRequest(
+                name=request.name, environment=request.environment, functions=request.functions
+            )
+            defined = await self.registration.define_functions(
+                app_id, plain, is_deployed=request.kind == "deployed"
+            )
+            definitions = _with_ids(defined, functions)
+            self.dispatcher.check_possible(definitions)
+            self.custom_domains.check_domains(definitions)
+            definition = Definition.of(await self._settled(request.functions))
+            published = await self.store.propose_once(
+                PublishApp(
+                    at_us=self.clock.wall_us(),
+                    id=app_id,
+                    environment=request.environment,
+                    name=request.name,
+                    state=request.kind,
+                    definition=definition,
+                    fingerprint=_fingerprint(definition),
+                    functions=functions,
+                    tag=request.tag,
+                    commit_info=request.commit_info,
+                    strategy=request.strategy,
+                    owner=self.store.storable_owner(owner),
+                ),
+                request_id,
+            )
+            assert isinstance(published, Published)
+            row = await self.store.apps.get(published.app_id)
+            if row is not None and not self._runs(row):
+                self._run(row, definitions, request.strategy, is_resumed=False)
+            return published
+
+    async def _known(self, request: DeployRequest) -> tuple[AppId | None, dict[str, FunctionId]]:
+        """The deployed app of this name, and the ids of its functions."""
+        if request.kind == "deployed":
+            try:
+                row = await self.store.apps.deployed(request.environment, request.name)
+            except NotFoundError:
+                return None, {}
+            return row.id, await self.store.apps.functions(row.id)
+        return None, {}
+
+    async def _settled(self, specs: list[FunctionSpec]) -> list[FunctionSpec]:
+        """Name files as the store does: what a client calls them is forgotten after some days."""
+        names = {file.digest for spec in specs for file in spec.source if file.digest is not None}
+        names.update(spec.serialized for spec in specs if spec.serialized is not None)
+        blobs = await self.uploads.digests_of(names)
+        sources: dict[int, list[SourceFile]] = {}
+        settled = []
+        for spec in specs:
+            source = sources.setdefault(
+                id(spec.source),
+                [
+                    file
+                    if file.digest is None
+                    else msgspec.structs.replace(file, digest=blobs[file.digest])
+                    for file in spec.source
+                ],
+            )
+            serialized = None if spec.serialized is None else blobs[spec.serialized]
+            settled.append(msgspec.structs.replace(spec, source=source, serialized=serialized))
+        return settled
+
+    def _runs(self, row: AppRow) -> bool:
+        """Whether the scheduler has this version of the app, or a later one."""
+        return (
+            self.dispatcher.has_app(row.id) and self.running_versions.get(row.id, 0) >= row.version
+        )
+
+    def _run(
+        self,
+        row: AppRow,
+        definitions: list[FunctionDefinition],
+        strategy: Literal["rolling", "recreate"],
+        *,
+        is_resumed: bool,
+    ) -> None:
+        if self.dispatcher.has_app(row.id):
+            self.dispatcher.replace_app(
+                row.id,
+                definitions,
+                recreate=strategy == "recreate",
+                reason=f"version {row.version} of {row.name} takes its place",
+                owner=row.owner,
+            )
+        else:
+            self.dispatcher.add_app(
+                row.name, definitions, row.id, None, is_resumed=is_resumed, owner=row.owner
+            )
+        self.running_versions[row.id] = row.version
+        self.schedules.look()
+
+    async def restore(self) -> None:
+        """Run the newest version of every live app; one that cannot run is tried again later."""
+        for row in await self.store.apps.live():
+            try:
+                await self._restore(row)
+            except Error as error:
+                log.warning("an app cannot run now", app=row.name, id=row.id, error=str(error))
+
+    async def _restore(self, row: AppRow) -> None:
+        if self._runs(row):
+            return
+        async with self.deploying:
+            definition = await self.store.apps.definition(row.id, row.version)
+            ids = await self.store.apps.functions(row.id)
+            request = AppRequest(
+                name=row.name, environment=row.environment, functions=definition.specs()
+            )
+            defined = await self.registration.define_functions(
+                row.id, request, is_deployed=row.state == "deployed"
+            )
+            strategy = (await self.store.apps.versions(row.id))[0].strategy
+            if await self.store.apps.is_live(row.id) and not self._runs(row):
+                self._run(row, _with_ids(defined, ids), strategy, is_resumed=True)
+                log.info("app is back", app=row.name, id=row.id, version=row.version)
+
+    async def tend(self) -> None:
+        """End detached apps that have nothing left to do.
+
+        Try again what could not run. For ever.
+        """
+        idle_since: dict[AppId, int] = {}
+        rounds = 0
+        rows: list[AppRow] = []
+        read_at = -1
+        while True:
+            await asyncio.sleep(TEND_S)
+            rounds += 1
+            now_us = self.clock.monotonic_us()
+            # Not in every round: each job that waits is a row.
+            if (applied := self.store.statistics().applied) != read_at:
+                rows, read_at = await self.store.apps.live(), applied
+            if rounds % round(RETRY_S / TEND_S) == 0 and not all(self._runs(row) for row in rows):
+                await self.restore()
+            for row in rows:
+                if row.state != "detached":
+                    continue
+                asked_us = self.pinned.get(row.id)
+                is_busy = (
+                    self.dispatcher.is_in_use(row.id)
+                    or (asked_us is not None and now_us - asked_us < PINNED_IDLE_US)
+                    or bool(await self.store.calls.open_of_app(row.id))
+                )
+                if is_busy:
+                    idle_since.pop(row.id, None)
+                elif now_us - idle_since.setdefault(row.id, now_us) >= DETACHED_IDLE_S * 1e6:
+                    del idle_since[row.id]
+                    self.pinned.pop(row.id, None)
+                    await self.stop(row.id, "its calls are done")
+
+    async def replace(self, app_id: AppId, request: AppRequest) -> None:
+        """Let an app of a client go on with other functions; those of the same name keep their ids.
+
+        Raises:
+            NotFoundError: the app does not run; an image or a file is not there.
+            ConflictError: it is deployed, which has versions.
+        """
+        async with self.deploying:
+            if await self.store.apps.is_live(app_id):
+                raise ConflictError(f"app {app_id} is deployed", hint="hostctl deploy FILE")
+            known = {
+                each.name: FunctionId(each.id) for each in self.dispatcher.app(app_id).functions
+            }
+            ids = {
+                spec.name: known.get(spec.name) or FunctionId(new_id("fu"))
+                for spec in request.functions
+            }
+            defined = await self.registration.define_functions(app_id, request, is_deployed=False)
+            definitions = _with_ids(defined, ids)
+            self.dispatcher.replace_app(
+                app_id, definitions, recreate=True, reason="a newer version takes its place"
+            )
+            self.dispatcher.tag_app(app_id, request.tags)
+
+    async def stop(self, app_id: AppId, reason: str) -> None:
+        """End an app for good, of whatever kind it is."""
+        if await self.store.apps.is_live(app_id):
+            async with self.deploying:
+                command = StopApp(at_us=self.clock.wall_us(), id=app_id, reason=reason)
+                await self.store.propose(command)
+                self.dispatcher.stop_app(app_id, reason)
+        else:
+            self.dispatcher.stop_app(app_id, reason)
+        self.running_versions.pop(app_id, None)
+
+    async def deployment_of(self, row: AppRow, *, is_changed: bool) -> Deployment:
+        """A deployed app as the API shows it."""
+        return Deployment(
+            app=await self.apps.describe(self.dispatcher.app(row.id)),
+            version=row.version,
+            is_changed=is_changed,
+        )
+
+    async def _row_of(self, ref: str) -> AppRow:
+        app = await self.apps.find_app(ref)
+        row = await self.store.apps.get(app.id)
+        if row is None:
+            raise ConflictError(
+                f"app {app.name} lives only as long as its client: it has no versions",
+                hint="hostctl deploy FILE deploys it",
+            )
+        return row
+
+    async def versions(self, ref: str) -> list[AppVersion]:
+        """The versions of an app, newest first."""
+        row = await self._row_of(ref)
+        return [
+            AppVersion(
+                id=str(each.version),
+                version=each.version,
+                at_us=each.at_us,
+                tag=each.tag,
+                commit_info=each.commit_info,
+                strategy=each.strategy,
+                is_current=each.version == row.version,
+            )
+            for each in await self.store.apps.versions(row.id)
+        ]
+
+    @repeatable
+    async def create_environment(self, request_id: str, name: str) -> EnvironmentInfo:
+        """Make a name space for apps and objects; AlreadyExistsError."""
+        info = EnvironmentInfo(id=name, created_at_us=self.clock.wall_us(), apps=0)
+        command = CreateEnvironment(at_us=info.created_at_us, name=name)
+        await self.store.propose_once(command, request_id, info)
+        return info
+
+    @repeatable
+    async def delete_environment(self, request_id: str, name: str) -> None:
+        """Delete an environment that has no apps and no objects."""
+        command = DeleteEnvironment(at_us=self.clock.wall_us(), name=name)
+        await self.store.propose_once(command, request_id)
 
 
 def _with_ids(
@@ -177,205 +381,5 @@ def _with_ids(
     return [dataclasses.replace(each, id=ids[each.spec.name]) for each in definitions]
 
 
-async def _settled(services: Services, specs: list[FunctionSpec]) -> list[FunctionSpec]:
-    """Name files as the store does: what a client calls them is forgotten after some days."""
-    names = {file.digest for spec in specs for file in spec.source if file.digest is not None}
-    names.update(spec.serialized for spec in specs if spec.serialized is not None)
-    blobs = await digests_of(services, names)
-    sources: dict[int, list[SourceFile]] = {}
-    settled = []
-    for spec in specs:
-        source = sources.setdefault(
-            id(spec.source),
-            [
-                file
-                if file.digest is None
-                else msgspec.structs.replace(file, digest=blobs[file.digest])
-                for file in spec.source
-            ],
-        )
-        serialized = None if spec.serialized is None else blobs[spec.serialized]
-        settled.append(msgspec.structs.replace(spec, source=source, serialized=serialized))
-    return settled
-
-
 def _fingerprint(definition: Definition) -> str:
     return hashlib.blake2b(msgspec.json.encode(definition), digest_size=16).hexdigest()
-
-
-def _runs(services: Services, row: AppRow) -> bool:
-    """Whether the scheduler has this version of the app, or a later one."""
-    return services.scheduler.has_app(row.id) and services.versions.get(row.id, 0) >= row.version
-
-
-def _run(
-    services: Services,
-    row: AppRow,
-    definitions: list[FunctionDefinition],
-    strategy: Literal["rolling", "recreate"],
-    *,
-    is_resumed: bool,
-) -> None:
-    if services.scheduler.has_app(row.id):
-        services.scheduler.replace_app(
-            row.id,
-            definitions,
-            recreate=strategy == "recreate",
-            reason=f"version {row.version} of {row.name} takes its place",
-            owner=row.owner,
-        )
-    else:
-        services.scheduler.add_app(
-            row.name, definitions, row.id, None, is_resumed=is_resumed, owner=row.owner
-        )
-    services.versions[row.id] = row.version
-    services.schedules.look()
-
-
-async def restore(services: Services) -> None:
-    """Run the newest version of every live app; one that cannot run is tried again later."""
-    for row in await services.store.apps.live():
-        try:
-            await _restore(services, row)
-        except Error as error:
-            log.warning("an app cannot run now", app=row.name, id=row.id, error=str(error))
-
-
-async def _restore(services: Services, row: AppRow) -> None:
-    if _runs(services, row):
-        return
-    async with services.deploying:
-        definition = await services.store.apps.definition(row.id, row.version)
-        ids = await services.store.apps.functions(row.id)
-        request = AppRequest(
-            name=row.name, environment=row.environment, functions=definition.specs()
-        )
-        defined = await define_functions(
-            services, row.id, request, is_deployed=row.state == "deployed"
-        )
-        strategy = (await services.store.apps.versions(row.id))[0].strategy
-        if await services.store.apps.is_live(row.id) and not _runs(services, row):
-            _run(services, row, _with_ids(defined, ids), strategy, is_resumed=True)
-            log.info("app is back", app=row.name, id=row.id, version=row.version)
-
-
-async def tend(services: Services) -> None:
-    """End detached apps that have nothing left to do; try again what could not run. For ever."""
-    idle_since: dict[AppId, int] = {}
-    rounds = 0
-    rows: list[AppRow] = []
-    read_at = -1
-    while True:
-        await asyncio.sleep(TEND_S)
-        rounds += 1
-        now_us = services.clock.monotonic_us()
-        # Not in every round: each job that waits is a row.
-        if (applied := services.store.statistics().applied) != read_at:
-            rows, read_at = await services.store.apps.live(), applied
-        if rounds % round(RETRY_S / TEND_S) == 0 and not all(_runs(services, row) for row in rows):
-            await restore(services)
-        for row in rows:
-            if row.state != "detached":
-                continue
-            asked_us = services.pinned.get(row.id)
-            is_busy = (
-                services.scheduler.is_in_use(row.id)
-                or (asked_us is not None and now_us - asked_us < PINNED_IDLE_US)
-                or bool(await services.store.calls.open_of_app(row.id))
-            )
-            if is_busy:
-                idle_since.pop(row.id, None)
-            elif now_us - idle_since.setdefault(row.id, now_us) >= DETACHED_IDLE_S * 1e6:
-                del idle_since[row.id]
-                services.pinned.pop(row.id, None)
-                await stop(services, row.id, "its calls are done")
-
-
-async def replace(services: Services, app_id: AppId, request: AppRequest) -> None:
-    """Let an app of a client go on with other functions; those of the same name keep their ids.
-
-    Raises:
-        NotFoundError: the app does not run; an image or a file is not there.
-        ConflictError: it is deployed, which has versions.
-    """
-    async with services.deploying:
-        if await services.store.apps.is_live(app_id):
-            raise ConflictError(f"app {app_id} is deployed", hint="hostctl deploy FILE")
-        known = {
-            each.name: FunctionId(each.id) for each in services.scheduler.app(app_id).functions
-        }
-        ids = {
-            spec.name: known.get(spec.name) or FunctionId(new_id("fu"))
-            for spec in request.functions
-        }
-        defined = await define_functions(services, app_id, request, is_deployed=False)
-        definitions = _with_ids(defined, ids)
-        services.scheduler.replace_app(
-            app_id, definitions, recreate=True, reason="a newer version takes its place"
-        )
-        services.scheduler.tag_app(app_id, request.tags)
-
-
-async def stop(services: Services, app_id: AppId, reason: str) -> None:
-    """End an app for good, of whatever kind it is."""
-    if await services.store.apps.is_live(app_id):
-        async with services.deploying:
-            command = StopApp(at_us=services.clock.wall_us(), id=app_id, reason=reason)
-            await services.store.propose(command)
-            services.scheduler.stop_app(app_id, reason)
-    else:
-        services.scheduler.stop_app(app_id, reason)
-    services.versions.pop(app_id, None)
-
-
-async def deployment_of(services: Services, row: AppRow, *, is_changed: bool) -> Deployment:
-    """A deployed app as the API shows it."""
-    return Deployment(
-        app=await describe(services, services.scheduler.app(row.id)),
-        version=row.version,
-        is_changed=is_changed,
-    )
-
-
-async def _row_of(services: Services, ref: str) -> AppRow:
-    app = await find_app(services, ref)
-    row = await services.store.apps.get(app.id)
-    if row is None:
-        raise ConflictError(
-            f"app {app.name} lives only as long as its client: it has no versions",
-            hint="hostctl deploy FILE deploys it",
-        )
-    return row
-
-
-async def versions(services: Services, ref: str) -> list[AppVersion]:
-    """The versions of an app, newest first."""
-    row = await _row_of(services, ref)
-    return [
-        AppVersion(
-            id=str(each.version),
-            version=each.version,
-            at_us=each.at_us,
-            tag=each.tag,
-            commit_info=each.commit_info,
-            strategy=each.strategy,
-            is_current=each.version == row.version,
-        )
-        for each in await services.store.apps.versions(row.id)
-    ]
-
-
-@repeatable
-async def create_environment(services: Services, request_id: str, name: str) -> EnvironmentInfo:
-    """Make a name space for apps and objects; AlreadyExistsError."""
-    info = EnvironmentInfo(id=name, created_at_us=services.clock.wall_us(), apps=0)
-    command = CreateEnvironment(at_us=info.created_at_us, name=name)
-    await services.store.propose_once(command, request_id, info)
-    return info
-
-
-@repeatable
-async def delete_environment(services: Services, request_id: str, name: str) -> None:
-    """Delete an environment that has no apps and no objects."""
-    command = DeleteEnvironment(at_us=services.clock.wall_us(), name=name)
-    await services.store.propose_once(command, request_id)

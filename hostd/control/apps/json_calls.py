@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import base64
 from contextlib import suppress
+from dataclasses import dataclass
 from itertools import accumulate, pairwise
 from typing import Any
 
@@ -18,7 +19,6 @@ from msgspec.structs import replace
 from hostd.control.apps.call_states import state_of
 from hostd.control.apps.validation import check_arguments, mismatch_of
 from hostd.control.notify.webhook import signing_key
-from hostd.control.services import Services
 from hostd.errors import (
     DeserializationError,
     InvalidError,
@@ -27,58 +27,122 @@ from hostd.errors import (
     RemoteError,
     to_problem,
 )
+from hostd.functions import Scheduler
+from hostd.functions.durable import DurableCalls
 from hostd.functions.variants import Reference
 from hostd.ids import CallId, FunctionId
 from hostd.model import FunctionDefinition, FunctionSpec, JSONCall, JSONResult, MethodSpec, Schema
 from hostd.runner.envelope import JSON_MAGIC
+from hostd.runtime.attachments import Attachments
+from hostd.store import Store
 from hostd.store.calls import CallRow, ResultRow
 
 
-async def find_function(
-    services: Services, environment: str, app: str, name: str
-) -> tuple[FunctionDefinition, str]:
-    """The function or class that a name means, and the method."""
-    row = await services.store.apps.deployed(environment, app)
-    known: dict[str, tuple[FunctionDefinition, FunctionSpec | MethodSpec]] = {}
-    for info in services.scheduler.app(row.id).functions:
-        function = services.scheduler.definition(FunctionId(info.id))
-        known |= {f"{info.name}.{each.name}": (function, each) for each in info.methods}
-        if not function.spec.is_class:
-            known[info.name] = (function, function.spec)
-    if name not in known:
-        raise NotFoundError(
-            f"app {app} in environment {environment} has no function {name[:200]}",
-            hint=f"it has {', '.join(sorted(known)) or 'none'}",
+@dataclass(frozen=True)
+class JSONCalls:
+    """Calls functions with JSON arguments, and returns their results as JSON."""
+
+    store: Store
+    attachments: Attachments
+    dispatcher: Scheduler
+    durable: DurableCalls
+
+    async def find_function(
+        self, environment: str, app: str, name: str
+    ) -> tuple[FunctionDefinition, str]:
+        """The function or class that a name means, and the method."""
+        row = await self.store.apps.deployed(environment, app)
+        known: dict[str, tuple[FunctionDefinition, FunctionSpec | MethodSpec]] = {}
+        for info in self.dispatcher.app(row.id).functions:
+            function = self.dispatcher.definition(FunctionId(info.id))
+            known |= {f"{info.name}.{each.name}": (function, each) for each in info.methods}
+            if not function.spec.is_class:
+                known[info.name] = (function, function.spec)
+        if name not in known:
+            raise NotFoundError(
+                f"app {app} in environment {environment} has no function {name[:200]}",
+                hint=f"it has {', '.join(sorted(known)) or 'none'}",
+            )
+        function, spec = known[name]
+        if spec.web is not None:
+            raise InvalidError(f"{name} is a web endpoint", hint="hostctl endpoint list says where")
+        if spec.is_generator:
+            raise InvalidError(
+                f"{name} streams values", hint="use remote_gen, or let it return a list"
+            )
+        return function, spec.name if isinstance(spec, MethodSpec) else ""
+
+    async def spawn(
+        self, target: tuple[FunctionDefinition, str], call: JSONCall, payload: bytes, owner: str
+    ) -> CallId:
+        """Check the arguments of a call against its function's signature, and begin it."""
+        function, method = target
+        if (signature := function.spec.signatures.get(method)) is not None:
+            name = f"{function.spec.name}.{method}" if method else function.spec.name
+            await asyncio.to_thread(check_arguments, name, signature, call)
+        if call.callback_url:
+            await signing_key(self.attachments, function.spec.secrets)
+        return await self.durable.spawn(
+            _reference(function, method, call),
+            [payload],
+            key=call.key,
+            callback_url=call.callback_url,
+            owner=owner,
         )
-    function, spec = known[name]
-    if spec.web is not None:
-        raise InvalidError(f"{name} is a web endpoint", hint="hostctl endpoint list says where")
-    if spec.is_generator:
-        raise InvalidError(f"{name} streams values", hint="use remote_gen, or let it return a list")
-    return function, spec.name if isinstance(spec, MethodSpec) else ""
 
+    async def result_of(self, row: CallRow) -> JSONResult:
+        """How a call has ended, with what its code returned or raised.
 
-async def spawn(
-    services: Services,
-    target: tuple[FunctionDefinition, str],
-    call: JSONCall,
-    payload: bytes,
-    owner: str,
-) -> CallId:
-    """Check the arguments of a call against its function's signature, and begin it."""
-    function, method = target
-    if (signature := function.spec.signatures.get(method)) is not None:
-        name = f"{function.spec.name}.{method}" if method else function.spec.name
-        await asyncio.to_thread(check_arguments, name, signature, call)
-    if call.callback_url:
-        await signing_key(services, function.spec.secrets)
-    return await services.durable.spawn(
-        _reference(function, method, call),
-        [payload],
-        key=call.key,
-        callback_url=call.callback_url,
-        owner=owner,
-    )
+        Raises:
+            OutputExpiredError: that is not kept any more.
+            InvalidError: it is a pickle.
+        """
+        outcome = outcome_of(row)
+        if row.is_expired:
+            raise OutputExpiredError(
+                f"the result of call {row.id} is gone: hosts keep it for limits.results_days"
+            )
+        if row.kind == "map":
+            raise _pickled(row)
+        if not row.answered:
+            return outcome
+        [(_, result)] = await self.store.calls.results([(row.id, 0, 1)], limit=1)
+        data = await self.durable.payload(result.fields)
+        if result.status != "ok":
+            return replace(outcome, error=_problem(result, data))
+        if not data.startswith(JSON_MAGIC):
+            raise _pickled(row)
+        try:
+            # Checked, since a container may send anything, but not taken apart.
+            value = msgspec.json.decode(memoryview(data)[len(JSON_MAGIC) :], type=msgspec.Raw)
+        except (ValueError, RecursionError) as error:
+            raise DeserializationError(
+                f"the result of call {row.id} is not JSON: {error}"
+            ) from None
+        if (returns := await self.returns_of(row)) != Schema():
+            outcome = replace(
+                outcome, mismatch=await asyncio.to_thread(mismatch_of, returns, value)
+            )
+        return replace(outcome, result=value)
+
+    async def returns_of(self, row: CallRow) -> Schema:
+        """What the function said that it returns when it was called.
+
+        Empty when that is not known.
+        """
+        reference = Reference.parse(row.function_id)
+        name = row.function.removesuffix(f".{reference.method}")
+        with suppress(NotFoundError):
+            versions = await self.store.apps.versions(row.app_id)
+            then = next((each for each in versions if each.at_us <= row.created_at_us), None)
+            if then is None or (then is versions[0] and self.dispatcher.has_app(row.app_id)):
+                specs = [self.dispatcher.definition(reference.function_id).spec]
+            else:
+                specs = (await self.store.apps.definition(row.app_id, then.version)).specs()
+            for spec in specs:
+                if spec.name == name and reference.method in spec.signatures:
+                    return spec.signatures[reference.method].returns
+        return Schema()
 
 
 def _reference(function: FunctionDefinition, method: str, call: JSONCall) -> FunctionId:
@@ -97,55 +161,6 @@ def _reference(function: FunctionDefinition, method: str, call: JSONCall) -> Fun
 def outcome_of(row: CallRow) -> JSONResult:
     """How a call has ended, without what its code returned or raised."""
     return JSONResult(id=row.id, function=row.function, state=state_of(row), error=row.problem)
-
-
-async def result_of(services: Services, row: CallRow) -> JSONResult:
-    """How a call has ended, with what its code returned or raised.
-
-    Raises:
-        OutputExpiredError: that is not kept any more.
-        InvalidError: it is a pickle.
-    """
-    outcome = outcome_of(row)
-    if row.is_expired:
-        raise OutputExpiredError(
-            f"the result of call {row.id} is gone: hosts keep it for limits.results_days"
-        )
-    if row.kind == "map":
-        raise _pickled(row)
-    if not row.answered:
-        return outcome
-    [(_, result)] = await services.store.calls.results([(row.id, 0, 1)], limit=1)
-    data = await services.durable.payload(result.fields)
-    if result.status != "ok":
-        return replace(outcome, error=_problem(result, data))
-    if not data.startswith(JSON_MAGIC):
-        raise _pickled(row)
-    try:
-        # Checked, since a container may send anything, but not taken apart.
-        value = msgspec.json.decode(memoryview(data)[len(JSON_MAGIC) :], type=msgspec.Raw)
-    except (ValueError, RecursionError) as error:
-        raise DeserializationError(f"the result of call {row.id} is not JSON: {error}") from None
-    if (returns := await returns_of(services, row)) != Schema():
-        outcome = replace(outcome, mismatch=await asyncio.to_thread(mismatch_of, returns, value))
-    return replace(outcome, result=value)
-
-
-async def returns_of(services: Services, row: CallRow) -> Schema:
-    """What the function said that it returns when it was called; empty when that is not known."""
-    reference = Reference.parse(row.function_id)
-    name = row.function.removesuffix(f".{reference.method}")
-    with suppress(NotFoundError):
-        versions = await services.store.apps.versions(row.app_id)
-        then = next((each for each in versions if each.at_us <= row.created_at_us), None)
-        if then is None or (then is versions[0] and services.scheduler.has_app(row.app_id)):
-            specs = [services.scheduler.definition(reference.function_id).spec]
-        else:
-            specs = (await services.store.apps.definition(row.app_id, then.version)).specs()
-        for spec in specs:
-            if spec.name == name and reference.method in spec.signatures:
-                return spec.signatures[reference.method].returns
-    return Schema()
 
 
 def _pickled(row: CallRow) -> InvalidError:

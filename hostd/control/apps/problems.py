@@ -3,18 +3,20 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import dataclass
 from itertools import takewhile
 
-from hostd.clock import scaled
-from hostd.control.apps import schedules
+from hostd.clock import Clock, scaled
+from hostd.control.apps.schedules import ScheduledFunctions
 from hostd.control.notify.notify_targets import targets_for
-from hostd.control.services import Services
 from hostd.errors import Error
+from hostd.functions import Scheduler
 from hostd.ids import AppId, new_id
 from hostd.jobs.controller import SCHEMA
 from hostd.log import get_logger
 from hostd.model import EventInfo
 from hostd.model.problems import AppProblem
+from hostd.store import History, Store
 from hostd.store.alerts import RaiseAlert
 from hostd.store.notifications import Event
 from hostd.store.schedules import ScheduleRow
@@ -26,89 +28,95 @@ QUIET_US = 12 * 3_600 * 1_000_000
 """After an alert, the same problem of the same function is not told again for so long."""
 
 
-async def list_problems(services: Services, app_id: str = "") -> list[AppProblem]:
-    """Of one running app, or of all; the latest failure first."""
-    found = [each for each in services.scheduler.crash_loops() if app_id in ("", each.app_id)]
-    rows = [row for row in await services.store.schedules.failing() if app_id in ("", row.app_id)]
-    found += filter(None, [await _of_schedule(services, row) for row in rows])
-    return sorted(found, key=lambda each: -each.at_us)
+@dataclass(frozen=True)
+class AppProblems:
+    """Finds what is wrong with deployed apps, and notifies their owners."""
 
+    store: Store
+    clock: Clock
+    history: History
+    dispatcher: Scheduler
+    scheduled: ScheduledFunctions
 
-async def _of_schedule(services: Services, row: ScheduleRow) -> AppProblem | None:
-    fires = await schedules.fires_of(services, row.function_id)
-    ended = (each for each in fires if each.state in ("succeeded", "failed"))
-    failed = list(takewhile(lambda each: each.state == "failed", ended))
-    if not failed:
-        return None
-    last, times = failed[0], f" {len(failed)} times in a row" if len(failed) > 1 else ""
-    return AppProblem(
-        id=row.function_id,
-        kind="schedule",
-        app_id=row.app_id,
-        function=row.function,
-        owner=services.scheduler.owner_of_app(row.app_id) or "",
-        text=f"its scheduled call failed{times}" + (last.error and f": {last.error}"),
-        at_us=last.at_us,
-        see=last.id,
-    )
+    async def list_problems(self, app_id: str = "") -> list[AppProblem]:
+        """Of one running app, or of all; the latest failure first."""
+        found = [each for each in self.dispatcher.crash_loops() if app_id in ("", each.app_id)]
+        rows = [row for row in await self.store.schedules.failing() if app_id in ("", row.app_id)]
+        found += filter(None, [await self._of_schedule(row) for row in rows])
+        return sorted(found, key=lambda each: -each.at_us)
 
-
-async def alert_owners(services: Services) -> None:
-    """Tell owners of the problems of apps that outlive their clients, until cancelled."""
-    told: dict[str, int] = {}
-    while True:
-        await asyncio.sleep(LOOK_S)
-        try:
-            if services.store.all_hosts_know(SCHEMA):
-                told = await _alert(services, told)
-        except Error as error:
-            log.warning("problems of apps are not told yet", why=str(error))
-
-
-async def _alert(services: Services, told: dict[str, int]) -> dict[str, int]:
-    """``told`` has the time of the failure with which each problem was last proposed."""
-    now: dict[str, int] = {}
-    for problem in await list_problems(services):
-        if await services.store.apps.get(AppId(problem.app_id)) is None:
-            continue
-        key = f"{problem.id} {problem.kind}"
-        if key in told and problem.at_us < told[key] + QUIET_US:
-            now[key] = told[key]
-        else:
-            await _raise(services, key, problem)
-            now[key] = problem.at_us
-    return now
-
-
-async def _raise(services: Services, key: str, problem: AppProblem) -> None:
-    default = await services.store.notifications.default_of(problem.owner)
-    event = Event(
-        event="failed",
-        job_id=problem.app_id,
-        name=problem.function,
-        owner=problem.owner,
-        reason=problem.text,
-        exit_status=None,
-        at_us=problem.at_us,
-        subject="function",
-    )
-    command = RaiseAlert(
-        at_us=services.clock.wall_us(),
-        key=key,
-        event=event,
-        targets=tuple(each.text for each in targets_for("failed", (), default)),
-        quiet_us=QUIET_US,
-    )
-    if await services.store.propose(command):
-        services.history.record_event(
-            EventInfo(
-                id=new_id("ev"),
-                at_us=command.at_us,
-                actor="hostd",
-                action="Report a function that fails",
-                text=f"found that {problem.function} keeps failing",
-                target=problem.app_id,
-                outcome="done",
-                request="",
-            )
+    async def _of_schedule(self, row: ScheduleRow) -> AppProblem | None:
+        fires = await self.scheduled.fires_of(row.function_id)
+        ended = (each for each in fires if each.state in ("succeeded", "failed"))
+        failed = list(takewhile(lambda each: each.state == "failed", ended))
+        if not failed:
+            return None
+        last, times = failed[0], f" {len(failed)} times in a row" if len(failed) > 1 else ""
+        return AppProblem(
+            id=row.function_id,
+            kind="schedule",
+            app_id=row.app_id,
+            function=row.function,
+            owner=self.dispatcher.owner_of_app(row.app_id) or "",
+            text=f"its scheduled call failed{times}" + (last.error and f": {last.error}"),
+            at_us=last.at_us,
+            see=last.id,
         )
+
+    async def alert_owners(self) -> None:
+        """Tell owners of the problems of apps that outlive their clients, until cancelled."""
+        told: dict[str, int] = {}
+        while True:
+            await asyncio.sleep(LOOK_S)
+            try:
+                if self.store.all_hosts_know(SCHEMA):
+                    told = await self._alert(told)
+            except Error as error:
+                log.warning("problems of apps are not told yet", why=str(error))
+
+    async def _alert(self, told: dict[str, int]) -> dict[str, int]:
+        """``told`` has the time of the failure with which each problem was last proposed."""
+        now: dict[str, int] = {}
+        for problem in await self.list_problems():
+            if await self.store.apps.get(AppId(problem.app_id)) is None:
+                continue
+            key = f"{problem.id} {problem.kind}"
+            if key in told and problem.at_us < told[key] + QUIET_US:
+                now[key] = told[key]
+            else:
+                await self._raise(key, problem)
+                now[key] = problem.at_us
+        return now
+
+    async def _raise(self, key: str, problem: AppProblem) -> None:
+        default = await self.store.notifications.default_of(problem.owner)
+        event = Event(
+            event="failed",
+            job_id=problem.app_id,
+            name=problem.function,
+            owner=problem.owner,
+            reason=problem.text,
+            exit_status=None,
+            at_us=problem.at_us,
+            subject="function",
+        )
+        command = RaiseAlert(
+            at_us=self.clock.wall_us(),
+            key=key,
+            event=event,
+            targets=tuple(each.text for each in targets_for("failed", (), default)),
+            quiet_us=QUIET_US,
+        )
+        if await self.store.propose(command):
+            self.history.record_event(
+                EventInfo(
+                    id=new_id("ev"),
+                    at_us=command.at_us,
+                    actor="hostd",
+                    action="Report a function that fails",
+                    text=f"found that {problem.function} keeps failing",
+                    target=problem.app_id,
+                    outcome="done",
+                    request="",
+                )
+            )

@@ -3,19 +3,23 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
 from msgspec import UNSET
 from msgspec.structs import replace
 
 from hostd.agent.functions.function_spec import API_TARGET, IO_TARGET, LIB_TARGET, OUTPUT_TARGET
+from hostd.build import Builder
 from hostd.control.images.images import image_row
-from hostd.control.services import Services
+from hostd.control.objects.values import Uploads
 from hostd.errors import InvalidError, NotFoundError
+from hostd.fs import CAS, FileSystem, ImageStore
 from hostd.fs.image import SourceEntry
 from hostd.functions import calendar
 from hostd.functions.endpoints import label_of
-from hostd.ids import AppId, Digest, FunctionId, ImageId, new_id
+from hostd.ids import AppId, FunctionId, ImageId, new_id
 from hostd.model import (
     AppRequest,
     FunctionDefinition,
@@ -25,117 +29,153 @@ from hostd.model import (
     VolumeMount,
     WebSpec,
 )
+from hostd.peer.guest_store import Lab
 from hostd.runtime.oci.bundle import INIT_TARGET
+from hostd.store import Store
+
+if TYPE_CHECKING:
+    from hostd.control.services import Services
 
 SCALEDOWN_S_OF_0_1 = 1_200
 
 
-async def digests_of(services: Services, names: Iterable[str]) -> dict[str, Digest]:
-    """What the store has under names like ``sha256:…`` and ``blake3:…``; the rest is left out.
+@dataclass(frozen=True)
+class Registration:
+    """Resolves the images and files that a function or a job names."""
 
-    What another host has is brought here.
-    """
-    wanted = set(names)
-    found = {name: Digest(name) for name in wanted if name.startswith("blake3:")}
-    found.update(await services.store.images.uploads(wanted - found.keys()))
-    if services.cluster.peers is not None:
-        absent = {blob for blob in found.values() if not services.cas.has(blob)}
-        await asyncio.gather(*map(services.fs.have_blob, absent), return_exceptions=True)
-    return {name: blob for name, blob in found.items() if services.cas.has(blob)}
+    store: Store
+    lab: Lab | None
+    cas: CAS
+    images: ImageStore
+    fs: FileSystem
+    builder: Builder
+    uploads: Uploads
 
+    async def define_functions(
+        self, app_id: AppId, request: AppRequest, *, is_deployed: bool
+    ) -> list[FunctionDefinition]:
+        """Resolve every function of an app.
 
-async def define_functions(
-    services: Services, app_id: AppId, request: AppRequest, *, is_deployed: bool
-) -> list[FunctionDefinition]:
-    """Resolve every function of an app.
+        Args:
+            is_deployed: otherwise its web endpoints have labels with ``-dev`` and no custom
+                domains.
 
-    Args:
-        is_deployed: otherwise its web endpoints have labels with ``-dev`` and no custom domains.
-
-    Raises:
-        NotFoundError: an image is not known here, or a file was not uploaded.
-        InvalidError: two functions have one name.
-    """
-    names = [spec.name for spec in request.functions]
-    for name in names:
-        if names.count(name) > 1:
-            raise InvalidError(
-                f"function {name} is defined {names.count(name)} times in app {request.name}"
+        Raises:
+            NotFoundError: an image is not known here, or a file was not uploaded.
+            InvalidError: two functions have one name.
+        """
+        names = [spec.name for spec in request.functions]
+        for name in names:
+            if names.count(name) > 1:
+                raise InvalidError(
+                    f"function {name} is defined {names.count(name)} times in app {request.name}"
+                )
+        layers: dict[tuple[ImageId, tuple[SourceFile, ...]], tuple[ImageId, ...]] = {}
+        definitions = []
+        for spec in request.functions:
+            if spec.schedule is not None:
+                calendar.check(spec.schedule)
+            image = await self.known_image(spec.image_id)
+            key = (image, tuple(spec.source))
+            if key not in layers:
+                layers[key] = await self.layers_of(image, tuple(spec.source))
+            addressed = with_address(spec, request, is_deployed=is_deployed)
+            definitions.append(
+                await self._define(app_id, request.environment, addressed, layers[key])
             )
-    layers: dict[tuple[ImageId, tuple[SourceFile, ...]], tuple[ImageId, ...]] = {}
-    definitions = []
-    for spec in request.functions:
-        if spec.schedule is not None:
-            calendar.check(spec.schedule)
-        image = await known_image(services, spec.image_id)
-        key = (image, tuple(spec.source))
-        if key not in layers:
-            layers[key] = await layers_of(services, image, tuple(spec.source))
-        addressed = with_address(spec, request, is_deployed=is_deployed)
-        definitions.append(
-            await _define(services, app_id, request.environment, addressed, layers[key])
+        return definitions
+
+    async def known_image(self, ref: str) -> ImageId:
+        """The image that an id, an id's beginning or a name means.
+
+        Raises:
+            NotFoundError: no image of this host.
+        """
+        image = ImageId((await image_row(self.store, ref)).id)
+        if self.lab is None:
+            await self.builder.note_use(image)
+        return image
+
+    async def source_rows(self, files: Sequence[SourceFile]) -> list[SourceEntry]:
+        """What a layer with a client's files has; NotFoundError."""
+        rows = await asyncio.to_thread(mount_points, self.cas)
+        blobs = await self.uploads.digests_of(
+            [file.digest for file in files if file.digest is not None]
         )
-    return definitions
+        for file in files:
+            if file.kind == "file" and file.digest not in blobs:
+                raise NotFoundError(
+                    f"file {file.path} ({file.digest}) was not uploaded",
+                    hint="PUT /api/v1/blobs/{digest} what POST /api/v1/blobs/missing names",
+                )
+            digest = blobs.get(file.digest) if file.digest is not None else None
+            rows.append((file.path, digest, file.mode, file.kind, file.target))
+        return rows
+
+    async def layers_of(self, image: ImageId, files: tuple[SourceFile, ...]) -> tuple[ImageId, ...]:
+        """The layers of a root, top first: an index of the client's files, then the image."""
+        # Before its index is read below: damage is healed here, or told as such. What it takes is
+        # saved by the first container.
+        await self.fs.prepare_image(image)
+        if not files:
+            return (image,)
+        rows = await self.source_rows(files)
+        return (await asyncio.to_thread(self.images.source_index, rows, base=image), image)
+
+    async def _define(
+        self, app_id: AppId, environment: str, spec: FunctionSpec, layers: tuple[ImageId, ...]
+    ) -> FunctionDefinition:
+        if spec.scaledown_window_s > SCALEDOWN_S_OF_0_1 and not self.store.all_hosts_know(3):
+            raise InvalidError(
+                f"function {spec.name} has scaledown_window={spec.scaledown_window_s:g}, and hosts"
+                f" with hostd 0.1.0 take {SCALEDOWN_S_OF_0_1} at most",
+                hint="upgrade all hosts first",
+            )
+        if spec.nodes is not UNSET and not self.store.all_hosts_know(3):
+            raise InvalidError(
+                f"function {spec.name} is clustered, which hosts with hostd 0.1.0 do not know",
+                hint="upgrade all hosts first",
+            )
+        serialized = None
+        if spec.serialized is not None:
+            serialized = (await self.uploads.digests_of([spec.serialized])).get(spec.serialized)
+            if serialized is None:
+                raise NotFoundError(f"the serialized function {spec.name} was not uploaded")
+        elif not spec.module or not spec.qualname:
+            raise InvalidError(
+                f"function {spec.name} names neither module and qualname nor serialized"
+            )
+        return FunctionDefinition(
+            id=FunctionId(new_id("fu")),
+            app_id=app_id,
+            environment=environment,
+            spec=spec,
+            given=frozenset(
+                each.volume_id for each in spec.mounts if isinstance(each, VolumeMount)
+            ),
+            layers=layers,
+            serialized=serialized,
+        )
 
 
-async def known_image(services: Services, ref: str) -> ImageId:
-    """The image that an id, an id's beginning or a name means.
-
-    Raises:
-        NotFoundError: no image of this host.
-    """
-    image = ImageId((await image_row(services, ref)).id)
-    if services.lab is None:
-        await services.builder.note_use(image)
-    return image
-
-
-async def readable_image(services: Services, ref: str) -> ImageId:
+async def readable_image(store: Store, fs: FileSystem, ref: str) -> ImageId:
     """The same, with its index on this host.
 
     Raises:
         NotFoundError, BlobMissingError: no host has it.
     """
-    image = (await image_row(services, ref)).id
-    await services.fs.have_index(image)
+    image = (await image_row(store, ref)).id
+    await fs.have_index(image)
     return image
 
 
-def mount_points(services: Services) -> list[SourceEntry]:
+def mount_points(cas: CAS) -> list[SourceEntry]:
     """What every container has mounted over: made once here, not in each container's own layer."""
-    empty = services.cas.put_bytes(b"")
+    empty = cas.put_bytes(b"")
     targets = (LIB_TARGET, IO_TARGET, API_TARGET)
     rows: list[SourceEntry] = [(path, None, 0o755, "dir", None) for path in targets]
     rows.append((OUTPUT_TARGET, None, 0o777, "dir", None))
     return [*rows, (INIT_TARGET, empty, 0o755, "file", None)]
-
-
-async def source_rows(services: Services, files: Sequence[SourceFile]) -> list[SourceEntry]:
-    """What a layer with a client's files has; NotFoundError."""
-    rows = await asyncio.to_thread(mount_points, services)
-    blobs = await digests_of(services, [file.digest for file in files if file.digest is not None])
-    for file in files:
-        if file.kind == "file" and file.digest not in blobs:
-            raise NotFoundError(
-                f"file {file.path} ({file.digest}) was not uploaded",
-                hint="PUT /api/v1/blobs/{digest} what POST /api/v1/blobs/missing names",
-            )
-        digest = blobs.get(file.digest) if file.digest is not None else None
-        rows.append((file.path, digest, file.mode, file.kind, file.target))
-    return rows
-
-
-async def layers_of(
-    services: Services, image: ImageId, files: tuple[SourceFile, ...]
-) -> tuple[ImageId, ...]:
-    """The layers of a root, top first: an index of the client's files, then the image."""
-    # Before its index is read below: damage is healed here, or told as such. What it takes is
-    # saved by the first container.
-    await services.fs.prepare_image(image)
-    if not files:
-        return (image,)
-    rows = await source_rows(services, files)
-    return (await asyncio.to_thread(services.images.source_index, rows, base=image), image)
 
 
 def with_address(spec: FunctionSpec, app: AppRequest, *, is_deployed: bool) -> FunctionSpec:
@@ -155,37 +195,13 @@ def with_address(spec: FunctionSpec, app: AppRequest, *, is_deployed: bool) -> F
     return replace(spec, methods=methods) if methods != spec.methods else spec
 
 
-async def _define(
-    services: Services,
-    app_id: AppId,
-    environment: str,
-    spec: FunctionSpec,
-    layers: tuple[ImageId, ...],
-) -> FunctionDefinition:
-    if spec.scaledown_window_s > SCALEDOWN_S_OF_0_1 and not services.store.all_hosts_know(3):
-        raise InvalidError(
-            f"function {spec.name} has scaledown_window={spec.scaledown_window_s:g}, and hosts"
-            f" with hostd 0.1.0 take {SCALEDOWN_S_OF_0_1} at most",
-            hint="upgrade all hosts first",
-        )
-    if spec.nodes is not UNSET and not services.store.all_hosts_know(3):
-        raise InvalidError(
-            f"function {spec.name} is clustered, which hosts with hostd 0.1.0 do not know",
-            hint="upgrade all hosts first",
-        )
-    serialized = None
-    if spec.serialized is not None:
-        serialized = (await digests_of(services, [spec.serialized])).get(spec.serialized)
-        if serialized is None:
-            raise NotFoundError(f"the serialized function {spec.name} was not uploaded")
-    elif not spec.module or not spec.qualname:
-        raise InvalidError(f"function {spec.name} names neither module and qualname nor serialized")
-    return FunctionDefinition(
-        id=FunctionId(new_id("fu")),
-        app_id=app_id,
-        environment=environment,
-        spec=spec,
-        given=frozenset(each.volume_id for each in spec.mounts if isinstance(each, VolumeMount)),
-        layers=layers,
-        serialized=serialized,
-    )
+async def known_image(services: Services, ref: str) -> ImageId:
+    """Serve the callers that still take ``Services``."""
+    return await services.registration.known_image(ref)
+
+
+async def layers_of(
+    services: Services, image: ImageId, source: tuple[SourceFile, ...]
+) -> tuple[ImageId, ...]:
+    """Serve the callers that still take ``Services``."""
+    return await services.registration.layers_of(image, source)

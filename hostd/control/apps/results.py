@@ -5,13 +5,18 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 from contextlib import ExitStack
+from dataclasses import dataclass
 
-from hostd.control.services import Services
+from hostd.clock import Clock
 from hostd.control.work import jobs_as_calls
 from hostd.control.work.job_views import Found
+from hostd.control.work.jobs_as_calls import JobsAsCalls
 from hostd.errors import NotFoundError
+from hostd.functions import Scheduler
+from hostd.functions.durable import DurableCalls
 from hostd.ids import CallId, ContainerId
 from hostd.model import DurableCall, ResultsHeader, ResultsRequest, WantedResults
+from hostd.store import Store
 from hostd.store.calls import CallRow
 
 REPLY_BYTES_MAX = 32 * 2**20
@@ -21,74 +26,103 @@ GATHER_S = 0.05
 JOBS_POLL_S = 0.25
 
 
-async def _sources(services: Services, wanted: ResultsRequest) -> list[CallRow | Found]:
-    """The call or job of each that is wanted; NotFoundError."""
-    ids = [each.call for each in wanted.wanted]
-    try:
-        return [*await services.store.calls.find_all(ids)]
-    except NotFoundError:
-        calls = services.store.calls
-        return [await jobs_as_calls.find(services, each) or await calls.find(each) for each in ids]
+@dataclass(frozen=True)
+class Results:
+    """Waits for the results of spawned calls and of jobs."""
 
+    store: Store
+    clock: Clock
+    dispatcher: Scheduler
+    durable: DurableCalls
+    jobs_as_calls: JobsAsCalls
 
-async def apps_of(services: Services, wanted: ResultsRequest) -> list[str]:
-    """The ids of the apps whose results are wanted."""
-    found = await _sources(services, wanted)
-    return [each.row.app_id if isinstance(each, Found) else each.app_id for each in found]
+    async def _sources(self, wanted: ResultsRequest) -> list[CallRow | Found]:
+        """The call or job of each that is wanted; NotFoundError."""
+        ids = [each.call for each in wanted.wanted]
+        try:
+            return [*await self.store.calls.find_all(ids)]
+        except NotFoundError:
+            calls = self.store.calls
+            return [
+                await jobs_as_calls.find(self.store, each) or await calls.find(each) for each in ids
+            ]
 
+    async def apps_of(self, wanted: ResultsRequest) -> list[str]:
+        """The ids of the apps whose results are wanted."""
+        found = await self._sources(wanted)
+        return [each.row.app_id if isinstance(each, Found) else each.app_id for each in found]
 
-async def _of_jobs(
-    services: Services, wanted: ResultsRequest, sources: Sequence[CallRow | Found]
-) -> tuple[ResultsHeader, list[bytes]]:
-    """As ``_collect``, where some are jobs."""
-    header = ResultsHeader(calls=[], items=[])
-    fields: list[bytes] = []
-    for place, (want, source) in enumerate(zip(wanted.wanted, sources, strict=True)):
-        if isinstance(source, Found):
-            call, found = await jobs_as_calls.results(services, source, want.first, want.end)
-            header.calls.append(call)
-            for position, status, parts in found[:ITEMS_MAX]:
-                header.items.append((place, position, status, tuple(map(len, parts))))
-                fields += parts
-        else:
-            own, data = await _collect(services, [want], [source])
-            header.calls.extend(own.calls)
-            header.items.extend((place, *item[1:]) for item in own.items)
-            fields += data
-    return header, fields
+    async def _of_jobs(
+        self, wanted: ResultsRequest, sources: Sequence[CallRow | Found]
+    ) -> tuple[ResultsHeader, list[bytes]]:
+        """As ``_collect``, where some are jobs."""
+        header = ResultsHeader(calls=[], items=[])
+        fields: list[bytes] = []
+        for place, (want, source) in enumerate(zip(wanted.wanted, sources, strict=True)):
+            if isinstance(source, Found):
+                call, found = await self.jobs_as_calls.results(source, want.first, want.end)
+                header.calls.append(call)
+                for position, status, parts in found[:ITEMS_MAX]:
+                    header.items.append((place, position, status, tuple(map(len, parts))))
+                    fields += parts
+            else:
+                own, data = await self._collect([want], [source])
+                header.calls.extend(own.calls)
+                header.items.extend((place, *item[1:]) for item in own.items)
+                fields += data
+        return header, fields
 
+    async def wait_for(
+        self, wanted: ResultsRequest, caller: ContainerId | None
+    ) -> tuple[ResultsHeader, list[bytes]]:
+        """The results and their fields, as soon as there are enough or the time is over."""
+        clock = self.clock
+        deadline_us = clock.monotonic_us() + round(wanted.wait_s * 1e6)
+        call_ids = [CallId(each.call) for each in wanted.wanted]
+        with ExitStack() as waiting:
+            while True:
+                # Registered before the read, so that a result between both is not missed.
+                async with self.durable.watch(call_ids) as changed:
+                    sources = await self._sources(wanted)
+                    rows = [each for each in sources if not isinstance(each, Found)]
+                    if has_jobs := len(rows) < len(sources):
+                        header, fields = await self._of_jobs(wanted, sources)
+                    else:
+                        header, fields = await self._collect(wanted.wanted, rows)
+                    left_s = (deadline_us - clock.monotonic_us()) / 1e6
+                    if left_s <= 0 or _is_enough(header, wanted.least):
+                        break
+                    if (
+                        caller is not None and not has_jobs
+                    ):  # Once: its code leaves its place until it has the answer.
+                        await self.durable.hurry(call_ids)
+                        waits = self.dispatcher.waiting(caller, wanted.parent, call_ids)
+                        waiting.enter_context(waits)
+                        caller = None
+                    await changed(min(left_s, JOBS_POLL_S) if has_jobs else left_s)
+                if wanted.least > 1:
+                    await asyncio.sleep(GATHER_S)  # One look for many results, not one for each.
+        return header, fields
 
-async def wait_for(
-    services: Services, wanted: ResultsRequest, caller: ContainerId | None
-) -> tuple[ResultsHeader, list[bytes]]:
-    """The results and their fields, as soon as there are enough or the time is over."""
-    clock = services.clock
-    deadline_us = clock.monotonic_us() + round(wanted.wait_s * 1e6)
-    call_ids = [CallId(each.call) for each in wanted.wanted]
-    with ExitStack() as waiting:
-        while True:
-            # Registered before the read, so that a result between both is not missed.
-            async with services.durable.watch(call_ids) as changed:
-                sources = await _sources(services, wanted)
-                rows = [each for each in sources if not isinstance(each, Found)]
-                if has_jobs := len(rows) < len(sources):
-                    header, fields = await _of_jobs(services, wanted, sources)
-                else:
-                    header, fields = await _collect(services, wanted.wanted, rows)
-                left_s = (deadline_us - clock.monotonic_us()) / 1e6
-                if left_s <= 0 or _is_enough(header, wanted.least):
-                    break
-                if (
-                    caller is not None and not has_jobs
-                ):  # Once: its code leaves its place until it has the answer.
-                    await services.durable.hurry(call_ids)
-                    waits = services.scheduler.waiting(caller, wanted.parent, call_ids)
-                    waiting.enter_context(waits)
-                    caller = None
-                await changed(min(left_s, JOBS_POLL_S) if has_jobs else left_s)
-            if wanted.least > 1:
-                await asyncio.sleep(GATHER_S)  # One look for many results, not one for each.
-    return header, fields
+    async def _collect(
+        self, wanted: Sequence[WantedResults], rows: Sequence[CallRow]
+    ) -> tuple[ResultsHeader, list[bytes]]:
+        """What is there now."""
+        items: list[tuple[int, int, str, tuple[int, ...]]] = []
+        fields: list[bytes] = []
+        size = 0
+        ranges = [
+            (row.id, want.first, row.inputs if want.end is None else want.end)
+            for row, want in zip(rows, wanted, strict=True)
+        ]
+        for place, result in await self.store.calls.results(ranges, limit=ITEMS_MAX):
+            if size >= REPLY_BYTES_MAX:
+                break
+            data = await self.durable.payload(result.fields)
+            items.append((place, result.position, result.status, result.sizes))
+            fields.append(data)
+            size += len(data)
+        return ResultsHeader(calls=list(map(_durable_call, rows)), items=items), fields
 
 
 def _is_enough(header: ResultsHeader, least: int) -> bool:
@@ -98,27 +132,6 @@ def _is_enough(header: ResultsHeader, least: int) -> bool:
     if least == 1:
         return any(call.has_ended or call.is_expired for call in header.calls)
     return any(call.problem is not None or call.is_expired for call in header.calls)
-
-
-async def _collect(
-    services: Services, wanted: Sequence[WantedResults], rows: Sequence[CallRow]
-) -> tuple[ResultsHeader, list[bytes]]:
-    """What is there now."""
-    items: list[tuple[int, int, str, tuple[int, ...]]] = []
-    fields: list[bytes] = []
-    size = 0
-    ranges = [
-        (row.id, want.first, row.inputs if want.end is None else want.end)
-        for row, want in zip(rows, wanted, strict=True)
-    ]
-    for place, result in await services.store.calls.results(ranges, limit=ITEMS_MAX):
-        if size >= REPLY_BYTES_MAX:
-            break
-        data = await services.durable.payload(result.fields)
-        items.append((place, result.position, result.status, result.sizes))
-        fields.append(data)
-        size += len(data)
-    return ResultsHeader(calls=list(map(_durable_call, rows)), items=items), fields
 
 
 def _durable_call(row: CallRow) -> DurableCall:

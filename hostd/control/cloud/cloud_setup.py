@@ -4,25 +4,30 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from contextlib import suppress
+from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network
 from typing import Any
 
 import msgspec
 from msgspec.structs import asdict, replace
 
+from hostd.clock import Clock
 from hostd.cloud.controller import cloud_limits
+from hostd.cloud.controller.cloud_controller import Leading
 from hostd.cloud.providers import credentials as credential_files
 from hostd.cloud.providers.common import failed, passed, warned
 from hostd.cloud.providers.lab_address import public_address
 from hostd.cloud.providers.provider import Account, CloudError
 from hostd.cloud.providers.providers import open_provider
-from hostd.control.cloud import cloud, cloud_access
-from hostd.control.services import Services
-from hostd.control.usage import shares
+from hostd.control.cloud.cloud import CloudPools
+from hostd.control.cloud.cloud_access import CloudCredentials
+from hostd.control.usage.shares import Shares
 from hostd.errors import AlreadyExistsError, ConflictError, ConnectionError, InvalidError
 from hostd.ids import new_id
 from hostd.model.cloud import Finding, Pool
 from hostd.model.cloud_setup import Credentials, PoolChange, PoolRequest, PoolSetup
+from hostd.peer import Cluster
+from hostd.store import Store
 
 _OF_FIREWALL = frozenset(("firewall", "lab_addresses", "ssh_port", "peer_port", "subnets"))
 _OF_CLOUD = _OF_FIREWALL | {"credentials", "zones", "types", "is_spot", "image", "disk_gib"}
@@ -40,78 +45,177 @@ def refuse_errors(findings: Iterable[Finding]) -> None:
         raise InvalidError("; ".join(each.text for each in errors), hint="; ".join(hints) or None)
 
 
-async def add(services: Services, wanted: PoolRequest) -> PoolSetup:
-    """Check a pool, open its firewall, hand its credentials to the members, and store it.
+@dataclass(frozen=True)
+class PoolEditor:
+    """Checks the settings of a cloud pool before it is added or changed."""
 
-    Raises:
-        InvalidError: the settings, the credentials or the account would not let it launch.
-        AlreadyExistsError: the name is taken.
-        ConflictError: a host is too old for pools.
-    """
-    fields = _given(wanted)
-    if "max" not in fields:
-        raise InvalidError("a pool needs a maximum", hint="give --max, the most instances at once")
-    if (credentials := fields.pop("credentials", None)) is None:
-        raise InvalidError("a pool needs credentials")
-    pool = cloud_limits.checked(Pool(**{"types": (), **fields}))
-    if not services.store.all_hosts_know(3):
-        raise ConflictError(
-            "a host is away or runs a version of hostd that knows no pools",
-            hint="hostctl upgrade status",
-        )
-    await _check_free(services, pool.name)
-    pool, findings = await _prepare(services, pool, credentials, opens_firewall=True)
-    findings += await _strangers(services, pool.users)
-    await _check_free(services, pool.name)
-    info = await cloud.put_pool(services, pool, is_new=True)
-    return PoolSetup(name=pool.name, info=info, findings=findings)
+    store: Store
+    clock: Clock
+    cluster: Cluster
+    leading: Leading
+    shares: Shares
+    cloud_credentials: CloudCredentials
+    cloud_pools: CloudPools
 
+    async def add(self, wanted: PoolRequest) -> PoolSetup:
+        """Check a pool, open its firewall, hand its credentials to the members, and store it.
 
-async def _check_free(services: Services, name: str) -> None:
-    for info in await cloud.list_pools(services):
-        if info.pool.name == name and info.state != "removing":
-            hint = f"hostctl cloud set {name} changes it"
-            raise AlreadyExistsError(f"pool {name} exists already", hint=hint)
+        Raises:
+            InvalidError: the settings, the credentials or the account would not let it launch.
+            AlreadyExistsError: the name is taken.
+            ConflictError: a host is too old for pools.
+        """
+        fields = _given(wanted)
+        if "max" not in fields:
+            raise InvalidError(
+                "a pool needs a maximum", hint="give --max, the most instances at once"
+            )
+        if (credentials := fields.pop("credentials", None)) is None:
+            raise InvalidError("a pool needs credentials")
+        pool = cloud_limits.checked(Pool(**{"types": (), **fields}))
+        if not self.store.all_hosts_know(3):
+            raise ConflictError(
+                "a host is away or runs a version of hostd that knows no pools",
+                hint="hostctl upgrade status",
+            )
+        await self._check_free(pool.name)
+        pool, findings = await self._prepare(pool, credentials, opens_firewall=True)
+        findings += await self._strangers(pool.users)
+        await self._check_free(pool.name)
+        info = await self.cloud_pools.put_pool(pool, is_new=True)
+        return PoolSetup(name=pool.name, info=info, findings=findings)
 
+    async def _check_free(self, name: str) -> None:
+        for info in await self.cloud_pools.list_pools():
+            if info.pool.name == name and info.state != "removing":
+                hint = f"hostctl cloud set {name} changes it"
+                raise AlreadyExistsError(f"pool {name} exists already", hint=hint)
 
-async def change(services: Services, name: str, wanted: PoolChange) -> PoolSetup:
-    """Give a pool other settings; instances that run keep theirs, but for the firewall.
+    async def change(self, name: str, wanted: PoolChange) -> PoolSetup:
+        """Give a pool other settings; instances that run keep theirs, but for the firewall.
 
-    Raises:
-        InvalidError: it could not launch with them.
-        NotFoundError: there is no such pool.
-    """
-    fields, info = _given(wanted), await cloud.show_pool(services, name)
-    asks_cloud = bool(fields.keys() & _OF_CLOUD)
-    credentials, is_paused = fields.pop("credentials", None), fields.pop("is_paused", None)
-    before, findings = info.pool, list[Finding]()
-    pool = cloud_limits.checked(replace(before, **fields))
-    if asks_cloud:
-        opens = bool(fields.keys() & _OF_FIREWALL)
-        _check_ports(before, pool, info.instances)
-        pool, findings = await _prepare(services, pool, credentials, opens_firewall=opens)
-    elif fields and info.offers:
-        # A budget may be lowered as far as one likes: that stops the spending.
-        said = cloud_limits.advice(pool, tuple(info.offers))
-        findings = [replace(each, level="warning") for each in said if each.level != "ok"]
-    findings += await _strangers(services, fields.get("users", ()))
-    if changed := {key: new for key, new in asdict(pool).items() if new != getattr(before, key)}:
-        # The cloud took seconds, in which the pool may have been paused.
-        now = (await cloud.show_pool(services, name)).pool
-        info = await cloud.put_pool(services, replace(now, **changed), is_new=False)
-    if is_paused is not None:
-        info = await cloud.pause_pool(services, name, is_paused=is_paused)
-    return PoolSetup(name=name, info=info, findings=findings)
+        Raises:
+            InvalidError: it could not launch with them.
+            NotFoundError: there is no such pool.
+        """
+        fields, info = _given(wanted), await self.cloud_pools.show_pool(name)
+        asks_cloud = bool(fields.keys() & _OF_CLOUD)
+        credentials, is_paused = fields.pop("credentials", None), fields.pop("is_paused", None)
+        before, findings = info.pool, list[Finding]()
+        pool = cloud_limits.checked(replace(before, **fields))
+        if asks_cloud:
+            opens = bool(fields.keys() & _OF_FIREWALL)
+            _check_ports(before, pool, info.instances)
+            pool, findings = await self._prepare(pool, credentials, opens_firewall=opens)
+        elif fields and info.offers:
+            # A budget may be lowered as far as one likes: that stops the spending.
+            said = cloud_limits.advice(pool, tuple(info.offers))
+            findings = [replace(each, level="warning") for each in said if each.level != "ok"]
+        findings += await self._strangers(fields.get("users", ()))
+        if changed := {
+            key: new for key, new in asdict(pool).items() if new != getattr(before, key)
+        }:
+            # The cloud took seconds, in which the pool may have been paused.
+            now = (await self.cloud_pools.show_pool(name)).pool
+            info = await self.cloud_pools.put_pool(replace(now, **changed), is_new=False)
+        if is_paused is not None:
+            info = await self.cloud_pools.pause_pool(name, is_paused=is_paused)
+        return PoolSetup(name=name, info=info, findings=findings)
 
+    async def _strangers(self, users: Iterable[str]) -> list[Finding]:
+        """No errors: a user may be a Unix user who has not been here yet."""
+        known = {each.name for each in await self.store.users.all()}
+        known |= {"@" * (e.kind == "group") + e.name for e in await self.shares.list_all()}
+        hint = "`hostctl user list` and `hostctl share list` show users and @groups"
+        return [
+            warned("users", f"{each} is not known yet", hint) for each in users if each not in known
+        ]
 
-async def _strangers(services: Services, users: Iterable[str]) -> list[Finding]:
-    """No errors: a user may be a Unix user who has not been here yet."""
-    known = {each.name for each in await services.store.users.all()}
-    known |= {"@" * (e.kind == "group") + e.name for e in await shares.list_all(services)}
-    hint = "`hostctl user list` and `hostctl share list` show users and @groups"
-    return [
-        warned("users", f"{each} is not known yet", hint) for each in users if each not in known
-    ]
+    async def _prepare(
+        self, pool: Pool, new: Credentials | None, *, opens_firewall: bool
+    ) -> tuple[Pool, list[Finding]]:
+        """The pool as it can be stored, with its lab's addresses, firewall and credentials."""
+        try:
+            credentials = new or await self.cloud_credentials.credentials_of(pool)
+            cloud_limits.check_credentials(pool, credentials)
+            if opens_firewall and pool.firewall and not pool.lab_addresses:
+                pool = replace(pool, lab_addresses=await self._lab_addresses(pool))
+            findings = await self._findings(pool, credentials)
+            if opens_firewall:
+                refuse_errors(each for each in findings if each.subject != "firewall")
+                pool = await self._with_firewall(pool, credentials)
+                if any(each.level == "error" for each in findings):  # Rules that may be right now.
+                    findings = await self._findings(pool, credentials)
+                elif not any(each.subject == "firewall" for each in findings):
+                    lab = ", ".join(pool.lab_addresses)
+                    findings.append(passed("firewall", f"{pool.firewall} lets in {lab}"))
+            refuse_errors(findings)
+        except (CloudError, ConnectionError) as error:
+            raise InvalidError(error.text, hint=error.hint) from None
+        if new is not None:
+            pool = replace(pool, credentials=new_id(credential_files.PREFIX))
+            if away := await self.cloud_credentials.hand_out(pool.credentials, new):
+                text = f"not on {', '.join(away)} yet: a member fetches them when it is back"
+                findings.append(warned("credentials", text))
+        return pool, findings
+
+    async def _with_firewall(self, pool: Pool, credentials: Credentials) -> Pool:
+        if not pool.lab_addresses:
+            pool = replace(pool, lab_addresses=await self._lab_addresses(pool))
+        await self.cluster.found()
+        provider = await self._open(pool, credentials)
+        try:
+            return replace(pool, firewall=await provider.open_firewall())
+        finally:
+            await provider.close()
+
+    async def _open(self, pool: Pool, credentials: Credentials) -> Account:
+        """A host that is alone has no cluster id, and opens no port for a refused pool."""
+        trust = self.cluster.trust
+        cluster = trust.cluster_id if trust else new_id("cl")
+        return await open_provider(pool, cluster, credentials, self.clock)
+
+    async def _findings(self, pool: Pool, credentials: Credentials) -> list[Finding]:
+        provider = await self._open(pool, credentials)
+        try:
+            findings = list(await provider.check())
+            if not any(each.level == "error" and each.subject == "account" for each in findings):
+                offers = await provider.offers()
+                findings += (*cloud_limits.advice(pool, offers), *self.leading.boot.check(offers))
+            return findings
+        finally:
+            await provider.close()
+
+    async def _lab_addresses(self, pool: Pool) -> tuple[str, ...]:
+        """The leader's public address, and those of the lab's hosts that have their own."""
+        found = {await public_address(pool)}
+        for row in self.cluster.hosts.values():
+            with suppress(ValueError):
+                address = IPv4Address(row.address.rpartition(":")[0])
+                if address.is_global and row.role != "guest":
+                    found.add(address)
+        return tuple(f"{each}/32" for each in sorted(found))
+
+    async def check(self, name: str) -> list[Finding]:
+        """What would stop a launch of a pool. Nothing is paid for, or changed.
+
+        Raises:
+            NotFoundError: there is no such pool.
+        """
+        pool = (await self.cloud_pools.show_pool(name)).pool
+        try:
+            findings = await self._findings(pool, await self.cloud_credentials.credentials_of(pool))
+        except CloudError as error:
+            return [failed("account", error.text, error.hint or "")]
+        with suppress(ConnectionError):
+            for address in map(IPv4Network, await self._lab_addresses(pool)):
+                if not any(address.subnet_of(IPv4Network(each)) for each in pool.lab_addresses):
+                    text = f"the lab has the address {address[0]}, which the pool does not let in"
+                    hint = (
+                        f"hostctl cloud set {name} --lab-address '' finds the lab's addresses again"
+                    )
+                    findings.append(warned("firewall", text, hint))
+        return findings
 
 
 def _check_ports(before: Pool, pool: Pool, instances: int) -> None:
@@ -120,95 +224,3 @@ def _check_ports(before: Pool, pool: Pool, instances: int) -> None:
             f"other ports would cut off the instances of pool {pool.name}",
             hint=f"hostctl cloud pause {pool.name}, and try again when they are gone",
         )
-
-
-async def _prepare(
-    services: Services, pool: Pool, new: Credentials | None, *, opens_firewall: bool
-) -> tuple[Pool, list[Finding]]:
-    """The pool as it can be stored, with its lab's addresses, firewall and credentials."""
-    try:
-        credentials = new or await cloud_access.credentials_of(services, pool)
-        cloud_limits.check_credentials(pool, credentials)
-        if opens_firewall and pool.firewall and not pool.lab_addresses:
-            pool = replace(pool, lab_addresses=await _lab_addresses(services, pool))
-        findings = await _findings(services, pool, credentials)
-        if opens_firewall:
-            refuse_errors(each for each in findings if each.subject != "firewall")
-            pool = await _with_firewall(services, pool, credentials)
-            if any(each.level == "error" for each in findings):  # Rules that may be right now.
-                findings = await _findings(services, pool, credentials)
-            elif not any(each.subject == "firewall" for each in findings):
-                lab = ", ".join(pool.lab_addresses)
-                findings.append(passed("firewall", f"{pool.firewall} lets in {lab}"))
-        refuse_errors(findings)
-    except (CloudError, ConnectionError) as error:
-        raise InvalidError(error.text, hint=error.hint) from None
-    if new is not None:
-        pool = replace(pool, credentials=new_id(credential_files.PREFIX))
-        if away := await cloud_access.hand_out(services, pool.credentials, new):
-            text = f"not on {', '.join(away)} yet: a member fetches them when it is back"
-            findings.append(warned("credentials", text))
-    return pool, findings
-
-
-async def _with_firewall(services: Services, pool: Pool, credentials: Credentials) -> Pool:
-    if not pool.lab_addresses:
-        pool = replace(pool, lab_addresses=await _lab_addresses(services, pool))
-    await services.cluster.found()
-    provider = await _open(services, pool, credentials)
-    try:
-        return replace(pool, firewall=await provider.open_firewall())
-    finally:
-        await provider.close()
-
-
-async def _open(services: Services, pool: Pool, credentials: Credentials) -> Account:
-    """A host that is alone has no cluster's id, and opens no port for a pool that is refused."""
-    trust = services.cluster.trust
-    cluster = trust.cluster_id if trust else new_id("cl")
-    return await open_provider(pool, cluster, credentials, services.clock)
-
-
-async def _findings(services: Services, pool: Pool, credentials: Credentials) -> list[Finding]:
-    provider = await _open(services, pool, credentials)
-    try:
-        findings = list(await provider.check())
-        if not any(each.level == "error" and each.subject == "account" for each in findings):
-            offers = await provider.offers()
-            findings += (*cloud_limits.advice(pool, offers), *services.cloud.boot.check(offers))
-        return findings
-    finally:
-        await provider.close()
-
-
-async def _lab_addresses(services: Services, pool: Pool) -> tuple[str, ...]:
-    """The leader's public address, and those of the lab's hosts that have their own."""
-    found = {await public_address(pool)}
-    for row in services.cluster.hosts.values():
-        with suppress(ValueError):
-            address = IPv4Address(row.address.rpartition(":")[0])
-            if address.is_global and row.role != "guest":
-                found.add(address)
-    return tuple(f"{each}/32" for each in sorted(found))
-
-
-async def check(services: Services, name: str) -> list[Finding]:
-    """What would stop a launch of a pool. Nothing is paid for, or changed.
-
-    Raises:
-        NotFoundError: there is no such pool.
-    """
-    pool = (await cloud.show_pool(services, name)).pool
-    try:
-        findings = await _findings(
-            services, pool, await cloud_access.credentials_of(services, pool)
-        )
-    except CloudError as error:
-        return [failed("account", error.text, error.hint or "")]
-    with suppress(ConnectionError):
-        for address in map(IPv4Network, await _lab_addresses(services, pool)):
-            if not any(address.subnet_of(IPv4Network(each)) for each in pool.lab_addresses):
-                text = f"the lab has the address {address[0]}, which the pool does not let in"
-                hint = f"hostctl cloud set {name} --lab-address '' finds the lab's addresses again"
-                findings.append(warned("firewall", text, hint))
-    return findings

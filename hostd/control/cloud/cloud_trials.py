@@ -9,16 +9,21 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass
 from typing import TypeVar
 
-from hostd.clock import scaled
+from hostd.clock import Clock, scaled
+from hostd.cloud.controller.cloud_controller import Leading
 from hostd.cloud.providers.common import passed, warned
-from hostd.control.cloud import cloud, cloud_access, cloud_setup
-from hostd.control.services import Services
+from hostd.control.cloud import cloud_setup
+from hostd.control.cloud.cloud import CloudPools
+from hostd.control.cloud.cloud_access import CloudCredentials
+from hostd.control.cloud.cloud_setup import PoolEditor
 from hostd.errors import ConflictError, Error, ExecutionError, TimeoutError
 from hostd.ids import HostId
 from hostd.model.cloud import Finding, Instance, LaunchInfo, Phase, Pool, Purpose
 from hostd.model.cloud_setup import CloudEvent
+from hostd.store import Store
 from hostd.store.cloud_records import PHASES
 
 T = TypeVar("T")
@@ -34,22 +39,33 @@ INSTALL_S = 1_200.0
 class _Trial:
     """One launch, whose progress is told as it is seen."""
 
-    def __init__(self, services: Services, pool: Pool, launch_id: str, tell: Tell) -> None:
-        self._services, self._pool, self.id, self._tell = services, pool, launch_id, tell
+    def __init__(
+        self,
+        store: Store,
+        clock: Clock,
+        cloud_pools: CloudPools,
+        pool: Pool,
+        launch_id: str,
+        tell: Tell,
+    ) -> None:
+        self._store = store
+        self._clock = clock
+        self._cloud_pools = cloud_pools
+        self._pool, self.id, self._tell = (pool, launch_id, tell)
         self._told: set[str] = set()
-        self._begun_us = services.clock.wall_us()
+        self._begun_us = clock.wall_us()
 
     def step(self, name: str, at_us: int = 0) -> None:
         if name not in self._told:
             self._told.add(name)
-            after_s = max((at_us or self._services.clock.wall_us()) - self._begun_us, 0) / 1e6
+            after_s = max((at_us or self._clock.wall_us()) - self._begun_us, 0) / 1e6
             self._tell(CloudEvent(type="step", text=f"{after_s:6.1f} s  {name}"))
 
     async def reach(self, phase: Phase, within_s: float, *, or_later: bool = False) -> LaunchInfo:
         """Wait for a phase; ExecutionError when the launch ends instead, TimeoutError."""
-        until_us = self._services.clock.monotonic_us() + within_s * 1e6
+        until_us = self._clock.monotonic_us() + within_s * 1e6
         while True:
-            launch = await cloud.show_launch(self._services, self.id)
+            launch = await self._cloud_pools.show_launch(self.id)
             for each in sorted((*launch.phases, *launch.steps), key=lambda each: each.at_us):
                 self.step(each.name, each.at_us)
             is_past = PHASES.index(launch.phase) > PHASES.index(phase)
@@ -57,7 +73,7 @@ class _Trial:
                 return launch
             if is_past:
                 raise self._ended(launch)
-            if self._services.clock.monotonic_us() > until_us:
+            if self._clock.monotonic_us() > until_us:
                 raise TimeoutError(
                     f"instance {self.id} is still {launch.phase} after {within_s:g} s",
                     hint=f"hostd goes on to end it: hostctl cloud show {launch.pool}",
@@ -66,11 +82,11 @@ class _Trial:
 
     async def is_accepted(self) -> bool:
         """False: the cloud has no room for this offer, which rests."""
-        offer = (await cloud.show_launch(self._services, self.id)).offer
+        offer = (await self._cloud_pools.show_launch(self.id)).offer
         where = f"{offer.type} in {offer.zone}, ${offer.price:.4g} an hour"
         self._tell(CloudEvent(type="step", text=f"launching {self.id}: {where}"))
         if not (await self.reach("launched", READY_S, or_later=True)).instance_id:
-            for rest in (await cloud.show_pool(self._services, self._pool.name)).rests:
+            for rest in (await self._cloud_pools.show_pool(self._pool.name)).rests:
                 if (rest.type, rest.zone) == (offer.type, offer.zone):
                     self.found(warned("capacity", rest.reason))
                     return False
@@ -104,7 +120,7 @@ class _Trial:
         return doing.result()
 
     async def instance(self) -> Instance:
-        row = await self._services.store.cloud.launch(self.id)
+        row = await self._store.cloud.launch(self.id)
         assert row is not None
         assert row.instance is not None, "not launched"
         return row.instance
@@ -113,123 +129,136 @@ class _Trial:
         self._tell(CloudEvent(type="finding", finding=finding))
 
 
-@asynccontextmanager
-async def _launched(
-    services: Services, pool: Pool, purpose: Purpose, user: str, tell: Tell, gpus: bool | None
-) -> AsyncIterator[_Trial]:
-    """A launch that the cloud has accepted; the next offer is tried where it has no room."""
-    while True:
-        launch_id = await cloud.launch_for(services, pool.name, purpose, user, gpus=gpus)
-        trial, reason = _Trial(services, pool, launch_id, tell), f"the {purpose} was given up"
-        try:
-            if await trial.is_accepted():
-                yield trial
-                reason = f"the {purpose} is done"
-                break
-        finally:
-            with suppress(Error):  # The deadline ends it then.
-                await cloud.end_launch(services, launch_id, reason)
-        await trial.reach("gone", GONE_S)  # Until then it counts against the maximum.
-    cost = (await trial.reach("gone", GONE_S)).cost
-    trial.found(passed("cost", f"the instance is gone, and cost about ${cost:.4f}"))
+@dataclass(frozen=True)
+class PoolTrials:
+    """Launches an instance to check a pool, or to bake its images."""
 
+    store: Store
+    clock: Clock
+    leading: Leading
+    cloud_credentials: CloudCredentials
+    cloud_pools: CloudPools
+    pool_editor: PoolEditor
 
-async def _checked(services: Services, name: str, tell: Tell) -> Pool:
-    findings = await cloud_setup.check(services, name)
-    for finding in findings:
-        tell(CloudEvent(type="finding", finding=finding))
-    cloud_setup.refuse_errors(findings)
-    return (await cloud.show_pool(services, name)).pool
+    @asynccontextmanager
+    async def _launched(
+        self, pool: Pool, purpose: Purpose, user: str, tell: Tell, gpus: bool | None
+    ) -> AsyncIterator[_Trial]:
+        """A launch that the cloud has accepted; the next offer is tried where it has no room."""
+        while True:
+            launch_id = await self.cloud_pools.launch_for(pool.name, purpose, user, gpus=gpus)
+            trial, reason = (
+                _Trial(self.store, self.clock, self.cloud_pools, pool, launch_id, tell),
+                f"the {purpose} was given up",
+            )
+            try:
+                if await trial.is_accepted():
+                    yield trial
+                    reason = f"the {purpose} is done"
+                    break
+            finally:
+                with suppress(Error):  # The deadline ends it then.
+                    await self.cloud_pools.end_launch(launch_id, reason)
+            await trial.reach("gone", GONE_S)  # Until then it counts against the maximum.
+        cost = (await trial.reach("gone", GONE_S)).cost
+        trial.found(passed("cost", f"the instance is gone, and cost about ${cost:.4f}"))
 
-
-async def check(services: Services, name: str, user: str, tell: Tell, *, launch: bool) -> None:
-    """Check a pool. With ``launch`` an instance joins, runs a container and powers itself off.
-
-    Raises:
-        InvalidError: the check found an error, and nothing was launched.
-        Error: the instance did not do one of these.
-    """
-    pool = await _checked(services, name, tell)
-    if not launch:
-        return
-    await cloud.refresh_offers(services, name)
-    has_gpus = any(each.gpus for each in (await cloud.show_pool(services, name)).offers)
-    async with _launched(services, pool, "check", user, tell, has_gpus) as trial:
-        ready = await trial.reach("ready", READY_S)
-        gpus = f", saw {ready.offer.gpus} {ready.offer.gpu_model}" if has_gpus else ""
-        trial.found(passed("launch", f"the instance ran a container{gpus} and joined"))
-        with suppress(Error):  # It may be off before it has answered.
-            await services.cloud.boot.renew(HostId(ready.host_id), 0)
-        await _wait_off(services, pool, trial)
-
-
-async def _wait_off(services: Services, pool: Pool, trial: _Trial) -> None:
-    """Only the cloud's word proves the switch: the controller has other reasons to end a row."""
-    try:
-        ended = await trial.reach("terminating", OFF_S, or_later=True)
-    except TimeoutError:
-        raise ExecutionError(
-            f"instance {trial.id} did not power itself off when its lease ended",
-            hint="it would run on if the lab were gone: pause the pool; its image needs systemd",
-        ) from None
-    if not ended.reason.startswith("the cloud reports"):
-        raise ExecutionError(f"instance {trial.id} was ended before its switch: {ended.reason}")
-    trial.found(passed("switch", "it powered itself off when its lease ended"))
-    provider = await cloud_access.provider_of(services, pool)
-    try:  # On EC2 nothing else has needed this right.
-        await provider.terminate(await trial.instance())
-    finally:
-        await provider.close()
-
-
-async def bake(services: Services, name: str, user: str, tell: Tell) -> None:
-    """Make the images that have this version of hostd: for the types with GPUs, and the others.
-
-    Raises:
-        InvalidError: the pool's check found an error, and nothing was launched.
-        ConflictError: the pool bakes already.
-        Error: a step failed.
-    """
-    pool = await _checked(services, name, tell)
-    await cloud.refresh_offers(services, name)
-    info = await cloud.show_pool(services, name)
-    if any(each.purpose == "bake" and each.phase in PHASES[:3] for each in info.launches):
-        raise ConflictError(f"pool {name} bakes already", hint=f"hostctl cloud show {name}")
-    for has_gpus in sorted({bool(each.gpus) for each in info.offers}):
-        offers = (await cloud.show_pool(services, name)).offers
-        cheapest = min((o for o in offers if bool(o.gpus) == has_gpus), key=lambda o: o.price)
-        if cheapest.is_baked:
-            finding = passed("image", f"{cheapest.type} has its image already: {cheapest.image}")
+    async def _checked(self, name: str, tell: Tell) -> Pool:
+        findings = await self.pool_editor.check(name)
+        for finding in findings:
             tell(CloudEvent(type="finding", finding=finding))
-        else:
-            async with _launched(services, pool, "bake", user, tell, has_gpus) as trial:
-                await _bake(services, pool, trial)
-    offers = (await cloud.show_pool(services, name)).offers
-    if left := sorted({each.type for each in offers if not each.is_baked}):
-        hint = "types of another architecture need a pool of their own"
-        finding = warned("image", f"no image is baked for {', '.join(left)}", hint)
-        tell(CloudEvent(type="finding", finding=finding))
+        cloud_setup.refuse_errors(findings)
+        return (await self.cloud_pools.show_pool(name)).pool
 
+    async def check(self, name: str, user: str, tell: Tell, *, launch: bool) -> None:
+        """Check a pool. With ``launch`` an instance joins, runs a container and powers itself off.
 
-async def _bake(services: Services, pool: Pool, trial: _Trial) -> None:
-    await trial.reach("booting", READY_S)
-    target = await cloud.target_of(services, trial.id)
-    installing = services.cloud.boot.prepare_image(target, trial.step)
-    await trial.meanwhile(installing, INSTALL_S, "logging in and installing hostd")
-    trial.step("image")
-    provider = await cloud_access.provider_of(services, pool)
-    try:
-        image = await provider.make_image(await trial.instance(), target.offer)
-    finally:
-        await provider.close()
-    await cloud.refresh_offers(services, pool.name)
-    trial.found(passed("image", f"{image} is ready; its storage is billed until you delete it"))
+        Raises:
+            InvalidError: the check found an error, and nothing was launched.
+            Error: the instance did not do one of these.
+        """
+        pool = await self._checked(name, tell)
+        if not launch:
+            return
+        await self.cloud_pools.refresh_offers(name)
+        has_gpus = any(each.gpus for each in (await self.cloud_pools.show_pool(name)).offers)
+        async with self._launched(pool, "check", user, tell, has_gpus) as trial:
+            ready = await trial.reach("ready", READY_S)
+            gpus = f", saw {ready.offer.gpus} {ready.offer.gpu_model}" if has_gpus else ""
+            trial.found(passed("launch", f"the instance ran a container{gpus} and joined"))
+            with suppress(Error):  # It may be off before it has answered.
+                await self.leading.boot.renew(HostId(ready.host_id), 0)
+            await self._wait_off(pool, trial)
 
+    async def _wait_off(self, pool: Pool, trial: _Trial) -> None:
+        """Only the cloud's word proves the switch: the controller may end a row otherwise."""
+        try:
+            ended = await trial.reach("terminating", OFF_S, or_later=True)
+        except TimeoutError:
+            raise ExecutionError(
+                f"instance {trial.id} did not power itself off when its lease ended",
+                hint="it would run on if the lab were gone:"
+                " pause the pool; its image needs systemd",
+            ) from None
+        if not ended.reason.startswith("the cloud reports"):
+            raise ExecutionError(f"instance {trial.id} was ended before its switch: {ended.reason}")
+        trial.found(passed("switch", "it powered itself off when its lease ended"))
+        provider = await self.cloud_credentials.provider_of(pool)
+        try:  # On EC2 nothing else has needed this right.
+            await provider.terminate(await trial.instance())
+        finally:
+            await provider.close()
 
-async def end_abandoned(services: Services) -> None:
-    """End the trials of earlier leaders at once: their requests were lost with them."""
-    begun_us = services.clock.wall_us()
-    for row in await services.store.cloud.live():
-        if row.purpose != "work" and row.created_at_us < begun_us:
-            with suppress(Error):  # The deadline ends it then.
-                await cloud.end_launch(services, row.id, f"the {row.purpose} has lost its leader")
+    async def bake(self, name: str, user: str, tell: Tell) -> None:
+        """Make the images that have this version of hostd: for the types with GPUs, and the others.
+
+        Raises:
+            InvalidError: the pool's check found an error, and nothing was launched.
+            ConflictError: the pool bakes already.
+            Error: a step failed.
+        """
+        pool = await self._checked(name, tell)
+        await self.cloud_pools.refresh_offers(name)
+        info = await self.cloud_pools.show_pool(name)
+        if any(each.purpose == "bake" and each.phase in PHASES[:3] for each in info.launches):
+            raise ConflictError(f"pool {name} bakes already", hint=f"hostctl cloud show {name}")
+        for has_gpus in sorted({bool(each.gpus) for each in info.offers}):
+            offers = (await self.cloud_pools.show_pool(name)).offers
+            cheapest = min((o for o in offers if bool(o.gpus) == has_gpus), key=lambda o: o.price)
+            if cheapest.is_baked:
+                finding = passed(
+                    "image", f"{cheapest.type} has its image already: {cheapest.image}"
+                )
+                tell(CloudEvent(type="finding", finding=finding))
+            else:
+                async with self._launched(pool, "bake", user, tell, has_gpus) as trial:
+                    await self._bake(pool, trial)
+        offers = (await self.cloud_pools.show_pool(name)).offers
+        if left := sorted({each.type for each in offers if not each.is_baked}):
+            hint = "types of another architecture need a pool of their own"
+            finding = warned("image", f"no image is baked for {', '.join(left)}", hint)
+            tell(CloudEvent(type="finding", finding=finding))
+
+    async def _bake(self, pool: Pool, trial: _Trial) -> None:
+        await trial.reach("booting", READY_S)
+        target = await self.cloud_pools.target_of(trial.id)
+        installing = self.leading.boot.prepare_image(target, trial.step)
+        await trial.meanwhile(installing, INSTALL_S, "logging in and installing hostd")
+        trial.step("image")
+        provider = await self.cloud_credentials.provider_of(pool)
+        try:
+            image = await provider.make_image(await trial.instance(), target.offer)
+        finally:
+            await provider.close()
+        await self.cloud_pools.refresh_offers(pool.name)
+        trial.found(passed("image", f"{image} is ready; its storage is billed until you delete it"))
+
+    async def end_abandoned(self) -> None:
+        """End the trials of earlier leaders at once: their requests were lost with them."""
+        begun_us = self.clock.wall_us()
+        for row in await self.store.cloud.live():
+            if row.purpose != "work" and row.created_at_us < begun_us:
+                with suppress(Error):  # The deadline ends it then.
+                    await self.cloud_pools.end_launch(
+                        row.id, f"the {row.purpose} has lost its leader"
+                    )

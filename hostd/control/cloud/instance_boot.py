@@ -11,17 +11,20 @@ from typing import TYPE_CHECKING, get_args
 
 import msgspec
 
+from hostd.clock import Clock
 from hostd.cloud.bootstrap import instance, user_data
-from hostd.cloud.bootstrap.boot import Boot, BootError, Notice, Step, Target
+from hostd.cloud.bootstrap.boot import BootError, Notice, Step, Target
 from hostd.cloud.bootstrap.payload import check_payload
 from hostd.cloud.controller.instance_setup import Welcome
+from hostd.config import Config
 from hostd.errors import ConnectionError, Error, TimeoutError
+from hostd.peer import Cluster
 from hostd.peer.guest_admission import admit_guest
 from hostd.peer.joining import advertised_address
+from hostd.store import Store
 
 if TYPE_CHECKING:
     from hostd.cloud.bootstrap.bootstrap import Bootstrap
-    from hostd.control.services import Services
     from hostd.ids import HostId
     from hostd.model.cloud import Finding, Offer, ProviderName
     from hostd.peer import Peers
@@ -42,20 +45,18 @@ INHERITED = (
 """The leader's settings that instances get: they say how work is run, not where."""
 
 
-def boot_of(services: Services) -> Boot:
-    """For this host, while it leads."""
-    return InstanceBoot(services)
-
-
 class InstanceBoot:
     """``Boot``, which describes its methods."""
 
     new_keys = staticmethod(user_data.new_keys)
     user_data = staticmethod(user_data.user_data)
 
-    def __init__(self, services: Services) -> None:
-        self._services = services
-        self._settings = services.config.cloud
+    def __init__(self, config: Config, store: Store, clock: Clock, cluster: Cluster) -> None:
+        self._config = config
+        self._store = store
+        self._clock = clock
+        self._cluster = cluster
+        self._settings = config.cloud
         self._senders = asyncio.Semaphore(SENDERS_MAX)
 
     def check(self, offers: tuple[Offer, ...]) -> tuple[Finding, ...]:
@@ -66,7 +67,7 @@ class InstanceBoot:
     async def bootstrap(self, target: Target, on_step: Callable[[Step], None]) -> None:
         """The sshd ends last, by the daemon: a new leader always has one of the two ways in."""
         steps = await self._steps(target, on_step)
-        await self._services.cluster.found()
+        await self._cluster.found()
         peers, why = self._peers(), ""
         start = partial(steps.start, partial(self._admit, target))
         while True:
@@ -101,7 +102,7 @@ class InstanceBoot:
         return answer.notice
 
     def _peers(self) -> Peers:
-        if (peers := self._services.cluster.peers) is None:
+        if (peers := self._cluster.peers) is None:
             raise ConnectionError("this host is not connected to others yet")
         return peers
 
@@ -120,14 +121,14 @@ class InstanceBoot:
         )
 
     async def _admit(self, target: Target, request: str) -> bytes:
-        services, pool = self._services, target.pool
+        pool = target.pool
         listen = f"0.0.0.0:{pool.peer_port}"
         address = advertised_address(listen, target.public_address)
         try:
             admission = await admit_guest(
-                services.cluster,
-                services.store,
-                services.clock,
+                self._cluster,
+                self._store,
+                self._clock,
                 host_id=target.host_id,
                 request=request,
                 name=target.launch_id,
@@ -141,7 +142,7 @@ class InstanceBoot:
             raise ConnectionError(f"the admission is not recorded yet: {error}") from error
         except Error as error:
             raise BootError(f"the instance was not admitted: {error}", hint=error.hint) from error
-        settings = {key: operator.attrgetter(key)(services.config) for key in INHERITED}
+        settings = {key: operator.attrgetter(key)(self._config) for key in INHERITED}
         settings |= {"peer.listen": listen, "peer.advertise": address}
         settings |= {"api.listen": "", "web.listen": ""}
         return msgspec.json.encode(Welcome(admission, settings))

@@ -5,11 +5,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
+from hostd.clock import Clock
 from hostd.control.notify.notify_targets import targets_for
-from hostd.control.services import Services
 from hostd.ids import HostId, is_guest
 from hostd.model import DoctorCheck
 from hostd.runtime.gpu.gpu_health import RESUME
+from hostd.scheduler.loop import Allocator
+from hostd.scheduler.monitor import HostMonitor
+from hostd.store import Store
 from hostd.store.alerts import RaiseAlert
 from hostd.store.notifications import Event
 
@@ -38,11 +41,11 @@ class Problem(NamedTuple):
         return f"GPUs {numbers} of {self.host} are out of use"
 
 
-def problems(services: Services) -> list[Problem]:
+def problems(allocator: Allocator, monitor: HostMonitor) -> list[Problem]:
     """Return the outages on all connected hosts about which an administrator must act."""
     minors: dict[tuple[HostId, str, str], list[int]] = {}
-    accounts = services.allocator.ledger.accounts
-    for host_id, report in services.monitor.reports.items():
+    accounts = allocator.ledger.accounts
+    for host_id, report in monitor.reports.items():
         for gpu in report.gpus if host_id in accounts else ():
             outage = report.gpu_outages.get(gpu.id)
             if outage is not None and (outage.fix or outage.has_failed) and not outage.is_doubted:
@@ -56,21 +59,21 @@ def problems(services: Services) -> list[Problem]:
     ]
 
 
-def findings(services: Services) -> list[DoctorCheck]:
+def findings(allocator: Allocator, monitor: HostMonitor) -> list[DoctorCheck]:
     """Return a warning of ``doctor`` for each problem in the cluster."""
     return [
         DoctorCheck(id="gpu_outage", status="warn", found=each.which, why=each.reason, fix=each.fix)
-        for each in problems(services)
+        for each in problems(allocator, monitor)
     ]
 
 
-async def notify_admins(services: Services, problem: Problem) -> None:
+async def notify_admins(store: Store, clock: Clock, problem: Problem) -> None:
     """Send a message to the default addresses of each administrator that take failures."""
-    store, now_us = services.store, services.clock.wall_us()
+    now_us = clock.wall_us()
     text = f"{problem.which}: {problem.reason}; {problem.fix}"
     # A guest can report any text, and must not be able to send a message with each.
     about = problem.host_id if is_guest(problem.host_id) else f"{problem.host_id} {text}"
-    for admin in await _admins(services):
+    for admin in await _admins(store):
         if targets := targets_for("failed", (), await store.notifications.default_of(admin)):
             # Hosts of version 0.2.0 cannot store another subject; the message goes by the id.
             event = Event(
@@ -87,7 +90,7 @@ async def notify_admins(services: Services, problem: Problem) -> None:
             )
 
 
-async def _admins(services: Services) -> Sequence[str]:
-    users = await services.store.users.all()
+async def _admins(store: Store) -> Sequence[str]:
+    users = await store.users.all()
     named = (each.name for each in users if each.role == "admin" and not each.is_disabled)
     return list(dict.fromkeys((*BUILT_IN_ADMINS, *named)))

@@ -10,20 +10,26 @@ import asyncio
 from collections.abc import Awaitable
 
 from hostd.agent.functions.job_spec import short_time
+from hostd.clock import Clock
+from hostd.config import Config
 from hostd.control.gpus import gpu_alerts
 from hostd.control.gpus.gpu_suspects import Fault, Repeat, find_repeats
 from hostd.control.gpus.gpus import holds_by_container
 from hostd.control.notify.notify_targets import targets_for
-from hostd.control.services import Services
 from hostd.errors import ConnectionError, Error, NotFoundError
 from hostd.ids import ContainerId, HostId, is_guest, new_id
+from hostd.jobs.controller import JobController
 from hostd.log import get_logger
 from hostd.model import EventInfo
 from hostd.model.hosts import GPUHold
+from hostd.peer import Cluster
 from hostd.peer.reports import EVERY_S
-from hostd.runtime.gpu.gpu_guard import SERVICE, Order
+from hostd.runtime.gpu.gpu_guard import SERVICE, GPUGuard, Order
 from hostd.scheduler.ledger import Allocation
+from hostd.scheduler.loop import Allocator
+from hostd.scheduler.monitor import HostMonitor
 from hostd.scheduler.request import AllocationRequest, title
+from hostd.store import History, Store
 from hostd.store.alerts import RaiseAlert
 from hostd.store.job_records import JobAttemptRow
 from hostd.store.notifications import Event
@@ -40,31 +46,61 @@ MOVED = "was interrupted: its GPU has failed"
 """The stored reason of an attempt that has left a failed GPU begins so, also in version 0.2.0."""
 
 
-async def resume(services: Services, host: str, gpu_id: str) -> None:
+async def resume(
+    store: Store,
+    host_id: HostId,
+    cluster: Cluster,
+    gpu_guard: GPUGuard,
+    monitor: HostMonitor,
+    host: str,
+    gpu_id: str,
+) -> None:
     """Take a GPU that has failed back into use; the errors of ``GPUGuard.obey``."""
-    row = await services.store.hosts.find(host)
-    if (report := services.monitor.reports.get(row.id)) is None:
+    row = await store.hosts.find(host)
+    if (report := monitor.reports.get(row.id)) is None:
         raise ConnectionError(f"host {row.name} is not connected")
     if all(gpu.id != gpu_id for gpu in report.gpus):
         raise NotFoundError(f"host {row.name} has no GPU {gpu_id:.80}")
-    await _order(services, row.id, Order("resume", gpu_id))
-    await services.monitor.refresh(row.id)
+    await _order(host_id, cluster, gpu_guard, row.id, Order("resume", gpu_id))
+    await monitor.refresh(row.id)
 
 
-async def _order(services: Services, host_id: HostId, order: Order) -> None:
-    if host_id == services.host_id:
-        await services.gpu_guard.obey(order)
-    elif (peers := services.cluster.peers) is not None:
+async def _order(
+    own_id: HostId, cluster: Cluster, gpu_guard: GPUGuard, host_id: HostId, order: Order
+) -> None:
+    if host_id == own_id:
+        await gpu_guard.obey(order)
+    elif (peers := cluster.peers) is not None:
         await peers.request(host_id, SERVICE, order, Order, timeout_s=ORDER_TIMEOUT_S)
 
 
 class GPUWatch:
     """Reads the hosts' reports. What fails is tried again at the next look."""
 
-    def __init__(self, services: Services) -> None:
-        self._services = services
-        self._allocations = services.allocator.ledger.allocations
-        self._limits = services.config.limits
+    def __init__(  # noqa: PLR0913 - one for each part that it uses
+        self,
+        config: Config,
+        store: Store,
+        clock: Clock,
+        host_id: HostId,
+        cluster: Cluster,
+        history: History,
+        gpu_guard: GPUGuard,
+        allocator: Allocator,
+        monitor: HostMonitor,
+        job_controller: JobController,
+    ) -> None:
+        self._store = store
+        self._clock = clock
+        self._host_id = host_id
+        self._cluster = cluster
+        self._history = history
+        self._gpu_guard = gpu_guard
+        self._allocator = allocator
+        self._monitor = monitor
+        self._job_controller = job_controller
+        self._allocations = allocator.ledger.allocations
+        self._limits = config.limits
         self._outages: dict[tuple[HostId, str], str] = {}
         self._told: set[tuple[str, str]] = set()
         """Containers, each with what its owner has been told of."""
@@ -76,7 +112,7 @@ class GPUWatch:
 
     async def run(self) -> None:
         """Until cancelled."""
-        self._services.allocator.on_unused = self._reclaimed
+        self._allocator.on_unused = self._reclaimed
         while True:
             await asyncio.sleep(EVERY_S)
             await self.look()
@@ -88,12 +124,12 @@ class GPUWatch:
         """Tell what is new, and end what must end."""
         await _try(self._blame_work())
         await _try(self._alert_admins())
-        holds = holds_by_container(self._services)
+        holds = holds_by_container(self._allocator, self._monitor)
         idle = {key for key, each in holds.items() if _longest(each) >= self._limits.gpu_idle_s}
         failed = self._note_outages()
         self._told &= {*((key, "idle") for key in idle), *((key, "failed") for key in failed)}
         self._takers = {key: who for key, who in self._takers.items() if key in self._allocations}
-        self._services.allocator.set_unused(self._reclaimable(holds))
+        self._allocator.set_unused(self._reclaimable(holds))
         news = {
             **{(k, "idle"): self._idle_text(self._allocations[k], holds[k]) for k in idle},
             **{(key, "failed"): text for key, text in failed.items()},
@@ -104,18 +140,18 @@ class GPUWatch:
         )
 
     async def _alert_admins(self) -> None:
-        current = gpu_alerts.problems(self._services)
+        current = gpu_alerts.problems(self._allocator, self._monitor)
         self._alerted.intersection_update(current)
-        for problem in current if self._services.store.all_hosts_know(SCHEMA) else ():
+        for problem in current if self._store.all_hosts_know(SCHEMA) else ():
             if problem not in self._alerted:
-                await gpu_alerts.notify_admins(self._services, problem)
+                await gpu_alerts.notify_admins(self._store, self._clock, problem)
                 self._alerted.add(problem)
 
     async def _blame_work(self) -> None:
         """Deal with each failure that is not the first under its work."""
         reported = [
             Fault(host_id, gpu.id, outage.reason[:300], outage.suspects[:SUSPECTS_MAX])
-            for host_id, report in self._services.monitor.reports.items()
+            for host_id, report in self._monitor.reports.items()
             for gpu in report.gpus
             if (outage := report.gpu_outages.get(gpu.id)) is not None and outage.suspects
         ]
@@ -128,7 +164,7 @@ class GPUWatch:
         if len(self._faults) < 2:
             return
         ids = {one.container_id for each in self._faults for one in each.suspects}
-        rows = await self._services.store.jobs.attempts_among(ids)
+        rows = await self._store.jobs.attempts_among(ids)
         attempts: dict[str, JobAttemptRow] = {row.container_id: row for row in rows}
         for repeat in find_repeats((_checked(each, attempts) for each in self._faults), attempts):
             await _try(self._blame(repeat))
@@ -138,8 +174,14 @@ class GPUWatch:
         fault = repeat.fault
         for attempt in repeat.attempts:
             await self._fail_task(attempt, f"its GPU has failed ({fault.reason})")
-        await _order(self._services, fault.host_id, Order("doubt", fault.gpu_id))
-        await self._services.monitor.refresh(fault.host_id)
+        await _order(
+            self._host_id,
+            self._cluster,
+            self._gpu_guard,
+            fault.host_id,
+            Order("doubt", fault.gpu_id),
+        )
+        await self._monitor.refresh(fault.host_id)
         whose = " or ".join(dict.fromkeys(title(e.owner, e.kind, e.name) for e in fault.suspects))
         text = (
             f"blames {whose:.300} for the failure of GPU {fault.gpu_id} ({fault.reason}), since"
@@ -148,7 +190,7 @@ class GPUWatch:
         self._record("Blame work for a GPU's failure", fault.gpu_id, text)
 
     async def _fail_task(self, attempt: JobAttemptRow, text: str) -> None:
-        jobs = await self._services.jobs.ready()
+        jobs = await self._job_controller.ready()
         jobs.fail_task(
             attempt.job_id,
             attempt.position,
@@ -158,19 +200,19 @@ class GPUWatch:
 
     async def _move(self, container_id: str, text: str) -> None:
         """Take an attempt off a failed GPU. Its task runs again unless it has moved so before."""
-        records = self._services.store.jobs
+        records = self._store.jobs
         if (attempt := await records.attempt(container_id)) is not None:
             rows = await records.attempts(attempt.job_id, attempt.position)
             if any(e.number < attempt.number and e.stop_reason.startswith(MOVED) for e in rows):
                 await self._fail_task(attempt, text)
-        jobs = await self._services.jobs.ready()
+        jobs = await self._job_controller.ready()
         jobs.stop(ContainerId(container_id), "interrupted", f"was interrupted: {text}")
 
     def _note_outages(self) -> dict[str, str]:
         """Record the changes; the containers on GPUs that have failed, each with the reason."""
         failed = {}
-        for host_id, report in self._services.monitor.reports.items():
-            if (account := self._services.allocator.ledger.accounts.get(host_id)) is None:
+        for host_id, report in self._monitor.reports.items():
+            if (account := self._allocator.ledger.accounts.get(host_id)) is None:
                 continue
             for gpu in report.gpus:
                 outage, key = report.gpu_outages.get(gpu.id), (host_id, gpu.id)
@@ -219,13 +261,19 @@ class GPUWatch:
         if what == "failed" and _is_job(allocation):
             await self._move(key, text)
         else:
-            await _order(self._services, allocation.host_id, Order("tell", key, text))
+            await _order(
+                self._host_id,
+                self._cluster,
+                self._gpu_guard,
+                allocation.host_id,
+                Order("tell", key, text),
+            )
         self._told.add((key, what))
-        if what == "idle" and self._services.store.all_hosts_know(SCHEMA):
+        if what == "idle" and self._store.all_hosts_know(SCHEMA):
             await self._notify(allocation, text)
 
     async def _notify(self, allocation: Allocation, text: str) -> None:
-        store, held, now_us = self._services.store, allocation.held, self._services.clock.wall_us()
+        store, held, now_us = self._store, allocation.held, self._clock.wall_us()
         attempt = await store.jobs.attempt(held.id) if held.kind == "job" else None
         job = await store.jobs.get(attempt.job_id) if attempt else None
         own = job.program.notify if job else ()
@@ -249,17 +297,17 @@ class GPUWatch:
             return
         why = f"it had not used its GPU for {short_time(self._reclaim_s)} or more"
         if _is_job(allocation):
-            jobs = await self._services.jobs.ready()
+            jobs = await self._job_controller.ready()
             jobs.stop(ContainerId(key), "preempted", f"was preempted for {taker}: {why}")
         else:
             order = Order("end", key, f"{why}, and {taker} waited")
-            await _order(self._services, allocation.host_id, order)
+            await _order(self._host_id, self._cluster, self._gpu_guard, allocation.host_id, order)
 
     def _record(self, action: str, target: str, text: str) -> None:
-        self._services.history.record_event(
+        self._history.record_event(
             EventInfo(
                 id=new_id("ev"),
-                at_us=self._services.clock.wall_us(),
+                at_us=self._clock.wall_us(),
                 actor="hostd",
                 action=action,
                 text=text,

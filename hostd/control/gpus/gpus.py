@@ -2,16 +2,23 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
+from hostd.clock import Clock
+from hostd.config import Config
+from hostd.control.usage.metrics import Metrics
+from hostd.functions import Scheduler
 from hostd.ids import made_at_us
 from hostd.model import GPUInfo
 from hostd.model.hosts import GPUHold, GPUHolder
+from hostd.scheduler.loop import Allocator
+from hostd.scheduler.monitor import HostMonitor
+from hostd.store import Store
 
 if TYPE_CHECKING:
-    from hostd.control.services import Services
     from hostd.model import ContainerInfo
     from hostd.scheduler.ledger import Allocation
 
@@ -22,10 +29,10 @@ UNUSED_S_MAX = 1e9
 """A guest may report any number."""
 
 
-def holds_by_container(services: Services) -> dict[str, list[GPUHold]]:
+def holds_by_container(allocator: Allocator, monitor: HostMonitor) -> dict[str, list[GPUHold]]:
     """What the hosts say that their containers do with their GPUs."""
-    allocations, found = services.allocator.ledger.allocations, dict[str, list[GPUHold]]()
-    for host_id, report in services.monitor.reports.items():
+    allocations, found = allocator.ledger.allocations, dict[str, list[GPUHold]]()
+    for host_id, report in monitor.reports.items():
         for each in report.gpu_holds:
             holder = allocations.get(each.container_id)
             if holder is not None and holder.host_id == host_id and each.unused_s < UNUSED_S_MAX:
@@ -33,40 +40,85 @@ def holds_by_container(services: Services) -> dict[str, list[GPUHold]]:
     return found
 
 
-async def gpus(services: Services) -> list[GPUInfo]:
-    """All GPUs of the cluster and who has them, host by host."""
-    ledger, reports = services.allocator.ledger, services.monitor.reports
-    holds = {(key, e.gpu_id): e for key, own in holds_by_container(services).items() for e in own}
-    containers = {each.id: each for each in services.scheduler.containers(False)}
-    holders: dict[tuple[str, str], list[GPUHolder]] = {}
-    for each in [each for each in ledger.allocations.values() if each.held.gpus]:
-        holder = await _holder(services, each, containers.get(each.id))
-        for gpu_id in each.held.gpus:
-            shown = _with_use(
-                holder, holds.get((each.id, gpu_id)), services.config.limits.gpu_idle_s
-            )
-            holders.setdefault((each.host_id, gpu_id), []).append(shown)
-    found = []
-    for row in await services.store.hosts.all():
-        account, usage = ledger.accounts.get(row.id), services.metrics.usage(row.id)
-        # A host that is away has its GPUs still, and its jobs hold them.
-        for gpu in account.host.capacity.gpus if account is not None else ():
-            own = sorted(holders.get((row.id, gpu.id), ()), key=lambda each: each.since_us or 0)
-            info = GPUInfo(
-                id=gpu.id,
-                model=gpu.model,
-                minor=gpu.minor,
-                memory_mib=gpu.memory_mib,
-                distances=gpu.distances,
-                host_id=row.id,
-                host=row.name,
-                use=usage.gpu_use.get(gpu.id) if usage is not None else None,
-                closed=account.host.closed if account is not None else "",
-                outage=reports[row.id].gpu_outages.get(gpu.id) if row.id in reports else None,
-                holders=own,
-            )
-            found.append(replace(info, **{key: getattr(own[0], key) for key in _OF_FIRST if own}))
-    return found
+@dataclass(frozen=True)
+class GPUViews:
+    """Shows every GPU of the cluster with the work that holds it."""
+
+    config: Config
+    store: Store
+    clock: Clock
+    allocator: Allocator
+    monitor: HostMonitor
+    dispatcher: Scheduler
+    metrics: Metrics
+
+    async def gpus(self) -> list[GPUInfo]:
+        """All GPUs of the cluster and who has them, host by host."""
+        ledger, reports = self.allocator.ledger, self.monitor.reports
+        holds = {
+            (key, e.gpu_id): e
+            for key, own in holds_by_container(self.allocator, self.monitor).items()
+            for e in own
+        }
+        containers = {each.id: each for each in self.dispatcher.containers(False)}
+        holders: dict[tuple[str, str], list[GPUHolder]] = {}
+        for each in [each for each in ledger.allocations.values() if each.held.gpus]:
+            holder = await self._holder(each, containers.get(each.id))
+            for gpu_id in each.held.gpus:
+                shown = _with_use(
+                    holder, holds.get((each.id, gpu_id)), self.config.limits.gpu_idle_s
+                )
+                holders.setdefault((each.host_id, gpu_id), []).append(shown)
+        found = []
+        for row in await self.store.hosts.all():
+            account, usage = ledger.accounts.get(row.id), self.metrics.usage(row.id)
+            # A host that is away has its GPUs still, and its jobs hold them.
+            for gpu in account.host.capacity.gpus if account is not None else ():
+                own = sorted(holders.get((row.id, gpu.id), ()), key=lambda each: each.since_us or 0)
+                info = GPUInfo(
+                    id=gpu.id,
+                    model=gpu.model,
+                    minor=gpu.minor,
+                    memory_mib=gpu.memory_mib,
+                    distances=gpu.distances,
+                    host_id=row.id,
+                    host=row.name,
+                    use=usage.gpu_use.get(gpu.id) if usage is not None else None,
+                    closed=account.host.closed if account is not None else "",
+                    outage=reports[row.id].gpu_outages.get(gpu.id) if row.id in reports else None,
+                    holders=own,
+                )
+                found.append(
+                    replace(info, **{key: getattr(own[0], key) for key in _OF_FIRST if own})
+                )
+        return found
+
+    async def _holder(self, allocation: Allocation, container: ContainerInfo | None) -> GPUHolder:
+        held, jobs = allocation.held, self.store.jobs
+        holder = GPUHolder(
+            container_id=held.id,
+            function=HOLDERS.get(held.kind, held.name),
+            owner=held.owner,
+            kind=held.kind,
+            name=held.name,
+            # A new leader knows no start of what the hosts report.
+            since_us=allocation.started_at_us or made_at_us(held.id, self.clock.wall_us()),
+            until_us=held.ends_by_us,
+            memory_mib=held.gpu_memory_mib,
+        )
+        if container is not None:
+            call_id = container.call_id if held.kind == "job" else None
+            function = f"{container.app}.{container.function}"
+            return replace(holder, function=function, job_id=call_id or "")
+        attempt = await jobs.attempt(held.id) if held.kind == "job" else None
+        if attempt is None or (job := await jobs.get(attempt.job_id)) is None:
+            return holder
+        return replace(
+            holder,
+            job_id=job.task_id(attempt.position),
+            since_us=attempt.started_at_us,
+            until_us=(attempt.began_at_us or attempt.started_at_us) + round(job.terms.time_s * 1e6),
+        )
 
 
 def _with_use(holder: GPUHolder, hold: GPUHold | None, idle_s: float) -> GPUHolder:
@@ -74,33 +126,3 @@ def _with_use(holder: GPUHolder, hold: GPUHold | None, idle_s: float) -> GPUHold
         return holder
     shown_s = hold.unused_s if hold.unused_s >= idle_s else None
     return replace(holder, memory_used_bytes=hold.memory_used_bytes, idle_s=shown_s)
-
-
-async def _holder(
-    services: Services, allocation: Allocation, container: ContainerInfo | None
-) -> GPUHolder:
-    held, jobs = allocation.held, services.store.jobs
-    holder = GPUHolder(
-        container_id=held.id,
-        function=HOLDERS.get(held.kind, held.name),
-        owner=held.owner,
-        kind=held.kind,
-        name=held.name,
-        # A new leader knows no start of what the hosts report.
-        since_us=allocation.started_at_us or made_at_us(held.id, services.clock.wall_us()),
-        until_us=held.ends_by_us,
-        memory_mib=held.gpu_memory_mib,
-    )
-    if container is not None:
-        call_id = container.call_id if held.kind == "job" else None
-        function = f"{container.app}.{container.function}"
-        return replace(holder, function=function, job_id=call_id or "")
-    attempt = await jobs.attempt(held.id) if held.kind == "job" else None
-    if attempt is None or (job := await jobs.get(attempt.job_id)) is None:
-        return holder
-    return replace(
-        holder,
-        job_id=job.task_id(attempt.position),
-        since_us=attempt.started_at_us,
-        until_us=(attempt.began_at_us or attempt.started_at_us) + round(job.terms.time_s * 1e6),
-    )

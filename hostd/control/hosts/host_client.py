@@ -8,6 +8,7 @@ import aiohttp
 
 from hostd.errors import Error
 from hostd.ids import HostId
+from hostd.peer import Cluster
 
 if TYPE_CHECKING:
     from hostd.control.services import Services
@@ -15,9 +16,9 @@ if TYPE_CHECKING:
 HERE = "Hostd-Here"
 
 
-def session_with(services: Services, host_id: HostId, *, timeout_s: float) -> aiohttp.ClientSession:
+def host_session(cluster: Cluster, host_id: HostId, *, timeout_s: float) -> aiohttp.ClientSession:
     """A client for this daemon's own questions to another host about itself."""
-    relay = services.cluster.relay
+    relay = cluster.relay
     assert relay is not None, "who has peers has a relay"
     return aiohttp.ClientSession(
         connector=aiohttp.UnixConnector(str(relay.path(host_id, "api")), force_close=True),
@@ -28,14 +29,19 @@ def session_with(services: Services, host_id: HostId, *, timeout_s: float) -> ai
 
 
 async def post_to(
-    services: Services, host_id: HostId, path: str, body: object, *, timeout_s: float
+    cluster: Cluster, host_id: HostId, path: str, body: object, *, timeout_s: float
 ) -> Any:
     """Return another host's JSON reply to a POST below ``/api/v1``; None if it fails or refuses."""
     try:
         async with (
-            session_with(services, host_id, timeout_s=timeout_s) as session,
+            host_session(cluster, host_id, timeout_s=timeout_s) as session,
             session.post(f"http://localhost/api/v1{path}", json=body) as reply,
         ):
             return await reply.json()
     except (aiohttp.ClientError, OSError, Error):
         return None
+
+
+def session_with(services: Services, host_id: HostId, *, timeout_s: float) -> aiohttp.ClientSession:
+    """Serve the callers that still take ``Services``."""
+    return host_session(services.cluster, host_id, timeout_s=timeout_s)

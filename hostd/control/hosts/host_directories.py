@@ -4,18 +4,19 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from dataclasses import dataclass
 
 import msgspec
 
 from hostd.config import Config
-from hostd.control.services import Services
 from hostd.errors import Error, PermissionDeniedError
 from hostd.ids import HostId, is_guest
 from hostd.model import HostMount
 from hostd.model.users import Mounter
-from hostd.peer import Peers
+from hostd.peer import Cluster, Peers
 from hostd.runtime.accounts import find_account, is_system_uid
 from hostd.runtime.volumes.host_directories import allowed_directories, entry_for
+from hostd.store import Store
 
 SERVICE, ACCOUNT_SERVICE = "host.directories", "host.account"
 TIMEOUT_S = 2.0
@@ -54,51 +55,61 @@ async def _report_account(name: str) -> AccountReport:
     return await asyncio.to_thread(look_up)
 
 
-async def account_reports(services: Services, name: str) -> dict[str, AccountReport]:
-    """Return what each host of the lab that answers knows of an account, by the host's name."""
-    peers = services.cluster.peers
+@dataclass(frozen=True)
+class HostDirectories:
+    """Asks the hosts about their directories and Unix accounts."""
 
-    async def ask(host_id: HostId) -> AccountReport | None:
-        try:
-            if host_id == services.host_id or peers is None:
-                return await _report_account(name)
-            asked = AccountReport(name)
-            return await peers.request(
-                host_id, ACCOUNT_SERVICE, asked, AccountReport, timeout_s=ACCOUNT_TIMEOUT_S
-            )
-        except Error:
-            return None
+    config: Config
+    store: Store
+    host_id: HostId
+    cluster: Cluster
 
-    known = services.cluster.hosts
-    ids = [each for each in {services.host_id, *known} if not is_guest(each)]
-    reports = zip(ids, await asyncio.gather(*map(ask, ids)), strict=True)
-    return {known[key].name if key in known else key: told for key, told in reports if told}
+    async def account_reports(self, name: str) -> dict[str, AccountReport]:
+        """Return what each host of the lab that answers knows of an account, by the host's name."""
+        peers = self.cluster.peers
 
-
-async def check_directories(services: Services, mounts: Sequence[HostMount], owner: str) -> None:
-    """Refuse directories that no host would mount for this owner. A silent host might.
-
-    Raises:
-        PermissionDeniedError: as the host would.
-    """
-    if not mounts:
-        return
-    mounter = await services.store.mounter(owner)
-
-    async def refusal(host_id: HostId) -> PermissionDeniedError | None:
-        setting, peers = services.config.runtime.host_directories, services.cluster.peers
-        if host_id != services.host_id and peers is not None:
+        async def ask(host_id: HostId) -> AccountReport | None:
             try:
-                told = peers.request(host_id, SERVICE, _Setting(), _Setting, timeout_s=TIMEOUT_S)
-                setting = (await told).text
+                if host_id == self.host_id or peers is None:
+                    return await _report_account(name)
+                asked = AccountReport(name)
+                return await peers.request(
+                    host_id, ACCOUNT_SERVICE, asked, AccountReport, timeout_s=ACCOUNT_TIMEOUT_S
+                )
             except Error:
                 return None
-        return await asyncio.to_thread(_refusal, mounts, setting, mounter)
 
-    if (own := await refusal(services.host_id)) is not None:
-        others = services.cluster.hosts.keys() - {services.host_id}
-        if all(await asyncio.gather(*map(refusal, others))):
-            raise own
+        known = self.cluster.hosts
+        ids = [each for each in {self.host_id, *known} if not is_guest(each)]
+        reports = zip(ids, await asyncio.gather(*map(ask, ids)), strict=True)
+        return {known[key].name if key in known else key: told for key, told in reports if told}
+
+    async def check_directories(self, mounts: Sequence[HostMount], owner: str) -> None:
+        """Refuse directories that no host would mount for this owner. A silent host might.
+
+        Raises:
+            PermissionDeniedError: as the host would.
+        """
+        if not mounts:
+            return
+        mounter = await self.store.mounter(owner)
+
+        async def refusal(host_id: HostId) -> PermissionDeniedError | None:
+            setting, peers = self.config.runtime.host_directories, self.cluster.peers
+            if host_id != self.host_id and peers is not None:
+                try:
+                    told = peers.request(
+                        host_id, SERVICE, _Setting(), _Setting, timeout_s=TIMEOUT_S
+                    )
+                    setting = (await told).text
+                except Error:
+                    return None
+            return await asyncio.to_thread(_refusal, mounts, setting, mounter)
+
+        if (own := await refusal(self.host_id)) is not None:
+            others = self.cluster.hosts.keys() - {self.host_id}
+            if all(await asyncio.gather(*map(refusal, others))):
+                raise own
 
 
 def _refusal(

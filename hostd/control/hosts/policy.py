@@ -5,8 +5,7 @@ from __future__ import annotations
 from msgspec.structs import asdict
 
 from hostd.clock import Clock
-from hostd.control.services import Services
-from hostd.control.usage.shares import load_rules
+from hostd.control.usage.shares import Shares
 from hostd.model import DoctorCheck
 from hostd.model.policy import Policy, PolicyChange
 from hostd.store import Store
@@ -23,10 +22,10 @@ async def begin_policy(store: Store, clock: Clock) -> None:
         await store.propose(SetPolicy(at_us=clock.wall_us(), ownership=True, preemption=True))
 
 
-async def change(services: Services, wanted: PolicyChange) -> None:
+async def change(store: Store, clock: Clock, shares: Shares, wanted: PolicyChange) -> None:
     """Set the policy; the queue follows at once."""
-    await services.store.propose(SetPolicy(at_us=services.clock.wall_us(), **asdict(wanted)))
-    await load_rules(services)
+    await store.propose(SetPolicy(at_us=clock.wall_us(), **asdict(wanted)))
+    await shares.load_rules()
 
 
 def findings(policy: Policy) -> list[DoctorCheck]:

@@ -9,16 +9,17 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from hostd.errors import Error
+from hostd.jobs.log_copies import LogCopies
+from hostd.peer import Cluster
 from hostd.peer.reports import REPORT, Ask, HostReport
 
 if TYPE_CHECKING:
-    from hostd.control.services import Services
     from hostd.ids import HostId
 
 
-async def is_settled(services: Services, host_id: HostId) -> bool:
+async def is_settled(cluster: Cluster, job_log_copies: LogCopies, host_id: HostId) -> bool:
     """Whether a host says that it runs and saves nothing; then its jobs' logs are fetched too."""
-    if (peers := services.cluster.peers) is None:
+    if (peers := cluster.peers) is None:
         return False
     try:
         report = await peers.request(host_id, REPORT, Ask(with_allocations=True), HostReport)
@@ -26,5 +27,5 @@ async def is_settled(services: Services, host_id: HostId) -> bool:
         return False
     if report.allocations or report.saving:
         return False
-    await services.job_log_copies.catch_up_host(host_id)
+    await job_log_copies.catch_up_host(host_id)
     return True

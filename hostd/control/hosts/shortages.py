@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import asyncio
 
+from hostd.clock import Clock
 from hostd.control.notify.notify_targets import targets_for
-from hostd.control.services import Services
 from hostd.errors import Error
 from hostd.ids import new_id
 from hostd.log import get_logger
 from hostd.model import EventInfo
 from hostd.model.allocations import HeldAllocation
+from hostd.peer import Cluster
 from hostd.runtime.allocation import Allocations
+from hostd.store import History, Store
 from hostd.store.alerts import RaiseAlert
 from hostd.store.notifications import Event
 
@@ -21,17 +23,19 @@ QUIET_US = 3_600 * 1_000_000
 """Of an owner's containers of one name, one is told of in so long."""
 
 
-async def tell_shortages(services: Services, allocations: Allocations) -> None:
+async def tell_shortages(
+    store: Store, clock: Clock, cluster: Cluster, history: History, allocations: Allocations
+) -> None:
     """Record an event and notify the owner, for ever. A job notifies of its end by itself."""
     ended = asyncio.Queue[tuple[HeldAllocation, str]]()
     allocations.on_shortage = lambda held, text: ended.put_nowait((held, text))
     while True:
         held, text = await ended.get()
         whose = f"{held.owner}'s " if held.owner else ""
-        services.history.record_event(
+        history.record_event(
             EventInfo(
                 id=new_id("ev"),
-                at_us=services.clock.wall_us(),
+                at_us=clock.wall_us(),
                 actor="hostd",
                 action="End a container for lack of disk, memory or a GPU",
                 text=f"ended {whose}{held.kind} {held.name or held.id}: {text}",
@@ -40,18 +44,18 @@ async def tell_shortages(services: Services, allocations: Allocations) -> None:
                 request="",
             )
         )
-        if held.kind != "job" and not services.cluster.is_guest:
+        if held.kind != "job" and not cluster.is_guest:
             try:
-                await _notify(services, held, text)
+                await _notify(store, clock, held, text)
             except Error as error:
                 log.warning("an owner is not notified", container=held.id, why=str(error))
 
 
-async def _notify(services: Services, held: HeldAllocation, text: str) -> None:
-    now_us = services.clock.wall_us()
-    default = await services.store.notifications.default_of(held.owner)
+async def _notify(store: Store, clock: Clock, held: HeldAllocation, text: str) -> None:
+    now_us = clock.wall_us()
+    default = await store.notifications.default_of(held.owner)
     name = held.name or held.kind
-    await services.store.propose(
+    await store.propose(
         RaiseAlert(
             at_us=now_us,
             key=f"shortage {held.owner} {name}",

@@ -2,47 +2,61 @@
 
 from __future__ import annotations
 
-from hostd.control.services import Services
+from dataclasses import dataclass
+
+from hostd.build import Builder
+from hostd.clock import Clock
 from hostd.errors import NotFoundError
 from hostd.functions.explain import span
 from hostd.functions.lookup import whole_id
 from hostd.model import Explanation
 from hostd.model.builds import BuildInfo
+from hostd.peer import Cluster
+from hostd.store import History
 
 
-async def list_builds(services: Services, *, limit: int) -> list[BuildInfo]:
-    """Those that run, then those that have ended; newest first."""
-    ended = await services.history.builds(limit=limit)
-    if not services.cluster.leads:  # It is asked only for its own history (``past.py``).
+@dataclass(frozen=True)
+class BuildHistory:
+    """Shows running and past builds."""
+
+    clock: Clock
+    cluster: Cluster
+    history: History
+    builder: Builder
+
+    async def list_builds(self, *, limit: int) -> list[BuildInfo]:
+        """Those that run, then those that have ended; newest first."""
+        ended = await self.history.builds(limit=limit)
+        if not self.cluster.leads:  # It is asked only for its own history (``past.py``).
+            return ended
+        known = {each.id for each in ended}
+        running = [each for each in self.builder.running() if each.id not in known]
+        return [*reversed(running), *ended][:limit]
+
+    async def find_build(self, ref: str) -> BuildInfo:
+        """A build by id or unique prefix; NotFoundError, ConflictError."""
+        running = {each.id: each for each in self.builder.running()}
+        if (found := whole_id(ref, running, "build")) is not None:
+            return running[found]
+        if (ended := await self.history.build(ref)) is None:
+            raise NotFoundError(
+                f"build {ref} does not exist", hint="hostctl image builds lists them"
+            )
         return ended
-    known = {each.id for each in ended}
-    running = [each for each in services.builder.running() if each.id not in known]
-    return [*reversed(running), *ended][:limit]
 
-
-async def find_build(services: Services, ref: str) -> BuildInfo:
-    """A build by id or unique prefix; NotFoundError, ConflictError."""
-    running = {each.id: each for each in services.builder.running()}
-    if (found := whole_id(ref, running, "build")) is not None:
-        return running[found]
-    if (ended := await services.history.build(ref)) is None:
-        raise NotFoundError(f"build {ref} does not exist", hint="hostctl image builds lists them")
-    return ended
-
-
-async def explain_build(services: Services, ref: str) -> Explanation:
-    """Where a build is, where its time went, or why it has failed."""
-    build, now_us = await find_build(services, ref), services.clock.wall_us()
-    wall_us = (build.finished_at_us or now_us) - build.created_at_us
-    lines = []
-    for step in build.steps:
-        took_us = now_us - step.started_at_us if step.state == "running" else step.duration_us
-        took = "cached" if step.state == "cached" else f"{step.state}, {span(took_us)}"
-        lines.append(f"step    {step.text}: {took}")
-    lines += [f"output  {line}" for line in build.output]
-    lines += [f"try     {build.hint}"] if build.hint else []
-    sentence = f"{build.id} {_why(build, span(wall_us))}"
-    return Explanation(id=build.id, sentence=sentence, lines=lines, wall_us=wall_us)
+    async def explain_build(self, ref: str) -> Explanation:
+        """Where a build is, where its time went, or why it has failed."""
+        build, now_us = await self.find_build(ref), self.clock.wall_us()
+        wall_us = (build.finished_at_us or now_us) - build.created_at_us
+        lines = []
+        for step in build.steps:
+            took_us = now_us - step.started_at_us if step.state == "running" else step.duration_us
+            took = "cached" if step.state == "cached" else f"{step.state}, {span(took_us)}"
+            lines.append(f"step    {step.text}: {took}")
+        lines += [f"output  {line}" for line in build.output]
+        lines += [f"try     {build.hint}"] if build.hint else []
+        sentence = f"{build.id} {_why(build, span(wall_us))}"
+        return Explanation(id=build.id, sentence=sentence, lines=lines, wall_us=wall_us)
 
 
 def _why(build: BuildInfo, took: str) -> str:

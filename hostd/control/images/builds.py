@@ -7,20 +7,20 @@ from collections.abc import Mapping
 
 import msgspec
 
-from hostd.control.services import Services
 from hostd.dockerconfig import split_registry
 from hostd.errors import InvalidError
 from hostd.model import BuildRequest, Call, From, HostMount, Recipe, Run
+from hostd.runtime.attachments import Attachments
 
 
-async def with_secrets(services: Services, wanted: BuildRequest) -> BuildRequest:
+async def with_secrets(attachments: Attachments, wanted: BuildRequest) -> BuildRequest:
     """A request with the values of the secrets that it names, for its registry and its steps."""
     if wanted.registry_secret is not None:
-        variables = await services.attachments.variables(wanted.registry_secret)
+        variables = await attachments.variables(wanted.registry_secret)
         wanted = msgspec.structs.replace(
             wanted, registry_auth=_with_secret(wanted, variables), registry_secret=None
         )
-    return await _with_step_secrets(services, wanted)
+    return await _with_step_secrets(attachments, wanted)
 
 
 def with_own_cache(wanted: BuildRequest, owner: str) -> BuildRequest:
@@ -34,7 +34,7 @@ def with_own_cache(wanted: BuildRequest, owner: str) -> BuildRequest:
     return msgspec.structs.replace(wanted, recipe=Recipe(steps=steps))
 
 
-async def _with_step_secrets(services: Services, wanted: BuildRequest) -> BuildRequest:
+async def _with_step_secrets(attachments: Attachments, wanted: BuildRequest) -> BuildRequest:
     """Open the secrets that steps name: the builder knows only those that a request brings."""
     steps, values = list(wanted.recipe.steps), dict(wanted.secrets)
     for number, step in enumerate(steps):
@@ -42,7 +42,7 @@ async def _with_step_secrets(services: Services, wanted: BuildRequest) -> BuildR
             continue
         ids = dict(step.secret_env)
         for reference in step.secrets:
-            for name, value in (await services.attachments.variables(reference)).items():
+            for name, value in (await attachments.variables(reference)).items():
                 ids[name] = f"{name} of step {number}"
                 values[ids[name]] = base64.b64encode(value.encode()).decode()
         steps[number] = msgspec.structs.replace(step, secrets=[], secret_env=ids)

@@ -9,18 +9,22 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Collection
+from dataclasses import dataclass
 
-from hostd.build import base
+from hostd.build import Builder, base
 from hostd.build.expiry import BEGINS_KEY, NO_IMAGE, BuildCache, parent_key
-from hostd.clock import scaled
+from hostd.clock import Clock, scaled
+from hostd.config import Config
 from hostd.control.hosts.host_client import post_to
-from hostd.control.services import Services
 from hostd.control.storage.holdings import AppRoots
 from hostd.errors import Error, NotFoundError
+from hostd.fs import FileSystem, StoreKeeper
+from hostd.functions import Scheduler
 from hostd.ids import HostId, ImageId
 from hostd.log import get_logger
 from hostd.model.disk import PruneReply, PruneRequest
-from hostd.store import DeleteImage, DropLayers, RecordLayer
+from hostd.peer import Cluster
+from hostd.store import DeleteImage, DropLayers, RecordLayer, Store
 
 log = get_logger(__name__)
 
@@ -31,110 +35,122 @@ AT_ONCE = 100
 """Images whose commands are proposed together, and so share a write."""
 
 
-async def expire_images(services: Services) -> None:
-    """Delete what has not been used for the set time, until cancelled. It runs on the leader."""
-    while True:
-        await asyncio.sleep(EVERY_S)
-        try:
-            await expire_once(services)
-        except Error as error:  # The disk is full, or the lead is lost: the next hour goes on.
-            log.warning("unused images stay for now", why=str(error))
+@dataclass(frozen=True)
+class ImageExpiry:
+    """Removes the images and build steps that nobody needs."""
 
+    config: Config
+    store: Store
+    clock: Clock
+    host_id: HostId
+    cluster: Cluster
+    fs: FileSystem
+    keeper: StoreKeeper
+    dispatcher: Scheduler
+    builder: Builder
 
-async def expire_once(services: Services) -> None:
-    """Delete what has not been used for the set time, as far as uses have been recorded."""
-    now_us, days = services.clock.wall_us(), services.config.limits.image_days
-    cache, before_us = await _read_cache(services), now_us - (days + 1) * DAY_US
-    if cache.begins_us is None:
-        if services.store.all_hosts_know(4):  # An older leader records no uses.
-            await services.store.propose(
-                RecordLayer(at_us=now_us, key=BEGINS_KEY, image_id=NO_IMAGE)
+    async def expire_images(self) -> None:
+        """Delete what has not been used for the set time, until cancelled.
+
+        It runs on the leader.
+        """
+        while True:
+            await asyncio.sleep(EVERY_S)
+            try:
+                await self.expire_once()
+            except Error as error:  # The disk is full, or the lead is lost: the next hour goes on.
+                log.warning("unused images stay for now", why=str(error))
+
+    async def expire_once(self) -> None:
+        """Delete what has not been used for the set time, as far as uses have been recorded."""
+        now_us, days = self.clock.wall_us(), self.config.limits.image_days
+        cache, before_us = await self._read_cache(), now_us - (days + 1) * DAY_US
+        if cache.begins_us is None:
+            if self.store.all_hosts_know(4):  # An older leader records no uses.
+                await self.store.propose(
+                    RecordLayer(at_us=now_us, key=BEGINS_KEY, image_id=NO_IMAGE)
+                )
+        elif days and cache.begins_us < before_us:
+            unused = await self._unused(cache, before_us)
+            await self._delete(cache, unused)
+            if unused:
+                log.info("unused images and build steps deleted", count=len(unused), days=days)
+
+    async def prune(self, wanted: PruneRequest) -> PruneReply:
+        """Delete the images and steps that nothing needs, and free their content on all hosts."""
+        cache = await self._read_cache()
+        unused = await self._unused(cache, self.clock.wall_us() - round(wanted.unused_s * 1e6))
+        listed = sorted(unused & {row.id for row in await self.store.images.all()})
+        freed: dict[str, int | None] = {}
+        if not wanted.dry_run:
+            await self._delete(cache, unused)
+            freed = await self._free_everywhere(unused)
+        return PruneReply(
+            id=self.host_id,
+            images=[*listed],
+            steps=len(unused) - len(listed),
+            freed_bytes=freed,
+            dry_run=wanted.dry_run,
+        )
+
+    async def drop_steps_of(self, deleted: ImageId) -> None:
+        """Forget the cached steps that led to a deleted image and lead to no other."""
+        cache = await self._read_cache()
+        recorded = {row.id for row in await self.store.images.all()}
+        own = cache.with_ancestors([deleted])
+        others = [each for each in cache.images if each not in own]
+        needed = {*await self._needed(cache), *recorded, *others}
+        await self._delete(cache, own - cache.with_ancestors(needed))
+
+    async def _read_cache(self) -> BuildCache:
+        return await asyncio.to_thread(BuildCache, await self.store.images.layers())
+
+    async def _needed(self, cache: BuildCache) -> set[ImageId]:
+        """Return the images that a name, an app, a job, a sandbox or a running build refers to."""
+        needed = await self.store.mentions.images_in_use()
+        for root in (AppRoots(self.dispatcher), self.fs):
+            needed |= (await root.needed()).images
+        debian = cache.image_of(base.recipe_key())  # Making it again takes minutes and a network.
+        return {*needed, *self.builder.images_in_use(), *filter(None, [debian])}
+
+    async def _unused(self, cache: BuildCache, before_us: int) -> set[ImageId]:
+        recorded = {row.id for row in await self.store.images.all()}
+        needed = await self._needed(cache)
+        return await asyncio.to_thread(
+            cache.unused, recorded=recorded, needed=needed, before_us=before_us
+        )
+
+    async def _delete(self, cache: BuildCache, images: Collection[ImageId]) -> None:
+        propose, at_us = self.store.propose, self.clock.wall_us()
+
+        async def delete(image: ImageId) -> None:
+            with contextlib.suppress(NotFoundError):  # It is only a cached step.
+                await propose(DeleteImage(at_us=at_us, image_id=image))
+            if cache.image_of(key := parent_key(image)) is not None:
+                # Rows are deleted by their image, and this one leads to the parent, which may stay.
+                await propose(RecordLayer(at_us=at_us, key=key, image_id=image))
+            await propose(DropLayers(at_us=at_us, image_id=image))
+            await self.fs.forget_image(image)
+
+        ordered = sorted(images)
+        for start in range(0, len(ordered), AT_ONCE):
+            await asyncio.gather(*map(delete, ordered[start : start + AT_ONCE]))
+
+    async def _free_everywhere(self, images: Collection[ImageId]) -> dict[str, int | None]:
+        """Return the bytes that each host of the lab has freed.
+
+        None for one that did not answer.
+        """
+
+        async def free(host_id: HostId) -> int | None:
+            if host_id == self.host_id:
+                return (await self.keeper.collect(deleted=images)).bytes
+            body = {"images": sorted(images)}
+            reply = await post_to(
+                self.cluster, host_id, "/cas/gc", body, timeout_s=COLLECT_TIMEOUT_S
             )
-    elif days and cache.begins_us < before_us:
-        unused = await _unused(services, cache, before_us)
-        await _delete(services, cache, unused)
-        if unused:
-            log.info("unused images and build steps deleted", count=len(unused), days=days)
+            return None if reply is None else int(reply["bytes"])
 
-
-async def prune(services: Services, wanted: PruneRequest) -> PruneReply:
-    """Delete the images and steps that nothing needs, and free their content on all hosts."""
-    cache = await _read_cache(services)
-    unused = await _unused(services, cache, services.clock.wall_us() - round(wanted.unused_s * 1e6))
-    listed = sorted(unused & {row.id for row in await services.store.images.all()})
-    freed: dict[str, int | None] = {}
-    if not wanted.dry_run:
-        await _delete(services, cache, unused)
-        freed = await _free_everywhere(services, unused)
-    return PruneReply(
-        id=services.host_id,
-        images=[*listed],
-        steps=len(unused) - len(listed),
-        freed_bytes=freed,
-        dry_run=wanted.dry_run,
-    )
-
-
-async def drop_steps_of(services: Services, deleted: ImageId) -> None:
-    """Forget the cached steps that led to a deleted image and lead to no other."""
-    cache = await _read_cache(services)
-    recorded = {row.id for row in await services.store.images.all()}
-    own = cache.with_ancestors([deleted])
-    others = [each for each in cache.images if each not in own]
-    needed = {*await _needed(services, cache), *recorded, *others}
-    await _delete(services, cache, own - cache.with_ancestors(needed))
-
-
-async def _read_cache(services: Services) -> BuildCache:
-    return await asyncio.to_thread(BuildCache, await services.store.images.layers())
-
-
-async def _needed(services: Services, cache: BuildCache) -> set[ImageId]:
-    """Return the images that a name, an app, a job, a sandbox or a running build refers to."""
-    needed = await services.store.mentions.images_in_use()
-    for root in (AppRoots(services.scheduler), services.fs):
-        needed |= (await root.needed()).images
-    debian = cache.image_of(base.recipe_key())  # Making it again takes minutes and a network.
-    return {*needed, *services.builder.images_in_use(), *filter(None, [debian])}
-
-
-async def _unused(services: Services, cache: BuildCache, before_us: int) -> set[ImageId]:
-    recorded = {row.id for row in await services.store.images.all()}
-    needed = await _needed(services, cache)
-    return await asyncio.to_thread(
-        cache.unused, recorded=recorded, needed=needed, before_us=before_us
-    )
-
-
-async def _delete(services: Services, cache: BuildCache, images: Collection[ImageId]) -> None:
-    propose, at_us = services.store.propose, services.clock.wall_us()
-
-    async def delete(image: ImageId) -> None:
-        with contextlib.suppress(NotFoundError):  # It is only a cached step.
-            await propose(DeleteImage(at_us=at_us, image_id=image))
-        if cache.image_of(key := parent_key(image)) is not None:
-            # Rows are deleted by their image, and this one leads to the parent, which may stay.
-            await propose(RecordLayer(at_us=at_us, key=key, image_id=image))
-        await propose(DropLayers(at_us=at_us, image_id=image))
-        await services.fs.forget_image(image)
-
-    ordered = sorted(images)
-    for start in range(0, len(ordered), AT_ONCE):
-        await asyncio.gather(*map(delete, ordered[start : start + AT_ONCE]))
-
-
-async def _free_everywhere(
-    services: Services, images: Collection[ImageId]
-) -> dict[str, int | None]:
-    """Return the bytes that each host of the lab has freed; None for one that did not answer."""
-
-    async def free(host_id: HostId) -> int | None:
-        if host_id == services.host_id:
-            return (await services.keeper.collect(deleted=images)).bytes
-        body = {"images": sorted(images)}
-        reply = await post_to(services, host_id, "/cas/gc", body, timeout_s=COLLECT_TIMEOUT_S)
-        return None if reply is None else int(reply["bytes"])
-
-    rows = [row for row in services.cluster.hosts.values() if row.role != "guest"]
-    freed = await asyncio.gather(*(free(row.id) for row in rows))
-    return {row.name: each for row, each in zip(rows, freed, strict=True)}
+        rows = [row for row in self.cluster.hosts.values() if row.role != "guest"]
+        freed = await asyncio.gather(*(free(row.id) for row in rows))
+        return {row.name: each for row, each in zip(rows, freed, strict=True)}

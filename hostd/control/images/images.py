@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import dataclass
 
-from hostd.control.images.image_expiry import drop_steps_of
+from hostd.clock import Clock
+from hostd.control.images.image_expiry import ImageExpiry
 from hostd.control.objects.repeats import repeatable
-from hostd.control.services import Services
 from hostd.errors import ConflictError, NotFoundError
+from hostd.fs import FileSystem, ImageStore
+from hostd.functions import Scheduler
 from hostd.model import ImageInfo
-from hostd.store import DeleteImage, ImageRow
+from hostd.store import DeleteImage, ImageRow, Store
 
 
 def image_info(row: ImageRow) -> ImageInfo:
@@ -25,30 +28,42 @@ def image_info(row: ImageRow) -> ImageInfo:
     )
 
 
-async def image_row(services: Services, ref: str) -> ImageRow:
+async def image_row(store: Store, ref: str) -> ImageRow:
     """An image by id, unique prefix or name; NotFoundError."""
-    row = await services.store.images.find(ref)
+    row = await store.images.find(ref)
     if row is None:
         raise NotFoundError(f"image {ref} is not known here", hint="hostctl image list shows all")
     return row
 
 
-@repeatable
-async def delete(services: Services, request_id: str, ref: str) -> ImageInfo:
-    """Delete an image; ConflictError while a running app uses it."""
-    row = await image_row(services, ref)
-    users = [
-        app.name
-        for app in services.scheduler.apps()
-        if app.state == "running" and any(f.image_id == row.id for f in app.functions)
-    ]
-    if users:
-        raise ConflictError(
-            f"image {row.id} is used by app {users[0]}", hint="stop the app first: hostctl app stop"
-        )
-    command = DeleteImage(image_id=row.id, at_us=services.clock.wall_us())
-    await services.store.propose_once(command, request_id, image_info(row))
-    await services.fs.forget_image(row.id)
-    await drop_steps_of(services, row.id)
-    await asyncio.to_thread(services.images.delete, row.id)
-    return image_info(row)
+@dataclass(frozen=True)
+class ImageCatalog:
+    """Deletes images that nothing uses."""
+
+    store: Store
+    clock: Clock
+    images: ImageStore
+    fs: FileSystem
+    dispatcher: Scheduler
+    image_expiry: ImageExpiry
+
+    @repeatable
+    async def delete(self, request_id: str, ref: str) -> ImageInfo:
+        """Delete an image; ConflictError while a running app uses it."""
+        row = await image_row(self.store, ref)
+        users = [
+            app.name
+            for app in self.dispatcher.apps()
+            if app.state == "running" and any(f.image_id == row.id for f in app.functions)
+        ]
+        if users:
+            raise ConflictError(
+                f"image {row.id} is used by app {users[0]}",
+                hint="stop the app first: hostctl app stop",
+            )
+        command = DeleteImage(image_id=row.id, at_us=self.clock.wall_us())
+        await self.store.propose_once(command, request_id, image_info(row))
+        await self.fs.forget_image(row.id)
+        await self.image_expiry.drop_steps_of(row.id)
+        await asyncio.to_thread(self.images.delete, row.id)
+        return image_info(row)

@@ -8,19 +8,22 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
+from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from hostd.clock import scaled
+from hostd.clock import Clock, scaled
+from hostd.config import Config
 from hostd.control.notify.callbacks import RETRY_DELAYS_S
 from hostd.control.notify.notify_messages import digest_of, message_of, send
 from hostd.control.notify.notify_targets import Target, targets_for
-from hostd.control.services import Services
+from hostd.control.notify.webhook import Webhooks
 from hostd.errors import Error
 from hostd.ids import new_id
 from hostd.log import get_logger
 from hostd.model import EventInfo
 from hostd.model.notifications import Undelivered
+from hostd.store import History, Store
 from hostd.store.job_records import JobRow
 from hostd.store.notifications import (
     Event,
@@ -46,126 +49,134 @@ PAUSE_S_MAX = scaled(300.0)
 DELAYS_US = tuple(round(scaled(each) * 1e6) for each in RETRY_DELAYS_S)
 
 
-async def notify_owners(services: Services) -> None:
-    """Turn notices into messages and send those that are due, until cancelled."""
-    busy: dict[tuple[str, str], asyncio.Task[None]] = {}
-    async with asyncio.TaskGroup() as tasks:
-        while True:
+@dataclass(frozen=True)
+class Notifier:
+    """Sends owners the notifications about their jobs."""
+
+    config: Config
+    store: Store
+    clock: Clock
+    history: History
+    webhooks: Webhooks
+
+    async def notify_owners(self) -> None:
+        """Turn notices into messages and send those that are due, until cancelled."""
+        busy: dict[tuple[str, str], asyncio.Task[None]] = {}
+        async with asyncio.TaskGroup() as tasks:
+            while True:
+                try:
+                    while await self._queue_messages():
+                        pass
+                except Error as error:
+                    log.warning("notifications wait for the store", error=str(error))
+                busy = {lane: task for lane, task in busy.items() if not task.done()}
+                served = Counter(owner for owner, _ in busy)
+                for lane in await self.store.notifications.due_lanes(self.clock.wall_us()):
+                    if (
+                        lane not in busy
+                        and len(busy) < LANES_MAX
+                        and served[lane[0]] < OWNER_LANES_MAX
+                    ):
+                        busy[lane] = tasks.create_task(self._serve(*lane))
+                        served[lane[0]] += 1
+                await asyncio.sleep(LOOK_S)
+
+    async def _queue_messages(self) -> bool:
+        """Replace the oldest notices by messages; whether there were any."""
+        through, notices = await self.store.notifications.notices(limit=NOTICES_MAX)
+        messages: list[tuple[int, str, Event]] = []
+        chars = 0
+        for notice in notices:
+            event = replace(notice.event, reason=notice.event.reason[:REASON_CHARS_MAX])
             try:
-                while await _queue_messages(services):
-                    pass
+                targets = targets_for(event.event, notice.texts, notice.default)
             except Error as error:
-                log.warning("notifications wait for the store", error=str(error))
-            busy = {lane: task for lane, task in busy.items() if not task.done()}
-            served = Counter(owner for owner, _ in busy)
-            for lane in await services.store.notifications.due_lanes(services.clock.wall_us()):
-                if lane not in busy and len(busy) < LANES_MAX and served[lane[0]] < OWNER_LANES_MAX:
-                    busy[lane] = tasks.create_task(_serve(services, *lane))
-                    served[lane[0]] += 1
-            await asyncio.sleep(LOOK_S)
+                log.warning("a job's notification is dropped", job=event.job_id, error=str(error))
+                continue
+            messages += [(notice.number, target.text, event) for target in targets]
+            chars += sum(len(target.text) + len(event.reason) + 200 for target in targets)
+            if chars > COMMAND_CHARS_MAX:
+                through = notice.number
+                break
+        if through:
+            now_us = self.clock.wall_us()
+            await self.store.propose(
+                QueueNotifications(at_us=now_us, through=through, messages=tuple(messages))
+            )
+        return bool(through)
 
+    async def _serve(self, owner: str, text: str) -> None:
+        """Send a lane's messages until none is due."""
+        target, pause_s = Target.parse(text), LOOK_S
+        while True:
+            due_by_us = self.clock.wall_us()
+            due = await self.store.notifications.due(owner, text, due_by_us, limit=BATCH_MAX)
+            if not due:
+                return
+            try:
+                taken, failure = await self._send_due(target, due, due_by_us)
+            except Exception as error:  # The root of a task: no receiver may end the daemon.
+                log.exception("a notification failed", target=target.shown)
+                taken, failure = 0, f"unexpected {type(error).__name__}"
+            command = SettleNotifications(
+                at_us=self.clock.wall_us(),
+                owner=owner,
+                target=text,
+                due_by_us=due_by_us,
+                taken_through=taken,
+                failure=failure,
+                delays_us=DELAYS_US,
+            )
+            if await self._record(command):
+                self._note_lost(command, target)
+            if target.kind != "webhook" and not failure:
+                await asyncio.sleep(pause_s)
+                pause_s = min(2 * pause_s, PAUSE_S_MAX)
 
-async def _queue_messages(services: Services) -> bool:
-    """Replace the oldest notices by messages; whether there were any."""
-    through, notices = await services.store.notifications.notices(limit=NOTICES_MAX)
-    messages: list[tuple[int, str, Event]] = []
-    chars = 0
-    for notice in notices:
-        event = replace(notice.event, reason=notice.event.reason[:REASON_CHARS_MAX])
-        try:
-            targets = targets_for(event.event, notice.texts, notice.default)
-        except Error as error:
-            log.warning("a job's notification is dropped", job=event.job_id, error=str(error))
-            continue
-        messages += [(notice.number, target.text, event) for target in targets]
-        chars += sum(len(target.text) + len(event.reason) + 200 for target in targets)
-        if chars > COMMAND_CHARS_MAX:
-            through = notice.number
-            break
-    if through:
-        now_us = services.clock.wall_us()
-        await services.store.propose(
-            QueueNotifications(at_us=now_us, through=through, messages=tuple(messages))
+    async def _send_due(
+        self, target: Target, due: list[tuple[int, Event]], due_by_us: int
+    ) -> tuple[int, str]:
+        """The number of the last message that was taken, and why the next one was not."""
+        messages = [(number, message_of(event)) for number, event in due]
+        if target.kind != "webhook" and len(due) > SINGLE_MAX:
+            lane = due[0][1].owner, target.text
+            last, counts = await self.store.notifications.due_counts(*lane, due_by_us)
+            messages = [(last, digest_of([event for _, event in due], counts))]
+        taken = 0
+        for number, message in messages:
+            if failure := await send(self.config, self.webhooks, target, message):
+                return taken, failure
+            taken = number
+        return taken, ""
+
+    async def _record(self, command: SettleNotifications) -> object:
+        while True:  # Until it is recorded it is due: leaving would send it again and again.
+            try:
+                return await self.store.propose(command)
+            except Error as error:
+                log.warning("a notification waits for the store", error=str(error))
+                await asyncio.sleep(10 * LOOK_S)
+
+    def _note_lost(self, command: SettleNotifications, target: Target) -> None:
+        self.history.record_event(
+            EventInfo(
+                id=new_id("ev"),
+                at_us=command.at_us,
+                actor="hostd",
+                action=f"Give up notifications to {command.owner}: {command.failure}",
+                target=target.shown,
+                outcome="done",
+                request="",
+            )
         )
-    return bool(through)
+
+    async def set_default(self, owner: str, texts: list[str]) -> None:
+        """Replace the targets of an owner's jobs that name none."""
+        now_us = self.clock.wall_us()
+        await self.store.propose(SetNotifyDefault(at_us=now_us, owner=owner, targets=tuple(texts)))
 
 
-async def _serve(services: Services, owner: str, text: str) -> None:
-    """Send a lane's messages until none is due."""
-    target, pause_s = Target.parse(text), LOOK_S
-    while True:
-        due_by_us = services.clock.wall_us()
-        due = await services.store.notifications.due(owner, text, due_by_us, limit=BATCH_MAX)
-        if not due:
-            return
-        try:
-            taken, failure = await _send_due(services, target, due, due_by_us)
-        except Exception as error:  # The root of a task: no receiver may end the daemon.
-            log.exception("a notification failed", target=target.shown)
-            taken, failure = 0, f"unexpected {type(error).__name__}"
-        command = SettleNotifications(
-            at_us=services.clock.wall_us(),
-            owner=owner,
-            target=text,
-            due_by_us=due_by_us,
-            taken_through=taken,
-            failure=failure,
-            delays_us=DELAYS_US,
-        )
-        if await _record(services, command):
-            _note_lost(services, command, target)
-        if target.kind != "webhook" and not failure:
-            await asyncio.sleep(pause_s)
-            pause_s = min(2 * pause_s, PAUSE_S_MAX)
-
-
-async def _send_due(
-    services: Services, target: Target, due: list[tuple[int, Event]], due_by_us: int
-) -> tuple[int, str]:
-    """The number of the last message that was taken, and why the next one was not."""
-    messages = [(number, message_of(event)) for number, event in due]
-    if target.kind != "webhook" and len(due) > SINGLE_MAX:
-        lane = due[0][1].owner, target.text
-        last, counts = await services.store.notifications.due_counts(*lane, due_by_us)
-        messages = [(last, digest_of([event for _, event in due], counts))]
-    taken = 0
-    for number, message in messages:
-        if failure := await send(services, target, message):
-            return taken, failure
-        taken = number
-    return taken, ""
-
-
-async def _record(services: Services, command: SettleNotifications) -> object:
-    while True:  # Until it is recorded it is due: leaving would send it again and again.
-        try:
-            return await services.store.propose(command)
-        except Error as error:
-            log.warning("a notification waits for the store", error=str(error))
-            await asyncio.sleep(10 * LOOK_S)
-
-
-def _note_lost(services: Services, command: SettleNotifications, target: Target) -> None:
-    services.history.record_event(
-        EventInfo(
-            id=new_id("ev"),
-            at_us=command.at_us,
-            actor="hostd",
-            action=f"Give up notifications to {command.owner}: {command.failure}",
-            target=target.shown,
-            outcome="done",
-            request="",
-        )
-    )
-
-
-async def set_default(services: Services, owner: str, texts: list[str]) -> None:
-    """Replace the targets of an owner's jobs that name none."""
-    now_us = services.clock.wall_us()
-    await services.store.propose(SetNotifyDefault(at_us=now_us, owner=owner, targets=tuple(texts)))
-
-
-async def undelivered(services: Services, owner: str) -> list[Undelivered]:
+async def undelivered(store: Store, owner: str) -> list[Undelivered]:
     """What an owner's targets have not taken: still tried, then given up."""
     return [
         Undelivered(
@@ -176,14 +187,14 @@ async def undelivered(services: Services, owner: str) -> list[Undelivered]:
             at_us=row.at_us,
             is_given_up=row.is_given_up,
         )
-        for row in await services.store.notifications.failures(owner)
+        for row in await store.notifications.failures(owner)
     ]
 
 
-async def notes_on(services: Services, job: JobRow) -> list[str]:
+async def notes_on(store: Store, job: JobRow) -> list[str]:
     """For a job's owner: which notifications, from this job's on, have not been taken."""
     return [
         f"{each.target} was not notified: {each.reason} (hostctl notify show)"
-        for each in await undelivered(services, job.owner)
+        for each in await undelivered(store, job.owner)
         if each.job_id == job.id
     ]

@@ -8,10 +8,10 @@ from dataclasses import dataclass
 
 import msgspec
 
+from hostd.config import Config
 from hostd.control.notify.mail import send_mail
 from hostd.control.notify.notify_targets import Target
-from hostd.control.notify.webhook import post
-from hostd.control.services import Services
+from hostd.control.notify.webhook import Webhooks
 from hostd.store.notifications import Event
 
 VERBS = {
@@ -77,16 +77,20 @@ def trial_for(owner: str) -> Message:
 
 
 async def send(
-    services: Services, target: Target, message: Message, *, mail_within_s: float | None = None
+    config: Config,
+    webhooks: Webhooks,
+    target: Target,
+    message: Message,
+    *,
+    mail_within_s: float | None = None,
 ) -> str:
     """Why the target has not taken the message; empty when it has."""
     if target.kind == "mail":
         subject = f"[hostd] {message.subject}"
-        config = services.config.mail
         return await send_mail(
-            config, target.address, subject, message.text, within_s=mail_within_s
+            config.mail, target.address, subject, message.text, within_s=mail_within_s
         )
     # Slack reads <…> as mentions and links, and its own marks unless it is told not to.
     text = html.escape(message.text, quote=False)
     fields = {"mrkdwn": False} if target.kind == "slack" else message.fields
-    return await post(services, target.address, msgspec.json.encode({**fields, "text": text}), None)
+    return await webhooks.post(target.address, msgspec.json.encode({**fields, "text": text}), None)

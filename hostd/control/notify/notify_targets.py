@@ -9,8 +9,8 @@ from typing import Literal
 
 from yarl import URL
 
+from hostd.config import Config
 from hostd.control.notify.webhook import is_allowed
-from hostd.control.services import Services
 from hostd.errors import InvalidError
 
 EVENTS: Mapping[str, frozenset[str]] = {
@@ -90,11 +90,10 @@ def targets_for(event: str, texts: Sequence[str], default: Sequence[str]) -> lis
     return list(dict.fromkeys(found))
 
 
-def check_notify(services: Services, texts: Sequence[str]) -> None:
+def check_notify(config: Config, texts: Sequence[str]) -> None:
     """Refuse texts that are malformed, or name a target that cannot be reached; InvalidError."""
     if NONE in texts and len(set(texts)) > 1:
         raise InvalidError("--notify none cannot be given with another --notify")
-    config = services.config
     for target in targets_of(texts):
         if target.kind == "mail":
             if not config.mail.server:

@@ -11,21 +11,25 @@ import errno
 import hmac
 import socket
 from collections.abc import Collection, Sequence
+from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network
 
 import aiohttp
 import psutil
 
-from hostd.control.services import Services
+from hostd.clock import Clock
+from hostd.config import Config
 from hostd.errors import InvalidError
 from hostd.model import AppRequest
+from hostd.peer import Cluster
+from hostd.runtime.attachments import Attachments
 
 KEY_VARIABLE = "HOSTD_CALLBACK_KEY"
 TIMEOUT_S = 10.0
 """Of one attempt, from the name's resolution to the status."""
 
 
-async def signing_key(services: Services, secrets: Sequence[str]) -> bytes:
+async def signing_key(attachments: Attachments, secrets: Sequence[str]) -> bytes:
     """The key among the secrets of a function.
 
     Raises:
@@ -33,7 +37,7 @@ async def signing_key(services: Services, secrets: Sequence[str]) -> bytes:
         NotFoundError: one was deleted.
     """
     for secret in reversed(secrets):
-        if key := (await services.attachments.variables(secret)).get(KEY_VARIABLE):
+        if key := (await attachments.variables(secret)).get(KEY_VARIABLE):
             return key.encode()
     raise InvalidError(
         f"callback_url needs a key to sign with, and no secret of the function has {KEY_VARIABLE}",
@@ -41,11 +45,11 @@ async def signing_key(services: Services, secrets: Sequence[str]) -> bytes:
     )
 
 
-async def check_keys(services: Services, app: AppRequest) -> None:
+async def check_keys(attachments: Attachments, app: AppRequest) -> None:
     """Refuse an app whose callbacks could not be signed; see ``signing_key``."""
     for spec in app.functions:
         if spec.callback_url:
-            await signing_key(services, spec.secrets)
+            await signing_key(attachments, spec.secrets)
 
 
 def is_allowed(address: str, opened: str, hosts: Collection[str]) -> bool:
@@ -59,33 +63,45 @@ def is_allowed(address: str, opened: str, hosts: Collection[str]) -> bool:
     return ip.is_global and not ip.is_multicast and address not in hosts
 
 
-def _socket(services: Services, address: str) -> socket.socket:
-    hosts = {row.address.rpartition(":")[0] for row in services.cluster.hosts.values()}
-    hosts |= {each.address for found in psutil.net_if_addrs().values() for each in found}
-    if not is_allowed(address, services.config.api.callback_networks, hosts):
-        raise OSError(errno.EACCES, "its address is neither public nor in api.callback_networks")
-    return socket.socket(socket.AF_INET, socket.SOCK_STREAM)
+@dataclass(frozen=True)
+class Webhooks:
+    """Posts to users' URLs, and refuses the addresses that they may not reach."""
 
+    config: Config
+    clock: Clock
+    cluster: Cluster
 
-async def post(services: Services, url: str, body: bytes, key: bytes | None) -> str:
-    """Why the receiver has not taken it; empty when it has. Without the URL, a secret at times."""
-    at_s = str(services.clock.wall_us() // 1_000_000)
-    headers = {"Content-Type": "application/json", "Hostd-Timestamp": at_s}
-    if key is not None:
-        signature = hmac.digest(key, f"{at_s}.".encode() + body, "sha256").hex()
-        headers["Hostd-Signature"] = f"sha256={signature}"
-    connector = aiohttp.TCPConnector(
-        family=socket.AF_INET, socket_factory=lambda info: _socket(services, str(info[4][0]))
-    )
-    timeout = aiohttp.ClientTimeout(total=TIMEOUT_S)
-    try:
-        async with (
-            aiohttp.ClientSession(connector=connector, timeout=timeout) as session,
-            session.post(url, data=body, headers=headers, allow_redirects=False) as answer,
-        ):
-            return "" if answer.status // 100 == 2 else f"the receiver answered {answer.status}"
-    except TimeoutError:
-        return f"the receiver did not answer in {TIMEOUT_S:g} s"
-    except (aiohttp.ClientError, OSError, ValueError) as error:
-        reason = error.strerror if isinstance(error, aiohttp.ClientConnectorError) else None
-        return f"the receiver cannot be reached: {reason or type(error).__name__}"
+    def _socket(self, address: str) -> socket.socket:
+        hosts = {row.address.rpartition(":")[0] for row in self.cluster.hosts.values()}
+        hosts |= {each.address for found in psutil.net_if_addrs().values() for each in found}
+        if not is_allowed(address, self.config.api.callback_networks, hosts):
+            raise OSError(
+                errno.EACCES, "its address is neither public nor in api.callback_networks"
+            )
+        return socket.socket(socket.AF_INET, socket.SOCK_STREAM)
+
+    async def post(self, url: str, body: bytes, key: bytes | None) -> str:
+        """Why the receiver has not taken it.
+
+        Empty when it has. Without the URL, a secret at times.
+        """
+        at_s = str(self.clock.wall_us() // 1_000_000)
+        headers = {"Content-Type": "application/json", "Hostd-Timestamp": at_s}
+        if key is not None:
+            signature = hmac.digest(key, f"{at_s}.".encode() + body, "sha256").hex()
+            headers["Hostd-Signature"] = f"sha256={signature}"
+        connector = aiohttp.TCPConnector(
+            family=socket.AF_INET, socket_factory=lambda info: self._socket(str(info[4][0]))
+        )
+        timeout = aiohttp.ClientTimeout(total=TIMEOUT_S)
+        try:
+            async with (
+                aiohttp.ClientSession(connector=connector, timeout=timeout) as session,
+                session.post(url, data=body, headers=headers, allow_redirects=False) as answer,
+            ):
+                return "" if answer.status // 100 == 2 else f"the receiver answered {answer.status}"
+        except TimeoutError:
+            return f"the receiver did not answer in {TIMEOUT_S:g} s"
+        except (aiohttp.ClientError, OSError, ValueError) as error:
+            reason = error.strerror if isinstance(error, aiohttp.ClientConnectorError) else None
+            return f"the receiver cannot be reached: {reason or type(error).__name__}"

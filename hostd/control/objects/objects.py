@@ -3,18 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import dataclass
 from typing import Final
 
 from msgspec.structs import replace
 
+from hostd.clock import Clock
 from hostd.control.objects.repeats import repeatable
-from hostd.control.objects.volume_users import check_unused
-from hostd.control.services import Services
+from hostd.control.objects.volume_users import VolumeUsers
 from hostd.errors import AlreadyExistsError, InvalidError, NotFoundError, VersionMismatchError
 from hostd.ids import new_id
 from hostd.model import ObjectInfo, ObjectKind, ObjectRequest
 from hostd.model.objects import ObjectSharing
-from hostd.store import CreateObject, DeleteObject, KeepObjects, ObjectRow, RenameObject
+from hostd.store import CreateObject, DeleteObject, KeepObjects, ObjectRow, RenameObject, Store
 from hostd.store.change import Change
 from hostd.store.deleted_volumes import KEPT_US, DeleteVolume
 from hostd.store.objects import missing
@@ -45,13 +46,13 @@ def object_info(row: ObjectRow) -> ObjectInfo:
     )
 
 
-async def required(services: Services, object_id: str, kind: ObjectKind | None = None) -> ObjectRow:
+async def required(store: Store, object_id: str, kind: ObjectKind | None = None) -> ObjectRow:
     """The object with this id.
 
     Raises:
         NotFoundError: there is none of that kind.
     """
-    row = await services.store.objects.find(object_id)
+    row = await store.objects.find(object_id)
     if row is None or kind not in (None, row.kind):
         if kind is not None:
             raise missing(kind, object_id)
@@ -59,136 +60,142 @@ async def required(services: Services, object_id: str, kind: ObjectKind | None =
     return row
 
 
-async def find_or_create(
-    services: Services, request_id: str, wanted: ObjectRequest, user_id: str, owner: str
-) -> ObjectRow:
-    """The object of a name, or a new one, as ``wanted.create`` says.
+@dataclass(frozen=True)
+class Objects:
+    """Creates, renames, shares and deletes dicts, queues, secrets and volumes."""
 
-    A new volume belongs to ``owner``, and counts against the quota of the user with that id.
-    """
-    row = None
-    if wanted.name is not None:
-        row = await services.store.objects.named(wanted.kind, wanted.name, wanted.environment)
-    if row is not None and wanted.create == "new":
-        if row.owner_name not in ("", owner):
-            raise AlreadyExistsError(
-                f"{row.kind} {row.name} exists already and belongs to {row.owner_name}",
-                hint="all users of an environment share its names: give yours another one",
-            )
+    store: Store
+    clock: Clock
+    volume_users: VolumeUsers
+
+    async def find_or_create(
+        self, request_id: str, wanted: ObjectRequest, user_id: str, owner: str
+    ) -> ObjectRow:
+        """The object of a name, or a new one, as ``wanted.create`` says.
+
+        A new volume belongs to ``owner``, and counts against the quota of the user with that id.
+        """
         row = None
-    if row is None:
-        if not wanted.may_create:
-            raise missing(wanted.kind, wanted.name or "", wanted.environment)
-        if wanted.kind == "secret":
-            raise InvalidError("a secret is made with its content: PUT /api/v1/secrets")
-        owner = services.store.storable_owner(owner) if wanted.kind == "volume" else ""
-        if wanted.is_private and not services.store.all_hosts_know(3):
+        if wanted.name is not None:
+            row = await self.store.objects.named(wanted.kind, wanted.name, wanted.environment)
+        if row is not None and wanted.create == "new":
+            if row.owner_name not in ("", owner):
+                raise AlreadyExistsError(
+                    f"{row.kind} {row.name} exists already and belongs to {row.owner_name}",
+                    hint="all users of an environment share its names: give yours another one",
+                )
+            row = None
+        if row is None:
+            if not wanted.may_create:
+                raise missing(wanted.kind, wanted.name or "", wanted.environment)
+            if wanted.kind == "secret":
+                raise InvalidError("a secret is made with its content: PUT /api/v1/secrets")
+            owner = self.store.storable_owner(owner) if wanted.kind == "volume" else ""
+            if wanted.is_private and not self.store.all_hosts_know(3):
+                raise VersionMismatchError(
+                    "some host has a version of hostd that knows no private volumes",
+                    hint="finish the upgrade: hostctl upgrade status",
+                )
+            if wanted.is_private and not owner:
+                raise InvalidError(f"this {wanted.kind} would have no owner: it cannot be private")
+            if wanted.is_protected:
+                self._check_protectable(wanted.kind, wanted.name or "", owner)
+            row = await required(self.store, await self._create(request_id, wanted, user_id, owner))
+        return row
+
+    def _check_protectable(self, kind: ObjectKind, name: str, owner: str) -> None:
+        if kind != "volume":
+            raise InvalidError(
+                f"only volumes can be shared for reading only, and {name} is a {kind}"
+            )
+        if not self.store.all_hosts_know(4):
             raise VersionMismatchError(
-                "some host has a version of hostd that knows no private volumes",
+                "some host has a version of hostd that cannot share a volume for reading only",
                 hint="finish the upgrade: hostctl upgrade status",
             )
-        if wanted.is_private and not owner:
-            raise InvalidError(f"this {wanted.kind} would have no owner: it cannot be private")
-        if wanted.is_protected:
-            _check_protectable(services, wanted.kind, wanted.name or "", owner)
-        row = await required(services, await _create(services, request_id, wanted, user_id, owner))
-    return row
+        if not owner:
+            raise InvalidError(
+                f"volume {name} has no owner, so nobody could write it",
+                hint="an operator gives it one:"
+                f" hostctl volume share {name} --read-only --owner USER",
+            )
 
-
-def _check_protectable(services: Services, kind: ObjectKind, name: str, owner: str) -> None:
-    if kind != "volume":
-        raise InvalidError(f"only volumes can be shared for reading only, and {name} is a {kind}")
-    if not services.store.all_hosts_know(4):
-        raise VersionMismatchError(
-            "some host has a version of hostd that cannot share a volume for reading only",
-            hint="finish the upgrade: hostctl upgrade status",
-        )
-    if not owner:
-        raise InvalidError(
-            f"volume {name} has no owner, so nobody could write it",
-            hint=f"an operator gives it one: hostctl volume share {name} --read-only --owner USER",
-        )
-
-
-@repeatable
-async def _create(
-    services: Services, request_id: str, wanted: ObjectRequest, user_id: str, owner: str
-) -> str:
-    now_us = services.clock.wall_us()
-    new = new_id(PREFIXES[wanted.kind])
-    is_ephemeral = wanted.name is None
-    command = CreateObject(
-        at_us=now_us,
-        id=new,
-        object_kind=wanted.kind,
-        environment=wanted.environment,
-        name=wanted.name or new,
-        owner=user_id,
-        owner_name=owner,
-        is_private=wanted.is_private,
-        is_protected=wanted.is_protected,
-        expires_at_us=now_us + HOLDER_SILENT_US_MAX if is_ephemeral else 0,
-        must_be_new=wanted.create == "new",
-    )
-    return str(await services.store.propose_once(command, request_id))
-
-
-@repeatable
-async def delete(services: Services, request_id: str, object_id: str) -> ObjectInfo:
-    """Delete an object with everything it holds; a volume with a name can be brought back.
-
-    Raises:
-        ConflictError: such a volume is mounted. An ephemeral one ends with its holder's block.
-    """
-    row = await required(services, object_id)
-    info, is_kept = object_info(row), row.kind == "volume" and not row.expires_at_us
-    if is_kept:
-        await check_unused(services, row)
-    now_us = services.clock.wall_us()
-    command: Change = DeleteObject(at_us=now_us, id=info.id)
-    if is_kept and services.store.all_hosts_know(3):
-        command = DeleteVolume(at_us=now_us, id=row.id, owner=row.owner_name)
-        info = replace(info, kept_until_us=now_us + KEPT_US)
-    await services.store.propose_once(command, request_id, info)
-    return info
-
-
-@repeatable
-async def rename(services: Services, request_id: str, object_id: str, name: str) -> None:
-    """Give an object another name."""
-    command = RenameObject(at_us=services.clock.wall_us(), id=object_id, name=name)
-    await services.store.propose_once(command, request_id)
-
-
-async def share(services: Services, object_id: str, wanted: ObjectSharing, *, owner: str) -> None:
-    """Make a secret or volume private or shared, and perhaps give it to another owner."""
-    row, is_private = await required(services, object_id), wanted.is_private
-    if row.kind not in ("secret", "volume"):
-        raise InvalidError(f"{row.kind} {row.name} is everybody's, as all {row.kind}s are")
-    if not (owner := owner or row.owner_name) and is_private:
-        raise InvalidError(
-            f"{row.kind} {row.name} has no owner, so it cannot be private",
-            hint=f"an operator gives it one: hostctl {row.kind} unshare {row.name} --owner USER",
-        )
-    if wanted.is_protected:
-        _check_protectable(services, row.kind, row.name, owner)
-    await services.store.propose(
-        ShareObject(
-            at_us=services.clock.wall_us(),
-            id=row.id,
-            is_private=is_private,
-            owner=owner,
+    @repeatable
+    async def _create(
+        self, request_id: str, wanted: ObjectRequest, user_id: str, owner: str
+    ) -> str:
+        now_us = self.clock.wall_us()
+        new = new_id(PREFIXES[wanted.kind])
+        is_ephemeral = wanted.name is None
+        command = CreateObject(
+            at_us=now_us,
+            id=new,
+            object_kind=wanted.kind,
+            environment=wanted.environment,
+            name=wanted.name or new,
+            owner=user_id,
+            owner_name=owner,
+            is_private=wanted.is_private,
             is_protected=wanted.is_protected,
+            expires_at_us=now_us + HOLDER_SILENT_US_MAX if is_ephemeral else 0,
+            must_be_new=wanted.create == "new",
         )
-    )
+        return str(await self.store.propose_once(command, request_id))
 
+    @repeatable
+    async def delete(self, request_id: str, object_id: str) -> ObjectInfo:
+        """Delete an object with everything it holds; a volume with a name can be brought back.
 
-async def keep(services: Services, ids: Sequence[str]) -> int:
-    """Prolong the life of ephemeral objects; how many of them are still there."""
-    now_us = services.clock.wall_us()
-    expires_at_us = now_us + HOLDER_SILENT_US_MAX
-    kept = await services.store.propose(
-        KeepObjects(at_us=now_us, ids=tuple(ids), expires_at_us=expires_at_us)
-    )
-    assert isinstance(kept, int), kept
-    return kept
+        Raises:
+            ConflictError: such a volume is mounted. An ephemeral one ends with its holder's block.
+        """
+        row = await required(self.store, object_id)
+        info, is_kept = object_info(row), row.kind == "volume" and not row.expires_at_us
+        if is_kept:
+            await self.volume_users.check_unused(row)
+        now_us = self.clock.wall_us()
+        command: Change = DeleteObject(at_us=now_us, id=info.id)
+        if is_kept and self.store.all_hosts_know(3):
+            command = DeleteVolume(at_us=now_us, id=row.id, owner=row.owner_name)
+            info = replace(info, kept_until_us=now_us + KEPT_US)
+        await self.store.propose_once(command, request_id, info)
+        return info
+
+    @repeatable
+    async def rename(self, request_id: str, object_id: str, name: str) -> None:
+        """Give an object another name."""
+        command = RenameObject(at_us=self.clock.wall_us(), id=object_id, name=name)
+        await self.store.propose_once(command, request_id)
+
+    async def share(self, object_id: str, wanted: ObjectSharing, *, owner: str) -> None:
+        """Make a secret or volume private or shared, and perhaps give it to another owner."""
+        row, is_private = await required(self.store, object_id), wanted.is_private
+        if row.kind not in ("secret", "volume"):
+            raise InvalidError(f"{row.kind} {row.name} is everybody's, as all {row.kind}s are")
+        if not (owner := owner or row.owner_name) and is_private:
+            raise InvalidError(
+                f"{row.kind} {row.name} has no owner, so it cannot be private",
+                hint="an operator gives it one:"
+                f" hostctl {row.kind} unshare {row.name} --owner USER",
+            )
+        if wanted.is_protected:
+            self._check_protectable(row.kind, row.name, owner)
+        await self.store.propose(
+            ShareObject(
+                at_us=self.clock.wall_us(),
+                id=row.id,
+                is_private=is_private,
+                owner=owner,
+                is_protected=wanted.is_protected,
+            )
+        )
+
+    async def keep(self, ids: Sequence[str]) -> int:
+        """Prolong the life of ephemeral objects; how many of them are still there."""
+        now_us = self.clock.wall_us()
+        expires_at_us = now_us + HOLDER_SILENT_US_MAX
+        kept = await self.store.propose(
+            KeepObjects(at_us=now_us, ids=tuple(ids), expires_at_us=expires_at_us)
+        )
+        assert isinstance(kept, int), kept
+        return kept

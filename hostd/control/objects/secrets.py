@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from dataclasses import dataclass
 
+from hostd.clock import Clock
 from hostd.control.objects.objects import PREFIXES
 from hostd.control.objects.repeats import repeatable
-from hostd.control.services import Services
 from hostd.errors import ConflictError, PayloadTooLargeError
 from hostd.ids import new_id
 from hostd.model import SecretPut
-from hostd.store import WriteSecret
+from hostd.store import Sealer, Store, WriteSecret
 from hostd.store.objects import missing
 
 VALUES_BYTES_MAX = 128 * 1024
@@ -30,36 +31,43 @@ def checked(env: dict[str, str]) -> dict[str, str]:
     return env
 
 
-@repeatable
-async def put(services: Services, request_id: str, wanted: SecretPut, owner: str) -> str:
-    """Make a secret of this owner, or replace or update its variables; its id."""
-    checked(wanted.env)
-    for _ in range(TRIES - 1):
-        with suppress(ConflictError):
-            return await _write(services, request_id, wanted, owner)
-    return await _write(services, request_id, wanted, owner)
+@dataclass(frozen=True)
+class Secrets:
+    """Encrypts and stores secrets."""
 
+    store: Store
+    clock: Clock
+    sealer: Sealer
 
-async def _write(services: Services, request_id: str, wanted: SecretPut, owner: str) -> str:
-    owner = services.store.storable_owner(owner)
-    env, based_on = wanted.env, None
-    if wanted.mode == "update":
-        row = await services.store.secrets.named(wanted.name, wanted.environment)
-        if row is None:
-            raise missing("secret", wanted.name, wanted.environment)
-        env = checked({**services.sealer.open(row.sealed), **env})
-        based_on = row.revision
-    command = WriteSecret(
-        at_us=services.clock.wall_us(),
-        id=new_id(PREFIXES["secret"]),
-        environment=wanted.environment,
-        name=wanted.name,
-        keys=tuple(sorted(env)),
-        sealed=services.sealer.seal(env),
-        revision=new_id("rv"),
-        must_be_new=wanted.mode == "new",
-        based_on=based_on,
-        owner=owner,
-        is_private=bool(owner) and not wanted.is_shared,
-    )
-    return str(await services.store.propose_once(command, request_id))
+    @repeatable
+    async def put(self, request_id: str, wanted: SecretPut, owner: str) -> str:
+        """Make a secret of this owner, or replace or update its variables; its id."""
+        checked(wanted.env)
+        for _ in range(TRIES - 1):
+            with suppress(ConflictError):
+                return await self._write(request_id, wanted, owner)
+        return await self._write(request_id, wanted, owner)
+
+    async def _write(self, request_id: str, wanted: SecretPut, owner: str) -> str:
+        owner = self.store.storable_owner(owner)
+        env, based_on = wanted.env, None
+        if wanted.mode == "update":
+            row = await self.store.secrets.named(wanted.name, wanted.environment)
+            if row is None:
+                raise missing("secret", wanted.name, wanted.environment)
+            env = checked({**self.sealer.open(row.sealed), **env})
+            based_on = row.revision
+        command = WriteSecret(
+            at_us=self.clock.wall_us(),
+            id=new_id(PREFIXES["secret"]),
+            environment=wanted.environment,
+            name=wanted.name,
+            keys=tuple(sorted(env)),
+            sealed=self.sealer.seal(env),
+            revision=new_id("rv"),
+            must_be_new=wanted.mode == "new",
+            based_on=based_on,
+            owner=owner,
+            is_private=bool(owner) and not wanted.is_shared,
+        )
+        return str(await self.store.propose_once(command, request_id))

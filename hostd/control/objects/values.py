@@ -5,50 +5,79 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import re
-from collections.abc import AsyncIterable, Sequence
+from collections.abc import AsyncIterable, Iterable, Sequence
+from dataclasses import dataclass
 
-from hostd.control.apps.registration import digests_of
-from hostd.control.services import Services
+from hostd.clock import Clock
 from hostd.errors import BlobCorruptError, InvalidError, NotFoundError
+from hostd.fs import CAS, FileSystem
+from hostd.ids import Digest
 from hostd.model import BlobReply, Value
-from hostd.store import RecordUploads, Upload
+from hostd.peer import Cluster
+from hostd.peer.copies import Copies
+from hostd.store import RecordUploads, Store, Upload
 
 _SHA256 = re.compile(r"sha256:[0-9a-f]{64}")
 
 
-async def store_upload(services: Services, name: str, chunks: AsyncIterable[bytes]) -> BlobReply:
-    """Stream an upload into the content store; it is kept only when it hashes to its name."""
-    if _SHA256.fullmatch(name) is None:
-        raise InvalidError(f"upload name {name[:80]!r} is not sha256: and 64 hexadecimal digits")
-    sha256 = hashlib.sha256()
-    size = 0
-    with services.cas.writer() as writer:
-        async for chunk in chunks:
-            sha256.update(chunk)
-            size += len(chunk)
-            await asyncio.to_thread(writer.write, chunk)
-        if f"sha256:{sha256.hexdigest()}" != name:
-            raise BlobCorruptError(f"upload {name} is {size} bytes that hash to something else")
-        digest = await asyncio.to_thread(writer.commit)
-    await services.copies.secure(blobs=[digest])
-    upload = Upload(name, digest, size)
-    await services.store.propose(RecordUploads(uploads=(upload,), at_us=services.clock.wall_us()))
-    return BlobReply(digest=digest, size_bytes=size)
+@dataclass(frozen=True)
+class Uploads:
+    """Stores what clients upload, and finds it again by the name that they gave it."""
 
+    store: Store
+    clock: Clock
+    cluster: Cluster
+    cas: CAS
+    fs: FileSystem
+    copies: Copies
 
-async def stored_values(services: Services, values: Sequence[Value]) -> list[Value]:
-    """The values with the names that blobs have here.
-
-    Raises:
-        NotFoundError: a blob was not uploaded.
-    """
-    wanted = [value.blob for value in values if value.blob is not None]
-    if not wanted:
-        return list(values)
-    found = await digests_of(services, wanted)
-    for name in wanted:
-        if name not in found:
-            raise NotFoundError(
-                f"value {name} was not uploaded", hint="PUT /api/v1/blobs/{digest} comes first"
+    async def store_upload(self, name: str, chunks: AsyncIterable[bytes]) -> BlobReply:
+        """Stream an upload into the content store; it is kept only when it hashes to its name."""
+        if _SHA256.fullmatch(name) is None:
+            raise InvalidError(
+                f"upload name {name[:80]!r} is not sha256: and 64 hexadecimal digits"
             )
-    return [v if v.blob is None else Value(blob=found[v.blob]) for v in values]
+        sha256 = hashlib.sha256()
+        size = 0
+        with self.cas.writer() as writer:
+            async for chunk in chunks:
+                sha256.update(chunk)
+                size += len(chunk)
+                await asyncio.to_thread(writer.write, chunk)
+            if f"sha256:{sha256.hexdigest()}" != name:
+                raise BlobCorruptError(f"upload {name} is {size} bytes that hash to something else")
+            digest = await asyncio.to_thread(writer.commit)
+        await self.copies.secure(blobs=[digest])
+        upload = Upload(name, digest, size)
+        await self.store.propose(RecordUploads(uploads=(upload,), at_us=self.clock.wall_us()))
+        return BlobReply(digest=digest, size_bytes=size)
+
+    async def digests_of(self, names: Iterable[str]) -> dict[str, Digest]:
+        """What the store has under names like ``sha256:…`` and ``blake3:…``; the rest is left out.
+
+        What another host has is brought here.
+        """
+        wanted = set(names)
+        found = {name: Digest(name) for name in wanted if name.startswith("blake3:")}
+        found.update(await self.store.images.uploads(wanted - found.keys()))
+        if self.cluster.peers is not None:
+            absent = {blob for blob in found.values() if not self.cas.has(blob)}
+            await asyncio.gather(*map(self.fs.have_blob, absent), return_exceptions=True)
+        return {name: blob for name, blob in found.items() if self.cas.has(blob)}
+
+    async def stored_values(self, values: Sequence[Value]) -> list[Value]:
+        """The values with the names that blobs have here.
+
+        Raises:
+            NotFoundError: a blob was not uploaded.
+        """
+        wanted = [value.blob for value in values if value.blob is not None]
+        if not wanted:
+            return list(values)
+        found = await self.digests_of(wanted)
+        for name in wanted:
+            if name not in found:
+                raise NotFoundError(
+                    f"value {name} was not uploaded", hint="PUT /api/v1/blobs/{digest} comes first"
+                )
+        return [v if v.blob is None else Value(blob=found[v.blob]) for v in values]

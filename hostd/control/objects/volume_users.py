@@ -4,17 +4,19 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
+from dataclasses import dataclass
 
 import msgspec
 
 from hostd.clock import scaled
-from hostd.control.services import Services
 from hostd.errors import ConflictError, Error
+from hostd.functions import Scheduler
 from hostd.ids import ContainerId, HostId
 from hostd.model import VolumeMount
-from hostd.peer import Peers
+from hostd.peer import Cluster, Peers
 from hostd.runtime.attachments import Attachments
-from hostd.store import ObjectRow
+from hostd.scheduler.loop import Allocator
+from hostd.store import ObjectRow, Store
 
 SERVICE = "volume.users"
 TIMEOUT_S = 5.0
@@ -36,62 +38,72 @@ def offer_volume_users(attachments: Attachments, peers: Peers) -> None:
     peers.answer(SERVICE, _Ids, tell)
 
 
-async def check_unused(services: Services, volume: ObjectRow) -> None:
-    """Refuse a volume that a container has mounted; containers that are ending are waited for.
+@dataclass(frozen=True)
+class VolumeUsers:
+    """Finds out whether any work still uses a volume."""
 
-    Raises:
-        ConflictError: names them.
-    """
-    loop = asyncio.get_running_loop()
-    begun_s = loop.time()
-    while users := await _users(services, volume.id):
-        live = users & services.allocator.ledger.allocations.keys()
-        if live:
-            live -= {
-                each.id for each in services.scheduler.containers() if each.state == "stopping"
-            }
-        if loop.time() - begun_s > (WAIT_S if live else ENDING_WAIT_S):
-            named = [_described(services, each) for each in sorted(live or users)]
-            more = f" and {len(named) - NAMED_MAX} more" if len(named) > NAMED_MAX else ""
-            raise ConflictError(
-                f"volume {volume.name} is mounted by {', '.join(named[:NAMED_MAX])}{more}",
-                hint="wait for their end, or stop them: hostctl ps shows them",
-                containers=sorted(users)[:100],
-            )
-        await asyncio.sleep(LOOK_S)
+    store: Store
+    cluster: Cluster
+    attachments: Attachments
+    allocator: Allocator
+    dispatcher: Scheduler
 
+    async def check_unused(self, volume: ObjectRow) -> None:
+        """Refuse a volume that a container has mounted; containers that are ending are waited for.
 
-async def _users(services: Services, volume_id: str) -> set[str]:
-    """What the hosts say, and what the leader knows of those that are silent or older."""
-    users = set(services.attachments.users_of(volume_id))
+        Raises:
+            ConflictError: names them.
+        """
+        loop = asyncio.get_running_loop()
+        begun_s = loop.time()
+        while users := await self._users(volume.id):
+            live = users & self.allocator.ledger.allocations.keys()
+            if live:
+                live -= {
+                    each.id for each in self.dispatcher.containers() if each.state == "stopping"
+                }
+            if loop.time() - begun_s > (WAIT_S if live else ENDING_WAIT_S):
+                named = [self._described(each) for each in sorted(live or users)]
+                more = f" and {len(named) - NAMED_MAX} more" if len(named) > NAMED_MAX else ""
+                raise ConflictError(
+                    f"volume {volume.name} is mounted by {', '.join(named[:NAMED_MAX])}{more}",
+                    hint="wait for their end, or stop them: hostctl ps shows them",
+                    containers=sorted(users)[:100],
+                )
+            await asyncio.sleep(LOOK_S)
 
-    async def ask(peers: Peers, host_id: HostId) -> None:
-        with suppress(Error):
-            asked = _Ids([volume_id])
-            told = await peers.request(host_id, SERVICE, asked, _Ids, timeout_s=TIMEOUT_S)
-            users.update(told.ids)
+    async def _users(self, volume_id: str) -> set[str]:
+        """What the hosts say, and what the leader knows of those that are silent or older."""
+        users = set(self.attachments.users_of(volume_id))
 
-    if (peers := services.cluster.peers) is not None:
-        await asyncio.gather(*(ask(peers, each) for each in peers.connected))
-    attempts = [each for each in await services.store.jobs.unsettled() if not each.ended_at_us]
-    jobs = {job.id: job for job in await services.store.jobs.by_ids({a.job_id for a in attempts})}
-    mounts = {a.container_id: jobs[a.job_id].program.mounts for a in attempts if a.job_id in jobs}
-    for key, allocation in services.allocator.ledger.allocations.items():
-        if allocation.held.kind == "function":
+        async def ask(peers: Peers, host_id: HostId) -> None:
             with suppress(Error):
-                function = services.scheduler.function_of(ContainerId(key))
-                mounts[ContainerId(key)] = tuple(function.spec.mounts)
-    return users | {
-        key
-        for key, its in mounts.items()
-        if any(isinstance(each, VolumeMount) and each.volume_id == volume_id for each in its)
-    }
+                asked = _Ids([volume_id])
+                told = await peers.request(host_id, SERVICE, asked, _Ids, timeout_s=TIMEOUT_S)
+                users.update(told.ids)
 
+        if (peers := self.cluster.peers) is not None:
+            await asyncio.gather(*(ask(peers, each) for each in peers.connected))
+        attempts = [each for each in await self.store.jobs.unsettled() if not each.ended_at_us]
+        jobs = {job.id: job for job in await self.store.jobs.by_ids({a.job_id for a in attempts})}
+        mounts = {
+            a.container_id: jobs[a.job_id].program.mounts for a in attempts if a.job_id in jobs
+        }
+        for key, allocation in self.allocator.ledger.allocations.items():
+            if allocation.held.kind == "function":
+                with suppress(Error):
+                    function = self.dispatcher.function_of(ContainerId(key))
+                    mounts[ContainerId(key)] = tuple(function.spec.mounts)
+        return users | {
+            key
+            for key, its in mounts.items()
+            if any(isinstance(each, VolumeMount) and each.volume_id == volume_id for each in its)
+        }
 
-def _described(services: Services, container_id: str) -> str:
-    allocation = services.allocator.ledger.allocations.get(container_id)
-    if allocation is None:
-        return f"container {container_id:.80}"
-    held = allocation.held
-    owner = f"{held.owner}'s " if held.owner else ""
-    return " ".join(f"{owner}{held.kind} {held.name} ({container_id})".split())
+    def _described(self, container_id: str) -> str:
+        allocation = self.allocator.ledger.allocations.get(container_id)
+        if allocation is None:
+            return f"container {container_id:.80}"
+        held = allocation.held
+        owner = f"{held.owner}'s " if held.owner else ""
+        return " ".join(f"{owner}{held.kind} {held.name} ({container_id})".split())

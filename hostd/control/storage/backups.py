@@ -10,6 +10,7 @@ import asyncio
 import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing, suppress
+from dataclasses import dataclass
 from pathlib import Path
 
 import msgspec
@@ -20,15 +21,18 @@ from hostd.backup.places import BUCKET, open_place
 from hostd.backup.repository import Repository
 from hostd.backup.restoring import named
 from hostd.backup.saving import Saver
-from hostd.clock import scaled
+from hostd.clock import Clock, scaled
+from hostd.config import Config
 from hostd.control.notify.notify_targets import check_notify, targets_for
-from hostd.control.services import Services
+from hostd.control.storage.content_check import ContentCheck
 from hostd.errors import ConflictError, Error, FileError, InvalidError, unforeseen
-from hostd.ids import new_id
+from hostd.fs import Fetcher, ImageStore
+from hostd.ids import HostId, new_id
 from hostd.log import get_logger
 from hostd.model import DoctorCheck, EventInfo
 from hostd.model.backups import BackupPlan, BackupRun, BackupSettings, BackupStatus, BackupSummary
-from hostd.store import Sealer
+from hostd.peer import Cluster
+from hostd.store import History, Sealer, Store
 from hostd.store.alerts import RaiseAlert
 from hostd.store.backups import BeginBackup, EndBackup, PlanBackups
 from hostd.store.notifications import Event
@@ -51,131 +55,254 @@ class _Secrets(msgspec.Struct, frozen=True):
     bucket_env: dict[str, str]
 
 
-def _sealer(services: Services) -> Sealer:
-    """Not the one of secrets: that opens whatever a function brings."""
-    return Sealer(services.sealer.sign("backup plan"))
+@dataclass(frozen=True)
+class Backups:
+    """Plans full backups on the leader, and makes them on the host that the plan names."""
 
+    config: Config
+    store: Store
+    clock: Clock
+    host_id: HostId
+    cluster: Cluster
+    sealer: Sealer
+    history: History
+    images: ImageStore
+    fetcher: Fetcher
+    content_check: ContentCheck
 
-def _open(services: Services, sealed: bytes) -> _Secrets:
-    return msgspec.json.decode(_sealer(services).open(sealed)["secrets"], type=_Secrets)
+    def _sealer(self) -> Sealer:
+        """Not the one of secrets: that opens whatever a function brings."""
+        return Sealer(self.sealer.sign("backup plan"))
 
+    def _open(self, sealed: bytes) -> _Secrets:
+        return msgspec.json.decode(self._sealer().open(sealed)["secrets"], type=_Secrets)
 
-def _lab(services: Services) -> str:
-    return services.sealer.sign("backup lab")[:32]
+    def _lab(self) -> str:
+        return self.sealer.sign("backup lab")[:32]
 
+    @asynccontextmanager
+    async def _repository(self, plan: BackupPlan, secrets: _Secrets) -> AsyncIterator[Repository]:
+        environ = secrets.bucket_env or os.environ
+        place = await asyncio.to_thread(open_place, plan.destination, plan.endpoint, environ)
+        try:
+            with closing(Repository(plan.destination, place, self.clock)) as repository:
+                yield repository
+        except Error:
+            raise
+        except OSError as error:
+            raise FileError(f"{plan.destination} cannot be used: {error}") from error
 
-@asynccontextmanager
-async def _repository(
-    services: Services, plan: BackupPlan, secrets: _Secrets
-) -> AsyncIterator[Repository]:
-    environ = secrets.bucket_env or os.environ
-    place = await asyncio.to_thread(open_place, plan.destination, plan.endpoint, environ)
-    try:
-        with closing(Repository(plan.destination, place, services.clock)) as repository:
-            yield repository
-    except Error:
-        raise
-    except OSError as error:
-        raise FileError(f"{plan.destination} cannot be used: {error}") from error
+    # --- what people ask for ----------------------------------------------------------------------
 
+    async def show(self) -> BackupStatus:
+        """The plan and its outcomes, as this host's state has them."""
+        return (await self.store.backups.read())[0]
 
-# --- what people ask for --------------------------------------------------------------------------
+    async def set_plan(self, wanted: BackupSettings, owner: str) -> None:
+        """Change the plan. A new destination is tried from this host first."""
+        await self.store.barrier()
+        status, sealed = await self.store.backups.read()
+        plan = self._changed(status.plan, wanted, owner)
+        old = None
+        with suppress(InvalidError):  # A state that came without its keys.
+            old = self._open(sealed)
+        if wanted.passphrase is not None:
+            key = await asyncio.to_thread(PassphraseKey.of, wanted.passphrase)
+        elif old is not None:
+            key = old.key
+        else:
+            raise InvalidError("backups need a passphrase", hint="give --passphrase-file FILE")
+        is_same = wanted.destination is None and old is not None
+        secrets = _Secrets(
+            key, old.bucket_env if old is not None and is_same else wanted.bucket_env
+        )
+        if wanted.destination is not None or (status.plan is not None and status.plan.is_paused):
+            plan = await self._try_here(plan, secrets, is_new=wanted.destination is not None)
+        sealed = self._sealer().seal({"secrets": msgspec.json.encode(secrets).decode()})
+        now_us = self.clock.wall_us()
+        await self.store.propose(PlanBackups(at_us=now_us, plan=plan, sealed=sealed))
 
+    def _changed(self, plan: BackupPlan | None, wanted: BackupSettings, owner: str) -> BackupPlan:
+        if wanted.destination is not None:
+            where = wanted.destination.rstrip("/") or wanted.destination
+            plan = replace(plan or BackupPlan(destination=""), destination=where)
+            plan = replace(plan, endpoint=wanted.endpoint)
+        elif plan is None:
+            raise InvalidError("backups have no destination yet", hint=_SET)
+        elif wanted.endpoint or wanted.bucket_env:
+            raise InvalidError("a bucket's endpoint and keys are given together with its name")
+        if wanted.every_s and wanted.every_s < EVERY_MIN_S:
+            raise InvalidError(f"backups are at least {EVERY_MIN_S:g} s apart")
+        check_notify(self.config, wanted.notify or ())
+        given = {name: getattr(wanted, name) for name in ("every_s", "keep", "notify")}
+        given = {name: value for name, value in given.items() if value is not None}
+        return replace(plan, **given, owner=owner, is_paused=False)
 
-async def show(services: Services) -> BackupStatus:
-    """The plan and its outcomes, as this host's state has them."""
-    return (await services.store.backups.read())[0]
+    async def _try_here(self, plan: BackupPlan, secrets: _Secrets, *, is_new: bool) -> BackupPlan:
+        """The plan, with this host as the one that has its directory."""
+        is_directory = not plan.destination.startswith(BUCKET)
+        async with self._repository(plan, secrets) as repository:
+            if is_directory:
+                if not self._is_member():
+                    raise ConflictError("a worker lacks the cluster's keys", hint="ask a member")
+                if is_new:
+                    await repository.call(self._make_directory, Path(plan.destination))
+            await (repository.claim if is_new else repository.require)(self._lab())
+        return replace(plan, host_id=self.host_id if is_directory else "")
 
+    def _is_member(self) -> bool:
+        cluster = self.cluster
+        return cluster.peers is None or (cluster.trust is not None and bool(cluster.trust.ca_key))
 
-async def set_plan(services: Services, wanted: BackupSettings, owner: str) -> None:
-    """Change the plan. A new destination is tried from this host first."""
-    await services.store.barrier()
-    status, sealed = await services.store.backups.read()
-    plan = _changed(services, status.plan, wanted, owner)
-    old = None
-    with suppress(InvalidError):  # A state that came without its keys.
-        old = _open(services, sealed)
-    if wanted.passphrase is not None:
-        key = await asyncio.to_thread(PassphraseKey.of, wanted.passphrase)
-    elif old is not None:
-        key = old.key
-    else:
-        raise InvalidError("backups need a passphrase", hint="give --passphrase-file FILE")
-    is_same = wanted.destination is None and old is not None
-    secrets = _Secrets(key, old.bucket_env if old is not None and is_same else wanted.bucket_env)
-    if wanted.destination is not None or (status.plan is not None and status.plan.is_paused):
-        plan = await _try_here(services, plan, secrets, is_new=wanted.destination is not None)
-    sealed = _sealer(services).seal({"secrets": msgspec.json.encode(secrets).decode()})
-    now_us = services.clock.wall_us()
-    await services.store.propose(PlanBackups(at_us=now_us, plan=plan, sealed=sealed))
+    def _make_directory(self, directory: Path) -> None:
+        for own in (self.config.data_dir, self.config.run_dir):
+            if Path(os.path.realpath(directory)).is_relative_to(own.resolve()):
+                raise InvalidError(
+                    f"{directory} is inside {own}, and would be lost with it",
+                    hint="choose another disk, a network file system or a bucket",
+                )
+        directory.mkdir(mode=0o700, exist_ok=True)
 
+    async def begin(self, *, verify: bool = False) -> BackupRun:
+        """Order a backup; on the leader. ConflictError: none can begin now."""
+        plan = (await self.show()).plan
+        if plan is None:
+            raise ConflictError("backups have no destination yet", hint=_SET)
+        if plan.is_paused:
+            raise ConflictError("backups are paused since a restore", hint="hostctl backup resume")
+        host_id = plan.host_id if self._is_there(plan.host_id) else self.host_id
+        now_us = self.clock.wall_us()
+        run = BackupRun(id=new_id("bk"), host_id=host_id, begun_at_us=now_us, verify=verify)
+        await self.store.propose(BeginBackup(at_us=now_us, run=run))
+        return run
 
-def _changed(
-    services: Services, plan: BackupPlan | None, wanted: BackupSettings, owner: str
-) -> BackupPlan:
-    if wanted.destination is not None:
-        where = wanted.destination.rstrip("/") or wanted.destination
-        plan = replace(plan or BackupPlan(destination=""), destination=where)
-        plan = replace(plan, endpoint=wanted.endpoint)
-    elif plan is None:
-        raise InvalidError("backups have no destination yet", hint=_SET)
-    elif wanted.endpoint or wanted.bucket_env:
-        raise InvalidError("a bucket's endpoint and keys are given together with its name")
-    if wanted.every_s and wanted.every_s < EVERY_MIN_S:
-        raise InvalidError(f"backups are at least {EVERY_MIN_S:g} s apart")
-    check_notify(services, wanted.notify or ())
-    given = {name: getattr(wanted, name) for name in ("every_s", "keep", "notify")}
-    given = {name: value for name, value in given.items() if value is not None}
-    return replace(plan, **given, owner=owner, is_paused=False)
+    def _is_there(self, host_id: str) -> bool:
+        peers = self.cluster.peers
+        return host_id == self.host_id or (peers is not None and host_id in peers.lab)
 
+    async def schedule_backups(self) -> None:
+        """Order backups when they are due, and give up those of lost hosts. Runs on the leader."""
+        clock = asyncio.get_running_loop().time
+        seen_s = clock()
+        while True:
+            await asyncio.sleep(LOOK_S)
+            status = await self.show()
+            run = status.running
+            if run is None or self._is_there(run.host_id):
+                seen_s = clock()
+            try:
+                if is_due(status, self.clock.wall_us()):
+                    await self.begin()
+                elif run is not None and clock() - seen_s > AWAY_S:
+                    await self._end(run, "its host went away", None)
+            except Error as error:
+                log.warning("a backup cannot be ordered now", why=str(error))
 
-async def _try_here(
-    services: Services, plan: BackupPlan, secrets: _Secrets, *, is_new: bool
-) -> BackupPlan:
-    """The plan, with this host as the one that has its directory."""
-    is_directory = not plan.destination.startswith(BUCKET)
-    async with _repository(services, plan, secrets) as repository:
-        if is_directory:
-            if not _is_member(services):
-                raise ConflictError("a worker lacks the cluster's keys", hint="ask a member")
-            if is_new:
-                await repository.call(_make_directory, services, Path(plan.destination))
-        await (repository.claim if is_new else repository.require)(_lab(services))
-    return replace(plan, host_id=services.host_id if is_directory else "")
+    # --- the member that makes one ----------------------------------------------------------------
 
+    async def make_backups(self) -> None:
+        """Make the backups that are ordered from this host, for ever."""
+        applied = -1
+        while not self.cluster.is_guest:
+            await asyncio.sleep(LOOK_S)
+            if applied == (applied := self.store.statistics().applied):
+                continue
+            run = (await self.show()).running
+            if run is not None and run.host_id == self.host_id:
+                applied = -1
+                async with asyncio.TaskGroup() as tasks:
+                    work = tasks.create_task(self._make_and_tell(run))
+                    while not work.done() and (await self.show()).running == run:
+                        await asyncio.wait([work], timeout=LOOK_S)
+                    work.cancel()
 
-def _is_member(services: Services) -> bool:
-    cluster = services.cluster
-    return cluster.peers is None or (cluster.trust is not None and bool(cluster.trust.ca_key))
+    async def _make_and_tell(self, run: BackupRun) -> None:
+        items: list[BackupSummary] = []
+        try:
+            await self.store.barrier()  # This host's state may be old.
+            problem = await self._make(run, items)
+        except Exception as error:  # A backup that fails must not end the daemon.
+            if not isinstance(error, Error):
+                log.exception("a backup met an unforeseen error", backup=run.id)
+            known = error if isinstance(error, Error) else unforeseen(error, repr(error))
+            problem = str(known) + (f" ({known.hint})" if known.hint else "")
+        try:
+            await self._end(run, problem, tuple(items) or None)
+        except Error as error:
+            log.warning("the end of a backup is not recorded: it is made again", why=str(error))
 
-
-def _make_directory(services: Services, directory: Path) -> None:
-    for own in (services.config.data_dir, services.config.run_dir):
-        if Path(os.path.realpath(directory)).is_relative_to(own.resolve()):
-            raise InvalidError(
-                f"{directory} is inside {own}, and would be lost with it",
-                hint="choose another disk, a network file system or a bucket",
+    async def _make(self, run: BackupRun, items: list[BackupSummary]) -> str:
+        """Fills ``items`` with what the destination has; says what the backup lacks."""
+        status, sealed = await self.store.backups.read()
+        if status.plan is None or status.running != run:
+            return ""
+        secrets = self._open(sealed)
+        async with self._repository(status.plan, secrets) as repository:
+            await repository.require(self._lab())
+            saver = Saver(
+                repository,
+                run,
+                data_dir=self.config.data_dir,
+                images=self.images,
+                fetcher=self.fetcher,
+                clock=self.clock,
             )
-    directory.mkdir(mode=0o700, exist_ok=True)
+            async with repository.locked(self.host_id):
+                made = await saver.save(secrets.key)
+                try:
+                    await repository.prune(status.plan.keep)
+                finally:
+                    items += [backup.summary for backup, _ in (await repository.backups())[0]]
+        if made.missing_count:
+            return f"it lacks content that is on no host: {named(made.missing, made.missing_count)}"
+        return ""
 
+    async def _end(
+        self, run: BackupRun, problem: str, items: tuple[BackupSummary, ...] | None
+    ) -> None:
+        """A failure is told first: whoever dies in between has not kept it a secret."""
+        now_us, status = self.clock.wall_us(), await self.show()
+        if status.plan is None or status.running != run:
+            return
+        if problem:
+            log.error("a backup has failed", backup=run.id, why=problem)
+            await self._notify(status.plan, run, problem)
+        self.history.record_event(
+            EventInfo(
+                id=new_id("ev"),
+                at_us=now_us,
+                actor="hostd",
+                action="Make a backup",
+                text=f"failed to make a backup: {problem}" if problem else "made a backup",
+                target=run.id,
+                outcome="failed" if problem else "done",
+                request="",
+            )
+        )
+        await self.store.propose(EndBackup(at_us=now_us, id=run.id, problem=problem, items=items))
 
-async def begin(services: Services, *, verify: bool = False) -> BackupRun:
-    """Order a backup; on the leader. ConflictError: none can begin now."""
-    plan = (await show(services)).plan
-    if plan is None:
-        raise ConflictError("backups have no destination yet", hint=_SET)
-    if plan.is_paused:
-        raise ConflictError("backups are paused since a restore", hint="hostctl backup resume")
-    host_id = plan.host_id if _is_there(services, plan.host_id) else services.host_id
-    now_us = services.clock.wall_us()
-    run = BackupRun(id=new_id("bk"), host_id=host_id, begun_at_us=now_us, verify=verify)
-    await services.store.propose(BeginBackup(at_us=now_us, run=run))
-    return run
+    async def _notify(self, plan: BackupPlan, run: BackupRun, problem: str) -> None:
+        now_us = self.clock.wall_us()
+        default = await self.store.notifications.default_of(plan.owner)
+        event = Event("failed", run.id, f"to {plan.destination}", plan.owner, problem, None, now_us)
+        whole = next((each.id for each in (await self.show()).items if not each.missing_count), "")
+        command = RaiseAlert(
+            at_us=now_us,
+            key=f"backup after {whole}",
+            event=replace(event, subject="backup"),
+            targets=tuple(each.text for each in targets_for("failed", plan.notify, default)),
+            quiet_us=QUIET_US,
+        )
+        await self.store.propose(command)
 
+    # --- doctor -----------------------------------------------------------------------------------
 
-def _is_there(services: Services, host_id: str) -> bool:
-    peers = services.cluster.peers
-    return host_id == services.host_id or (peers is not None and host_id in peers.lab)
+    async def lab_findings(self) -> list[DoctorCheck]:
+        """What is missing, and how the backups fare if there are any."""
+        if self.cluster.is_guest:
+            return []
+        found, status = await self.content_check.findings(is_fresh=True), await self.show()
+        return [*found, finding(status, self.clock.wall_us())] if status.plan else found
 
 
 # --- the leader -----------------------------------------------------------------------------------
@@ -192,139 +319,6 @@ def is_due(status: BackupStatus, now_us: int) -> bool:
     if last.problem:
         return abs(now_us - last.ended_at_us) >= min(plan.every_s, RETRY_S) * 1e6
     return abs(now_us - last.begun_at_us) >= plan.every_s * 1e6
-
-
-async def schedule_backups(services: Services) -> None:
-    """Order backups when they are due, and give up those of lost hosts. Runs on the leader."""
-    clock = asyncio.get_running_loop().time
-    seen_s = clock()
-    while True:
-        await asyncio.sleep(LOOK_S)
-        status = await show(services)
-        run = status.running
-        if run is None or _is_there(services, run.host_id):
-            seen_s = clock()
-        try:
-            if is_due(status, services.clock.wall_us()):
-                await begin(services)
-            elif run is not None and clock() - seen_s > AWAY_S:
-                await _end(services, run, "its host went away", None)
-        except Error as error:
-            log.warning("a backup cannot be ordered now", why=str(error))
-
-
-# --- the member that makes one --------------------------------------------------------------------
-
-
-async def make_backups(services: Services) -> None:
-    """Make the backups that are ordered from this host, for ever."""
-    applied = -1
-    while not services.cluster.is_guest:
-        await asyncio.sleep(LOOK_S)
-        if applied == (applied := services.store.statistics().applied):
-            continue
-        run = (await show(services)).running
-        if run is not None and run.host_id == services.host_id:
-            applied = -1
-            async with asyncio.TaskGroup() as tasks:
-                work = tasks.create_task(_make_and_tell(services, run))
-                while not work.done() and (await show(services)).running == run:
-                    await asyncio.wait([work], timeout=LOOK_S)
-                work.cancel()
-
-
-async def _make_and_tell(services: Services, run: BackupRun) -> None:
-    items: list[BackupSummary] = []
-    try:
-        await services.store.barrier()  # This host's state may be old.
-        problem = await _make(services, run, items)
-    except Exception as error:  # A backup that fails must not end the daemon.
-        if not isinstance(error, Error):
-            log.exception("a backup met an unforeseen error", backup=run.id)
-        known = error if isinstance(error, Error) else unforeseen(error, repr(error))
-        problem = str(known) + (f" ({known.hint})" if known.hint else "")
-    try:
-        await _end(services, run, problem, tuple(items) or None)
-    except Error as error:
-        log.warning("the end of a backup is not recorded: it is made again", why=str(error))
-
-
-async def _make(services: Services, run: BackupRun, items: list[BackupSummary]) -> str:
-    """Fills ``items`` with what the destination has; says what the backup lacks."""
-    status, sealed = await services.store.backups.read()
-    if status.plan is None or status.running != run:
-        return ""
-    secrets = _open(services, sealed)
-    async with _repository(services, status.plan, secrets) as repository:
-        await repository.require(_lab(services))
-        saver = Saver(
-            repository,
-            run,
-            data_dir=services.config.data_dir,
-            images=services.images,
-            fetcher=services.fetcher,
-            clock=services.clock,
-        )
-        async with repository.locked(services.host_id):
-            made = await saver.save(secrets.key)
-            try:
-                await repository.prune(status.plan.keep)
-            finally:
-                items += [backup.summary for backup, _ in (await repository.backups())[0]]
-    if made.missing_count:
-        return f"it lacks content that is on no host: {named(made.missing, made.missing_count)}"
-    return ""
-
-
-async def _end(
-    services: Services, run: BackupRun, problem: str, items: tuple[BackupSummary, ...] | None
-) -> None:
-    """A failure is told first: whoever dies in between has not kept it a secret."""
-    now_us, status = services.clock.wall_us(), await show(services)
-    if status.plan is None or status.running != run:
-        return
-    if problem:
-        log.error("a backup has failed", backup=run.id, why=problem)
-        await _notify(services, status.plan, run, problem)
-    services.history.record_event(
-        EventInfo(
-            id=new_id("ev"),
-            at_us=now_us,
-            actor="hostd",
-            action="Make a backup",
-            text=f"failed to make a backup: {problem}" if problem else "made a backup",
-            target=run.id,
-            outcome="failed" if problem else "done",
-            request="",
-        )
-    )
-    await services.store.propose(EndBackup(at_us=now_us, id=run.id, problem=problem, items=items))
-
-
-async def _notify(services: Services, plan: BackupPlan, run: BackupRun, problem: str) -> None:
-    now_us = services.clock.wall_us()
-    default = await services.store.notifications.default_of(plan.owner)
-    event = Event("failed", run.id, f"to {plan.destination}", plan.owner, problem, None, now_us)
-    whole = next((each.id for each in (await show(services)).items if not each.missing_count), "")
-    command = RaiseAlert(
-        at_us=now_us,
-        key=f"backup after {whole}",
-        event=replace(event, subject="backup"),
-        targets=tuple(each.text for each in targets_for("failed", plan.notify, default)),
-        quiet_us=QUIET_US,
-    )
-    await services.store.propose(command)
-
-
-# --- doctor ---------------------------------------------------------------------------------------
-
-
-async def lab_findings(services: Services) -> list[DoctorCheck]:
-    """What is missing, and how the backups fare if there are any."""
-    if services.cluster.is_guest:
-        return []
-    found, status = await services.content.findings(services, is_fresh=True), await show(services)
-    return [*found, finding(status, services.clock.wall_us())] if status.plan else found
 
 
 def finding(status: BackupStatus, now_us: int) -> DoctorCheck:

@@ -7,20 +7,21 @@ import builtins
 import math
 from collections.abc import Iterable
 from contextlib import suppress
+from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from hostd.backup.restoring import named
+from hostd.config import Config
 from hostd.errors import Error, InvalidError
+from hostd.fs import CAS, Fetcher, ImageStore
 from hostd.fs.arrival import have_index
 from hostd.fs.census import Census
 from hostd.fs.sources import BATCH_BLOBS_MAX
-from hostd.ids import Digest, ImageId, hex_of, is_guest
+from hostd.ids import Digest, HostId, ImageId, hex_of, is_guest
 from hostd.model import DoctorCheck
+from hostd.peer import Cluster
 from hostd.peer.exchange import HAVE, Holdings, Names, PeerSource
-
-if TYPE_CHECKING:
-    from hostd.control.services import Services
+from hostd.store import Sealer, Store
 
 LIMIT_S = 20.0
 """Below the time that hostctl waits for an answer."""
@@ -29,96 +30,137 @@ NAMED_MAX = 50
 _FIX = "hostd restore brings back a backup; or write, build or deploy these again, or delete them"
 
 
+@dataclass
 class ContentCheck:
-    """Looks once at a time, and remembers what it found."""
+    """Runs at most one content check at a time, and caches its result."""
 
-    def __init__(self) -> None:
-        self._lock = asyncio.Lock()
-        self._found: list[DoctorCheck] = []
-        self._at_s = -math.inf
+    config: Config
+    store: Store
+    host_id: HostId
+    cluster: Cluster
+    sealer: Sealer
+    cas: CAS
+    images: ImageStore
+    fetcher: Fetcher
+    _check_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+    _found: list[DoctorCheck] = field(default_factory=list)
+    _checked_at_s: float = -math.inf
 
-    async def findings(self, services: Services, *, is_fresh: bool) -> list[DoctorCheck]:
-        """Unless they must be fresh they may be a minute old: the web UI asks at every change."""
+    async def findings(self, *, is_fresh: bool) -> list[DoctorCheck]:
+        """Return the findings. Unless they must be fresh, they may be a minute old.
+
+        The web UI asks at every change.
+        """
         clock = asyncio.get_running_loop().time
         since_s = clock() - (0 if is_fresh else RECENT_S)
-        async with self._lock:
-            if self._at_s < since_s:
+        async with self._check_lock:
+            if self._checked_at_s < since_s:
                 begun_s = clock()
-                self._found = [await _content(services), *await _keys(services)]
-                self._at_s = begun_s
+                self._found = [await self._content(), *await self._keys()]
+                self._checked_at_s = begun_s
             return self._found
 
+    async def _content(self) -> DoctorCheck:
+        holders = await self.store.holders.all()
+        search, lacking, looked = (
+            _Search(self.config, self.cluster, self.cas, self.images, self.fetcher),
+            list[str](),
+            0,
+        )
+        blobs = [Digest(name) for name in holders if not name.startswith("im-")]
+        with suppress(builtins.TimeoutError):
+            async with asyncio.timeout(LIMIT_S):
+                lacking += await search.absent(blobs)
+                looked += len(blobs)
+                for name in holders:
+                    if name.startswith("im-"):
+                        lacking += [] if await search.is_whole(ImageId(name)) else [name]
+                        looked += 1
+        if lacking:
+            holders = await self.store.holders.all()  # What was deleted meanwhile is not missed.
+        broken = list(dict.fromkeys(each for name in lacking for each in holders.get(name, ())))
+        if broken:
+            text, peers = named(broken[:NAMED_MAX], len(broken)), self.cluster.peers
+            here = (self.host_id, *peers.lab) if peers is not None else ()
+            rows = self.cluster.hosts.values() if peers is not None else ()
+            away = [row.name for row in rows if row.id not in here and not is_guest(row.id)]
+            return DoctorCheck(
+                id="content",
+                status="fail",
+                found=f"on no host{' that answers' if away else ''}: content of {text}",
+                why="reading them fails, and no backup is whole",
+                fix=f"start {', '.join(away)}; else {_FIX}" if away else _FIX,
+            )
+        if looked < len(holders):
+            return DoctorCheck(
+                id="content",
+                status="warn",
+                found=f"{looked:,} of {len(holders):,} images and blobs were looked for, and found",
+                why=f"this check ends after {LIMIT_S:.0f} s",
+                fix="hostctl backup create looks for all, and names what is missing",
+            )
+        return DoctorCheck(id="content", status="ok", found="every object has its content")
 
-async def _content(services: Services) -> DoctorCheck:
-    holders = await services.store.holders.all()
-    search, lacking, looked = _Search(services), list[str](), 0
-    blobs = [Digest(name) for name in holders if not name.startswith("im-")]
-    with suppress(builtins.TimeoutError):
-        async with asyncio.timeout(LIMIT_S):
-            lacking += await search.absent(blobs)
-            looked += len(blobs)
-            for name in holders:
-                if name.startswith("im-"):
-                    lacking += [] if await search.is_whole(ImageId(name)) else [name]
-                    looked += 1
-    if lacking:
-        holders = await services.store.holders.all()  # What was deleted meanwhile is not missed.
-    broken = list(dict.fromkeys(each for name in lacking for each in holders.get(name, ())))
-    if broken:
-        text, peers = named(broken[:NAMED_MAX], len(broken)), services.cluster.peers
-        here = (services.host_id, *peers.lab) if peers is not None else ()
-        rows = services.cluster.hosts.values() if peers is not None else ()
-        away = [row.name for row in rows if row.id not in here and not is_guest(row.id)]
-        return DoctorCheck(
-            id="content",
-            status="fail",
-            found=f"on no host{' that answers' if away else ''}: content of {text}",
-            why="reading them fails, and no backup is whole",
-            fix=f"start {', '.join(away)}; else {_FIX}" if away else _FIX,
-        )
-    if looked < len(holders):
-        return DoctorCheck(
-            id="content",
-            status="warn",
-            found=f"{looked:,} of {len(holders):,} images and blobs were looked for, and found",
-            why=f"this check ends after {LIMIT_S:.0f} s",
-            fix="hostctl backup create looks for all, and names what is missing",
-        )
-    return DoctorCheck(id="content", status="ok", found="every object has its content")
+    async def _keys(self) -> list[DoctorCheck]:
+        closed = []
+        for row in await self.store.objects.all("secret"):
+            if (secret := await self.store.secrets.named(row.name, row.environment)) is not None:
+                try:
+                    self.sealer.open(secret.sealed)
+                except InvalidError:
+                    closed.append(row.name)
+        if not closed:
+            return []
+        return [
+            DoctorCheck(
+                id="keys",
+                status="fail",
+                found=f"made with another key: secret {named(closed[:NAMED_MAX], len(closed))}",
+                why="work that uses them cannot start",
+                fix="put the former secret-key into the data directory and restart,"
+                " or set them again",
+            )
+        ]
 
 
 class _Search:
     """Asks this host, then the others, then the bucket; for each blob once."""
 
-    def __init__(self, services: Services) -> None:
-        self._services = services
+    def __init__(
+        self, config: Config, cluster: Cluster, cas: CAS, images: ImageStore, fetcher: Fetcher
+    ) -> None:
+        self._config = config
+        self._cluster = cluster
+        self._cas = cas
+        self._images = images
+        self._fetcher = fetcher
         self._found: set[Digest] = set()
-        self._census = Census(services.images, self._found.__contains__)
+        self._census = Census(images, self._found.__contains__)
 
     async def is_whole(self, image: ImageId) -> bool:
-        images = self._services.images
+        images = self._images
         try:
-            await have_index(images, self._services.fetcher, image)
+            await have_index(images, self._fetcher, image)
             blobs = await asyncio.to_thread(lambda: set(images.blobs(image, self._census)))
         except Error:
             return False
         return not await self.absent(blobs)
 
     async def absent(self, blobs: Iterable[Digest]) -> set[Digest]:
-        services, wanted = self._services, set(blobs) - self._found
-        rest = await asyncio.to_thread(lambda: {d for d in wanted if not services.cas.has(d)})
-        if (peers := services.cluster.peers) is not None:
+        wanted = set(blobs) - self._found
+        rest = await asyncio.to_thread(lambda: {d for d in wanted if not self._cas.has(d)})
+        if (peers := self._cluster.peers) is not None:
             for host_id in peers.lab:
                 asked = list(rest)
                 with suppress(Error):
                     for start in range(0, len(asked), BATCH_BLOBS_MAX):
                         names = Names(asked[start : start + BATCH_BLOBS_MAX])
                         rest -= set((await peers.request(host_id, HAVE, names, Holdings)).digests)
-        for source in services.fetcher.sources:
+        for source in self._fetcher.sources:
             if rest and not isinstance(source, PeerSource):
                 with suppress(Error, OSError):
                     rest -= await source.keeps(rest)
-        if directory := services.config.fs.source_dir:
+        if directory := self._config.fs.source_dir:
             rest = await asyncio.to_thread(_not_in, directory, rest)
         self._found |= wanted - rest
         return rest
@@ -126,24 +168,3 @@ class _Search:
 
 def _not_in(directory: str, blobs: set[Digest]) -> set[Digest]:
     return {d for d in blobs if not Path(directory, hex_of(d)[:2], hex_of(d)[2:]).exists()}
-
-
-async def _keys(services: Services) -> list[DoctorCheck]:
-    closed = []
-    for row in await services.store.objects.all("secret"):
-        if (secret := await services.store.secrets.named(row.name, row.environment)) is not None:
-            try:
-                services.sealer.open(secret.sealed)
-            except InvalidError:
-                closed.append(row.name)
-    if not closed:
-        return []
-    return [
-        DoctorCheck(
-            id="keys",
-            status="fail",
-            found=f"made with another key: secret {named(closed[:NAMED_MAX], len(closed))}",
-            why="work that uses them cannot start",
-            fix="put the former secret-key into the data directory and restart, or set them again",
-        )
-    ]

@@ -8,18 +8,22 @@ import os
 import shutil
 from collections import Counter
 from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
 
 from hostd.build import base
 from hostd.build.expiry import BuildCache
-from hostd.control.services import Services
+from hostd.config import Config
 from hostd.errors import Error
 from hostd.fs.census import Census
 from hostd.fs.image import ImageStore
-from hostd.ids import Digest, ImageId
+from hostd.ids import Digest, HostId, ImageId
+from hostd.jobs.agent import JobAgent
 from hostd.model.disk import DiskItem, DiskUsage
+from hostd.peer import Cluster
 from hostd.runtime.disk_use import BLOCK_BYTES, used_bytes
+from hostd.store import Store
 
 _IN_USE = "unnamed images in use", "hostctl image prune, after their apps and jobs"
 _UNUSED = "unused images and build steps", "hostctl image prune"
@@ -41,72 +45,87 @@ _Claim = tuple[_Label, Iterable[str]]
 """An item with its images and blobs."""
 
 
-async def disk_usage(services: Services) -> DiskUsage:
-    """Return this host's disk. Content counts for the first that needs it, in ``_claims``."""
-    data_dir = services.config.data_dir
-    allocations = services.job_agent.allocations
-    writers = [
-        (_Label(f"running {e.held.kind}", e.held.name or e.id, e.held.owner, "its end"), upper)
-        for e in allocations.unclosed.values()
-        for upper in allocations.uppers_of(e)
-    ]
-    sizes = await asyncio.to_thread(_content_sizes, services.images, await _claims(services))
-    await asyncio.to_thread(_add_directories, sizes, data_dir, writers)
-    disk, row = shutil.disk_usage(data_dir), services.cluster.hosts.get(services.host_id)
-    sizes[_Label("outside hostd")] = disk.used - sizes.total()
-    return DiskUsage(
-        id=services.host_id,
-        host=row.name if row is not None else "",
-        data_dir=str(data_dir),
-        total_bytes=disk.total,
-        free_bytes=disk.free,
-        items=[DiskItem(**e._asdict(), bytes=size) for e, size in sizes.most_common() if size > 0],
-    )
+@dataclass(frozen=True)
+class DiskReport:
+    """Measures what fills this host's disk, and whose it is."""
 
+    config: Config
+    store: Store
+    host_id: HostId
+    cluster: Cluster
+    images: ImageStore
+    job_agent: JobAgent
 
-async def _claims(services: Services) -> list[_Claim]:
-    store = services.store
-    cache = await asyncio.to_thread(BuildCache, await store.images.layers())
-    claims: list[_Claim] = [
-        (_Label("base image"), filter(None, [cache.image_of(base.recipe_key())]))
-    ]
-    for volume in await store.objects.all("volume"):
-        name = f"{volume.environment}/{volume.name}".removeprefix("main/")
-        label = _Label("volume", name, volume.owner_name, "hostctl volume rm, prune or delete")
-        claims.append((label, [each.image_id for each in await store.volumes.versions(volume.id)]))
-    owners, delete = cache.owners(), "hostctl image delete"
-    for row in reversed(await store.images.all()):
-        owner = owners.get(row.id, "")
-        if row.names or not cache.is_built(row.id):
-            claims.append((_Label("image", next(iter(row.names), row.id), owner, delete), [row.id]))
-    in_use = cache.with_ancestors(await store.mentions.images_in_use())
-    for image in sorted(cache.images, key=lambda each: each not in in_use):
-        kind, freed_by = _IN_USE if image in in_use else _UNUSED
-        claims.append((_Label(kind, "", owners.get(image, ""), freed_by), [image]))
-    claims += await _claims_of_work(services)
-    mentioned = await store.mentions.all(uploads_since_us=0)
-    other = _Label("uploads and deleted volumes", freed_by="they go within 7 days")
-    return [*claims, (other, [*mentioned.images, *mentioned.blobs])]
+    async def disk_usage(self) -> DiskUsage:
+        """Return this host's disk. Content counts for the first that needs it, in ``_claims``."""
+        data_dir = self.config.data_dir
+        allocations = self.job_agent.allocations
+        writers = [
+            (_Label(f"running {e.held.kind}", e.held.name or e.id, e.held.owner, "its end"), upper)
+            for e in allocations.unclosed.values()
+            for upper in allocations.uppers_of(e)
+        ]
+        sizes = await asyncio.to_thread(_content_sizes, self.images, await self._claims())
+        await asyncio.to_thread(_add_directories, sizes, data_dir, writers)
+        disk, row = shutil.disk_usage(data_dir), self.cluster.hosts.get(self.host_id)
+        sizes[_Label("outside hostd")] = disk.used - sizes.total()
+        return DiskUsage(
+            id=self.host_id,
+            host=row.name if row is not None else "",
+            data_dir=str(data_dir),
+            total_bytes=disk.total,
+            free_bytes=disk.free,
+            items=[
+                DiskItem(**e._asdict(), bytes=size) for e, size in sizes.most_common() if size > 0
+            ],
+        )
 
+    async def _claims(self) -> list[_Claim]:
+        store = self.store
+        cache = await asyncio.to_thread(BuildCache, await store.images.layers())
+        claims: list[_Claim] = [
+            (_Label("base image"), filter(None, [cache.image_of(base.recipe_key())]))
+        ]
+        for volume in await store.objects.all("volume"):
+            name = f"{volume.environment}/{volume.name}".removeprefix("main/")
+            label = _Label("volume", name, volume.owner_name, "hostctl volume rm, prune or delete")
+            claims.append(
+                (label, [each.image_id for each in await store.volumes.versions(volume.id)])
+            )
+        owners, delete = cache.owners(), "hostctl image delete"
+        for row in reversed(await store.images.all()):
+            owner = owners.get(row.id, "")
+            if row.names or not cache.is_built(row.id):
+                claims.append(
+                    (_Label("image", next(iter(row.names), row.id), owner, delete), [row.id])
+                )
+        in_use = cache.with_ancestors(await store.mentions.images_in_use())
+        for image in sorted(cache.images, key=lambda each: each not in in_use):
+            kind, freed_by = _IN_USE if image in in_use else _UNUSED
+            claims.append((_Label(kind, "", owners.get(image, ""), freed_by), [image]))
+        claims += await self._claims_of_work()
+        mentioned = await store.mentions.all(uploads_since_us=0)
+        other = _Label("uploads and deleted volumes", freed_by="they go within 7 days")
+        return [*claims, (other, [*mentioned.images, *mentioned.blobs])]
 
-async def _claims_of_work(services: Services) -> list[_Claim]:
-    """Return the files and logs of jobs, by user, and the content of apps, calls and the like."""
-    holders = {
-        name: each[0].partition(" ")[::2]
-        for name, each in (await services.store.holders.all()).items()
-    }
-    ids = {name for kind, name in holders.values() if kind == "job"}
-    owners = await services.store.jobs.owners_of(ids)
-    claims: list[_Claim] = []
-    for content, (kind, name) in holders.items():
-        if kind == "job":
-            label = _Label("jobs' files and logs", "", owners.get(name, ""), "limits.job_days")
-        elif kind == "call":
-            label = _Label("results of calls", freed_by="limits.results_days")
-        else:
-            label = _Label(kind, name)
-        claims.append((label, [content]))
-    return claims
+    async def _claims_of_work(self) -> list[_Claim]:
+        """Return jobs' files and logs by user, and the content of apps, calls and the like."""
+        holders = {
+            name: each[0].partition(" ")[::2]
+            for name, each in (await self.store.holders.all()).items()
+        }
+        ids = {name for kind, name in holders.values() if kind == "job"}
+        owners = await self.store.jobs.owners_of(ids)
+        claims: list[_Claim] = []
+        for content, (kind, name) in holders.items():
+            if kind == "job":
+                label = _Label("jobs' files and logs", "", owners.get(name, ""), "limits.job_days")
+            elif kind == "call":
+                label = _Label("results of calls", freed_by="limits.results_days")
+            else:
+                label = _Label(kind, name)
+            claims.append((label, [content]))
+        return claims
 
 
 def _content_sizes(images: ImageStore, claims: Sequence[_Claim]) -> Counter[_Label]:

@@ -8,16 +8,15 @@ import re
 from collections.abc import Sequence
 from datetime import date, timedelta
 from decimal import Decimal
-from typing import TYPE_CHECKING
 
 import msgspec
 
+from hostd.clock import Clock
 from hostd.errors import InvalidError
 from hostd.model.usage import UsageReport, UsageRow
+from hostd.runtime.meter import Meter
+from hostd.store import Store
 from hostd.store.accounting import DAY_US, KEYS
-
-if TYPE_CHECKING:
-    from hostd.control.services import Services
 
 EPOCH = date(1970, 1, 1)
 SINCE_DEFAULT = "4w"
@@ -26,7 +25,15 @@ _FORMULA = re.compile(r"\s*[=+\-@＝＋－＠]|[\t\r\n]")  # noqa: RUF001 - spre
 
 
 async def report(
-    services: Services, *, by: str, since: str, until: str, owner: str | None, group: str | None
+    store: Store,
+    clock: Clock,
+    meter: Meter,
+    *,
+    by: str,
+    since: str,
+    until: str,
+    owner: str | None,
+    group: str | None,
 ) -> UsageReport:
     """Usage summed by the keys in ``by``, which commas separate. Empty texts are the defaults.
 
@@ -39,14 +46,14 @@ async def report(
             f"usage cannot be summed by {unknown[0][:40]!r}",
             hint=f"--by takes {', '.join(KEYS)}, or several: --by week,user",
         )
-    today = EPOCH + timedelta(services.clock.wall_us() // DAY_US)
+    today = EPOCH + timedelta(clock.wall_us() // DAY_US)
     last = _day("until", until) if until else today
     first = _first_day(since or SINCE_DEFAULT, last)
     if first > last:
         raise InvalidError(f"the period begins on {first}, after its end on {last}")
-    await services.meter.record()
+    await meter.record()
     days = range((first - EPOCH).days, (last - EPOCH).days + 1)
-    sums = await services.store.accounting.sums(keys, days=days, owner=owner, group=group)
+    sums = await store.accounting.sums(keys, days=days, owner=owner, group=group)
     rows = [_row(dict(zip(keys, each, strict=False)), each[-4:]) for each in sums]
     rows.sort(key=lambda row: (row.week, row.gpu_hours_held, row.core_hours_held), reverse=True)
     total = _row({}, [sum(each[column] for each in sums) for column in range(-4, 0)])

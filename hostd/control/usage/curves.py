@@ -4,18 +4,22 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from dataclasses import dataclass
 from itertools import accumulate
 from typing import TYPE_CHECKING
 
 import msgspec
 
+from hostd.clock import Clock
 from hostd.errors import Error
+from hostd.ids import HostId
 from hostd.model.usage import AttemptCurves
+from hostd.peer import Cluster
 from hostd.runtime.curve import Curve
-from hostd.runtime.meter import SERVICE, Curves, CurvesOf
+from hostd.runtime.meter import SERVICE, Curves, CurvesOf, Meter
+from hostd.store import Store
 
 if TYPE_CHECKING:
-    from hostd.control.services import Services
     from hostd.ids import HostId
     from hostd.store.job_records import JobAttemptRow, JobRow
 
@@ -25,34 +29,45 @@ UNRECORDED_US = 60_000_000
 """For so long after its end the host of an attempt may know more than the state."""
 
 
-async def curves_of(services: Services, job: JobRow, position: int | None) -> list[AttemptCurves]:
-    """Oldest first; an attempt that ended before its first sample has none."""
-    attempts = await services.store.jobs.attempts(job.id, position, limit=ATTEMPTS_MAX)
-    stored = await services.store.accounting.curves([each.container_id for each in attempts])
-    found = {key: msgspec.json.decode(text, type=Curve) for key, text in stored.items()}
-    lately_us = services.clock.wall_us() - UNRECORDED_US
-    asked: dict[HostId, list[str]] = {}
-    for each in attempts:
-        if not 0 < each.ended_at_us < lately_us:
-            asked.setdefault(each.host_id, []).append(each.container_id)
-    for newer in await asyncio.gather(*(_ask(services, *each) for each in asked.items())):
-        found |= newer
-    return [
-        _columns(job, each, found[each.container_id])
-        for each in attempts
-        if each.container_id in found
-    ]
+@dataclass(frozen=True)
+class UsageCurves:
+    """Gathers from the hosts what work has used over time."""
 
+    store: Store
+    clock: Clock
+    host_id: HostId
+    cluster: Cluster
+    meter: Meter
 
-async def _ask(services: Services, host_id: HostId, container_ids: list[str]) -> dict[str, Curve]:
-    if host_id == services.host_id:
-        return services.meter.curves(container_ids)
-    if (peers := services.cluster.peers) is not None:
-        with contextlib.suppress(Error):  # The state has all but its last minutes.
-            wanted = CurvesOf(container_ids)
-            told = await peers.request(host_id, SERVICE, wanted, Curves, timeout_s=ASK_TIMEOUT_S)
-            return told.found
-    return {}
+    async def curves_of(self, job: JobRow, position: int | None) -> list[AttemptCurves]:
+        """Oldest first; an attempt that ended before its first sample has none."""
+        attempts = await self.store.jobs.attempts(job.id, position, limit=ATTEMPTS_MAX)
+        stored = await self.store.accounting.curves([each.container_id for each in attempts])
+        found = {key: msgspec.json.decode(text, type=Curve) for key, text in stored.items()}
+        lately_us = self.clock.wall_us() - UNRECORDED_US
+        asked: dict[HostId, list[str]] = {}
+        for each in attempts:
+            if not 0 < each.ended_at_us < lately_us:
+                asked.setdefault(each.host_id, []).append(each.container_id)
+        for newer in await asyncio.gather(*(self._ask(*each) for each in asked.items())):
+            found |= newer
+        return [
+            _columns(job, each, found[each.container_id])
+            for each in attempts
+            if each.container_id in found
+        ]
+
+    async def _ask(self, host_id: HostId, container_ids: list[str]) -> dict[str, Curve]:
+        if host_id == self.host_id:
+            return self.meter.curves(container_ids)
+        if (peers := self.cluster.peers) is not None:
+            with contextlib.suppress(Error):  # The state has all but its last minutes.
+                wanted = CurvesOf(container_ids)
+                told = await peers.request(
+                    host_id, SERVICE, wanted, Curves, timeout_s=ASK_TIMEOUT_S
+                )
+                return told.found
+        return {}
 
 
 def _columns(job: JobRow, attempt: JobAttemptRow, curve: Curve) -> AttemptCurves:

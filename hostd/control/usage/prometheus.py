@@ -10,11 +10,15 @@ from prometheus_client import generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from hostd.control.gpus.gpus import gpus
-from hostd.control.hosts.hosts import info_of
+from hostd.clock import Clock
+from hostd.control.gpus.gpus import GPUViews
+from hostd.control.hosts.hosts import Hosts
+from hostd.fs import CAS
+from hostd.functions import Scheduler
+from hostd.scheduler.loop import Allocator
+from hostd.store import Store
 
 if TYPE_CHECKING:
-    from hostd.control.services import Services
     from hostd.model import GPUInfo, HostInfo
 
 MEDIA_TYPE = "text/plain; version=0.0.4; charset=utf-8"
@@ -30,19 +34,27 @@ class _Scrape(Collector):
         return self._metrics
 
 
-async def exposition(services: Services) -> bytes:
+async def exposition(
+    store: Store,
+    clock: Clock,
+    cas: CAS,
+    allocator: Allocator,
+    dispatcher: Scheduler,
+    cluster_hosts: Hosts,
+    gpu_views: GPUViews,
+) -> bytes:
     """All figures, as the leader knows them."""
-    accounting = services.store.accounting
-    hosts = [info_of(services, row) for row in await services.store.hosts.all()]
+    accounting = store.accounting
+    hosts = [cluster_hosts.info_of(row) for row in await store.hosts.all()]
     metrics = [
         *_hosts(hosts),
-        *_gpus(await gpus(services)),
-        *_queue(services),
+        *_gpus(await gpu_views.gpus()),
+        *_queue(clock, allocator),
         _family("jobs", "Jobs that are kept.", "owner state", await accounting.job_counts()),
         _family("job_tasks", "Tasks of open jobs.", "owner state", await accounting.task_counts()),
         *_usage(await accounting.sums(["user", "kind"])),
-        *_calls(services),
-        *_store(services),
+        *_calls(dispatcher),
+        *_store(store, cas),
     ]
     return generate_latest(_Scrape(metrics))
 
@@ -112,8 +124,7 @@ def _gpus(found: Sequence[GPUInfo]) -> Iterator[Metric]:
         yield _family(f"gpu_{name}", text, labels, rows)
 
 
-def _queue(services: Services) -> Iterator[Metric]:
-    allocator = services.allocator
+def _queue(clock: Clock, allocator: Allocator) -> Iterator[Metric]:
     work = Counter((each.owner, each.kind, "waiting") for each in allocator.queue)
     held = (each.held for each in allocator.ledger.allocations.values())
     work.update((each.owner, each.kind, "running") for each in held)
@@ -123,7 +134,7 @@ def _queue(services: Services) -> Iterator[Metric]:
         "owner kind state",
         ((*key, count) for key, count in work.items()),
     )
-    now_us = services.clock.wall_us()
+    now_us = clock.wall_us()
     oldest_us = min((each.submitted_at_us for each in allocator.queue), default=now_us)
     text = "Age of the oldest request that waits."
     yield _one("queue_longest_wait_seconds", text, (now_us - oldest_us) / 1e6)
@@ -141,8 +152,8 @@ def _usage(sums: Sequence[Sequence[Any]]) -> Iterator[Metric]:
         yield _family(f"usage_{name}_seconds_total", text, "owner kind", rows)
 
 
-def _calls(services: Services) -> Iterator[Metric]:
-    now = services.scheduler.statistics()
+def _calls(dispatcher: Scheduler) -> Iterator[Metric]:
+    now = dispatcher.statistics()
     yield _one("calls_open", "Calls of functions that have not ended.", now.calls_open)
     yield _one("calls_ended_total", "Calls that have ended under this leader.", now.calls_done)
     rows = ("queued", now.inputs_queued), ("running", now.inputs_running)
@@ -153,15 +164,15 @@ def _calls(services: Services) -> Iterator[Metric]:
     yield _one("function_containers_started_total", text, now.containers_started)
 
 
-def _store(services: Services) -> Iterator[Metric]:
-    state, view = services.store.statistics(), services.store.cluster
+def _store(store: Store, cas: CAS) -> Iterator[Metric]:
+    state, view = store.statistics(), store.cluster
     yield _one("store_applied_index", "Place in the log of the last command.", state.applied)
     yield _one("store_term", "Raft's term; it grows with each election.", view.term)
     yield _one("store_voters", "Members with a vote.", len(view.membership.voters))
     yield _one("store_commands_total", "Commands that the leader has written.", state.commands)
     yield _one("store_commands_waiting", "Commands that wait for the disk.", state.queued)
     yield _one("store_commit_seconds_total", "Time in the leader's commits.", state.commit_us / 1e6)
-    blobs = services.cas.statistics()
+    blobs = cas.statistics()
     text = "Content that the leader has stored since it started."
     yield _one("cas_written_bytes_total", text, blobs.bytes_written)
     text = "Damaged blobs that the leader has found since it started."

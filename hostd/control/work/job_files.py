@@ -11,15 +11,16 @@ import asyncio
 import os
 import stat
 from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
 from pathlib import PurePosixPath
 from typing import NamedTuple
 
-from hostd.control.services import Services
 from hostd.errors import NotFoundError
-from hostd.fs import Node
+from hostd.fs import FileSystem, ImageStore, Node
 from hostd.fs.tree import directory
 from hostd.ids import Digest, ImageId
 from hostd.model.job_files import JobFile
+from hostd.store import Store
 from hostd.store.job_records import JobRow
 
 CLASHING = b"hostd-output"
@@ -56,51 +57,107 @@ def _text(name: bytes) -> str:
     return name.decode(errors="backslashreplace")
 
 
-async def entries(
-    services: Services, job: JobRow, index: int | None, path: str = "", *, outputs: bool = False
-) -> list[Entry]:
-    """What lies at and below a path; with ``outputs`` of ``$HOSTD_OUTPUT`` alone."""
-    names = [name for name in path.split("/") if name not in ("", ".")]
-    is_whole = index is None and bool(job.terms.array)
-    if is_whole and names and names[0].isascii() and names[0].isdigit() and len(names[0]) < 10:
-        index = int(names[0])
-    if index is None:
-        tasks = await services.store.jobs.tasks([job.id])
-    else:
-        tasks = [task] if (task := await services.store.jobs.task(job.id, index)) else []
-    if job.terms.nodes > 1:
-        return await _of_gangs(
-            services, job, [each.position for each in tasks], is_whole, names, outputs
+@dataclass(frozen=True)
+class JobFiles:
+    """Finds the files that jobs have written."""
+
+    store: Store
+    images: ImageStore
+    fs: FileSystem
+
+    async def entries(
+        self, job: JobRow, index: int | None, path: str = "", *, outputs: bool = False
+    ) -> list[Entry]:
+        """What lies at and below a path; with ``outputs`` of ``$HOSTD_OUTPUT`` alone."""
+        names = [name for name in path.split("/") if name not in ("", ".")]
+        is_whole = index is None and bool(job.terms.array)
+        if is_whole and names and names[0].isascii() and names[0].isdigit() and len(names[0]) < 10:
+            index = int(names[0])
+        if index is None:
+            tasks = await self.store.jobs.tasks([job.id])
+        else:
+            tasks = [task] if (task := await self.store.jobs.task(job.id, index)) else []
+        if job.terms.nodes > 1:
+            return await self._of_gangs(
+                job, [each.position for each in tasks], is_whole, names, outputs
+            )
+        layers = {task.position: task.files for task in tasks if task.files is not None}
+        if not layers and job.terms.function_id:
+            return await self._artifacts(job, "/".join(names))
+        found: list[Entry] = []
+        for position, layer in layers.items():
+            plain = await self.fs.plain_image(layer)
+            folder = str(position) if is_whole else ""
+            found += await asyncio.to_thread(self._of_layer, plain, folder, names, outputs)
+        return found
+
+    async def _of_gangs(
+        self,
+        job: JobRow,
+        positions: Sequence[int],
+        is_whole: bool,
+        names: Sequence[str],
+        outputs: bool,
+    ) -> list[Entry]:
+        found: list[Entry] = []
+        for position in positions:
+            ranks = {}
+            for rank, layer in (await self.store.jobs.files_by_rank(job.id, position)).items():
+                plain = await self.fs.plain_image(layer)
+                ranks[rank] = await asyncio.to_thread(self._of_layer, plain, "", (), outputs)
+            folder = f"{position}/" if is_whole else ""
+            merged = await asyncio.to_thread(_merged, ranks)
+            found += (each._replace(path=folder + each.path) for each in merged)
+        return [each for each in found if each.path.split("/")[: len(names)] == list(names)]
+
+    def _of_layer(
+        self, layer: ImageId, folder: str, names: Sequence[str], outputs: bool
+    ) -> list[Entry]:
+        tree, config = self.images.tree(layer), self.images.manifest(layer).config
+        work, output = (
+            tree.lookup(os.fsencode(path)) or directory()
+            for path in (config.workdir, config.env["HOSTD_OUTPUT"])
         )
-    layers = {task.position: task.files for task in tasks if task.files is not None}
-    if not layers and job.terms.function_id:
-        return await _artifacts(services, job, "/".join(names))
-    found: list[Entry] = []
-    for position, layer in layers.items():
-        plain = await services.fs.plain_image(layer)
-        folder = str(position) if is_whole else ""
-        found += await asyncio.to_thread(_of_layer, services, plain, folder, names, outputs)
-    return found
+        top = {} if outputs else _children(work)
+        own = dict(top)
+        clashing = {name: node for name, node in _children(output).items() if name in own}
+        top = _children(output) | own
+        if clashing:
+            name = CLASHING
+            while name in top:
+                name += b"_"
+            top[name] = output.replace(children=clashing)
+        found: list[Entry] = []
+        if folder:
+            if names and names[0] != folder:
+                return []
+            names = names[1:]
+        for name, node in _chosen(top, names):
+            found += _walk(os.path.join(folder, _text(name)), node, names[1:], name not in own)
+        return found
 
+    async def _artifacts(self, job: JobRow, path: str) -> list[Entry]:
+        found = []
+        for each in await self.store.artifacts.of_call(job.id):
+            if not path or f"{each.path}/".startswith(f"{path}/"):
+                blob: Digest = await self.store.artifacts.blob(job.id, each.path)
+                mode, mtime_ns = stat.S_IFREG | 0o644, each.created_at_us * 1_000
+                node = Node(mode=mode, mtime_ns=mtime_ns, digest=blob, size=each.size_bytes)
+                found.append(Entry(each.path, node, is_output=True))
+        return found
 
-async def _of_gangs(
-    services: Services,
-    job: JobRow,
-    positions: Sequence[int],
-    is_whole: bool,
-    names: Sequence[str],
-    outputs: bool,
-) -> list[Entry]:
-    found: list[Entry] = []
-    for position in positions:
-        ranks = {}
-        for rank, layer in (await services.store.jobs.files_by_rank(job.id, position)).items():
-            plain = await services.fs.plain_image(layer)
-            ranks[rank] = await asyncio.to_thread(_of_layer, services, plain, "", (), outputs)
-        folder = f"{position}/" if is_whole else ""
-        merged = await asyncio.to_thread(_merged, ranks)
-        found += (each._replace(path=folder + each.path) for each in merged)
-    return [each for each in found if each.path.split("/")[: len(names)] == list(names)]
+    async def one_file(
+        self, job: JobRow, index: int | None, path: str, *, outputs: bool = False
+    ) -> Node:
+        """The regular file at a path.
+
+        Raises:
+            NotFoundError: there is none.
+        """
+        found = await self.entries(job, index, path, outputs=outputs) if path else []
+        if not found or not found[0].is_file or found[0].path != path:
+            raise no_such_file(job, path)
+        return found[0].node
 
 
 def _merged(ranks: Mapping[int, Sequence[Entry]]) -> list[Entry]:
@@ -123,33 +180,6 @@ def _content(entry: Entry) -> object:
     return stat.S_IFMT(node.mode), node.digest, node.inline, node.target
 
 
-def _of_layer(
-    services: Services, layer: ImageId, folder: str, names: Sequence[str], outputs: bool
-) -> list[Entry]:
-    tree, config = services.images.tree(layer), services.images.manifest(layer).config
-    work, output = (
-        tree.lookup(os.fsencode(path)) or directory()
-        for path in (config.workdir, config.env["HOSTD_OUTPUT"])
-    )
-    top = {} if outputs else _children(work)
-    own = dict(top)
-    clashing = {name: node for name, node in _children(output).items() if name in own}
-    top = _children(output) | own
-    if clashing:
-        name = CLASHING
-        while name in top:
-            name += b"_"
-        top[name] = output.replace(children=clashing)
-    found: list[Entry] = []
-    if folder:
-        if names and names[0] != folder:
-            return []
-        names = names[1:]
-    for name, node in _chosen(top, names):
-        found += _walk(os.path.join(folder, _text(name)), node, names[1:], name not in own)
-    return found
-
-
 def _children(node: Node) -> dict[bytes, Node]:
     return {name: child for name, child in node.children.items() if not child.is_whiteout}
 
@@ -167,31 +197,6 @@ def _walk(path: str, node: Node, names: Sequence[str], is_output: bool) -> Itera
         yield Entry(path, node, is_output)
     for name, child in _chosen(node.children, names):
         yield from _walk(f"{path}/{_text(name)}", child, names[1:], is_output)
-
-
-async def _artifacts(services: Services, job: JobRow, path: str) -> list[Entry]:
-    found = []
-    for each in await services.store.artifacts.of_call(job.id):
-        if not path or f"{each.path}/".startswith(f"{path}/"):
-            blob: Digest = await services.store.artifacts.blob(job.id, each.path)
-            mode, mtime_ns = stat.S_IFREG | 0o644, each.created_at_us * 1_000
-            node = Node(mode=mode, mtime_ns=mtime_ns, digest=blob, size=each.size_bytes)
-            found.append(Entry(each.path, node, is_output=True))
-    return found
-
-
-async def one_file(
-    services: Services, job: JobRow, index: int | None, path: str, *, outputs: bool = False
-) -> Node:
-    """The regular file at a path.
-
-    Raises:
-        NotFoundError: there is none.
-    """
-    found = await entries(services, job, index, path, outputs=outputs) if path else []
-    if not found or not found[0].is_file or found[0].path != path:
-        raise no_such_file(job, path)
-    return found[0].node
 
 
 def no_such_file(job: JobRow, path: str) -> NotFoundError:

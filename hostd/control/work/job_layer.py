@@ -6,14 +6,14 @@ import asyncio
 import os
 from collections.abc import Mapping
 from contextlib import suppress
+from dataclasses import dataclass
 
 from hostd.agent.functions.function_spec import HOME, LIB_TARGET
 from hostd.agent.functions.interpreter import NAMES
 from hostd.build.placing import owner_ids
-from hostd.control.apps.registration import source_rows
-from hostd.control.services import Services
+from hostd.control.apps.registration import Registration
 from hostd.errors import Error
-from hostd.fs import Node
+from hostd.fs import CAS, FileSystem, ImageStore, Node
 from hostd.fs.image import SourceEntry
 from hostd.ids import ImageId
 from hostd.model.jobs import NewJob
@@ -24,61 +24,67 @@ PATH_FILE = "zz-hostd.pth"
 _MTIME_NS_MAX = (2**32 - 1) * 10**9
 
 
-async def job_layers(services: Services, image: ImageId, job: NewJob) -> tuple[ImageId, ...]:
-    """The layers of a job's root, top first.
+@dataclass(frozen=True)
+class JobLayers:
+    """Builds the image layers that hold a job's source files."""
 
-    Raises:
-        NotFoundError: a file was not uploaded.
-    """
-    await services.fs.prepare_image(image)
-    rows = await source_rows(services, job.source)
-    return await asyncio.to_thread(_layer, services, image, job, rows), image
+    cas: CAS
+    images: ImageStore
+    fs: FileSystem
+    registration: Registration
 
+    async def job_layers(self, image: ImageId, job: NewJob) -> tuple[ImageId, ...]:
+        """The layers of a job's root, top first.
 
-def _layer(services: Services, image: ImageId, job: NewJob, rows: list[SourceEntry]) -> ImageId:
-    uid, gid = _owner_of_files(services, image)
-    if uid:
-        rows.insert(0, (HOME, None, 0o755, "dir", None))  # The working directory without files.
-    if (packages := _site_packages(services, image, job.env)) is not None:
-        content = services.cas.put_bytes(f"{LIB_TARGET}\n".encode())
-        rows.append((f"{packages}/{PATH_FILE}", content, 0o644, "file", None))
-    own = f"{HOME}/", f"{job.directory}/"
+        Raises:
+            NotFoundError: a file was not uploaded.
+        """
+        await self.fs.prepare_image(image)
+        rows = await self.registration.source_rows(job.source)
+        return await asyncio.to_thread(self._layer, image, job, rows), image
 
-    def attributes(path: str) -> dict[str, int]:
-        found = {"uid": uid, "gid": gid} if f"{path}/".startswith(own) else {}
-        if path in job.times_ns:
-            found["mtime_ns"] = min(max(job.times_ns[path], 0), _MTIME_NS_MAX)
-        return found
+    def _layer(self, image: ImageId, job: NewJob, rows: list[SourceEntry]) -> ImageId:
+        uid, gid = self._owner_of_files(image)
+        if uid:
+            rows.insert(0, (HOME, None, 0o755, "dir", None))  # The working directory without files.
+        if (packages := self._site_packages(image, job.env)) is not None:
+            content = self.cas.put_bytes(f"{LIB_TARGET}\n".encode())
+            rows.append((f"{packages}/{PATH_FILE}", content, 0o644, "file", None))
+        own = f"{HOME}/", f"{job.directory}/"
 
-    return services.images.source_index(rows, base=image, attributes=attributes)
+        def attributes(path: str) -> dict[str, int]:
+            found = {"uid": uid, "gid": gid} if f"{path}/".startswith(own) else {}
+            if path in job.times_ns:
+                found["mtime_ns"] = min(max(job.times_ns[path], 0), _MTIME_NS_MAX)
+            return found
 
+        return self.images.source_index(rows, base=image, attributes=attributes)
 
-def _site_packages(services: Services, image: ImageId, env: Mapping[str, str]) -> str | None:
-    """That of the first Python on the job's PATH."""
-    tree = services.images.tree(image)
+    def _site_packages(self, image: ImageId, env: Mapping[str, str]) -> str | None:
+        """That of the first Python on the job's PATH."""
+        tree = self.images.tree(image)
 
-    def find(path: str) -> Node | None:
-        with suppress(Error):  # Links in a circle.
-            return tree.lookup(tree.resolve(os.fsencode(path)))
-        return None
+        def find(path: str) -> Node | None:
+            with suppress(Error):  # Links in a circle.
+                return tree.lookup(tree.resolve(os.fsencode(path)))
+            return None
 
-    path = {**services.images.manifest(image).config.env, **env}.get("PATH") or DEFAULT_PATH
-    programs = (os.path.join("/", each, name) for name in NAMES for each in path.split(":"))
-    lib = os.path.normpath(f"{next(filter(find, programs), '/bin/python3')}/../../lib")
-    names = sorted(map(os.fsdecode, node.children) if (node := find(lib)) else (), reverse=True)
-    places = (
-        f"{lib}/{name}/{kind}-packages"
-        for name in names
-        if name.startswith("python3")
-        for kind in ("site", "dist")
-    )
-    return next((each for each in places if (node := find(each)) and node.is_dir), None)
+        path = {**self.images.manifest(image).config.env, **env}.get("PATH") or DEFAULT_PATH
+        programs = (os.path.join("/", each, name) for name in NAMES for each in path.split(":"))
+        lib = os.path.normpath(f"{next(filter(find, programs), '/bin/python3')}/../../lib")
+        names = sorted(map(os.fsdecode, node.children) if (node := find(lib)) else (), reverse=True)
+        places = (
+            f"{lib}/{name}/{kind}-packages"
+            for name in names
+            if name.startswith("python3")
+            for kind in ("site", "dist")
+        )
+        return next((each for each in places if (node := find(each)) and node.is_dir), None)
 
-
-def _owner_of_files(services: Services, image: ImageId) -> tuple[int, int]:
-    """The ids of the image's user. Root's if it has no such user: the start says so."""
-    user = services.images.manifest(image).config.user
-    try:
-        return owner_ids(services.images.tree(image), user, services.images) if user else (0, 0)
-    except Error:
-        return 0, 0
+    def _owner_of_files(self, image: ImageId) -> tuple[int, int]:
+        """The ids of the image's user. Root's if it has no such user: the start says so."""
+        user = self.images.manifest(image).config.user
+        try:
+            return owner_ids(self.images.tree(image), user, self.images) if user else (0, 0)
+        except Error:
+            return 0, 0

@@ -6,21 +6,29 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from itertools import chain, islice
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec.structs import asdict, replace
 
 from hostd.agent.functions.job_spec import short_time
+from hostd.clock import Clock
+from hostd.config import Config
 from hostd.control.gpus.gpus import holds_by_container
-from hostd.control.services import Services
 from hostd.errors import ConflictError, NotFoundError
+from hostd.jobs.controller import JobController
 from hostd.jobs.job import ENDED, Job
 from hostd.jobs.open_jobs import OpenJobs, Running
 from hostd.jobs.options import index_text, parse_array, signal_text
 from hostd.model.allocations import StartRange
 from hostd.model.hosts import GPUHold
 from hostd.model.jobs import JobAttemptInfo, JobDetails, JobInfo, JobList, JobState
+from hostd.scheduler.loop import Allocator
+from hostd.scheduler.monitor import HostMonitor
+from hostd.store import Store
 from hostd.store.job_records import JobAttemptRow, JobRow, TaskRow
+
+if TYPE_CHECKING:
+    from hostd.control.services import Services
 
 NAMESAKES_SHOWN = 20
 HOSTS_NAMED = 3
@@ -44,14 +52,14 @@ class Found(NamedTuple):
         return f"job {self.row.name} ({self.id})"
 
 
-async def find_job(services: Services, ref: str) -> Found:
+async def resolve_job(store: Store, ref: str) -> Found:
     """A job or task by its id or the beginning of that, or a job by its name or number.
 
     Raises:
         NotFoundError: there is none.
         ConflictError: several ids begin so, or several open jobs have the name.
     """
-    records = services.store.jobs
+    records = store.jobs
     try:
         row, position = await records.find(ref)
     except NotFoundError:
@@ -84,10 +92,20 @@ def _ambiguous(name: str, rows: Sequence[JobRow]) -> ConflictError:
 class _Present:
     """What the leader knows of open jobs at one moment. All of it is read without an await."""
 
-    def __init__(self, services: Services) -> None:
-        self._services = services
-        self._jobs = services.jobs.current
-        self.now_us = services.clock.wall_us()
+    def __init__(
+        self,
+        config: Config,
+        clock: Clock,
+        allocator: Allocator,
+        monitor: HostMonitor,
+        job_controller: JobController,
+    ) -> None:
+        self._config = config
+        self._allocator = allocator
+        self._monitor = monitor
+        self._job_controller = job_controller
+        self._jobs = job_controller.current
+        self.now_us = clock.wall_us()
         self._running: dict[str, list[Running]] = {}
         for each in self._jobs.running.values() if self._jobs is not None else ():
             self._running.setdefault(each.job.id, []).append(each)
@@ -139,11 +157,11 @@ class _Present:
         ]
         since_us = min((each.row.started_at_us for each in running), default=info.started_at_us)
         run_s = max(self.now_us - (since_us or self.now_us), 0) / 1e6
-        hosts = sorted({self._services.jobs.host(each.row.host_id).name for each in running})
+        hosts = sorted({self._job_controller.host(each.row.host_id).name for each in running})
         text = self._trouble(running) or (f"it runs on {_some(hosts)}" if hosts else "it runs")
         holds = (self._holds.get(each.row.container_id, ()) for each in running if each.row.gpus)
         unused_s = max((each.unused_s for own in holds for each in own), default=0)
-        if unused_s and unused_s >= self._services.config.limits.gpu_idle_s:
+        if unused_s and unused_s >= self._config.limits.gpu_idle_s:
             text += f"; it has left a GPU unused for {short_time(round(unused_s))}"
         is_whole_array = job.terms.array and found.position is None
         if is_whole_array and (waiting := info.tasks.get("queued", 0) + info.tasks.get("held", 0)):
@@ -153,7 +171,7 @@ class _Present:
 
     @cached_property
     def _holds(self) -> dict[str, list[GPUHold]]:
-        return holds_by_container(self._services)
+        return holds_by_container(self._allocator, self._monitor)
 
     def _trouble(self, running: Sequence[Running]) -> str:
         for each in running:
@@ -164,7 +182,7 @@ class _Present:
 
     def absence(self, running: Running) -> str:
         """Of an attempt whose host is away."""
-        name = self._services.jobs.host(running.row.host_id).name
+        name = self._job_controller.host(running.row.host_id).name
         left_s = ((running.waits_until_us or 0) - self.now_us) / 1e6
         then = f"for {left_s:.0f} s more" if left_s > 0 else "until another host has room"
         if running.ranks:
@@ -174,7 +192,7 @@ class _Present:
     def _wait(self, job: Job, position: int | None) -> tuple[int | None, str]:
         """The place and reason of what waits of a job."""
         assert self._jobs is not None
-        allocator = self._services.allocator
+        allocator = self._allocator
         if job.status.is_held:
             return None, f"it {job.status.reason}; hostctl job release lets it start"
         is_pending = position is not None and job.task(position).state == "held"
@@ -203,7 +221,7 @@ class _Present:
             rank=row.rank if row.gang is not None else None,
             container_id=row.container_id,
             host_id=row.host_id,
-            host=self._services.jobs.host(row.host_id).name,
+            host=self._job_controller.host(row.host_id).name,
             gpus=list(row.gpus),
             started_at_us=row.started_at_us,
             ended_at_us=row.ended_at_us or None,
@@ -241,74 +259,114 @@ def _of_task(info: JobInfo, job: Job, position: int) -> JobInfo:
     )
 
 
-def infos_of(services: Services, rows: Sequence[JobRow]) -> list[JobInfo]:
-    """Jobs without forecasts."""
-    present = _Present(services)
-    return [present.info(Found(row)) for row in rows]
+@dataclass(frozen=True)
+class JobViews:
+    """Shows jobs: what the state records, together with what the leader knows now."""
 
+    config: Config
+    store: Store
+    clock: Clock
+    allocator: Allocator
+    monitor: HostMonitor
+    job_controller: JobController
 
-async def _with_forecasts(services: Services, infos: list[JobInfo]) -> list[JobInfo]:
-    jobs, like = services.jobs.current, {}
-    for info in infos:
-        job = jobs.jobs.get(info.id.partition("_")[0]) if jobs is not None else None
-        if jobs is not None and job is not None and info.place is not None:
-            _, last, factor = jobs.waiting.beyond(job) or (0, job, 1.0)
-            like[info.id] = last.terms.function_id or last.id, factor
-    if not like:
-        return infos
-    ranges = await services.allocator.forecast({key for key, _ in like.values()})
-    now_us = services.clock.wall_us()
-
-    def forecast(info: JobInfo) -> StartRange | None:
-        key, factor = like.get(info.id, ("", 1.0))
-        if (found := ranges.get(key)) is None or factor == 1:
-            return found
-        earliest_us, latest_us = (
-            at_us and now_us + round((at_us - now_us) * factor)
-            for at_us in (found.earliest_us, found.latest_us)
+    def infos_of(self, rows: Sequence[JobRow]) -> list[JobInfo]:
+        """Jobs without forecasts."""
+        present = _Present(
+            self.config, self.clock, self.allocator, self.monitor, self.job_controller
         )
-        cause = f"{(info.place or 1) - 1:,} ahead of you"
-        return StartRange(earliest_us=earliest_us or now_us, latest_us=latest_us, cause=cause)
+        return [present.info(Found(row)) for row in rows]
 
-    return [replace(info, start=forecast(info)) for info in infos]
+    async def _with_forecasts(self, infos: list[JobInfo]) -> list[JobInfo]:
+        jobs, like = self.job_controller.current, {}
+        for info in infos:
+            job = jobs.jobs.get(info.id.partition("_")[0]) if jobs is not None else None
+            if jobs is not None and job is not None and info.place is not None:
+                _, last, factor = jobs.waiting.beyond(job) or (0, job, 1.0)
+                like[info.id] = last.terms.function_id or last.id, factor
+        if not like:
+            return infos
+        ranges = await self.allocator.forecast({key for key, _ in like.values()})
+        now_us = self.clock.wall_us()
 
+        def forecast(info: JobInfo) -> StartRange | None:
+            key, factor = like.get(info.id, ("", 1.0))
+            if (found := ranges.get(key)) is None or factor == 1:
+                return found
+            earliest_us, latest_us = (
+                at_us and now_us + round((at_us - now_us) * factor)
+                for at_us in (found.earliest_us, found.latest_us)
+            )
+            cause = f"{(info.place or 1) - 1:,} ahead of you"
+            return StartRange(earliest_us=earliest_us or now_us, latest_us=latest_us, cause=cause)
 
-async def details_of(services: Services, found: Found, *, forecasts: bool = True) -> JobDetails:
-    """A job or task as the store has it now."""
-    records, position = services.store.jobs, found.position
-    row = await records.get(found.row.id) or found.row
-    most = ATTEMPTS_SHOWN + 2 * row.terms.nodes
-    attempts = await records.attempts(row.id, position, limit=most) if row.status.counts else []
-    task = await records.task(row.id, position) if position is not None else None
-    is_whole_array = bool(row.terms.array) and position is None
-    tasks = await records.tasks([row.id]) if is_whole_array else []
-    present = _Present(services)
-    info = present.info(Found(row, position), task)
-    shown = [present.attempt(each, is_of_array=bool(row.terms.array)) for each in attempts]
-    if position is not None and attempts:
-        first, last = attempts[0], attempts[-1]
-        info = replace(info, started_at_us=first.started_at_us)
-        if info.state in ENDED:
-            run_s = (last.ended_at_us - first.started_at_us) / 1e6
-            info = replace(info, ended_at_us=last.ended_at_us, run_s=run_s)
-    if forecasts:
-        (info,) = await _with_forecasts(services, [info])
-    return JobDetails(
-        **asdict(info),
-        image_id=row.terms.image_id,
-        directory=row.program.directory,
-        env=list(row.program.env),
-        grace_s=row.program.grace_s,
-        signal=signal_text(row.program.signal),
-        retries=row.terms.retries,
-        cloud=row.terms.cloud,
-        spread=row.terms.spread,
-        ends_with=row.terms.ends_with,
-        network=row.terms.network,
-        rdma=row.terms.rdma,
-        attempts=shown,
-        task_states=_task_states(Job(row, tasks)) if is_whole_array else [],
-    )
+        return [replace(info, start=forecast(info)) for info in infos]
+
+    async def details_of(self, found: Found, *, forecasts: bool = True) -> JobDetails:
+        """A job or task as the store has it now."""
+        records, position = self.store.jobs, found.position
+        row = await records.get(found.row.id) or found.row
+        most = ATTEMPTS_SHOWN + 2 * row.terms.nodes
+        attempts = await records.attempts(row.id, position, limit=most) if row.status.counts else []
+        task = await records.task(row.id, position) if position is not None else None
+        is_whole_array = bool(row.terms.array) and position is None
+        tasks = await records.tasks([row.id]) if is_whole_array else []
+        present = _Present(
+            self.config, self.clock, self.allocator, self.monitor, self.job_controller
+        )
+        info = present.info(Found(row, position), task)
+        shown = [present.attempt(each, is_of_array=bool(row.terms.array)) for each in attempts]
+        if position is not None and attempts:
+            first, last = attempts[0], attempts[-1]
+            info = replace(info, started_at_us=first.started_at_us)
+            if info.state in ENDED:
+                run_s = (last.ended_at_us - first.started_at_us) / 1e6
+                info = replace(info, ended_at_us=last.ended_at_us, run_s=run_s)
+        if forecasts:
+            (info,) = await self._with_forecasts([info])
+        return JobDetails(
+            **asdict(info),
+            image_id=row.terms.image_id,
+            directory=row.program.directory,
+            env=list(row.program.env),
+            grace_s=row.program.grace_s,
+            signal=signal_text(row.program.signal),
+            retries=row.terms.retries,
+            cloud=row.terms.cloud,
+            spread=row.terms.spread,
+            ends_with=row.terms.ends_with,
+            network=row.terms.network,
+            rdma=row.terms.rdma,
+            attempts=shown,
+            task_states=_task_states(Job(row, tasks)) if is_whole_array else [],
+        )
+
+    async def list_jobs(self, wanted: JobFilter, *, ended: bool, limit: int) -> JobList:
+        """The queue; with ``ended``, or a state that has ended, also the jobs that have."""
+        jobs = await self.job_controller.ready()
+        if wanted == JobFilter(owner=wanted.owner):
+            total = jobs.counts.total() if wanted.owner is None else jobs.counts[wanted.owner]
+        else:
+            named = (
+                job for job in jobs.jobs.values() if wanted.name is None or job.name == wanted.name
+            )
+            total = sum(map(wanted.fits, named))
+        ids = [job.id for job in islice(_open_in_order(jobs, wanted), min(limit, total))]
+        by_id = {row.id: row for row in await self.store.jobs.by_ids(ids)}
+        rows = [by_id[key] for key in ids if key in by_id and not by_id[key].status.ended_at_us]
+        total -= len(ids) - len(rows)
+        if ended or wanted.state in ENDED:
+            past, count = await self.store.jobs.ended(
+                owner=wanted.owner,
+                name=wanted.name,
+                text=wanted.text,
+                state=wanted.state,
+                limit=limit - len(rows),
+            )
+            rows = [*(row for row in rows if row.id not in {each.id for each in past}), *past]
+            total += count
+        infos = sorted(self.infos_of(rows), key=lambda info: info.state != "running")
+        return JobList(items=await self._with_forecasts(infos), total=max(total, len(infos)))
 
 
 def _task_states(job: Job) -> list[tuple[JobState, str]]:
@@ -345,29 +403,6 @@ def _open_in_order(jobs: OpenJobs, wanted: JobFilter) -> Iterator[Job]:
     return filter(wanted.fits, chain(running, waiting))
 
 
-async def list_jobs(services: Services, wanted: JobFilter, *, ended: bool, limit: int) -> JobList:
-    """The queue; with ``ended``, or a state that has ended, also the jobs that have."""
-    jobs = await services.jobs.ready()
-    if wanted == JobFilter(owner=wanted.owner):
-        total = jobs.counts.total() if wanted.owner is None else jobs.counts[wanted.owner]
-    else:
-        named = (
-            job for job in jobs.jobs.values() if wanted.name is None or job.name == wanted.name
-        )
-        total = sum(map(wanted.fits, named))
-    ids = [job.id for job in islice(_open_in_order(jobs, wanted), min(limit, total))]
-    by_id = {row.id: row for row in await services.store.jobs.by_ids(ids)}
-    rows = [by_id[key] for key in ids if key in by_id and not by_id[key].status.ended_at_us]
-    total -= len(ids) - len(rows)
-    if ended or wanted.state in ENDED:
-        past, count = await services.store.jobs.ended(
-            owner=wanted.owner,
-            name=wanted.name,
-            text=wanted.text,
-            state=wanted.state,
-            limit=limit - len(rows),
-        )
-        rows = [*(row for row in rows if row.id not in {each.id for each in past}), *past]
-        total += count
-    infos = sorted(infos_of(services, rows), key=lambda info: info.state != "running")
-    return JobList(items=await _with_forecasts(services, infos), total=max(total, len(infos)))
+async def find_job(services: Services, ref: str) -> Found:
+    """Serve the callers that still take ``Services``."""
+    return await resolve_job(services.store, ref)

@@ -5,13 +5,15 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Callable
+from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from hostd.control.apps.registration import known_image
-from hostd.control.services import Services
-from hostd.control.work.job_layer import job_layers
-from hostd.control.work.job_views import Found, JobFilter, details_of, find_job
+from hostd.clock import Clock
+from hostd.config import Config
+from hostd.control.apps.registration import Registration
+from hostd.control.work.job_layer import JobLayers
+from hostd.control.work.job_views import Found, JobFilter, JobViews, resolve_job
 from hostd.errors import (
     ConflictError,
     InvalidError,
@@ -19,15 +21,21 @@ from hostd.errors import (
     NotFoundError,
     QuotaExceededError,
 )
+from hostd.fs import ImageStore
+from hostd.functions.durable import DurableCalls
 from hostd.ids import CallId, ImageId, new_id
+from hostd.jobs.controller import JobController
 from hostd.jobs.job import ENDED, Job
 from hostd.jobs.open_jobs import OpenJobs
 from hostd.jobs.options import Condition, memory_text, parse_array, parse_dependency, parse_signal
 from hostd.jobs.waiting import request_of
 from hostd.model.jobs import TIME_S, JobDetails, JobProgram, JobTerms, NewJob
 from hostd.model.slurm import SlurmJob
+from hostd.peer.copies import Copies
 from hostd.scheduler.bound_to_lab import cloud_mode
+from hostd.scheduler.loop import Allocator
 from hostd.scheduler.request import AllocationRequest
+from hostd.store import Store
 from hostd.store.job_records import JobRow
 from hostd.store.jobs import AddJob, JobStatus
 
@@ -38,171 +46,321 @@ PROGRAM_BYTES_MAX = 1_000_000
 """Of command and variables together; Linux takes little more."""
 
 
-async def submit(
-    services: Services, wanted: NewJob, owner: str, *, is_dry: bool, slurm: SlurmJob | None = None
-) -> JobDetails:
-    """Queue a job; a repeated request gets the job that it made.
+@dataclass(frozen=True)
+class Jobs:
+    """Submits jobs, and cancels, holds, releases and reruns them."""
 
-    Raises:
-        InvalidError: an option is malformed, or beyond what the administrator allows.
-        NoCapacityError: no host could ever run it.
-        QuotaExceededError: its owner has too many jobs.
-    """
-    jobs, store = await services.jobs.ready(), services.store
-    if wanted.id and (known := await store.jobs.get(wanted.id)) is not None:
-        if (known.owner, known.name) != (owner, wanted.name):
-            raise ConflictError(f"another job has the id {wanted.id}")
-        return await details_of(services, Found(known), forecasts=False)
-    command = await _checked(services, wanted, owner, slurm)
-    _check_count(services, jobs, owner)
-    request = _request(command)
-    _check_possible(services, request)
-    notes = services.allocator.submission_notes(request)
-    if not is_dry:
-        layers = await _layers(services, wanted, is_as_user=command.terms.is_as_user)
-        command = replace(command, layers=layers, terms=replace(command.terms, image_id=layers[-1]))
-        await store.propose(replace(command, at_us=services.clock.wall_us()))
-        await services.jobs.catch_up()
-    fixed = command.id, command.name, owner, command.environment, command.at_us
-    row = JobRow(0, *fixed, command.terms, command.program, (), command.dependency, command.status)
-    return replace(await details_of(services, Found(row), forecasts=False), notes=notes)
+    config: Config
+    store: Store
+    clock: Clock
+    images: ImageStore
+    copies: Copies
+    allocator: Allocator
+    durable: DurableCalls
+    job_controller: JobController
+    registration: Registration
+    job_layers: JobLayers
+    job_views: JobViews
 
+    async def submit(
+        self, wanted: NewJob, owner: str, *, is_dry: bool, slurm: SlurmJob | None = None
+    ) -> JobDetails:
+        """Queue a job; a repeated request gets the job that it made.
 
-async def _layers(services: Services, wanted: NewJob, *, is_as_user: bool) -> tuple[ImageId, ...]:
-    """Of a job's root, top first, and on enough hosts."""
-    if is_as_user:  # Its host's own directories are mounted on an empty one.
-        empty = await asyncio.to_thread(services.images.source_index, [])
-        await services.copies.secure(images=[empty])
-        return (empty,)
-    layers = await job_layers(services, await known_image(services, wanted.image_id), wanted)
-    await services.copies.secure(images=layers[:-1])
-    return layers
-
-
-async def _checked(
-    services: Services, wanted: NewJob, owner: str, slurm: SlurmJob | None
-) -> AddJob:
-    """The command that adds a job, without its image."""
-    await services.store.apps.check_environment(wanted.environment)
-    tasks = len(parse_array(wanted.array).indexes)
-    texts = [*wanted.command, *wanted.env, *wanted.env.values()]
-    if any("\0" in text for text in texts) or not wanted.command[0]:
-        raise InvalidError("the command is empty, or it or a variable has a NUL character")
-    if sum(map(len, texts)) > PROGRAM_BYTES_MAX:
-        raise InvalidError("the command and variables have more than 1 MB", hint="use a file")
-    if wanted.nodes is None and (wanted.spread or wanted.ends_with != "all"):
-        raise InvalidError(
-            "--spread and --ends-with are for a gang",
-            hint="add --nodes N",
-            option="spread" if wanted.spread else "ends-with",
+        Raises:
+            InvalidError: an option is malformed, or beyond what the administrator allows.
+            NoCapacityError: no host could ever run it.
+            QuotaExceededError: its owner has too many jobs.
+        """
+        jobs, store = await self.job_controller.ready(), self.store
+        if wanted.id and (known := await store.jobs.get(wanted.id)) is not None:
+            if (known.owner, known.name) != (owner, wanted.name):
+                raise ConflictError(f"another job has the id {wanted.id}")
+            return await self.job_views.details_of(Found(known), forecasts=False)
+        command = await self._checked(wanted, owner, slurm)
+        self._check_count(jobs, owner)
+        request = _request(command)
+        self._check_possible(request)
+        notes = self.allocator.submission_notes(request)
+        if not is_dry:
+            layers = await self._layers(wanted, is_as_user=command.terms.is_as_user)
+            command = replace(
+                command, layers=layers, terms=replace(command.terms, image_id=layers[-1])
+            )
+            await store.propose(replace(command, at_us=self.clock.wall_us()))
+            await self.job_controller.catch_up()
+        fixed = command.id, command.name, owner, command.environment, command.at_us
+        row = JobRow(
+            0, *fixed, command.terms, command.program, (), command.dependency, command.status
         )
-    if wanted.cloud == "only" and (wanted.nodes or 1) > 1:
-        raise InvalidError("a gang runs on the lab's hosts", hint="leave out --cloud only")
-    time_s, signal = _time_limit_s(services, wanted), parse_signal(wanted.signal)
-    if signal is not None and signal.before_s >= time_s:
-        raise InvalidError(
-            f"--signal {wanted.signal} would come {signal.before_s:g} s before the time limit,"
-            f" which is only {time_s:g} s",
-            hint="name fewer seconds after the @, or a longer --time",
-            option="signal",
+        return replace(await self.job_views.details_of(Found(row), forecasts=False), notes=notes)
+
+    async def _layers(self, wanted: NewJob, *, is_as_user: bool) -> tuple[ImageId, ...]:
+        """Of a job's root, top first, and on enough hosts."""
+        if is_as_user:  # Its host's own directories are mounted on an empty one.
+            empty = await asyncio.to_thread(self.images.source_index, [])
+            await self.copies.secure(images=[empty])
+            return (empty,)
+        layers = await self.job_layers.job_layers(
+            await self.registration.known_image(wanted.image_id), wanted
         )
-    dependency = await _resolved(services, wanted)
-    return AddJob(
-        at_us=services.clock.wall_us(),
-        id=wanted.id or new_id("fc"),
-        name=wanted.name,
-        owner=owner,
-        environment=wanted.environment,
-        terms=JobTerms(
-            cpu=wanted.cpu,
-            memory_mib=wanted.memory_mib,
-            gpu=tuple(wanted.gpu),
-            nodes=wanted.nodes or 0,
-            spread=wanted.spread,
-            ends_with=wanted.ends_with,
-            network="host" if wanted.rdma else wanted.network,
-            rdma=wanted.rdma,
-            hosts=tuple(wanted.hosts),
-            labels=tuple(sorted(wanted.labels.items())),
-            cloud=cloud_mode(wanted.cloud, wanted.mounts),
-            time_s=time_s,
-            retries=wanted.retries,
-            array=wanted.array.replace(" ", ""),
-            work_class=wanted.work_class,
-            requeues=slurm is None or slurm.wishes.requeues,
-            is_as_user=slurm is not None and slurm.user is not None,
-        ),
-        program=JobProgram(
-            command=tuple(wanted.command),
-            directory=wanted.directory,
-            env=wanted.env,
-            secrets=tuple(wanted.secrets),
-            mounts=tuple(wanted.mounts),
-            time_text=wanted.time_text,
-            grace_s=wanted.grace_s,
-            signal=signal,
-            notify=tuple(wanted.notify),
-            slurm=slurm,
-        ),
-        layers=(),
-        numbers=tasks if slurm else 1,
-        dependency=dependency,
-        status=JobStatus(
-            state="held" if wanted.is_held else "queued",
-            priority=wanted.priority,
-            is_held=wanted.is_held,
-            is_released=not dependency,
-            reason="was submitted with --hold" if wanted.is_held else "",
-            counts={"held" if wanted.is_held else "queued": tasks},
-        ),
-    )
+        await self.copies.secure(images=layers[:-1])
+        return layers
 
-
-def _time_limit_s(services: Services, wanted: NewJob) -> float:
-    ceiling_h = services.config.limits.job_hours_max
-    if wanted.time_s is None:
-        return min(TIME_S, ceiling_h * 3_600 or TIME_S)
-    if ceiling_h and wanted.time_s > ceiling_h * 3_600:
-        raise InvalidError(
-            f"--time {wanted.time_text or f'{wanted.time_s:g}s'} is more than this cluster"
-            f" allows, {ceiling_h:g}h",
-            hint="the administrator sets limits.job_hours_max",
-            option="time",
+    async def _checked(self, wanted: NewJob, owner: str, slurm: SlurmJob | None) -> AddJob:
+        """The command that adds a job, without its image."""
+        await self.store.apps.check_environment(wanted.environment)
+        tasks = len(parse_array(wanted.array).indexes)
+        texts = [*wanted.command, *wanted.env, *wanted.env.values()]
+        if any("\0" in text for text in texts) or not wanted.command[0]:
+            raise InvalidError("the command is empty, or it or a variable has a NUL character")
+        if sum(map(len, texts)) > PROGRAM_BYTES_MAX:
+            raise InvalidError("the command and variables have more than 1 MB", hint="use a file")
+        if wanted.nodes is None and (wanted.spread or wanted.ends_with != "all"):
+            raise InvalidError(
+                "--spread and --ends-with are for a gang",
+                hint="add --nodes N",
+                option="spread" if wanted.spread else "ends-with",
+            )
+        if wanted.cloud == "only" and (wanted.nodes or 1) > 1:
+            raise InvalidError("a gang runs on the lab's hosts", hint="leave out --cloud only")
+        time_s, signal = self._time_limit_s(wanted), parse_signal(wanted.signal)
+        if signal is not None and signal.before_s >= time_s:
+            raise InvalidError(
+                f"--signal {wanted.signal} would come {signal.before_s:g} s before the time limit,"
+                f" which is only {time_s:g} s",
+                hint="name fewer seconds after the @, or a longer --time",
+                option="signal",
+            )
+        dependency = await self._resolved(wanted)
+        return AddJob(
+            at_us=self.clock.wall_us(),
+            id=wanted.id or new_id("fc"),
+            name=wanted.name,
+            owner=owner,
+            environment=wanted.environment,
+            terms=JobTerms(
+                cpu=wanted.cpu,
+                memory_mib=wanted.memory_mib,
+                gpu=tuple(wanted.gpu),
+                nodes=wanted.nodes or 0,
+                spread=wanted.spread,
+                ends_with=wanted.ends_with,
+                network="host" if wanted.rdma else wanted.network,
+                rdma=wanted.rdma,
+                hosts=tuple(wanted.hosts),
+                labels=tuple(sorted(wanted.labels.items())),
+                cloud=cloud_mode(wanted.cloud, wanted.mounts),
+                time_s=time_s,
+                retries=wanted.retries,
+                array=wanted.array.replace(" ", ""),
+                work_class=wanted.work_class,
+                requeues=slurm is None or slurm.wishes.requeues,
+                is_as_user=slurm is not None and slurm.user is not None,
+            ),
+            program=JobProgram(
+                command=tuple(wanted.command),
+                directory=wanted.directory,
+                env=wanted.env,
+                secrets=tuple(wanted.secrets),
+                mounts=tuple(wanted.mounts),
+                time_text=wanted.time_text,
+                grace_s=wanted.grace_s,
+                signal=signal,
+                notify=tuple(wanted.notify),
+                slurm=slurm,
+            ),
+            layers=(),
+            numbers=tasks if slurm else 1,
+            dependency=dependency,
+            status=JobStatus(
+                state="held" if wanted.is_held else "queued",
+                priority=wanted.priority,
+                is_held=wanted.is_held,
+                is_released=not dependency,
+                reason="was submitted with --hold" if wanted.is_held else "",
+                counts={"held" if wanted.is_held else "queued": tasks},
+            ),
         )
-    return wanted.time_s
 
+    def _time_limit_s(self, wanted: NewJob) -> float:
+        ceiling_h = self.config.limits.job_hours_max
+        if wanted.time_s is None:
+            return min(TIME_S, ceiling_h * 3_600 or TIME_S)
+        if ceiling_h and wanted.time_s > ceiling_h * 3_600:
+            raise InvalidError(
+                f"--time {wanted.time_text or f'{wanted.time_s:g}s'} is more than this cluster"
+                f" allows, {ceiling_h:g}h",
+                hint="the administrator sets limits.job_hours_max",
+                option="time",
+            )
+        return wanted.time_s
 
-async def _resolved(services: Services, wanted: NewJob) -> str:
-    """The dependency with whole ids."""
+    async def _resolved(self, wanted: NewJob) -> str:
+        """The dependency with whole ids."""
 
-    async def whole(condition: Condition) -> Condition:
-        if not condition.job_id:
-            return condition
+        async def whole(condition: Condition) -> Condition:
+            if not condition.job_id:
+                return condition
+            try:
+                row, index = await resolve_job(self.store, condition.target)
+            except (NotFoundError, ConflictError) as error:
+                raise type(error)(
+                    f"--dependency: {error.text}", hint=error.hint, option="dependency"
+                ) from None
+            if condition.kind == "aftercorr":
+                theirs = parse_array(row.terms.array)
+                if not (wanted.array and row.terms.array and index is None):
+                    raise InvalidError(
+                        f"--dependency {condition} is between two whole arrays",
+                        hint="use afterok",
+                        option="dependency",
+                    )
+                if lacking := [n for n in parse_array(wanted.array).indexes if not theirs.has(n)]:
+                    raise InvalidError(
+                        f"--dependency {condition}: that array has no task {lacking[0]}",
+                        option="dependency",
+                    )
+            return condition._replace(job_id=row.id, position=index)
+
+        dependency = parse_dependency(wanted.dependency)
+        return str(
+            dependency._replace(conditions=tuple([await whole(c) for c in dependency.conditions]))
+        )
+
+    def _check_count(self, jobs: OpenJobs, owner: str) -> None:
+        rules, most = self.allocator.rules, self.config.limits.jobs_per_user_max
+        caps = [(owner or "this user", jobs.counts[owner], most, "limits.jobs_per_user_max")]
+        caps += [
+            (
+                str(party),
+                int(rules.total(party, jobs.counts)),
+                rule.queued_max,
+                "hostctl share list",
+            )
+            for party, rule in rules.binding(owner)
+            if rule.queued_max is not None
+        ]
+        for who, count, most, source in caps:
+            if count >= most:
+                raise QuotaExceededError(
+                    f"{who} has {count:,} jobs that wait or run, and may have {most:,} ({source})",
+                    hint="an --array counts as one job; hostctl job cancel --mine ends them all",
+                )
+
+    def _check_possible(self, request: AllocationRequest) -> None:
+        """Raise the scheduler's refusal, if any, spelled with the options of ``hostctl submit``."""
         try:
-            row, index = await find_job(services, condition.target)
-        except (NotFoundError, ConflictError) as error:
-            raise type(error)(
-                f"--dependency: {error.text}", hint=error.hint, option="dependency"
+            self.allocator.check_possible(request)
+        except NoCapacityError as error:
+            raise error.respelled(
+                cpu=lambda cores: f"--cpu {cores:g}",
+                gpu=lambda wishes: f"--gpus {' or '.join(e.removeprefix('ANY:') for e in wishes)}",
+                memory=lambda mib: f"--memory {memory_text(mib)}",
             ) from None
-        if condition.kind == "aftercorr":
-            theirs = parse_array(row.terms.array)
-            if not (wanted.array and row.terms.array and index is None):
-                raise InvalidError(
-                    f"--dependency {condition} is between two whole arrays",
-                    hint="use afterok",
-                    option="dependency",
-                )
-            if lacking := [n for n in parse_array(wanted.array).indexes if not theirs.has(n)]:
-                raise InvalidError(
-                    f"--dependency {condition}: that array has no task {lacking[0]}",
-                    option="dependency",
-                )
-        return condition._replace(job_id=row.id, position=index)
 
-    dependency = parse_dependency(wanted.dependency)
-    return str(
-        dependency._replace(conditions=tuple([await whole(c) for c in dependency.conditions]))
-    )
+    async def cancel(self, found: Found, who: str) -> None:
+        """End a job or task; nothing when it has ended."""
+        row, cause = found.row, f"cancelled{_by(who)}"
+        if row.terms.function_id:
+            with contextlib.suppress(NotFoundError):
+                await self.durable.cancel(CallId(row.id), cause)
+        else:
+            async with self.job_controller.changing(row) as (jobs, job, _):
+                if not job.has_ended:
+                    jobs.cancel(job, found.position, f"was {cause}")
+        await self.wait_end(found, CANCEL_WAIT_S)
+
+    async def cancel_all(
+        self, wanted: JobFilter, who: str, check: Callable[[Job], None]
+    ) -> list[str]:
+        """Cancel the open jobs that match, if ``check`` refuses none of them; their ids."""
+        jobs = await self.job_controller.catch_up()
+        chosen = [job for job in jobs.jobs.values() if wanted.fits(job)]
+        for job in {each.owner: each for each in chosen}.values():
+            check(job)
+        cause = f"cancelled{_by(who)}"
+        ordered = sorted(chosen, key=lambda job: (job.count("running"), -job.number))
+        for at in range(
+            0, len(ordered), CANCELLED_AT_ONCE
+        ):  # Running ones last: nothing takes their room.
+            if jobs is not await self.job_controller.ready():
+                raise ConflictError("the leader of the jobs has changed", hint="ask again")
+            for job in ordered[at : at + CANCELLED_AT_ONCE]:
+                if not job.has_ended and not job.terms.function_id:
+                    jobs.cancel(job, None, f"was {cause}")
+            await self.job_controller.written()
+        for job in chosen:
+            if job.terms.function_id:
+                await self.durable.cancel(CallId(job.id), cause)
+        return [job.id for job in chosen]
+
+    async def _change_waiting(self, found: Found, verb: str, change: Callable[[Job], None]) -> None:
+        _refuse_call(found, verb)
+        if found.position is not None:
+            raise InvalidError(f"{verb} is for a whole array, not for one task", hint=found.row.id)
+        async with self.job_controller.changing(found.row) as (jobs, job, _):
+            if job.has_ended or job.status.is_cancelled:
+                raise ConflictError(
+                    f"{found.title} has ended", hint="hostctl job rerun queues it again"
+                )
+            change(job)
+            jobs.changed(job)
+
+    async def hold(self, found: Found, who: str) -> None:
+        """Keep what waits of a job from starting."""
+
+        def change(job: Job) -> None:
+            if not job.count("queued") + job.pending:
+                raise ConflictError(
+                    f"{found.title} runs already", hint="hostctl job cancel ends it"
+                )
+            job.hold(f"was put on hold{_by(who)}")
+
+        await self._change_waiting(found, "hold", change)
+
+    async def release(self, found: Found) -> None:
+        """Undo ``hold``."""
+        now_us = self.clock.wall_us()
+        await self._change_waiting(found, "release", lambda job: job.unhold(now_us))
+
+    async def set_priority(self, found: Found, priority: int) -> None:
+        """Move a job among its owner's work."""
+        await self._change_waiting(found, "priority", lambda job: job.set_priority(priority))
+
+    async def rerun(self, found: Found, who: str) -> None:
+        """Queue again what has ended of a job or task; one that runs is stopped first."""
+        _refuse_call(found, "rerun")
+        position = found.position
+        async with self.job_controller.changing(found.row) as (jobs, job, targets):
+            running = list(jobs.attempts_of(job, position))
+            if job.status.is_cancelled and not job.has_ended:
+                raise ConflictError(
+                    f"{found.title} is still being stopped", hint="wait for its end"
+                )
+            if position is None:
+                has_ends = job.has_ended or job.count("failed") or job.count("cancelled")
+            else:
+                has_ends = job.task(position).state in ENDED
+            if has_ends:
+                if job.has_ended:
+                    self._check_count(jobs, job.owner)
+                jobs.rerun(job, position, targets)
+            elif running and not (job.terms.array and position is None):
+                jobs.stop(running[0].row.container_id, "interrupted", f"was restarted{_by(who)}")
+            else:
+                what = (
+                    "has no task that failed" if job.terms.array and position is None else "waits"
+                )
+                raise ConflictError(f"{found.title} {what}, so there is nothing to run again")
+
+    async def wait_end(self, found: Found, timeout_s: float) -> None:
+        """Return when a job or task has ended, or the time is over."""
+        with self.job_controller.watch([found.row.id]) as news, contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(timeout_s):
+                while not await has_ended(self.store, found):
+                    await news.wait()
+                    news.clear()
 
 
 def _request(job: AddJob) -> AllocationRequest:
@@ -210,92 +368,11 @@ def _request(job: AddJob) -> AllocationRequest:
     return request_of(job.id, job.name, job.owner, job.terms, copies=1, **order)
 
 
-def _check_count(services: Services, jobs: OpenJobs, owner: str) -> None:
-    rules, most = services.allocator.rules, services.config.limits.jobs_per_user_max
-    caps = [(owner or "this user", jobs.counts[owner], most, "limits.jobs_per_user_max")]
-    caps += [
-        (str(party), int(rules.total(party, jobs.counts)), rule.queued_max, "hostctl share list")
-        for party, rule in rules.binding(owner)
-        if rule.queued_max is not None
-    ]
-    for who, count, most, source in caps:
-        if count >= most:
-            raise QuotaExceededError(
-                f"{who} has {count:,} jobs that wait or run, and may have {most:,} ({source})",
-                hint="an --array counts as one job; hostctl job cancel --mine ends them all",
-            )
-
-
-def _check_possible(services: Services, request: AllocationRequest) -> None:
-    """Raise the scheduler's refusal, if any, spelled with the options of ``hostctl submit``."""
-    try:
-        services.allocator.check_possible(request)
-    except NoCapacityError as error:
-        raise error.respelled(
-            cpu=lambda cores: f"--cpu {cores:g}",
-            gpu=lambda wishes: f"--gpus {' or '.join(e.removeprefix('ANY:') for e in wishes)}",
-            memory=lambda mib: f"--memory {memory_text(mib)}",
-        ) from None
-
-
 # --- changes --------------------------------------------------------------------------------------
 
 
 def _by(who: str) -> str:
     return f" by {who}" if who else ""
-
-
-async def cancel(services: Services, found: Found, who: str) -> None:
-    """End a job or task; nothing when it has ended."""
-    row, cause = found.row, f"cancelled{_by(who)}"
-    if row.terms.function_id:
-        with contextlib.suppress(NotFoundError):
-            await services.durable.cancel(CallId(row.id), cause)
-    else:
-        async with services.jobs.changing(row) as (jobs, job, _):
-            if not job.has_ended:
-                jobs.cancel(job, found.position, f"was {cause}")
-    await wait_end(services, found, CANCEL_WAIT_S)
-
-
-async def cancel_all(
-    services: Services, wanted: JobFilter, who: str, check: Callable[[Job], None]
-) -> list[str]:
-    """Cancel the open jobs that match, if ``check`` refuses none of them; their ids."""
-    jobs = await services.jobs.catch_up()
-    chosen = [job for job in jobs.jobs.values() if wanted.fits(job)]
-    for job in {each.owner: each for each in chosen}.values():
-        check(job)
-    cause = f"cancelled{_by(who)}"
-    ordered = sorted(chosen, key=lambda job: (job.count("running"), -job.number))
-    for at in range(
-        0, len(ordered), CANCELLED_AT_ONCE
-    ):  # Running ones last: nothing takes their room.
-        if jobs is not await services.jobs.ready():
-            raise ConflictError("the leader of the jobs has changed", hint="ask again")
-        for job in ordered[at : at + CANCELLED_AT_ONCE]:
-            if not job.has_ended and not job.terms.function_id:
-                jobs.cancel(job, None, f"was {cause}")
-        await services.jobs.written()
-    for job in chosen:
-        if job.terms.function_id:
-            await services.durable.cancel(CallId(job.id), cause)
-    return [job.id for job in chosen]
-
-
-async def _change_waiting(
-    services: Services, found: Found, verb: str, change: Callable[[Job], None]
-) -> None:
-    _refuse_call(found, verb)
-    if found.position is not None:
-        raise InvalidError(f"{verb} is for a whole array, not for one task", hint=found.row.id)
-    async with services.jobs.changing(found.row) as (jobs, job, _):
-        if job.has_ended or job.status.is_cancelled:
-            raise ConflictError(
-                f"{found.title} has ended", hint="hostctl job rerun queues it again"
-            )
-        change(job)
-        jobs.changed(job)
 
 
 def _refuse_call(found: Found, verb: str) -> None:
@@ -306,66 +383,12 @@ def _refuse_call(found: Found, verb: str) -> None:
         )
 
 
-async def hold(services: Services, found: Found, who: str) -> None:
-    """Keep what waits of a job from starting."""
-
-    def change(job: Job) -> None:
-        if not job.count("queued") + job.pending:
-            raise ConflictError(f"{found.title} runs already", hint="hostctl job cancel ends it")
-        job.hold(f"was put on hold{_by(who)}")
-
-    await _change_waiting(services, found, "hold", change)
-
-
-async def release(services: Services, found: Found) -> None:
-    """Undo ``hold``."""
-    now_us = services.clock.wall_us()
-    await _change_waiting(services, found, "release", lambda job: job.unhold(now_us))
-
-
-async def set_priority(services: Services, found: Found, priority: int) -> None:
-    """Move a job among its owner's work."""
-    await _change_waiting(services, found, "priority", lambda job: job.set_priority(priority))
-
-
-async def rerun(services: Services, found: Found, who: str) -> None:
-    """Queue again what has ended of a job or task; one that runs is stopped first."""
-    _refuse_call(found, "rerun")
-    position = found.position
-    async with services.jobs.changing(found.row) as (jobs, job, targets):
-        running = list(jobs.attempts_of(job, position))
-        if job.status.is_cancelled and not job.has_ended:
-            raise ConflictError(f"{found.title} is still being stopped", hint="wait for its end")
-        if position is None:
-            has_ends = job.has_ended or job.count("failed") or job.count("cancelled")
-        else:
-            has_ends = job.task(position).state in ENDED
-        if has_ends:
-            if job.has_ended:
-                _check_count(services, jobs, job.owner)
-            jobs.rerun(job, position, targets)
-        elif running and not (job.terms.array and position is None):
-            jobs.stop(running[0].row.container_id, "interrupted", f"was restarted{_by(who)}")
-        else:
-            what = "has no task that failed" if job.terms.array and position is None else "waits"
-            raise ConflictError(f"{found.title} {what}, so there is nothing to run again")
-
-
-async def has_ended(services: Services, found: Found) -> bool:
+async def has_ended(store: Store, found: Found) -> bool:
     """Whether the store has the end of a job or task."""
-    records = services.store.jobs
+    records = store.jobs
     if found.position is not None:
         task = await records.task(found.row.id, found.position)
         if task is not None and task.status.state in ENDED:
             return True
     row = await records.get(found.row.id)
     return row is None or row.status.ended_at_us > 0
-
-
-async def wait_end(services: Services, found: Found, timeout_s: float) -> None:
-    """Return when a job or task has ended, or the time is over."""
-    with services.jobs.watch([found.row.id]) as news, contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(timeout_s):
-            while not await has_ended(services, found):
-                await news.wait()
-                news.clear()

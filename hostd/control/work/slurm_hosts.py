@@ -7,20 +7,23 @@ import math
 import re
 from collections import Counter
 from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
 
 import msgspec
 
 from hostd.config import Config
-from hostd.control.services import Services
 from hostd.errors import ConflictError, Error
 from hostd.ids import HostId, is_guest
+from hostd.jobs.agent import JobAgent
 from hostd.jobs.host_system import View, view_of
 from hostd.jobs.slurm_spec import Node, nodes_of, order
 from hostd.model import GPU
 from hostd.model.slurm import PARTITION_LABEL, SlurmNode, SlurmSignal
-from hostd.peer import Peers
+from hostd.peer import Cluster, Peers
 from hostd.runtime.allocation import Allocations
 from hostd.scheduler.ledger import Account, Host
+from hostd.scheduler.loop import Allocator
+from hostd.store import Store
 from hostd.store.job_records import JobAttemptRow
 
 VIEW, SIGNAL = "slurm.view", "slurm.signal"
@@ -49,31 +52,56 @@ def offer_slurm(config: Config, allocations: Allocations, peers: Peers) -> None:
     peers.answer(SIGNAL, _Signal, lambda _, request: _signal(allocations, request))
 
 
-async def views(services: Services, hosts: Sequence[Host], owner: str) -> list[View | None]:
-    """What a user's jobs have on each host; None: it does not answer."""
-    owner, peers = owner if services.store.policy.ownership else "", services.cluster.peers
+@dataclass(frozen=True)
+class SlurmHosts:
+    """Shows the hosts as Slurm's nodes, and asks them about Unix users and jobs."""
 
-    async def ask(host: Host) -> View | None:
-        if host.id == services.host_id or peers is None:
-            return await asyncio.to_thread(view_of, services.config, owner)
-        if host.id not in peers.connected:
-            return None
-        try:
-            return await peers.request(host.id, VIEW, _Owner(owner), View, timeout_s=VIEW_TIMEOUT_S)
-        except Error:
-            return None
+    config: Config
+    store: Store
+    host_id: HostId
+    cluster: Cluster
+    allocator: Allocator
+    job_agent: JobAgent
 
-    return await asyncio.gather(*map(ask, hosts))
+    async def views(self, hosts: Sequence[Host], owner: str) -> list[View | None]:
+        """What a user's jobs have on each host; None: it does not answer."""
+        owner, peers = owner if self.store.policy.ownership else "", self.cluster.peers
 
+        async def ask(host: Host) -> View | None:
+            if host.id == self.host_id or peers is None:
+                return await asyncio.to_thread(view_of, self.config, owner)
+            if host.id not in peers.connected:
+                return None
+            try:
+                return await peers.request(
+                    host.id, VIEW, _Owner(owner), View, timeout_s=VIEW_TIMEOUT_S
+                )
+            except Error:
+                return None
 
-async def send_signal(services: Services, attempt: JobAttemptRow, wanted: SlurmSignal) -> None:
-    """To an attempt that runs; ConflictError if its supervisor does not listen."""
-    request, peers = _Signal(attempt.container_id, wanted), services.cluster.peers
-    if attempt.host_id == services.host_id or peers is None:
-        await _signal(services.job_agent.allocations, request)
-    else:
-        timeout_s = 2 * SIGNAL_TRIES * SIGNAL_PAUSE_S
-        await peers.request(attempt.host_id, SIGNAL, request, _Sent, timeout_s=timeout_s)
+        return await asyncio.gather(*map(ask, hosts))
+
+    async def send_signal(self, attempt: JobAttemptRow, wanted: SlurmSignal) -> None:
+        """To an attempt that runs; ConflictError if its supervisor does not listen."""
+        request, peers = _Signal(attempt.container_id, wanted), self.cluster.peers
+        if attempt.host_id == self.host_id or peers is None:
+            await _signal(self.job_agent.allocations, request)
+        else:
+            timeout_s = 2 * SIGNAL_TRIES * SIGNAL_PAUSE_S
+            await peers.request(attempt.host_id, SIGNAL, request, _Sent, timeout_s=timeout_s)
+
+    def lab_accounts(self) -> list[Account]:
+        """Of the hosts that are no cloud instances."""
+        accounts = self.allocator.ledger.accounts.items()
+        return [each for key, each in accounts if key in self.cluster.hosts and not is_guest(key)]
+
+    def list_nodes(self) -> list[SlurmNode]:
+        """By name."""
+        known = known_nodes(self.cluster)
+        nodes = [_node(each, *known[each.host.id]) for each in self.lab_accounts()]
+        return sorted(
+            nodes, key=lambda node: (node.name.rstrip("0123456789"), len(node.name), node.name)
+        )
 
 
 async def _signal(allocations: Allocations, request: _Signal) -> _Sent:
@@ -85,15 +113,9 @@ async def _signal(allocations: Allocations, request: _Signal) -> _Sent:
     raise ConflictError("Job is not running")
 
 
-def known_nodes(services: Services) -> dict[HostId, Node]:
+def known_nodes(cluster: Cluster) -> dict[HostId, Node]:
     """Names and addresses of the hosts."""
-    return nodes_of(list(services.cluster.hosts.values()))
-
-
-def lab_accounts(services: Services) -> list[Account]:
-    """Of the hosts that are no cloud instances."""
-    accounts = services.allocator.ledger.accounts.items()
-    return [each for key, each in accounts if key in services.cluster.hosts and not is_guest(key)]
+    return nodes_of(list(cluster.hosts.values()))
 
 
 def features_of(host: Host) -> list[str]:
@@ -105,15 +127,6 @@ def features_of(host: Host) -> list[str]:
 def _by_model(gpus: Iterable[GPU]) -> dict[str, int]:
     words = (re.findall(r"[a-z0-9]+", gpu.model.lower()) for gpu in gpus)
     return dict(Counter("_".join(w for w in each if w not in _MAKERS) or "gpu" for each in words))
-
-
-def list_nodes(services: Services) -> list[SlurmNode]:
-    """By name."""
-    known = known_nodes(services)
-    nodes = [_node(each, *known[each.host.id]) for each in lab_accounts(services)]
-    return sorted(
-        nodes, key=lambda node: (node.name.rstrip("0123456789"), len(node.name), node.name)
-    )
 
 
 def _node(account: Account, name: str, address: str) -> SlurmNode:

@@ -6,15 +6,18 @@ import os
 import re
 import secrets
 from collections.abc import Callable
+from dataclasses import dataclass
 
 from msgspec.structs import replace
 
+from hostd.config import Config
 from hostd.control.notify.notify_targets import check_notify
-from hostd.control.services import Services
 from hostd.control.work import jobs
 from hostd.control.work.job_views import Found
-from hostd.control.work.slurm_hosts import known_nodes, lab_accounts, send_signal, views
+from hostd.control.work.jobs import Jobs
+from hostd.control.work.slurm_hosts import SlurmHosts, known_nodes
 from hostd.errors import ConflictError, InvalidError, NoCapacityError, NotFoundError
+from hostd.jobs.controller import JobController
 from hostd.jobs.host_system import View
 from hostd.jobs.options import memory_text, parse_array, parse_signal, signal_text
 from hostd.model.jobs import TIME_S_MAX, JobDetails, NewJob
@@ -26,18 +29,21 @@ from hostd.model.slurm import (
     SlurmWishes,
     UnixUser,
 )
+from hostd.peer import Cluster
 from hostd.scheduler.gpus import choose_first, is_kind
 from hostd.scheduler.ledger import Host
+from hostd.scheduler.loop import Allocator
+from hostd.store import Store
 
 REFUSED = "Batch job submission failed"
 UNAVAILABLE = "Requested node configuration is not available"
 _REFERENCE = re.compile(r"([0-9]{1,15})(?:_([0-9]{1,9}))?")
 
 
-async def find(services: Services, ref: str) -> Found:
+async def find(store: Store, ref: str) -> Found:
     """A job or task by ``12``, ``12_3`` or a task's own number; NotFoundError."""
     parts = _REFERENCE.fullmatch(ref)
-    row = await services.store.jobs.at_or_before(int(parts[1])) if parts else None
+    row = await store.jobs.at_or_before(int(parts[1])) if parts else None
     if parts and row is not None:
         array, after = parse_array(row.terms.array), int(parts[1]) - row.number
         if not after and parts[2] is None:
@@ -49,116 +55,194 @@ async def find(services: Services, ref: str) -> Found:
     raise NotFoundError("Invalid job id specified")
 
 
-async def submit(
-    services: Services, wanted: NewJob, owner: str, user: UnixUser | None, *, is_dry: bool
-) -> JobDetails:
-    """As ``jobs.submit``, for a job with ``slurm``. With a user it runs in its hosts' system."""
-    wishes = wanted.slurm
-    assert wishes is not None, wanted.name
-    await services.jobs.ready()
-    wanted = await _placed(services, wanted, wishes, owner, user)
-    ceiling_s = services.config.limits.job_hours_max * 3_600
-    time_s, signal = wanted.time_s or ceiling_s or TIME_S_MAX, parse_signal(wanted.signal)
-    if signal is not None and signal.before_s >= time_s:  # Slurm takes it; submitit sends it.
-        signal = replace(signal, before_s=time_s // 2)
-    notes = []
-    try:
-        check_notify(services, wanted.notify)
-    except InvalidError as error:
-        notes, wanted = [f"--mail-user: {error.text}"], replace(wanted, notify=[])
-    wanted = replace(
-        wanted,
-        time_s=time_s,
-        signal=signal_text(signal),
-        dependency=await _dependency(services, wanted.dependency),
-        ends_with="rank0" if wanted.nodes else "all",
-    )
-    if user is not None:
-        wanted = replace(wanted, network="host", cloud="never", spread=bool(wanted.nodes))
-    wishes = replace(wishes, account=_account(services, wishes.account, owner))
-    slurm = SlurmJob(wishes=wishes, key=secrets.token_hex(32), user=user)
-    try:
-        job = await jobs.submit(services, wanted, owner, is_dry=is_dry, slurm=slurm)
-    except NoCapacityError as error:
-        if user is None:
-            raise
-        refusal = error.respelled(
-            cpu=lambda cores: f"{cores:g} cores (--cpus-per-task for each task)",
-            memory=lambda mib: f"--mem={memory_text(mib)}",
-            nodes=lambda count: f"{count} such --nodes",
-        )
-        text = f"{REFUSED}: {UNAVAILABLE}: {refusal.text}"
-        raise NoCapacityError(text, hint=error.hint, **error.fields) from None
-    return replace(job, notes=[*notes, *job.notes])
+@dataclass(frozen=True)
+class SlurmJobs:
+    """Submits and changes jobs for Slurm's commands."""
 
+    config: Config
+    store: Store
+    cluster: Cluster
+    allocator: Allocator
+    job_controller: JobController
+    jobs: Jobs
+    slurm_hosts: SlurmHosts
 
-def _account(services: Services, wanted: str, owner: str) -> str:
-    party = services.allocator.rules.top(owner)
-    group = party.name if party.kind == "group" else ""
-    if wanted and wanted.lower() != group.lower():
-        raise InvalidError(
-            f"{REFUSED}: Invalid account: --account={wanted}, and {owner} is in"
-            f" {f'the group {group}' if group else 'no group'}",
-            hint=f"leave it out; or an operator makes the group (hostctl share set @{wanted}"
-            f" --weight 1) and runs: hostctl share set {owner} --group {wanted}",
-        )
-    return group
+    async def submit(
+        self, wanted: NewJob, owner: str, user: UnixUser | None, *, is_dry: bool
+    ) -> JobDetails:
+        """As ``jobs.submit``, for a job with ``slurm``.
 
-
-async def _dependency(services: Services, text: str) -> str:
-    """With hostd's ids."""
-    parts = re.split(r"(?<![^:,?])([0-9]+(?:_[0-9]+)?)(?:_\*)?(?![^:,?+])", text)
-    for at in range(1, len(parts), 2):
+        With a user it runs in its hosts' system.
+        """
+        wishes = wanted.slurm
+        assert wishes is not None, wanted.name
+        await self.job_controller.ready()
+        wanted = await self._placed(wanted, wishes, owner, user)
+        ceiling_s = self.config.limits.job_hours_max * 3_600
+        time_s, signal = wanted.time_s or ceiling_s or TIME_S_MAX, parse_signal(wanted.signal)
+        if signal is not None and signal.before_s >= time_s:  # Slurm takes it; submitit sends it.
+            signal = replace(signal, before_s=time_s // 2)
+        notes = []
         try:
-            parts[at] = (await find(services, parts[at])).id
-        except NotFoundError:
-            text = f"{REFUSED}: Job dependency problem: --dependency names {parts[at]}, no job"
-            raise InvalidError(text) from None
-    return "".join(parts)
-
-
-async def _placed(
-    services: Services, wanted: NewJob, wishes: SlurmWishes, owner: str, user: UnixUser | None
-) -> NewJob:
-    """With the hosts that its options and its directory leave it, unless that is all."""
-    everywhere = [account.host for account in lab_accounts(services)]
-    names = {key: name for key, (name, _) in known_nodes(services).items()}
-    partitions = set(filter(None, wishes.partition.split(",")))
-    known = {DEFAULT_PARTITION, *(host.labels.get(PARTITION_LABEL) for host in everywhere)}
-    if unknown := partitions - known:
-        raise InvalidError(
-            f"invalid partition specified: {min(unknown)}\n"
-            f"{REFUSED}: Invalid partition name specified",
-            hint=f"sinfo lists them: hosts with the label {PARTITION_LABEL}=NAME are one",
+            check_notify(self.config, wanted.notify)
+        except InvalidError as error:
+            notes, wanted = [f"--mail-user: {error.text}"], replace(wanted, notify=[])
+        wanted = replace(
+            wanted,
+            time_s=time_s,
+            signal=signal_text(signal),
+            dependency=await self._dependency(wanted.dependency),
+            ends_with="rank0" if wanted.nodes else "all",
         )
-    for option, listed in (("--nodelist", wishes.nodelist), ("--exclude", wishes.exclude)):
-        if absent := set(listed) - set(names.values()):
-            raise InvalidError(f"{REFUSED}: Invalid node name specified: {option}={min(absent)}")
-    conditions: dict[str, Callable[[Host], bool]] = {
-        "--partition": lambda host: (
-            not partitions
-            or bool(partitions & {DEFAULT_PARTITION, host.labels.get(PARTITION_LABEL)})
-        ),
-        "--nodelist": lambda host: names[host.id] in (wishes.nodelist or names.values()),
-        "--exclude": lambda host: names[host.id] not in wishes.exclude,
-        "--constraint": lambda host: _has_features(host, wishes.constraint),
-    }
-    hosts = everywhere
-    for option, holds in conditions.items():
-        if not (hosts := [host for host in hosts if holds(host)]):
-            raise InvalidError(
-                f"{REFUSED}: {UNAVAILABLE}: {option} leaves no host",
-                hint="sinfo -N -o '%N %P %G %f' shows the hosts",
+        if user is not None:
+            wanted = replace(wanted, network="host", cloud="never", spread=bool(wanted.nodes))
+        wishes = replace(wishes, account=self._account(wishes.account, owner))
+        slurm = SlurmJob(wishes=wishes, key=secrets.token_hex(32), user=user)
+        try:
+            job = await self.jobs.submit(wanted, owner, is_dry=is_dry, slurm=slurm)
+        except NoCapacityError as error:
+            if user is None:
+                raise
+            refusal = error.respelled(
+                cpu=lambda cores: f"{cores:g} cores (--cpus-per-task for each task)",
+                memory=lambda mib: f"--mem={memory_text(mib)}",
+                nodes=lambda count: f"{count} such --nodes",
             )
-    if user is not None:
-        hosts = await _with_files(services, hosts, owner, wanted.directory, wishes)
-    if wishes.is_exclusive:
-        fit = [e for e in hosts if not wanted.gpu or choose_first(wanted.gpu, e.capacity.gpus)]
-        cores = max((host.capacity.cpu for host in fit), default=0)
-        wanted = replace(wanted, cpu=max(cores, wanted.cpu or 1))
-    if len(hosts) == len(everywhere) or wanted.hosts:
-        return wanted
-    return replace(wanted, hosts=[host.id for host in hosts])
+            text = f"{REFUSED}: {UNAVAILABLE}: {refusal.text}"
+            raise NoCapacityError(text, hint=error.hint, **error.fields) from None
+        return replace(job, notes=[*notes, *job.notes])
+
+    def _account(self, wanted: str, owner: str) -> str:
+        party = self.allocator.rules.top(owner)
+        group = party.name if party.kind == "group" else ""
+        if wanted and wanted.lower() != group.lower():
+            raise InvalidError(
+                f"{REFUSED}: Invalid account: --account={wanted}, and {owner} is in"
+                f" {f'the group {group}' if group else 'no group'}",
+                hint=f"leave it out; or an operator makes the group (hostctl share set @{wanted}"
+                f" --weight 1) and runs: hostctl share set {owner} --group {wanted}",
+            )
+        return group
+
+    async def _dependency(self, text: str) -> str:
+        """With hostd's ids."""
+        parts = re.split(r"(?<![^:,?])([0-9]+(?:_[0-9]+)?)(?:_\*)?(?![^:,?+])", text)
+        for at in range(1, len(parts), 2):
+            try:
+                parts[at] = (await find(self.store, parts[at])).id
+            except NotFoundError:
+                text = f"{REFUSED}: Job dependency problem: --dependency names {parts[at]}, no job"
+                raise InvalidError(text) from None
+        return "".join(parts)
+
+    async def _placed(
+        self, wanted: NewJob, wishes: SlurmWishes, owner: str, user: UnixUser | None
+    ) -> NewJob:
+        """With the hosts that its options and its directory leave it, unless that is all."""
+        everywhere = [account.host for account in self.slurm_hosts.lab_accounts()]
+        names = {key: name for key, (name, _) in known_nodes(self.cluster).items()}
+        partitions = set(filter(None, wishes.partition.split(",")))
+        known = {DEFAULT_PARTITION, *(host.labels.get(PARTITION_LABEL) for host in everywhere)}
+        if unknown := partitions - known:
+            raise InvalidError(
+                f"invalid partition specified: {min(unknown)}\n"
+                f"{REFUSED}: Invalid partition name specified",
+                hint=f"sinfo lists them: hosts with the label {PARTITION_LABEL}=NAME are one",
+            )
+        for option, listed in (("--nodelist", wishes.nodelist), ("--exclude", wishes.exclude)):
+            if absent := set(listed) - set(names.values()):
+                raise InvalidError(
+                    f"{REFUSED}: Invalid node name specified: {option}={min(absent)}"
+                )
+        conditions: dict[str, Callable[[Host], bool]] = {
+            "--partition": lambda host: (
+                not partitions
+                or bool(partitions & {DEFAULT_PARTITION, host.labels.get(PARTITION_LABEL)})
+            ),
+            "--nodelist": lambda host: names[host.id] in (wishes.nodelist or names.values()),
+            "--exclude": lambda host: names[host.id] not in wishes.exclude,
+            "--constraint": lambda host: _has_features(host, wishes.constraint),
+        }
+        hosts = everywhere
+        for option, holds in conditions.items():
+            if not (hosts := [host for host in hosts if holds(host)]):
+                raise InvalidError(
+                    f"{REFUSED}: {UNAVAILABLE}: {option} leaves no host",
+                    hint="sinfo -N -o '%N %P %G %f' shows the hosts",
+                )
+        if user is not None:
+            hosts = await self._with_files(hosts, owner, wanted.directory, wishes)
+        if wishes.is_exclusive:
+            fit = [e for e in hosts if not wanted.gpu or choose_first(wanted.gpu, e.capacity.gpus)]
+            cores = max((host.capacity.cpu for host in fit), default=0)
+            wanted = replace(wanted, cpu=max(cores, wanted.cpu or 1))
+        if len(hosts) == len(everywhere) or wanted.hosts:
+            return wanted
+        return replace(wanted, hosts=[host.id for host in hosts])
+
+    async def _with_files(
+        self, hosts: list[Host], owner: str, directory: str, wishes: SlurmWishes
+    ) -> list[Host]:
+        """Those where the job has its directory and files. A host that is silent might."""
+
+        def lack(view: View) -> str:
+            if view.access(directory) == "hidden":
+                return f"jobs do not have the directory {directory}"
+            files = (
+                ("--output", wishes.stdout),
+                ("--error", wishes.stderr),
+                ("--input", wishes.stdin),
+            )
+            for option, path in files:
+                needed = ("ro", "rw") if option == "--input" else ("rw",)
+                if path not in ("", os.devnull) and view.access(path) not in needed:
+                    return (
+                        f"jobs cannot {'read' if option == '--input' else 'write'} {option}={path}"
+                    )
+            return ""
+
+        lacks = [view and lack(view) for view in await self.slurm_hosts.views(hosts, owner)]
+        if "" not in lacks and (first := next(filter(None, lacks), None)):
+            raise InvalidError(
+                f"{REFUSED}: {first}",
+                hint="the administrator lists the shared directories in runtime.host_directories",
+            )
+        return [host for host, text in zip(hosts, lacks, strict=True) if not text]
+
+    async def cancel(self, found: Found, who: str) -> None:
+        """As ``jobs.cancel``, without waiting for the end."""
+        if found.row.terms.function_id:
+            await self.jobs.cancel(found, who)
+        elif not found.row.status.ended_at_us:
+            async with self.job_controller.changing(found.row) as (open_jobs, job, _):
+                if not job.has_ended:
+                    open_jobs.cancel(job, found.position, f"was cancelled by {who}")
+
+    async def requeue(self, found: Found, who: str) -> None:
+        """Start a job or task again, however its running attempt ends."""
+        if not found.row.terms.requeues:
+            raise ConflictError("Requested operation is presently disabled")
+        async with self.job_controller.changing(found.row) as (open_jobs, job, _):
+            running = list(open_jobs.attempts_of(job, found.position))
+            for each in running:
+                open_jobs.stop(each.row.container_id, "requeued", f"was requeued by {who}")
+        if not running:
+            if not await jobs.has_ended(self.store, found):
+                raise ConflictError("Job is pending execution")
+            await self.jobs.rerun(found, who)
+
+    async def signal(self, found: Found, wanted: SlurmSignal) -> None:
+        """To all that runs of a job or task."""
+        open_jobs = await self.job_controller.catch_up()
+        job = open_jobs.jobs.get(found.row.id)
+        if job is None or await jobs.has_ended(self.store, found):
+            raise NotFoundError("Invalid job id specified")
+        if found.row.program.slurm is None:
+            raise ConflictError("--signal is for jobs of sbatch and srun")
+        if not (running := [each.row for each in open_jobs.attempts_of(job, found.position)]):
+            raise ConflictError("Job is pending execution")
+        for attempt in running:
+            await self.slurm_hosts.send_signal(attempt, wanted)
 
 
 def _has_features(host: Host, constraint: str) -> bool:
@@ -175,65 +259,3 @@ def _has_features(host: Host, constraint: str) -> bool:
 
     choices = (re.split("[&,]", each) for each in constraint.split("|"))
     return not constraint or any(all(map(has, features)) for features in choices)
-
-
-async def _with_files(
-    services: Services, hosts: list[Host], owner: str, directory: str, wishes: SlurmWishes
-) -> list[Host]:
-    """Those where the job has its directory and files. A host that is silent might."""
-
-    def lack(view: View) -> str:
-        if view.access(directory) == "hidden":
-            return f"jobs do not have the directory {directory}"
-        files = (("--output", wishes.stdout), ("--error", wishes.stderr), ("--input", wishes.stdin))
-        for option, path in files:
-            needed = ("ro", "rw") if option == "--input" else ("rw",)
-            if path not in ("", os.devnull) and view.access(path) not in needed:
-                return f"jobs cannot {'read' if option == '--input' else 'write'} {option}={path}"
-        return ""
-
-    lacks = [view and lack(view) for view in await views(services, hosts, owner)]
-    if "" not in lacks and (first := next(filter(None, lacks), None)):
-        raise InvalidError(
-            f"{REFUSED}: {first}",
-            hint="the administrator lists the shared directories in runtime.host_directories",
-        )
-    return [host for host, text in zip(hosts, lacks, strict=True) if not text]
-
-
-async def cancel(services: Services, found: Found, who: str) -> None:
-    """As ``jobs.cancel``, without waiting for the end."""
-    if found.row.terms.function_id:
-        await jobs.cancel(services, found, who)
-    elif not found.row.status.ended_at_us:
-        async with services.jobs.changing(found.row) as (open_jobs, job, _):
-            if not job.has_ended:
-                open_jobs.cancel(job, found.position, f"was cancelled by {who}")
-
-
-async def requeue(services: Services, found: Found, who: str) -> None:
-    """Start a job or task again, however its running attempt ends."""
-    if not found.row.terms.requeues:
-        raise ConflictError("Requested operation is presently disabled")
-    async with services.jobs.changing(found.row) as (open_jobs, job, _):
-        running = list(open_jobs.attempts_of(job, found.position))
-        for each in running:
-            open_jobs.stop(each.row.container_id, "requeued", f"was requeued by {who}")
-    if not running:
-        if not await jobs.has_ended(services, found):
-            raise ConflictError("Job is pending execution")
-        await jobs.rerun(services, found, who)
-
-
-async def signal(services: Services, found: Found, wanted: SlurmSignal) -> None:
-    """To all that runs of a job or task."""
-    open_jobs = await services.jobs.catch_up()
-    job = open_jobs.jobs.get(found.row.id)
-    if job is None or await jobs.has_ended(services, found):
-        raise NotFoundError("Invalid job id specified")
-    if found.row.program.slurm is None:
-        raise ConflictError("--signal is for jobs of sbatch and srun")
-    if not (running := [each.row for each in open_jobs.attempts_of(job, found.position)]):
-        raise ConflictError("Job is pending execution")
-    for attempt in running:
-        await send_signal(services, attempt, wanted)

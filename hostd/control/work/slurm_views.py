@@ -8,16 +8,18 @@ import math
 import re
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from hostd.control.services import Services
 from hostd.control.work import jobs
-from hostd.control.work.job_views import Found, JobFilter, infos_of, list_jobs
+from hostd.control.work.job_views import Found, JobFilter, JobViews
+from hostd.control.work.jobs import Jobs
 from hostd.control.work.slurm_hosts import known_nodes
 from hostd.control.work.slurm_jobs import find
 from hostd.errors import NotFoundError
 from hostd.ids import HostId
+from hostd.jobs.controller import JobController
 from hostd.jobs.job import ENDED, Job
 from hostd.jobs.options import index_text
 from hostd.jobs.slurm_spec import Node, key_of
@@ -30,6 +32,8 @@ from hostd.model.slurm import (
     UnixUser,
     task_number,
 )
+from hostd.peer import Cluster
+from hostd.store import Store
 from hostd.store.job_records import JobAttemptRow, JobRow, TaskRow
 from hostd.store.jobs import TaskStatus
 
@@ -46,44 +50,89 @@ _FAILURES: Mapping[str | None, tuple[str, str]] = {
 """State and reason by outcome."""
 
 
-async def list_tasks(
-    services: Services,
-    *,
-    refs: Sequence[str],
-    owners: Sequence[str],
-    names: Sequence[str],
-    since_s: int,
-) -> list[SlurmTask]:
-    """Those that match all lists that are not empty, and are open or have ended since a time."""
-    await services.jobs.ready()
-    records, chosen = services.store.jobs, defaultdict(set)
-    for ref in refs:
-        with contextlib.suppress(NotFoundError):
-            found = await find(services, ref)
-            chosen[found.row.id].add(found.position)
-    if refs and not chosen:
-        return []
-    rows = await records.for_slurm(ids=chosen, owners=owners, names=names, since_us=since_s * 10**6)
-    started = [
-        row.id for row in rows if row.status.counts.keys() != {"queued"} or row.status.started_at_us
-    ]
-    tasks, attempts = await records.tasks(started), await records.last_attempts(started)
-    infos = infos_of(services, [row for row in rows if not row.status.ended_at_us])
-    targets = {key for row in rows for key in re.findall(r"fc-\w{26}", row.dependency)}
-    numbers = {row.id: row.number for row in await records.by_ids(targets)}
-    listing = _Listing(infos, tasks, attempts, known_nodes(services), numbers)
-    made = await asyncio.to_thread(
-        lambda: [task for row in rows for task in listing.of(row, chosen.get(row.id, {None}))]
-    )
-    return [task for task in made if not 0 < task.ended_s < since_s]
+@dataclass(frozen=True)
+class SlurmViews:
+    """Shows jobs as Slurm's commands need them."""
 
+    store: Store
+    cluster: Cluster
+    job_controller: JobController
+    job_views: JobViews
+    jobs: Jobs
 
-async def with_forecasts(services: Services, tasks: list[SlurmTask]) -> list[SlurmTask]:
-    """With the middle of the range in which each is expected to start."""
-    queue = await list_jobs(services, JobFilter(), ended=False, limit=FORECASTS_MAX)
-    ranges = {info.id: info.start for info in queue.items if info.start and info.start.latest_us}
-    due = {key: (each.earliest_us + (each.latest_us or 0)) // 2 for key, each in ranges.items()}
-    return [replace(task, due_s=due.get(task.hostd_id, 0) // 10**6) for task in tasks]
+    async def list_tasks(
+        self, *, refs: Sequence[str], owners: Sequence[str], names: Sequence[str], since_s: int
+    ) -> list[SlurmTask]:
+        """Return the tasks that match each non-empty list, and are open or ended since then."""
+        await self.job_controller.ready()
+        records, chosen = self.store.jobs, defaultdict(set)
+        for ref in refs:
+            with contextlib.suppress(NotFoundError):
+                found = await find(self.store, ref)
+                chosen[found.row.id].add(found.position)
+        if refs and not chosen:
+            return []
+        rows = await records.for_slurm(
+            ids=chosen, owners=owners, names=names, since_us=since_s * 10**6
+        )
+        started = [
+            row.id
+            for row in rows
+            if row.status.counts.keys() != {"queued"} or row.status.started_at_us
+        ]
+        tasks, attempts = await records.tasks(started), await records.last_attempts(started)
+        infos = self.job_views.infos_of([row for row in rows if not row.status.ended_at_us])
+        targets = {key for row in rows for key in re.findall(r"fc-\w{26}", row.dependency)}
+        numbers = {row.id: row.number for row in await records.by_ids(targets)}
+        listing = _Listing(infos, tasks, attempts, known_nodes(self.cluster), numbers)
+        made = await asyncio.to_thread(
+            lambda: [task for row in rows for task in listing.of(row, chosen.get(row.id, {None}))]
+        )
+        return [task for task in made if not 0 < task.ended_s < since_s]
+
+    async def with_forecasts(self, tasks: list[SlurmTask]) -> list[SlurmTask]:
+        """With the middle of the range in which each is expected to start."""
+        queue = await self.job_views.list_jobs(JobFilter(), ended=False, limit=FORECASTS_MAX)
+        ranges = {
+            info.id: info.start for info in queue.items if info.start and info.start.latest_us
+        }
+        due = {key: (each.earliest_us + (each.latest_us or 0)) // 2 for key, each in ranges.items()}
+        return [replace(task, due_s=due.get(task.hostd_id, 0) // 10**6) for task in tasks]
+
+    async def progress(
+        self, found: Found, user: UnixUser | None, event: str, wait_s: float
+    ) -> SlurmProgress:
+        """Of a job or task, after the event ``start`` or ``end``, or when the time is over."""
+        await self.job_controller.ready()
+        if event == "end":
+            await self.jobs.wait_end(found, wait_s)
+        with contextlib.suppress(TimeoutError), self.job_controller.watch([found.row.id]) as news:
+            async with asyncio.timeout(wait_s if event == "start" else 0):
+                while not ((now := await self._progress(found, user)).nodes or now.has_ended):
+                    # Only its host hears that a command has begun.
+                    await (asyncio.sleep(LOOK_S) if now.is_placed else news.wait())
+                    news.clear()
+        return await self._progress(found, user)
+
+    async def _progress(self, found: Found, user: UnixUser | None) -> SlurmProgress:
+        records, slurm = self.store.jobs, found.row.program.slurm
+        status = (await records.get(found.row.id) or found.row).status
+        position = found.position
+        if position is None:  # The last task of an array has the array's number.
+            position = Job(found.row).array.indexes[-1]
+        last = await records.attempts(found.row.id, position)
+        ranks = [each for each in last if not each.ended_at_us]
+        runs = bool(ranks) and all(each.began_at_us for each in ranks)
+        nodes, is_plain = known_nodes(self.cluster), status.outcome in ("succeeded", "failed")
+        is_own = runs and slurm and slurm.user and user and slurm.user.uid == user.uid
+        return SlurmProgress(
+            is_placed=bool(ranks),
+            has_ended=await jobs.has_ended(self.store, found),
+            exit_status=status.exit_status if is_plain and status.exit_status is not None else 1,
+            why=status.reason,
+            nodes=[nodes.get(each.host_id, (each.host_id, "")) for each in ranks] if runs else [],
+            key=key_of(slurm, ranks[0]) if slurm and is_own else "",
+        )
 
 
 class _Listing:
@@ -212,44 +261,3 @@ def _wait(job: Job, task: TaskStatus, info: JobInfo | None) -> str:
         return "JobArrayTaskLimit"
     place = info.place if info else None
     return "None" if place is None else "Resources" if place == 1 else "Priority"
-
-
-async def progress(
-    services: Services,
-    found: Found,
-    user: UnixUser | None,
-    event: str,
-    wait_s: float,
-) -> SlurmProgress:
-    """Of a job or task, after the event ``start`` or ``end``, or when the time is over."""
-    await services.jobs.ready()
-    if event == "end":
-        await jobs.wait_end(services, found, wait_s)
-    with contextlib.suppress(TimeoutError), services.jobs.watch([found.row.id]) as news:
-        async with asyncio.timeout(wait_s if event == "start" else 0):
-            while not ((now := await _progress(services, found, user)).nodes or now.has_ended):
-                # Only its host hears that a command has begun.
-                await (asyncio.sleep(LOOK_S) if now.is_placed else news.wait())
-                news.clear()
-    return await _progress(services, found, user)
-
-
-async def _progress(services: Services, found: Found, user: UnixUser | None) -> SlurmProgress:
-    records, slurm = services.store.jobs, found.row.program.slurm
-    status = (await records.get(found.row.id) or found.row).status
-    position = found.position
-    if position is None:  # The last task of an array has the array's number.
-        position = Job(found.row).array.indexes[-1]
-    last = await records.attempts(found.row.id, position)
-    ranks = [each for each in last if not each.ended_at_us]
-    runs = bool(ranks) and all(each.began_at_us for each in ranks)
-    nodes, is_plain = known_nodes(services), status.outcome in ("succeeded", "failed")
-    is_own = runs and slurm and slurm.user and user and slurm.user.uid == user.uid
-    return SlurmProgress(
-        is_placed=bool(ranks),
-        has_ended=await jobs.has_ended(services, found),
-        exit_status=status.exit_status if is_plain and status.exit_status is not None else 1,
-        why=status.reason,
-        nodes=[nodes.get(each.host_id, (each.host_id, "")) for each in ranks] if runs else [],
-        key=key_of(slurm, ranks[0]) if slurm and is_own else "",
-    )

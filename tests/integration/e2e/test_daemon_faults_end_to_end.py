@@ -192,15 +192,16 @@ def test_hostd_fs_killed_under_a_running_container_is_replaced(mode, program):
 
 FAULTY = """
 import asyncio, os, sys
-from hostd import daemon, running
+from hostd import daemon
+from hostd.control.apps.custom_domains import CustomDomains
 
-async def faulty(services):
-    while not os.path.exists(trigger := services.config.data_dir / "bug"):
+async def faulty(self):
+    while not os.path.exists(trigger := self.config.data_dir / "bug"):
         await asyncio.sleep(0.05)
     os.unlink(trigger)
     raise KeyError("planted")
 
-running.keep_certificates = faulty
+CustomDomains.keep_certificates = faulty
 sys.exit(daemon.main())
 """
 

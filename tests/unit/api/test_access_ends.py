@@ -149,7 +149,7 @@ def test_nothing_lasts_longer_than_what_made_it(host, root):
     assert root.ask("POST", "/session", {"code": person.record["token"]})[1]["ends_at_us"] <= end_us
     proxy = person.do("POST", "/proxy-tokens", {})
     assert proxy["expires_at_us"] == end_us
-    tokens, pair = host.services.store.proxy_tokens, {"key": proxy["id"], "secret": proxy["secret"]}
+    tokens, pair = host.parts.store.proxy_tokens, {"key": proxy["id"], "secret": proxy["secret"]}
     opens = [host.do(tokens.opens("main", **pair, now_us=at)) for at in (end_us - 1, end_us)]
     assert opens == [True, False]
     browser = root.browser()

@@ -27,8 +27,8 @@ ROLES = {"ada": "user", "bob": "user", "olga": "operator"}
 @pytest.fixture(scope="module")
 def host(tmp_path_factory: pytest.TempPathFactory) -> Iterator[StateHost]:
     with StateHost(tmp_path_factory.mktemp("h")) as running:
-        running.do(begin_policy(running.services.store, running.clock))
-        assert running.services.store.policy == Policy(ownership=True, preemption=True)
+        running.do(begin_policy(running.parts.store, running.clock))
+        assert running.parts.store.policy == Policy(ownership=True, preemption=True)
         yield running
 
 
@@ -46,7 +46,7 @@ def tokens(host: StateHost) -> dict[str, str]:
 def ask(host, tokens):
     clients = {name: Client(url=host.url, token=token) for name, token in tokens.items()}
     yield lambda who, method, path, body=None: clients[who].request(method, V1 + path, body)
-    host.do(host.services.store.propose(SetPolicy(at_us=1, ownership=True, preemption=True)))
+    host.do(host.parts.store.propose(SetPolicy(at_us=1, ownership=True, preemption=True)))
     for client in clients.values():
         client.close()
 
@@ -167,9 +167,9 @@ def test_dicts_are_everybodys(ask):
 
 def test_policy_outlives_a_restart_and_doctor_names_what_is_off(tmp_path):
     with StateHost(tmp_path) as host:
-        host.do(host.services.store.propose(SetPolicy(at_us=1, preemption=True)))
+        host.do(host.parts.store.propose(SetPolicy(at_us=1, preemption=True)))
         host.restart()
-        shared, preemption = findings(host.services.store.policy)
+        shared, preemption = findings(host.parts.store.policy)
     assert (shared.status, shared.found, preemption.status) == ("warn", "all is shared", "ok")
     assert shared.fix == "hostctl cluster set ownership on"
     assert findings(Policy())[1].fix == "hostctl cluster set preemption on"

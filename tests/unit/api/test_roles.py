@@ -147,7 +147,7 @@ def test_a_proxy_token_is_its_makers_and_useless_for_the_api(
     assert root.request("GET", "/api/v1/proxy-tokens")["items"] == [{**made, "secret": ""}]
     for is_disabled in (True, False):
         root.request("PATCH", "/api/v1/users/the-user", {"is_disabled": is_disabled})
-        opens = host.do(host.services.store.proxy_tokens.opens("main", key=key, secret=secret))
+        opens = host.do(host.parts.store.proxy_tokens.opens("main", key=key, secret=secret))
         assert opens is not is_disabled
     with pytest.raises(PermissionDeniedError):
         people["operator"].request("DELETE", f"/api/v1/proxy-tokens/{key}")

@@ -96,15 +96,15 @@ class Site:
                 == weights
             )
             assert hostd.Dict.from_name("d", client=client)["large"] == LARGE
-            secret = host.do(host.services.store.secrets.named("s", "main"))
-            assert host.services.sealer.open(secret.sealed) == {"KEY": "hunter22"}
+            secret = host.do(host.parts.store.secrets.named("s", "main"))
+            assert host.parts.sealer.open(secret.sealed) == {"KEY": "hunter22"}
         assert {name: (self.new / name).read_text() for name in KEYS} == KEYS
 
 
 @contextmanager
 def running(host, loop):
     async def start():
-        return asyncio.get_running_loop().create_task(loop(host.services))
+        return asyncio.get_running_loop().create_task(loop(host.control.backups))
 
     async def end():
         task.cancel()
@@ -143,7 +143,7 @@ def idle_site(tmp_path_factory, monkeypatch, capsys):
 
 @pytest.fixture
 def site(idle_site):
-    with running(idle_site.host, backups.make_backups):
+    with running(idle_site.host, backups.Backups.make_backups):
         yield idle_site
 
 
@@ -165,7 +165,7 @@ def test_backup_restores_onto_an_empty_machine_and_shows_no_key(site):
     assert not (site.new / CLOUD).exists()
     assert (site.new / restoring.ASIDE / CLOUD).exists()
     with site.restored() as (host, client):
-        host.do(restoring.finish_restore(host.services.store, site.new, "ho-new", host.clock))
+        host.do(restoring.finish_restore(host.parts.store, site.new, "ho-new", host.clock))
         status = client.request("GET", "/api/v1/backups")
         assert (status["plan"]["is_paused"], status["running"]) == (True, None)
         with pytest.raises(hostd.errors.ConflictError, match="paused"):
@@ -192,7 +192,7 @@ def test_backups_add_what_is_new_and_the_oldest_go_with_what_only_they_need(site
 
 
 async def _delete(site, volume):
-    store = site.host.services.store
+    store = site.host.parts.store
     row = await store.objects.named("volume", volume, "main")
     await store.propose(DeleteObject(at_us=1, id=row.id))
 
@@ -205,7 +205,7 @@ def test_missing_content_is_named_and_its_backup_is_not_whole(site):
     site.put("lost", lost := os.urandom(5_000))
     hostd.Queue.from_name("q", create_if_missing=True, client=site.client).put(lost * 60)
     for _ in range(2):
-        site.blob(site.host.services.cas.objects, lost).unlink()
+        site.blob(site.host.parts.cas.objects, lost).unlink()
     status, text = site.hostctl("cluster", "check")
     assert (status, "on no host: content of queue q, volume lost\n" in text) == (1, True), text
     for _ in range(2):
@@ -222,7 +222,7 @@ def test_missing_content_is_named_and_its_backup_is_not_whole(site):
 
 def test_content_that_is_collected_after_the_state_was_copied_spoils_nothing(site, monkeypatch):
     site.put("scratch", old := os.urandom(5_000))
-    blob, save_content = site.blob(site.host.services.cas.objects, old), Saver._save_content
+    blob, save_content = site.blob(site.host.parts.cas.objects, old), Saver._save_content
 
     async def collect_first(saver, copy):
         if blob.exists():
@@ -234,9 +234,7 @@ def test_content_that_is_collected_after_the_state_was_copied_spoils_nothing(sit
     site.create()
     assert site.restore()[0] == 0
     with site.restored() as (host, _):
-        assert [row.name for row in host.do(host.services.store.objects.all("volume"))] == [
-            "models"
-        ]
+        assert [row.name for row in host.do(host.parts.store.objects.all("volume"))] == ["models"]
     site.assert_restored()
 
 
@@ -247,14 +245,14 @@ def test_interrupted_backup_is_not_there_and_the_next_daemon_finishes_it(idle_si
         begun.set()
         ended.wait(60)
 
-    with monkeypatch.context() as patch, running(site.host, backups.make_backups):
+    with monkeypatch.context() as patch, running(site.host, backups.Backups.make_backups):
         patch.setattr(Directory, "upload", hang)
         run = site.client.request("POST", "/api/v1/backups", {})
         assert begun.wait(60)
     ended.set()
     status, text = site.restore()
     assert (status, "no backup has been finished" in text) == (3, True)
-    with running(site.host, backups.make_backups):
+    with running(site.host, backups.Backups.make_backups):
         assert wait_for("the backup", site.listed) == [run["id"]]
     assert site.restore("--check")[0] == 0
 
@@ -270,7 +268,7 @@ def test_failures_are_seen_and_told_once(site):
     assert (status, "is the disk mounted" in text) == (1, True)
     assert "failed to make a backup" in site.hostctl("events")[1]
     [(target, event)] = site.host.do(
-        site.host.services.store.mentions._reader.rows("SELECT target, event FROM notifications")
+        site.host.parts.store.mentions._reader.rows("SELECT target, event FROM notifications")
     )
     assert ("hooks.example" in target, json.loads(event)["subject"]) == (True, "backup")
 
@@ -357,7 +355,7 @@ def test_schedule_makes_backups_to_a_bucket(site, monkeypatch):
         with closing(boto3.client("s3", "us-east-1", endpoint_url=url)) as s3:
             s3.create_bucket(Bucket="lab")
         assert site.set("--endpoint", url, "--every", "0.1", "--keep", "1", place=place)[0] == 0
-        with running(site.host, backups.schedule_backups):
+        with running(site.host, backups.Backups.schedule_backups):
             first = wait_for("a backup", site.listed)
             wait_for("the next in its place", lambda: site.listed() != first)
         assert site.hostctl("backup", "set", "--every", "never")[0] == 0

@@ -12,6 +12,7 @@ from hostd.clock import SystemClock
 from hostd.config import Config
 from hostd.control.images import image_expiry
 from hostd.runtime.volumes.unsaved import check_unsaved, expire_unsaved
+from tests.state_host import with_parts
 
 DAY_US = 86_400 * 10**6
 
@@ -62,14 +63,15 @@ async def test_images_expire_only_by_uses_that_were_recorded(
         propose=lambda command: answer(proposed.append(command)),
         all_hosts_know=lambda _: True,
     )
-    services = SimpleNamespace(
+    expiry = with_parts(
+        image_expiry.ImageExpiry,
         store=store,
         clock=SimpleNamespace(wall_us=lambda: 100 * DAY_US),
         config=SimpleNamespace(limits=SimpleNamespace(image_days=days)),
         fs=SimpleNamespace(forget_image=answer),
     )
-    monkeypatch.setattr(image_expiry, "_needed", lambda *_: answer(set()))
-    await image_expiry.expire_once(services)
+    monkeypatch.setattr(image_expiry.ImageExpiry, "_needed", lambda *_: answer(set()))
+    await expiry.expire_once()
     begun = {NO_IMAGE} if recorded_since is None else set()
     assert {each.image_id for each in proposed} == expected | begun
 

@@ -38,13 +38,13 @@ def hostctl(capsys: pytest.CaptureFixture[str], *arguments: str) -> tuple[int, s
 
 
 def record(host: StateHost, key: str) -> None:
-    host.do(host.services.store.propose(RecordLayer(at_us=1, key=key, image_id=IMAGE)))
+    host.do(host.parts.store.propose(RecordLayer(at_us=1, key=key, image_id=IMAGE)))
 
 
 def test_cluster_of_one_says_who_leads_and_what_it_cannot_bear(
     host: StateHost, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    member = host.services.store.identity
+    member = host.parts.store.identity
     status, text = hostctl(capsys, "cluster", "members", "-o", "json")
     (only,) = json.loads(text)["items"]
     assert (status, only["id"], only["role"], only["is_leader"]) == (0, member, "voter", True)
@@ -69,7 +69,7 @@ def test_backup_is_made_checked_and_put_in_place(
     host.do(host._close())
     assert restore_staged(tmp_path / "state.db") is not None
     host.do(host._open())
-    layers = host.services.store.images
+    layers = host.parts.store.images
     assert host.do(layers.layer("monday")) == IMAGE
     assert host.do(layers.layer("tuesday")) is None
 

@@ -14,6 +14,7 @@ from hostd.model.hosts import GPUOutage, GPUSuspect
 from hostd.peer.reports import HostReport
 from tests.fakes.job_lab import JobLab
 from tests.fakes.unlike_hosts import A100, host
+from tests.state_host import with_parts
 
 ONE = ("ANY:1",)
 
@@ -34,24 +35,24 @@ class Site(JobLab):
         self.outages, self.alerts = {}, []
         roles = {"ada": "user", "bo": "admin", "cy": "admin"}
         users = [SimpleNamespace(name=k, role=v, is_disabled=k == "cy") for k, v in roles.items()]
-        self.services = SimpleNamespace(
-            allocator=self.allocator,
-            clock=self.clock,
-            config=SimpleNamespace(limits=LimitsConfig()),
-            host_id=name,
-            monitor=self,
-            gpu_guard=self,
-            jobs=SimpleNamespace(ready=later(lambda: self.open)),
-            history=SimpleNamespace(record_event=lambda _: None),
-            store=SimpleNamespace(
+        self.parts = {
+            "allocator": self.allocator,
+            "clock": self.clock,
+            "config": SimpleNamespace(limits=LimitsConfig()),
+            "host_id": name,
+            "monitor": self,
+            "gpu_guard": self,
+            "job_controller": SimpleNamespace(ready=later(lambda: self.open)),
+            "history": SimpleNamespace(record_event=lambda _: None),
+            "store": SimpleNamespace(
                 jobs=self.records,
                 users=SimpleNamespace(all=later(users)),
                 notifications=self,
                 propose=self.propose,
                 all_hosts_know=lambda _: True,
             ),
-        )
-        self.watch = GPUWatch(self.services)
+        }
+        self.watch = with_parts(GPUWatch, **self.parts)
 
     @property
     def reports(self):
@@ -123,7 +124,7 @@ async def test_a_new_leader_knows_the_first_failure_and_the_verdict(site):
     site.submit("a", gpu=ONE, retries=9)
     await site.fail_under("a")
     site.new_leader()
-    site.watch = GPUWatch(site.services)
+    site.watch = with_parts(GPUWatch, **site.parts)
     site.break_gpus(*site.active("a"))
     await site.look()
     site.new_leader()
@@ -196,6 +197,6 @@ async def test_admins_get_one_message_about_a_driver_and_none_about_a_stranger()
     assert message.subject == "Host ho-1 needs an administrator"
     assert "GPUs 0, 1, 2 of ho-1 are out of use: mismatch; reboot" in message.text
     assert site.alerts[0].event.subject == "container", "a host of 0.2.0 can store no other"
-    assert [(each.status, each.fix) for each in gpu_alerts.findings(site.services)] == [
+    assert [(each.status, each.fix) for each in gpu_alerts.findings(site.allocator, site)] == [
         ("warn", "reboot")
     ]

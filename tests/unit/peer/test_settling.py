@@ -20,25 +20,25 @@ async def test_a_guest_is_settled_after_its_last_commit_and_its_logs(tmp_path):
         async def catch_up_host(host_id):
             caught_up.append(host_id)
 
-        services = SimpleNamespace(
-            cluster=SimpleNamespace(peers=leader),
-            job_log_copies=SimpleNamespace(catch_up_host=catch_up_host),
+        parts = (
+            SimpleNamespace(peers=leader),
+            SimpleNamespace(catch_up_host=catch_up_host),
         )
-        assert not await is_settled(services, guest.host_id)
+        assert not await is_settled(*parts, guest.host_id)
         meet(leader, guest)
         await leader.wait_connected(guest.host_id)
         allocation = allocations.hold(HeldAllocation(id="ta-1", kind="job"))
-        assert not await is_settled(services, guest.host_id)
+        assert not await is_settled(*parts, guest.host_id)
 
         is_committed = asyncio.Event()
         allocation.stack.push_async_callback(is_committed.wait)
         allocation.release()
         closing = asyncio.create_task(allocation.close())
-        assert not await is_settled(services, guest.host_id)
+        assert not await is_settled(*parts, guest.host_id)
         assert (allocations.held(), caught_up) == ([], [])
 
         is_committed.set()
         await closing
         allocation.release()
-        assert await is_settled(services, guest.host_id)
+        assert await is_settled(*parts, guest.host_id)
         assert caught_up == [guest.host_id]

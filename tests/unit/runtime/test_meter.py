@@ -15,7 +15,7 @@ import pytest
 
 from hostd.clock import SystemClock
 from hostd.control.usage import accounting
-from hostd.control.usage.curves import curves_of
+from hostd.control.usage.curves import UsageCurves
 from hostd.errors import InvalidError, TimeoutError
 from hostd.model import GPU, GPUUse
 from hostd.model.allocations import HeldAllocation
@@ -69,8 +69,14 @@ class Lab:
 
     async def report(self, by="user", since="", until="", owner=None, group=None):
         return await accounting.report(
-            self, by=by, since=since, until=until, owner=owner, group=group
+            self.store, self, self.meter, by=by, since=since, until=until, owner=owner, group=group
         )
+
+    async def curves_of(self, job, index):
+        curves = UsageCurves(
+            self.store, self, self.host_id, SimpleNamespace(peers=None), self.meter
+        )
+        return await curves.curves_of(job, index)
 
     async def hours(self, by="user", **more) -> dict[str, tuple[float, ...]]:
         rows = (await self.report(by, **more)).items
@@ -218,7 +224,7 @@ async def test_a_curve_goes_on_after_a_restart_stays_after_the_end_and_goes_with
     job = await store.jobs.get("fc-1")
     lab.hold("ct-1", "ada", gpus=("a",))
     await lab.wait(2)
-    assert (await curves_of(lab, job, None))[0].cpu == [0.5], "before anything is recorded"
+    assert (await lab.curves_of(job, None))[0].cpu == [0.5], "before anything is recorded"
     await lab.meter.record()
     lab.restart()
     lab.hold("ct-1", "ada", gpus=("a",))
@@ -226,7 +232,7 @@ async def test_a_curve_goes_on_after_a_restart_stays_after_the_end_and_goes_with
     lab.table.release("ct-1")
     await lab.meter.record()
     lab.restart()
-    (curves,) = await curves_of(lab, job, None)
+    (curves,) = await lab.curves_of(job, None)
     assert curves.at_us == [SUNDAY_NOON_US + 2_000_000, SUNDAY_NOON_US + 4_000_000]
     assert (curves.cpu, curves.gpu_pct) == ([0.5, 0.5], [50, 50])
     assert (curves.memory_bytes, curves.gpu_memory_bytes) == ([1 << 20] * 2, [1 << 30] * 2)

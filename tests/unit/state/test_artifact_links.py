@@ -25,7 +25,7 @@ def test_link_is_refused_when_changed_or_expired(tmp_path_factory):
         closing(Client(url=host.url, token=TOKEN)) as owner,
         closing(Client(url=host.url)) as anybody,
     ):
-        store, blob = host.services.store, host.services.cas.put_bytes(b"x")
+        store, blob = host.parts.store, host.parts.cas.put_bytes(b"x")
         files = (("a", blob, 1), ("b", blob, 1))
         host.do(store.propose(AddArtifacts(at_us=1, call_id="fc-1", files=files)))
         link = owner.request("POST", "/api/v1/calls/fc-1/artifacts/links", {"path": "a"})["path"]

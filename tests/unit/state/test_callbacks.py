@@ -11,6 +11,7 @@ from hostd.control.notify.webhook import is_allowed
 from hostd.store import Store
 from hostd.store.callbacks import Callback
 from hostd.store.calls import ChangeCalls, Ending, ExpireCalls, NewCall
+from tests.state_host import with_parts
 
 
 @pytest.mark.parametrize(
@@ -36,7 +37,9 @@ async def test_callback_is_due_from_the_end_of_its_call_for_eight_attempts(tmp_p
         assert await store.callbacks.due(2**62, limit=1) == []
         await store.propose(ChangeCalls(at_us=1, endings=(Ending("fc-1", {}),)))
         async with asyncio.timeout(60), asyncio.TaskGroup() as tasks:
-            work = tasks.create_task(callbacks.deliver(SimpleNamespace(store=store, clock=days)))
+            work = tasks.create_task(
+                with_parts(callbacks.Callbacks, store=store, clock=days).deliver()
+            )
             while (row := await store.callbacks.find("fc-1")).state == "pending":
                 pass
             work.cancel()

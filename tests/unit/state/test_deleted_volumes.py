@@ -54,13 +54,13 @@ def put(volume, name, data):
 
 def collect(host, monkeypatch):
     """Everything that the state does not name, however young."""
-    services = host.services
+    parts = host.parts
     monkeypatch.setattr(garbage, "GRACE_MIN_S", -60)
     monkeypatch.setattr("hostd.control.storage.holdings.UPLOADS_KEPT_US", -60_000_000)
-    monkeypatch.setattr(services.cas, "was_wanted", lambda _: False)
-    roots = [StateRoots(services.store, services.clock)]
-    host.do(garbage.Collector(services.images, services.fetcher, roots).collect(grace_s=-60))
-    return sum(services.cas.size(name) for name in services.cas)
+    monkeypatch.setattr(parts.cas, "was_wanted", lambda _: False)
+    roots = [StateRoots(parts.store, parts.clock)]
+    host.do(garbage.Collector(parts.images, parts.fetcher, roots).collect(grace_s=-60))
+    return sum(parts.cas.size(name) for name in parts.cas)
 
 
 def hostctl(*arguments):
@@ -73,7 +73,7 @@ def test_a_deleted_volume_comes_back_whole_for_a_day_and_then_its_content_goes(o
     put(volume, "a", b"second")
     assert (hostctl("quota", "v", "1M"), hostctl("delete", "v"), hostctl("ls", "v")) == (0, 0, 3)
     own.clock.ahead_us = KEPT_US - 3_600_000_000
-    own.do(Housekeeper(own.services.store, own.clock).sweep())
+    own.do(Housekeeper(own.parts.store, own.clock).sweep())
     collect(own, monkeypatch)
     assert hostctl("create", "v") == 0
     assert hostctl("undelete", "v") == AlreadyExistsError.exit_status
@@ -87,7 +87,7 @@ def test_a_deleted_volume_comes_back_whole_for_a_day_and_then_its_content_goes(o
     assert hostctl("delete", "old") == 0
     own.clock.ahead_us += KEPT_US
     assert hostctl("undelete", "old") == 3
-    own.do(Housekeeper(own.services.store, own.clock).sweep())
+    own.do(Housekeeper(own.parts.store, own.clock).sweep())
     assert collect(own, monkeypatch) < len(data)
 
 
@@ -109,7 +109,7 @@ def test_what_a_patch_has_replaced_is_collected_and_du_tells_the_garbage(own, mo
 
 def test_only_its_owner_brings_it_back_or_gives_it_up_and_within_their_quota(own):
     ask = Client.shared().request
-    own.do(own.services.store.propose(SetPolicy(at_us=1, ownership=True)))
+    own.do(own.parts.store.propose(SetPolicy(at_us=1, ownership=True)))
     tokens = []
     for name in ("ada", "bob"):
         ask("POST", "/api/v1/users", {"name": name})
@@ -141,20 +141,20 @@ def test_a_mounted_volume_is_not_deleted_and_a_last_commit_is_waited_for(own, mo
     answers = iter([["ct-ending"], ["ct-ending"], []])
     with monkeypatch.context() as patch:
         patch.setattr("hostd.control.objects.volume_users.ENDING_WAIT_S", 0)
-        patch.setattr(own.services.attachments, "users_of", lambda _: ["ct-busy"])
+        patch.setattr(own.parts.attachments, "users_of", lambda _: ["ct-busy"])
         with pytest.raises(ConflictError, match="volume v is mounted by container ct-busy"):
             hostd.Volume.delete("v")
-    monkeypatch.setattr(own.services.attachments, "users_of", lambda _: next(answers))
+    monkeypatch.setattr(own.parts.attachments, "users_of", lambda _: next(answers))
     hostd.Volume.delete("v")
     assert next(answers, None) is None
 
 
 def test_nothing_new_is_written_while_a_host_has_the_release(own):
-    own.services.store.common_schema = lambda: 2
+    own.parts.store.common_schema = lambda: 2
     volume = hostd.Volume.from_name("v", create_if_missing=True)
     put(volume, "a", b"1")
     put(volume, "b", b"2")
-    rows = own.do(own.services.store.volumes.versions(volume.object_id))
-    assert [bool(own.services.images.manifest(row.image_id).patches) for row in rows] == [False] * 2
+    rows = own.do(own.parts.store.volumes.versions(volume.object_id))
+    assert [bool(own.parts.images.manifest(row.image_id).patches) for row in rows] == [False] * 2
     deleted = Client.shared().request("DELETE", f"/api/v1/objects/{volume.object_id}")
     assert deleted.get("kept_until_us") is None

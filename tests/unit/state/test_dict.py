@@ -54,7 +54,7 @@ def test_large_values_travel_as_blobs(shared, host):
     value = bytes(300_000)
     shared["big"] = value
     assert shared["big"] == value
-    assert len(host.do(host.services.store.mentions.all(uploads_since_us=2**60)).blobs) == 1
+    assert len(host.do(host.parts.store.mentions.all(uploads_since_us=2**60)).blobs) == 1
 
 
 def test_one_of_many_puts_if_absent(shared):
@@ -66,7 +66,7 @@ def test_one_of_many_puts_if_absent(shared):
 
 def test_unused_entries_end_after_seven_days(shared, host):
     shared["old"] = 1
-    store = host.services.store
+    store = host.parts.store
     later_us = host.clock.wall_us() + UNUSED_US_MAX + 1
     assert host.do(store.dicts.length(shared.object_id, now_us=later_us)) == 0
     host.do(store.propose(DropUnusedEntries(at_us=later_us)))

@@ -106,8 +106,8 @@ def test_what_others_wrote_between_the_attempts_stays(host, lose, direct, name):
     secret = hostd.Secret.from_name(name, client=direct)
     with lose("PUT", then=lambda: secret.update({"KEY": "theirs"})):
         hostd.Secret.from_name(name).update({"KEY": "ours"})
-    sealed = host.do(host.services.store.secrets.named(name, "main")).sealed
-    assert host.services.sealer.open(sealed) == {"KEY": "theirs"}
+    sealed = host.do(host.parts.store.secrets.named(name, "main")).sealed
+    assert host.parts.sealer.open(sealed) == {"KEY": "theirs"}
 
 
 def test_items_and_entries_are_put_and_taken_once(lose, name):
@@ -149,7 +149,7 @@ def test_a_key_stands_for_one_request_of_one_user(host, direct, name):
 
     assert create(direct, name) == create(direct, name)
     assert create(direct, name + "2")["id"] == name + "2"
-    other = Client(url=host.url, token=host.services.token)
+    other = Client(url=host.url, token=host.parts.identities.host_token)
     with pytest.raises(AlreadyExistsError):
         create(other, name)
     other.close()
@@ -158,7 +158,7 @@ def test_a_key_stands_for_one_request_of_one_user(host, direct, name):
 
 
 def test_an_attempt_that_reaches_the_log_late_changes_nothing(host, name):
-    store, now_us = host.services.store, host.clock.wall_us()
+    store, now_us = host.parts.store, host.clock.wall_us()
 
     def attempt(at_us):
         new = new_id("di")

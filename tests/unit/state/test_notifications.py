@@ -12,7 +12,6 @@ import threading
 import time
 from contextlib import closing, contextmanager, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from types import SimpleNamespace
 
 import pytest
 from aiosmtpd.controller import Controller
@@ -77,7 +76,7 @@ def test_who_is_told_of_what(texts, default, told):
 )
 def test_a_target_that_cannot_work_is_refused(texts, words):
     with pytest.raises(InvalidError, match=words):
-        check_notify(SimpleNamespace(config=Config()), texts)
+        check_notify(Config(), texts)
 
 
 @pytest.mark.parametrize(
@@ -157,7 +156,7 @@ class Lab:
         self.host, self.box = host, box
 
     def propose(self, command):
-        return self.host.do(self.host.services.store.propose(command))
+        return self.host.do(self.host.parts.store.propose(command))
 
     def tell(self, event, *notify, owner="ada", reason="", times=1):
         job = AddJob(
@@ -170,7 +169,7 @@ class Lab:
         return job.id
 
     def rows(self, table):
-        reader = self.host.services.store._reader
+        reader = self.host.parts.store._reader
         return self.host.do(reader.rows(f"SELECT count(*) FROM {table}"))[0][0]
 
     def run_until(self, condition=None):
@@ -178,7 +177,7 @@ class Lab:
         condition = condition or (lambda: not self.rows("job_notices") + self.rows("notifications"))
 
         async def begin():
-            return asyncio.create_task(notifier.notify_owners(self.host.services))
+            return asyncio.create_task(self.host.control.notifier.notify_owners())
 
         async def end():
             task.cancel()
@@ -245,9 +244,9 @@ def test_a_message_outlives_a_restart_and_a_hanging_target_delays_nobody(lab, we
     web.refused.add("/later")
     lab.tell("succeeded", f"{web.url}/hangs", owner="bob")
     job_id = lab.tell("succeeded", f"{web.url}/later")
-    lab.run_until(lambda: lab.host.do(notifier.undelivered(lab.host.services, "ada")))
+    lab.run_until(lambda: lab.host.do(notifier.undelivered(lab.host.parts.store, "ada")))
     lab.host.restart()
-    [waiting] = lab.host.do(notifier.undelivered(lab.host.services, "ada"))
+    [waiting] = lab.host.do(notifier.undelivered(lab.host.parts.store, "ada"))
     assert (waiting.job_id, waiting.is_given_up) == (job_id, False)
     web.refused.clear()
     lab.run_until(lambda: lab.rows("notifications") == 1)

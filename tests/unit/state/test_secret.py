@@ -18,8 +18,8 @@ pytestmark = pytest.mark.usefixtures("host")
 @pytest.fixture
 def variables(host):
     """What containers with these secrets get."""
-    services = host.services
-    attachments = Attachments(store=services.store, sealer=services.sealer)
+    parts = host.parts
+    attachments = Attachments(store=parts.store, sealer=parts.sealer)
 
     def of(*secrets: hostd.Secret) -> dict[str, str]:
         references = [secret.reference(Client.shared()) for secret in secrets]

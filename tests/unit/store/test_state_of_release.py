@@ -134,7 +134,7 @@ def restored_by_the_command(data: Path) -> None:
 def test_the_release_reads_what_is_committed_until_the_upgrade_is_done(release, data):
     def commit(name: str, *, schema: int) -> list[str]:
         with StateHost(data) as host, closing(Client(socket_path=str(host.socket))) as client:
-            host.services.store.common_schema = lambda: schema
+            host.parts.store.common_schema = lambda: schema
             volume = hostd.Volume.from_name("v", client=client)
             with volume.batch_upload() as batch:
                 batch.put_file(io.BytesIO(b"y" * 2000), name)
@@ -165,14 +165,14 @@ def test_backup_of_the_release_on_an_empty_disk_has_its_losses_named(data, tmp_p
 def test_state_of_the_release_opens_whole_and_has_no_owners(data, way):
     way(data)
     with StateHost(data) as host:
-        client, store = Client(socket_path=str(host.socket)), host.services.store
+        client, store = Client(socket_path=str(host.socket)), host.parts.store
         host.do(store.propose(RaiseSchema(at_us=4, version=SCHEMA_VERSION)))
         assert store.schema == SCHEMA_VERSION
         assert hostd.Dict.from_name("d", client=client)["k"] == [1, 2]
         assert hostd.Queue.from_name("q", client=client).get() == "item"
         assert b"".join(hostd.Volume.from_name("v", client=client).read_file("file")) == b"x" * 5000
         secret = host.do(store.secrets.named("s", "main"))
-        assert host.services.sealer.open(secret.sealed) == {"KEY": "value"}
+        assert host.parts.sealer.open(secret.sealed) == {"KEY": "value"}
         assert host.do(store.users.find("ada")).role == "user"
         app = host.do(store.apps.deployed("main", "old"))
         assert host.do(store.apps.definition(app.id, 1)).specs()[0].name == "f"
@@ -191,7 +191,7 @@ def test_state_of_the_release_opens_whole_and_has_no_owners(data, way):
 def test_state_of_the_release_begins_with_all_shared_until_the_admin_ends_it(data, way):
     way(data)
     with StateHost(data) as host, closing(Client(socket_path=str(host.socket))) as root:
-        store = host.services.store
+        store = host.parts.store
         host.do(begin_policy(store, host.clock))
         told = [(each.status, each.found) for each in findings(store.policy)]
         assert told == [
@@ -225,5 +225,5 @@ def test_release_reads_state_and_copies_until_the_schema_is_raised(release, data
     back = run_release(release, OPEN, state, copy)
     assert back.returncode == 0, back.stderr
     with StateHost(data) as host:
-        host.do(host.services.store.propose(RaiseSchema(at_us=4, version=SCHEMA_VERSION)))
+        host.do(host.parts.store.propose(RaiseSchema(at_us=4, version=SCHEMA_VERSION)))
     assert f"state.db has schema {SCHEMA_VERSION}" in run_release(release, OPEN, state, copy).stderr

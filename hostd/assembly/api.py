@@ -1,0 +1,126 @@
+"""The wiring of the API: the parts that its handlers may name, and its two servers."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from hostd.agent.functions.credentials import ContainerCredentials
+from hostd.agent.functions.launcher import Launcher
+from hostd.api.auth.parts import AuthParts
+from hostd.api.binding import Parts, part_of
+from hostd.api.forwarding import Forwarder
+from hostd.api.gateway.web_server import WebServer
+from hostd.api.reader_address import ReaderAddresses
+from hostd.api.routes.artifacts import CallFiles
+from hostd.api.server import APIServer, application
+from hostd.build import Builder
+from hostd.clock import Clock
+from hostd.config import Config
+from hostd.control.access.identities import Identities
+from hostd.control.lifecycle import Lifecycle
+from hostd.control.services import Services
+from hostd.control.usage.metrics import Metrics
+from hostd.fs import CAS, FileSystem, ImageStore, StoreKeeper
+from hostd.functions import Scheduler
+from hostd.functions.cluster_launcher import ClusterLauncher
+from hostd.functions.durable import DurableCalls
+from hostd.ids import HostId
+from hostd.jobs.controller import JobController
+from hostd.peer import Cluster
+from hostd.peer.guest_store import Lab
+from hostd.peer.pace import FailedSignIns
+from hostd.peer.people import PeopleTLS
+from hostd.runtime import Runtime
+from hostd.runtime.attachments import Attachments
+from hostd.runtime.gpu.gpu_guard import GPUGuard
+from hostd.runtime.meter import Meter
+from hostd.runtime.network.tunnels import Tunnels
+from hostd.runtime.volumes.volumes import VolumeWriter
+from hostd.sandbox import Sandboxes
+from hostd.scheduler.loop import Allocator
+from hostd.scheduler.monitor import HostMonitor
+from hostd.store import History, Sealer, Store
+from hostd.store.identity import Issuer
+
+if TYPE_CHECKING:
+    from hostd.assembly import Assembly
+
+
+def api_parts(daemon: Assembly) -> Parts:
+    """Return every part that a handler, a rule, a guard or a middleware may name, by its type."""
+    state, content, host = daemon.state, daemon.content, daemon.host
+    work, control = daemon.work, daemon.control
+    addresses = ReaderAddresses(state.config, state.host_id, state.tls)
+    own = (
+        addresses,
+        Forwarder(state.cluster, state.lab, state.lifecycle, addresses),
+        FailedSignIns(state.clock, lambda event: state.history.record_event(event)),
+        CallFiles(state.store, content.cas, content.fs, control.job_files, control.calls),
+        AuthParts(
+            state.config,
+            state.store,
+            state.sealer,
+            work.scheduler,
+            host.attachments,
+            control.host_directories,
+            state.lab,
+        ),
+    )
+    return {
+        Config: state.config,
+        Store: state.store,
+        Clock: state.clock,
+        HostId: state.host_id,
+        Cluster: state.cluster,
+        Lab | None: state.lab,
+        Lifecycle: state.lifecycle,
+        Identities: state.identities,
+        ContainerCredentials: work.credentials,
+        Sealer: state.sealer,
+        Issuer: state.issuer,
+        History: state.history,
+        CAS: content.cas,
+        ImageStore: content.images,
+        FileSystem: content.fs,
+        StoreKeeper: daemon.keeper,
+        VolumeWriter: host.volumes,
+        Attachments: host.attachments,
+        Runtime: host.runtime,
+        Meter: host.meter,
+        GPUGuard: host.gpu_guard,
+        Allocator: daemon.scheduling.allocator,
+        HostMonitor: daemon.scheduling.monitor,
+        Launcher: work.launcher,
+        ClusterLauncher: work.everywhere,
+        Scheduler: work.scheduler,
+        DurableCalls: work.durable,
+        JobController: work.jobs,
+        Builder: work.builder,
+        Sandboxes: work.sandboxes,
+        Tunnels: work.tunnels,
+        PeopleTLS: state.tls,
+        Metrics: daemon.metrics,
+        Services: daemon.services,
+        **{type(each): each for each in (*own, *control.areas())},
+    }
+
+
+def servers(daemon: Assembly) -> tuple[APIServer, WebServer]:
+    """Create the server of the API and that of web endpoints. Neither listens yet."""
+    state, work, parts = daemon.state, daemon.work, api_parts(daemon)
+    state.cluster.sign_ins = part_of(parts, FailedSignIns)
+    endpoints = WebServer(
+        state.config,
+        state.clock,
+        state.cluster,
+        state.lifecycle,
+        state.identities,
+        work.credentials,
+        state.history,
+        work.launcher,
+        work.scheduler,
+        state.tls,
+        state.certificates,
+        part_of(parts, Forwarder),
+    )
+    return APIServer(state.config, state.tls, application(parts)), endpoints
