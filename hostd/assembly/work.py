@@ -71,6 +71,7 @@ class Survivors:
         self.live = live = live.union(each.id for each in of_jobs)
         self.sandboxes = [each for each in sandboxes if each.container.id in live]
         self.functions = [each for each in found if each.id in live]
+        self.ended_functions = [each for each in found if each.id not in live]
         state.stack.push_async_callback(runtime.close)
 
     def mounted_images(self) -> set[str]:
@@ -159,13 +160,15 @@ class Work:
             survivors=self._survivors.functions,
         )
         self.launcher.libs_in_use = [each.lib for each in self._survivors.attempts]
-        self.custody = Custody(self.launcher, config.runtime, state.run, state.logs.last_at_us)
+        self.custody = Custody(
+            self.launcher, config.runtime, state.run, state.logs, self._survivors.ended_functions
+        )
         self.container_service = ContainerService(self.custody, state.cluster)
         self.everywhere = ClusterLauncher(
             self.custody,
             state.cluster,
             refused=scheduling.monitor.refused,
-            logged_until=state.logs.last_at_us,
+            logs=state.logs,
         )
         self.scheduler = Scheduler(
             launcher=self.everywhere,

@@ -23,6 +23,7 @@ from hostd.scheduler.plan import Placement
 
 if TYPE_CHECKING:
     from hostd.peer import Cluster
+    from hostd.runtime.logs.logstore import LogStore
 
 log = get_logger(__name__)
 
@@ -36,13 +37,13 @@ class ClusterLauncher:
         cluster: Cluster,
         *,
         refused: Callable[[HostId], None],
-        logged_until: Callable[[ContainerId], int] = lambda _: 0,
+        logs: LogStore | None = None,
     ) -> None:
         """Args:
         refused: is told of a host that would not start a container, since it stops.
-        logged_until: gives the time of a container's last line in this host's log store.
+        logs: this host's log store, which the lines of all containers reach while it leads.
         """
-        self._logged_until = logged_until
+        self._logs = logs
         self._local = local
         self._cluster = cluster
         self._refused = refused
@@ -131,7 +132,7 @@ class ClusterLauncher:
         self, container_id: ContainerId, host_id: HostId, function: FunctionDefinition
     ) -> RemoteContainer:
         assert self._cluster.peers is not None
-        return RemoteContainer(container_id, host_id, self._cluster.peers, function)
+        return RemoteContainer(container_id, host_id, self._cluster.peers, function, self._logs)
 
     def _follow(
         self, container: RemoteContainer, begin: Callable[[], None], events: ContainerEvents
@@ -186,7 +187,7 @@ class ClusterLauncher:
             return self._local.resume(container_id, events)
         del self._left_there[host_id][container_id]
         container = self._there(container_id, host_id, survivor.function)
-        container.inherit(survivor.inputs, self._logged_until(container_id))
+        container.inherit(survivor.inputs, self._logs.last_at_us(container_id) if self._logs else 0)
         return self._follow(container, container.resume, events)
 
 

@@ -43,7 +43,7 @@ from hostd.runtime.attachments import Attached, Attachments, DirectoryAccess
 from hostd.runtime.container import KILL_TIMEOUT_S, Container
 from hostd.runtime.gpu.gpus import HostGPUs
 from hostd.runtime.host_access import with_access
-from hostd.runtime.logs.output import SYSTEM
+from hostd.runtime.logs.lines import SYSTEM
 from hostd.runtime.network.gang_meeting import meeting_of
 from hostd.runtime.network.refusals import Listener, Refusals
 from hostd.runtime.oci.account_spec import as_account
@@ -92,6 +92,8 @@ class Workload(ABC):
     """
 
     output: OutputSink = Silence()
+    logged_until_us = 0
+    """For ``adopt``: the time of the last line that ``output`` has from an earlier daemon."""
 
     def start_turn(self) -> contextlib.AbstractAsyncContextManager[object]:
         """Held from when the GPUs are free until the container runs."""
@@ -339,7 +341,9 @@ class Allocation:
         host, attachments = self._host, self._host.attachments
         root = self.adopt_files()
         try:
-            container = await host.runtime.adopt(kept, workload.output, spec)
+            container = await host.runtime.adopt(
+                kept, workload.output, spec, logged_until_us=workload.logged_until_us
+            )
         except ConflictError as error:
             raise ConnectionError(error.text) from error
         if root is not None:

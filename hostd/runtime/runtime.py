@@ -403,11 +403,17 @@ class Runtime:
         )
 
     async def adopt(
-        self, kept: KeptContainer, output: OutputSink, spec: ContainerSpec | None = None
+        self,
+        kept: KeptContainer,
+        output: OutputSink,
+        spec: ContainerSpec | None = None,
+        *,
+        logged_until_us: int = 0,
     ) -> Container:
         """Go on with a container of an earlier daemon that ``start`` found alive.
 
-        Without its ``spec``, the environment is read from its PID 1.
+        Without its ``spec``, the environment is read from its PID 1. ``logged_until_us`` is the
+        time of the last line that the sink has from that daemon.
 
         Raises:
             ConflictError: it has ended since, and nothing is left of it.
@@ -425,6 +431,7 @@ class Runtime:
                     bytes_max=self._config.log_bytes_max,
                     directory=directory,
                     is_adopted=True,
+                    logged_until_us=logged_until_us,
                 ),
             )
         except OSError as error:

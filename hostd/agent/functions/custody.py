@@ -4,7 +4,9 @@ The leader's scheduler follows each container, on this host or on another one. I
 another host leads, the network is cut, a daemon was killed. Containers that are ready
 then go on and what they tell is kept. Whoever leads finds them among ``survivors``, with those that
 an earlier daemon of this host left, and gets everything with ``resume``. Log lines stay in a
-``backlog`` until a leader has stored them, and are sent again to the next follower.
+``backlog`` until a leader has stored them, and are sent again to the next follower. Lines that
+no leader has stored when their container ends go to this host's own log store, where readers of the
+container's or the app's log find them.
 
 A survivor ends when a connected leader has known of it for ``RESUME_S`` and does not want it.
 Without a leader it is kept for its patience (``patience.py``) and ``RESUME_S`` more. A container of
@@ -19,6 +21,7 @@ import asyncio
 import time
 from collections import ChainMap, deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -33,11 +36,13 @@ from hostd.agent.functions.survivors import (
 )
 from hostd.config import RuntimeConfig
 from hostd.errors import ConnectionError, Error
-from hostd.ids import ContainerId
+from hostd.ids import ContainerId, now_us
 from hostd.log import get_logger
 from hostd.model import FunctionDefinition, HeldInput, InputTimings, OutputStatus
 from hostd.peer.connection import SILENCE_S
 from hostd.runtime.logs.backlog import Backlog, Backlogs
+from hostd.runtime.logs.lines import SYSTEM
+from hostd.runtime.logs.logstore import LogStore, log_line
 from hostd.runtime.patience import OF_RELEASE_0_1, Patience, boot_id
 
 if TYPE_CHECKING:
@@ -52,6 +57,8 @@ POLL_INTERVAL_S = 1.0
 LEASE_MIN_S = 5.0
 """However short ``runtime.outlive_s`` is, a lease lasts some renewals."""
 
+ENDED_UNSEEN = b"the container ended while hostd was away, so its last lines may be missing"
+
 Tell = Callable[["ContainerEvents"], None]
 
 
@@ -63,11 +70,23 @@ class Custody:
         launcher: Launcher,
         config: RuntimeConfig,
         run_dir: Path,
-        logged_until: Callable[[ContainerId], int] = lambda _: 0,
+        logs: LogStore | None = None,
+        ended: Sequence[Survivor] = (),
     ) -> None:
-        """``logged_until`` gives the time of a container's last line in this host's log store."""
-        self._logged_until = logged_until
-        self._backlogs = Backlogs(run_dir / "backlog", launcher.survivors)
+        """Take over the backlogs of an earlier daemon.
+
+        Args:
+            logs: this host's log store.
+            ended: the containers of that daemon that have ended since.
+        """
+        self._logs = logs
+        self._backlogs = Backlogs(
+            run_dir / "backlog", {*launcher.survivors, *(e.id for e in ended)}
+        )
+        for each in ended:
+            backlog = self._backlogs.open(each.id)
+            backlog.add(SYSTEM, ENDED_UNSEEN, now_us())
+            _close_backlog(backlog, logs, each.id, each.function.app_id, passed_us=0)
         self._launcher = launcher
         self._patience = Patience.of(config)
         self._outlive_s = max(config.outlive_s, LEASE_MIN_S)
@@ -97,7 +116,7 @@ class Custody:
         """One round of ``run``; the time is the monotonic clock's."""
         for ward in self._wards.values():
             ward.note_running(now_s)
-            ward.acknowledge_old_lines()
+            ward.acknowledge_stored_lines()
             if ward.follower is not None and ward.has_lease:
                 self._renew(ward, now_s)
         for survivor in tuple(self.survivors.values()):
@@ -161,7 +180,7 @@ class Custody:
         events: ContainerEvents,
     ) -> _Ward:
         directory, backlog = self._directory / container_id, self._backlogs.open(container_id)
-        return _Ward(directory, function, gpus, events, self._wards, backlog)
+        return _Ward(directory, function, gpus, events, self._wards, backlog, self._logs)
 
     def expect_acknowledgements(self, container_id: ContainerId) -> None:
         """Its present follower says which lines it has stored; others count as storing all."""
@@ -178,7 +197,8 @@ class Custody:
 
     def resume(self, container_id: ContainerId, events: ContainerEvents) -> FunctionContainer:
         """Follow one of ``survivors`` from this host."""
-        return self.resume_after(container_id, events, self._logged_until(container_id))
+        logged_until_us = self._logs.last_at_us(container_id) if self._logs is not None else 0
+        return self.resume_after(container_id, events, logged_until_us)
 
     def resume_after(
         self, container_id: ContainerId, events: ContainerEvents, logged_until_us: int | None
@@ -199,6 +219,7 @@ class Custody:
             ward.is_ready = True
             ward.has_lease = read_lease(directory) is not None
             ward.handle = self._launcher.resume(container_id, ward)
+            ward.handle.logged_until_us = ward.backlog.last_us
             self._wards[container_id] = ward
         ward.backlog.acknowledge(ward.passed_us if logged_until_us is None else logged_until_us)
         ward.follow(events)
@@ -239,6 +260,26 @@ def _age_s(inputs: Iterable[HeldInput], now_s: float) -> float:
     return max((now_s - each.sent_us / 1e6 for each in inputs), default=0.0)
 
 
+def _close_backlog(
+    backlog: Backlog, logs: LogStore | None, container_id: str, app_id: str, *, passed_us: int
+) -> None:
+    """Store on this host what no leader has acknowledged, then delete the backlog.
+
+    Args:
+        passed_us: hostd's own lines until this time were handed to a follower.
+    """
+    if logs is None or not backlog.last_us:
+        backlog.close()
+        return
+    stored_us = logs.last_at_us(container_id)
+    for stream, text, at_us in backlog.lines():
+        if at_us > (max(stored_us, passed_us) if stream == SYSTEM else stored_us):
+            logs.append(log_line(container_id, stream, text, at_us), app_id)
+    if logs.size_of(container_id) and not logs.has_writer(container_id):
+        logs.end(container_id)
+    logs.when_written(backlog.close)
+
+
 class _Ward:
     """One container, as the launcher reports to it: passes on what it hears, or keeps it."""
 
@@ -250,7 +291,9 @@ class _Ward:
         follower: ContainerEvents,
         wards: dict[ContainerId, _Ward],
         backlog: Backlog,
+        logs: LogStore | None,
     ) -> None:
+        self._logs = logs
         self.function = function
         self.gpus = list(gpus)
         self.follower: ContainerEvents | None = follower
@@ -278,11 +321,15 @@ class _Ward:
         self._passed_earlier_us = 0
         """The same at the last poll."""
 
-    def acknowledge_old_lines(self) -> None:
-        """Count a line as stored when a follower that says nothing has had it for a whole poll."""
-        if self._listener is not None and not self.is_acknowledged:
-            self.backlog.acknowledge(self._passed_earlier_us)
-            self._passed_earlier_us = self.passed_us
+    def acknowledge_stored_lines(self) -> None:
+        """Acknowledge for a follower that does not: this host's scheduler, or one of 0.1.0."""
+        if self._listener is None or self.is_acknowledged:
+            return
+        if self._logs is None or not self._logs.has_writer(self._id):
+            self.backlog.acknowledge(self._passed_earlier_us)  # It has had them for a whole poll.
+        elif self.passed_us > self._passed_earlier_us:
+            self._logs.when_written(partial(self.backlog.acknowledge, self.passed_us))
+        self._passed_earlier_us = self.passed_us
 
     def note_running(self, now_s: float) -> None:
         """Remember which inputs run, and forget answers that have arrived."""
@@ -384,5 +431,7 @@ class _Ward:
 
     def _exited(self, events: ContainerEvents, error: Error | None, summary: str) -> None:
         self._wards.pop(self._id, None)
-        self.backlog.close()
+        _close_backlog(
+            self.backlog, self._logs, self._id, self.function.app_id, passed_us=self.passed_us
+        )
         events.container_exited(self._id, error, summary)

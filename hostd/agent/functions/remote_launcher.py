@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -47,10 +48,11 @@ from hostd.errors import (
 from hostd.ids import ContainerId, HostId, is_guest
 from hostd.model import FunctionDefinition, HeldInput, InputTimings, RunnerInput
 from hostd.peer import Channel, Peers
+from hostd.runtime.logs.logstore import LogStore
 
 RECONNECT_S = 10.0
 ACKNOWLEDGE_AFTER_S = 0.25
-"""A line that arrived so long ago is in its file (``logstore.GATHER_S``)."""
+"""One acknowledgement covers the lines of this long."""
 
 _encode = msgspec.msgpack.Encoder().encode
 # Any: a union is no type that mypy accepts as an argument.
@@ -76,7 +78,10 @@ class RemoteContainer:
         host_id: HostId,
         peers: Peers,
         function: FunctionDefinition,
+        logs: LogStore | None = None,
     ) -> None:
+        """``logs`` is the leader's log store; without one, no line is acknowledged."""
+        self._logs = logs
         self.id = container_id
         self.host_id = host_id
         self.pid: int | None = None
@@ -233,17 +238,14 @@ class RemoteContainer:
         for token in self._broken.union(self._inherited).difference(tokens):
             self._pass_on(Output(token, "failed", [LOST], InputTimings()), events)
 
-    def _acknowledge_later(self) -> None:
-        self._will_acknowledge = True
-        loop = asyncio.get_running_loop()
-        loop.call_later(ACKNOWLEDGE_AFTER_S, self._acknowledge, self._logged_until_us)
+    def _acknowledge_when_written(self, logs: LogStore) -> None:
+        # The store says what it has: a line that the scheduler has dropped stays on its host.
+        self._will_acknowledge = False
+        logs.when_written(partial(self._acknowledge, logs.last_at_us(self.id)))
 
     def _acknowledge(self, until_us: int) -> None:
-        self._will_acknowledge = False
         if self._listens and self._channel is not None:  # Else ``Resume`` says it.
             self._channel.send_nowait(_encode(Acknowledge(until_us)))
-            if self._logged_until_us > until_us:
-                self._acknowledge_later()
 
     def _pass_on(
         self, report: Resumed | State | Ready | Output | Line | Used, events: ContainerEvents
@@ -264,8 +266,11 @@ class RemoteContainer:
                 if not self._is_left:  # Else it is the next leader's to store.
                     events.container_line(self.id, stream, text, at_us)
                     self._logged_until_us = at_us
-                    if is_kept and not self._will_acknowledge:
-                        self._acknowledge_later()
+                    if is_kept and self._logs is not None and not self._will_acknowledge:
+                        self._will_acknowledge = True
+                        asyncio.get_running_loop().call_later(
+                            ACKNOWLEDGE_AFTER_S, self._acknowledge_when_written, self._logs
+                        )
             case State(state):
                 events.container_state(self.id, state)
             case Ready(phases_us):

@@ -29,7 +29,7 @@ from hostd.model import FunctionDefinition
 from hostd.runtime.adoption import KeptContainer
 from hostd.runtime.allocation import Allocation, Workload
 from hostd.runtime.attachments import Attached
-from hostd.runtime.logs.output import SYSTEM
+from hostd.runtime.logs.lines import SYSTEM
 from hostd.runtime.oci.bundle import INIT_TARGET
 from hostd.runtime.spec import ContainerSpec
 

@@ -19,7 +19,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from hostd.runtime.logs.output import SYSTEM
+from hostd.runtime.logs.lines import SYSTEM
 
 SEGMENT_BYTES = 512 * 1024
 CONTAINER_BYTES_MAX = 16 * 2**20

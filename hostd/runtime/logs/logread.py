@@ -94,14 +94,20 @@ def last_lines(parts: Iterable[Part], wanted: Lines, held: Sequence[bytes] = ())
 def merged(count: int, *logs: Iterable[LogLine]) -> list[LogLine]:
     """The latest lines of several hosts' parts of a log, by time.
 
-    A line that two leaders have stored, one just before the other took over, appears once.
+    A line that two hosts have stored appears once, with its call if one of them knows that.
     """
     found: list[LogLine] = []
-    earlier: set[tuple[int, str, str, str]] = set()
+    earlier: dict[tuple[int, str, str, str], int] = {}
     for log in logs:
-        lines = [((each.at_us, each.container_id, each.stream, each.text), each) for each in log]
-        found += [line for key, line in lines if key not in earlier]
-        earlier.update(key for key, _ in lines)
+        added: dict[tuple[int, str, str, str], int] = {}
+        for line in log:
+            key = line.at_us, line.container_id, line.stream, line.text
+            if key not in earlier:
+                added[key] = len(found)
+                found.append(line)
+            elif line.call_id is not None:
+                found[earlier[key]] = line
+        earlier |= added
     found.sort(key=lambda line: line.at_us)
     return found[max(len(found) - count, 0) :]
 

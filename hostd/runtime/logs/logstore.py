@@ -24,10 +24,12 @@ import asyncio
 import contextlib
 import re
 from collections import OrderedDict, deque
-from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
+from typing import Literal
 
 import msgspec
 
@@ -63,6 +65,10 @@ SYSTEM_LINES_MAX = 100
 PREFIX_CHARS_MIN = 7
 PRUNE_EVERY_BYTES = 16 * 2**20
 
+_STREAMS: dict[str, Literal["stdout", "stderr", "system"]] = {
+    "stdout": "stdout",
+    "stderr": "stderr",
+}
 _ID = re.compile(r"[a-z]{2}-[0-9a-z]{1,40}")
 
 
@@ -89,6 +95,8 @@ class _Source:
     """Of the container's last own line; None: only the file knows."""
     last_call: str | None = None
     function_id: str = ""
+    may_be_cut: bool = False
+    """An earlier daemon wrote the file, and may have been killed in the middle of a line."""
 
 
 @dataclass(slots=True)
@@ -117,6 +125,16 @@ class LogStatistics:
     bytes: int
     followers: int
     dropped: int
+
+
+def log_line(container_id: str, stream: str, text: bytes, at_us: int) -> LogLine:
+    """Return the record for a line as an ``OutputSink`` gets it."""
+    return LogLine(
+        at_us=at_us,
+        container_id=container_id,
+        stream=_STREAMS.get(stream, "system"),
+        text=text.decode(errors="replace"),
+    )
 
 
 class LogStore:
@@ -154,6 +172,7 @@ class LogStore:
         self._is_closed = False
         self._timer: asyncio.TimerHandle | None = None
         self._writing: Future[int] | None = None
+        self._after_write: list[Callable[[], None]] = []
         self._new_ends: set[str] = set()
         """Containers whose held lines have changed since they were written down."""
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="log-writer")
@@ -196,6 +215,17 @@ class LogStore:
             own = (line.at_us for line in last if line.stream != "system")
             source.last_us = max(own, default=0)
         return source.last_us
+
+    def last_time_on_disk_us(self, container_id: str) -> int:
+        """Return the time of the last line in a container's file, whoever wrote it; 0: none."""
+        source = self._sources.get(container_id)
+        parts = [Part(source.path, source.size)] if source is not None and source.size else []
+        return max((line.at_us for line in last_lines(parts, Lines(count=1))), default=0)
+
+    def when_written(self, callback: Callable[[], None]) -> None:
+        """Call back when all lines that were appended until now would survive kill -9."""
+        self._after_write.append(callback)
+        self._flush_later()
 
     def size_of(self, container_id: str) -> int:
         """The bytes of a container's log on this host."""
@@ -308,11 +338,17 @@ class LogStore:
         return [msgspec.json.encode(note) + b"\n", *held]
 
     def _accept(self, source: _Source, data: bytes) -> None:
+        if source.may_be_cut:
+            source.may_be_cut = False
+            data = data if _ends_line(source.path) else b"\n" + data
         source.waiting.append(data)
         source.size += len(data)
         self._total += len(data)
         self._waiting_bytes += len(data)
         self._since_prune += len(data)
+        self._flush_later()
+
+    def _flush_later(self) -> None:
         if self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(GATHER_S, self._flush_soon)
 
@@ -368,6 +404,9 @@ class LogStore:
             self._new_pairs = []
         doomed, self._doomed = self._doomed, []
         self._writing = self._thread.submit(_write, batch, doomed)
+        callbacks, self._after_write = self._after_write, []
+        if callbacks and not self._is_closed:
+            asyncio.wrap_future(self._writing).add_done_callback(partial(_call_all, callbacks))
         return self._writing
 
     async def _flushed(self) -> None:
@@ -417,7 +456,9 @@ class LogStore:
                 status = path.stat()
                 found.append((status.st_mtime_ns // 1_000, path, status.st_size))
         for touched_us, path, size in sorted(found):
-            source = _Source(path.parent.name, path, size, touched_us, is_live=False)
+            source = _Source(
+                path.parent.name, path, size, touched_us, is_live=False, may_be_cut=True
+            )
             self._sources[path.stem] = source
             self._total += size
         self._load_calls()
@@ -601,6 +642,21 @@ async def _followed(follower: _Follower) -> AsyncIterator[LogLine]:
             return
         follower.filled.clear()
         await follower.filled.wait()
+
+
+def _call_all(callbacks: Iterable[Callable[[], None]], _written: object) -> None:
+    for callback in callbacks:
+        callback()
+
+
+def _ends_line(path: Path) -> bool:
+    """Return whether a file is missing, empty, or ends with a newline."""
+    try:
+        with path.open("rb") as file:
+            file.seek(-1, 2)
+            return file.read() == b"\n"
+    except OSError:
+        return True
 
 
 def _replace(path: Path, data: bytes) -> None:

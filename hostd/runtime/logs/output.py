@@ -15,137 +15,23 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-from collections import deque
 from collections.abc import Callable
 from pathlib import Path
 
 from hostd.clock import Clock
+from hostd.runtime.logs.lines import STREAMS, SYSTEM, LineStream, Recorder
 from hostd.runtime.spec import OutputSink
-
-LINE_BYTES_MAX = 65_536
-"""Longer lines come in pieces: a line is one record everywhere behind this point."""
-
-READ_BYTES = 65_536
-"""A Linux pipe's default capacity."""
 
 REDRAW_S = 2.0
 """A line that is redrawn with CR and has no end yet is handed on this often, as it looks then."""
-
-END_BYTES_MAX = 128 * 1024
-END_EVERY_S = 5.0
-"""Beyond a container's limit, so much of its latest output is handed on so often."""
-
-SYSTEM = "system"
-
-
-class LineSplitter:
-    """Cuts a byte stream into lines of at most ``LINE_BYTES_MAX``. Pure."""
-
-    def __init__(self) -> None:
-        self._partial = b""
-        self._is_redrawn = False
-        """An earlier state of the line that has no end yet was handed on."""
-
-    def feed(self, data: bytes) -> list[bytes]:
-        """Take more bytes; return the lines that are complete now."""
-        parts = (self._partial + data).split(b"\n")
-        self._partial = parts.pop()
-        if parts and self._is_redrawn:
-            self._is_redrawn = False
-            parts[:1] = _last_state(parts[0])
-        lines = [piece for line in parts for piece in _pieces(line)]
-        while len(self._partial) >= LINE_BYTES_MAX:
-            lines.append(self._partial[:LINE_BYTES_MAX])
-            self._partial = self._partial[LINE_BYTES_MAX:]
-        return lines
-
-    def flush(self) -> list[bytes]:
-        """What came after the last newline, if anything did."""
-        rest, self._partial = self._partial, b""
-        if self._is_redrawn:
-            self._is_redrawn = False
-            return _last_state(rest)
-        return [rest] if rest else []
-
-    @property
-    def has_redraw(self) -> bool:
-        """Whether the text after the last newline returns to the start of its line."""
-        return b"\r" in self._partial
-
-    def take_redraw(self) -> list[bytes]:
-        """The latest state of a line that is being redrawn, if there is one."""
-        if not self.has_redraw:
-            return []
-        rest, self._partial, self._is_redrawn = self._partial, b"", True
-        return _last_state(rest)
-
-
-def _last_state(line: bytes) -> list[bytes]:
-    return [state for state in line.split(b"\r") if state.strip()][-1:]
-
-
-def _pieces(line: bytes) -> list[bytes]:
-    if len(line) <= LINE_BYTES_MAX:
-        return [line]
-    return [line[n : n + LINE_BYTES_MAX] for n in range(0, len(line), LINE_BYTES_MAX)]
-
-
-class Budget:
-    """Hands on the beginning of a container's output, and beyond the limit its latest lines.
-
-    Both streams share it.
-    """
-
-    def __init__(self, sink: OutputSink, bytes_max: int) -> None:
-        self._sink = sink
-        self._bytes_max = bytes_max
-        self._left = bytes_max
-        self._end: deque[tuple[str, bytes, int]] = deque()
-        self._end_bytes = 0
-        self._dropped = 0
-        self._dropped_us = 0
-        self._timer: asyncio.TimerHandle | None = None
-
-    def line(self, stream: str, text: bytes, at_us: int) -> None:
-        """Hand on a line, or hold it until ``release``."""
-        self._left -= len(text) + 1
-        if self._left >= 0:
-            self._sink.line(stream, text, at_us)
-            return
-        self._end.append((stream, text, at_us))
-        self._end_bytes += len(text) + 1
-        while self._end_bytes > min(END_BYTES_MAX, self._bytes_max // 4):
-            _, oldest, self._dropped_us = self._end.popleft()
-            self._end_bytes -= len(oldest) + 1
-            self._dropped += len(oldest) + 1
-        if self._timer is None:
-            self._timer = asyncio.get_running_loop().call_later(END_EVERY_S, self.release)
-
-    def release(self) -> None:
-        """Hand on the lines that are held, after a note on those that were dropped before them."""
-        if self._timer is None:
-            return
-        self._timer.cancel()
-        end, dropped = self._end, self._dropped
-        self._timer, self._end, self._end_bytes, self._dropped = None, deque(), 0, 0
-        if dropped:
-            note = f"{dropped} bytes of output were dropped after {self._bytes_max}"
-            self._sink.line(SYSTEM, note.encode(), self._dropped_us)
-        for line in end:
-            self._sink.line(*line)
 
 
 class OutputPipe:
     """One stream of a container, from its pipe to the sink."""
 
-    def __init__(
-        self, stream: str, sink: OutputSink, fds: tuple[int, int], *, clock: Clock
-    ) -> None:
+    def __init__(self, lines: LineStream, fds: tuple[int, int]) -> None:
         """``fds``: the end to read, without waiting, and the container's, -1 when it has it."""
-        self._stream = stream
-        self._sink = sink
-        self._clock = clock
-        self._splitter = LineSplitter()
+        self._lines = lines
         self._fd, self.write_fd = fds
         self._loop: asyncio.AbstractEventLoop | None = None
         self._at_eof: Callable[[], None] | None = None
@@ -185,7 +71,7 @@ class OutputPipe:
             if self._fd < 0 or not self._read():
                 break
         if flush:
-            self._emit(self._splitter.flush())
+            self._lines.flush()
 
     def close(self) -> None:
         """Stop reading; what is still in the pipe is read first."""
@@ -199,33 +85,26 @@ class OutputPipe:
         if self._fd >= 0:
             os.close(self._fd)
             self._fd = -1
+        self._lines.close()
 
     def _read(self) -> bool:
         try:
-            data = os.read(self._fd, READ_BYTES)
+            data = self._lines.read_from(self._fd)
         except BlockingIOError:
             return False
         if not data:
             self._end()
             return False
-        self._emit(self._splitter.feed(data))
         if self._redraw is not None and b"\n" in data:
             self._redraw.cancel()  # It was for a line that has ended.
             self._redraw = None
-        if self._redraw is None and self._loop is not None and self._splitter.has_redraw:
+        if self._redraw is None and self._loop is not None and self._lines.splitter.has_redraw:
             self._redraw = self._loop.call_later(REDRAW_S, self._show_redraw)
         return True
 
     def _show_redraw(self) -> None:
         self._redraw = None
-        self._emit(self._splitter.take_redraw())
-
-    def _emit(self, lines: list[bytes]) -> None:
-        if not lines:
-            return
-        now_us = self._clock.wall_us()
-        for line in lines:
-            self._sink.line(self._stream, line, now_us)
+        self._lines.show_redraw()
 
     def _end(self) -> None:
         if self._fd < 0:
@@ -234,7 +113,7 @@ class OutputPipe:
             self._loop.remove_reader(self._fd)
         os.close(self._fd)
         self._fd = -1
-        self._emit(self._splitter.flush())
+        self._lines.close()
         if self._at_eof is not None:
             self._at_eof()
 
@@ -243,7 +122,7 @@ def _open_pipes(directory: Path | None, *, is_adopted: bool) -> dict[str, tuple[
     """The end to read and the container's end of each stream."""
     found: dict[str, tuple[int, int]] = {}
     with contextlib.ExitStack() as undo:
-        for name in ("stdout", "stderr"):
+        for name in STREAMS:
             if directory is None:
                 found[name] = ends = os.pipe2(os.O_CLOEXEC)
                 os.set_blocking(ends[0], False)
@@ -273,6 +152,7 @@ class ContainerOutput:
         bytes_max: int,
         directory: Path | None = None,
         is_adopted: bool = False,
+        logged_until_us: int = 0,
     ) -> None:
         """Make or open the pipes.
 
@@ -282,17 +162,21 @@ class ContainerOutput:
             bytes_max: of both streams together.
             directory: where named pipes are, which outlive this process; None: unnamed ones.
             is_adopted: they are there, and the container has its ends.
+            logged_until_us: the time of the last line that the sink has from an earlier daemon.
 
         Raises:
             OSError: they are not.
         """
         self._sink = sink
         self._clock = clock
-        self._budget = Budget(sink, bytes_max)
+        recorder = Recorder(sink, clock=clock, bytes_max=bytes_max)
+        self._budget = recorder.budget
         self._pipes = [
-            OutputPipe(name, self._budget, fds, clock=clock)
+            OutputPipe(recorder.streams[name], fds)
             for name, fds in _open_pipes(directory, is_adopted=is_adopted).items()
         ]
+        if directory is not None:
+            recorder.keep_in(directory, "", logged_until_us=logged_until_us)
         self.ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
     @property

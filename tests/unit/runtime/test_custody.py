@@ -14,7 +14,7 @@ import pytest
 
 from hostd.agent.functions.custody import Custody
 from hostd.agent.functions.events import LOST
-from hostd.agent.functions.remote_launcher import RemoteContainer
+from hostd.agent.functions.remote_launcher import ACKNOWLEDGE_AFTER_S, RemoteContainer
 from hostd.agent.functions.remote_service import ContainerService
 from hostd.agent.functions.remote_wire import CLAIM, Claim, Claimed
 from hostd.agent.functions.survivors import RESUME_S, read_lease
@@ -23,6 +23,8 @@ from hostd.errors import ConnectionError
 from hostd.ids import AppId, ContainerId, FunctionId, HostId, new_id
 from hostd.model import FunctionDefinition, FunctionSpec, HeldInput, MethodSpec, RunnerInput
 from hostd.peer import Peers
+from hostd.runtime.logs.logread import Lines
+from hostd.runtime.logs.logstore import LogStore, log_line
 from hostd.runtime.patience import Patience
 from tests.fakes.fake_launcher import FakeContainer, FakeLauncher
 from tests.unit.peer.hosts_on_loopback import hosts, meet
@@ -77,9 +79,13 @@ class Cluster:
     worker: Peers
     launcher: FakeLauncher
     tasks: asyncio.TaskGroup
+    leaders_logs: LogStore
+    workers_logs: LogStore
 
     def handle(self, leader: int, what: FunctionDefinition) -> RemoteContainer:
-        return RemoteContainer(ID, self.worker.host_id, self.leaders[leader], what)
+        return RemoteContainer(
+            ID, self.worker.host_id, self.leaders[leader], what, self.leaders_logs
+        )
 
     async def launch(self, what: FunctionDefinition) -> tuple[RemoteContainer, Heard]:
         """By the first leader; with one input, which runs."""
@@ -107,16 +113,19 @@ async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
     launcher: Any = FakeLauncher()
     async with hosts(tmp_path, 3) as (first, second, worker):
         here: Any = SimpleNamespace(term=2, leads=False, follow=lambda *_: None)
-        ContainerService(Custody(launcher, RuntimeConfig(), tmp_path), here).offer(worker)
+        logs = [LogStore(tmp_path / name, bytes_max=2**20) for name in ("leader", "worker")]
+        ContainerService(Custody(launcher, RuntimeConfig(), tmp_path, logs[1]), here).offer(worker)
         meet(first, second, worker)
         for leader in (first, second):
             await leader.wait_connected(worker.host_id)
         async with asyncio.TaskGroup() as tasks:
-            yield Cluster([first, second], worker, launcher, tasks)
+            yield Cluster([first, second], worker, launcher, tasks, *logs)
             for each in launcher.live:
                 each.exit(None)
             for leader in (first, second):
                 leader.know({})
+        for each in logs:
+            each.close()
 
 
 async def test_container_goes_on_while_its_host_is_cut_off(cluster: Cluster) -> None:
@@ -154,7 +163,8 @@ async def test_lines_that_were_on_their_way_arrive_once_and_in_order(cluster: Cl
 async def test_the_next_leader_gets_the_lines_that_were_not_acknowledged(
     cluster: Cluster, tmp_path: Path
 ) -> None:
-    await cluster.launch(function())
+    _, first = await cluster.launch(function())
+    first.container_line = lambda *line: cluster.leaders_logs.append(log_line(*line), "ap-1")
     cluster.container.line("stored")
     assert list((tmp_path / "backlog").iterdir())
     await until(lambda: not list((tmp_path / "backlog").iterdir()))
@@ -167,6 +177,23 @@ async def test_the_next_leader_gets_the_lines_that_were_not_acknowledged(
     cluster.tasks.create_task(resumed.follow(heard))
     await until(lambda: "unheard" in heard.lines)
     assert heard.lines == ["on its way", "unheard"]
+
+
+async def test_lines_that_no_leader_has_stored_stay_on_the_host_when_the_container_ends(
+    cluster: Cluster, tmp_path: Path
+) -> None:
+    _, heard = await cluster.launch(function())
+    cluster.container.line("dropped by the leader")
+    await until(lambda: heard.lines)
+    await asyncio.sleep(2 * ACKNOWLEDGE_AFTER_S)
+    cluster.container.line("sent to a leader that is cut off")
+    cluster.container.exit(None)
+    await until(lambda: not list((tmp_path / "backlog").iterdir()))
+    kept = await cluster.workers_logs.last_of([ID], Lines(count=10))
+    assert [each.text for each in kept] == [
+        "dropped by the leader",
+        "sent to a leader that is cut off",
+    ]
 
 
 async def test_next_leader_gets_the_container_and_its_answers(cluster: Cluster) -> None:

@@ -10,7 +10,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from hostd.clock import SystemClock
-from hostd.runtime.logs.output import LINE_BYTES_MAX, Budget, ContainerOutput, LineSplitter
+from hostd.runtime.logs.lines import LINE_BYTES_MAX, Budget, LineSplitter
+from hostd.runtime.logs.output import ContainerOutput
 
 
 class Sink:
@@ -62,7 +63,7 @@ async def _until(sink, count):
 
 
 async def test_a_container_that_runs_beyond_its_limit_is_still_seen(monkeypatch):
-    monkeypatch.setattr("hostd.runtime.logs.output.END_EVERY_S", 0.01)
+    monkeypatch.setattr("hostd.runtime.logs.lines.END_EVERY_S", 0.01)
     sink = Sink()
     budget = Budget(sink, 40)
     for text in (b"x" * 39, b"epoch 9"):
