@@ -8,13 +8,18 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
 
+from hostd.agent.agent import JobAgent
 from hostd.agent.functions.credentials import ContainerCredentials
 from hostd.agent.functions.custody import Custody
 from hostd.agent.functions.launcher import Launcher
 from hostd.agent.functions.remote_service import ContainerService
 from hostd.agent.functions.remote_web import RemoteWeb
 from hostd.agent.functions.survivors import read_survivors
+from hostd.agent.reports import Reports
+from hostd.agent.saved_logs import LogSaver
 from hostd.agent.shells import Shells
+from hostd.agent.wakeups import Wakeups
+from hostd.allocations.log_copies import LogCopies
 from hostd.api.routes.sandbox_network import open_gate
 from hostd.assembly.content import Content
 from hostd.assembly.directories import kept_secret
@@ -35,14 +40,9 @@ from hostd.functions.cluster_launcher import ClusterLauncher
 from hostd.functions.durable import DurableCalls
 from hostd.functions.schedules import Schedules
 from hostd.ids import Digest
-from hostd.jobs.agent import JobAgent
 from hostd.jobs.attempt import HostParts
 from hostd.jobs.controller import JobController
-from hostd.jobs.kept import find_attempts
-from hostd.jobs.log_copies import LogCopies
-from hostd.jobs.reports import Reports
-from hostd.jobs.saved_logs import LogSaver
-from hostd.jobs.wakeups import Wakeups
+from hostd.jobs.saved_state import find_attempts
 from hostd.model.allocations import HeldAllocation
 from hostd.peer.people import PeopleTLS
 from hostd.runtime import Runtime

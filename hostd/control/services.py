@@ -5,11 +5,14 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from hostd.agent.agent import JobAgent
 from hostd.agent.functions.credentials import ContainerCredentials
 from hostd.agent.functions.custody import Custody
 from hostd.agent.functions.launcher import Launcher
 from hostd.agent.functions.remote_service import ContainerService
 from hostd.agent.shells import Shells
+from hostd.agent.wakeups import Wakeups
+from hostd.allocations.log_copies import LogCopies
 from hostd.build import Builder
 from hostd.clock import Clock
 from hostd.config import Config
@@ -21,10 +24,7 @@ from hostd.functions.cluster_launcher import ClusterLauncher
 from hostd.functions.durable import DurableCalls
 from hostd.functions.schedules import Schedules
 from hostd.ids import HostId
-from hostd.jobs.agent import JobAgent
 from hostd.jobs.controller import JobController
-from hostd.jobs.log_copies import LogCopies
-from hostd.jobs.wakeups import Wakeups
 from hostd.peer import Cluster
 from hostd.peer.copies import Copies
 from hostd.peer.guest_store import Lab

@@ -25,6 +25,8 @@ from msgspec.structs import replace
 
 from hostd.agent.functions.credentials import ContainerCredentials
 from hostd.agent.functions.function_spec import MIB
+from hostd.agent.reports import Reports
+from hostd.agent.saved_logs import LogSaver
 from hostd.clock import Clock, scaled
 from hostd.config import Config
 from hostd.errors import (
@@ -39,9 +41,7 @@ from hostd.errors import (
 from hostd.ids import ContainerId, ImageId, is_guest
 from hostd.jobs import ends, slurm_spec
 from hostd.jobs.container_spec import container_spec, prepare_root
-from hostd.jobs.kept import NOTES, KeptAttempt, SavedPaths, Stop
-from hostd.jobs.reports import Reports
-from hostd.jobs.saved_logs import LogSaver
+from hostd.jobs.saved_state import NOTES, KeptAttempt, SavedPaths, Stop
 from hostd.jobs.saving import Saver
 from hostd.log import get_logger
 from hostd.model import LogLine

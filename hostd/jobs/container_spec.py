@@ -8,7 +8,7 @@ from pathlib import Path
 
 from hostd.agent.functions.function_spec import API_TARGET, LIB_TARGET, OUTPUT_TARGET, allow_source
 from hostd.agent.functions.staging import IMPORT_DIRECTORY
-from hostd.jobs.kept import SavedPaths
+from hostd.jobs.saved_state import SavedPaths
 from hostd.model import ImageConfig
 from hostd.runtime import syscalls
 from hostd.runtime.attachments import Attached

@@ -13,13 +13,13 @@ from collections.abc import AsyncIterator, Callable, Collection, Iterator, Seque
 from itertools import count
 from typing import TYPE_CHECKING
 
+from hostd.agent.wakeups import Wakeups
 from hostd.clock import Clock
 from hostd.errors import ConnectionError, Error, NotFoundError, VersionMismatchError
 from hostd.ids import HostId
 from hostd.jobs.decisions import Decisions
 from hostd.jobs.job import Job
 from hostd.jobs.open_jobs import HostState, OpenJobs
-from hostd.jobs.wakeups import Wakeups
 from hostd.log import get_logger
 from hostd.peer.joining import parse_address
 from hostd.runtime.patience import Patience

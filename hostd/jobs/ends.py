@@ -7,7 +7,7 @@ import signal
 
 from hostd.agent.functions.job_spec import short_time
 from hostd.errors import OutOfMemoryError
-from hostd.jobs.kept import KeptAttempt
+from hostd.jobs.saved_state import KeptAttempt
 from hostd.model.jobs import JobOutcome
 from hostd.runtime.spec import ContainerExit
 from hostd.store.job_records import JobRow

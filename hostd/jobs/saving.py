@@ -16,7 +16,7 @@ from hostd.fs.changes import ChangeReader, stacked
 from hostd.fs.patching import save_with_pieces
 from hostd.fs.volumes import changes_between
 from hostd.ids import ImageId
-from hostd.jobs.kept import KeptAttempt
+from hostd.jobs.saved_state import KeptAttempt
 from hostd.model import ImageConfig
 
 if TYPE_CHECKING:

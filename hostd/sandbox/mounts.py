@@ -9,6 +9,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import PurePosixPath
 
+from hostd.agent.entry.files import Files
 from hostd.errors import (
     ConflictError,
     ContainerStartError,
@@ -25,7 +26,6 @@ from hostd.runtime.oci import rootfs
 from hostd.runtime.oci.bundle import INIT_TARGET
 from hostd.runtime.volumes import live_mount
 from hostd.runtime.volumes.live_mount import LiveMount
-from hostd.sandbox.files import Files
 
 IMAGES_MAX = 32
 """Mounted in one sandbox at a time; each is an overlay."""

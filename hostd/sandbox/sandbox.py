@@ -11,6 +11,9 @@ from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
 from typing import TypeVar
 
+from hostd.agent.entry.files import Files
+from hostd.agent.entry.journal import Command, Journal
+from hostd.agent.entry.process import SandboxProcess, time_left_s
 from hostd.errors import (
     ConflictError,
     NotFoundError,
@@ -29,11 +32,8 @@ from hostd.runtime.allocation import Allocation
 from hostd.runtime.shim import Shim
 from hostd.runtime.spec import Isolation
 from hostd.runtime.streams import Pipes
-from hostd.sandbox.files import Files
-from hostd.sandbox.journal import Command, Journal
 from hostd.sandbox.mounts import Mounts
 from hostd.sandbox.policy import NetworkPolicy
-from hostd.sandbox.process import SandboxProcess, time_left_s
 
 T = TypeVar("T")
 

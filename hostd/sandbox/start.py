@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager, closing, nullcontext
 from dataclasses import dataclass, replace
 
+from hostd.agent.entry.files import Files
 from hostd.fs import RootFS
 from hostd.model import Denial, OutboundPolicy, SandboxRequest, Tunnel
 from hostd.model.allocations import HeldAllocation, gpu_memory_of
@@ -18,7 +19,6 @@ from hostd.runtime.network.tunnels import Tunnels, reachable
 from hostd.runtime.oci.bundle import INIT_TARGET
 from hostd.runtime.oci.threads import with_thread_counts
 from hostd.runtime.streams import Pipes
-from hostd.sandbox.files import Files
 from hostd.sandbox.mounts import Mounts, Part
 from hostd.sandbox.policy import KeptPolicy, NetworkPolicy
 from hostd.sandbox.sandbox import TERMINATED, Sandbox

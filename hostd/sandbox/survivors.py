@@ -16,6 +16,8 @@ from pathlib import Path
 import msgspec
 
 from hostd import libc
+from hostd.agent.entry.journal import Journal, content, memory_file
+from hostd.agent.entry.process import SandboxProcess
 from hostd.ids import HostId, ImageId
 from hostd.log import get_logger
 from hostd.model import ImageConfig, SandboxRequest
@@ -24,10 +26,8 @@ from hostd.runtime import Container, ContainerSpec, Runtime
 from hostd.runtime.adoption import KeptContainer
 from hostd.runtime.container import LastingProcess
 from hostd.runtime.shim import HELD_CONTAINERS, Shim
-from hostd.sandbox.journal import Journal, content, memory_file
 from hostd.sandbox.mounts import KeptPlaces
 from hostd.sandbox.policy import KeptPolicy
-from hostd.sandbox.process import SandboxProcess
 
 log = get_logger(__name__)
 

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from hostd.sandbox.spool import Spool
+from hostd.agent.entry.spool import Spool
 
 pytestmark = pytest.mark.anyio
 

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from hostd.sandbox import watch
-from hostd.sandbox.files import Files
+from hostd.agent.entry import watch
+from hostd.agent.entry.files import Files
 
 
 async def test_directories_that_are_gone_make_room_for_new_ones(

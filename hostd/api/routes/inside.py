@@ -8,6 +8,7 @@ from pathlib import Path
 
 from aiohttp import web
 
+from hostd.agent.entry.files import Files
 from hostd.api.auth.unix_identity import check_may_enter
 from hostd.api.forwarding import ask_its_host
 from hostd.api.gateway.tunnels import find_container
@@ -17,7 +18,6 @@ from hostd.api.services import services_of
 from hostd.control.hosts.host_client import HERE
 from hostd.model import ContainerProcess, FileInfo
 from hostd.runtime import Container
-from hostd.sandbox.files import Files
 
 Answer = Callable[[web.Request, Container], Awaitable[web.StreamResponse]]
 

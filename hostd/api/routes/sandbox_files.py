@@ -7,14 +7,14 @@ import os
 
 from aiohttp import web
 
+from hostd.agent.entry.files import Files
+from hostd.agent.entry.watch import changes
 from hostd.api.auth.admission import is_viewer
 from hostd.api.auth.sandbox_border import for_code
 from hostd.api.route import Route, body_of, line_of, reply, reply_list, start_lines
 from hostd.api.routes.sandboxes import ONE, running_of, there
 from hostd.errors import FileError, InvalidError
 from hostd.model import FileEvent, FileInfo, FileRequest
-from hostd.sandbox.files import Files
-from hostd.sandbox.watch import changes
 
 CHUNK_BYTES = 256 * 1024
 

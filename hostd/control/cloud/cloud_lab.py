@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 from dataclasses import dataclass, field
 
+from hostd.allocations.log_copies import LogCopies
 from hostd.clock import Clock
 from hostd.cloud.bootstrap.boot import Boot
 from hostd.cloud.controller.cloud_books import Books
@@ -20,7 +21,6 @@ from hostd.errors import NotFoundError
 from hostd.functions import Scheduler
 from hostd.ids import ContainerId, HostId, new_id
 from hostd.jobs.controller import JobController
-from hostd.jobs.log_copies import LogCopies
 from hostd.model import EventInfo
 from hostd.model.cloud import Pool
 from hostd.peer import Cluster

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from dataclasses import dataclass
 
+from hostd.agent.agent import JobAgent
 from hostd.agent.functions.launcher import Launcher
 from hostd.clock import Clock
 from hostd.config import Config
@@ -12,7 +13,6 @@ from hostd.control.lifecycle import Lifecycle
 from hostd.control.storage.holdings import StateRoots
 from hostd.errors import ConflictError
 from hostd.ids import HostId
-from hostd.jobs.agent import JobAgent
 from hostd.model import JoinOrder, JoinOutcome
 from hostd.peer import Cluster, JoinToken, mark_leaving, request_join, save_pending
 from hostd.peer.copies import Copies

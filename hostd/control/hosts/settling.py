@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from hostd.allocations.log_copies import LogCopies
 from hostd.errors import Error
-from hostd.jobs.log_copies import LogCopies
 from hostd.peer import Cluster
 from hostd.peer.reports import REPORT, Ask, HostReport
 

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
 
+from hostd.agent.agent import JobAgent
 from hostd.build import base
 from hostd.build.expiry import BuildCache
 from hostd.config import Config
@@ -19,7 +20,6 @@ from hostd.errors import Error
 from hostd.fs.census import Census
 from hostd.fs.image import ImageStore
 from hostd.ids import Digest, HostId, ImageId
-from hostd.jobs.agent import JobAgent
 from hostd.model.disk import DiskItem, DiskUsage
 from hostd.peer import Cluster
 from hostd.runtime.disk_use import BLOCK_BYTES, used_bytes

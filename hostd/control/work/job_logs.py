@@ -10,10 +10,10 @@ import time
 from collections.abc import AsyncGenerator, Iterable, Sequence
 from typing import NamedTuple
 
+from hostd.agent.saved_logs import read_saved
 from hostd.control.services import Services
 from hostd.control.work.job_views import find_job
 from hostd.errors import Error, NotFoundError
-from hostd.jobs.saved_logs import read_saved
 from hostd.model import LogLine
 from hostd.runtime.logs.logread import Cursor, Lines
 from hostd.store.job_logs import EndedLog

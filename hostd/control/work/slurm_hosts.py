@@ -11,10 +11,10 @@ from dataclasses import dataclass
 
 import msgspec
 
+from hostd.agent.agent import JobAgent
 from hostd.config import Config
 from hostd.errors import ConflictError, Error
 from hostd.ids import HostId, is_guest
-from hostd.jobs.agent import JobAgent
 from hostd.jobs.host_system import View, view_of
 from hostd.jobs.slurm_spec import Node, nodes_of, order
 from hostd.model import GPU

@@ -7,7 +7,7 @@
 Lines gather in memory for ``GATHER_S`` and are written by one thread, so the event loop never waits
 for the disk; a read first waits for the lines before it. Nothing is synced: logs may lose their
 last moments in a power cut, never more. A disk that refuses lines loses them. The logs of jobs are
-also saved in the cluster (``jobs/saved_logs.py``), and are ``spared`` here until they are.
+also saved in the cluster (``agent/saved_logs.py``), and are ``spared`` here until they are.
 
 Bounds: a container's file (``bytes_max``), all files together, their age, the memory of waiting
 lines, and of each follower. Of the lines beyond a bound the latest are held in memory, and written

@@ -5,11 +5,11 @@ from types import SimpleNamespace
 
 import pytest
 
+from hostd.agent import agent
 from hostd.cloud.bootstrap import instance
 from hostd.cloud.bootstrap.boot import Notice
 from hostd.cloud.bootstrap.spot import EC2_NOTICE_S, GCE_NOTICE_S
 from hostd.ids import GUEST_PREFIX, new_id
-from hostd.jobs import agent
 
 PREEMPTED = SimpleNamespace(stop="preempted", stop_reason="")
 

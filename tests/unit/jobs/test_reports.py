@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
+from hostd.agent.reports import Reports
 from hostd.errors import TimeoutError
-from hostd.jobs.reports import Reports
 from hostd.store.jobs import AttemptEnd
 from tests.fakes.virtual_clock import VirtualClock
 

@@ -5,10 +5,10 @@ import signal
 
 import pytest
 
+from hostd.agent.entry.journal import Command, Journal
+from hostd.agent.entry.spool import BYTES_MAX
 from hostd.runtime.shim import Shim
 from hostd.runtime.spawn import Stdio, spawn
-from hostd.sandbox.journal import Command, Journal
-from hostd.sandbox.spool import BYTES_MAX
 
 
 async def test_sandboxes_end_when_no_daemon_comes_back(tmp_path) -> None:

@@ -13,7 +13,7 @@ import struct
 import msgspec
 
 from hostd import libc
-from hostd.sandbox.spool import BYTES_MAX
+from hostd.agent.entry.spool import BYTES_MAX
 
 _HEADER = struct.Struct("<QQ?i")
 """Bytes written to stdout and to stderr, whether it has ended, its return code."""

@@ -12,12 +12,12 @@ import math
 import time
 from collections.abc import Callable, Sequence
 
+from hostd.agent.wakeups import Wakeups
 from hostd.errors import Error
 from hostd.fs.garbage import Needed
 from hostd.ids import ContainerId, HostId, is_guest
 from hostd.jobs.attempt import Attempt, HostParts
-from hostd.jobs.kept import NOTES, KeptAttempt
-from hostd.jobs.wakeups import Wakeups
+from hostd.jobs.saved_state import NOTES, KeptAttempt
 from hostd.log import get_logger
 from hostd.store.job_records import JobAttemptRow
 

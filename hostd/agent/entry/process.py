@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 import time
 
+from hostd.agent.entry.journal import Journal
+from hostd.agent.entry.spool import Spool
 from hostd.model import ProcessInfo
 from hostd.runtime import ExecProcess
-from hostd.sandbox.journal import Journal
-from hostd.sandbox.spool import Spool
 
 TIMED_OUT = -1
 """Return code of a command whose own time was over, as Modal has it."""

@@ -8,11 +8,11 @@ from collections.abc import AsyncGenerator
 from typing import Literal
 
 from hostd import inotify
+from hostd.agent.entry.files import Files
 from hostd.errors import FileError
 from hostd.model import FileEvent
 from hostd.runtime import syscalls
 from hostd.runtime.streams import wait_readable
-from hostd.sandbox.files import Files
 
 DIRECTORIES_MAX = 10_000
 """Watched below one directory; the kernel's own limit is per user."""
