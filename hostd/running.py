@@ -41,7 +41,6 @@ from hostd.control.hosts.draining import drain_hosts
 from hostd.control.hosts.shortages import tell_shortages
 from hostd.control.storage.holdings import StateRoots
 from hostd.control.usage.usage import keep_usage, restore_usage
-from hostd.control.work.sandbox_places import keep_sandboxes
 from hostd.errors import Error
 from hostd.log import configure, get_logger
 from hostd.peer import program
@@ -50,6 +49,7 @@ from hostd.peer.upgrade import next_version
 from hostd.runtime.firewall import xfrm
 from hostd.runtime.naming import Names
 from hostd.runtime.volumes.unsaved import keep_expiring_unsaved
+from hostd.sandbox.snapshots import expire_snapshots
 from hostd.store import Housekeeper
 
 log = get_logger(__name__)
@@ -154,7 +154,7 @@ async def lead(daemon: Assembly, ready: asyncio.Event) -> None:
         ready: set when the apps are back for the first time.
     """
     state = daemon.state
-    await daemon.work.sandboxes.begun.wait()
+    await daemon.work.sandboxes.agreed.wait()
     while True:
         term = await state.cluster.wait_elected()
         state.cluster.leads = True
@@ -205,6 +205,7 @@ async def _restore_cloud(daemon: Assembly) -> None:
         scheduling.monitor,
         work.scheduler,
         work.jobs,
+        work.single_attempts,
         work.job_log_copies,
         control.cloud_credentials,
     )
@@ -248,7 +249,8 @@ def _leader_loops(daemon: Assembly) -> list[Loop]:
         control.notifier.notify_owners,
         control.app_problems.alert_owners,
         gpu_watch.run,
-        partial(keep_sandboxes, store, cluster, clock, work.attempts.patience_of),
+        work.single_attempts.run,
+        partial(expire_snapshots, store, clock),
         work.schedules.run,
         control.backups.schedule_backups,
         daemon.metrics.run,
@@ -323,7 +325,7 @@ def _host_loops(daemon: Assembly) -> list[Loop]:
             tell_shortages, state.store, state.clock, state.cluster, state.history, host.allocations
         ),
         work.sandboxes.run,
-        work.job_agent.run,
+        work.agent.run,
         state.cluster.run,
         state.tls.run,
         daemon.upgrades.run,
@@ -358,7 +360,7 @@ async def run_daemon(config: Config, orders: Orders, ready: Callable[[], None]) 
             running = [tasks.create_task(_run_or_crash(daemon, part)) for part in parts]
             try:
                 await work.builder.begun.wait()
-                await work.sandboxes.adopted.wait()
+                await work.agent.adopted.wait()
                 if state.cluster.is_alone:
                     await _wait_restored(daemon, leads)
                 await endpoints.start()
@@ -375,8 +377,7 @@ async def run_daemon(config: Config, orders: Orders, ready: Callable[[], None]) 
                 async with asyncio.TaskGroup() as ends:
                     ends.create_task(work.scheduler.drain())
                     ends.create_task(work.launcher.drain())
-                    ends.create_task(work.sandboxes.drain())
-                    ends.create_task(work.job_agent.drain())
+                    ends.create_task(work.agent.drain())
                 await work.attempts.note_stopped()
                 await host.meter.record()
             finally:

@@ -1,27 +1,35 @@
 """The agent of a host: makes its containers what the state says of its attempts.
 
 It starts what is new, stops what has a ``stop``, and kills what the state has ended. It needs no
-leader to go on with what runs.
+leader to go on with what runs. Jobs, sandboxes and shells differ only in their ``Kind``.
 """
 
 from __future__ import annotations
 
 import asyncio
+import builtins
 import contextlib
 import math
 import time
-from collections.abc import Callable, Sequence
+from collections import OrderedDict
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import TypeVar
 
+from hostd.agent.attempt import Attempt, HostParts, Kind
+from hostd.agent.entry.interactive import InteractiveAttempt
+from hostd.agent.saved_state import SavedAttempt
 from hostd.agent.wakeups import Wakeups
-from hostd.errors import Error
+from hostd.errors import ConflictError, Error, TimeoutError
 from hostd.fs.garbage import Needed
-from hostd.ids import ContainerId, HostId, is_guest
-from hostd.jobs.attempt import Attempt, HostParts
-from hostd.jobs.saved_state import NOTES, KeptAttempt
+from hostd.ids import HostId, is_guest
 from hostd.log import get_logger
+from hostd.model.allocations import AllocationKind
+from hostd.store import Store
 from hostd.store.job_records import JobAttemptRow
 
 log = get_logger(__name__)
+
+A = TypeVar("A", bound=Attempt)
 
 DRAIN_GRACE_S = 40.0
 """The longest grace when the daemon stops: systemd waits 60 s, and files must be saved."""
@@ -32,18 +40,25 @@ GUEST_DRAIN_GRACE_S = 10.0
 down, and cuts the power 30 s later; the daemon may have read no notice by then."""
 DRAIN_TIMEOUT_S = 600.0
 BARRIER_TIMEOUT_S = 1.0
-STOPPED = "was interrupted: hostd was stopped on its host"
+ARRIVAL_TIMEOUT_S = 30.0
+"""How long a client waits for the agent to read a row that the leader has just written."""
+ENDED_KEPT = 32
+"""The output of this many ended sandboxes and shells can still be read."""
+STOPPED = "hostd was stopped on its host"
 
 
-class JobAgent:
+class Agent:
     """Runs this host's attempts; on the event loop."""
 
     def __init__(
         self,
         parts: HostParts,
+        kinds: Mapping[AllocationKind, Kind],
+        *,
+        store: Store,
         host_id: HostId,
         wakeups: Wakeups,
-        found: Sequence[KeptAttempt],
+        found: Sequence[SavedAttempt],
         machine_left_s: Callable[[], float] = lambda: math.inf,
     ) -> None:
         """Prepare the agent.
@@ -53,28 +68,66 @@ class JobAgent:
             machine_left_s: returns the time until this machine goes away, as an instance does.
         """
         self._machine_left_s = machine_left_s
-        self._kill_at_s: dict[ContainerId, float] = {}
+        self._kill_at_s: dict[str, float] = {}
         """The deadlines that the machine's end has given to attempts that are being stopped."""
         self._parts = parts
+        self._kinds = kinds
+        self._store = store
         self.allocations = parts.allocations
         self._host_id = host_id
         self._wakeups = wakeups
         self._found = found
-        self._attempts: dict[ContainerId, Attempt] = {}
+        self._attempts: dict[str, Attempt] = {}
+        self._ended: OrderedDict[str, Attempt] = OrderedDict()
+        self._awaited: dict[str, list[asyncio.Future[Attempt]]] = {}
         self._taken: set[str] = set(parts.reports.ended)
         """Attempts that this daemon has had, until it reads that they have ended."""
         self._is_current = False
         """The state here has caught up since the daemon's start."""
         self._is_draining = False
-        self._none_left = asyncio.Event()
-        self._none_left.set()
-        for kept in found:
-            parts.allocations.hold(kept.held)
+        self._tasks: asyncio.TaskGroup | None = None
+        self.adopted = asyncio.Event()
+        """Is set when clients can enter what an earlier daemon left; that needs no leader."""
+        for saved in found:
+            parts.allocations.hold(saved.held)
 
-    @property
-    def count(self) -> int:
-        """Attempts that run, or whose files are being saved."""
-        return len(self._attempts)
+    def running(self, kind: type[A]) -> Iterator[A]:
+        """Yield the attempts of a class that start, run, or save their last files."""
+        return (each for each in self._attempts.values() if isinstance(each, kind))
+
+    def count(self, kind: AllocationKind) -> int:
+        """Return how many attempts of a kind are not gone yet."""
+        return sum(each.allocation.held.kind == kind for each in self._attempts.values())
+
+    def find(self, container_id: str, kind: type[A]) -> A | None:
+        """Return an attempt of a class by its whole id, also one that has ended lately."""
+        found = self._attempts.get(container_id) or self._ended.get(container_id)
+        return found if isinstance(found, kind) else None
+
+    async def wait_for(self, container_id: str, kind: type[A]) -> A:
+        """Return an attempt that the leader has placed on this host, as soon as it is taken up.
+
+        Raises:
+            ConflictError: it is of another class.
+            TimeoutError: this host's state does not have it.
+        """
+        if (known := self.find(container_id, kind)) is not None:
+            return known
+        arrival: asyncio.Future[Attempt] = asyncio.get_running_loop().create_future()
+        self._awaited.setdefault(container_id, []).append(arrival)
+        try:
+            async with asyncio.timeout(ARRIVAL_TIMEOUT_S):
+                attempt = await arrival
+        except builtins.TimeoutError:
+            host = self._parts.host_name()
+            raise TimeoutError(f"host {host} has not taken up {container_id:.80}") from None
+        finally:
+            self._awaited[container_id].remove(arrival)
+            if not self._awaited[container_id]:
+                del self._awaited[container_id]
+        if not isinstance(attempt, kind):
+            raise ConflictError(f"{container_id} is a {attempt.allocation.held.kind}")
+        return attempt
 
     async def needed(self) -> Needed:
         """Files that the state does not name yet (``fs.garbage.GarbageRoots``)."""
@@ -82,17 +135,16 @@ class JobAgent:
 
     async def run(self) -> None:
         """Follow the state until cancelled."""
-        async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._parts.reports.run())
+        async with asyncio.TaskGroup() as self._tasks:
+            self._tasks.create_task(self._parts.reports.run())
             if self._parts.log_saver is not None:
-                tasks.create_task(self._parts.log_saver.run())
-            for kept in self._found:
-                await self._adopt(tasks, kept)
+                self._tasks.create_task(self._parts.log_saver.run())
+            await self._adopt_all()
             while True:
                 try:
-                    await self._look(tasks)
+                    await self._reconcile()
                 except Error as error:
-                    log.warning("the attempts of jobs cannot be read", why=str(error))
+                    log.warning("the attempts of this host cannot be read", why=str(error))
                 await self._wakeups.wait("agent")
 
     async def drain(self) -> None:
@@ -100,51 +152,73 @@ class JobAgent:
         self._is_draining = True
         grace_s = GUEST_DRAIN_GRACE_S if is_guest(self._host_id) else DRAIN_GRACE_S
         for attempt in self._attempts.values():
-            attempt.stop("interrupted", STOPPED, within_s=min(grace_s, self._longest_grace_s()))
-        with contextlib.suppress(TimeoutError):
+            attempt.interrupt(STOPPED, within_s=min(grace_s, self._longest_grace_s()))
+        with contextlib.suppress(builtins.TimeoutError):
             async with asyncio.timeout(DRAIN_TIMEOUT_S):
-                await self._none_left.wait()
+                while self._attempts:
+                    await next(iter(self._attempts.values())).gone.wait()
 
-    async def _adopt(self, tasks: asyncio.TaskGroup, kept: KeptAttempt) -> None:
-        parts, container_id = self._parts, kept.container.id
-        row = await parts.store.jobs.attempt(container_id)
-        job = await parts.store.jobs.get(row.job_id) if row is not None else None
-        if row is not None and job is not None and container_id not in self._taken:
-            self._begin(tasks, Attempt(parts, job, row, kept))
+    def begin(self, attempt: Attempt) -> None:
+        """Run an attempt. Only the agent calls this for one that has a row in the state."""
+        assert self._tasks is not None, "the agent does not run"
+        if self._is_draining:
+            attempt.interrupt(STOPPED)
+        self._attempts[attempt.id] = attempt
+        self._taken.add(attempt.id)
+        self._tasks.create_task(self._live(attempt), name=f"attempt {attempt.id}")
+        for arrival in self._awaited.get(attempt.id, ()):
+            if not arrival.done():
+                arrival.set_result(attempt)
+
+    async def _adopt_all(self) -> None:
+        """Adopt jobs last: their rows must be read, for which a guest needs the leader."""
+        for saved in self._found:
+            if saved.held.kind != "job":
+                await self._adopt(saved)
+        for attempt in list(self._attempts.values()):
+            if isinstance(attempt, InteractiveAttempt):
+                await attempt.started.wait()
+        self._parts.saved.drop_unclaimed()
+        self.adopted.set()
+        for saved in self._found:
+            if saved.held.kind == "job":
+                await self._adopt(saved)
+
+    async def _adopt(self, saved: SavedAttempt) -> None:
+        container_id, kind = saved.container.id, self._kinds.get(saved.held.kind)
+        is_reported = container_id in self._taken
+        if (
+            kind is not None
+            and not is_reported
+            and (attempt := await kind.adopt(saved)) is not None
+        ):
+            self.begin(attempt)
             return
-        async with parts.allocations.hold(kept.held) as allocation:  # Nobody asks for it any more.
-            await allocation.discard(kept.container)
-        (parts.config.run_dir / NOTES / container_id).unlink(missing_ok=True)
+        async with self.allocations.hold(saved.held) as allocation:
+            await allocation.discard(saved.container)
+        self._parts.backlogs.open(container_id).close()
+        self._parts.saved.remove(container_id)
 
-    async def _look(self, tasks: asyncio.TaskGroup) -> None:
-        store = self._parts.store
-        rows = {row.container_id: row for row in await store.jobs.open_on(self._host_id)}
+    async def _reconcile(self) -> None:
+        store = self._store
+        rows = {str(row.container_id): row for row in await store.jobs.open_on(self._host_id)}
         self._taken.intersection_update(rows)
         for container_id, attempt in self._attempts.items():
-            if (row := rows.get(container_id)) is None:
-                attempt.give_up()
-            else:
+            if (row := rows.get(container_id)) is not None:
                 self._obey(attempt, row)
-        new = [row for row in rows.values() if row.container_id not in self._taken]
+            elif attempt.has_row:
+                attempt.give_up()
+        new = [row for key, row in rows.items() if key not in self._taken]
         if new and not self._is_current:
             await store.barrier(timeout_s=BARRIER_TIMEOUT_S)
             self._is_current = True
-            await self._look(tasks)
+            await self._reconcile()
             return
-        jobs = {job.id: job for job in await store.jobs.by_ids({row.job_id for row in new})}
-        for row in new:
-            if row.job_id in jobs:
-                attempt = Attempt(self._parts, jobs[row.job_id], row)
-                self._obey(attempt, row)
-                if self._is_draining:
-                    attempt.stop("interrupted", STOPPED)
-                self._begin(tasks, attempt)
-
-    def _begin(self, tasks: asyncio.TaskGroup, attempt: Attempt) -> None:
-        self._attempts[attempt.id] = attempt
-        self._taken.add(attempt.id)
-        self._none_left.clear()
-        tasks.create_task(self._live(attempt))
+        for name, kind in self._kinds.items():
+            if its := [row for row in new if row.kind == name]:
+                for attempt in await kind.attempts(its):
+                    self._obey(attempt, rows[attempt.id])
+                    self.begin(attempt)
 
     async def _live(self, attempt: Attempt) -> None:
         try:
@@ -152,8 +226,10 @@ class JobAgent:
         finally:
             del self._attempts[attempt.id]
             self._kill_at_s.pop(attempt.id, None)
-            if not self._attempts:
-                self._none_left.set()
+            if isinstance(attempt, InteractiveAttempt):
+                self._ended[attempt.id] = attempt
+                if len(self._ended) > ENDED_KEPT:
+                    self._ended.popitem(last=False)
 
     def _obey(self, attempt: Attempt, row: JobAttemptRow) -> None:
         if row.stop is None:

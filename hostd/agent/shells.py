@@ -1,263 +1,317 @@
-"""Shells: a container on an image with one interactive command, on this host or on another.
+"""Shells: a container on an image with one interactive command, as a kind of lasting work.
 
-For another host a shell is one channel. The leader sends a ``ShellOrder``, then input; output and
-the exit status come back. A channel that breaks ends the container.
+A shell serves one client at a time. It outlives the connection to that client for a while, so a
+client can go on after a daemon was killed or the leader has changed. Its command waits for a slow
+or absent client, and so no output is lost. What people type and see is not logged.
 """
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
-from dataclasses import dataclass, field
+import contextlib
+import os
+from collections.abc import Iterator, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Protocol
 
 import msgspec
 
+from hostd.agent.attempt import Attempt, HostParts, Record
+from hostd.agent.entry.interactive import TERMINATED, InteractiveAttempt, begun_from, orders_of
+from hostd.agent.entry.process import LastingCommand
+from hostd.agent.entry.session import NOTICE, STARTED
 from hostd.agent.functions.function_spec import LIB_TARGET
-from hostd.errors import ConnectionError, Error
+from hostd.agent.functions.job_spec import short_time
+from hostd.agent.saved_state import SavedAttempt
+from hostd.errors import ConflictError, TimeoutError
+from hostd.fs import RootFS
 from hostd.ids import ImageId
-from hostd.model import ImageConfig, ShellRequest
+from hostd.model import ImageConfig, ProcessRequest, ShellRequest
 from hostd.model.allocations import HeldAllocation
-from hostd.runtime.allocation import Allocations, Setup, Workload
+from hostd.model.containers import ShellPosition
+from hostd.runtime.allocation import Setup, Workload
 from hostd.runtime.attachments import Attached
-from hostd.runtime.container import ExecProcess
-from hostd.runtime.network.refusals import Refusals
+from hostd.runtime.container import Container
 from hostd.runtime.oci.bundle import INIT_TARGET
 from hostd.runtime.oci.threads import with_thread_counts
-from hostd.runtime.placed import Placed
+from hostd.runtime.patience import IRREPLACEABLE_WAIT_S, boot_id
 from hostd.runtime.spec import BindMount, ContainerSpec
-
-if TYPE_CHECKING:
-    from hostd.fs import RootFS
-    from hostd.peer import Channel, Peers
-    from hostd.store import Store
-
-SHELL = "shell.open"
-
-
-class Session(Protocol):
-    """A running command: ``hostd.runtime.ExecProcess``."""
-
-    async def read(self) -> tuple[str, bytes] | None:
-        """The next piece of output and its stream; None at the end."""
-
-    async def write(self, data: bytes) -> bool:
-        """Give it input."""
-
-    async def write_eof(self) -> None:
-        """End its input."""
-
-    def resize(self, rows: int, columns: int) -> None:
-        """Set the size of its terminal."""
-
-    async def wait(self) -> int:
-        """Its exit status."""
+from hostd.store.job_records import JobAttemptRow
 
 
 class ShellOrder(msgspec.Struct, frozen=True, kw_only=True):
     """All that a host must know to open a shell."""
 
-    held: HeldAllocation
     request: ShellRequest
+    image: ImageId
     layers: tuple[ImageId, ...]
+    """The image with the request's source files, top first."""
     config: ImageConfig
+    is_resumable: bool = False
+    """Its client connects again after a break. Otherwise the shell ends with the connection."""
 
 
-class Data(msgspec.Struct, frozen=True, array_like=True, tag=True):
-    """Bytes of a stream; for ``stdin``, None is its end."""
+class SavedShell(SavedAttempt, kw_only=True):
+    """The saved state of a shell. Its variables are read from its init again."""
 
-    stream: str
-    data: bytes | None
-
-
-class Resize(msgspec.Struct, frozen=True, array_like=True, tag=True):
-    """The new size of the terminal."""
-
-    rows: int
-    columns: int
+    main: str
+    is_resumable: bool
+    has_mounts: bool
+    has_terminal: bool
+    time_s: float | None
+    deadline_s: float | None
+    input_bytes: int
 
 
-class Exit(msgspec.Struct, frozen=True, array_like=True, tag=True):
-    """The command's exit status; nothing of its container is left."""
+class Shell(InteractiveAttempt, Workload):
+    """One shell on this host."""
 
-    status: int
+    def __init__(
+        self,
+        parts: HostParts,
+        held: HeldAllocation,
+        source: ShellOrder | SavedShell,
+        *,
+        record: Record | None = None,
+    ) -> None:
+        """Start the shell from an order, or go on with one that an earlier daemon has saved."""
+        saved = source if isinstance(source, SavedShell) else None
+        super().__init__(parts, held, saved, record=record)
+        self.output = self.log
+        self.logged_until_us = self.log.inherited_until_us
+        self.notices: list[str] = []
+        self.session: ShellSession | None = None
+        self._source = source
+        self._is_resumable = source.is_resumable and self.has_row
+        if isinstance(source, SavedShell):
+            self.has_terminal, self._time_s = source.has_terminal, source.time_s
+            self._has_mounts, self._lib = source.has_mounts, Path(source.lib)
+            self.deadline_s, self.input_bytes = source.deadline_s, source.input_bytes
+        else:
+            self.has_terminal, self._time_s = source.request.tty, source.request.time_s
+            self._has_mounts, self._lib = bool(source.request.mounts), Path()
+            self.input_bytes = 0
 
+    @contextlib.contextmanager
+    def attached(self, position: ShellPosition) -> Iterator[ShellSession]:
+        """Serve a client from the position that it has reached; an earlier session ends.
 
-_INPUT: msgspec.msgpack.Decoder[Data | Resize] = msgspec.msgpack.Decoder(Data | Resize)
-_OUTPUT: msgspec.msgpack.Decoder[Data | Exit] = msgspec.msgpack.Decoder(Data | Exit)
-_encode = msgspec.msgpack.encode
-
-
-@dataclass
-class _Shell(Workload):
-    """The hooks of a shell's container, whose init only waits."""
-
-    order: ShellOrder
-    lib: Path
-    notices: list[str] = field(default_factory=list)
-    reading: asyncio.Timeout | None = None
-    """Is made to expire when a notice comes while the session waits for output."""
+        Raises:
+            ConflictError: bytes were lost with the client's last connection.
+        """
+        session = self.session = ShellSession(self, position)
+        self.claim()
+        self.news.set()
+        try:
+            yield session
+        finally:
+            if self.session is session:
+                self.session = None
+                self._lose_client()
 
     def notify(self, text: str) -> None:
+        """Show a line of hostd's own to the client, and log it."""
+        self.say(text)
         self.notices.append(text)
-        if self.reading is not None and not self.reading.expired():
-            self.reading.reschedule(0)
+        self.news.set()
 
     async def make_spec(self, root: RootFS, attached: Attached) -> ContainerSpec:
-        config, request = self.order.config, self.order.request
+        """Return a container whose init only waits."""
+        assert isinstance(self._source, ShellOrder), self.id
+        config, request = self._source.config, self._source.request
         return ContainerSpec(
-            id=self.order.held.id,
+            id=self.id,
             rootfs=root.path,
             args=(INIT_TARGET, "-P"),
             env=with_thread_counts({**config.env, **attached.env, **request.env}, request.cpu),
-            mounts=[BindMount(source=self.lib, target=LIB_TARGET), *attached.mounts],
+            mounts=[BindMount(source=self._lib, target=LIB_TARGET), *attached.mounts],
             cwd=config.workdir or "/",
             init_cwd="/",  # Only the shell's user may be able to enter a host directory.
             user=config.user,
             cpu=request.cpu,
             memory_limit_bytes=request.memory_mib and request.memory_mib * 2**20,
             profile="shell",
+            outlives=True,
         )
 
+    async def look_for_refusals(self) -> None:
+        """Turn the connections that the firewall has refused lately into notices."""
+        await self._parts.allocations.runtime.refusals.look()
 
-class _LocalSession:
-    """A command on this host. The notices of hostd appear on its standard error."""
+    def _lose_client(self) -> None:
+        if self._is_resumable and (self.started.is_set() or self._saved is not None):
+            self._expect_client(IRREPLACEABLE_WAIT_S)
+        else:
+            self.end(TERMINATED, "its client has gone", "cancelled")
 
-    def __init__(self, process: ExecProcess, shell: _Shell, refusals: Refusals) -> None:
-        self._process, self._shell, self._refusals = process, shell, refusals
-
-    async def read(self) -> tuple[str, bytes] | None:
-        shell = self._shell
-        if not shell.notices:
-            try:
-                async with asyncio.timeout(None) as shell.reading:
-                    piece = await self._process.read()
-            except TimeoutError:
-                piece = None
-            finally:
-                shell.reading = None
-            if piece is not None:
-                return piece
-            await self._refusals.look()
-        notices, shell.notices = shell.notices, []
-        end = "\r\n" if shell.order.request.tty else "\n"
-        text = "".join(f"hostd: {each}{end}" for each in notices)
-        return ("stderr", text.encode()) if text else None
-
-    async def write(self, data: bytes) -> bool:
-        return await self._process.write(data)
-
-    async def write_eof(self) -> None:
-        await self._process.write_eof()
-
-    def resize(self, rows: int, columns: int) -> None:
-        self._process.resize(rows, columns)
-
-    async def wait(self) -> int:
-        return await self._process.wait()
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Shells:
-    """Opens shells for this host's clients and for the leader."""
-
-    allocations: Allocations
-    store: Store
-    wait_lib: Callable[[], Awaitable[Path]]
-    """Gives the directory with the SDK."""
-
-    @asynccontextmanager
-    async def open(self, order: ShellOrder, placed: Placed) -> AsyncIterator[Session]:
-        """The shell's command on the chosen host; its container ends with the block."""
-        if placed.peers is None:
-            async with self._open_here(order) as session:
-                yield session
-            return
-        channel = placed.peers.open(placed.host_id, SHELL)
-        try:
-            channel.send_nowait(_encode(order))
-            yield _RemoteSession(channel)
-        finally:
-            channel.reset()
-
-    @asynccontextmanager
-    async def _open_here(self, order: ShellOrder) -> AsyncIterator[Session]:
-        request = order.request
+    async def _open_container(self) -> Container:
+        if isinstance(self._source, SavedShell):
+            return await self._adopt(self._source)
+        request = self._source.request
+        self._lib = Path(os.path.realpath(await self._parts.wait_lib()))
         setup = Setup(
-            layers=order.layers,
+            layers=self._source.layers,
             environment=request.environment,
             secrets=request.secrets,
             mounts=request.mounts,
         )
-        async with self.allocations.hold(order.held) as allocation:
-            shell = _Shell(order, await self.wait_lib())
-            container = await allocation.start(setup, shell)
-            size = (request.rows, request.columns) if request.tty else None
-            process = await container.exec(request.args, tty=size)
-            allocation.stack.push_async_callback(process.close)
-            yield _LocalSession(process, shell, self.allocations.runtime.refusals)
-            if (error := allocation.shortage) is not None:
-                raise type(error)(f"the shell was ended: {error.text}", hint=error.hint)
+        return await self.allocation.start(setup, self)
 
-    def offer(self, peers: Peers) -> None:
-        """Let the leader open shells on this host."""
-        peers.serve(SHELL, self._serve)
+    async def _adopt(self, saved: SavedShell) -> Container:
+        container = await self.allocation.adopt(saved.container, self, has_mounts=saved.has_mounts)
+        self.adopt_commands(container, saved.main)
+        self._lose_client()
+        return container
 
-    async def _serve(self, channel: Channel) -> None:
-        order = msgspec.msgpack.decode(await channel.receive() or b"", type=ShellOrder)
-        if order.request.secrets or order.request.mounts:
-            await self.store.barrier()  # They may be brand new.
-        async with self._open_here(order) as session, asyncio.TaskGroup() as tasks:
-            feeding = tasks.create_task(_feed(channel, session))
-            while (piece := await session.read()) is not None:
-                await channel.send(_encode(Data(*piece)))
-            status = await session.wait()
-            feeding.cancel()
-        channel.send_nowait(_encode(Exit(status)))
+    def _main_request(self) -> ProcessRequest | None:
+        if isinstance(self._source, SavedShell):
+            return None
+        asked = self._source.request
+        return ProcessRequest(
+            args=asked.args, tty=asked.tty, rows=asked.rows, columns=asked.columns
+        )
+
+    def _time_limit(self) -> tuple[float, str] | None:
+        if self._time_s is None:
+            return None
+        return self._time_s, f"reached its time limit, --time {short_time(self._time_s)}"
+
+    def _on_main(self, main: LastingCommand) -> None:
+        main.wait_for_reader(self.news.set)
+        if self.ending is None:
+            self._parts.saved.write_private(
+                self._parts.allocations.runtime.keepsake(self.running())
+            )
+
+    async def _follow(self, main: LastingCommand) -> None:
+        """Leave the end to the session, which has the last output to deliver first."""
+
+    def _save(self) -> None:
+        if self.has_row and self.main is not None:
+            saved = SavedShell(
+                boot_id=boot_id(),
+                container=self._parts.allocations.runtime.keepsake(self.running()),
+                held=self.allocation.held,
+                lib=str(self._lib),
+                main=self.main.id,
+                is_resumable=self._is_resumable,
+                has_mounts=self._has_mounts,
+                has_terminal=self.has_terminal,
+                time_s=self._time_s,
+                deadline_s=self.deadline_s,
+                input_bytes=self.input_bytes,
+            )
+            self._parts.saved.write(saved)
 
 
-async def _feed(channel: Channel, session: Session) -> None:
-    async for message in channel:
-        told = _INPUT.decode(message)
-        if isinstance(told, Resize):
-            session.resize(told.rows, told.columns)
-        elif told.data is None:
-            await session.write_eof()
-        else:
-            await session.write(told.data)
+class ShellSession:
+    """The view that one connection has of a shell's command."""
 
-
-class _RemoteSession:
-    """A command on another host. ``read`` raises what went wrong there."""
-
-    def __init__(self, channel: Channel) -> None:
-        self._channel = channel
-        self._status: int | None = None
+    def __init__(self, shell: Shell, position: ShellPosition) -> None:
+        self._shell = shell
+        self._has_told_start = False
+        self._read = {"stdout": position.stdout, "stderr": position.stderr}
+        if position.stdin == shell.input_bytes:
+            return
+        if not shell.has_terminal:
+            reason = "a part of its input was lost with the connection to its client"
+            shell.end(TERMINATED, reason, "lost")
+            raise ConflictError(f"the shell was ended: {reason}")
+        shell.input_bytes = position.stdin
+        shell.notify("some of the last keys were lost with the connection")
 
     async def read(self) -> tuple[str, bytes] | None:
-        if (message := await self._channel.receive()) is None:
-            raise ConnectionError(f"host {self._channel.host_id} ended the shell without a status")
-        answer = _OUTPUT.decode(message)
-        if isinstance(answer, Data):
-            return answer.stream, answer.data or b""
-        self._status = answer.status
+        """Return the next piece of output and its stream; None at the end.
+
+        Raises:
+            Error: the shell could not be started, or another connection has taken it over.
+        """
+        shell, has_looked = self._shell, False
+        while True:
+            shell.news.clear()
+            if shell.session is not self:
+                raise ConflictError("another connection has taken the shell over")
+            if shell.notices:
+                end = "\r\n" if shell.has_terminal else "\n"
+                return NOTICE, f"hostd: {shell.notices.pop(0)}{end}".encode()
+            if not shell.started.is_set():
+                await shell.news.wait()
+            elif shell.failure is not None or shell.main is None:
+                await shell.wait_started()
+                return None
+            elif not self._has_told_start:
+                self._has_told_start = True
+                return STARTED, b""
+            elif piece := self._take(shell.main):
+                return piece
+            elif shell.main.returncode is None:
+                await shell.news.wait()
+            elif has_looked:
+                return None
+            else:
+                has_looked = True
+                await shell.look_for_refusals()
+
+    def _take(self, main: LastingCommand) -> tuple[str, bytes] | None:
+        for stream, place in self._read.items():
+            if data := main.spool(stream).take(place):
+                self._read[stream] = self._read.pop(stream) + len(data)  # The other is first next.
+                return stream, data
         return None
 
     async def write(self, data: bytes) -> bool:
-        try:
-            await self._channel.send(_encode(Data("stdin", data)))
-        except Error:
-            return False
-        return True
+        """Give the command input; False when it reads no more."""
+        is_taken = (main := await self._main()) is not None and await main.write(data)
+        self._shell.input_bytes += len(data)
+        self._shell.changed()
+        return is_taken
 
     async def write_eof(self) -> None:
-        self._channel.send_nowait(_encode(Data("stdin", None)))
+        """End the command's input."""
+        if (main := await self._main()) is not None:
+            await main.write_eof()
 
-    def resize(self, rows: int, columns: int) -> None:
-        self._channel.send_nowait(_encode(Resize(rows, columns)))
+    async def resize(self, rows: int, columns: int) -> None:
+        """Set the size of the command's terminal."""
+        if (main := await self._main()) is not None:
+            main.resize(rows, columns)
 
     async def wait(self) -> int:
-        assert self._status is not None, "the output is read first"
-        return self._status
+        """Remove the container, and return the command's exit status.
+
+        Raises:
+            Error: hostd has ended the shell, for the reason that the error gives.
+        """
+        shell = self._shell
+        status = await shell.main.wait() if shell.main is not None else TERMINATED
+        shell.end_with_main(status)
+        await shell.gone.wait()
+        assert shell.ending is not None, shell.id
+        if (error := shell.allocation.shortage) is not None:
+            raise type(error)(f"the shell was ended: {error.text}", hint=error.hint)
+        if shell.ending.outcome == "timed_out":
+            raise TimeoutError(f"the shell {shell.ending.reason}")
+        if shell.ending.outcome not in ("succeeded", "failed", "out_of_memory"):
+            raise ConflictError(f"the shell was ended: {shell.ending.reason}")
+        return status
+
+    async def _main(self) -> LastingCommand | None:
+        await self._shell.started.wait()
+        return self._shell.main
+
+
+class Shells:
+    """The ``Kind`` of shells."""
+
+    def __init__(self, parts: HostParts) -> None:
+        self._parts = parts
+
+    async def attempts(self, rows: Sequence[JobAttemptRow]) -> list[Attempt]:
+        """Return a shell for each row whose order is still there."""
+        return [
+            begun_from(row, Shell(self._parts, held, order))
+            for row, held, order in await orders_of(self._parts, rows, ShellOrder)
+        ]
+
+    async def adopt(self, saved: SavedAttempt) -> Attempt | None:
+        """Return the shell that an earlier daemon has saved."""
+        assert isinstance(saved, SavedShell), saved.held.id
+        return Shell(self._parts, saved.held, saved)

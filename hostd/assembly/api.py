@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from hostd.agent.agent import Agent
 from hostd.agent.functions.credentials import ContainerCredentials
 from hostd.agent.functions.launcher import Launcher
 from hostd.api.auth.parts import AuthParts
@@ -36,7 +37,6 @@ from hostd.runtime.gpu.gpu_guard import GPUGuard
 from hostd.runtime.meter import Meter
 from hostd.runtime.network.tunnels import Tunnels
 from hostd.runtime.volumes.volumes import VolumeWriter
-from hostd.sandbox import Sandboxes
 from hostd.scheduler.loop import Allocator
 from hostd.scheduler.monitor import HostMonitor
 from hostd.store import History, Sealer, Store
@@ -96,7 +96,7 @@ def api_parts(daemon: Assembly) -> Parts:
         DurableCalls: work.durable,
         JobController: work.jobs,
         Builder: work.builder,
-        Sandboxes: work.sandboxes,
+        Agent: work.agent,
         Tunnels: work.tunnels,
         PeopleTLS: state.tls,
         Metrics: daemon.metrics,

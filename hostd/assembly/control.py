@@ -55,6 +55,7 @@ from hostd.control.work.job_layer import JobLayers
 from hostd.control.work.job_views import JobViews
 from hostd.control.work.jobs import Jobs
 from hostd.control.work.jobs_as_calls import JobsAsCalls
+from hostd.control.work.single_views import SingleViews
 from hostd.control.work.slurm_hosts import SlurmHosts
 from hostd.control.work.slurm_jobs import SlurmJobs
 from hostd.control.work.slurm_views import SlurmViews
@@ -120,6 +121,7 @@ class Control:
             state.cluster,
             work.attempts,
             work.jobs,
+            work.single_attempts,
             self._metrics,
         )
         self.membership = Membership(
@@ -131,8 +133,7 @@ class Control:
             state.lifecycle,
             content.copies,
             work.launcher,
-            work.job_agent,
-            work.sandboxes,
+            work.agent,
         )
         self.upgrades = ClusterUpgrades(
             state.store, state.host_id, state.cluster, content.copies, self._host_upgrades
@@ -214,13 +215,16 @@ class Control:
         self.jobs_as_calls = JobsAsCalls(
             state.store, state.clock, host.runtime, work.scheduler, work.jobs, self.job_views
         )
+        self.single_views = SingleViews(
+            state.store, state.clock, scheduling.allocator, work.single_attempts
+        )
         self.slurm_hosts = SlurmHosts(
             state.config,
             state.store,
             state.host_id,
             state.cluster,
             scheduling.allocator,
-            work.job_agent,
+            work.agent,
         )
         self.slurm_jobs = SlurmJobs(
             state.config,
@@ -267,6 +271,7 @@ class Control:
             self.jobs_as_calls,
             self.apps,
             self.app_problems,
+            self.single_views,
         )
         self.custom_domains = CustomDomains(
             state.config, state.cluster, work.scheduler, state.certificates
@@ -352,5 +357,5 @@ class Control:
             self.content_check,
         )
         self.disk_report = DiskReport(
-            state.config, state.store, state.host_id, state.cluster, content.images, work.job_agent
+            state.config, state.store, state.host_id, state.cluster, content.images, work.agent
         )

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from pathlib import Path
 
-from hostd.agent.agent import JobAgent
+from hostd.agent.agent import Agent
+from hostd.agent.attempt import HostParts
 from hostd.agent.functions.credentials import ContainerCredentials
 from hostd.agent.functions.custody import Custody
 from hostd.agent.functions.launcher import Launcher
@@ -17,9 +18,12 @@ from hostd.agent.functions.remote_web import RemoteWeb
 from hostd.agent.functions.survivors import read_survivors
 from hostd.agent.reports import Reports
 from hostd.agent.saved_logs import LogSaver
-from hostd.agent.shells import Shells
+from hostd.agent.saved_state import SavedAttempt, SavedStates
+from hostd.agent.shells import SavedShell, Shells
 from hostd.agent.wakeups import Wakeups
 from hostd.allocations.log_copies import LogCopies
+from hostd.allocations.lost_hosts import HostStates
+from hostd.allocations.single_attempts import read_order
 from hostd.api.routes.sandbox_network import open_gate
 from hostd.assembly.content import Content
 from hostd.assembly.directories import kept_secret
@@ -27,11 +31,13 @@ from hostd.assembly.host import Host
 from hostd.assembly.scheduling import Scheduling
 from hostd.assembly.state import State
 from hostd.build import Builder
+from hostd.compat.v0_2 import rowless_work
 from hostd.control.access.guest_grants import GuestGrants
 from hostd.control.access.guest_requests import offer_requests
 from hostd.control.services import Services
 from hostd.control.storage.holdings import AppRoots
 from hostd.control.work.placer import Placer
+from hostd.control.work.shells import ShellControl
 from hostd.fs.garbage import GarbageRoots
 from hostd.functions import Scheduler
 from hostd.functions.attempt_log import AttemptLog
@@ -40,18 +46,25 @@ from hostd.functions.cluster_launcher import ClusterLauncher
 from hostd.functions.durable import DurableCalls
 from hostd.functions.schedules import Schedules
 from hostd.ids import Digest
-from hostd.jobs.attempt import HostParts
+from hostd.jobs.attempt import Jobs
 from hostd.jobs.controller import JobController
-from hostd.jobs.saved_state import find_attempts
-from hostd.model.allocations import HeldAllocation
+from hostd.jobs.saved_state import KeptAttempt
+from hostd.model.allocations import AllocationKind, HeldAllocation
 from hostd.peer.people import PeopleTLS
 from hostd.runtime import Runtime
 from hostd.runtime.attachments import read_mounts
+from hostd.runtime.logs.backlog import Backlogs
 from hostd.runtime.network.tunnels import Tunnels
 from hostd.runtime.patience import Patience
-from hostd.sandbox import Sandboxes
 from hostd.sandbox.snapshots import Snapshots
+from hostd.sandbox.start import SandboxParts
 from hostd.sandbox.survivors import find_sandboxes
+
+SAVED_FORMATS: Mapping[AllocationKind, type[SavedAttempt]] = {
+    "job": KeptAttempt,
+    "shell": SavedShell,
+}
+"""The kinds that save more than all attempts do."""
 
 
 class Survivors:
@@ -61,15 +74,16 @@ class Survivors:
         """Start the runtime. It keeps the containers that can go on, and removes the others."""
         found = await asyncio.to_thread(read_survivors, state.run, state.host_id)
         self.mounts = await asyncio.to_thread(read_mounts, state.run)
-        sandboxes = await asyncio.to_thread(find_sandboxes, runtime, state.host_id)
-        self.attempts = await asyncio.to_thread(find_attempts, state.run, runtime.shim)
-        containers = [each.container for each in found] + [each.container for each in sandboxes]
+        self.saved = SavedStates(state.run, runtime.shim)
+        attempts = await asyncio.to_thread(self.saved.find, SAVED_FORMATS)
+        self.sandboxes = find_sandboxes(self.saved, runtime, state.host_id)
+        self.rowless = rowless_work.saved_states(self.sandboxes, attempts)
+        self.attempts = [*attempts, *self.rowless]
+        self.saved.drop_unclaimed(frozenset(each.held.id for each in self.attempts))
+        containers = [each.container for each in found] + [e.container for e in self.attempts]
         containers += {each.template.id: each.template for each in found if each.template}.values()
-        of_jobs = [each.container for each in self.attempts]
-        live = await runtime.start(containers + of_jobs)
-        # What a job has written is saved also when its container is gone.
-        self.live = live = live.union(each.id for each in of_jobs)
-        self.sandboxes = [each for each in sandboxes if each.container.id in live]
+        # What an attempt has written is saved also when its container is gone.
+        self.live = live = (await runtime.start(containers)).union(e.held.id for e in self.attempts)
         self.functions = [each for each in found if each.id in live]
         self.ended_functions = [each for each in found if each.id not in live]
         state.stack.push_async_callback(runtime.close)
@@ -78,7 +92,7 @@ class Survivors:
         """Return the keys of the image mounts that must stay."""
         return set(self.live).union(
             *(each.roots for each in self.mounts.values()),
-            *(each.places.images.values() for each in self.sandboxes),
+            *(each.roots for each in self.attempts),
         )
 
     def mounted_directories(self) -> list[Path]:
@@ -88,7 +102,6 @@ class Survivors:
     def gpus(self) -> list[str]:
         """Return the GPUs that these containers hold."""
         held = [gpu for each in self.functions for gpu in each.gpus]
-        held += [gpu for each in self.sandboxes for gpu in each.gpus]
         return held + [gpu for each in self.attempts for gpu in each.held.gpus]
 
 
@@ -113,9 +126,9 @@ class Work:
         self._survivors = survivors
         host.allocations.on_released = self._free_at_once
         self._wire_functions()
-        self._wire_jobs()
-        self._wire_shells_and_builds()
-        self._wire_sandboxes(tls, services)
+        self._wire_builds()
+        self._wire_controllers()
+        self._wire_agent(tls, services)
 
     def offer(self) -> None:
         """Let other hosts start and reach work on this one."""
@@ -125,8 +138,6 @@ class Work:
             self.container_service.offer,
             self.claims.offer,
             RemoteWeb(self.launcher.web, cluster).offer,
-            self.builder.dispatcher.offer,
-            self.shells.offer,
             self.job_wakeups.offer,
             self.job_log_copies.offer,
         ):
@@ -139,7 +150,7 @@ class Work:
 
     def roots(self) -> list[GarbageRoots]:
         """Return the parts that know which content the running work needs."""
-        return [AppRoots(self.scheduler), self.job_agent]
+        return [AppRoots(self.scheduler), self.agent]
 
     def _wire_functions(self) -> None:
         """Create the parts that run function containers and dispatch calls to them."""
@@ -159,7 +170,7 @@ class Work:
             credentials=self.credentials,
             survivors=self._survivors.functions,
         )
-        self.launcher.libs_in_use = [each.lib for each in self._survivors.attempts]
+        self.launcher.libs_in_use = [each.lib for each in self._survivors.attempts if each.lib]
         self.custody = Custody(
             self.launcher, config.runtime, state.run, state.logs, self._survivors.ended_functions
         )
@@ -203,47 +214,94 @@ class Work:
         )
         self.schedules = Schedules(store=state.store, durable=self.durable, clock=clock)
 
-    def _wire_jobs(self) -> None:
-        """Create the leader's controller of jobs and this host's agent."""
-        state, content, host, scheduling = self._state, self._content, self._host, self._scheduling
-        config, clock = state.config, state.clock
+    def _wire_controllers(self) -> None:
+        """Create the leader's side of lasting work."""
+        state, scheduling = self._state, self._scheduling
         self.job_wakeups = Wakeups(state.cluster, state.store)
+        hosts = HostStates(state.cluster, state.clock, self.attempts.patience_of)
         self.jobs = JobController(
             store=state.store,
             allocator=scheduling.allocator,
-            cluster=state.cluster,
             wakeups=self.job_wakeups,
-            clock=clock,
-            patience_of=self.attempts.patience_of,
+            clock=state.clock,
+            host=hosts.of,
             refused=scheduling.monitor.refused,
-            kept_days=config.limits.job_days,
+            kept_days=state.config.limits.job_days,
         )
-        wakeups = self.job_wakeups
-        parts = HostParts(
+        self.single_attempts = rowless_work.AllSingleAttempts(
+            store=state.store,
+            sealer=state.sealer,
+            clock=state.clock,
+            wakeups=self.job_wakeups,
+            host=hosts.of,
+        )
+        self.job_log_copies = LogCopies(state.cluster, state.store, state.logs)
+
+    def _wire_agent(self, tls: PeopleTLS, services: Callable[[], Services]) -> None:
+        """Create this host's agent, with one ``Kind`` for each kind of lasting work."""
+        state, content, host, found = self._state, self._content, self._host, self._survivors
+        parts = self._host_parts()
+        jobs = Jobs(
+            parts=parts,
+            store=state.store,
+            images=content.images,
+            credentials=self.credentials,
+            secure=content.secure,
+            on_ended=self._scheduling.allocator.release,
+        )
+        self.sandboxes = rowless_work.AllSandboxes(
+            parts,
+            self._sandbox_parts(tls, services),
+            manifests=content.images,
+            store=state.store,
+            host_id=state.host_id,
+            kept=found.sandboxes,
+        )
+        self.agent = Agent(
+            parts,
+            {"sandbox": self.sandboxes, "shell": Shells(parts), "job": jobs},
+            store=state.store,
+            host_id=state.host_id,
+            wakeups=self.job_wakeups,
+            found=found.attempts,
+            machine_left_s=host.machine_end.left_s,
+        )
+        self.sandboxes.inherit(self.agent, found.rowless)
+        self.shells = ShellControl(
+            host_id=state.host_id,
+            hours_max=state.config.limits.job_hours_max,
+            store=state.store,
+            sealer=state.sealer,
+            placer=self.placer,
+            attempts=self.single_attempts,
+            agent=self.agent,
+            parts=parts,
+        )
+
+    def _host_parts(self) -> HostParts:
+        """Create what all attempts on this host share."""
+        state, host, found = self._state, self._host, self._survivors
+        return HostParts(
             config=state.config,
             clock=state.clock,
-            store=state.store,
             allocations=host.allocations,
-            images=content.images,
             logs=state.logs,
-            credentials=self.credentials,
+            backlogs=Backlogs(state.run / "attempt-backlog", [e.held.id for e in found.attempts]),
+            saved=found.saved,
             reports=Reports(
                 state.store,
                 state.clock,
                 state.data / "job-ends",
-                wakeups.wake_leader,
+                self.job_wakeups.wake_leader,
                 host.deferred.awaits_leader,
             ),
             host_name=state.host_name,
             wait_lib=self.launcher.wait_lib,
-            secure=content.secure,
-            on_ended=scheduling.allocator.release,
+            read_order=partial(read_order, state.store, state.sealer)
+            if state.lab is None
+            else state.lab.order,
             log_saver=None if state.lab is not None else self._log_saver(),
         )
-        self.job_agent = JobAgent(
-            parts, state.host_id, wakeups, self._survivors.attempts, host.machine_end.left_s
-        )
-        self.job_log_copies = LogCopies(state.cluster, state.store, state.logs)
 
     def _log_saver(self) -> LogSaver:
         """Create the part that saves the logs of ended attempts in the cluster."""
@@ -254,8 +312,8 @@ class Work:
 
         return LogSaver(state.logs, state.store, content.cas, state.clock, secure)
 
-    def _wire_shells_and_builds(self) -> None:
-        """Create the placer, and the shells and the builder that use it."""
+    def _wire_builds(self) -> None:
+        """Create the placer and the builder, whose steps use the channel of containers."""
         state, content, host, scheduling = self._state, self._content, self._host, self._scheduling
         config, clock = state.config, state.clock
         self.placer = Placer(
@@ -263,9 +321,6 @@ class Work:
             cluster=state.cluster,
             clock=clock,
             web_listen=config.web.listen,
-        )
-        self.shells = Shells(
-            allocations=host.allocations, store=state.store, wait_lib=self.launcher.wait_lib
         )
         self.builder = Builder(
             allocations=host.allocations,
@@ -280,9 +335,10 @@ class Work:
             run_dir=state.run,
         )
         self.builder.on_ended = state.history.record_build
+        self.container_service.run_step = self.builder.dispatcher.run_for_leader
 
-    def _wire_sandboxes(self, tls: PeopleTLS, services: Callable[[], Services]) -> None:
-        """Create the sandboxes of this host and their tunnels."""
+    def _sandbox_parts(self, tls: PeopleTLS, services: Callable[[], Services]) -> SandboxParts:
+        """Create the tunnels of this host, and what else only sandboxes need."""
         state, content, host = self._state, self._content, self._host
         listen = state.config.web.listen.rpartition(":")[0] or "127.0.0.1"
         self.tunnels = Tunnels(listen, tls, shim=host.runtime.shim)
@@ -297,16 +353,11 @@ class Work:
             host_id=state.host_id,
             secure=content.secure,
         )
-        self.sandboxes = Sandboxes(
+        return SandboxParts(
             allocations=host.allocations,
-            manifests=content.images,
             snapshots=snapshots,
             issuer=state.issuer,
-            store=state.store,
-            host_id=state.host_id,
-            clock=state.clock,
             tunnels=self.tunnels,
-            survivors=self._survivors.sandboxes,
             open_gate=partial(open_gate, services),
         )
 

@@ -72,7 +72,9 @@ def command(settings: Settings, /, place: str, text: str | None, **options: Any)
             # Where the runner would find the function's module.
             **terminal_request({"PYTHONPATH": paths} if source else {}),
         }
-        return run_session(settings.client().websocket("/api/v1/shell"), request)
+        connect = settings.client().websocket
+        socket = connect("/api/v1/shell?resumable=1")
+        return run_session(socket, request, lambda: connect("/api/v1/shell?resume=1"))
 
 
 Place = tuple[str, list[dict[str, object]], dict[str, Any]]

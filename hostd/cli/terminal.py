@@ -2,6 +2,9 @@
 
 The main thread writes what arrives; a second one reads standard input and sends it. Window sizes
 travel through a pipe to that thread: a signal handler must not wait for the socket's lock.
+
+A shell outlives a daemon that is killed and a change of the leader. The client then connects again,
+and says how many bytes it has sent and received.
 """
 
 from __future__ import annotations
@@ -12,19 +15,24 @@ import select
 import signal
 import sys
 import threading
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+import time
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any
 
 from hostd.cli.settings import is_terminal
-from hostd.errors import ConnectionError, from_problem
+from hostd.errors import ConnectionError, DaemonStoppedError, TimeoutError, from_problem
 
 if TYPE_CHECKING:
     from hostd.sdk.websocket import WebSocket
 
 TEXT, BINARY, PONG = 1, 2, 10
 """Kinds of messages (RFC 6455)."""
-STDIN, STDOUT = b"\0", 1
+STDIN, STDOUT, STDERR = b"\0", 1, 2
+CONTROL_C = b"\3"
+RESUME_S, PAUSE_S = 300.0, 0.5
+"""How long a client tries to resume a shell, and its pause before each try."""
+BROKEN = "the connection to hostd ended before the command did"
 READ_BYTES = 32 * 1024
 
 
@@ -37,39 +45,138 @@ def terminal_request(env: Mapping[str, str]) -> dict[str, object]:
     return {"tty": True, "rows": rows, "columns": columns, "env": known}
 
 
-def run_session(socket: WebSocket, request: dict[str, object]) -> int:
+def run_session(
+    socket: WebSocket,
+    request: dict[str, object],
+    reconnect: Callable[[], WebSocket] | None = None,
+) -> int:
     """Run what the request asks for until it ends; its exit code.
+
+    Args:
+        reconnect: opens a connection on which a shell can be resumed.
 
     Raises:
         Error: the server refused, or the connection broke.
     """
     socket.send([json.dumps(request).encode()], kind=TEXT)
-    with _wake_pipe() as (resized, wake), _raw_mode(bool(request["tty"]), wake):
-        reader = threading.Thread(target=_send_input, args=(socket, resized), daemon=True)
-        reader.start()
+    link = _Link(socket, has_terminal=bool(request["tty"]))
+    with _wake_pipe() as (resized, wake), _raw_mode(link.has_terminal, wake):
+        threading.Thread(target=_send_input, args=(link, resized), daemon=True).start()
         try:
-            return _write_output(socket)
+            while True:
+                try:
+                    return _write_output(link)
+                except ConnectionError:
+                    if reconnect is None or link.shell is None:
+                        raise
+                link.resume(reconnect)
         finally:
-            socket.close()
+            link.close()
 
 
-def _write_output(socket: WebSocket) -> int:
+class _Link:
+    """The connection that both threads use, and how far each stream has come."""
+
+    def __init__(self, socket: WebSocket, *, has_terminal: bool) -> None:
+        self.socket = socket
+        self.has_terminal = has_terminal
+        self.shell: dict[str, Any] | None = None
+        """The id and the key with which the server lets the shell be resumed."""
+        self.position = {"stdin": 0, "stdout": 0, "stderr": 0}
+        self._sending = threading.Lock()
+        self._is_up = threading.Event()
+        self._is_up.set()
+        self._is_given_up = threading.Event()
+        self._broke_at_s: float | None = None
+        self._controls: dict[str, object] = {}
+        """The last window size or the end of the input, which a resumed shell may have missed."""
+
+    def send_input(self, data: bytes) -> None:
+        """Send input, on the next connection if this one is broken. Keys are dropped meanwhile."""
+        while not self._is_given_up.is_set():
+            if self.has_terminal and not self._is_up.is_set():
+                if CONTROL_C in data:
+                    self._is_given_up.set()
+                return
+            self._is_up.wait()
+            with self._sending, suppress(OSError):
+                if self._is_up.is_set():
+                    self.socket.send([STDIN, data])
+                    self.position["stdin"] += len(data)
+                    return
+            self._is_given_up.wait(PAUSE_S)
+        raise ConnectionError("the session is over")
+
+    def send_control(self, name: str, value: object) -> None:
+        """Send a new window size or the end of the input."""
+        with self._sending, suppress(OSError):
+            self._controls[name] = value
+            if self._is_up.is_set():
+                self.socket.send([json.dumps({name: value}).encode()], kind=TEXT)
+
+    def confirm(self, shell: dict[str, Any]) -> None:
+        """Note that the shell runs and this connection reaches it."""
+        self.shell = {"id": shell["shell"], "key": shell["key"]}
+        with self._sending, suppress(OSError):
+            if self._broke_at_s is not None:
+                self._broke_at_s = None
+                self._is_up.set()
+                self._say("the shell goes on")
+                self.socket.send([json.dumps(self._controls).encode()], kind=TEXT)
+
+    def resume(self, reconnect: Callable[[], WebSocket]) -> None:
+        """Ask for the shell on a new connection.
+
+        Raises:
+            ConnectionError: the time for that is over, or the user has pressed Ctrl-C.
+        """
+        self._is_up.clear()
+        self.socket.abort()
+        if self._broke_at_s is None:
+            self._broke_at_s = time.monotonic()
+            self._say("the connection to the shell has broken; connecting again (Ctrl-C gives up)")
+        while not self._is_given_up.wait(PAUSE_S):
+            if time.monotonic() > self._broke_at_s + RESUME_S:
+                break
+            with self._sending, suppress(OSError, TimeoutError, DaemonStoppedError):
+                self.socket.close()
+                self.socket = reconnect()
+                wanted = {**(self.shell or {}), **self.position, "tty": self.has_terminal}
+                self.socket.send([json.dumps(wanted).encode()], kind=TEXT)
+                return
+        raise ConnectionError(BROKEN, hint="hostctl doctor")
+
+    def close(self) -> None:
+        """End the connection, and with it the thread that sends input."""
+        self._is_given_up.set()
+        self.socket.close()
+
+    def _say(self, text: str) -> None:
+        line = f"\r\nhostd: {text}\r\n" if self.has_terminal else f"hostd: {text}\n"
+        _write_all(2, memoryview(line.encode()))
+
+
+def _write_output(link: _Link) -> int:
     was_silent = False
     while True:
-        message = _next(socket)
+        message = _next(link.socket)
         if message is None:
             # Silence is normal; no answer to a ping is not.
             if was_silent:
                 raise ConnectionError("hostd does not answer any more")
             was_silent = True
-            socket.ping()
+            link.socket.ping()
             continue
         was_silent = False
         kind, data = message
         if kind == BINARY and len(data):
             _write_all(1 if data[0] == STDOUT else 2, data[1:])
+            if data[0] in (STDOUT, STDERR):
+                link.position["stdout" if data[0] == STDOUT else "stderr"] += len(data) - 1
         elif kind == TEXT:
-            return _exit_code(json.loads(bytes(data)))
+            if "shell" not in (told := json.loads(bytes(data))):
+                return _exit_code(told)
+            link.confirm(told)
 
 
 def _next(socket: WebSocket) -> tuple[int, memoryview] | None:
@@ -77,9 +184,7 @@ def _next(socket: WebSocket) -> tuple[int, memoryview] | None:
         return socket.receive()
     except ConnectionError as error:
         # Which of the two threads saw it first only decides how the error is worded.
-        raise ConnectionError(
-            "the connection to hostd ended before the command did", hint="hostctl doctor"
-        ) from error
+        raise ConnectionError(BROKEN, hint="hostctl doctor") from error
 
 
 def _exit_code(end: dict[str, Any]) -> int:
@@ -93,7 +198,7 @@ def _write_all(descriptor: int, data: memoryview) -> None:
         data = data[os.write(descriptor, data) :]
 
 
-def _send_input(socket: WebSocket, resized: int) -> None:
+def _send_input(link: _Link, resized: int) -> None:
     """Send standard input until it ends, and window sizes when they change.
 
     Ends with the session: the pipe's other end is closed then.
@@ -107,13 +212,13 @@ def _send_input(socket: WebSocket, resized: int) -> None:
                 if not os.read(resized, READ_BYTES):
                     return
                 columns, rows = os.get_terminal_size(sys.stdout.fileno())
-                socket.send([json.dumps({"resize": [rows, columns]}).encode()], kind=TEXT)
+                link.send_control("resize", [rows, columns])
             if stdin in ready:
                 data = os.read(stdin, READ_BYTES)
                 if data:
-                    socket.send([STDIN, data])
+                    link.send_input(data)
                 else:
-                    socket.send([b'{"eof":true}'], kind=TEXT)
+                    link.send_control("eof", True)
                     sources.remove(stdin)
     except (OSError, ConnectionError, ValueError):
         return  # The session is over: the main thread knows how it ended.

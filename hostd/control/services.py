@@ -5,16 +5,17 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from hostd.agent.agent import JobAgent
+from hostd.agent.agent import Agent
 from hostd.agent.functions.credentials import ContainerCredentials
 from hostd.agent.functions.custody import Custody
 from hostd.agent.functions.launcher import Launcher
 from hostd.agent.functions.remote_service import ContainerService
-from hostd.agent.shells import Shells
 from hostd.agent.wakeups import Wakeups
 from hostd.allocations.log_copies import LogCopies
+from hostd.allocations.single_attempts import SingleAttempts
 from hostd.build import Builder
 from hostd.clock import Clock
+from hostd.compat.v0_2.rowless_work import AllSandboxes
 from hostd.config import Config
 from hostd.control.lifecycle import Lifecycle
 from hostd.fs import CAS, Fetcher, FileSystem, ImageStore, StoreKeeper
@@ -38,7 +39,6 @@ from hostd.runtime.logs.logstore import LogStore
 from hostd.runtime.meter import Meter
 from hostd.runtime.network.tunnels import Tunnels
 from hostd.runtime.volumes.volumes import VolumeWriter
-from hostd.sandbox import Sandboxes
 from hostd.scheduler.loop import Allocator
 from hostd.scheduler.monitor import HostMonitor
 from hostd.store import History, Sealer, Store
@@ -49,6 +49,7 @@ if TYPE_CHECKING:
     from hostd.control.apps.registration import Registration
     from hostd.control.work.jobs_as_calls import JobsAsCalls
     from hostd.control.work.placer import Placer
+    from hostd.control.work.shells import ShellControl
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -84,12 +85,13 @@ class Services:
     """Calls that outlive their client: ``spawn`` makes one."""
     jobs: JobController
     job_wakeups: Wakeups
-    job_agent: JobAgent
-    """Runs the attempts of jobs on this host."""
+    agent: Agent
+    """Runs the attempts on this host."""
+    single_attempts: SingleAttempts
     job_log_copies: LogCopies
     placer: Placer
-    shells: Shells
-    sandboxes: Sandboxes
+    shells: ShellControl
+    sandboxes: AllSandboxes
     schedules: Schedules
     tunnels: Tunnels
     logs: LogStore

@@ -14,7 +14,7 @@ import dataclasses
 import os
 import signal
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -23,12 +23,11 @@ from typing import TYPE_CHECKING
 from msgspec import UNSET
 from msgspec.structs import replace
 
+from hostd.agent.attempt import Attempt, HostParts
 from hostd.agent.functions.credentials import ContainerCredentials
 from hostd.agent.functions.function_spec import MIB
-from hostd.agent.reports import Reports
-from hostd.agent.saved_logs import LogSaver
-from hostd.clock import Clock, scaled
-from hostd.config import Config
+from hostd.agent.saved_state import SavedAttempt
+from hostd.clock import scaled
 from hostd.errors import (
     ContainerStartError,
     Error,
@@ -38,20 +37,16 @@ from hostd.errors import (
     StorageFullError,
     is_disk_full,
 )
-from hostd.ids import ContainerId, ImageId, is_guest
+from hostd.ids import ImageId, is_guest
 from hostd.jobs import ends, slurm_spec
 from hostd.jobs.container_spec import container_spec, prepare_root
-from hostd.jobs.saved_state import NOTES, KeptAttempt, SavedPaths, Stop
+from hostd.jobs.saved_state import KeptAttempt, SavedPaths, Stop
 from hostd.jobs.saving import Saver
 from hostd.log import get_logger
-from hostd.model import LogLine
-from hostd.model.allocations import HeldAllocation, gpu_memory_of
 from hostd.model.jobs import JobOutcome
-from hostd.runtime.allocation import Allocations, Setup, Workload, finish_in_thread
+from hostd.runtime.allocation import Setup, Workload, finish_in_thread
 from hostd.runtime.attachments import Attached
 from hostd.runtime.container import Container
-from hostd.runtime.logs.logstore import LogStore
-from hostd.runtime.notes import write_note
 from hostd.runtime.oci.account_spec import as_account
 from hostd.runtime.patience import boot_id
 from hostd.runtime.spec import ContainerSpec
@@ -77,43 +72,53 @@ _JOBS_FAULTS = (ContainerStartError, InvalidError, NotFoundError, PermissionDeni
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class HostParts:
-    """What all attempts of a host share."""
+class Jobs:
+    """The ``Kind`` of jobs, with the parts that only their attempts need."""
 
-    config: Config
-    clock: Clock
+    parts: HostParts
     store: Store
-    allocations: Allocations
     images: ImageStore
-    logs: LogStore
     credentials: ContainerCredentials
-    reports: Reports
-    host_name: Callable[[], str]
-    wait_lib: Callable[[], Awaitable[Path]]
     secure: Callable[[ImageId], Awaitable[None]]
     """Waits until enough hosts have an image."""
     on_ended: Callable[[str], None]
     """The processes of this container have ended."""
-    log_saver: LogSaver | None = None
-    """None on a guest, whose logs the leader copies and saves."""
+
+    async def attempts(self, rows: Sequence[JobAttemptRow]) -> list[Attempt]:
+        """Return an attempt for each row whose job is still there."""
+        jobs = {job.id: job for job in await self.store.jobs.by_ids({row.job_id for row in rows})}
+        return [JobAttempt(self, jobs[row.job_id], row) for row in rows if row.job_id in jobs]
+
+    async def adopt(self, saved: SavedAttempt) -> Attempt | None:
+        """Return the attempt that an earlier daemon has saved, unless its job is gone."""
+        assert isinstance(saved, KeptAttempt), saved.held.id
+        row = await self.store.jobs.attempt(saved.held.id)
+        job = await self.store.jobs.get(row.job_id) if row is not None else None
+        return None if row is None or job is None else JobAttempt(self, job, row, saved)
 
 
-class Attempt(Workload):
+class JobAttempt(Attempt, Workload):
     """Methods run on the event loop."""
 
     def __init__(
-        self, parts: HostParts, job: JobRow, row: JobAttemptRow, kept: KeptAttempt | None = None
+        self, jobs: Jobs, job: JobRow, row: JobAttemptRow, kept: KeptAttempt | None = None
     ) -> None:
         """``kept``: an earlier daemon started it."""
-        self.id = ContainerId(row.container_id)
+        super().__init__(
+            jobs.parts,
+            kept.held if kept else job.held(row, since_us=jobs.parts.clock.wall_us()),
+            job.id,
+            index=row.position if job.terms.array else None,
+            rank=row.rank if job.terms.nodes > 1 else UNSET,
+        )
+        self.log.begin_after(row.started_at_us)
         self.output = self
-        self._parts = parts
+        self.logged_until_us = self.log.inherited_until_us
+        self._jobs = jobs
         self._job = job
         self._row = row
         self._kept = kept
         self._is_adopted = kept is not None
-        self._allocation = parts.allocations.hold(kept.held if kept else self._held())
-        self._note = parts.config.run_dir / NOTES / self.id
         self._stop = kept.stop if kept is not None else None
         self._wake = asyncio.Event()
         self._starting: asyncio.Timeout | None = None
@@ -123,24 +128,8 @@ class Attempt(Workload):
         self._earlier: ImageId | None = None
         self._of_other_ranks: tuple[ImageId, ...] = ()
         self._lib = Path()
-        self._last_us = max(row.started_at_us, parts.logs.last_at_us(self.id))
         self._has_written = False
         self._not_executed = ""
-        self._is_given_up = False
-
-    def _held(self) -> HeldAllocation:
-        job = self._job
-        return HeldAllocation(
-            id=self.id,
-            kind="job",
-            owner=job.owner,
-            name=job.name,
-            cpu=job.terms.cores,
-            memory_mib=job.terms.memory_mib or 0,
-            gpus=self._row.gpus,
-            gpu_memory_mib=gpu_memory_of(job.terms.gpu),
-            ends_by_us=self._parts.clock.wall_us() + round(job.terms.time_s * 1e6),
-        )
 
     # --- orders ----------------------------------------------------------------------------------
 
@@ -161,85 +150,62 @@ class Attempt(Workload):
             return
         self._wake.set()
 
-    def give_up(self) -> None:
-        """Kill it: the state has its end, and its task may run elsewhere."""
-        if not self._is_given_up:
-            self._is_given_up = True
-            self.stop("lost", CAME_BACK, within_s=0)
+    def interrupt(self, cause: str, *, within_s: float | None = None) -> None:
+        """End it without using a retry."""
+        self.stop("interrupted", f"was interrupted: {cause}", within_s=within_s)
 
     # --- its life --------------------------------------------------------------------------------
 
-    async def live(self) -> None:
-        """Run it from beginning to end; whatever happens to it, its end is reported."""
-        parts = self._parts
-        parts.logs.begin(self.id, self._job.app_id)
-        if parts.log_saver is not None:
-            parts.logs.spared.add(self.id)
-        try:
-            try:
-                end = await self._run()
-            except Exception as error:  # the root of an attempt's task: other jobs must go on
-                log.exception("an attempt's task failed", container=self.id)
-                end = self._ended("interrupted", f"was ended by a fault of its host: {error}")
-            parts.logs.end(self.id)
-            saved = await parts.log_saver.pack(self.id) if parts.log_saver is not None else None
-            await parts.reports.end(end, saved)
-            self._note.unlink(missing_ok=True)
-        finally:
-            await self._allocation.close()
-
     async def _run(self) -> AttemptEnd:
         end = await (self._adopt() if self._is_adopted else self._start())
-        kept, root = self._kept, self._allocation.root
+        kept, root = self._kept, self.allocation.root
         if kept is None or root is None:
             assert end is not None, self.id
-            await self._allocation.stop()
+            await self.allocation.stop()
             self._release()
             if end.outcome == "succeeded":
                 return self._ended("interrupted", "lost its last files while hostd was away")
             return end
-        self._allocation.saved_directories = kept.paths.directory, kept.paths.output
-        saver = Saver(self._parts.images, root, kept, self._job.layers, is_adopted=self._is_adopted)
+        self.allocation.saved_directories = kept.paths.directory, kept.paths.output
+        saver = Saver(self._jobs.images, root, kept, self._job.layers, is_adopted=self._is_adopted)
         async with asyncio.TaskGroup() as tasks:
             has_ended = asyncio.Event()
             tasks.create_task(self._save_while_running(saver, has_ended))
             kept.end = end = end or await self._watch(kept)
             has_ended.set()
             self._keep()
-            await self._allocation.stop()
+            await self.allocation.stop()
             self._release()
-        await self._allocation.wait_evicted()
+        await self.allocation.wait_evicted()
         unsaved = await self._save_at_last(saver, root, has_succeeded=end.outcome == "succeeded")
         problems = [unsaved, await self._commit_volumes()]
-        await self._allocation.wait_evicted()
-        shortage, dropped = self._allocation.shortage, self._allocation.dropped
+        await self.allocation.wait_evicted()
+        shortage, dropped = self.allocation.shortage, self.allocation.dropped
         if shortage and shortage.text not in end.reason and (dropped or end.outcome == "failed"):
             problems.append(shortage.text)  # It has ended by itself on the full disk.
         problems.append(dropped)
         if problem := "; ".join(filter(None, problems)):
-            self._say(problem)
+            self.say(problem)
             outcome = "failed" if end.outcome == "succeeded" else end.outcome
             return replace(end, outcome=outcome, reason=f"{end.reason}; {problem}")
         return end
 
     def _release(self) -> None:
-        self._allocation.release()
-        self._parts.on_ended(self.id)
+        self.allocation.release()
+        self._jobs.on_ended(self.id)
 
     def _ended(self, outcome: JobOutcome, reason: str) -> AttemptEnd:
         if reason == CAME_BACK:
             host = self._parts.host_name()
-            self._say(f"host {host} came back with an earlier attempt, which is ended now")
+            self.say(f"host {host} came back with an earlier attempt, which is ended now")
         elif not ends.is_plain(reason):
-            self._say(f"the job {reason}")
-        return AttemptEnd(self.id, self._parts.clock.wall_us(), outcome, reason)
+            self.say(f"the job {reason}")
+        return super()._ended(outcome, reason)
 
     def _keep(self) -> None:
         """Write down what the next daemon must know."""
-        try:
-            write_note(self._note, self._kept)
-        except OSError as error:
-            log.warning("a job will not outlive hostd", container=self.id, why=str(error))
+        assert self._kept is not None, self.id
+        self._parts.saved.write(self._kept)
 
     # --- its start -------------------------------------------------------------------------------
 
@@ -249,7 +215,7 @@ class Attempt(Workload):
         if row.began_at_us:
             return self._ended("lost", "was lost: its host was rebooted")
         if row.number > 1:
-            self._say(f"attempt {row.number} starts on host {parts.host_name()}")
+            self.say(f"attempt {row.number} starts on host {parts.host_name()}")
         try:
             async with asyncio.timeout(0 if self._stop else None) as self._starting:
                 earlier = await self._earlier_files()
@@ -267,7 +233,7 @@ class Attempt(Workload):
                     gang=row.gang,
                     needs=job.terms.needs,
                 )
-                await self._allocation.start(setup, self)
+                await self.allocation.start(setup, self)
         except (Error, OSError) as error:
             if self._stop is not None:
                 return self._ended(self._stop.outcome, self._stop.reason)
@@ -286,7 +252,7 @@ class Attempt(Workload):
 
     async def _earlier_files(self) -> list[ImageId]:
         """Of earlier attempts, top first: a rank has its own over those of the others."""
-        records, row = self._parts.store.jobs, self._row
+        records, row = self._jobs.store.jobs, self._row
         plain = self._parts.allocations.fs.plain_image
         if self._job.terms.nodes > 1:
             layers = await records.files_by_rank(row.job_id, row.position)
@@ -311,12 +277,12 @@ class Attempt(Workload):
         spec = container_spec(
             self._job,
             self._row,
-            parts.images.manifest(self._job.layers[-1]).config,
+            self._jobs.images.manifest(self._job.layers[-1]).config,
             root=root.path,
             attached=attached,
             lib=self._lib,
             api=parts.config.container_socket.parent,
-            credential=parts.credentials.issue(self.id),
+            credential=self._jobs.credentials.issue(self.id),
         )
         spec = dataclasses.replace(spec, memory_limit_bytes=self._memory_limit_mib * MIB or None)
         if attached.account is not None:  # The files that are prepared below must be its own.
@@ -326,8 +292,8 @@ class Attempt(Workload):
             supervised = partial(
                 slurm_spec.supervised,
                 config=parts.config,
-                hosts=await parts.store.hosts.all() if is_as_user else (),
-                has_owners=is_as_user and parts.store.policy.ownership,
+                hosts=await self._jobs.store.hosts.all() if is_as_user else (),
+                has_owners=is_as_user and self._jobs.store.policy.ownership,
             )
             spec = await finish_in_thread(partial(supervised, spec, self._job, self._row))
         self._paths = await finish_in_thread(lambda: prepare_root(spec))
@@ -336,7 +302,7 @@ class Attempt(Workload):
 
     async def run(self, container: Container) -> None:
         """Let the command run, and the next daemon find it."""
-        parts, allocation = self._parts, self._allocation
+        parts, allocation = self._parts, self.allocation
         assert self._paths is not None, self.id
         assert allocation.spec is not None, self.id
         assert self._starting is not None, self.id
@@ -366,7 +332,7 @@ class Attempt(Workload):
 
     async def _adopt(self) -> AttemptEnd | None:
         """Go on with what an earlier daemon left; its end, if that is known or it cannot go on."""
-        kept, allocation = self._kept, self._allocation
+        kept, allocation = self._kept, self.allocation
         assert kept is not None, self.id
         if kept.began_at_us and not self._row.began_at_us:
             self._parts.reports.begun(self.id, kept.began_at_us)
@@ -384,7 +350,7 @@ class Attempt(Workload):
     # --- while it runs ---------------------------------------------------------------------------
 
     async def _watch(self, kept: KeptAttempt) -> AttemptEnd:
-        container = self._allocation.container
+        container = self.allocation.container
         assert container is not None, self.id
         container.when_ended(self._wake.set)
         while container.is_running:
@@ -399,7 +365,7 @@ class Attempt(Workload):
         if (stop := kept.stop) is not None and kept.is_killed and kept.is_signalled:
             grace = "--grace " if stop.grace_s == self._job.program.grace_s else ""
             text = f"it still ran after {stop.signal} and {grace}{stop.grace_s:g}s"
-            self._say(f"the job was killed: {text}")
+            self.say(f"the job was killed: {text}")
         outcome, reason, status = ends.name_end(self._job, kept, exited, self._not_executed)
         end = self._ended(outcome, reason)
         return replace(end, exit_status=status, peak_bytes=exited.peak_bytes, cpu_s=exited.cpu_s)
@@ -437,7 +403,7 @@ class Attempt(Workload):
 
     def _send(self, container: Container, name: str, *, is_for_script: bool) -> None:
         """In Slurm a job's own signal goes to what srun has started, or to the script."""
-        root, stop = self._allocation.root, self._stop
+        root, stop = self.allocation.root, self._stop
         if self._job.program.slurm is not None and root is not None:
             cause = None if stop is None else slurm_spec.CAUSES.get(stop.outcome, "")
             is_for_all = stop is not None and name == "SIGTERM" and not is_for_script
@@ -454,7 +420,7 @@ class Attempt(Workload):
     async def _save(self, saver: Saver, *, is_last: bool) -> None:
         layer = await finish_in_thread(lambda: saver.save(is_last=is_last))
         if layer is not None:
-            await self._parts.secure(layer)
+            await self._jobs.secure(layer)
             self._parts.reports.files(self.id, layer)
 
     async def _save_while_running(self, saver: Saver, has_ended: asyncio.Event) -> None:
@@ -468,7 +434,7 @@ class Attempt(Workload):
                 await self._save(saver, is_last=False)
             except (Error, OSError) as error:
                 if said != str(error):
-                    self._say(f"the job's files cannot be saved at present: {error}")
+                    self.say(f"the job's files cannot be saved at present: {error}")
                 said = str(error)
 
     async def _save_at_last(self, saver: Saver, root: RootFS, *, has_succeeded: bool) -> str:
@@ -485,12 +451,12 @@ class Attempt(Workload):
             else:
                 return ""
             tries += 1
-            is_own = self._allocation.shortage is not None or self._stop is not None
+            is_own = self.allocation.shortage is not None or self._stop is not None
             waits = is_full and has_succeeded and not is_own and time.monotonic() < until_s
             if tries >= SAVE_TRIES and not waits:
                 break
             if tries == SAVE_TRIES:
-                self._say(f"the job has ended, and its last files wait for space: {why}")
+                self.say(f"the job has ended, and its last files wait for space: {why}")
             await asyncio.sleep(SAVE_PAUSE_S)
         await self._parts.allocations.fs.unmount_rootfs(root, keep_upper=True)
         try:
@@ -515,20 +481,7 @@ class Attempt(Workload):
             if self._not_executed:
                 return
         self._has_written |= stream != "system"
-        self._last_us = max(at_us, self._last_us + 1)
-        line = LogLine(
-            at_us=self._last_us,
-            container_id=self.id,
-            stream=stream,  # type: ignore[arg-type]
-            text=text.decode(errors="replace"),
-            call_id=self._job.id,
-            input=self._row.position if self._job.terms.array else None,
-            rank=self._row.rank if self._job.terms.nodes > 1 else UNSET,
-        )
-        self._parts.logs.append(line, self._job.app_id)
-
-    def _say(self, text: str) -> None:
-        self.line("system", text.encode(errors="replace"), self._parts.clock.wall_us())
+        self.log.line(stream, text, at_us)
 
 
 def _signal(container: Container, name: str, *, is_for_script: bool) -> None:

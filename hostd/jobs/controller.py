@@ -11,25 +11,20 @@ import builtins
 import contextlib
 from collections.abc import AsyncIterator, Callable, Collection, Iterator, Sequence
 from itertools import count
-from typing import TYPE_CHECKING
 
 from hostd.agent.wakeups import Wakeups
+from hostd.allocations.lost_hosts import HostState
 from hostd.clock import Clock
 from hostd.errors import ConnectionError, Error, NotFoundError, VersionMismatchError
 from hostd.ids import HostId
 from hostd.jobs.decisions import Decisions
 from hostd.jobs.job import Job
-from hostd.jobs.open_jobs import HostState, OpenJobs
+from hostd.jobs.open_jobs import OpenJobs
 from hostd.log import get_logger
-from hostd.peer.joining import parse_address
-from hostd.runtime.patience import Patience
 from hostd.scheduler.loop import Allocator
-from hostd.store import EMPTIED, Store
+from hostd.store import Store
 from hostd.store.job_records import JobAttemptRow, JobRow, TaskRow
 from hostd.store.jobs import ExpireJobs, LeadJobs
-
-if TYPE_CHECKING:
-    from hostd.peer import Cluster
 
 log = get_logger(__name__)
 
@@ -52,10 +47,9 @@ class JobController:
         *,
         store: Store,
         allocator: Allocator,
-        cluster: Cluster,
         wakeups: Wakeups,
         clock: Clock,
-        patience_of: Callable[[HostId], Patience],
+        host: Callable[[HostId], HostState],
         refused: Callable[[HostId], None],
         kept_days: int,
     ) -> None:
@@ -63,10 +57,10 @@ class JobController:
         self._refused = refused
         self._store = store
         self._allocator = allocator
-        self._cluster = cluster
         self._wakeups = wakeups
         self._clock = clock
-        self._patience_of = patience_of
+        self.host = host
+        """Returns a host as attempts see it."""
         self._kept_days = kept_days
         self.current: OpenJobs | None = None
         """None: this host does not lead, or has not read them yet."""
@@ -154,28 +148,6 @@ class JobController:
                 self._watchers[each].discard(event)
                 if not self._watchers[each]:
                     del self._watchers[each]
-
-    def host(self, host_id: HostId) -> HostState:
-        """A host as attempts see it."""
-        cluster, row = self._cluster, self._cluster.hosts.get(host_id)
-        peers = cluster.peers
-        is_connected = host_id == cluster.host_id or (
-            peers is not None and host_id in peers.connected
-        )
-        is_emptied = row is not None and row.state in EMPTIED
-        name = host_id if row is None else row.name
-        if sum(each.name == name for each in cluster.hosts.values()) > 1:
-            name += f" ({host_id})"
-        return HostState(
-            name=name,
-            is_connected=is_connected,
-            is_removed=row is None and not is_connected,
-            is_drained=is_emptied
-            and row is not None
-            and row.drain_until_us <= self._clock.wall_us(),
-            patience_s=self._patience_of(host_id).wait_s,
-            address="" if row is None else parse_address(row.address)[0],
-        )
 
     # --- its life --------------------------------------------------------------------------------
 

@@ -10,10 +10,10 @@ import math
 from collections import Counter, deque
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import NamedTuple
 
 from msgspec.structs import astuple, replace
 
+from hostd.allocations.lost_hosts import HostState, check_host
 from hostd.backoff import backoff_s
 from hostd.clock import Clock, scaled
 from hostd.ids import ContainerId, HostId, new_id
@@ -34,20 +34,6 @@ from hostd.store.jobs import AttemptEnd, NewAttempt
 PAUSE_S = scaled(1.0)
 """Before a task runs again after a failure or loss; doubles with each loss in a row."""
 _EVENTS: Mapping[str, JobEvent] = {name: name for name in ("succeeded", "failed", "cancelled")}
-
-
-class HostState(NamedTuple):
-    """What the attempts on a host must know of it."""
-
-    name: str
-    is_connected: bool
-    is_removed: bool
-    is_drained: bool
-    """The deadline of its drain is over."""
-    patience_s: Callable[[float], float]
-    """How long work of an age is waited for."""
-    address: str = ""
-    """Without a port."""
 
 
 @dataclass(slots=True, eq=False)
@@ -264,7 +250,7 @@ class OpenJobs:
             if host.is_connected:
                 self._set_overdue(absent, is_overdue=False)
             else:
-                self._lose(absent, f"its host {host.name} did not answer", now_us)
+                self._lose(absent, host.cause("overdue"), now_us)
         if job.wanted:
             self._begin(job, start, now_us)
         self.changed(job)
@@ -301,19 +287,15 @@ class OpenJobs:
 
     def _watch(self, running: Running, host: HostState, now_us: int) -> None:
         row, job = running.row, running.job
-        if host.is_connected:
-            running.waits_until_us = None
-            if host.is_drained:
-                reason = f"was interrupted: its host {host.name} is being drained"
-                self.stop(row.container_id, "interrupted", reason)
-        elif running.waits_until_us is None:
-            patience_s = host.patience_s((now_us - row.started_at_us) / 1e6)
-            running.waits_until_us = now_us + round(patience_s * 1e6)
-        is_overdue = running.waits_until_us is not None and running.waits_until_us <= now_us
-        if host.is_removed:
-            self._lose(running, "its host was removed from the cluster")
-        elif is_overdue and (row.stop is not None or job.status.is_held or running.ranks):
-            self._lose(running, f"its host {host.name} did not answer")
+        running.waits_until_us, finding = check_host(
+            host, row.started_at_us, running.waits_until_us, now_us
+        )
+        if finding == "drained":
+            self.stop(row.container_id, "interrupted", f"was interrupted: {host.cause(finding)}")
+        is_overdue = finding == "overdue"
+        cannot_move = row.stop is not None or job.status.is_held or bool(running.ranks)
+        if finding == "removed" or (finding == "overdue" and cannot_move):
+            self._lose(running, host.cause(finding))
         elif not self._set_overdue(running, is_overdue=is_overdue):
             return
         self.changed(job)

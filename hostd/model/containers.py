@@ -109,3 +109,20 @@ class ShellRequest(Record, frozen=True, kw_only=True):
     tty: bool = True
     rows: int = 24
     columns: int = 80
+
+
+class ShellPosition(Record, frozen=True, kw_only=True):
+    """How many bytes of a shell's streams its client has sent and received."""
+
+    stdin: Annotated[int, Meta(ge=0)] = 0
+    stdout: Annotated[int, Meta(ge=0)] = 0
+    stderr: Annotated[int, Meta(ge=0)] = 0
+
+
+class ShellResumption(ShellPosition, frozen=True, kw_only=True):
+    """Go on with a shell after its connection has broken."""
+
+    id: Annotated[str, Meta(max_length=64)]
+    key: Annotated[str, Meta(max_length=128)] = ""
+    """As the server has announced it together with the id."""
+    tty: bool = True

@@ -42,7 +42,6 @@ SERVICES: Mapping[str, Caller] = {
     "guest.api": _GUEST,
     # Needs the random key that came with a container's input.
     "web.take": _GUEST,
-    "build.step": _LAB,
     "cloud.credentials": _LAB,  # And there for members only.
     "cloud.lease": _LAB,
     "cloud.notice": _LAB,
@@ -62,7 +61,6 @@ SERVICES: Mapping[str, Caller] = {
     "jobs.wake": _LAB,
     "meter.curves": _LAB,
     "relay.connect": _LAB,
-    "shell.open": _LAB,
     "site.neighbours": _LAB,
     "slurm.signal": _LAB,
     "slurm.view": _LAB,

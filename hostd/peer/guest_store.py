@@ -20,6 +20,7 @@ from hostd.errors import ConnectionError, Error, TimeoutError
 from hostd.ids import ImageId
 from hostd.store import ImageRow, SandboxRow, Store, VersionRow, domains
 from hostd.store.accounting import Accounting
+from hostd.store.attempt_orders import Order
 from hostd.store.change import Change
 from hostd.store.identity import Issuer
 from hostd.store.images import Images
@@ -47,6 +48,7 @@ Subject = Literal[
     "attempt",
     "job",
     "task",
+    "order",
     "curve",
     "volume",
     "version",
@@ -108,6 +110,11 @@ class Lab:
     async def variables(self, secret: str) -> dict[str, str]:
         """What a secret of one of this guest's containers holds."""
         found: dict[str, str] = await self.ask(Request("secret", secret), dict[str, str])
+        return found
+
+    async def order(self, container_id: str) -> Order | None:
+        """Return the opened order of a single attempt on this guest; None if it has ended."""
+        found: Order | None = await self.ask(Request("order", container_id), Order | None)
         return found
 
     async def deliver(self, image: ImageId) -> None:

@@ -131,8 +131,12 @@ class Reporter:
     def offer(self, peers: Peers) -> None:
         """Let other hosts ask."""
 
-        async def answer(_host: HostId, ask: Ask) -> HostReport:
+        async def answer(host: HostId, ask: Ask) -> HostReport:
             report = self.report(with_allocations=ask.with_allocations)
+            if any(key == host and hello.schema < 4 for key, hello in peers.hellos()):
+                # Release 0.2.0 would send shells and build steps to services that are gone.
+                limits = {**report.limits, "shells": 0, "build_steps": 0}
+                report = msgspec.structs.replace(report, limits=limits)
             if not peers.is_guest:
                 return report
             return msgspec.structs.replace(report, sent_to_lab_bytes=peers.sent_to_lab_bytes)

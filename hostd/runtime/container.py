@@ -82,9 +82,9 @@ class ExecProcess:
         self._streams = streams
         self.pid = process.pid
 
-    async def read(self) -> tuple[str, bytes] | None:
+    async def read(self, mark: Callable[[bool], None] | None = None) -> tuple[str, bytes] | None:
         """The next piece of output and its stream (``stdout``, ``stderr``); None at the end."""
-        return await self._streams.read()
+        return await self._streams.read(mark)
 
     async def write(self, data: bytes) -> bool:
         """Give the program input; False when it reads no more."""
@@ -198,7 +198,8 @@ class Container:
             made.output.begin()
 
     @property
-    def _bundle(self) -> Path:
+    def bundle(self) -> Path:
+        """The container's directory in the run directory, which goes when the container does."""
         return self._host.places.bundles / self.id
 
     @property
@@ -215,12 +216,12 @@ class Container:
         if self._started:
             return
         if checkpoint is None:
-            await self._host.oci.start(self.id, self._bundle, exited=self._helper.exited())
+            await self._host.oci.start(self.id, self.bundle, exited=self._helper.exited())
         else:
-            await self._host.oci.restore(self.id, self._bundle, directory=checkpoint)
+            await self._host.oci.restore(self.id, self.bundle, directory=checkpoint)
         self._started = True
         # It holds the environment; nobody needs it any more.
-        (self._bundle / "config.json").unlink(missing_ok=True)
+        (self.bundle / "config.json").unlink(missing_ok=True)
 
     def drain_output(self, *, flush: bool = True) -> None:
         """Hand to the sink what the container has written until now.
@@ -308,7 +309,7 @@ class Container:
         if not self._started or not self.is_running:
             raise ConflictError(f"container {self.id} does not run")
         check_cwd(cwd or self.spec.cwd)
-        path = self._bundle / f"exec-{next(self._exec_serial)}.json"
+        path = self.bundle / f"exec-{next(self._exec_serial)}.json"
         self._write_process(path, args, env=env or {}, cwd=cwd, tty=tty)
         shim = self._host.shim
         parent = functools.partial(shim.spawn, lasts_as) if lasts_as else None
@@ -350,7 +351,7 @@ class Container:
     async def paused(self) -> AsyncIterator[None]:
         """As ``frozen``, but gVisor itself runs on, for ``checkpoint``. ContainerStartError."""
         try:
-            await self._host.oci.set_paused(self.id, self._bundle, is_paused=True)
+            await self._host.oci.set_paused(self.id, self.bundle, is_paused=True)
             yield
         finally:
             await asyncio.shield(self.resume())
@@ -358,11 +359,11 @@ class Container:
     async def resume(self) -> None:
         """Let it go on if it is paused."""
         with contextlib.suppress(ContainerStartError):  # It is not, or it has ended.
-            await self._host.oci.set_paused(self.id, self._bundle, is_paused=False)
+            await self._host.oci.set_paused(self.id, self.bundle, is_paused=False)
 
     async def checkpoint(self, directory: Path) -> None:
         """Save its memory in a new directory (``Runtime.can_checkpoint``); ContainerStartError."""
-        await self._host.oci.checkpoint(self.id, self._bundle, directory=directory)
+        await self._host.oci.checkpoint(self.id, self.bundle, directory=directory)
 
     def usage(self) -> Usage:
         """What it uses now, or used last."""

@@ -16,6 +16,8 @@ from hostd.config import RuntimeConfig
 from hostd.peer.connection import GUEST_SILENCE_S, SILENCE_S
 
 BOOT_ID_PATH = "/proc/sys/kernel/random/boot_id"
+IRREPLACEABLE_WAIT_S = 300.0
+"""The shortest wait for work that nothing can start in place of, such as a sandbox or a shell."""
 FENCE_S = 30.0
 """Added to the leader's wait for an exclusive input. A host notices a lost leader up to 6 s later
 than the leader notices it, and its input is older by as much; the rest is for unequal clocks."""

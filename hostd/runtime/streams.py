@@ -14,7 +14,7 @@ import functools
 import os
 import struct
 import termios
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 
 from hostd.runtime.spawn import Stdio
 
@@ -96,14 +96,19 @@ class Streams:
         """Those of the outputs, and that of the input if it has its own."""
         return list(self._outputs.values()), None if self.is_terminal else self._stdin
 
-    async def read(self) -> tuple[str, bytes] | None:
+    async def read(self, mark: Callable[[bool], None] | None = None) -> tuple[str, bytes] | None:
         """The next piece and its stream; None when the process has ended and all is read.
 
         A child that lives on with the streams of an ended process does not hold this up.
+
+        Args:
+            mark: is called with True before bytes are taken, and with False if there were none.
         """
         while True:
             # The order matters: what a process wrote before it ended is there when we see its end.
             over = self._exited.done()
+            if mark is not None:
+                mark(True)
             for stream, fd in list(self._outputs.items()):
                 data = _read_now(fd)
                 if data:
@@ -111,6 +116,8 @@ class Streams:
                     return stream, data
                 if data == b"":
                     self._forget(stream)
+            if mark is not None:
+                mark(False)
             if over or not self._outputs:
                 return None
             await wait_readable(self._outputs.values(), self._exited, timeout_s=None)

@@ -10,6 +10,7 @@ running, gVisor ends in the restored sandbox.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import shutil
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
@@ -18,8 +19,8 @@ from typing import Protocol
 
 from msgspec.structs import asdict, replace
 
-from hostd.clock import Clock
-from hostd.errors import ConflictError, ContainerStartError, InvalidError
+from hostd.clock import Clock, scaled
+from hostd.errors import ConflictError, ContainerStartError, Error, InvalidError
 from hostd.fs import CAS, FileSystem, ImageStore, RootFS, ingest_directory
 from hostd.ids import HostId, ImageId, new_id
 from hostd.model import ImageConfig, SnapshotRequest
@@ -27,9 +28,11 @@ from hostd.runtime import Container, ContainerSpec
 from hostd.runtime.attachments import Attachments
 from hostd.sandbox.mounts import Mounts
 from hostd.sandbox.sandbox import Sandbox
-from hostd.store import Store
+from hostd.store import ExpireImages, Store
 from hostd.store.images import NEVER_US
 from hostd.store.memory_snapshots import MemorySnapshot, RecordMemorySnapshot
+
+EXPIRE_EVERY_S = scaled(2.0)
 
 
 class Images(Protocol):
@@ -173,3 +176,12 @@ class Snapshots:
 
 def _gist(error: ContainerStartError) -> str:
     return error.text.partition('": ')[2][:300] or error.text[:300]
+
+
+async def expire_snapshots(store: Store, clock: Clock) -> None:
+    """Delete the images of snapshots whose time is over, until cancelled. The leader runs this."""
+    while True:
+        if await store.images.any_expired(clock.wall_us()):
+            with contextlib.suppress(Error):  # No majority or no space: the next round goes on.
+                await store.propose(ExpireImages(at_us=clock.wall_us()))
+        await asyncio.sleep(EXPIRE_EVERY_S)

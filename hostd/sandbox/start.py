@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, closing, nullcontext
 from dataclasses import dataclass, replace
 
 from hostd.agent.entry.files import Files
 from hostd.fs import RootFS
-from hostd.model import Denial, OutboundPolicy, SandboxRequest, Tunnel
-from hostd.model.allocations import HeldAllocation, gpu_memory_of
+from hostd.model import Denial, OutboundPolicy, Tunnel
 from hostd.runtime import BindMount, Container, ContainerSpec
 from hostd.runtime.allocation import Allocations, Setup, Workload
 from hostd.runtime.attachments import Attached
@@ -21,26 +20,13 @@ from hostd.runtime.oci.threads import with_thread_counts
 from hostd.runtime.streams import Pipes
 from hostd.sandbox.mounts import Mounts, Part
 from hostd.sandbox.policy import KeptPolicy, NetworkPolicy
-from hostd.sandbox.sandbox import TERMINATED, Sandbox
+from hostd.sandbox.sandbox import Sandbox
 from hostd.sandbox.snapshots import Snapshots
-from hostd.sandbox.survivors import KeptSandbox, adopt_processes
+from hostd.sandbox.survivors import KeptSandbox
 from hostd.store.identity import Issuer
 from hostd.store.memory_snapshots import MemorySnapshot
 
 MIB = 2**20
-
-
-def held_by(sandbox_id: str, request: SandboxRequest, gpus: Sequence[str]) -> HeldAllocation:
-    """What a sandbox holds that an older hostd started or placed. It has no owner."""
-    return HeldAllocation(
-        id=sandbox_id,
-        kind="sandbox",
-        name=request.name or "",
-        cpu=request.cpu_asked,
-        memory_mib=request.memory_asked_mib,
-        gpus=tuple(gpus),
-        gpu_memory_mib=gpu_memory_of(request.gpu),
-    )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -96,9 +82,7 @@ class SandboxStart(Workload):
         sandbox, parts = self._sandbox, self._parts
         sandbox.spec, sandbox.key, sandbox.deadline_s = kept.spec, kept.key, kept.deadline_s
         sandbox.own_streams = kept.own_streams
-        for name in kept.places.images.values():
-            if (each := self._fs.adopt_rootfs(name)) is not None:
-                self._stack.push_async_callback(self._fs.unmount_rootfs, each)
+        sandbox.config, sandbox.isolation = kept.config, kept.spec.isolation
         container = await sandbox.allocation.adopt(
             kept.container, self, has_mounts=bool(sandbox.request.mounts), spec=kept.spec
         )
@@ -110,15 +94,12 @@ class SandboxStart(Workload):
         sandbox.container = container
         for port in kept.gates:
             await sandbox.gate(port, parts.open_gate(parts.tunnels, sandbox, port))
-        sandbox.processes.update((p.id, p) for p in adopt_processes(self._runtime.shim, container))
-        sandbox.main = sandbox.processes.get(kept.main)
-        if kept.main and sandbox.main is None:
-            sandbox.end(TERMINATED, "its command was lost while hostd was away")
+        sandbox.adopt_commands(container, kept.main)
         return container
 
     def notify(self, text: str) -> None:
-        """Keep a notice for the reply to the sandbox's creator."""
-        self._sandbox.notes.append(text)
+        """Pass a notice on to the sandbox."""
+        self._sandbox.notify(text)
 
     def refusal_listener(self, refusals: Refusals) -> Listener:
         """Keep each refused connection among the sandbox's denials."""
@@ -172,10 +153,6 @@ class SandboxStart(Workload):
         if self._pipes is not None:
             spec = replace(spec, args=request.args, init_cwd="", stdio=self._pipes.stdio)
         return spec
-
-    def on_created(self, container: Container) -> None:
-        """PID 1 does not end while a command is a zombie of the shim."""
-        self._stack.callback(self._runtime.shim.drop, container.id)
 
     async def run(self, container: Container) -> None:
         """Give the container its policy, ports and volumes, then let it run."""

@@ -15,6 +15,7 @@ from hostd.store import (
     alerts,
     apps,
     artifacts,
+    attempt_orders,
     attempts,
     backups,
     callbacks,
@@ -93,6 +94,7 @@ DOMAINS: tuple[Domain, ...] = (
     deleted_volumes.DOMAIN,
     unix_accounts.DOMAIN,
     job_logs.DOMAIN,
+    attempt_orders.DOMAIN,
     owners.PROTECTION_DOMAIN,
     once.domain(lambda db, index, data: apply(db, index, decode(data))),
 )

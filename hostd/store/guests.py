@@ -1,8 +1,8 @@
 """Guests: hosts that get only what their own containers need, and what each container may have.
 
 A guest has a row in ``hosts`` and one here. A *grant* is written by the leader when it places a
-function's container, a sandbox or a shell on a guest; that of a job's attempt follows from the
-job's rows. Whatever a guest asks is checked against them (``control/access/guest_requests.py``).
+function's container on a guest, or adds to what a sandbox has. That of an attempt follows from its
+job or its order. Whatever a guest asks is checked against them (``guest_requests.py``).
 """
 
 from __future__ import annotations

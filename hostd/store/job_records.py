@@ -11,6 +11,7 @@ import msgspec
 
 from hostd.errors import ConflictError, NotFoundError
 from hostd.ids import ContainerId, HostId, ImageId
+from hostd.model.allocations import AllocationKind, HeldAllocation, gpu_memory_of
 from hostd.model.gangs import Gang
 from hostd.model.jobs import JobOutcome, JobProgram, JobTerms, StopCause
 from hostd.store.jobs import JobStatus, TaskStatus
@@ -38,6 +39,20 @@ class JobRow(NamedTuple):
     def app_id(self) -> str:
         """The id by which the routes of apps, and the log store, know it."""
         return app_id_of(self.id)
+
+    def held(self, attempt: JobAttemptRow, *, since_us: int) -> HeldAllocation:
+        """Return what one of its attempts holds of its host, with a time limit from then on."""
+        return HeldAllocation(
+            id=attempt.container_id,
+            kind="job",
+            owner=self.owner,
+            name=self.name,
+            cpu=self.terms.cores,
+            memory_mib=self.terms.memory_mib or 0,
+            gpus=attempt.gpus,
+            gpu_memory_mib=gpu_memory_of(self.terms.gpu),
+            ends_by_us=since_us + round(self.terms.time_s * 1e6),
+        )
 
     def task_id(self, position: int) -> str:
         """The id of one of its tasks: its own, unless it is an array."""
@@ -77,10 +92,17 @@ class JobAttemptRow(msgspec.Struct, frozen=True, array_like=True):
     cpu_s: float = 0.0
     is_settled: bool = False
 
+    @property
+    def kind(self) -> AllocationKind:
+        """The kind of its work. A single attempt (``attempt_orders.py``) is its own work."""
+        if self.job_id != self.container_id:
+            return "job"
+        return "sandbox" if self.job_id.startswith("sb-") else "shell"
+
 
 def app_id_of(job_id: str) -> str:
-    """See ``JobRow.app_id``."""
-    return "ap" + job_id.removeprefix("fc")
+    """See ``JobRow.app_id``. A single attempt has no app, and its log is filed under its own id."""
+    return "ap" + job_id[2:] if job_id.startswith("fc-") else job_id
 
 
 @lru_cache(4_096)
@@ -264,8 +286,9 @@ class JobRecords:
         return found
 
     async def last_ended(self, limit: int) -> list[JobAttemptRow]:
-        """Of the attempts that have ended, those that began last."""
-        return await self._attempts("ended_at_us > 0 ORDER BY container_id DESC LIMIT ?", limit)
+        """Of the attempts of jobs that have ended, those that began last."""
+        where = "ended_at_us > 0 AND job_id != container_id ORDER BY container_id DESC LIMIT ?"
+        return await self._attempts(where, limit)
 
     async def attempts(
         self, job_id: str, position: int | None = None, *, limit: int = 200
@@ -292,6 +315,10 @@ class JobRecords:
     async def unsettled(self) -> list[JobAttemptRow]:
         """The attempts that run, and those whose end the leader has not dealt with."""
         return await self._attempts("NOT is_settled")
+
+    async def open_single(self) -> list[JobAttemptRow]:
+        """Return the single attempts (``attempt_orders.py``) that have not ended."""
+        return await self._attempts("job_id = container_id AND ended_at_us = 0")
 
     async def just_ended(self) -> list[JobAttemptRow]:
         """The attempts whose end the leader has not dealt with."""

@@ -62,7 +62,7 @@ class TagSandbox(Change, frozen=True, kw_only=True):
 
 
 class EndSandbox(Change, frozen=True, kw_only=True):
-    """It has ended; the first end counts."""
+    """A sandbox without an attempt (``compat/``) has ended; the first end counts."""
 
     id: str
     returncode: int
@@ -70,7 +70,7 @@ class EndSandbox(Change, frozen=True, kw_only=True):
 
 
 class EndSandboxes(Change, frozen=True, kw_only=True):
-    """All that run on a host have ended, with the daemon that ran them."""
+    """All that run on a host and have no attempt have ended, with the daemon that ran them."""
 
     host_id: HostId
     returncode: int
@@ -137,7 +137,8 @@ def _end_all(db: sqlite3.Connection, _index: int, command: EndSandboxes) -> int:
     spared = msgspec.json.encode(command.spared).decode()
     return db.execute(
         "UPDATE sandboxes SET ended_at_us = ?, returncode = ?, reason = ?"
-        " WHERE host_id = ? AND ended_at_us IS NULL AND id NOT IN (SELECT value FROM json_each(?))",
+        " WHERE host_id = ? AND ended_at_us IS NULL AND id NOT IN (SELECT value FROM json_each(?))"
+        " AND id NOT IN (SELECT container_id FROM job_attempts)",
         (command.at_us, command.returncode, command.reason, command.host_id, spared),
     ).rowcount
 
@@ -222,6 +223,11 @@ class SandboxRecords:
         if len(found) > 1:
             raise ConflictError(f"{ref} begins several sandboxes: {found[0][0]}, {found[1][0]}, …")
         return _row(found[0]) if found else None
+
+    async def without_attempts(self) -> list[SandboxRow]:
+        """Return the running ones that were started before the state had schema 4."""
+        where = "WHERE ended_at_us IS NULL AND id NOT IN (SELECT container_id FROM job_attempts)"
+        return [_row(row) for row in await self._reader.rows(_COLUMNS + where)]
 
     async def all(self, *, ended: bool) -> list[SandboxRow]:
         """Running ones, and with ``ended`` those of the last week; newest first."""

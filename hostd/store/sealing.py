@@ -22,6 +22,8 @@ from hostd.errors import InvalidError
 KEY_BYTES: Final = 32
 NONCE_BYTES: Final = 12
 PURPOSE: Final = b"hostd secret 1"
+ORDER_PURPOSE: Final = b"hostd order 1"
+"""Keeps the order of an attempt from being opened as somebody's secret."""
 PREFIX: Final = "sealed:"
 """Of sealed variables as text, to tell them from an id."""
 
@@ -43,8 +45,12 @@ class Sealer:
 
     def seal(self, env: Mapping[str, str]) -> bytes:
         """The variables, encrypted; different each time."""
+        return self.seal_bytes(msgspec.json.encode(env), PURPOSE)
+
+    def seal_bytes(self, data: bytes, purpose: bytes) -> bytes:
+        """Encrypt bytes that only ``open_bytes`` with the same purpose can read."""
         nonce = os.urandom(NONCE_BYTES)
-        return nonce + self._cipher.encrypt(nonce, msgspec.json.encode(env), PURPOSE)
+        return nonce + self._cipher.encrypt(nonce, data, purpose)
 
     def open(self, sealed: bytes) -> dict[str, str]:
         """The variables again.
@@ -52,14 +58,17 @@ class Sealer:
         Raises:
             InvalidError: they were not sealed with this cluster's key.
         """
+        return msgspec.json.decode(self.open_bytes(sealed, PURPOSE), type=dict[str, str])
+
+    def open_bytes(self, sealed: bytes, purpose: bytes) -> bytes:
+        """Undo ``seal_bytes``, or raise InvalidError as ``open`` does."""
         try:
-            data = self._cipher.decrypt(sealed[:NONCE_BYTES], sealed[NONCE_BYTES:], PURPOSE)
+            return self._cipher.decrypt(sealed[:NONCE_BYTES], sealed[NONCE_BYTES:], purpose)
         except (InvalidTag, ValueError):
             raise InvalidError(
                 "a secret cannot be decrypted: it was made with another key",
                 hint="every host needs the same secret-key in its data directory",
             ) from None
-        return msgspec.json.decode(data, type=dict[str, str])
 
     def seal_text(self, env: Mapping[str, str]) -> str:
         """The same as text, for the specification of a function."""

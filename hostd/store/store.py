@@ -42,6 +42,7 @@ from hostd.store import domains, snapshot
 from hostd.store.accounting import Accounting
 from hostd.store.apps import Apps
 from hostd.store.artifacts import Artifacts
+from hostd.store.attempt_orders import AttemptOrders
 from hostd.store.attempts import AttemptRecords
 from hostd.store.backups import Backups
 from hostd.store.callbacks import Callbacks
@@ -143,6 +144,7 @@ class Store:
         self.queues = Queues(reader)
         self.secrets = Secrets(reader)
         self.sandboxes = SandboxRecords(reader)
+        self.orders = AttemptOrders(reader)
         self.traces = Traces(reader)
         self.mentions = Mentions(reader)
         self.holders = Holders(reader)

@@ -33,6 +33,7 @@ from hostd.peer.site import join_site
 from hostd.peer.trust import Trust
 from hostd.store import CommitVolume, EndSandbox, RecordSandbox, domains
 from hostd.store.accounting import Reading, RecordReadings
+from hostd.store.attempt_orders import NoteIsolation
 from hostd.store.jobs import AttemptEnd, ReportJobAttempts
 from tests.cluster.guests import holders_of, lab_with_guests
 from tests.cluster.jobs import host_id_of
@@ -48,7 +49,7 @@ OF_THE_LAB = CONTENT | {
 }
 PROPOSED = {
     *("ReportJobAttempts", "RecordReadings", "CommitVolume", "RecordImage"),
-    *("RecordSandbox", "EndSandbox", "EndSandboxes"),
+    *("RecordSandbox", "EndSandbox", "EndSandboxes", "NoteIsolation"),
 }
 SECRETS = {name: f"the-secret-of-{name}-job" for name in ("real", "played", "lab")}
 
@@ -242,6 +243,7 @@ def test_a_guest_is_told_only_what_its_own_containers_need(lab):
         with pytest.raises(PermissionDeniedError, match="guest"):
             ask(subject, key)
     unknown = {"attempt": other.container, "job": other.id, "sandbox": "sb-0000", "image": "im-"}
+    unknown["order"] = lab.ask("POST", "/sandboxes", {"image_id": image})["id"]
     assert [ask(subject, key) for subject, key in unknown.items()] == [None] * len(unknown)
     assert {*refused, *unknown, "attempts", "deliver", "propose"} == set(get_args(Subject))
 
@@ -268,7 +270,7 @@ def test_a_guest_is_sent_nobodys_token_and_serves_no_page_to_a_browser(lab):
     assert b"precious" not in lab.played.heard
 
 
-def test_a_guest_proposes_seven_commands_and_those_for_its_own_containers(lab):
+def test_a_guest_proposes_eight_commands_and_those_for_its_own_containers(lab):
     propose, own, other = lab.played.propose, lab.own, lab.real
     assert {kind.__name__ for kind in COMMANDS} == PROPOSED
     label = {"kind": "LabelHost", "at_us": 1, "id": lab.played.row.id, "labels": {"place": "real"}}
@@ -295,6 +297,7 @@ def test_a_guest_proposes_seven_commands_and_those_for_its_own_containers(lab):
         ReportJobAttempts(at_us=1, ends=(AttemptEnd(other.container, 1, "failed"),)),
         ReportJobAttempts(at_us=1, files=((other.container, image),)),
         sandbox,
+        NoteIsolation(at_us=1, id=other.container),
         EndSandbox(at_us=1, id=new_id("sb"), returncode=0, reason=""),
     ):
         with pytest.raises(PermissionDeniedError, match="guest"):

@@ -57,9 +57,7 @@ class JobLab:
         self.epoch = self.apply(jobs.LeadJobs(at_us=0))
         self.open = OpenJobs(self.allocator, self.clock, self._host, lambda: None)
         self.allocator.on_preempt = self.open.preempt
-        unused = dict.fromkeys(
-            ("allocator", "cluster", "wakeups", "clock", "patience_of", "refused")
-        )
+        unused = dict.fromkeys(("allocator", "wakeups", "clock", "host", "refused"))
         self._reader = JobController(
             store=SimpleNamespace(jobs=self.records), kept_days=1, **unused
         )

@@ -12,6 +12,7 @@ from hostd.agent.functions.remote_wire import Claimed, LeftContainer
 from hostd.clock import SystemClock
 from hostd.control.access.guest_grants import GuestGrants
 from hostd.control.access.guest_requests import QUESTIONS, _Guest
+from hostd.control.work.sandboxes import check_place
 from hostd.errors import InvalidError, PermissionDeniedError
 from hostd.ids import HostId, new_id
 from hostd.model import (
@@ -160,10 +161,8 @@ async def test_a_volume_that_code_named_in_another_environment_is_refused(leader
         await leader.ask("version", "vo-far")
 
 
-async def test_a_sandbox_with_snapshots_of_memory_is_not_given_to_a_guest(leader):
+def test_a_sandbox_with_snapshots_of_memory_is_not_given_to_a_guest():
     held = HeldAllocation(id="sb-1", kind="sandbox")
     placed = Placed(held=held, host_id=GUEST, host_name="g", peers=None)
     with pytest.raises(InvalidError, match="guest"):
-        leader.guests.give_sandbox(
-            placed, SandboxRequest(image_id=IMAGE, memory_snapshots=True), IMAGE
-        )
+        check_place(placed, SandboxRequest(image_id=IMAGE, memory_snapshots=True))

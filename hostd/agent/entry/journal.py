@@ -16,7 +16,8 @@ from hostd import libc
 from hostd.agent.entry.spool import BYTES_MAX
 
 _HEADER = struct.Struct("<QQ?i")
-"""Bytes written to stdout and to stderr, whether it has ended, its return code."""
+"""Bytes written to stdout and to stderr, whether it has ended, its return code. Until it has
+ended, the last field is 1 while the daemon reads from the command."""
 _COMMAND_AT = _HEADER.size + 2 * BYTES_MAX
 
 
@@ -52,11 +53,16 @@ class Journal:
         out, err, has_ended, returncode = _HEADER.unpack(os.pread(fd, _HEADER.size, 0))
         self._ends: list[int] = [out, err]
         self.returncode: int | None = returncode if has_ended else None
+        self.was_reading = not has_ended and bool(returncode)
 
     @classmethod
     def new(cls, command: Command) -> Journal:
         """Of a command that has written nothing yet."""
         return cls(memory_file(msgspec.msgpack.encode(command), _COMMAND_AT))
+
+    def mark_reading(self, is_reading: bool) -> None:
+        """Note that bytes may be on their way from the command to this file; ``write`` ends it."""
+        os.pwrite(self.fd, _HEADER.pack(*self._ends, False, is_reading), 0)
 
     def write(self, stream: int, data: bytes) -> None:
         """Add a piece of output, of at most BYTES_MAX."""

@@ -1,14 +1,19 @@
-"""A command in a sandbox: its output is kept, so that it needs no client while it runs."""
+"""A command in a sandbox or shell: its output is kept, so that it needs no client while it runs."""
 
 from __future__ import annotations
 
 import asyncio
+import os
 import time
+from collections.abc import Callable
 
 from hostd.agent.entry.journal import Journal
 from hostd.agent.entry.spool import Spool
 from hostd.model import ProcessInfo
-from hostd.runtime import ExecProcess
+from hostd.runtime import Container, ExecProcess
+from hostd.runtime.container import LastingProcess
+from hostd.runtime.logs.lines import STREAMS, Recorder
+from hostd.runtime.shim import Shim
 
 TIMED_OUT = -1
 """Return code of a command whose own time was over, as Modal has it."""
@@ -21,8 +26,8 @@ def time_left_s(deadline_s: float) -> float:
     return left_s if left_s > 0 else OVERDUE_S
 
 
-class SandboxProcess:
-    """One command from its start on. Its sandbox runs ``live`` as a task."""
+class LastingCommand:
+    """One command from its start on. Its attempt runs ``live`` as a task."""
 
     def __init__(self, journal: Journal, process: ExecProcess | None) -> None:
         """Without a ``process`` it has ended under an earlier daemon."""
@@ -33,6 +38,10 @@ class SandboxProcess:
         self.stdout.restore(*journal.read(0))
         self.stderr.restore(*journal.read(1))
         self.returncode: int | None = None
+        self.pid = process.pid if process is not None else 0
+        self.may_lack_output = journal.was_reading
+        """An earlier daemon was killed while it had output that was not in the journal yet."""
+        self._recorder: Recorder | None = None
         self._journal = journal
         self._process = process
         self._ended = asyncio.Event()
@@ -41,6 +50,27 @@ class SandboxProcess:
     def info(self) -> ProcessInfo:
         """As the API shows it."""
         return ProcessInfo(id=self.id, args=self.args, returncode=self.returncode)
+
+    def spool(self, stream: str) -> Spool:
+        """Return ``stdout`` or ``stderr`` by its name."""
+        return self.stderr if stream == "stderr" else self.stdout
+
+    def record_in(self, recorder: Recorder) -> None:
+        """Copy the output to a log too, beginning with what the recorder has not had yet."""
+        self._recorder = recorder
+        for stream, lines in recorder.streams.items():
+            if missed := self.spool(stream).since(lines.size):
+                lines.add(missed)
+
+    def wait_for_reader(self, on_change: Callable[[], None]) -> None:
+        """Let the command wait whenever ``Spool.take`` falls behind, so that no output is lost."""
+        for spool in (self.stdout, self.stderr):
+            spool.keep_until_taken(on_change)
+
+    def stop_waiting(self) -> None:
+        """Undo ``wait_for_reader``: the container is being killed."""
+        self.stdout.stop_keeping()
+        self.stderr.stop_keeping()
 
     async def live(self) -> None:
         """Gather its output until it ends."""
@@ -53,6 +83,8 @@ class SandboxProcess:
             pass
         finally:
             journal.close(returncode)
+            if self._recorder is not None:
+                self._recorder.close()
             if self._process is not None:
                 await asyncio.shield(self._process.close())
             self._process = None
@@ -64,12 +96,14 @@ class SandboxProcess:
     async def _gather(self, process: ExecProcess) -> int:
         deadline_s = self._journal.command.deadline_s
         async with asyncio.timeout(None if deadline_s is None else time_left_s(deadline_s)):
-            while (piece := await process.read()) is not None:
-                stream, data = int(piece[0] == "stderr"), piece[1]
+            while (piece := await process.read(self._journal.mark_reading)) is not None:
+                stream, data = STREAMS.index(piece[0]), piece[1]
                 if self._journal.command.is_piped[stream]:
                     # No await since the read: a restart loses nothing.
                     self._journal.write(stream, data)
-                    await (self.stdout, self.stderr)[stream].write(data)
+                    if self._recorder is not None:
+                        self._recorder.streams[piece[0]].add(data)
+                    await self.spool(piece[0]).write(data)
             return await process.wait()
 
     async def wait(self) -> int:
@@ -96,3 +130,17 @@ class SandboxProcess:
         """Send it a signal."""
         if self._process is not None:
             self._process.signal(number)
+
+
+def adopt_commands(shim: Shim, container: Container) -> list[LastingCommand]:
+    """Take a container out of what the shim had, and return its commands, oldest first."""
+    for fd in shim.found.pop(container.id).fds:
+        os.close(fd)
+    names = [n for n in shim.found if n.startswith(f"{container.id}/pr-") and n.count("/") == 1]
+    return [
+        LastingCommand(
+            Journal(shim.found.pop(name).fds[0]),
+            LastingProcess.adopt(shim, f"{name}/process", container),
+        )
+        for name in names
+    ]

@@ -9,11 +9,16 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Callable
+
+from hostd.errors import ConflictError
 
 BYTES_MAX = 4 * 2**20
 """Of one stream."""
 PIECE_BYTES = 256 * 1024
+AHEAD_BYTES_MAX = 256 * 1024
+"""How far a process may be ahead of ``take``. The rest of the spool is for the bytes that were on
+their way to the client when a connection broke."""
 STALLED_S = 60.0
 """How long a process waits for a reader that takes nothing; then it loses bytes."""
 
@@ -31,6 +36,9 @@ class Spool:
         self._serial = itertools.count()
         self._readers: dict[int, int] = {}
         """Where each reader is."""
+        self._taken: int | None = None
+        """Where ``take`` was called last; None: the process does not wait for it."""
+        self._on_change: Callable[[], None] = lambda: None
 
     @property
     def end(self) -> int:
@@ -41,8 +49,38 @@ class Spool:
         """Begin with what another one had kept, from the byte of this number on."""
         self._begin, self._data = begin, bytearray(data)
 
+    def since(self, place: int) -> bytes:
+        """Return all that is still kept from this byte on."""
+        return bytes(self._data[max(place - self._begin, 0) :])
+
+    def keep_until_taken(self, on_change: Callable[[], None]) -> None:
+        """Let the process wait for ``take`` without a limit, and call back on new bytes."""
+        self._taken, self._on_change = self._begin, on_change
+
+    def stop_keeping(self) -> None:
+        """Let the process go on without waiting for ``take``."""
+        self._taken = None
+        self._wake()
+
+    def take(self, place: int) -> bytes:
+        """Return a piece from this byte on, if there is one; the reader has all before it.
+
+        Raises:
+            ConflictError: those bytes are not kept any more.
+        """
+        if place < self._begin:
+            raise ConflictError(
+                f"{self._begin - place} bytes of output were lost with a connection"
+            )
+        if self._taken is not None and self._taken != place:
+            self._taken = place
+            self._wake()
+        return bytes(self._data[place - self._begin : place - self._begin + PIECE_BYTES])
+
     async def write(self, data: bytes) -> None:
         """Add bytes; waits for readers that are more than half of the room behind."""
+        while self._taken is not None and self.end - self._taken > AHEAD_BYTES_MAX:
+            await self._wait_change()
         while self._readers and self.end - min(self._readers.values()) > self._bytes_max // 2:
             try:
                 async with asyncio.timeout(STALLED_S):
@@ -55,11 +93,13 @@ class Spool:
             del self._data[:surplus]
             self._begin += surplus
         self._wake()
+        self._on_change()
 
     def close(self) -> None:
         """Nothing more will come."""
         self._is_closed = True
         self._wake()
+        self._on_change()
 
     async def read(self, after: int = 0) -> AsyncGenerator[bytes, None]:
         """Everything from this byte on that is still kept, then what comes, until the end."""

@@ -31,6 +31,7 @@ from hostd.agent.functions.remote_wire import (
     Report,
     Resume,
     Resumed,
+    RunStep,
     State,
     Stop,
     Used,
@@ -45,10 +46,11 @@ from hostd.errors import (
     TimeoutError,
     from_problem,
 )
-from hostd.ids import ContainerId, HostId, is_guest
+from hostd.ids import ContainerId, HostId, ImageId, is_guest
 from hostd.model import FunctionDefinition, HeldInput, InputTimings, RunnerInput
 from hostd.peer import Channel, Peers
 from hostd.runtime.logs.logstore import LogStore
+from hostd.runtime.spec import OutputSink
 
 RECONNECT_S = 10.0
 ACKNOWLEDGE_AFTER_S = 0.25
@@ -67,6 +69,30 @@ class RemoteUsage:
 
     memory_bytes: int
     cpu_s: float
+
+
+async def run_step(peers: Peers, host_id: HostId, order: bytes, output: OutputSink) -> ImageId:
+    """Run a build step on another host, and return the image of its files.
+
+    Raises:
+        ConnectionError: the host was lost or stops; other errors are the step's own.
+    """
+    channel = peers.open(host_id, RUN)
+    try:
+        channel.send_nowait(_encode(RunStep(order)))
+        async for message in channel:
+            match _reports.decode(message):
+                case Line(stream, text, at_us):
+                    output.line(stream, text, at_us)
+                case Output(fields=[image]):
+                    return ImageId(image.decode())
+                case Exited(problem) if problem is not None:
+                    raise from_problem(problem)
+    except DaemonStoppedError as error:
+        raise ConnectionError(f"host {host_id} stops") from error
+    finally:
+        channel.reset()
+    raise ConnectionError(f"host {host_id} gave no result")
 
 
 class RemoteContainer:

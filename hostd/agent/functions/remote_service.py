@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections import deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import Any
 
@@ -30,6 +30,7 @@ from hostd.agent.functions.remote_wire import (
     Report,
     Resume,
     Resumed,
+    RunStep,
     State,
     Stop,
     Used,
@@ -42,9 +43,10 @@ from hostd.errors import (
     NotFoundError,
     to_problem,
 )
-from hostd.ids import ContainerId, HostId
+from hostd.ids import ContainerId, HostId, ImageId
 from hostd.model import HeldInput, InputTimings, OutputStatus, RunnerInput
 from hostd.peer import Channel, Cluster, Peers
+from hostd.runtime.spec import OutputSink
 
 LOOK_S = 0.02
 USED_EVERY_S = 2.0
@@ -66,6 +68,8 @@ class ContainerService:
         """Who claimed the containers last."""
         self._followed: dict[ContainerId, tuple[HostId, _Reporter]] = {}
         self._is_closed = False
+        self.run_step: Callable[[bytes, OutputSink], Awaitable[ImageId]] | None = None
+        """Runs a build step from its encoded order."""
 
     def close(self) -> None:
         """Start no more: this host stops, and its connections are the last to go."""
@@ -112,9 +116,12 @@ class ContainerService:
 
     async def _run(self, channel: Channel) -> None:
         order = _orders.decode(await channel.receive() or b"")
-        assert isinstance(order, Launch | Resume), order
+        assert isinstance(order, Launch | Resume | RunStep), order
         if self._is_closed:
             raise DaemonStoppedError("this host stops")
+        if isinstance(order, RunStep):
+            await self._run_step(order, _Reporter(channel, lambda _: None))
+            return
         container_id = order.container_id
         reporter = _Reporter(channel, partial(self._custody.acknowledge, container_id))
         handle = self._begin(channel.host_id, order, reporter)
@@ -135,6 +142,16 @@ class ContainerService:
             self._custody.leave(container_id, reporter, reporter.unsure())
             if self._followed.get(container_id, ("", None))[1] is reporter:
                 del self._followed[container_id]
+
+    async def _run_step(self, order: RunStep, reporter: _Reporter) -> None:
+        assert self.run_step is not None, "the builder is wired before any host is served"
+        try:
+            image = await self.run_step(order.order, reporter)
+        except Error as error:
+            reporter.tell(Exited(to_problem(error), error.text))
+        else:
+            reporter.tell(Output(0, "ok", [image.encode()], InputTimings()))
+            reporter.tell(Exited(None, ""))
 
     def _begin(
         self, host_id: HostId, order: Launch | Resume, reporter: _Reporter
@@ -253,6 +270,10 @@ class _Reporter:
             self._answers.append((self._loop.time(), held, output, size))
             self._bytes += size
             self.forget_arrived()
+
+    def line(self, stream: str, text: bytes, at_us: int) -> None:
+        """Send a line of a build step, which is not kept here."""
+        self.tell(Line(stream, text, at_us))
 
     def container_line(
         self, _container_id: ContainerId, stream: str, text: bytes, at_us: int

@@ -37,6 +37,16 @@ class Resume(msgspec.Struct, frozen=True, array_like=True, tag="resume"):
     """The leader has its lines until then, and sends ``Acknowledge``. None: hostd 0.1.0."""
 
 
+class RunStep(msgspec.Struct, frozen=True, array_like=True, tag="step"):
+    """Run a build step. The first message, instead of ``Launch``; only ``build/`` reads the order.
+
+    The step's lines come back, then its image as the one field of an ``Output``, then ``Exited``.
+    Its container ends with the channel, since a build does not outlive its leader.
+    """
+
+    order: bytes
+
+
 class Acknowledge(msgspec.Struct, frozen=True, array_like=True, tag="ack"):
     """The lines until this time are in the leader's log: nobody needs them again."""
 
@@ -112,7 +122,7 @@ class Exited(msgspec.Struct, frozen=True, array_like=True, tag="exited"):
     summary: str
 
 
-Order = Launch | Resume | RunnerInput | CancelInput | Stop | Kill | Acknowledge
+Order = Launch | Resume | RunStep | RunnerInput | CancelInput | Stop | Kill | Acknowledge
 Report = Resumed | State | Ready | Output | Line | Used | Exited
 
 

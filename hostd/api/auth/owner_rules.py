@@ -222,6 +222,12 @@ async def sandbox_owner(services: Services, request: web.Request) -> None:
     check_owner(request, row.owner, f"sandbox {row.id}")
 
 
+async def log_owner(services: Services, request: web.Request) -> None:
+    """Allow only its owner to read the log of a sandbox, as for its output; others are open."""
+    if request.match_info["id"].startswith("sb-"):
+        await sandbox_owner(services, request)
+
+
 async def new_sandbox(request: web.Request) -> None:
     """Refuse a sandbox with secrets or volumes that the caller may not use."""
     wanted = await body_of(request, SandboxRequest)

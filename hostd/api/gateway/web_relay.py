@@ -12,16 +12,17 @@ import socket
 
 from aiohttp import web
 
+from hostd.agent.agent import Agent
 from hostd.api.auth.admission import caller_of
 from hostd.api.auth.border import unguarded
 from hostd.api.gateway.tunnels import carry
 from hostd.api.route import route, whole_number
 from hostd.config import Config
+from hostd.control.work.sandboxes import has_tunnel
 from hostd.errors import NotFoundError, PermissionDeniedError
 from hostd.functions import Scheduler
 from hostd.peer.people import is_beyond_loopback
 from hostd.runtime.network.tunnels import CHUNK_BYTES
-from hostd.sandbox import Sandboxes
 
 _PREFIX = b"\0hostd-web/"
 
@@ -34,7 +35,7 @@ _PREFIX = b"\0hostd-web/"
     containers=unguarded,
 )
 async def relay(
-    config: Config, dispatcher: Scheduler, sandboxes: Sandboxes, request: web.Request
+    config: Config, dispatcher: Scheduler, agent: Agent, request: web.Request
 ) -> web.StreamResponse:
     """For containers: reach the web endpoints or a tunnel of its environment (WebSocket).
 
@@ -48,9 +49,7 @@ async def relay(
         raise PermissionDeniedError("only functions that have a network reach web endpoints so")
     listen, port = (config.web.listen, whole_number("port", request.query.get("port", ""), 65_535))
     is_web = listen.rpartition(":")[2] == str(port)
-    if is_beyond_loopback(listen) or not (
-        is_web or sandboxes.has_tunnel(function.environment, port)
-    ):
+    if is_beyond_loopback(listen) or not (is_web or has_tunnel(agent, function.environment, port)):
         raise NotFoundError(f"port {port} of the loopback leads to no web endpoint and no sandbox")
     carrier = web.WebSocketResponse(compress=False)
     if not carrier.can_prepare(request):

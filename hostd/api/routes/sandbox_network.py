@@ -177,9 +177,9 @@ async def set_outbound_policy(request: web.Request) -> web.Response:
 @there
 async def list_denials(request: web.Request) -> web.Response:
     """GET /api/v1/sandboxes/{id}/denials: also of one that ended lately."""
-    sandboxes = services_of(request).sandboxes
-    sandbox = sandboxes.known(request.match_info["id"]) or await running_of(request)
-    await sandboxes.note_denials()
+    services = services_of(request)
+    sandbox = services.agent.find(request.match_info["id"], Sandbox) or await running_of(request)
+    await services.runtime.refusals.look()
     return reply_list(sandbox.policy.denials if sandbox.policy is not None else [])
 
 

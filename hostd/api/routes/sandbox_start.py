@@ -1,11 +1,13 @@
 """Routes that start sandboxes, new ones and those that go on from a snapshot of another's memory.
 
-The leader waits for an allocation; the request is then passed on to that host, with the allocation.
+The leader waits for an allocation and writes the attempt. It then passes the request on to that
+host, which claims the attempt and answers when the sandbox runs.
 """
 
 from __future__ import annotations
 
-import msgspec
+import asyncio
+
 from aiohttp import web
 from msgspec.structs import replace
 from yarl import URL
@@ -18,11 +20,17 @@ from hostd.api.reader_address import sandbox_for
 from hostd.api.route import V1, Route, body_of, reply
 from hostd.api.routes.sandboxes import BASE, ONE, running_of, there
 from hostd.api.services import services_of
+from hostd.compat.v0_2 import rowless_work
 from hostd.control.apps.registration import known_image
 from hostd.control.hosts.host_client import HERE
-from hostd.control.work.sandboxes import info_of, row_of
-from hostd.errors import PermissionDeniedError, ResourceExhaustedError
-from hostd.ids import ContainerId, ImageId, new_id
+from hostd.control.work.sandboxes import check_place, info_of, row_of
+from hostd.errors import (
+    ConnectionError,
+    PermissionDeniedError,
+    ResourceExhaustedError,
+    TimeoutError,
+)
+from hostd.ids import ContainerId, ImageId
 from hostd.model import (
     MemorySnapshotInfo,
     MemorySnapshotRequest,
@@ -30,9 +38,9 @@ from hostd.model import (
     SandboxInfo,
     SandboxRequest,
 )
-from hostd.model.allocations import HeldAllocation
 from hostd.runtime.placed import Requester
-from hostd.sandbox.start import held_by
+from hostd.sandbox import Sandbox, SandboxOrder
+from hostd.store.attempt_orders import SCHEMA
 from hostd.store.memory_snapshots import MemorySnapshot
 
 SNAPSHOT = V1 + "/memory-snapshots/{snapshot}"
@@ -40,22 +48,34 @@ SNAPSHOT = V1 + "/memory-snapshots/{snapshot}"
 
 async def create_sandbox(request: web.Request) -> web.StreamResponse:
     """POST /api/v1/sandboxes."""
-    await _catch_up(request)
+    if (answer := await _claim_for_leader(request)) is not None:
+        return answer
     wanted = await body_of(request, SandboxRequest)
     return await _start(request, wanted, await known_image(services_of(request), wanted.image_id))
 
 
 async def restore_sandbox(request: web.Request) -> web.StreamResponse:
     """POST /api/v1/memory-snapshots/{snapshot}/sandboxes."""
-    await _catch_up(request)
+    if (answer := await _claim_for_leader(request)) is not None:
+        return answer
     snapshot = await _snapshot_of(request)
     wanted = replace(snapshot.request, name=(await body_of(request, RestoreRequest)).name)
     return await _start(request, wanted, ImageId(wanted.image_id), snapshot)
 
 
-async def _catch_up(request: web.Request) -> None:
-    if HERE in request.headers:
-        await services_of(request).store.barrier()  # What it names may be brand new.
+async def _claim_for_leader(request: web.Request) -> web.Response | None:
+    """Answer if the leader asks for an attempt that it has placed on this host."""
+    services = services_of(request)
+    if HERE not in request.headers:
+        return None
+    if not is_from_host(request):
+        raise PermissionDeniedError(
+            "only the leader chooses the host of a sandbox", hint=f"leave the header {HERE} out"
+        )
+    if (attempt := request.query.get("attempt")) is not None:
+        return await _claim(request, await services.agent.wait_for(attempt, Sandbox))
+    await services.store.barrier()  # What the request names may be brand new.
+    return None
 
 
 async def _start(
@@ -66,14 +86,12 @@ async def _start(
 ) -> web.StreamResponse:
     services = services_of(request)
 
-    async def here(held: HeldAllocation) -> web.Response:
-        await services.fs.prepare_image(image)
-        sandbox = await services.sandboxes.create(wanted, image, held=held, origin=snapshot)
-        info = info_of(services, await row_of(services, sandbox.id))
-        return reply(sandbox_for(services, request, info), status=201)
+    order = SandboxOrder(wanted, image, snapshot)
 
-    if HERE in request.headers:
-        return await here(_allocation_in(request, wanted))
+    if HERE in request.headers:  # From a leader that could not write an attempt.
+        told, gpus = request.query.get("allocation"), request.query.getall("gpu", [])
+        held = rowless_work.allocation_in(told, gpus, wanted)
+        return await _claim(request, await services.sandboxes.create(held, order))
     # A function's code must not get the Unix account of whoever calls the function.
     owner = author_of(request) if has_host_directories(wanted.mounts) else owner_of(request)
     requester = Requester(owner, parent=caller_of(request) or "")
@@ -81,12 +99,24 @@ async def _start(
 
     async def place() -> web.StreamResponse:
         async with services.placer.sandbox(requester, wanted, image, origin) as placed:
-            if placed.peers is None:
-                return await here(placed.held)
-            services.guests.give_sandbox(placed, wanted, image)
-            told = msgspec.json.encode(placed.held).decode()
-            path = str(URL(request.path).with_query(gpu=placed.held.gpus, allocation=told))
-            return await forward(services, request, placed.host_id, path=path)
+            held, host_id = placed.held, placed.host_id
+            check_place(placed, wanted)
+            if not services.store.all_hosts_know(SCHEMA):
+                if placed.peers is None:
+                    return await _claim(request, await services.sandboxes.create(held, order))
+                services.guests.give(order.needs(held, host_id))
+                path = str(URL(request.path).with_query(rowless_work.query_for(held)))
+                return await forward(services, request, host_id, path=path)
+            record = order.record(held.id, host_id, held.owner, at_us=services.clock.wall_us())
+            try:
+                await services.single_attempts.place(order.needs(held, host_id), order, record)
+                if placed.peers is None:
+                    return await _claim(request, await services.agent.wait_for(held.id, Sandbox))
+                path = str(URL(request.path).with_query(attempt=held.id))
+                return await forward(services, request, host_id, path=path)
+            except (asyncio.CancelledError, ConnectionError, TimeoutError):
+                services.single_attempts.abandon(held.id, "the client went while it started")
+                raise
 
     try:
         return await place()
@@ -97,15 +127,12 @@ async def _start(
     return await place()
 
 
-def _allocation_in(request: web.Request, wanted: SandboxRequest) -> HeldAllocation:
-    """What the leader gave the sandbox. Version 0.1.0 tells and reads the GPUs only."""
-    if not is_from_host(request):
-        raise PermissionDeniedError(
-            "only the leader chooses the host of a sandbox", hint=f"leave the header {HERE} out"
-        )
-    if (told := request.query.get("allocation")) is not None:
-        return msgspec.json.decode(told, type=HeldAllocation)
-    return held_by(new_id("sb"), wanted, request.query.getall("gpu", []))
+async def _claim(request: web.Request, sandbox: Sandbox) -> web.Response:
+    """Let a sandbox of this host start, and answer when it runs."""
+    services = services_of(request)
+    await sandbox.wait_started()
+    info = info_of(services, await row_of(services, sandbox.id))
+    return reply(sandbox_for(services, request, info), status=201)
 
 
 @there

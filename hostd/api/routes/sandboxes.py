@@ -11,6 +11,8 @@ from typing import TYPE_CHECKING
 import msgspec
 from aiohttp import web
 
+from hostd.agent.entry.interactive import TERMINATED
+from hostd.agent.entry.process import LastingCommand
 from hostd.api.auth.border import check_environment, unguarded
 from hostd.api.auth.sandbox_border import for_code, new_mount, new_process
 from hostd.api.auth.unix_identity import check_may_enter
@@ -27,6 +29,7 @@ from hostd.control.work.sandboxes import (
     is_reachable,
     row_of,
     set_tags,
+    settled_here,
 )
 from hostd.errors import ConflictError, InvalidError, NotFoundError
 from hostd.ids import is_guest
@@ -40,7 +43,7 @@ from hostd.model import (
     SnapshotRequest,
     TagsRequest,
 )
-from hostd.sandbox import TERMINATED, Sandbox, SandboxProcess
+from hostd.sandbox import Sandbox
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -61,9 +64,9 @@ async def running_of(request: web.Request) -> Sandbox:
     return sandbox
 
 
-async def process_of(request: web.Request) -> SandboxProcess:
+async def process_of(request: web.Request) -> LastingCommand:
     """The command that the path names, also of a sandbox that ended lately."""
-    sandbox = services_of(request).sandboxes.known(request.match_info["id"])
+    sandbox = services_of(request).agent.find(request.match_info["id"], Sandbox)
     if sandbox is not None:
         await check_may_enter(request, sandbox.id)
     return (sandbox or await running_of(request)).process(request.match_info["process"])
@@ -130,9 +133,11 @@ async def show_sandbox(request: web.Request) -> web.StreamResponse:
         if answer is not None:
             return answer
     sandbox_id = row.id
-    sandbox = services.sandboxes.running(sandbox_id)
+    sandbox = await settled_here(services, row)
     if sandbox is not None:
         await _wait(sandbox.gone.wait(), request)
+        if sandbox.failure is not None or (sandbox.ending and sandbox.container is None):
+            await sandbox.gone.wait()  # It does not run, so it is not shown as running.
     info = info_of(services, await row_of(services, sandbox_id))
     return reply(sandbox_for(services, request, info))
 
@@ -146,9 +151,9 @@ async def terminate_sandbox(request: web.Request) -> web.StreamResponse:
         await end_while_away(services, row)
     elif (answer := await ask_its_host(request, request.match_info["id"])) is not None:
         return answer
-    sandbox = services.sandboxes.running(sandbox_id)
+    sandbox = await settled_here(services, row)
     if sandbox is not None:
-        sandbox.end(TERMINATED, "terminated by request")
+        sandbox.end(TERMINATED, "terminated by request", "cancelled")
         await sandbox.gone.wait()
     info = info_of(services, await row_of(services, sandbox_id))
     return reply(sandbox_for(services, request, info))

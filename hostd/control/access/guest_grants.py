@@ -16,19 +16,16 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from hostd.clock import Clock, scaled
-from hostd.errors import Error, InvalidError
-from hostd.ids import ContainerId, HostId, ImageId, is_guest
+from hostd.errors import Error
+from hostd.ids import ContainerId, HostId, is_guest
 from hostd.log import get_logger
-from hostd.model import FunctionDefinition, HeldInput, SandboxRequest
-from hostd.model.allocations import HeldAllocation, gpu_memory_of
+from hostd.model import FunctionDefinition, HeldInput
 from hostd.runtime.patience import Patience
 from hostd.store.guests import ExpireGuests, Grant, RecordGrants
 
 if TYPE_CHECKING:
     from hostd.agent.functions.remote_wire import Claimed
-    from hostd.agent.shells import ShellOrder
     from hostd.peer.reports import HostReport
-    from hostd.runtime.placed import Placed
     from hostd.scheduler.loop import Allocator
     from hostd.store import Store
     from hostd.store.job_records import JobAttemptRow
@@ -63,7 +60,7 @@ class GuestGrants:
     ) -> None:
         """For a container that the ledger has on this host."""
         spec = replace(function.spec, source=[], serialized=None)
-        self._give(
+        self.give(
             Grant(
                 held=self._allocator.ledger.allocations[container_id].held,
                 host_id=host_id,
@@ -75,50 +72,13 @@ class GuestGrants:
             )
         )
 
-    def give_sandbox(self, placed: Placed, wanted: SandboxRequest, image: ImageId) -> None:
-        """Nothing unless it is placed on a guest.
-
-        Raises:
-            InvalidError: it needs what a guest cannot do.
-        """
-        if is_guest(placed.host_id) and (wanted.memory_snapshots or wanted.tunnels):
-            raise InvalidError(
-                f"a sandbox with ports or snapshots of memory cannot run on {placed.host_name},"
-                " which is a guest"
-            )
-        self._give(
-            Grant(
-                held=placed.held,
-                host_id=placed.host_id,
-                environment=wanted.environment,
-                images=(image,),
-                secrets=tuple(wanted.secrets),
-                mounts=tuple(wanted.mounts),
-                token_life_s=wanted.timeout_s + 1 if wanted.identity_token else 0,
-                sandbox=(wanted.app, wanted.name),
-            )
-        )
-
-    def give_shell(self, placed: Placed, order: ShellOrder) -> None:
-        """Nothing unless it is placed on a guest."""
-        self._give(
-            Grant(
-                held=placed.held,
-                host_id=placed.host_id,
-                environment=order.request.environment,
-                images=order.layers,
-                secrets=tuple(order.request.secrets),
-                mounts=tuple(order.request.mounts),
-            )
-        )
-
     async def extend(
         self, host_id: HostId, sandbox_id: str, secrets: Sequence[str], images: Sequence[str]
     ) -> None:
         """A running sandbox on a guest gets these too."""
         async with self._writing:
             await self._write()
-            for grant in await self._store.guests.grants(host_id, [sandbox_id]):
+            for grant in (await self._stored(host_id, [sandbox_id])).values():
                 more = replace(
                     grant,
                     secrets=tuple(dict.fromkeys((*grant.secrets, *secrets))),
@@ -129,7 +89,8 @@ class GuestGrants:
                         RecordGrants(at_us=self._clock.wall_us(), grants=(more,))
                     )
 
-    def _give(self, grant: Grant) -> None:
+    def give(self, grant: Grant) -> None:
+        """Note a grant, if its host is a guest. The grant of an attempt follows from its rows."""
         if is_guest(grant.host_id):
             self._unwritten[grant.held.id] = grant
             self._wake.set()
@@ -151,32 +112,31 @@ class GuestGrants:
     async def of(self, host_id: HostId, ids: Collection[str]) -> dict[str, Grant]:
         """The grants of those of the containers that are, or lately were, on this guest."""
         await self._written()
+        return await self._stored(host_id, ids)
+
+    async def _stored(self, host_id: HostId, ids: Collection[str]) -> dict[str, Grant]:
         found = {each.held.id: each for each in await self._store.guests.grants(host_id, [*ids])}
         attempts = await self._store.jobs.attempts_among(set(ids) - found.keys())
-        of_jobs = await self._of_attempts([each for each in attempts if each.host_id == host_id])
-        return found | {each.held.id: each for each in of_jobs}
+        of_attempts = await self._of_attempts(
+            [each for each in attempts if each.host_id == host_id]
+        )
+        return found | {each.held.id: each for each in of_attempts}
 
     async def naming(self, host_id: HostId, text: str) -> list[Grant]:
-        """A guest's grants that may name something, and those of all jobs that it runs."""
+        """A guest's grants that may name something, and those of all attempts that it runs."""
         await self._written()
-        of_jobs = await self._of_attempts(await self._store.jobs.open_on(host_id))
-        return of_jobs + await self._store.guests.naming(host_id, text)
+        of_attempts = await self._of_attempts(await self._store.jobs.open_on(host_id))
+        return of_attempts + await self._store.guests.naming(host_id, text)
 
     async def _of_attempts(self, attempts: Sequence[JobAttemptRow]) -> list[Grant]:
         jobs = {job.id: job for job in await self._store.jobs.by_ids({a.job_id for a in attempts})}
+        single = {each.container_id: each for each in attempts if each.kind != "job"}
         return [
+            replace(order.needs, has_ended=single[ContainerId(key)].ended_at_us > 0)
+            for key, order in (await self._store.orders.among(single)).items()
+        ] + [
             Grant(
-                held=HeldAllocation(
-                    id=attempt.container_id,
-                    kind="job",
-                    owner=job.owner,
-                    name=job.name,
-                    cpu=job.terms.cores,
-                    memory_mib=job.terms.memory_mib or 0,
-                    gpus=attempt.gpus,
-                    gpu_memory_mib=gpu_memory_of(job.terms.gpu),
-                    ends_by_us=attempt.started_at_us + round(job.terms.time_s * 1e6),
-                ),
+                held=job.held(attempt, since_us=attempt.started_at_us),
                 host_id=attempt.host_id,
                 environment=job.environment,
                 images=job.layers,

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 from msgspec.structs import replace
 
+from hostd.allocations.single_attempts import read_order
 from hostd.control.access.guest_grants import CORES_MAX
 from hostd.errors import ConflictError, ConnectionError, InvalidError, PermissionDeniedError
 from hostd.ids import Digest, HostId, ImageId
@@ -24,6 +25,7 @@ from hostd.runtime.curve import Curve
 from hostd.runtime.volumes import token_files
 from hostd.store import CommitVolume, EndSandbox, EndSandboxes, RecordImage, RecordSandbox, domains
 from hostd.store.accounting import RecordReadings
+from hostd.store.attempt_orders import NoteIsolation, Order
 from hostd.store.change import Change
 from hostd.store.guests import Grant
 from hostd.store.jobs import ReportJobAttempts
@@ -99,6 +101,11 @@ class _Guest:
         if not any((each.job_id, each.position) == key for each in await self.attempts(request)):
             raise self._refusal(f"job {request.key}")
         return await self._store.jobs.task(*key)
+
+    async def order(self, request: Request) -> Order | None:
+        if await self.attempt(request) is None:
+            return None
+        return await read_order(self._store, self._services.sealer, request.key)
 
     async def curve(self, request: Request) -> dict[str, str]:
         await self._grant(request.key)
@@ -248,10 +255,16 @@ class _Guest:
             isolation="gvisor" if command.isolation == "gvisor" else "runc",
         )
 
+    async def note_isolation(self, command: NoteIsolation) -> Change:
+        await self._grant(command.id)
+        return command
+
     async def end_sandbox(self, command: EndSandbox) -> Change:
         row = await self._store.sandboxes.find(command.id) if len(command.id) > 26 else None
         if row is None or row.host_id != self._id:
             raise PermissionDeniedError(f"{command.id:.80} does not run on guest {self._id}")
+        if await self._store.jobs.attempt(row.id) is not None:
+            raise InvalidError(f"sandbox {row.id} ends with its attempt")
         return replace(command, reason=command.reason[:REASON_CHARACTERS_MAX])
 
     async def end_sandboxes(self, command: EndSandboxes) -> Change:
@@ -311,6 +324,7 @@ QUESTIONS: Mapping[Subject, Callable[[_Guest, Request], Awaitable[object]]] = {
     "attempt": _Guest.attempt,
     "job": _Guest.job,
     "task": _Guest.task,
+    "order": _Guest.order,
     "curve": _Guest.curve,
     "volume": _Guest.volume,
     "version": _Guest.version,
@@ -327,6 +341,7 @@ COMMANDS: Mapping[type[Change], Callable[[_Guest, Any], Awaitable[Change]]] = {
     RecordReadings: _Guest.record_readings,
     CommitVolume: _Guest.commit_volume,
     RecordSandbox: _Guest.record_sandbox,
+    NoteIsolation: _Guest.note_isolation,
     EndSandbox: _Guest.end_sandbox,
     EndSandboxes: _Guest.end_sandboxes,
     RecordImage: _Guest.record_image,

@@ -15,6 +15,7 @@ from hostd.control.work import jobs_as_calls
 from hostd.control.work.job_views import resolve_job
 from hostd.control.work.jobs import Jobs
 from hostd.control.work.jobs_as_calls import JobsAsCalls
+from hostd.control.work.single_views import SingleViews
 from hostd.errors import NotFoundError
 from hostd.functions import CallFilter, Scheduler
 from hostd.functions.attempt_log import AttemptLog
@@ -50,6 +51,7 @@ class Calls:
     jobs_as_calls: JobsAsCalls
     apps: Apps
     app_problems: AppProblems
+    single_views: SingleViews
 
     async def find_call(self, ref: str) -> CallInfo:
         """A call by id or unique prefix; durable ones also when only the store knows them.
@@ -96,6 +98,8 @@ class Calls:
         """
         if (job := await jobs_as_calls.find(self.store, ref)) is not None:
             return await self.jobs_as_calls.explanation(job)
+        if (single := await self.single_views.explain(ref)) is not None:
+            return single
         if ref.startswith("bd-"):
             return await self.build_history.explain_build(ref)
         if not ref.startswith("fc-"):

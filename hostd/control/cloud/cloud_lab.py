@@ -7,6 +7,7 @@ import contextlib
 from dataclasses import dataclass, field
 
 from hostd.allocations.log_copies import LogCopies
+from hostd.allocations.single_attempts import SingleAttempts
 from hostd.clock import Clock
 from hostd.cloud.bootstrap.boot import Boot
 from hostd.cloud.controller.cloud_books import Books
@@ -16,7 +17,6 @@ from hostd.cloud.providers.provider import Provider
 from hostd.config import LimitsConfig
 from hostd.control.cloud.cloud_access import CloudCredentials
 from hostd.control.hosts.settling import is_settled
-from hostd.control.work.sandbox_places import TERMINATED
 from hostd.errors import NotFoundError
 from hostd.functions import Scheduler
 from hostd.ids import ContainerId, HostId, new_id
@@ -27,7 +27,7 @@ from hostd.peer import Cluster
 from hostd.scheduler.loop import Allocator
 from hostd.scheduler.monitor import HostMonitor
 from hostd.scheduler.resources import Resources
-from hostd.store import EndSandbox, History, Sealer, SetHostState, Store
+from hostd.store import History, Sealer, SetHostState, Store
 
 
 async def restore_cloud(
@@ -70,6 +70,7 @@ class LeaderLab:
     monitor: HostMonitor
     dispatcher: Scheduler
     job_controller: JobController
+    single_attempts: SingleAttempts
     job_log_copies: LogCopies
     cloud_credentials: CloudCredentials
     _providers: dict[str, tuple[Pool, Provider]] = field(default_factory=dict)
@@ -136,7 +137,7 @@ class LeaderLab:
         await self.cluster.refresh()
 
     async def preempt(self, host_id: HostId, reason: str, owner: str | None = None) -> None:
-        """A shell ends with its instance."""
+        """Stop the jobs of a host, or with an owner all of that owner's work on it."""
         jobs, account = (
             await self.job_controller.ready(),
             self.allocator.ledger.accounts.get(host_id),
@@ -147,11 +148,8 @@ class LeaderLab:
                 continue
             if container_id in jobs.running:
                 jobs.stop(container_id, "preempted", f"was preempted: {reason}")
-            elif owner is not None and each.held.kind == "sandbox":
-                at_us = self.clock.wall_us()
-                await self.store.propose(
-                    EndSandbox(at_us=at_us, id=each.id, returncode=TERMINATED, reason=reason)
-                )
+            elif owner is not None and (single := await self.single_attempts.find(each.id)):
+                await self.single_attempts.stop(single, "preempted", reason)
             elif owner is not None:
                 with contextlib.suppress(NotFoundError):
                     self.dispatcher.stop_container(container_id, reason)

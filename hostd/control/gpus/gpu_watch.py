@@ -165,7 +165,7 @@ class GPUWatch:
             return
         ids = {one.container_id for each in self._faults for one in each.suspects}
         rows = await self._store.jobs.attempts_among(ids)
-        attempts: dict[str, JobAttemptRow] = {row.container_id: row for row in rows}
+        attempts: dict[str, JobAttemptRow] = {e.container_id: e for e in rows if e.kind == "job"}
         for repeat in find_repeats((_checked(each, attempts) for each in self._faults), attempts):
             await _try(self._blame(repeat))
 

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from hostd.allocations.single_attempts import SingleAttempts
 from hostd.clock import Clock
 from hostd.control.objects.repeats import repeatable
 from hostd.control.usage.metrics import Metrics
-from hostd.control.work.sandbox_places import TERMINATED
 from hostd.errors import ConflictError
 from hostd.functions.attempt_log import AttemptLog
 from hostd.ids import HostId
 from hostd.jobs.controller import JobController
 from hostd.model import HostChange, HostInfo
 from hostd.peer import Cluster
-from hostd.store import EMPTIED, DropToken, EndSandbox, HostRow, LabelHost, SetHostState, Store
+from hostd.store import EMPTIED, DropToken, HostRow, LabelHost, SetHostState, Store
 
 
 @dataclass(frozen=True)
@@ -27,6 +27,7 @@ class Hosts:
     cluster: Cluster
     attempts: AttemptLog
     job_controller: JobController
+    single_attempts: SingleAttempts
     metrics: Metrics
 
     def info_of(self, row: HostRow) -> HostInfo:
@@ -111,12 +112,7 @@ class Hosts:
         if await self.store.jobs.open_on(host.id):
             (await self.job_controller.ready()).lose_host(HostId(host.id), why)
             await self.job_controller.written()
-        for row in await self.store.sandboxes.all(ended=False):
-            if row.host_id == host.id:
-                at_us = self.clock.wall_us()
-                await self.store.propose(
-                    EndSandbox(at_us=at_us, id=row.id, returncode=TERMINATED, reason=why)
-                )
+        await self.single_attempts.lose_host(HostId(host.id), why)
         return host
 
     def _refuse_if_cut_off(self, leaver: HostRow) -> None:

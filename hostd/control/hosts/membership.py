@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from dataclasses import dataclass
 
-from hostd.agent.agent import JobAgent
+from hostd.agent.agent import Agent
 from hostd.agent.functions.launcher import Launcher
 from hostd.clock import Clock
 from hostd.config import Config
@@ -16,7 +16,6 @@ from hostd.ids import HostId
 from hostd.model import JoinOrder, JoinOutcome
 from hostd.peer import Cluster, JoinToken, mark_leaving, request_join, save_pending
 from hostd.peer.copies import Copies
-from hostd.sandbox import Sandboxes
 from hostd.store import HostRow, Store
 
 
@@ -32,8 +31,7 @@ class Membership:
     lifecycle: Lifecycle
     copies: Copies
     launcher: Launcher
-    job_agent: JobAgent
-    sandboxes: Sandboxes
+    agent: Agent
 
     async def join(self, order: JoinOrder) -> JoinOutcome:
         """Let this host join another cluster; its daemon restarts as a part of it."""
@@ -91,8 +89,8 @@ class Membership:
     def _uses(self, host: HostRow) -> list[str]:
         """What the cluster still has of this host."""
         containers = self.launcher.statistics().containers
-        sandboxes = self.sandboxes.count
-        jobs = self.job_agent.count
+        sandboxes = self.agent.count("sandbox")
+        jobs = self.agent.count("job")
         return [
             *([f"{containers} containers"] if containers else ()),
             *([f"{jobs} jobs"] if jobs else ()),

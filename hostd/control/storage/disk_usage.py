@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
 
-from hostd.agent.agent import JobAgent
+from hostd.agent.agent import Agent
 from hostd.build import base
 from hostd.build.expiry import BuildCache
 from hostd.config import Config
@@ -54,12 +54,12 @@ class DiskReport:
     host_id: HostId
     cluster: Cluster
     images: ImageStore
-    job_agent: JobAgent
+    agent: Agent
 
     async def disk_usage(self) -> DiskUsage:
         """Return this host's disk. Content counts for the first that needs it, in ``_claims``."""
         data_dir = self.config.data_dir
-        allocations = self.job_agent.allocations
+        allocations = self.agent.allocations
         writers = [
             (_Label(f"running {e.held.kind}", e.held.name or e.id, e.held.owner, "its end"), upper)
             for e in allocations.unclosed.values()

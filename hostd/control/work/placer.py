@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from hostd.build.executor import STEP_TIMEOUT_S
 from hostd.clock import Clock
+from hostd.errors import VersionMismatchError
 from hostd.ids import HostId, ImageId, new_id
 from hostd.model import HostMount, SandboxRequest, ShellRequest
 from hostd.model.allocations import AllocationKind
@@ -110,6 +111,7 @@ class Placer:
         on_wait: Callable[[str], None],
     ) -> AbstractAsyncContextManager[Placed]:
         """For a RUN step on its parent ``image``, on a host that is not among ``avoid``."""
+        avoid = {*avoid, *self._older_than(4)}  # They do not take steps on the containers' channel.
         constraints = self._anywhere("build", gpu, needs_leader=needs_leader, avoid=avoid)
         self.allocator.ledger.note_images(self.cluster.host_id, [image])  # The build has it.
         return self._allocate(
@@ -130,14 +132,22 @@ class Placer:
         wanted: ShellRequest,
         image: ImageId,
         on_wait: Callable[[str], None],
+        *,
+        has_row: bool = True,
     ) -> AbstractAsyncContextManager[Placed]:
-        """For a shell. Without GPUs, hosts or labels, directories of the host are the leader's."""
+        """For a shell. Without GPUs, hosts or labels, directories of the host are the leader's.
+
+        Args:
+            has_row: False while the state cannot hold its attempt; it then runs on the leader.
+        """
         needs_leader = not wanted.gpu and any(isinstance(m, HostMount) for m in wanted.mounts)
         constraints = Constraints(
             hosts=tuple(wanted.hosts), labels=tuple(sorted(wanted.labels.items()))
         )
         if not (wanted.hosts or wanted.labels or wanted.cloud == "only"):
             constraints = self._anywhere("shell", wanted.gpu, needs_leader=needs_leader)
+        if not has_row:
+            constraints = self._on_leader_instead(constraints, wanted)
         return self._allocate(
             "shell",
             requester,
@@ -151,6 +161,20 @@ class Placer:
             time_limit_s=wanted.time_s,
             on_wait=on_wait,
         )
+
+    def hand_over(self, allocation_id: str) -> None:
+        """Let an allocation outlast its block, for as long as its host reports it."""
+        self.allocator.hand_over(allocation_id)
+
+    def _on_leader_instead(self, constraints: Constraints, wanted: ShellRequest) -> Constraints:
+        leader = self.allocator.ledger.accounts[self.cluster.host_id].host
+        has_gpus = not wanted.gpu or choose_first(tuple(wanted.gpu), leader.capacity.gpus)
+        if wanted.cloud == "only" or not has_gpus or not matches(constraints, leader):
+            raise VersionMismatchError(
+                f"until all hosts have hostd 0.3.0, shells run on the leader, {leader.name}, alone",
+                hint="the administrator finishes the upgrade: hostctl upgrade status",
+            )
+        return Constraints(only_host=leader.id)
 
     def _anywhere(
         self,
@@ -177,9 +201,12 @@ class Placer:
 
     def _upgraded(self) -> list[Host]:
         """All hosts but those that run version 0.1.0."""
-        hellos = self.cluster.peers.hellos() if self.cluster.peers is not None else []
-        old = {host_id for host_id, hello in hellos if hello.schema < 3}
+        old = self._older_than(3)
         return [host for host in self._hosts() if host.id not in old]
+
+    def _older_than(self, schema: int) -> set[HostId]:
+        hellos = self.cluster.peers.hellos() if self.cluster.peers is not None else []
+        return {host_id for host_id, hello in hellos if hello.schema < schema}
 
     @asynccontextmanager
     async def _allocate(  # noqa: PLR0913 - the fields of a request

@@ -2,21 +2,50 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+import asyncio
+from contextlib import suppress
 
+from hostd.agent.agent import Agent
 from hostd.control.services import Services
-from hostd.errors import ConflictError, NotFoundError
-from hostd.model import SandboxInfo
-from hostd.sandbox import TERMINATED, Sandbox
-from hostd.store import EndSandbox, SandboxRow, TagSandbox
+from hostd.errors import ConflictError, InvalidError, NotFoundError
+from hostd.ids import is_guest
+from hostd.model import SandboxInfo, SandboxRequest
+from hostd.runtime.placed import Placed
+from hostd.sandbox import Sandbox
+from hostd.store import SandboxRow, TagSandbox
 
-if TYPE_CHECKING:
-    pass
+TAKE_UP_S = 3.0
+
+
+def check_place(placed: Placed, wanted: SandboxRequest) -> None:
+    """Refuse a sandbox that was placed on a guest and needs what a guest cannot do."""
+    if is_guest(placed.host_id) and (wanted.memory_snapshots or wanted.tunnels):
+        raise InvalidError(
+            f"a sandbox with ports or snapshots of memory cannot run on {placed.host_name},"
+            " which is a guest"
+        )
+
+
+def running_here(agent: Agent, sandbox_id: str) -> Sandbox | None:
+    """Return the sandbox of this id if it starts or runs on this host."""
+    sandbox = agent.find(sandbox_id, Sandbox)
+    return None if sandbox is None or sandbox.gone.is_set() else sandbox
+
+
+def has_tunnel(agent: Agent, environment: str, host_port: int) -> bool:
+    """Whether a port of the host leads to a sandbox of the environment that admits anybody."""
+    return any(
+        host_port in (tunnel.host_port, tunnel.plain_port)
+        for sandbox in agent.running(Sandbox)
+        if sandbox.request.environment == environment
+        and sandbox.request.inbound_cidr_allowlist is None
+        for tunnel in (*sandbox.tunnels, *sandbox.gates.values())
+    )
 
 
 def info_of(services: Services, row: SandboxRow) -> SandboxInfo:
     """A sandbox as the API shows it."""
-    running = services.sandboxes.running(row.id)
+    running = running_here(services.agent, row.id)
     tunnels = running.tunnels if running is not None else []
     return SandboxInfo(
         id=row.id,
@@ -50,6 +79,18 @@ async def row_of(services: Services, sandbox_id: str) -> SandboxRow:
     return row
 
 
+async def settled_here(services: Services, row: SandboxRow) -> Sandbox | None:
+    """Return ``running_here``, after the agent has taken up a sandbox that it has not read yet."""
+    attempt = None
+    if row.host_id == services.host_id and services.agent.find(row.id, Sandbox) is None:
+        attempt = await services.store.jobs.attempt(row.id)
+    if attempt is not None and not attempt.ended_at_us:
+        with suppress(TimeoutError):  # Its end waits on this host for a leader.
+            async with asyncio.timeout(TAKE_UP_S):
+                await services.agent.wait_for(row.id, Sandbox)
+    return running_here(services.agent, row.id)
+
+
 async def find_running(services: Services, ref: str) -> Sandbox:
     """The running sandbox of this id, or of the id that begins so.
 
@@ -57,10 +98,10 @@ async def find_running(services: Services, ref: str) -> Sandbox:
         NotFoundError: there was never one.
         ConflictError: it has ended.
     """
-    sandbox = services.sandboxes.running(ref)
+    sandbox = running_here(services.agent, ref)
     if sandbox is None:
         row = await row_of(services, ref)
-        sandbox = services.sandboxes.running(row.id)
+        sandbox = running_here(services.agent, row.id)
         if sandbox is None:
             text = f"sandbox {row.id} has ended: {row.reason}"
             raise ConflictError(text, returncode=row.returncode)
@@ -75,10 +116,9 @@ def is_reachable(services: Services, row: SandboxRow) -> bool:
 
 async def end_while_away(services: Services, row: SandboxRow) -> None:
     """Record the end of a sandbox; its host ends it when it comes back and reads this."""
-    at_us, reason = services.clock.wall_us(), "terminated by request while its host was away"
-    await services.store.propose(
-        EndSandbox(at_us=at_us, id=row.id, returncode=TERMINATED, reason=reason)
-    )
+    if (attempt := await services.single_attempts.find(row.id)) is not None:
+        reason = "terminated by request while its host was away"
+        await services.single_attempts.give_up(attempt, reason)
 
 
 async def set_tags(services: Services, ref: str, tags: dict[str, str]) -> SandboxInfo:

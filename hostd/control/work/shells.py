@@ -1,49 +1,145 @@
-"""Opens a shell: an allocation, and a container with the command on its host."""
+"""The leader's side of a shell: it places the attempt, and connects the client to its host."""
 
 from __future__ import annotations
 
-import asyncio
-import builtins
+import hmac
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from dataclasses import dataclass, field
 
+from hostd.agent.agent import Agent
+from hostd.agent.attempt import HostParts
+from hostd.agent.entry.session import Session
 from hostd.agent.functions.job_spec import short_time
-from hostd.agent.shells import Session, ShellOrder
-from hostd.control.apps.registration import known_image, layers_of
-from hostd.control.services import Services
-from hostd.errors import InvalidError, TimeoutError
-from hostd.model import ShellRequest
+from hostd.agent.shells import Shell, ShellOrder
+from hostd.allocations.single_attempts import SingleAttempts
+from hostd.compat.v0_2 import rowless_work
+from hostd.control.work.placer import Placer
+from hostd.errors import ConflictError, ConnectionError, InvalidError, PermissionDeniedError
+from hostd.ids import HostId
+from hostd.model.containers import ShellPosition, ShellResumption
 from hostd.runtime.placed import Requester
+from hostd.store import Sealer, Store
+from hostd.store.attempt_orders import SCHEMA
+from hostd.store.guests import Grant
 
 
-@asynccontextmanager
-async def shell_session(
-    services: Services, wanted: ShellRequest, requester: Requester, on_wait: Callable[[str], None]
-) -> AsyncIterator[Session]:
-    """The shell's command; its container ends with the block.
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ShellClient:
+    """What the leader needs of the connection to a shell's client."""
 
-    Raises:
-        TimeoutError: it has reached its time limit.
-    """
-    ceiling_s = services.config.limits.job_hours_max * 3_600
-    if ceiling_s and (wanted.time_s or 0) > ceiling_s:
-        raise InvalidError(
-            f"--time is more than this cluster allows, {short_time(ceiling_s)}",
-            hint="the administrator sets limits.job_hours_max",
-        )
-    image = await known_image(services, wanted.image_id)
-    layers = await layers_of(services, image, tuple(wanted.source))
-    config = services.images.manifest(image).config
-    async with services.placer.shell(requester, wanted, image, on_wait) as placed:
-        order = ShellOrder(held=placed.held, request=wanted, layers=layers, config=config)
-        services.guests.give_shell(placed, order)
-        async with services.shells.open(order, placed) as session:
-            limit = asyncio.timeout(wanted.time_s)
-            try:
-                async with limit:
+    on_wait: Callable[[str], None]
+    """Shows why the shell has not begun."""
+    on_resumable: Callable[[str, str], None]
+    """Takes the id and the key with which the client may resume the shell once it has started."""
+    has_left: Callable[[], bool]
+    """Whether the connection has ended because of the client, and not of a daemon."""
+    connect: Callable[[HostId, ShellResumption], AbstractAsyncContextManager[Session]]
+    """Opens the session of a shell on another host."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ShellControl:
+    """Opens and resumes shells. It is used while this host leads, except for ``attach_here``."""
+
+    host_id: HostId
+    hours_max: float
+    """The setting ``limits.job_hours_max``."""
+    store: Store
+    sealer: Sealer
+    placer: Placer
+    attempts: SingleAttempts
+    agent: Agent
+    parts: HostParts
+    _clients: dict[str, ShellClient] = field(default_factory=dict)
+    """The latest client of each shell. An earlier one that times out must not end the shell."""
+
+    @asynccontextmanager
+    async def open(
+        self, order: ShellOrder, requester: Requester, client: ShellClient
+    ) -> AsyncIterator[Session]:
+        """Wait in the queue, start the shell, and yield its session.
+
+        Raises:
+            InvalidError: its time limit is over the cluster's.
+        """
+        wanted, ceiling_s = order.request, self.hours_max * 3_600
+        if ceiling_s and (wanted.time_s or 0) > ceiling_s:
+            raise InvalidError(
+                f"--time is more than this cluster allows, {short_time(ceiling_s)}",
+                hint="the administrator sets limits.job_hours_max",
+            )
+        has_row = self.store.all_hosts_know(SCHEMA)
+        placing = self.placer.shell(requester, wanted, order.image, client.on_wait, has_row=has_row)
+        async with placing as placed, self._serving(placed.held.id, client):
+            held = placed.held
+            if has_row:
+                needs = Grant(
+                    held=held,
+                    host_id=placed.host_id,
+                    environment=wanted.environment,
+                    images=order.layers,
+                    secrets=tuple(wanted.secrets),
+                    mounts=tuple(wanted.mounts),
+                )
+                await self.attempts.place(needs, order)
+                client.on_resumable(held.id, self._key(held.id))
+            else:
+                self.agent.begin(Shell(self.parts, held, order, record=rowless_work.NoRecord()))
+            start = ShellResumption(id=held.id, tty=wanted.tty)
+            async with self._attach(placed.host_id, start, client) as session:
+                try:
                     yield session
-            except builtins.TimeoutError:
-                if not limit.expired():
+                except BaseException:
+                    self.placer.hand_over(held.id)  # Its container may go on.
                     raise
-                text = f"the shell reached its time limit, --time {short_time(wanted.time_s or 0)}"
-                raise TimeoutError(text) from None
+
+    @asynccontextmanager
+    async def resume(self, wanted: ShellResumption, client: ShellClient) -> AsyncIterator[Session]:
+        """Yield the session of a shell whose connection has broken.
+
+        Raises:
+            PermissionDeniedError: the key is not the shell's.
+            ConflictError: the shell has ended.
+            ConnectionError: its host is away at present.
+        """
+        if not hmac.compare_digest(wanted.key.encode(), self._key(wanted.id).encode()):
+            raise PermissionDeniedError(f"this is not the key of shell {wanted.id}")
+        row = await self.attempts.find(wanted.id)
+        if row is None or row.ended_at_us:
+            raise ConflictError(f"the shell has ended: {row.reason if row else 'long ago'}")
+        if not (host := self.attempts.host(row.host_id)).is_connected:
+            raise ConnectionError(f"host {host.name}, which has the shell, does not answer")
+        async with (
+            self._serving(wanted.id, client),
+            self._attach(row.host_id, wanted, client) as session,
+        ):
+            yield session
+
+    @asynccontextmanager
+    async def attach_here(self, shell_id: str, position: ShellPosition) -> AsyncIterator[Session]:
+        """Yield the session of a shell that runs on this host."""
+        with (await self.agent.wait_for(shell_id, Shell)).attached(position) as session:
+            yield session
+
+    def _attach(
+        self, host_id: HostId, wanted: ShellResumption, client: ShellClient
+    ) -> AbstractAsyncContextManager[Session]:
+        if host_id == self.host_id:
+            return self.attach_here(wanted.id, wanted)
+        return client.connect(host_id, wanted)
+
+    @asynccontextmanager
+    async def _serving(self, shell_id: str, client: ShellClient) -> AsyncIterator[None]:
+        """End the shell if its client leaves within the block."""
+        self._clients[shell_id] = client
+        try:
+            yield
+        finally:
+            if self._clients.get(shell_id) is client:
+                del self._clients[shell_id]
+                if client.has_left():
+                    self.attempts.abandon(shell_id, "its client has gone")
+
+    def _key(self, shell_id: str) -> str:
+        return self.sealer.sign("shell", shell_id)

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 
 import msgspec
 
-from hostd.agent.agent import JobAgent
+from hostd.agent.agent import Agent
 from hostd.config import Config
 from hostd.errors import ConflictError, Error
 from hostd.ids import HostId, is_guest
@@ -61,7 +61,7 @@ class SlurmHosts:
     host_id: HostId
     cluster: Cluster
     allocator: Allocator
-    job_agent: JobAgent
+    agent: Agent
 
     async def views(self, hosts: Sequence[Host], owner: str) -> list[View | None]:
         """What a user's jobs have on each host; None: it does not answer."""
@@ -85,7 +85,7 @@ class SlurmHosts:
         """To an attempt that runs; ConflictError if its supervisor does not listen."""
         request, peers = _Signal(attempt.container_id, wanted), self.cluster.peers
         if attempt.host_id == self.host_id or peers is None:
-            await _signal(self.job_agent.allocations, request)
+            await _signal(self.agent.allocations, request)
         else:
             timeout_s = 2 * SIGNAL_TRIES * SIGNAL_PAUSE_S
             await peers.request(attempt.host_id, SIGNAL, request, _Sent, timeout_s=timeout_s)

@@ -34,7 +34,7 @@ def clock(tmp_path, monkeypatch):
 
 def agent_with_attempt(prefix, end):
     parts = SimpleNamespace(allocations=None, reports=SimpleNamespace(ended=()))
-    made, attempt = agent.JobAgent(parts, new_id(prefix), None, (), end.left_s), Attempt()
+    made, attempt = agent.Agent(parts, new_id(prefix), None, (), end.left_s), Attempt()
     made._attempts[attempt.id] = attempt
     return made, attempt
 

@@ -1,4 +1,4 @@
-"""The log of a job, of one task of an array, of one rank, or of one attempt.
+"""Reads the logs of attempts: of a job, one of its tasks or ranks, a sandbox, or a shell.
 
 A container's lines have rising times, so its id and a time name a line on every host.
 """
@@ -13,11 +13,11 @@ from typing import NamedTuple
 from hostd.agent.saved_logs import read_saved
 from hostd.control.services import Services
 from hostd.control.work.job_views import find_job
+from hostd.control.work.sandboxes import row_of
 from hostd.errors import Error, NotFoundError
 from hostd.model import LogLine
 from hostd.runtime.logs.logread import Cursor, Lines
 from hostd.store.job_logs import EndedLog
-from hostd.store.job_records import JobRow
 
 LOOK_S_MIN, LOOK_S_MAX = 0.02, 1.0
 """Between looks at whether a silent job has ended: a tenth of its silence, within these."""
@@ -31,10 +31,14 @@ UNPACKED_BYTES_MAX = 2**30
 GAPS_MAX = 10
 
 
-class JobLog(NamedTuple):
+class WorkLog(NamedTuple):
     """Whose lines are wanted."""
 
-    job: JobRow
+    work_id: str
+    """The id of the job, or that of a single attempt."""
+    title: str
+    is_array: bool = False
+    nodes: int = 0
     position: int | None = None
     container_id: str = ""
     rank: int | None = None
@@ -42,50 +46,57 @@ class JobLog(NamedTuple):
     @property
     def is_in_turn(self) -> bool:
         """Whether its containers ran one after the other."""
-        terms = self.job.terms
-        is_one_task = self.position is not None or not terms.array
-        return is_one_task and (self.rank is not None or terms.nodes <= 1)
+        is_one_task = self.position is not None or not self.is_array
+        return is_one_task and (self.rank is not None or self.nodes <= 1)
 
-    def of_rank(self, rank: int) -> JobLog:
+    def of_rank(self, rank: int) -> WorkLog:
         """The part of one rank; NotFoundError."""
-        if rank >= (count := self.job.terms.nodes or 1):
+        if rank >= (count := self.nodes or 1):
             has = f"its ranks are 0 to {count - 1}" if count > 1 else "it has one container"
-            raise NotFoundError(f"job {self.job.name} has no rank {rank}: {has}")
+            raise NotFoundError(f"{self.title} has no rank {rank}: {has}")
         return self._replace(rank=rank)
 
 
-async def find_log(services: Services, ref: str) -> JobLog | None:
-    """What an id or its beginning names; None: no job that has attempts of its own.
+async def find_log(services: Services, ref: str) -> WorkLog | None:
+    """What an id or its beginning names; None: no work that has attempts of its own.
 
     Raises:
         ConflictError: it begins the ids of several jobs.
-        NotFoundError: the array has no such task.
+        NotFoundError: the array has no such task, or there is no such sandbox.
     """
     jobs = services.store.jobs
+    if ref.startswith("sb-"):  # Its lines are private, so no other reader may look for them.
+        ref = (await row_of(services, ref)).id
+        return WorkLog(ref, f"sandbox {ref}", container_id=ref)
     if not ref.startswith(("fc-", "ap-", "ct-")):
         return None
     attempt = await jobs.attempt(ref) if ref.startswith("ct-") else None
     if ref.startswith("ct-") and attempt is None:
         return None
+    if attempt is not None and attempt.kind != "job":
+        return WorkLog(ref, f"{attempt.kind} {ref}", container_id=ref)
     try:
         job, index = await jobs.find(attempt.job_id if attempt else "fc" + ref[2:])
     except NotFoundError:
         return None
     if index is not None:
         await find_job(services, f"{job.id}_{index}")  # It refuses a task that is none.
-    return None if job.terms.function_id else JobLog(job, index, ref if attempt else "")
+    if job.terms.function_id:
+        return None
+    shape = bool(job.terms.array), job.terms.nodes
+    return WorkLog(job.id, f"job {job.name}", *shape, index, ref if attempt else "")
 
 
 async def read(
     services: Services,
-    log: JobLog,
+    log: WorkLog,
     wanted: Lines,
     *,
     follow: bool,
     elsewhere: Sequence[Sequence[LogLine]],
     with_saved: bool = True,
 ) -> AsyncGenerator[list[LogLine], None]:
-    """The last lines of all hosts; with ``follow`` then new ones, until the job has ended.
+    """The last lines of all hosts; with ``follow`` then new ones, until the work has ended.
 
     Args:
         elsewhere: what other hosts answered to the same question.
@@ -120,18 +131,18 @@ async def read(
             return
         is_over = await _has_ended(services, log)
         if is_over:
-            await services.job_log_copies.catch_up(log.job.id)
+            await services.job_log_copies.catch_up(log.work_id)
         else:
             pause_s = min(max((time.monotonic() - heard_s) / 10, LOOK_S_MIN), LOOK_S_MAX)
-            await services.logs.wait_line(log.job.id, timeout_s=pause_s)
+            await services.logs.wait_line(log.work_id, timeout_s=pause_s)
 
 
 async def _with_saved(
-    services: Services, log: JobLog, wanted: Lines, lines: list[LogLine]
+    services: Services, log: WorkLog, wanted: Lines, lines: list[LogLine]
 ) -> list[LogLine]:
     """Add what only the saved logs have, and say where lines are gone."""
     ended = await services.store.job_logs.of_job(
-        log.job.id, position=log.position, rank=log.rank, container_id=log.container_id
+        log.work_id, position=log.position, rank=log.rank, container_id=log.container_id
     )
     unpacked_bytes, gaps, merged_count = 0, list[LogLine](), len(lines)
     has_lines = {line.container_id for line in lines}
@@ -178,27 +189,27 @@ def _gap_of(services: Services, ended: EndedLog, *, is_elsewhere: bool) -> str:
     return ""
 
 
-def _note(log: JobLog, ended: EndedLog, text: str) -> LogLine:
+def _note(log: WorkLog, ended: EndedLog, text: str) -> LogLine:
     return LogLine(
         at_us=ended.ended_at_us + 1,
         container_id=ended.container_id,
         stream="system",
         text=text,
-        call_id=log.job.id,
+        call_id=log.work_id,
     )
 
 
-async def _containers(services: Services, log: JobLog) -> list[str]:
+async def _containers(services: Services, log: WorkLog) -> list[str]:
     """Those that may have lines on this host, oldest first."""
     if log.container_id:
         return [log.container_id]
-    if log.position is None and log.job.terms.array and log.rank is None:
-        return sorted(services.logs.containers_of(log.job.id))
-    attempts = await services.store.jobs.attempts(log.job.id, log.position, limit=ATTEMPTS_MAX)
+    if log.position is None and log.is_array and log.rank is None:
+        return sorted(services.logs.containers_of(log.work_id))
+    attempts = await services.store.jobs.attempts(log.work_id, log.position, limit=ATTEMPTS_MAX)
     return [each.container_id for each in attempts if log.rank in (None, each.rank)]
 
 
-def _merged(log: JobLog, count: int, parts: Iterable[Iterable[LogLine]]) -> list[LogLine]:
+def _merged(log: WorkLog, count: int, parts: Iterable[Iterable[LogLine]]) -> list[LogLine]:
     """A task's attempts follow each other, whatever the clocks of their hosts say."""
     lines = {(line.container_id, line.at_us): line for part in parts for line in part}
     found = [lines[key] for key in sorted(lines)]
@@ -207,13 +218,13 @@ def _merged(log: JobLog, count: int, parts: Iterable[Iterable[LogLine]]) -> list
     return found[max(len(found) - count, 0) :]
 
 
-async def _has_ended(services: Services, log: JobLog) -> bool:
+async def _has_ended(services: Services, log: WorkLog) -> bool:
     jobs = services.store.jobs
     if log.container_id:
         attempt = await jobs.attempt(log.container_id)
         return attempt is None or attempt.ended_at_us > 0
-    task = await jobs.task(log.job.id, log.position) if log.position is not None else None
+    task = await jobs.task(log.work_id, log.position) if log.position is not None else None
     if task is not None and task.status.state in ("succeeded", "failed", "cancelled"):
         return True
-    job = await jobs.get(log.job.id)
+    job = await jobs.get(log.work_id)
     return job is None or job.status.ended_at_us > 0

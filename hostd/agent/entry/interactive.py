@@ -1,0 +1,392 @@
+"""An attempt in whose container clients run commands: the common part of sandboxes and shells.
+
+The container's init only waits. Every command, the attempt's own included, is a child of the shim,
+and its output is kept in a journal. So commands need no client and no daemon while they run.
+
+A new attempt starts only when its creator claims it. So a row that outlives the creator's request,
+because a daemon was killed in between, runs nothing that nobody waits for, and nothing twice.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import builtins
+import time
+from abc import abstractmethod
+from collections import OrderedDict
+from collections.abc import Coroutine, Sequence
+from dataclasses import dataclass
+from typing import Any, TypeVar
+
+import msgspec
+from msgspec.structs import replace
+
+from hostd.agent.attempt import Attempt, HostParts, Record
+from hostd.agent.entry.journal import Command, Journal
+from hostd.agent.entry.process import LastingCommand, adopt_commands, time_left_s
+from hostd.agent.saved_state import SavedAttempt
+from hostd.clock import scaled
+from hostd.errors import ConflictError, Error, NotFoundError, ResourceExhaustedError, unforeseen
+from hostd.ids import new_id
+from hostd.model import ProcessRequest
+from hostd.model.allocations import HeldAllocation
+from hostd.model.jobs import JobOutcome
+from hostd.runtime import Container, ExecProcess
+from hostd.store.job_records import JobAttemptRow
+from hostd.store.jobs import AttemptEnd
+
+T = TypeVar("T")
+
+TIMED_OUT, TERMINATED = 124, 137
+"""The return codes of an attempt that did not end by itself."""
+PROCESSES_MAX = 256
+"""So many commands may run at a time in one container."""
+ENDED_PROCESSES_MAX = 32
+"""The output of so many ended commands is kept; a client reads it soon after the end."""
+CLAIM_TIMEOUT_S = max(scaled(60.0), 20.0)
+"""A new attempt ends if its creator does not ask for it within this time."""
+RESTARTED = "hostd was restarted"
+
+
+@dataclass(frozen=True, slots=True)
+class Ending:
+    """Why an attempt has ended."""
+
+    returncode: int
+    reason: str
+    outcome: JobOutcome = "failed"
+
+
+class InteractiveAttempt(Attempt):
+    """Runs commands in a container until the first reason to end comes."""
+
+    def __init__(
+        self,
+        parts: HostParts,
+        held: HeldAllocation,
+        saved: SavedAttempt | None,
+        *,
+        record: Record | None = None,
+    ) -> None:
+        """With ``saved``, an earlier daemon has started the container."""
+        super().__init__(parts, held, record=record)
+        self.title = f"{held.kind} {held.id}"
+        self.container: Container | None = None
+        self.main: LastingCommand | None = None
+        """The attempt's own command, if it has one. Its end is the attempt's."""
+        self.processes: OrderedDict[str, LastingCommand] = OrderedDict()
+        self.started = asyncio.Event()
+        """Is set when the attempt runs, or when it is clear that it never will."""
+        self.news = asyncio.Event()
+        """Is set at the start and at the end, and by whoever else has news for a client."""
+        self.failure: Error | None = None
+        """Why it could not be started."""
+        self.ending: Ending | None = None
+        self.deadline_s: float | None = None
+        """When its time limit ends it, on the monotonic clock."""
+        self.changing = asyncio.Lock()
+        """Is held by whoever adds to what the end must remove; the end waits for it."""
+        self._saved = saved
+        self._shim = parts.allocations.runtime.shim
+        self._has_ended = asyncio.Event()
+        self._is_claimed = asyncio.Event()
+        self._starting: asyncio.Timeout | None = None
+        self._unattended: asyncio.TimerHandle | None = None
+        self._tasks: asyncio.TaskGroup | None = None
+
+    # --- what a kind supplies --------------------------------------------------------------------
+
+    @abstractmethod
+    async def _open_container(self) -> Container:
+        """Start the container; or adopt that of an earlier daemon, and call ``adopt_commands``."""
+
+    @abstractmethod
+    def _main_request(self) -> ProcessRequest | None:
+        """Return the attempt's own command."""
+
+    @abstractmethod
+    def _time_limit(self) -> tuple[float, str] | None:
+        """Return how long the attempt may run, and the reason with which it ends after that."""
+
+    @abstractmethod
+    def _save(self) -> None:
+        """Write down what the next daemon must know."""
+
+    @abstractmethod
+    def notify(self, text: str) -> None:
+        """Tell the owner something about the attempt's start or its surroundings."""
+
+    def _on_main(self, main: LastingCommand) -> None:
+        """Prepare for the output of the attempt's own command, before any of it is read."""
+
+    def _helpers(self) -> Sequence[Coroutine[Any, Any, None]]:
+        """Return what runs beside the commands, and is cancelled at the end."""
+        return ()
+
+    async def _follow(self, main: LastingCommand) -> None:
+        self.end_with_main(await main.wait())
+
+    # --- for clients and the agent ---------------------------------------------------------------
+
+    def end(self, returncode: int, reason: str, outcome: JobOutcome = "failed") -> None:
+        """Let the attempt end; the first reason counts."""
+        if self.ending is None:
+            self.ending = Ending(returncode, reason, outcome)
+            self._has_ended.set()
+            self.news.set()
+            if self._starting is not None:
+                self._starting.reschedule(0)
+
+    def end_with_main(self, status: int) -> None:
+        """Let the attempt end because its own command has, unless its host has killed that."""
+        if self.container is None or self.container.shortage is None:  # Else ``_watch`` says why.
+            self.end(status, "its command ended", "failed" if status else "succeeded")
+
+    def stop(self, outcome: JobOutcome, reason: str, *, within_s: float | None = None) -> None:
+        """Kill the container at once."""
+        self.end(TERMINATED, reason, outcome)
+
+    def changed(self) -> None:
+        """Save the state again, because something is different that the next daemon must know."""
+        if self.started.is_set() and self.ending is None:
+            self._save()
+
+    def running(self) -> Container:
+        """Return the container.
+
+        Raises:
+            ConflictError: the attempt has ended.
+        """
+        if self.container is None or self.ending is not None:
+            raise ConflictError(f"{self.title} has ended")
+        return self.container
+
+    def claim(self) -> None:
+        """Let a new attempt start: its creator has come for it."""
+        self._is_claimed.set()
+        self._expect_client(None)
+
+    async def wait_started(self) -> None:
+        """Claim the attempt and wait for its start. If the creator leaves, the attempt ends.
+
+        Raises:
+            Error: why it could not be started.
+        """
+        self.claim()
+        try:
+            await self.started.wait()
+        except asyncio.CancelledError:
+            self.end(TERMINATED, "the client went while it started", "cancelled")
+            raise
+        if self.failure is not None:
+            await self.gone.wait()  # Its name and its resources are free when the creator hears.
+            raise self.failure
+
+    async def exec(self, request: ProcessRequest) -> LastingCommand:
+        """Start a command.
+
+        Raises:
+            ConflictError: the attempt has ended.
+            ResourceExhaustedError: PROCESSES_MAX commands run.
+            ContainerStartError: there is no such program.
+        """
+        process = await self._spawn(request)
+        assert self._tasks is not None, self.id
+        self._tasks.create_task(process.live(), name=f"process {process.id}")
+        return process
+
+    def process(self, process_id: str) -> LastingCommand:
+        """Return one of its commands; ``main`` is its own.
+
+        Raises:
+            NotFoundError: there is none of this id (any more).
+        """
+        found = self.main if process_id == "main" else self.processes.get(process_id)
+        if found is None:
+            raise NotFoundError(f"{self.title} has no command {process_id} (any more)")
+        return found
+
+    # --- commands --------------------------------------------------------------------------------
+
+    def adopt_commands(self, container: Container, main_id: str) -> None:
+        """Take over the commands of an earlier daemon from the shim."""
+        self.processes.update((each.id, each) for each in adopt_commands(self._shim, container))
+        self.main = self.processes.get(main_id)
+        if main_id and self.main is None:
+            self.end(TERMINATED, "its command was lost while hostd was away", "lost")
+
+    def add_command(
+        self, process_id: str, request: ProcessRequest, made: ExecProcess
+    ) -> LastingCommand:
+        """Give a process that the shim holds its journal."""
+        deadline_s = None if request.timeout_s is None else time.monotonic() + request.timeout_s
+        is_piped = request.stdout == "pipe", request.stderr == "pipe"
+        journal = Journal.new(
+            Command(id=process_id, args=request.args, deadline_s=deadline_s, is_piped=is_piped)
+        )
+        self._shim.hold(f"{self.id}/{process_id}", [journal.fd])
+        process = self.processes[process_id] = LastingCommand(journal, made)
+        ended = [key for key, each in self.processes.items() if each.returncode is not None]
+        for key in ended[:-ENDED_PROCESSES_MAX]:
+            del self.processes[key]
+            self._shim.drop(f"{self.id}/{key}")
+        return process
+
+    async def _spawn(self, request: ProcessRequest) -> LastingCommand:
+        container = self.running()
+        if sum(each.returncode is None for each in self.processes.values()) >= PROCESSES_MAX:
+            raise ResourceExhaustedError(f"{self.title} runs {PROCESSES_MAX} commands already")
+        size = (request.rows, request.columns) if request.tty else None
+        process_id = new_id("pr")
+        name = f"{self.id}/{process_id}/process"
+        made = await container.exec(
+            request.args, env=request.env, cwd=request.workdir, tty=size, lasts_as=name
+        )
+        if self._tasks is None or self.ending is not None:
+            await made.close()
+            raise ConflictError(f"{self.title} has ended")
+        return self.add_command(process_id, request, made)
+
+    # --- its life --------------------------------------------------------------------------------
+
+    def _expect_client(self, within_s: float | None) -> None:
+        """End the attempt after this time, unless this is called again; None sets no limit."""
+        if self._unattended is not None:
+            self._unattended.cancel()
+        self._unattended = None
+        if within_s is not None and self.ending is None:
+            reason = f"no client has asked for it in {within_s:g} s"
+            self._unattended = asyncio.get_running_loop().call_later(
+                within_s, self.end, TERMINATED, reason, "cancelled"
+            )
+
+    def expect_creator(self) -> None:
+        """End a new attempt unless it is claimed soon: its creator's leader may be lost."""
+        self._expect_client(CLAIM_TIMEOUT_S)
+
+    async def _run(self) -> AttemptEnd:
+        try:
+            async with self.allocation:
+                try:
+                    await self._serve(await self._open())
+                finally:
+                    self._shim.drop(self.id)  # PID 1 does not end while a command is a zombie.
+        except* (Error, OSError) as group:
+            error = _first(group, self.allocation.held.kind)
+            self.end(TERMINATED, error.text)
+            if not self.started.is_set():
+                self.failure = error
+        finally:
+            self.end(TERMINATED, "it could not be started")
+            if not self.started.is_set() and self.failure is None:
+                self.failure = ConflictError(f"{self.title} could not be started")
+            self.started.set()
+            self.news.set()
+            self._expect_client(None)
+        ending = self.ending
+        assert ending is not None, self.id
+        return replace(self._ended(ending.outcome, ending.reason), exit_status=ending.returncode)
+
+    async def _open(self) -> Container:
+        if self._saved is not None:
+            return await self._adopt_or_end(self._saved)
+        try:
+            if self.ending is None:
+                async with asyncio.timeout(None) as self._starting:
+                    await self._is_claimed.wait()
+                    return await self._open_container()
+        except builtins.TimeoutError:
+            if self.ending is None:
+                raise
+        finally:
+            self._starting = None
+        raise ConflictError(f"{self.title} has ended: {self.ending.reason}")
+
+    async def _adopt_or_end(self, saved: SavedAttempt) -> Container:
+        allocations, stack = self._parts.allocations, self.allocation.stack
+        for name in saved.roots:
+            if (root := allocations.fs.adopt_rootfs(name)) is not None:
+                stack.push_async_callback(allocations.fs.unmount_rootfs, root)
+        if allocations.runtime.has(self.id) and self.id in self._shim.found:
+            return await self._open_container()
+        await self.allocation.discard(saved.container)
+        self.end(TERMINATED, RESTARTED, "lost")
+        raise ConflictError(f"{self.title} has ended: {RESTARTED}")
+
+    async def _serve(self, container: Container) -> None:
+        """Run the attempt's command, and the others, until something ends it."""
+        self.container = container
+        async with asyncio.TaskGroup() as self._tasks:
+            helpers = [self._tasks.create_task(each) for each in self._helpers()]
+            if (limit := self._time_limit()) is not None:
+                self.deadline_s = self.deadline_s or time.monotonic() + limit[0]
+                helpers.append(self._tasks.create_task(self._end_at(self.deadline_s, limit[1])))
+            self._tasks.create_task(self._watch(container))
+            request = self._main_request()
+            if request is not None and self.main is None and self.ending is None:
+                self.main = await self._spawn(request)
+            if self.main is not None:
+                self._on_main(self.main)
+                self._tasks.create_task(self._follow(self.main))
+            for process in self.processes.values():
+                self._tasks.create_task(process.live(), name=f"process {process.id}")
+            if self.main is not None and self.main.may_lack_output:
+                self.notify(
+                    "hostd was killed while it read the output, so some may be missing here"
+                )
+            self.started.set()
+            self.news.set()
+            self.changed()
+            if self._saved is None:
+                self._record.begun(self.id, self._parts.clock.wall_us())
+            await self._has_ended.wait()
+            container.kill()
+            for process in self.processes.values():
+                process.stop_waiting()
+            for helper in helpers:
+                helper.cancel()
+        async with self.changing:
+            return
+
+    async def _end_at(self, deadline_s: float, reason: str) -> None:
+        await asyncio.sleep(time_left_s(deadline_s))
+        self.end(TIMED_OUT, reason, "timed_out")
+
+    async def _watch(self, container: Container) -> None:
+        """When an init ends that only waits, something has killed the whole container."""
+        ended = await container.wait()
+        is_main = self.main is not None and self.main.pid == container.pid
+        if ended.shortage is not None or ended.is_host_oom:
+            self.end(TERMINATED, f"it {ended.describe()}")
+        elif ended.oom:
+            self.end(TERMINATED, "out of memory", "out_of_memory")
+        elif not is_main:
+            self.end(TERMINATED, "its container was killed")
+
+
+def _first(group: BaseExceptionGroup[Error | OSError], kind: str) -> Error:
+    inner = group.exceptions[0]
+    if isinstance(inner, BaseExceptionGroup):
+        return _first(inner, kind)
+    return inner if isinstance(inner, Error) else unforeseen(inner, f"the {kind} failed: {inner}")
+
+
+async def orders_of(
+    parts: HostParts, rows: Sequence[JobAttemptRow], kind: type[T]
+) -> list[tuple[JobAttemptRow, HeldAllocation, T]]:
+    """Read and decode the orders of single attempts, leaving out those that have ended."""
+    orders = await asyncio.gather(*(parts.read_order(row.container_id) for row in rows))
+    return [
+        (row, order.needs.held, msgspec.msgpack.decode(order.content, type=kind))
+        for row, order in zip(rows, orders, strict=True)
+        if order is not None
+    ]
+
+
+def begun_from(row: JobAttemptRow, attempt: InteractiveAttempt) -> InteractiveAttempt:
+    """Prepare the attempt of a row for which this daemon has no saved state."""
+    if row.began_at_us:
+        attempt.end(TERMINATED, RESTARTED, "lost")
+    attempt.log.begin_after(row.started_at_us)
+    attempt.expect_creator()
+    return attempt

@@ -1,0 +1,100 @@
+"""The saved state by which the next daemon goes on with the attempts of this host.
+
+    <run>/notes/jobs/<id>           a ``SavedAttempt``, from the start until the end is reported
+    <id>, in the shim               its private part, which may have secrets, and a pidfd of PID 1
+    <id>/…, in the shim             the streams of its commands, and its listening sockets
+    container/<id>, in the shim     a job's PID 1 as the shim's child, and its two pipes
+
+The directory has the name under which release 0.2.0 looks for it. The private part lies in memory
+alone, because the run directory may be on a disk.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from pathlib import Path
+
+import msgspec
+
+from hostd import libc
+from hostd.agent.entry.journal import content, memory_file
+from hostd.log import get_logger
+from hostd.model.allocations import AllocationKind, HeldAllocation
+from hostd.runtime.adoption import KeptContainer
+from hostd.runtime.notes import read_note, read_notes, write_note
+from hostd.runtime.patience import boot_id
+from hostd.runtime.shim import HELD_CONTAINERS, Shim
+
+log = get_logger(__name__)
+
+NOTES = "notes/jobs"
+
+
+class SavedAttempt(msgspec.Struct, kw_only=True):
+    """What the next daemon must know of any attempt. A kind adds its own fields in a subclass."""
+
+    boot_id: str
+    container: KeptContainer
+    held: HeldAllocation
+    lib: str = ""
+    """The directory that the container has as ``/run/hostd/lib``."""
+    roots: tuple[str, ...] = ()
+    """The names of the image mounts that it has besides its root."""
+
+
+class SavedStates:
+    """Writes and finds the saved states in one run directory."""
+
+    def __init__(self, run_dir: Path, shim: Shim) -> None:
+        self._directory = run_dir / NOTES
+        self._shim = shim
+
+    def write(self, saved: SavedAttempt) -> None:
+        """Replace an attempt's saved state. A failure is logged, and the attempt goes on."""
+        try:
+            write_note(self._directory / saved.container.id, saved)
+        except OSError as error:
+            log.warning("an attempt will not outlive hostd", id=saved.held.id, why=str(error))
+
+    def write_private(self, container: KeptContainer, record: object = None) -> None:
+        """Replace the private part. The shim then kills the container if no daemon comes."""
+        fds = [memory_file(msgspec.msgpack.encode(record, enc_hook=os.fspath))]
+        try:
+            fds.append(libc.pidfd_open(container.pid))
+            self._shim.hold(container.id, fds)
+        except ProcessLookupError:
+            pass  # It has just ended.
+        finally:
+            for fd in fds:
+                os.close(fd)
+
+    def read_private(self, container_id: str) -> bytes:
+        """Return a private part that the shim has from an earlier daemon."""
+        return content(self._shim.found[container_id].fds[0])
+
+    def remove(self, container_id: str) -> None:
+        """Forget an attempt whose end is reported."""
+        (self._directory / container_id).unlink(missing_ok=True)
+
+    def find(self, formats: Mapping[AllocationKind, type[SavedAttempt]]) -> list[SavedAttempt]:
+        """Return what an earlier daemon has saved. Blocks, and must precede ``Runtime.start``."""
+        self._shim.find()
+        found = []
+        for name, common in read_notes(self._directory, SavedAttempt).items():
+            saved = read_note(self._directory / name, formats.get(common.held.kind, SavedAttempt))
+            if saved is None or saved.boot_id != boot_id():
+                self.remove(name)
+                continue
+            held = self._shim.found.pop(HELD_CONTAINERS + name, None)
+            for fd in held.fds if held is not None else ():
+                os.close(fd)
+            saved.container = msgspec.structs.replace(saved.container, is_held=held is not None)
+            found.append(saved)
+        return found
+
+    def drop_unclaimed(self, container_ids: frozenset[str] = frozenset()) -> None:
+        """Let the shim drop what an earlier daemon left of all containers but these."""
+        for name in list(self._shim.found):
+            if name.partition("/")[0] not in container_ids:
+                self._shim.forget(name)

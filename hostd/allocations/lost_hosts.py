@@ -1,0 +1,100 @@
+"""The one policy for lasting work whose host is away, drained or removed.
+
+The leader waits for a silent host as long as the work had run, within that host's bounds
+(``runtime/patience.py``), which apply to the inputs of functions too. After that the attempt is
+*overdue*. A job then runs elsewhere as soon as there is room; other work is given up.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Literal, NamedTuple
+
+from hostd.clock import Clock
+from hostd.ids import HostId
+from hostd.peer.joining import parse_address
+from hostd.runtime.patience import Patience
+from hostd.store import EMPTIED
+
+if TYPE_CHECKING:
+    from hostd.peer import Cluster
+
+Finding = Literal["drained", "overdue", "removed"]
+
+
+class HostState(NamedTuple):
+    """What the attempts on a host must know of it."""
+
+    name: str
+    is_connected: bool
+    is_removed: bool
+    is_drained: bool
+    """The deadline of its drain is over."""
+    patience_s: Callable[[float], float]
+    """How long work of an age is waited for."""
+    address: str = ""
+    """Without a port."""
+
+    def cause(self, finding: Finding) -> str:
+        """Return a finding in the words of the attempt's owner."""
+        return {
+            "drained": f"its host {self.name} is being drained",
+            "overdue": f"its host {self.name} did not answer",
+            "removed": "its host was removed from the cluster",
+        }[finding]
+
+
+def check_host(
+    host: HostState,
+    started_at_us: int,
+    waits_until_us: int | None,
+    now_us: int,
+    *,
+    at_least_s: float = 0,
+) -> tuple[int | None, Finding | None]:
+    """Return until when an attempt's host is waited for, and what must happen now. Pure.
+
+    Args:
+        waits_until_us: the first result of the last call; None while the host is there.
+        at_least_s: the shortest wait, for work that nothing can start in place of.
+    """
+    if host.is_removed:
+        return waits_until_us, "removed"
+    if host.is_connected:
+        return None, "drained" if host.is_drained else None
+    if waits_until_us is None:
+        wait_s = max(host.patience_s((now_us - started_at_us) / 1e6), at_least_s)
+        waits_until_us = now_us + round(wait_s * 1e6)
+    return waits_until_us, "overdue" if waits_until_us <= now_us else None
+
+
+@dataclass(frozen=True, slots=True)
+class HostStates:
+    """Describes the cluster's hosts as the leader sees them at present."""
+
+    cluster: Cluster
+    clock: Clock
+    patience_of: Callable[[HostId], Patience]
+
+    def of(self, host_id: HostId) -> HostState:
+        """Return the state of one host."""
+        cluster, row = self.cluster, self.cluster.hosts.get(host_id)
+        peers = cluster.peers
+        is_connected = host_id == cluster.host_id or (
+            peers is not None and host_id in peers.connected
+        )
+        is_emptied = row is not None and row.state in EMPTIED
+        name = host_id if row is None else row.name
+        if sum(each.name == name for each in cluster.hosts.values()) > 1:
+            name += f" ({host_id})"
+        return HostState(
+            name=name,
+            is_connected=is_connected,
+            is_removed=row is None and not is_connected,
+            is_drained=is_emptied
+            and row is not None
+            and row.drain_until_us <= self.clock.wall_us(),
+            patience_s=self.patience_of(host_id).wait_s,
+            address="" if row is None else parse_address(row.address)[0],
+        )

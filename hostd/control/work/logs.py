@@ -1,0 +1,147 @@
+"""The one reader of logs. It takes the id of any work, and gives its lines in pages.
+
+Every host keeps the lines of its own attempts, and those of functions from its time as the leader.
+So the reader asks all hosts of the lab for their parts, and shows each line once.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, Sequence
+from contextlib import aclosing
+from dataclasses import dataclass
+
+import aiohttp
+import msgspec
+
+from hostd.control.hosts.host_client import session_with
+from hostd.control.services import Services
+from hostd.control.work import attempt_logs
+from hostd.errors import NotFoundError
+from hostd.functions.variants import Reference
+from hostd.ids import BuildId, HostId
+from hostd.model import LogLine
+from hostd.runtime.logs.logread import Lines
+
+COMEBACK_S = 10.0
+"""For a client to make its app again after a break; it tries at least once a second."""
+LOOK_S = 0.2
+PEER_TIMEOUT_S = 10.0
+"""For another host's part of a log; then it is shown without."""
+
+_decoder = msgspec.json.Decoder(LogLine)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LogQuery:
+    """Which lines of which work a client wants."""
+
+    ref: str
+    """An id, or the beginning of one."""
+    lines: Lines
+    follow: bool = False
+    rank: int | None = None
+    path_for_others: str | None = None
+    """Asks another host for its part. It is None when this host is asked for its own part."""
+
+
+async def read(services: Services, query: LogQuery) -> AsyncGenerator[Sequence[LogLine], None]:
+    """Yield the last lines of a job, sandbox, shell, container, call, function, app or build.
+
+    With ``follow``, new lines come after them until the work has ended.
+
+    Raises:
+        NotFoundError: nothing has this id, or its log is gone.
+        ConflictError: it begins several ids.
+    """
+    if (log := await attempt_logs.find_log(services, query.ref)) is not None:
+        pages = attempt_logs.read(
+            services,
+            log if query.rank is None else log.of_rank(query.rank),
+            query.lines,
+            follow=query.follow,
+            elsewhere=await _parts_of_others(services, query),
+            with_saved=query.path_for_others is not None,
+        )
+    elif query.ref.startswith("bd-"):
+        pages = _one_by_one(_of_build(services, query.ref))
+    else:
+        pages = _one_by_one(await _of_functions(services, query))
+    async with aclosing(pages):
+        async for page in pages:
+            yield page
+
+
+async def _one_by_one(lines: AsyncGenerator[LogLine, None]) -> AsyncGenerator[list[LogLine], None]:
+    async with aclosing(lines):
+        async for line in lines:
+            yield [line]
+
+
+async def _of_build(services: Services, build_id: str) -> AsyncGenerator[LogLine, None]:
+    """The log of one of the last builds, to its end."""
+    build = services.builder.find(BuildId(build_id))
+    async with aclosing(build.events()) as events:
+        async for event in events:
+            if event.kind in ("step", "line", "cached"):
+                yield LogLine(
+                    at_us=event.at_us,
+                    container_id=build_id,
+                    stream=event.stream if event.kind == "line" else "system",
+                    text=event.text,
+                )
+
+
+async def _of_functions(services: Services, query: LogQuery) -> AsyncGenerator[LogLine, None]:
+    ident, wanted = query.ref, query.lines
+    function_id = Reference.parse(ident).function_id if ident.startswith("fu-") else None
+    if function_id and query.path_for_others is not None:  # Only the leader knows its app.
+        ident = services.scheduler.definition(function_id).app_id
+    if query.follow:
+        await _wait_live(services, ident, is_resumed=wanted.since_us > 0)
+    return services.logs.read(
+        ident,
+        tail=wanted.count,
+        follow=query.follow,
+        since_us=wanted.since_us,
+        until_us=wanted.until_us,
+        text=wanted.text,
+        function_id=function_id or "",
+        elsewhere=await _parts_of_others(services, query),
+    )
+
+
+async def _wait_live(services: Services, ident: str, *, is_resumed: bool) -> None:
+    """Wait for what this scheduler does not have yet; a client that leaves cancels it.
+
+    A spawned call may wait in the store. Other things come back to a new leader with their clients.
+    """
+    loop = asyncio.get_running_loop()
+    until_s = loop.time() + (COMEBACK_S if is_resumed else 0)
+    while not services.logs.is_live(ident):
+        try:
+            if (await services.store.calls.find(ident)).ended_at_us:
+                return
+        except NotFoundError:
+            if loop.time() >= until_s:
+                return
+        await asyncio.sleep(LOOK_S)
+
+
+async def _parts_of_others(services: Services, query: LogQuery) -> list[list[LogLine]]:
+    """Return the answers of the other hosts that have a part of the log."""
+    peers = services.cluster.peers
+    if peers is None or query.path_for_others is None:
+        return []
+
+    async def ask(host_id: HostId) -> list[LogLine] | None:
+        try:
+            async with (
+                session_with(services, host_id, timeout_s=PEER_TIMEOUT_S) as session,
+                session.get(f"http://localhost{query.path_for_others}") as answer,
+            ):
+                return _decoder.decode_lines(await answer.read())
+        except (aiohttp.ClientError, OSError):
+            return None  # It has no such log, or has just been lost.
+
+    return [each for each in await asyncio.gather(*map(ask, peers.lab)) if each is not None]
