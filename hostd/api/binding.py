@@ -10,7 +10,7 @@ import inspect
 from collections.abc import Awaitable, Callable, Mapping
 from functools import cache, partial
 from itertools import takewhile
-from typing import Any, TypeVar, cast
+from typing import Annotated, Any, TypeVar, cast, get_origin
 
 from aiohttp import web
 
@@ -38,12 +38,12 @@ def is_record(kind: object) -> bool:
 def parts_named_by(function: Callable[..., object]) -> tuple[object, ...]:
     """Return the types of the parameters before the first one that comes from the request."""
     kinds, _ = annotations_of(function)
-    return tuple(
-        takewhile(
-            lambda kind: kind not in (web.Request, web.Application, str) and not is_record(kind),
-            kinds,
-        )
-    )
+    return tuple(takewhile(_is_part, kinds))
+
+
+def _is_part(kind: object) -> bool:
+    is_given = kind in (web.Request, web.Application, str) or get_origin(kind) is Annotated
+    return not is_given and not is_record(kind)
 
 
 def part_of(parts: Parts, kind: type[T]) -> T:

@@ -112,7 +112,8 @@ def route(operation: str, *, prefix: str = V1, **options: Unpack[_Options]) -> C
 
     The first line of the handler's docstring is the summary. Its first parameters are the parts
     that it needs (see ``binding``). Among the others, a ``web.Request`` gets the request, each
-    ``str`` the next parameter of the path, and a record the decoded body.
+    ``str`` the next parameter of the path, and a record the decoded body. One of the type
+    ``Annotated[T, read]`` gets ``read(request)``, as ``admission.RequestId`` does.
 
     The handler returns a record, a list of records or a finished response. ``request``, ``reply``
     and ``many`` are taken from its annotations, and need to be given only where those do not say.
@@ -156,8 +157,11 @@ class Endpoint:
                 arguments.append(request)
             elif isinstance(source, str):
                 arguments.append(request.match_info[source])
-            else:
+            elif is_record(source):
                 arguments.append(await body_of(request, source))
+            else:
+                value = source.__metadata__[0](request)
+                arguments.append(await value if asyncio.iscoroutine(value) else value)
         result = await self._handler(*arguments)
         if isinstance(result, web.StreamResponse):
             return result

@@ -95,114 +95,99 @@ class Control:
         self, state: State, content: Content, host: Host, scheduling: Scheduling, work: Work
     ) -> None:
         """Wire dicts, queues, secrets and volumes."""
-        self.uploads = Uploads(
-            state.store, state.clock, state.cluster, content.cas, content.fs, content.copies
-        )
+        store, clock, cluster = state.store, state.clock, state.cluster
+        self.uploads = Uploads(store, clock, cluster, content.cas, content.fs, content.copies)
         self.volume_users = VolumeUsers(
-            state.store, state.cluster, host.attachments, scheduling.allocator, work.scheduler
+            store, cluster, host.attachments, scheduling.allocator, work.scheduler
         )
-        self.objects = Objects(state.store, state.clock, self.volume_users)
-        self.dicts = Dicts(state.store, state.clock, self.uploads)
-        self.queues = Queues(state.store, state.clock, self.uploads)
-        self.secret_store = Secrets(state.store, state.clock, state.sealer)
-        self.volumes = Volumes(state.store, state.clock, content.images, host.volumes, self.uploads)
+        self.objects = Objects(store, clock, self.volume_users)
+        self.dicts = Dicts(store, clock, self.uploads)
+        self.queues = Queues(store, clock, self.uploads)
+        self.secret_store = Secrets(store, clock, state.sealer)
+        self.volumes = Volumes(store, clock, content.images, host.volumes, self.uploads)
 
     def _wire_hosts(
         self, state: State, content: Content, host: Host, scheduling: Scheduling, work: Work
     ) -> None:
         """Wire the hosts, their users, and who gets how much of them."""
-        self.host_directories = HostDirectories(
-            state.config, state.store, state.host_id, state.cluster
-        )
+        config, store, clock, cluster = state.config, state.store, state.clock, state.cluster
+        self.host_directories = HostDirectories(config, store, state.host_id, cluster)
         self.hosts = Hosts(
-            state.store,
-            state.clock,
+            store,
+            clock,
             state.host_id,
-            state.cluster,
+            cluster,
             work.attempts,
             work.jobs,
             work.single_attempts,
             self._metrics,
         )
         self.membership = Membership(
-            state.config,
-            state.store,
-            state.clock,
+            config,
+            store,
+            clock,
             state.host_id,
-            state.cluster,
+            cluster,
             state.lifecycle,
             content.copies,
             work.launcher,
             work.agent,
         )
         self.upgrades = ClusterUpgrades(
-            state.store, state.host_id, state.cluster, content.copies, self._host_upgrades
+            store, state.host_id, cluster, content.copies, self._host_upgrades
         )
-        self.users = Users(state.store, state.clock, self.host_directories)
-        self.webhooks = Webhooks(state.config, state.clock, state.cluster)
-        self.notifier = Notifier(
-            state.config, state.store, state.clock, state.history, self.webhooks
-        )
-        self.gpu_names = GPUNames(state.store, state.clock, scheduling.allocator, self._metrics)
+        self.users = Users(store, clock, self.host_directories)
+        self.webhooks = Webhooks(config, clock, cluster)
+        self.notifier = Notifier(config, store, clock, state.history, self.webhooks)
+        self.gpu_names = GPUNames(store, clock, scheduling.allocator, self._metrics)
         self.gpu_views = GPUViews(
-            state.config,
-            state.store,
-            state.clock,
+            config,
+            store,
+            clock,
             scheduling.allocator,
             scheduling.monitor,
             work.scheduler,
             self._metrics,
         )
-        self.shares = Shares(state.store, state.clock, scheduling.allocator, self.gpu_names)
-        self.usage_curves = UsageCurves(
-            state.store, state.clock, state.host_id, state.cluster, host.meter
-        )
+        self.shares = Shares(store, clock, scheduling.allocator, self.gpu_names)
+        self.usage_curves = UsageCurves(store, clock, state.host_id, cluster, host.meter)
 
     def _wire_images(self, state: State, content: Content, work: Work) -> None:
         """Wire builds and images."""
-        self.build_history = BuildHistory(state.clock, state.cluster, state.history, work.builder)
+        store, clock, cluster = state.store, state.clock, state.cluster
+        self.build_history = BuildHistory(clock, cluster, state.history, work.builder)
         self.image_expiry = ImageExpiry(
             state.config,
-            state.store,
-            state.clock,
+            store,
+            clock,
             state.host_id,
-            state.cluster,
+            cluster,
             content.fs,
             self._keeper,
             work.scheduler,
             work.builder,
         )
         self.image_catalog = ImageCatalog(
-            state.store, state.clock, content.images, content.fs, work.scheduler, self.image_expiry
+            store, clock, content.images, content.fs, work.scheduler, self.image_expiry
         )
         self.registration = Registration(
-            state.store,
-            state.lab,
-            content.cas,
-            content.images,
-            content.fs,
-            work.builder,
-            self.uploads,
+            store, state.lab, content.cas, content.images, content.fs, work.builder, self.uploads
         )
 
     def _wire_jobs(
         self, state: State, content: Content, host: Host, scheduling: Scheduling, work: Work
     ) -> None:
         """Wire batch jobs and Slurm's commands."""
+        config, store, clock, cluster = state.config, state.store, state.clock, state.cluster
         self.job_layers = JobLayers(content.cas, content.images, content.fs, self.registration)
         self.job_views = JobViews(
-            state.config,
-            state.store,
-            state.clock,
-            scheduling.allocator,
-            scheduling.monitor,
-            work.jobs,
+            config, store, clock, scheduling.allocator, scheduling.monitor, work.jobs
         )
-        self.job_files = JobFiles(state.store, content.images, content.fs)
+        self.job_files = JobFiles(store, content.images, content.fs)
         self.jobs = Jobs(
-            state.config,
-            state.store,
-            state.clock,
+            config,
+            store,
+            clock,
             content.images,
             content.copies,
             scheduling.allocator,
@@ -213,56 +198,36 @@ class Control:
             self.job_views,
         )
         self.jobs_as_calls = JobsAsCalls(
-            state.store, state.clock, host.runtime, work.scheduler, work.jobs, self.job_views
+            store, clock, host.runtime, work.scheduler, work.jobs, self.job_views
         )
-        self.single_views = SingleViews(
-            state.store, state.clock, scheduling.allocator, work.single_attempts
-        )
+        self.single_views = SingleViews(store, clock, scheduling.allocator, work.single_attempts)
         self.slurm_hosts = SlurmHosts(
-            state.config,
-            state.store,
-            state.host_id,
-            state.cluster,
-            scheduling.allocator,
-            work.agent,
+            config, store, state.host_id, cluster, scheduling.allocator, work.agent
         )
         self.slurm_jobs = SlurmJobs(
-            state.config,
-            state.store,
-            state.cluster,
-            scheduling.allocator,
-            work.jobs,
-            self.jobs,
-            self.slurm_hosts,
+            config, store, cluster, scheduling.allocator, work.jobs, self.jobs, self.slurm_hosts
         )
-        self.slurm_views = SlurmViews(
-            state.store, state.cluster, work.jobs, self.job_views, self.jobs
-        )
+        self.slurm_views = SlurmViews(store, cluster, work.jobs, self.job_views, self.jobs)
 
     def _wire_apps(self, state: State, content: Content, host: Host, work: Work) -> None:
         """Wire apps and their calls."""
+        config, store, clock, cluster = state.config, state.store, state.clock, state.cluster
         self.apps = Apps(
-            state.store,
-            state.clock,
-            state.cluster,
+            store,
+            clock,
+            cluster,
             state.history,
             host.attachments,
             work.scheduler,
             self.registration,
             self.jobs_as_calls,
         )
-        self.artifacts = Artifacts(
-            state.store, state.clock, content.cas, work.scheduler, self.uploads
-        )
-        self.scheduled = ScheduledFunctions(
-            state.store, state.clock, work.scheduler, work.schedules
-        )
-        self.app_problems = AppProblems(
-            state.store, state.clock, state.history, work.scheduler, self.scheduled
-        )
+        self.artifacts = Artifacts(store, clock, content.cas, work.scheduler, self.uploads)
+        self.scheduled = ScheduledFunctions(store, clock, work.scheduler, work.schedules)
+        self.app_problems = AppProblems(store, clock, state.history, work.scheduler, self.scheduled)
         self.calls = Calls(
-            state.store,
-            state.cluster,
+            store,
+            cluster,
             work.scheduler,
             work.durable,
             work.attempts,
@@ -273,12 +238,10 @@ class Control:
             self.app_problems,
             self.single_views,
         )
-        self.custom_domains = CustomDomains(
-            state.config, state.cluster, work.scheduler, state.certificates
-        )
+        self.custom_domains = CustomDomains(config, cluster, work.scheduler, state.certificates)
         self.deployments = Deployments(
-            state.store,
-            state.clock,
+            store,
+            clock,
             host.attachments,
             work.scheduler,
             work.schedules,
@@ -287,69 +250,60 @@ class Control:
             self.apps,
             self.custom_domains,
         )
-        self.earlier_versions = EarlierVersions(
-            state.store, state.clock, work.scheduler, self.deployments
-        )
-        self.json_calls = JSONCalls(state.store, host.attachments, work.scheduler, work.durable)
-        self.results = Results(
-            state.store, state.clock, work.scheduler, work.durable, self.jobs_as_calls
-        )
-        self.callbacks = Callbacks(
-            state.store, state.clock, host.attachments, self.webhooks, self.json_calls
-        )
+        self.earlier_versions = EarlierVersions(store, clock, work.scheduler, self.deployments)
+        self.json_calls = JSONCalls(store, host.attachments, work.scheduler, work.durable)
+        self.results = Results(store, clock, work.scheduler, work.durable, self.jobs_as_calls)
+        self.callbacks = Callbacks(store, clock, host.attachments, self.webhooks, self.json_calls)
         self.calls_as_jobs = CallsAsJobs(
-            state.config, state.store, state.clock, work.scheduler, work.durable, work.jobs
+            config, store, clock, work.scheduler, work.durable, work.jobs
         )
 
     def _wire_cloud(self, state: State, scheduling: Scheduling) -> None:
         """Wire the cloud pools."""
+        store, clock, cluster = state.store, state.clock, state.cluster
         self.cloud_credentials = CloudCredentials(
-            state.config, state.store, state.clock, state.host_id, state.cluster
+            state.config, store, clock, state.host_id, cluster
         )
         self.cloud_pools = CloudPools(
-            state.store,
-            state.clock,
-            state.lifecycle,
+            store,
+            clock,
+            state.lifecycle.restored,
             scheduling.allocator,
             self.leading,
             self.cloud_credentials,
         )
         self.pool_editor = PoolEditor(
-            state.store,
-            state.clock,
-            state.cluster,
+            store,
+            clock,
+            cluster,
             self.leading,
-            self.shares,
+            self.shares.list_all,
             self.cloud_credentials,
             self.cloud_pools,
         )
         self.pool_trials = PoolTrials(
-            state.store,
-            state.clock,
-            self.leading,
-            self.cloud_credentials,
-            self.cloud_pools,
-            self.pool_editor,
+            store, clock, self.leading, self.cloud_credentials, self.cloud_pools, self.pool_editor
         )
 
     def _wire_storage(self, state: State, content: Content, work: Work) -> None:
         """Wire the checks and backups of what is stored."""
+        config, store, cluster = state.config, state.store, state.cluster
         self.content_check = ContentCheck(
-            state.config,
-            state.store,
+            config,
+            store,
             state.host_id,
-            state.cluster,
+            cluster,
             state.sealer,
             content.cas,
             content.images,
             content.fetcher,
         )
         self.backups = Backups(
-            state.config,
-            state.store,
+            config,
+            store,
             state.clock,
             state.host_id,
-            state.cluster,
+            cluster,
             state.sealer,
             state.history,
             content.images,
@@ -357,5 +311,5 @@ class Control:
             self.content_check,
         )
         self.disk_report = DiskReport(
-            state.config, state.store, state.host_id, state.cluster, content.images, work.agent
+            config, store, state.host_id, cluster, content.images, work.agent
         )

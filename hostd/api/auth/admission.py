@@ -14,6 +14,7 @@ import os
 import socket
 import struct
 from pathlib import Path
+from typing import Annotated
 
 import msgspec
 from aiohttp import web
@@ -219,6 +220,12 @@ async def request_id_of(request: web.Request) -> str:
     body = (await asyncio.to_thread(hashlib.sha256, await request.read())).hexdigest()
     parts = (who, request.method, request.path_qs, body, key)
     return auth_parts(request).sealer.sign("request", *parts)  # A body may hold a secret.
+
+
+Who = Annotated[Identity, identity_of]
+Owner = Annotated[str, owner_of]
+RequestId = Annotated[str, request_id_of]
+"""A handler's parameter of one of these types gets that function's result for its request."""
 
 
 def standing_of(request: web.Request, role: Role) -> Standing:

@@ -11,7 +11,7 @@ from aiohttp import web
 from multidict import CIMultiDict
 
 from hostd.agent.functions.credentials import ContainerCredentials
-from hostd.api.auth.admission import identity_of, request_id_of
+from hostd.api.auth.admission import RequestId, Who
 from hostd.api.route import route
 from hostd.clock import scaled
 from hostd.control.access.identities import Identities
@@ -101,20 +101,17 @@ async def list_proxy_tokens(store: Store) -> list[ProxyTokenInfo]:
 
 
 @route("POST /proxy-tokens", status=201, event="made a proxy auth token")
-async def create_proxy_token(
-    users: Users, request: web.Request, wanted: ProxyTokenRequest
-) -> ProxyTokenInfo:
+async def create_proxy_token(users: Users, who: Who, wanted: ProxyTokenRequest) -> ProxyTokenInfo:
     """Make a proxy auth token."""
-    token = await users.create_proxy_token(identity_of(request), wanted)
-    return token
+    return await users.create_proxy_token(who, wanted)
 
 
 @route("DELETE /proxy-tokens/{id}", event="revoked proxy auth token {}")
-async def revoke_proxy_token(users: Users, request: web.Request, key: str) -> ProxyTokenInfo:
+async def revoke_proxy_token(
+    users: Users, request_id: RequestId, who: Who, key: str
+) -> ProxyTokenInfo:
     """Revoke a proxy auth token.
 
-    By whoever made it, or an admin.
+    Only its maker and admins may.
     """
-    request_id = await request_id_of(request)
-    who = identity_of(request)
     return await users.revoke_proxy_token(request_id, who, key)

@@ -75,7 +75,7 @@ async def open_tunnel(
 ) -> web.StreamResponse:
     """Give a container's port an address, until the client hangs up.
 
-    One line with the address; the tunnel lasts as long as the response.
+    The reply is one line with the address. The tunnel lasts as long as the response.
     """
     ref = caller_of(request) or request.query.get("container", "")
     port = _port(request.query.get("port", ""))
@@ -109,9 +109,8 @@ async def connect_to_port(
 ) -> web.StreamResponse:
     """One TCP connection to a container or sandbox, as a WebSocket.
 
-    Binary messages; an empty one ends a direction.
-
-    Without ``Upgrade`` the answer is a line now and then, for as long as the container runs.
+    Messages are binary, and an empty one ends a direction. Without ``Upgrade`` the answer is a line
+    now and then, for as long as the container runs.
     """
     port = _port(port_text)
     if (answer := await ask_its_host(request, ref)) is not None:

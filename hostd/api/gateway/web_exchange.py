@@ -231,7 +231,7 @@ class Exchange:
         if not self._ended.done():
             self._client.scheduler.cancel_call(self.call_id, reason)
 
-    # --- what the scheduler calls --------------------------------------------------------------
+    # --- what the dispatcher calls -------------------------------------------------------------
 
     def outputs(
         self, call_id: CallId, index: int, status: OutputStatus, fields: Sequence[bytes]

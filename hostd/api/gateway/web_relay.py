@@ -39,9 +39,8 @@ async def relay(
 ) -> web.StreamResponse:
     """For containers: reach the web endpoints or a tunnel of its environment (WebSocket).
 
-    Binary messages; an empty one ends a direction.
-
-    Without ``Upgrade`` it only tells whether the port leads somewhere.
+    Messages are binary, and an empty one ends a direction. Without ``Upgrade`` the answer only says
+    whether the port leads somewhere.
     """
     caller = caller_of(request)
     function = None if caller is None else dispatcher.function_of(caller)

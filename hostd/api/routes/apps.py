@@ -5,7 +5,7 @@ from __future__ import annotations
 from aiohttp import web
 
 from hostd.api.auth import owner_rules
-from hostd.api.auth.admission import owner_of
+from hostd.api.auth.admission import Owner
 from hostd.api.auth.border import own_app
 from hostd.api.route import body_of, reply, route
 from hostd.control.apps.apps import Apps
@@ -16,9 +16,9 @@ from hostd.model.problems import AppProblem
 
 
 @route("POST /apps", reply=AppInfo, rule=owner_rules.new_app, event="ran app {}")
-async def create_app(apps: Apps, request: web.Request, wanted: ClientAppRequest) -> web.Response:
+async def create_app(apps: Apps, owner: Owner, wanted: ClientAppRequest) -> web.Response:
     """Create an ephemeral app."""
-    info, is_new = await apps.create(wanted, owner_of(request))
+    info, is_new = await apps.create(wanted, owner)
     return reply(info, status=201 if is_new else 200)
 
 

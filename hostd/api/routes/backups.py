@@ -6,7 +6,7 @@ import asyncio
 
 from aiohttp import web
 
-from hostd.api.auth.admission import owner_of
+from hostd.api.auth.admission import Owner
 from hostd.api.route import route
 from hostd.api.routes.cluster import RESTART_AFTER_S
 from hostd.backup.restoring import PENDING
@@ -24,14 +24,12 @@ async def show_backups(backups: Backups) -> BackupStatus:
 
 
 @route("PATCH /backups", role="admin", here=True, event="changed the plan of backups")
-async def plan_backups(
-    backups: Backups, request: web.Request, wanted: BackupSettings
-) -> BackupStatus:
+async def plan_backups(backups: Backups, owner: Owner, wanted: BackupSettings) -> BackupStatus:
     """Set where backups go, how often, and how many stay.
 
-    A directory is one of the host that is asked.
+    A directory means one on the host that is asked.
     """
-    await backups.set_plan(wanted, owner_of(request))
+    await backups.set_plan(wanted, owner)
     return await show_backups(backups)
 
 
@@ -39,7 +37,7 @@ async def plan_backups(
 async def begin_backup(backups: Backups, wanted: BackupRequest) -> BackupRun:
     """Begin a full backup.
 
-    It goes on without the client.
+    The backup goes on without the client.
     """
     return await backups.begin(verify=wanted.verify)
 
@@ -50,7 +48,7 @@ async def take_restored(
 ) -> BackupStatus:
     """Start again with the backup that hostd restore has prepared.
 
-    The last step of ``hostd restore``.
+    This is the last step of ``hostd restore``.
     """
     if not (config.data_dir / PENDING).exists():
         raise ConflictError("no restore is prepared on this host", hint="run hostd restore there")

@@ -29,7 +29,7 @@ async def list_missing(uploads: Uploads, wanted: MissingRequest) -> MissingReply
 async def put_blob(uploads: Uploads, request: web.Request, name: str) -> BlobReply:
     """Upload content by its SHA-256.
 
-    Streamed into the store; kept only when it hashes to its name.
+    The body is streamed into the store, and kept only if it hashes to its name.
     """
     chunks = request.content.iter_chunked(READ_BYTES)
     return await uploads.store_upload(name, chunks)

@@ -38,7 +38,7 @@ async def build_image(
 ) -> web.StreamResponse:
     """Build an image and follow its log.
 
-    JSON lines of BuildEvent; identical builds at once share one log.
+    Identical builds that run at the same time share one log.
     """
     if caller_of(request) is not None:
         wanted = msgspec.structs.replace(wanted, shares_packages=False)
@@ -65,7 +65,7 @@ async def show_build(build_history: BuildHistory, ref: str) -> BuildInfo:
 async def answer_for_agent(builder: Builder, request: web.Request, ref: str) -> web.Response:
     """Answer a build step's question to an SSH agent.
 
-    For a step with ``RUN --mount=type=ssh``.
+    The step is one with ``RUN --mount=type=ssh``.
     """
     build = builder.find(BuildId(ref))
     answer = await body_of(request, AgentAnswer)

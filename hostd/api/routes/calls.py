@@ -5,7 +5,7 @@ from __future__ import annotations
 from aiohttp import web
 
 from hostd.api.auth import owner_rules
-from hostd.api.auth.admission import owner_of
+from hostd.api.auth.admission import Owner
 from hostd.api.auth.border import own_call
 from hostd.api.route import reply_list, route, whole_number
 from hostd.control.apps.calls import Calls
@@ -38,7 +38,7 @@ def number_of(request: web.Request, name: str, default: int, most: int) -> int:
 async def list_calls(calls: Calls, request: web.Request) -> web.Response:
     """List calls, newest first.
 
-    Newest first, running ones before finished ones.
+    Running calls come before finished ones.
     """
     limit = number_of(request, "limit", LIMIT_DEFAULT, LIMIT_MAX)
     query = request.query
@@ -85,9 +85,9 @@ async def show_graph(calls: Calls, call_id: str) -> CallNode:
     rule=owner_rules.call_owner,
     event="cancelled call {}",
 )
-async def cancel_call(calls: Calls, request: web.Request, ref: str) -> CallInfo:
+async def cancel_call(calls: Calls, owner: Owner, ref: str) -> CallInfo:
     """Cancel a call."""
-    return await calls.cancel(ref, owner_of(request))
+    return await calls.cancel(ref, owner)
 
 
 @route("GET /explain/{id}")

@@ -62,10 +62,7 @@ async def show_leader(store: Store) -> LeaderInfo:
 async def move_leader(
     store: Store, lifecycle: Lifecycle, request: web.Request, change: LeaderChange
 ) -> LeaderInfo:
-    """Hand the leadership over.
-
-    Hand the leadership over.
-    """
+    """Hand the leadership over."""
     if request.transport is not None:
         lifecycle.led.discard(request.transport)  # The answer comes when this host leads no more.
     await store.transfer_leadership(change.member)
@@ -97,8 +94,6 @@ async def check_cluster(  # noqa: PLR0913 - one for each part that it uses
     request: web.Request,
 ) -> web.StreamResponse:
     """What the cluster can bear to lose, and what is wrong.
-
-    What the cluster can bear to lose, and what is wrong.
 
     The host that is asked finds out whether there is a majority; the leader knows the rest.
     """
@@ -138,10 +133,7 @@ async def change_policy(
     event="downloaded a backup",
 )
 async def create_backup(config: Config, request: web.Request) -> web.StreamResponse:
-    """A copy of the state.
-
-    A copy of the state of this moment.
-    """
+    """A copy of the state."""
     async with _scratch(config, "backup") as path:
         await asyncio.to_thread(snapshot.copy_state, config.data_dir / STATE, path)
         response = web.StreamResponse(headers={"Cache-Control": "no-store"})
@@ -157,10 +149,7 @@ async def create_backup(config: Config, request: web.Request) -> web.StreamRespo
 
 @route("POST /cluster/backup/verify", role="admin", state_only=True, event="checked a backup")
 async def verify_backup(config: Config, request: web.Request) -> BackupInfo:
-    """Check the backup in the body.
-
-    The body is a backup.
-    """
+    """Check the backup in the body."""
     async with _received(config, request) as (path, found):
         return _info(path, found)
 
@@ -169,10 +158,7 @@ async def verify_backup(config: Config, request: web.Request) -> BackupInfo:
 async def restore_backup(
     config: Config, cluster: Cluster, lifecycle: Lifecycle, request: web.Request
 ) -> BackupInfo:
-    """Use the backup in the body; the daemon starts again.
-
-    The daemon starts again, with this state.
-    """
+    """Use the backup in the body; the daemon starts again."""
     peers = cluster.peers
     if peers is not None and (others := peers.connected):
         raise ConflictError(

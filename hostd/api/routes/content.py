@@ -34,10 +34,7 @@ _IMAGE_ID = re.compile(r"im-[0-9a-z]{26}")
 async def image_reads(
     store: Store, images: ImageStore, fs: FileSystem, ref: str
 ) -> list[ImageReads]:
-    """Files of an image that starts of functions read, in order.
-
-    Files that starts of functions read, in order.
-    """
+    """Files of an image that starts of functions read, in order."""
     image = await readable_image(store, fs, ref)
     rows = await store.traces.of(image)
     return await asyncio.to_thread(_reads, images, image, rows) if rows else []
@@ -89,7 +86,7 @@ async def show_store(host_id: HostId, keeper: StoreKeeper) -> StoreInfo:
 async def show_disk(disk_report: DiskReport) -> DiskUsage:
     """What fills the host's disk, and whose it is.
 
-    It looks at every file.
+    The host examines every file for this.
     """
     return await disk_report.disk_usage()
 
@@ -126,7 +123,7 @@ async def collect_garbage(
 async def verify_store(keeper: StoreKeeper, request: web.Request) -> web.StreamResponse:
     """Hash every blob; damaged ones are replaced.
 
-    JSON lines of VerifyProgress; ends when the client goes.
+    The check ends when the client leaves.
     """
     response = await start_lines(request)
     async with aclosing(keeper.verify()) as parts:

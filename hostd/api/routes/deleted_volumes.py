@@ -5,7 +5,7 @@ from __future__ import annotations
 from aiohttp import web
 
 from hostd.api.auth import owner_rules
-from hostd.api.auth.admission import request_id_of
+from hostd.api.auth.admission import RequestId
 from hostd.api.route import route
 from hostd.clock import Clock
 from hostd.control.objects.volumes import Volumes
@@ -30,10 +30,9 @@ async def list_deleted_volumes(
     event="brought back volume {}",
 )
 async def undelete_volume(
-    volumes: Volumes, request: web.Request, ref: str, wanted: VolumeUndelete
+    volumes: Volumes, request_id: RequestId, ref: str, wanted: VolumeUndelete
 ) -> ObjectInfo:
     """Bring a deleted volume back."""
-    request_id = await request_id_of(request)
     return await volumes.undelete(request_id, ref, wanted)
 
 
@@ -42,10 +41,9 @@ async def undelete_volume(
     rule=owner_rules.deleted_volume_owner,
     event="gave up deleted volume {}",
 )
-async def purge_volume(volumes: Volumes, request: web.Request, ref: str) -> DeletedVolume:
+async def purge_volume(volumes: Volumes, request_id: RequestId, ref: str) -> DeletedVolume:
     """Give up a deleted volume.
 
     The garbage collector frees the blobs later.
     """
-    request_id = await request_id_of(request)
     return await volumes.purge(request_id, ref)

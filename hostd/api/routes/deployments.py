@@ -8,7 +8,7 @@ from aiohttp import web
 from msgspec.structs import replace
 
 from hostd.api.auth import owner_rules
-from hostd.api.auth.admission import check_may, owner_of, request_id_of
+from hostd.api.auth.admission import Owner, RequestId, check_may, owner_of
 from hostd.api.auth.border import check_environment, unguarded
 from hostd.api.auth.unix_identity import check_new_code
 from hostd.api.route import body_of, route, whole_number
@@ -41,10 +41,13 @@ from hostd.store import Store
     event="deployed app {}",
 )
 async def deploy(
-    store: Store, deployments: Deployments, request: web.Request, wanted: DeployRequest
+    store: Store,
+    deployments: Deployments,
+    request: web.Request,
+    request_id: RequestId,
+    wanted: DeployRequest,
 ) -> Deployment:
     """Publish an app, or a new version of it."""
-    request_id = await request_id_of(request)
     owner = owner_of(request)
     if wanted.kind == "deployed" and store.policy.ownership:  # The app keeps its owner.
         with suppress(NotFoundError):
@@ -94,21 +97,20 @@ async def replace_app(
 async def list_versions(deployments: Deployments, ref: str) -> list[AppVersion]:
     """List the versions of an app.
 
-    Newest first.
+    The newest version comes first.
     """
     return await deployments.versions(ref)
 
 
 @route("POST /apps/{id}/rollback", rule=owner_rules.rollback, event="rolled back app {}")
 async def roll_back(
-    deployments: Deployments, request: web.Request, ref: str, wanted: RollbackRequest
+    deployments: Deployments, request_id: RequestId, owner: Owner, ref: str, wanted: RollbackRequest
 ) -> Deployment:
     """Run an earlier version of an app again.
 
     The old definition becomes the newest version.
     """
-    request_id = await request_id_of(request)
-    return await deployments.roll_back(request_id, ref, wanted, owner_of(request))
+    return await deployments.roll_back(request_id, ref, wanted, owner)
 
 
 @route("POST /apps/{id}/stop", request=AppEnd, rule=owner_rules.app_owner, event="stopped app {}")
@@ -134,18 +136,16 @@ async def list_environments(store: Store) -> list[EnvironmentInfo]:
 
 @route("POST /environments", status=201, event="created environment {}")
 async def create_environment(
-    deployments: Deployments, request: web.Request, wanted: EnvironmentRequest
+    deployments: Deployments, request_id: RequestId, wanted: EnvironmentRequest
 ) -> EnvironmentInfo:
     """Create an environment."""
-    request_id = await request_id_of(request)
     return await deployments.create_environment(request_id, wanted.name)
 
 
 @route("DELETE /environments/{name}", event="deleted environment {}")
 async def delete_environment(
-    deployments: Deployments, request: web.Request, name: str
+    deployments: Deployments, request_id: RequestId, name: str
 ) -> web.Response:
     """Delete an environment without apps."""
-    request_id = await request_id_of(request)
     await deployments.delete_environment(request_id, name)
     return web.Response(status=204)

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-from aiohttp import web
-
-from hostd.api.auth.admission import request_id_of
+from hostd.api.auth.admission import RequestId
 from hostd.api.auth.border import own_object
 from hostd.api.route import route
 from hostd.clock import Clock
@@ -49,7 +47,6 @@ async def count_entries(store: Store, clock: Clock, dict_id: str) -> Done:
 
 
 @route("POST /dicts/{id}/clear", containers=own_object, state_only=True)
-async def clear_dict(dicts: Dicts, request: web.Request, dict_id: str) -> Done:
+async def clear_dict(dicts: Dicts, request_id: RequestId, dict_id: str) -> Done:
     """Drop all entries of a dict."""
-    request_id = await request_id_of(request)
     return Done(count=await dicts.clear(request_id, dict_id))

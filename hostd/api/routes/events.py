@@ -190,9 +190,6 @@ def _made(response: web.StreamResponse) -> _Made:
 
 @route("GET /events", query=(("limit", "how many, 10,000 at most"),))
 async def list_events(history: History, request: web.Request) -> list[EventInfo]:
-    """What people and programs changed, newest first.
-
-    Newest first.
-    """
+    """What people and programs changed, newest first."""
     limit = number_of(request, "limit", LIMIT_DEFAULT, LIMIT_MAX)
     return await history.events(limit=limit)

@@ -6,7 +6,7 @@ import asyncio
 
 from aiohttp import web
 
-from hostd.api.auth.admission import identity_of, request_id_of
+from hostd.api.auth.admission import RequestId, identity_of
 from hostd.api.route import LINES, line_of, reply, route, start_lines
 from hostd.clock import Clock
 from hostd.config import Config
@@ -46,7 +46,7 @@ async def list_hosts(store: Store, hosts: Hosts) -> list[HostInfo]:
 async def list_gpus(gpu_views: GPUViews) -> list[GPUInfo]:
     """List GPUs and who has them.
 
-    All GPUs of the cluster, host by host.
+    The list is ordered by host.
     """
     return await gpu_views.gpus()
 
@@ -70,36 +70,29 @@ async def resume_gpu(
 async def show_host(store: Store, hosts: Hosts, ref: str) -> HostInfo:
     """Show a host.
 
-    By id, unique prefix or name.
+    The path has its id, a unique prefix of that, or its name.
     """
     return hosts.info_of(await store.hosts.find(ref))
 
 
 @route("PATCH /hosts/{id}", role="operator", event="changed host {}")
 async def change_host(hosts: Hosts, ref: str, wanted: HostChange) -> HostInfo:
-    """Cordon, drain, take back or label a host.
-
-    Cordon, drain, let go, take back, label.
-    """
+    """Cordon, drain, take back or label a host."""
     return await hosts.change(ref, wanted)
 
 
 @route("DELETE /hosts/{id}", role="admin", event="removed host {}")
-async def remove_host(hosts: Hosts, request: web.Request, ref: str) -> HostInfo:
+async def remove_host(hosts: Hosts, request_id: RequestId, ref: str) -> HostInfo:
     """Remove a host from the cluster.
 
-    It may not come back without a new token.
+    The host needs a new token to come back.
     """
-    request_id = await request_id_of(request)
     return await hosts.remove(request_id, ref)
 
 
 @route("POST /hosts/{id}/lost", role="admin", event="declared host {} lost")
 async def lose_host(hosts: Hosts, request: web.Request, ref: str, wanted: HostLoss) -> HostInfo:
-    """Declare a silent host lost: its work starts again elsewhere.
-
-    Nothing waits for it any more.
-    """
+    """Declare a silent host lost: its work starts again elsewhere."""
     loss = wanted if await request.read() else HostLoss()
     return await hosts.declare_lost(ref, loss.reason)
 
@@ -108,7 +101,7 @@ async def lose_host(hosts: Hosts, request: web.Request, ref: str, wanted: HostLo
 async def list_tokens(store: Store, clock: Clock) -> list[JoinTokenInfo]:
     """List join tokens.
 
-    Those that can still be used, without their secrets.
+    The list has the tokens that can still be used, without their secrets.
     """
     rows = await store.hosts.tokens(clock.wall_us())
     return [
@@ -149,9 +142,8 @@ async def make_token(
 
 
 @route("DELETE /host-tokens/{id}", role="admin", event="revoked join token {}")
-async def drop_token(hosts: Hosts, request: web.Request, ref: str) -> web.Response:
+async def drop_token(hosts: Hosts, request_id: RequestId, ref: str) -> web.Response:
     """Make a join token useless."""
-    request_id = await request_id_of(request)
     await hosts.drop_token(request_id, ref)
     return reply({"id": ref})
 
@@ -166,10 +158,7 @@ async def drop_token(hosts: Hosts, request: web.Request, ref: str) -> web.Respon
 async def add_host(
     config: Config, cluster: Cluster, request: web.Request, wanted: HostAddition
 ) -> web.StreamResponse:
-    """Install hostd on a machine over SSH and let it join.
-
-    JSON lines of HostAdditionEvent.
-    """
+    """Install hostd on a machine over SSH and let it join."""
     # 100 ms that no other request needs.
     from hostd.cloud.bootstrap.ssh import Login, run_script  # noqa: PLC0415
 
@@ -206,7 +195,7 @@ async def add_host(
 async def join(membership: Membership, wanted: JoinOrder) -> JoinOutcome:
     """Let this host join another cluster.
 
-    This host joins another cluster; its daemon restarts as a part of it.
+    Its daemon restarts as a part of that cluster.
     """
     return await membership.join(wanted)
 
@@ -220,7 +209,7 @@ async def join(membership: Membership, wanted: JoinOrder) -> JoinOutcome:
 async def reconnect(cluster: Cluster, order: ReconnectOrder) -> ReconnectOutcome:
     """Let this host look for another one at a new address.
 
-    It needs no leader, since there is none when all hosts have moved.
+    This needs no leader, since there is none when all hosts have moved.
     """
     host = await cluster.find_at(order.address)
     return ReconnectOutcome(id=host.id, name=host.name)
@@ -230,9 +219,8 @@ async def reconnect(cluster: Cluster, order: ReconnectOrder) -> ReconnectOutcome
 async def leave(host_id: HostId, membership: Membership) -> web.Response:
     """Let this host leave its cluster.
 
-    The last step of ``hostd leave``; refused as long as this host is in use.
-
-    The error's field ``waits`` says that it is worth asking again.
+    This last step of ``hostd leave`` is refused as long as the host is in use. The error's field
+    ``waits`` says that it is worth asking again.
     """
     await membership.leave()
     return reply({"id": host_id})

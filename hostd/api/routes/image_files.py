@@ -53,7 +53,7 @@ async def list_image_directory(
 ) -> list[ImageFile]:
     """List a directory of an image, and what of it starts of functions read.
 
-    One directory of the image, the largest first.
+    The largest entries come first.
     """
     image = await readable_image(store, fs, ref)
     rows = await store.traces.of(image)

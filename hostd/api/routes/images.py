@@ -8,7 +8,7 @@ from contextlib import aclosing
 
 from aiohttp import web
 
-from hostd.api.auth.admission import owner_of, request_id_of
+from hostd.api.auth.admission import RequestId, owner_of
 from hostd.api.route import LINES, body_of, route
 from hostd.api.routes.builds import follow
 from hostd.build import Builder
@@ -47,12 +47,11 @@ async def show_image(store: Store, ref: str) -> ImageInfo:
 
 
 @route("DELETE /images/{ref}", event="deleted image {}")
-async def delete_image(image_catalog: ImageCatalog, request: web.Request, ref: str) -> ImageInfo:
+async def delete_image(image_catalog: ImageCatalog, request_id: RequestId, ref: str) -> ImageInfo:
     """Delete an image.
 
-    Refused while a running app uses it.
+    This is refused while a running app uses the image.
     """
-    request_id = await request_id_of(request)
     return await image_catalog.delete(request_id, ref)
 
 
@@ -66,7 +65,7 @@ async def prune_images(image_expiry: ImageExpiry, wanted: PruneRequest) -> Prune
 async def import_image(store: Store, builder: Builder, request: web.Request) -> list[ImageInfo]:
     """Import images from an archive.
 
-    The body is an archive; the images that were in it.
+    The body is the archive.
     """
     name = request.query.get("name")
     if name is not None and NAME.fullmatch(name) is None:
@@ -82,7 +81,7 @@ async def export_image(
 ) -> web.StreamResponse:
     """Export an image as an archive.
 
-    For docker, podman and skopeo; or its files alone.
+    The archive is one for docker, podman and skopeo, or holds only the image's files.
     """
     row = await image_row(store, ref)
     exchange = builder.exchange
@@ -109,10 +108,7 @@ async def export_image(
 async def push_image(
     store: Store, builder: Builder, request: web.Request, ref: str
 ) -> web.StreamResponse:
-    """Push an image to a registry and follow the log.
-
-    JSON lines of BuildEvent.
-    """
+    """Push an image to a registry and follow the log."""
     row = await image_row(store, ref)
     wanted = await body_of(request, PushRequest)
     return await follow(request, builder.push(row, wanted, owner_of(request)))
@@ -122,10 +118,7 @@ async def push_image(
 async def compare_images(
     store: Store, image_store: ImageStore, fs: FileSystem, request: web.Request
 ) -> OverlapReply:
-    """Files and bytes that images share.
-
-    What the images share.
-    """
+    """Files and bytes that images share."""
     refs = request.query.getall("image", [])
     if not 2 <= len(refs) <= IMAGES_MAX:
         raise InvalidError(f"{len(refs)} images are named, expected 2 to {IMAGES_MAX}")

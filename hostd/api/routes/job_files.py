@@ -95,7 +95,7 @@ async def read_job_files(
 ) -> web.StreamResponse:
     """Download files of a job: of each its record as a line of JSON, then its bytes.
 
-    Of each that exists its line of JSON, then its bytes.
+    Files that do not exist are left out.
     """
     wanted = set((body).paths)
     job, index = await resolve_job(store, ref)

@@ -125,59 +125,50 @@ async def _own(store: Store, request: web.Request) -> Found:
     return found
 
 
-async def _changed(job_views: JobViews, request: web.Request, found: Found) -> web.Response:
-    return reply(await job_views.details_of(found, forecasts=False))
-
-
-@route("POST /jobs/{id}/cancel", reply=JobDetails, containers=own_job, event="cancelled job {}")
+@route("POST /jobs/{id}/cancel", containers=own_job, event="cancelled job {}")
 async def cancel_job(
     store: Store, job_views: JobViews, jobs: Jobs, request: web.Request
-) -> web.Response:
+) -> JobDetails:
     """Cancel a job."""
     await jobs.cancel(found := await _own(store, request), owner_of(request))
-    return await _changed(job_views, request, found)
+    return await job_views.details_of(found, forecasts=False)
 
 
-@route("POST /jobs/{id}/hold", reply=JobDetails, event="held job {}")
+@route("POST /jobs/{id}/hold", event="held job {}")
 async def hold_job(
     store: Store, job_views: JobViews, jobs: Jobs, request: web.Request
-) -> web.Response:
+) -> JobDetails:
     """Keep a job from starting."""
     await jobs.hold(found := await _own(store, request), owner_of(request))
-    return await _changed(job_views, request, found)
+    return await job_views.details_of(found, forecasts=False)
 
 
-@route("POST /jobs/{id}/release", reply=JobDetails, event="released job {}")
+@route("POST /jobs/{id}/release", event="released job {}")
 async def release_job(
     store: Store, job_views: JobViews, jobs: Jobs, request: web.Request
-) -> web.Response:
+) -> JobDetails:
     """Let a held job start."""
     await jobs.release(found := await _own(store, request))
-    return await _changed(job_views, request, found)
+    return await job_views.details_of(found, forecasts=False)
 
 
-@route("POST /jobs/{id}/rerun", reply=JobDetails, containers=own_job, event="reran job {}")
+@route("POST /jobs/{id}/rerun", containers=own_job, event="reran job {}")
 async def rerun_job(
     store: Store, job_views: JobViews, jobs: Jobs, request: web.Request
-) -> web.Response:
+) -> JobDetails:
     """Run a job again."""
     await jobs.rerun(found := await _own(store, request), owner_of(request))
-    return await _changed(job_views, request, found)
+    return await job_views.details_of(found, forecasts=False)
 
 
-@route(
-    "POST /jobs/{id}/priority",
-    request=JobPriority,
-    reply=JobDetails,
-    event="changed the priority of job {}",
-)
+@route("POST /jobs/{id}/priority", request=JobPriority, event="changed the priority of job {}")
 async def set_job_priority(
     store: Store, job_views: JobViews, jobs: Jobs, request: web.Request
-) -> web.Response:
+) -> JobDetails:
     """Change the priority of a job."""
     found, wanted = await _own(store, request), await body_of(request, JobPriority)
     await jobs.set_priority(found, wanted.priority)
-    return await _changed(job_views, request, found)
+    return await job_views.details_of(found, forecasts=False)
 
 
 @route("POST /jobs/cancel", event="cancelled jobs by their owner or name")

@@ -9,7 +9,7 @@ from aiohttp import web
 from msgspec.structs import replace
 
 from hostd.api import cbor
-from hostd.api.auth.admission import owner_of, request_id_of
+from hostd.api.auth.admission import RequestId, owner_of
 from hostd.api.route import V1, reply, route
 from hostd.api.routes.calls import number_of
 from hostd.control.apps.json_calls import JSONCalls
@@ -26,7 +26,11 @@ WAIT_S_MAX = 55
 
 @route("POST /call/{environment}/{app}/{function}", request=JSONCall, reply=JSONResult)
 async def call_function(
-    store: Store, durable: DurableCalls, json_calls: JSONCalls, request: web.Request
+    store: Store,
+    durable: DurableCalls,
+    json_calls: JSONCalls,
+    request: web.Request,
+    request_id: RequestId,
 ) -> web.Response:
     """Call a deployed function with JSON."""
     path = request.match_info
@@ -36,7 +40,7 @@ async def call_function(
         payload = JSON_MAGIC + msgspec.json.encode((call.args, call.kwargs))
     except (RecursionError, UnicodeDecodeError) as error:
         raise InvalidError(f"request: {error}", hint="send UTF-8, nested less deeply") from None
-    call = replace(call, key=call.key or await request_id_of(request) or None)
+    call = replace(call, key=call.key or request_id or None)
     call_id = await json_calls.spawn(target, call, payload, owner_of(request))
     return await _answer(store, durable, json_calls, request, call_id, call.wait_s)
 

@@ -60,7 +60,7 @@ async def watch(
 ) -> web.StreamResponse:
     """Hear what has changed (WebSocket).
 
-    (WebSocket): ``{"topics": […]}`` in, ``{"changed": […]}`` out.
+    The client sends ``{"topics": […]}``, and the server ``{"changed": […]}``.
     """
     socket = web.WebSocketResponse(heartbeat=PING_S, max_msg_size=64 * 1024)
     await socket.prepare(request)

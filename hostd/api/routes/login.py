@@ -8,7 +8,7 @@ import msgspec
 from aiohttp import web
 from msgspec import Meta
 
-from hostd.api.auth.admission import SIGN_INS, identity_of
+from hostd.api.auth.admission import SIGN_INS, Who, identity_of
 from hostd.api.auth.sessions import COOKIE, SESSIONS, Statement, check_own_page, identity_in
 from hostd.api.route import body_of, reply, route
 from hostd.clock import Clock
@@ -116,9 +116,9 @@ async def begin_session(
 
 
 @route("GET /session", here=True)
-async def show_session(request: web.Request) -> Identity:
+async def show_session(who: Who) -> Identity:
     """Who asks, and their role."""
-    return identity_of(request)
+    return who
 
 
 @route("DELETE /session", public=True, here=True)

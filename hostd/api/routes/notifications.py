@@ -53,7 +53,7 @@ async def try_notifications(
 ) -> list[NotifyTrial]:
     """Send a test notification.
 
-    To the targets of the body, else to the default.
+    It goes to the targets in the body, or else to the caller's default.
     """
     owner = owner_of(request)
     texts = await _texts_in(config, request) or await store.notifications.default_of(owner)

@@ -7,7 +7,7 @@ from typing import get_args
 from aiohttp import web
 
 from hostd.api.auth import owner_rules
-from hostd.api.auth.admission import caller_of, check_may, identity_of, request_id_of
+from hostd.api.auth.admission import RequestId, caller_of, check_may, identity_of
 from hostd.api.auth.border import check_environment, own_object, unguarded
 from hostd.api.auth.ownership import check_use
 from hostd.api.auth.unix_identity import author_of
@@ -23,10 +23,9 @@ OF_KIND = (("kind", "dict, queue, secret or volume"), ("environment", "only of t
 
 @route("POST /objects", role="viewer", containers=unguarded, state_only=True, event="opened {}")
 async def create_object(
-    objects: Objects, request: web.Request, wanted: ObjectRequest
+    objects: Objects, request: web.Request, request_id: RequestId, wanted: ObjectRequest
 ) -> ObjectInfo:
     """Find a dict, queue, secret or volume by name, or make one."""
-    request_id = await request_id_of(request)
     check_environment(request, wanted.environment)
     if wanted.may_create:
         check_may(request, "user")
@@ -60,12 +59,8 @@ async def show_object(store: Store, request: web.Request) -> ObjectInfo:
     rule=owner_rules.object_owner,
     event="deleted {}",
 )
-async def delete_object(objects: Objects, request: web.Request, object_id: str) -> ObjectInfo:
-    """Delete an object with all it holds.
-
-    With everything it holds.
-    """
-    request_id = await request_id_of(request)
+async def delete_object(objects: Objects, request_id: RequestId, object_id: str) -> ObjectInfo:
+    """Delete an object with all it holds."""
     return await objects.delete(request_id, object_id)
 
 
@@ -77,10 +72,14 @@ async def delete_object(objects: Objects, request: web.Request, object_id: str) 
     event="renamed {}",
 )
 async def rename_object(
-    store: Store, objects: Objects, request: web.Request, object_id: str, wanted: RenameRequest
+    store: Store,
+    objects: Objects,
+    request: web.Request,
+    request_id: RequestId,
+    object_id: str,
+    wanted: RenameRequest,
 ) -> ObjectInfo:
     """Give an object another name."""
-    request_id = await request_id_of(request)
     await objects.rename(request_id, object_id, wanted.name)
     return await show_object(store, request)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from aiohttp import web
 
-from hostd.api.auth.admission import request_id_of
+from hostd.api.auth.admission import RequestId
 from hostd.api.auth.border import own_object
 from hostd.api.route import route
 from hostd.clock import Clock
@@ -59,8 +59,7 @@ async def count_items(store: Store, clock: Clock, request: web.Request, queue_id
 
 @route("POST /queues/{id}/clear", containers=own_object, state_only=True)
 async def clear_queue(
-    queues: Queues, request: web.Request, queue_id: str, wanted: QueueClear
+    queues: Queues, request_id: RequestId, queue_id: str, wanted: QueueClear
 ) -> Done:
     """Drop the items of a queue."""
-    request_id = await request_id_of(request)
     return Done(count=await queues.clear(request_id, queue_id, wanted))

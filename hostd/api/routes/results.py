@@ -26,7 +26,7 @@ async def read_results(
 ) -> web.Response:
     """Results of durable calls, as soon as one is there.
 
-    4 bytes big-endian length, ResultsHeader, then the results' fields.
+    The answer is a length (4 bytes, big-endian), a ResultsHeader, and the results' fields.
     """
     caller = caller_of(request)
     if caller is not None:

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-from aiohttp import web
-
 from hostd.api.auth import owner_rules
-from hostd.api.auth.admission import request_id_of
+from hostd.api.auth.admission import RequestId
 from hostd.api.route import route
 from hostd.control.apps import schedules
 from hostd.control.apps.calls import Calls
@@ -24,7 +22,7 @@ async def list_schedules(scheduled: ScheduledFunctions) -> list[ScheduleInfo]:
 async def list_fires(store: Store, scheduled: ScheduledFunctions, ref: str) -> list[FireInfo]:
     """The last times at which a schedule was due.
 
-    Newest first.
+    The newest time comes first.
     """
     row = await schedules.find(store, ref)
     return await scheduled.fires_of(row.function_id)
@@ -49,9 +47,8 @@ async def resume(scheduled: ScheduledFunctions, ref: str) -> ScheduleInfo:
     event="ran schedule {} by hand",
 )
 async def run_now(
-    scheduled: ScheduledFunctions, calls: Calls, request: web.Request, ref: str
+    scheduled: ScheduledFunctions, calls: Calls, request_id: RequestId, ref: str
 ) -> CallInfo:
     """Call a scheduled function now."""
-    request_id = await request_id_of(request)
     call_id = await scheduled.run_now(request_id, ref)
     return await calls.find_call(call_id)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from aiohttp import web
 
 from hostd.api.auth import owner_rules
-from hostd.api.auth.admission import owner_of, request_id_of
+from hostd.api.auth.admission import RequestId, owner_of
 from hostd.api.auth.border import check_environment, no_code, own_object, unguarded
 from hostd.api.auth.ownership import may_use
 from hostd.api.route import reply, route
@@ -47,10 +47,14 @@ async def _show(store: Store, request: web.Request, secret_id: str) -> web.Respo
     event="saved secret {}",
 )
 async def put_secret(
-    store: Store, objects: Objects, secret_store: Secrets, request: web.Request, wanted: SecretPut
+    store: Store,
+    objects: Objects,
+    secret_store: Secrets,
+    request: web.Request,
+    request_id: RequestId,
+    wanted: SecretPut,
 ) -> web.Response:
     """Make a secret or change its variables."""
-    request_id = await request_id_of(request)
     secret_id = await secret_store.put(request_id, wanted, owner_of(request))
     if wanted.is_shared and (await required(store, secret_id)).is_private:
         await objects.share(secret_id, ObjectSharing(is_private=False), owner="")

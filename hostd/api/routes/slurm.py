@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from aiohttp import web
 
-from hostd.api.auth.admission import check_may, identity_of
+from hostd.api.auth.admission import Who, identity_of
 from hostd.api.route import body_of, reply, route, whole_number
 from hostd.clock import Clock
 from hostd.config import Config
@@ -14,7 +14,7 @@ from hostd.control.work.slurm_hosts import SlurmHosts
 from hostd.control.work.slurm_jobs import SlurmJobs, find
 from hostd.control.work.slurm_views import SlurmViews
 from hostd.errors import InvalidError, PermissionDeniedError
-from hostd.model import may
+from hostd.model import Identity, may
 from hostd.model.jobs import JobPriority, NewJob
 from hostd.model.slurm import SlurmCluster, SlurmProgress, SlurmSignal, SlurmSubmitted, SlurmTask
 from hostd.store import Store
@@ -98,87 +98,74 @@ async def show_slurm_job(
 
 @route("GET /slurm/cluster")
 async def show_slurm_cluster(
-    config: Config, store: Store, slurm_hosts: SlurmHosts, request: web.Request
+    config: Config, store: Store, slurm_hosts: SlurmHosts, who: Who
 ) -> SlurmCluster:
     """Show the hosts, for sinfo."""
     return SlurmCluster(
         nodes=slurm_hosts.list_nodes(),
         limit_s=round(config.limits.job_hours_max * 3_600),
         accounts=await store.shares.groups(),
-        is_operator=may(identity_of(request).role, "operator"),
+        is_operator=may(who.role, "operator"),
     )
 
 
-async def _own(store: Store, request: web.Request) -> Found:
+async def _own(store: Store, who: Identity, ref: str) -> Found:
     """Also where all is shared: any Unix user of a host may ask."""
-    found = await find(store, request.match_info["id"])
-    if found.row.owner != identity_of(request).name:
-        try:
-            check_may(request, "operator")
-        except PermissionDeniedError:
-            raise PermissionDeniedError("Access/permission denied") from None
+    found = await find(store, ref)
+    if found.row.owner != who.name and not may(who.role, "operator"):
+        raise PermissionDeniedError("Access/permission denied")
     return found
 
 
-def _changed(request: web.Request) -> web.Response:
-    return reply(SlurmSubmitted(id=request.match_info["id"]))
-
-
-@route("POST /slurm/jobs/{id}/cancel", reply=SlurmSubmitted, event="cancelled job {}")
+@route("POST /slurm/jobs/{id}/cancel", event="cancelled job {}")
 async def cancel_slurm_job(
-    store: Store, slurm_jobs: SlurmJobs, request: web.Request
-) -> web.Response:
+    store: Store, slurm_jobs: SlurmJobs, who: Who, ref: str
+) -> SlurmSubmitted:
     """Cancel a job, for scancel."""
-    await slurm_jobs.cancel(await _own(store, request), identity_of(request).name)
-    return _changed(request)
+    await slurm_jobs.cancel(await _own(store, who, ref), who.name)
+    return SlurmSubmitted(id=ref)
 
 
-@route(
-    "POST /slurm/jobs/{id}/signal",
-    request=SlurmSignal,
-    reply=SlurmSubmitted,
-    event="signalled job {}",
-)
+@route("POST /slurm/jobs/{id}/signal", request=SlurmSignal, event="signalled job {}")
 async def signal_slurm_job(
-    store: Store, slurm_jobs: SlurmJobs, request: web.Request
-) -> web.Response:
+    store: Store, slurm_jobs: SlurmJobs, request: web.Request, who: Who, ref: str
+) -> SlurmSubmitted:
     """Signal a job, for scancel."""
-    found, wanted = await _own(store, request), await body_of(request, SlurmSignal)
+    found, wanted = await _own(store, who, ref), await body_of(request, SlurmSignal)
     await slurm_jobs.signal(found, wanted)
-    return _changed(request)
+    return SlurmSubmitted(id=ref)
 
 
-@route("POST /slurm/jobs/{id}/requeue", reply=SlurmSubmitted, event="requeued job {}")
+@route("POST /slurm/jobs/{id}/requeue", event="requeued job {}")
 async def requeue_slurm_job(
-    store: Store, slurm_jobs: SlurmJobs, request: web.Request
-) -> web.Response:
+    store: Store, slurm_jobs: SlurmJobs, who: Who, ref: str
+) -> SlurmSubmitted:
     """Start a job again, for scontrol."""
-    await slurm_jobs.requeue(await _own(store, request), identity_of(request).name)
-    return _changed(request)
+    await slurm_jobs.requeue(await _own(store, who, ref), who.name)
+    return SlurmSubmitted(id=ref)
 
 
-@route("POST /slurm/jobs/{id}/hold", reply=SlurmSubmitted, event="held job {}")
-async def hold_slurm_job(store: Store, jobs: Jobs, request: web.Request) -> web.Response:
+@route("POST /slurm/jobs/{id}/hold", event="held job {}")
+async def hold_slurm_job(store: Store, jobs: Jobs, who: Who, ref: str) -> SlurmSubmitted:
     """Keep a job from starting, for scontrol."""
-    await jobs.hold(await _own(store, request), identity_of(request).name)
-    return _changed(request)
+    await jobs.hold(await _own(store, who, ref), who.name)
+    return SlurmSubmitted(id=ref)
 
 
-@route("POST /slurm/jobs/{id}/release", reply=SlurmSubmitted, event="released job {}")
-async def release_slurm_job(store: Store, jobs: Jobs, request: web.Request) -> web.Response:
+@route("POST /slurm/jobs/{id}/release", event="released job {}")
+async def release_slurm_job(store: Store, jobs: Jobs, who: Who, ref: str) -> SlurmSubmitted:
     """Let a held job start, for scontrol."""
-    await jobs.release(await _own(store, request))
-    return _changed(request)
+    await jobs.release(await _own(store, who, ref))
+    return SlurmSubmitted(id=ref)
 
 
 @route(
-    "POST /slurm/jobs/{id}/priority",
-    request=JobPriority,
-    reply=SlurmSubmitted,
-    event="changed the priority of job {}",
+    "POST /slurm/jobs/{id}/priority", request=JobPriority, event="changed the priority of job {}"
 )
-async def set_slurm_priority(store: Store, jobs: Jobs, request: web.Request) -> web.Response:
+async def set_slurm_priority(
+    store: Store, jobs: Jobs, request: web.Request, who: Who, ref: str
+) -> SlurmSubmitted:
     """Change a job's priority, for scontrol."""
-    found, wanted = await _own(store, request), await body_of(request, JobPriority)
+    found, wanted = await _own(store, who, ref), await body_of(request, JobPriority)
     await jobs.set_priority(found, wanted.priority)
-    return _changed(request)
+    return SlurmSubmitted(id=ref)

@@ -33,10 +33,7 @@ from hostd.store import Store
 
 @route("GET /healthz", prefix="", public=True, here=True)
 async def healthz() -> web.Response:
-    """Whether the daemon answers.
-
-    The daemon answers.
-    """
+    """Whether the daemon answers."""
     return reply({"status": "ok"})
 
 
@@ -92,10 +89,7 @@ async def doctor(
     monitor: HostMonitor,
     backups: Backups,
 ) -> list[DoctorCheck]:
-    """What the host can and lacks.
-
-    What this host can and lacks, with fixes.
-    """
+    """What the host can and lacks."""
     checks = await asyncio.to_thread(all_checks, config)
     checks += await backups.lab_findings()
     checks += gpu_alerts.findings(allocator, monitor)

@@ -10,7 +10,7 @@ together. When the client goes, its calls are cancelled and the apps it attached
 When it is the host in between that goes, both wait ``CLAIM_S`` for the client to come another way.
 Only a call with options may need the state to be checked; the messages after it wait for that.
 
-Bounds: inputs by ``INPUTS_OUTSTANDING_MAX`` per call (the scheduler refuses more), log lines by
+Bounds: inputs by ``INPUTS_OUTSTANDING_MAX`` per call (the dispatcher refuses more), log lines by
 ``LOG_LINES_MAX`` (older ones are counted as lost), a message by ``MESSAGE_BYTES_MAX``.
 """
 
@@ -176,7 +176,7 @@ class _Outbox:
 
 
 class ClientStream:
-    """One client's stream; the scheduler's CallSink and AppSink."""
+    """One client's stream; the dispatcher's CallSink and AppSink."""
 
     def __init__(  # noqa: PLR0913 - one for each part that it uses
         self,
@@ -275,7 +275,7 @@ class ClientStream:
                 self._socket.send(message)
 
     def end(self) -> None:
-        """Close it; what the scheduler told it last is sent before."""
+        """Close it; what the dispatcher told it last is sent before."""
         for message in self._outbox.take():
             self._socket.send(message)
         self._socket.close(1001, b"the daemon stops")
@@ -429,7 +429,7 @@ class ClientStream:
                 del self._owners[app_id]
                 self._dispatcher.stop_app(app_id, "the client is gone")
 
-    # --- what the scheduler calls --------------------------------------------------------------
+    # --- what the dispatcher calls -------------------------------------------------------------
 
     def outputs(
         self, call_id: CallId, index: int, status: OutputStatus, fields: Sequence[bytes]

@@ -15,10 +15,7 @@ from hostd.model import BundleRef, HostUpgrade, HostVersionChange, UpgradePlan
 
 @route("POST /upgrade/plan", role="admin", event="planned an upgrade")
 async def plan_upgrade(upgrades: ClusterUpgrades, request: web.Request) -> UpgradePlan:
-    """What an upgrade to the wheel in the body would do, or to the newest version here.
-
-    The body is a wheel; without one, the newest version here.
-    """
+    """What an upgrade to the wheel in the body would do, or to the newest version here."""
     return await upgrades.plan(await request.read())
 
 
@@ -34,7 +31,7 @@ async def install_version(
 ) -> list[HostUpgrade]:
     """Begin to install a version on all hosts, beside the running one.
 
-    Begin on all that can be reached and run another version.
+    Hosts that cannot be reached, or run that version already, are left out.
     """
     await upgrades.install(wanted)
     return await list_host_versions(upgrades)
@@ -44,8 +41,6 @@ async def install_version(
 async def change_version(upgrades: ClusterUpgrades, wanted: HostVersionChange) -> HostUpgrade:
     """Let a host start again as an installed version.
 
-    One host starts again as the version that was installed there.
-
-    Refused, with the field ``waits``, while its vote is needed for a majority.
+    This is refused, with the field ``waits``, while the host's vote is needed for a majority.
     """
     return await upgrades.change(wanted)

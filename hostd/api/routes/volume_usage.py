@@ -5,7 +5,7 @@ from __future__ import annotations
 from aiohttp import web
 
 from hostd.api.auth import owner_rules
-from hostd.api.auth.admission import request_id_of
+from hostd.api.auth.admission import RequestId
 from hostd.api.route import body_of, reply, route
 from hostd.control.objects.objects import required
 from hostd.control.objects.volumes import Volumes
@@ -17,7 +17,7 @@ from hostd.store import Store
 async def show_volume_usage(store: Store, volumes: Volumes, volume_id: str) -> VolumeUsage:
     """Show what a volume takes.
 
-    Reads the index of every version, and no file.
+    This reads the index of every version, and no file.
     """
     row = await required(store, volume_id, "volume")
     return await volumes.usage([row], subject=row.id, name=row.name)
@@ -27,7 +27,7 @@ async def show_volume_usage(store: Store, volumes: Volumes, volume_id: str) -> V
 async def list_usage_by_user(volumes: Volumes) -> list[VolumeUsage]:
     """List what the volumes of each user take.
 
-    Over all environments.
+    The sums cover all environments.
     """
     return await volumes.usage_by_user()
 
@@ -74,10 +74,9 @@ async def _set_quota(volumes: Volumes, request: web.Request, subject: str) -> we
     rule=owner_rules.object_owner,
     event="dropped earlier versions of {}",
 )
-async def prune_volume(volumes: Volumes, request: web.Request, volume_id: str) -> Done:
+async def prune_volume(volumes: Volumes, request_id: RequestId, volume_id: str) -> Done:
     """Drop a volume's earlier versions.
 
     The garbage collector frees the blobs later.
     """
-    request_id = await request_id_of(request)
     return Done(count=await volumes.prune(request_id, volume_id))

@@ -10,9 +10,9 @@ import msgspec
 from aiohttp import web
 
 from hostd.api.auth import owner_rules
-from hostd.api.auth.admission import caller_of, request_id_of
+from hostd.api.auth.admission import RequestId, caller_of
 from hostd.api.auth.border import own_object, unguarded
-from hostd.api.route import reply, route, whole_number
+from hostd.api.route import route, whole_number
 from hostd.control.objects.objects import required
 from hostd.control.objects.volumes import Volumes
 from hostd.errors import InvalidError
@@ -50,10 +50,6 @@ async def _tree(
     return await volume_writer.tree(version.image_id)
 
 
-def _done(version: int) -> web.Response:
-    return reply(VolumeDone(version=version))
-
-
 @route(
     "GET /volumes/{id}/files",
     query=(*AT, ("recursive", "directories below as well")),
@@ -87,7 +83,7 @@ async def read_volume_file(
 ) -> web.StreamResponse:
     """Read a file of a volume.
 
-    A file, or ``length`` bytes of it from ``offset`` on.
+    A request may ask for ``length`` bytes from ``offset`` on.
     """
     path = request.query.get("path", "")
     node = find(await _tree(store, volume_writer, volumes, request), path)
@@ -128,47 +124,41 @@ async def _opened(cas: CAS, fs: FileSystem, piece: Piece, stack: ExitStack) -> i
 
 @route(
     "POST /volumes/{id}/upload",
-    reply=VolumeDone,
     containers=own_object,
     rule=owner_rules.object_user,
     event="put files into {}",
 )
 async def upload_volume_files(
-    volumes: Volumes, request: web.Request, volume_id: str, wanted: VolumeUpload
-) -> web.Response:
+    volumes: Volumes, request_id: RequestId, volume_id: str, wanted: VolumeUpload
+) -> VolumeDone:
     """Put uploaded files into a volume."""
-    request_id = await request_id_of(request)
-    return _done(await volumes.upload(request_id, volume_id, wanted))
+    return VolumeDone(version=await volumes.upload(request_id, volume_id, wanted))
 
 
 @route(
     "POST /volumes/{id}/remove",
-    reply=VolumeDone,
     containers=own_object,
     rule=owner_rules.object_user,
     event="removed files of {}",
 )
 async def remove_volume_file(
-    volumes: Volumes, request: web.Request, volume_id: str, wanted: VolumeRemove
-) -> web.Response:
+    volumes: Volumes, request_id: RequestId, volume_id: str, wanted: VolumeRemove
+) -> VolumeDone:
     """Remove a file or directory of a volume."""
-    request_id = await request_id_of(request)
-    return _done(await volumes.remove(request_id, volume_id, wanted))
+    return VolumeDone(version=await volumes.remove(request_id, volume_id, wanted))
 
 
 @route(
     "POST /volumes/{id}/copy",
-    reply=VolumeDone,
     containers=own_object,
     rule=owner_rules.object_user,
     event="copied files in {}",
 )
 async def copy_volume_files(
-    volumes: Volumes, request: web.Request, volume_id: str, wanted: VolumeCopy
-) -> web.Response:
+    volumes: Volumes, request_id: RequestId, volume_id: str, wanted: VolumeCopy
+) -> VolumeDone:
     """Copy files inside a volume."""
-    request_id = await request_id_of(request)
-    return _done(await volumes.copy(request_id, volume_id, wanted))
+    return VolumeDone(version=await volumes.copy(request_id, volume_id, wanted))
 
 
 @route("GET /volumes/{id}/versions", containers=own_object, rule=owner_rules.object_user)
@@ -181,17 +171,15 @@ async def list_volume_versions(store: Store, volume_id: str) -> list[VolumeVersi
 
 @route(
     "POST /volumes/{id}/restore",
-    reply=VolumeDone,
     containers=own_object,
     rule=owner_rules.object_owner,
     event="restored an earlier version of {}",
 )
 async def restore_volume(
-    volumes: Volumes, request: web.Request, volume_id: str, wanted: VolumeRestore
-) -> web.Response:
+    volumes: Volumes, request_id: RequestId, volume_id: str, wanted: VolumeRestore
+) -> VolumeDone:
     """Make an earlier version of a volume the newest."""
-    request_id = await request_id_of(request)
-    return _done(await volumes.restore(request_id, volume_id, wanted))
+    return VolumeDone(version=await volumes.restore(request_id, volume_id, wanted))
 
 
 def _container(request: web.Request) -> ContainerId:
@@ -204,37 +192,25 @@ def _container(request: web.Request) -> ContainerId:
     return caller
 
 
-@route(
-    "POST /volumes/{id}/commit",
-    reply=VolumeDone,
-    here=True,
-    containers=unguarded,
-    event="committed {}",
-)
+@route("POST /volumes/{id}/commit", here=True, containers=unguarded, event="committed {}")
 async def commit_volume(
     attachments: Attachments, request: web.Request, volume_id: str
-) -> web.Response:
+) -> VolumeDone:
     """Commit what the calling container wrote.
 
-    By code in a container, on that container's host.
+    Code in a container asks this of that container's host.
     """
     caller = _container(request)
-    return _done(await attachments.commit(caller, volume_id))
+    return VolumeDone(version=await attachments.commit(caller, volume_id))
 
 
-@route(
-    "POST /volumes/{id}/reload",
-    reply=VolumeDone,
-    here=True,
-    containers=unguarded,
-    event="reloaded {}",
-)
+@route("POST /volumes/{id}/reload", here=True, containers=unguarded, event="reloaded {}")
 async def reload_volume(
     attachments: Attachments, request: web.Request, volume_id: str
-) -> web.Response:
+) -> VolumeDone:
     """Show the calling container the newest version.
 
-    By code in a container, on that container's host.
+    Code in a container asks this of that container's host.
     """
     caller = _container(request)
-    return _done(await attachments.reload(caller, volume_id))
+    return VolumeDone(version=await attachments.reload(caller, volume_id))

@@ -1,4 +1,4 @@
-"""Calls as the scheduler and the store know them together."""
+"""Calls as the dispatcher and the store know them together."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """Apps that outlive their client: deployed ones with versions, and detached ones.
 
 The store says what shall run; this module makes it so. An app is resolved (images, files) before
-the store hears of it, and the scheduler runs it afterwards. When a daemon starts, or takes
+the store hears of it, and the dispatcher runs it afterwards. When a daemon starts, or takes
 the lead, it brings every live app back. One publication happens at a time.
 """
 
@@ -204,7 +204,7 @@ class Deployments:
         return settled
 
     def _runs(self, row: AppRow) -> bool:
-        """Whether the scheduler has this version of the app, or a later one."""
+        """Whether the dispatcher has this version of the app, or a later one."""
         return (
             self.dispatcher.has_app(row.id) and self.running_versions.get(row.id, 0) >= row.version
         )

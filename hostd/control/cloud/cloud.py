@@ -13,7 +13,6 @@ from hostd.cloud.controller import cloud_views
 from hostd.cloud.controller.cloud_controller import Controller, Leading
 from hostd.cloud.controller.cloud_leases import NOTICE_US
 from hostd.control.cloud.cloud_access import CloudCredentials
-from hostd.control.lifecycle import Lifecycle
 from hostd.errors import ConflictError, NoCapacityError, NotFoundError, VersionMismatchError
 from hostd.model import DoctorCheck
 from hostd.model.cloud import Costs, LaunchInfo, Offer, Pool, PoolInfo, Purpose
@@ -36,7 +35,8 @@ class CloudPools:
 
     store: Store
     clock: Clock
-    lifecycle: Lifecycle
+    restored: asyncio.Event
+    """Set while this host leads and has read the pools."""
     allocator: Allocator
     leading: Leading
     cloud_credentials: CloudCredentials
@@ -44,7 +44,7 @@ class CloudPools:
     async def _controller(self) -> Controller:
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(RESTORED_S):
-                await self.lifecycle.restored.wait()
+                await self.restored.wait()
         controller = self.leading.controller
         if controller.books.is_stale:
             await controller.books.read()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network
@@ -21,11 +21,11 @@ from hostd.cloud.providers.provider import Account, CloudError
 from hostd.cloud.providers.providers import open_provider
 from hostd.control.cloud.cloud import CloudPools
 from hostd.control.cloud.cloud_access import CloudCredentials
-from hostd.control.usage.shares import Shares
 from hostd.errors import AlreadyExistsError, ConflictError, ConnectionError, InvalidError
 from hostd.ids import new_id
 from hostd.model.cloud import Finding, Pool
 from hostd.model.cloud_setup import Credentials, PoolChange, PoolRequest, PoolSetup
+from hostd.model.shares import ShareInfo
 from hostd.peer import Cluster
 from hostd.store import Store
 
@@ -53,7 +53,8 @@ class PoolEditor:
     clock: Clock
     cluster: Cluster
     leading: Leading
-    shares: Shares
+    list_shares: Callable[[], Awaitable[list[ShareInfo]]]
+    """Names the users and groups that the cluster knows."""
     cloud_credentials: CloudCredentials
     cloud_pools: CloudPools
 
@@ -125,7 +126,7 @@ class PoolEditor:
     async def _strangers(self, users: Iterable[str]) -> list[Finding]:
         """No errors: a user may be a Unix user who has not been here yet."""
         known = {each.name for each in await self.store.users.all()}
-        known |= {"@" * (e.kind == "group") + e.name for e in await self.shares.list_all()}
+        known |= {"@" * (e.kind == "group") + e.name for e in await self.list_shares()}
         hint = "`hostctl user list` and `hostctl share list` show users and @groups"
         return [
             warned("users", f"{each} is not known yet", hint) for each in users if each not in known

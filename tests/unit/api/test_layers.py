@@ -33,3 +33,12 @@ def test_control_uses_aiohttp_as_a_client_only():
 
     used = [(at, name) for at, node in nodes_of("control") for name in names(node)]
     assert [at for at, name in used if name.startswith("aiohttp.web")] == []
+
+
+def test_only_the_access_checks_reach_their_parts_through_the_request():
+    users = {
+        path.relative_to(PACKAGE).parent.as_posix()
+        for path in PACKAGE.rglob("*.py")
+        if "auth_parts(" in path.read_text()
+    }
+    assert users == {"api/auth"}

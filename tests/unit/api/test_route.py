@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
 import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestClient, TestServer
@@ -9,6 +11,8 @@ from aiohttp.test_utils import TestClient, TestServer
 from hostd.api.route import Endpoint, route
 from hostd.api.server import ROUTES
 from hostd.model import Done, RenameRequest
+
+Count = Annotated[int, lambda request: int(request.query["n"])]
 
 
 class Counter:
@@ -29,9 +33,9 @@ def declared(monkeypatch):
         return Done(count=counter.step + len(wanted.name))
 
     @route("GET /a", prefix="")
-    async def many(request: web.Request) -> list[Done]:
+    async def many(count: Count) -> list[Done]:
         """List the counts."""
-        return [Done(count=int(request.query["n"]))]
+        return [Done(count=count)]
 
     return found
 
