@@ -32,11 +32,11 @@ from hostd import ids
 from hostd.assembly import Assembly
 from hostd.assembly.api import servers
 from hostd.clock import SystemClock
+from hostd.cloud.controller.instance_boot import InstanceBoot
 from hostd.config import Config
-from hostd.control.cloud.cloud_lab import LeaderLab, keep_cloud, restore_cloud
-from hostd.control.cloud.instance_boot import InstanceBoot
 from hostd.control.gpus.gpu_watch import GPUWatch
 from hostd.control.hosts import past
+from hostd.control.hosts.cloud_lab import LeaderLab, keep_cloud, restore_cloud
 from hostd.control.hosts.draining import drain_hosts
 from hostd.control.hosts.shortages import tell_shortages
 from hostd.control.storage.holdings import StateRoots

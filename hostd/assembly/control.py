@@ -7,7 +7,11 @@ from hostd.assembly.host import Host
 from hostd.assembly.scheduling import Scheduling
 from hostd.assembly.state import State
 from hostd.assembly.work import Work
+from hostd.cloud.controller.cloud_access import CloudCredentials
 from hostd.cloud.controller.cloud_controller import Leading
+from hostd.cloud.controller.cloud_pools import CloudPools
+from hostd.cloud.controller.cloud_setup import PoolEditor
+from hostd.cloud.controller.cloud_trials import PoolTrials
 from hostd.control.access.users import Users
 from hostd.control.apps.apps import Apps
 from hostd.control.apps.artifacts import Artifacts
@@ -21,10 +25,6 @@ from hostd.control.apps.registration import Registration
 from hostd.control.apps.results import Results
 from hostd.control.apps.schedules import ScheduledFunctions
 from hostd.control.calls_as_jobs import CallsAsJobs
-from hostd.control.cloud.cloud import CloudPools
-from hostd.control.cloud.cloud_access import CloudCredentials
-from hostd.control.cloud.cloud_setup import PoolEditor
-from hostd.control.cloud.cloud_trials import PoolTrials
 from hostd.control.gpus.gpu_names import GPUNames
 from hostd.control.gpus.gpus import GPUViews
 from hostd.control.hosts.host_directories import HostDirectories

@@ -10,11 +10,11 @@ from aiohttp import web
 from hostd.api.auth.admission import owner_of
 from hostd.api.problems import problem_of
 from hostd.api.route import LINES, line_of, reply, route, start_lines
+from hostd.cloud.controller import cloud_trials
+from hostd.cloud.controller.cloud_pools import CloudPools
+from hostd.cloud.controller.cloud_setup import PoolEditor
+from hostd.cloud.controller.cloud_trials import PoolTrials
 from hostd.cloud.providers.policy import policy
-from hostd.control.cloud import cloud_trials
-from hostd.control.cloud.cloud import CloudPools
-from hostd.control.cloud.cloud_setup import PoolEditor
-from hostd.control.cloud.cloud_trials import PoolTrials
 from hostd.errors import InvalidError, NotFoundError, to_problem
 from hostd.model.cloud import Costs, LaunchInfo, PoolInfo
 from hostd.model.cloud_setup import CheckRequest, CloudEvent, PoolChange, PoolRequest, PoolSetup

@@ -13,8 +13,8 @@ from aiohttp import web
 from hostd.api.forwarding import Forwarder
 from hostd.api.route import reply_list, route
 from hostd.clock import Clock
+from hostd.cloud.controller.cloud_pools import CloudPools
 from hostd.config import Config
-from hostd.control.cloud.cloud import CloudPools
 from hostd.control.hosts import cluster_check, policy
 from hostd.control.lifecycle import Lifecycle
 from hostd.control.storage.backups import Backups, finding

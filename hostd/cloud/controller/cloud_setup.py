@@ -13,14 +13,14 @@ from msgspec.structs import asdict, replace
 
 from hostd.clock import Clock
 from hostd.cloud.controller import cloud_limits
+from hostd.cloud.controller.cloud_access import CloudCredentials
 from hostd.cloud.controller.cloud_controller import Leading
+from hostd.cloud.controller.cloud_pools import CloudPools
 from hostd.cloud.providers import credentials as credential_files
 from hostd.cloud.providers.common import failed, passed, warned
 from hostd.cloud.providers.lab_address import public_address
 from hostd.cloud.providers.provider import Account, CloudError
 from hostd.cloud.providers.providers import open_provider
-from hostd.control.cloud.cloud import CloudPools
-from hostd.control.cloud.cloud_access import CloudCredentials
 from hostd.errors import AlreadyExistsError, ConflictError, ConnectionError, InvalidError
 from hostd.ids import new_id
 from hostd.model.cloud import Finding, Pool

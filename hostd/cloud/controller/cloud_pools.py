@@ -10,9 +10,9 @@ from dataclasses import dataclass
 from hostd.clock import Clock
 from hostd.cloud.bootstrap.boot import Target
 from hostd.cloud.controller import cloud_views
+from hostd.cloud.controller.cloud_access import CloudCredentials
 from hostd.cloud.controller.cloud_controller import Controller, Leading
 from hostd.cloud.controller.cloud_leases import NOTICE_US
-from hostd.control.cloud.cloud_access import CloudCredentials
 from hostd.errors import ConflictError, NoCapacityError, NotFoundError, VersionMismatchError
 from hostd.model import DoctorCheck
 from hostd.model.cloud import Costs, LaunchInfo, Offer, Pool, PoolInfo, Purpose

@@ -13,12 +13,12 @@ from dataclasses import dataclass
 from typing import TypeVar
 
 from hostd.clock import Clock, scaled
+from hostd.cloud.controller import cloud_setup
+from hostd.cloud.controller.cloud_access import CloudCredentials
 from hostd.cloud.controller.cloud_controller import Leading
+from hostd.cloud.controller.cloud_pools import CloudPools
+from hostd.cloud.controller.cloud_setup import PoolEditor
 from hostd.cloud.providers.common import passed, warned
-from hostd.control.cloud import cloud_setup
-from hostd.control.cloud.cloud import CloudPools
-from hostd.control.cloud.cloud_access import CloudCredentials
-from hostd.control.cloud.cloud_setup import PoolEditor
 from hostd.errors import ConflictError, Error, ExecutionError, TimeoutError
 from hostd.ids import HostId
 from hostd.model.cloud import Finding, Instance, LaunchInfo, Phase, Pool, Purpose

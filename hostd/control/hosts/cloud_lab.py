@@ -10,12 +10,12 @@ from hostd.allocations.log_copies import LogCopies
 from hostd.allocations.single_attempts import SingleAttempts
 from hostd.clock import Clock
 from hostd.cloud.bootstrap.boot import Boot
+from hostd.cloud.controller.cloud_access import CloudCredentials
 from hostd.cloud.controller.cloud_books import Books
 from hostd.cloud.controller.cloud_controller import Controller, Leading
 from hostd.cloud.controller.cloud_parts import Parts
 from hostd.cloud.providers.provider import Provider
 from hostd.config import LimitsConfig
-from hostd.control.cloud.cloud_access import CloudCredentials
 from hostd.control.hosts.settling import is_settled
 from hostd.errors import NotFoundError
 from hostd.functions import Scheduler
