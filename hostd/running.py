@@ -203,7 +203,7 @@ async def _restore_cloud(daemon: Assembly) -> None:
         state.history,
         scheduling.allocator,
         scheduling.monitor,
-        work.scheduler,
+        work.dispatcher,
         work.jobs,
         work.single_attempts,
         work.job_log_copies,
@@ -235,7 +235,7 @@ def _leader_loops(daemon: Assembly) -> list[Loop]:
         partial(content.copies.run, needed),
         partial(content.copies.fill_vault, needed),
         content.sites.run,
-        partial(drain_hosts, work.scheduler, cluster, clock),
+        partial(drain_hosts, work.dispatcher, cluster, clock),
         partial(keep_usage, store, scheduling.allocator, control.shares),
         partial(keep_cloud, control.leading),
         control.pool_trials.end_abandoned,
@@ -272,7 +272,7 @@ def step_down(daemon: Assembly) -> None:
     state.lifecycle.restored.clear()
     work.attempts.forget()
     work.jobs.forget()
-    work.scheduler.forget()
+    work.dispatcher.forget()
     work.custody.lose_leader()
     daemon.scheduling.allocator.reset()
     daemon.control.deployments.pinned.clear()
@@ -312,7 +312,7 @@ def _host_loops(daemon: Assembly) -> list[Loop]:
         work.launcher.run,
         work.custody.run,
         work.builder.run,
-        work.scheduler.run,
+        work.dispatcher.run,
         scheduling.allocator.run,
         scheduling.monitor.run,
         host.meter.run,
@@ -375,7 +375,7 @@ async def run_daemon(config: Config, orders: Orders, ready: Callable[[], None]) 
                 daemon.scheduling.monitor.refresh_here()
                 await hand_over(daemon)
                 async with asyncio.TaskGroup() as ends:
-                    ends.create_task(work.scheduler.drain())
+                    ends.create_task(work.dispatcher.drain())
                     ends.create_task(work.launcher.drain())
                     ends.create_task(work.agent.drain())
                 await work.attempts.note_stopped()

@@ -119,7 +119,7 @@ class StateHost:
         )
         vars(parts).update(given)
         self.control = Control(parts, parts, parts, parts, parts, None, None, None)
-        areas = dict.fromkeys(("state", "content", "host", "scheduling", "work", "services"), parts)
+        areas = dict.fromkeys(("state", "content", "host", "scheduling", "work"), parts)
         self._runner = web.AppRunner(
             application(api_parts(Parts(control=self.control, **areas))),
             handler_cancellation=True,

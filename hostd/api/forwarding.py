@@ -29,11 +29,8 @@ from hostd.api.auth.unix_identity import CODE_OF, author_of
 from hostd.api.problems import PROBLEM, Handler
 from hostd.api.reader_address import READER, ReaderAddresses
 from hostd.api.route import endpoint_of
-from hostd.api.services import services_of
 from hostd.control.hosts.host_client import HERE
 from hostd.control.lifecycle import Lifecycle
-from hostd.control.services import Services
-from hostd.control.work.containers import container_info
 from hostd.errors import ConnectionError, PermissionDeniedError
 from hostd.ids import HostId, is_guest
 from hostd.log import get_logger
@@ -118,23 +115,6 @@ def leading(lifecycle: Lifecycle, request: web.BaseRequest) -> Iterator[None]:
         yield
     finally:
         lifecycle.led.discard(transport)
-
-
-async def ask_its_host(request: web.Request, ref: str) -> web.StreamResponse | None:
-    """Let the host of a container or sandbox answer; None when that is this one, or unknown."""
-    services = services_of(request)
-    if HERE in request.headers:
-        return None
-    if ref.startswith("sb-"):
-        row = await services.store.sandboxes.find(ref)
-        found, host_id = (row.id, row.host_id) if row is not None else (ref, "")
-    else:
-        container = await container_info(services, ref)
-        found, host_id = container.id, container.host_id
-    if host_id in ("", services.host_id):
-        return None
-    path = request.path_qs.replace(ref, found, 1)
-    return await forward(services, request, HostId(host_id), path=path)
 
 
 @dataclass(frozen=True)
@@ -319,12 +299,3 @@ async def _copy(
                 await target.send_str(message.data)
         except (OSError, aiohttp.ClientError):
             return
-
-
-async def forward(
-    services: Services, request: web.BaseRequest, host_id: HostId, *, path: str = ""
-) -> web.StreamResponse:
-    """Serve the callers that still take ``Services``."""
-    addresses = ReaderAddresses(services.config, services.host_id, services.tls)
-    forwarder = Forwarder(services.cluster, services.lab, services.lifecycle, addresses)
-    return await forwarder.forward(request, host_id, path=path)

@@ -14,7 +14,6 @@ from aiohttp import web
 from msgspec.structs import replace
 
 from hostd.config import Config
-from hostd.control.services import Services
 from hostd.ids import HostId
 from hostd.model import SandboxInfo, Tunnel
 from hostd.peer.people import ANY_ADDRESS, OPEN_THE_WEB, PeopleTLS, is_beyond_loopback
@@ -87,17 +86,3 @@ class ReaderAddresses:
     def sandbox_for(self, request: web.BaseRequest, info: SandboxInfo) -> SandboxInfo:
         """Return a sandbox with the addresses that the reader can use."""
         return replace(info, tunnels=[self.tunnel_for(request, each) for each in info.tunnels])
-
-
-def tunnel_for(services: Services, request: web.BaseRequest, tunnel: Tunnel) -> Tunnel:
-    """Serve the callers that still take ``Services``."""
-    return ReaderAddresses(services.config, services.host_id, services.tls).tunnel_for(
-        request, tunnel
-    )
-
-
-def sandbox_for(services: Services, request: web.BaseRequest, info: SandboxInfo) -> SandboxInfo:
-    """Serve the callers that still take ``Services``."""
-    return ReaderAddresses(services.config, services.host_id, services.tls).sandbox_for(
-        request, info
-    )

@@ -1,4 +1,4 @@
-"""The leader as the client of another host's shell, in the messages of ``routes/terminal.py``."""
+"""The leader as the client of another host's shell, in the messages of ``terminal_session.py``."""
 
 from __future__ import annotations
 

@@ -30,6 +30,8 @@ Guard = Callable[..., Awaitable[None]]
 """Takes its parts, the request and the calling container; refuses what that code may not do."""
 Rule = Callable[..., Awaitable[None]]
 """Takes its parts and the request; refuses what only the owner of a thing may do."""
+Detour = Callable[..., Awaitable[web.StreamResponse | None]]
+"""Takes its parts and the request; returns another host's answer, or None if this one answers."""
 
 JSON_BODY_BYTES_MAX = 64 * 2**20
 """A recipe may list every file of a large build context."""
@@ -73,6 +75,8 @@ class Route:
     """Code in containers may use the route too, as far as this guard allows (see ``border``)."""
     rule: Rule | None = None
     """The owner's rule, which the leader applies before the handler (see ``owner_rules``)."""
+    on_host: Detour | None = None
+    """The route leads into a container, whose host answers (see ``entrance``)."""
     claims_name: bool = False
     """The route creates or replaces a thing by its name, so its requests run one at a time."""
     event: str = ""
@@ -99,6 +103,7 @@ class _Options(TypedDict, total=False):
     state_only: bool
     containers: Guard
     rule: Rule
+    on_host: Detour
     claims_name: bool
     event: str
 
@@ -144,6 +149,7 @@ class Endpoint:
         self.guard = declared.containers and bind(declared.containers, parts)
         self.rule = declared.rule and bind(declared.rule, parts)
         self.name_lock = asyncio.Lock() if declared.claims_name else None
+        self._on_host = declared.on_host and bind(declared.on_host, parts)
         self._handler = bind(declared.handler, parts)
         kinds = annotations_of(declared.handler)[0][len(parts_named_by(declared.handler)) :]
         names = iter(_PARAMETER.findall(declared.path))
@@ -151,6 +157,8 @@ class Endpoint:
 
     async def handle(self, request: web.Request) -> web.StreamResponse:
         """Decode the handler's arguments, call it, and encode its result."""
+        if self._on_host is not None and (answer := await self._on_host(request)) is not None:
+            return answer
         arguments: list[object] = []
         for source in self._sources:
             if source is web.Request:

@@ -6,7 +6,6 @@ import grp
 import importlib
 import os
 import pkgutil
-from dataclasses import replace
 from pathlib import Path
 
 from aiohttp import web
@@ -18,14 +17,12 @@ from hostd.api.auth.border import keep_border
 from hostd.api.auth.open_access import OpenAccess
 from hostd.api.auth.parts import AUTH_PARTS, AuthParts
 from hostd.api.binding import Parts, bind, part_of
-from hostd.api.event_texts import TEXTS
 from hostd.api.forwarding import pass_on
 from hostd.api.problems import answer_problems
 from hostd.api.route import (
     DECLARED,
     ENDPOINTS,
     JSON_BODY_BYTES_MAX,
-    V1,
     Endpoint,
     Handler,
     Route,
@@ -33,10 +30,8 @@ from hostd.api.route import (
     route,
 )
 from hostd.api.routes import events, image_files, live, queues, status, stream
-from hostd.api.services import SERVICES
 from hostd.config import Config
 from hostd.control.access.identities import Identities
-from hostd.control.services import Services
 from hostd.errors import ConfigError
 from hostd.model.slurm import SOCKET as SLURM_SOCKET
 from hostd.peer.listener import Listener
@@ -58,17 +53,9 @@ def _all_routes() -> tuple[Route, ...]:
     """Import every module of handlers, and return the routes that they declare."""
     names = [f"routes.{each.name}" for each in pkgutil.iter_modules(routes.__path__)]
     names += ["auth.proxy_auth", "gateway.tunnels", "gateway.web_relay"]
-    modules = [importlib.import_module(f"hostd.api.{name}") for name in names]
-    rows = [
-        replace(
-            row,
-            rule=row.rule or owner_rules.rule_of(row),
-            event=row.event or TEXTS.get(f"{row.method} {row.path.removeprefix(V1)}", ""),
-        )
-        for module in modules
-        for row in getattr(module, "ROUTES", ())
-    ]
-    return tuple(sorted([*DECLARED, *rows], key=lambda each: each.handler.__module__))
+    for name in names:
+        importlib.import_module(f"hostd.api.{name}")
+    return tuple(sorted(DECLARED, key=lambda each: each.handler.__module__))
 
 
 ROUTES = _all_routes()
@@ -87,7 +74,6 @@ def application(parts: Parts) -> web.Application:
         middlewares=[answer_problems, *(web.middleware(bind(each, parts)) for each in middlewares)],
         client_max_size=JSON_BODY_BYTES_MAX,
     )
-    app[SERVICES] = part_of(parts, Services)
     app[ENDPOINTS] = {(each.method, each.path): Endpoint(each, parts) for each in ROUTES}
     app[AUTH_PARTS] = part_of(parts, AuthParts)
     identities = part_of(parts, Identities)

@@ -17,7 +17,6 @@ from hostd.assembly.state import State
 from hostd.assembly.work import Survivors, Work
 from hostd.clock import Clock
 from hostd.config import Config
-from hostd.control.services import Services
 from hostd.control.storage.holdings import StateRoots
 from hostd.control.usage.metrics import Metrics
 from hostd.fs import StoreKeeper
@@ -56,9 +55,7 @@ class Assembly:
         host = self.host = Host(state, content, runtime)
         await host.start(survivors.mounts, survivors.live, survivors.gpus())
         scheduling = self.scheduling = Scheduling(state, host)
-        work = self.work = Work(
-            state, content, host, scheduling, survivors, state.tls, lambda: self.services
-        )
+        work = self.work = Work(state, content, host, scheduling, survivors)
         self.keeper = StoreKeeper(
             content.images,
             content.fetcher,
@@ -73,7 +70,7 @@ class Assembly:
         self.metrics = Metrics(
             clock=state.clock,
             ledger=scheduling.allocator.ledger,
-            scheduler=work.scheduler,
+            scheduler=work.dispatcher,
             monitor=scheduling.monitor,
             reporter=host.reporter,
             host_id=state.host_id,
@@ -87,62 +84,7 @@ class Assembly:
         host.offer()
         state.cluster.offer(scheduling.monitor.offer)
         state.cluster.offer(self.upgrades.offer)
-        self.services: Services = self._services()
         host.gpu_guard.look()  # Only now has the table all that an earlier daemon left.
         scheduling.monitor.refresh_here()
-        work.offer_to_guests(self.services)
-
-    def _services(self) -> Services:
-        state, content, host = self.state, self.content, self.host
-        scheduling, work = self.scheduling, self.work
-        return Services(
-            config=state.config,
-            clock=state.clock,
-            host_id=state.host_id,
-            credentials=work.credentials,
-            store=state.store,
-            sealer=state.sealer,
-            issuer=state.issuer,
-            volumes=host.volumes,
-            attachments=host.attachments,
-            history=state.history,
-            cas=content.cas,
-            images=content.images,
-            fs=content.fs,
-            fetcher=content.fetcher,
-            keeper=self.keeper,
-            runtime=host.runtime,
-            launcher=work.launcher,
-            builder=work.builder,
-            scheduler=work.scheduler,
-            durable=work.durable,
-            attempts=work.attempts,
-            custody=work.custody,
-            container_service=work.container_service,
-            jobs=work.jobs,
-            job_wakeups=work.job_wakeups,
-            agent=work.agent,
-            single_attempts=work.single_attempts,
-            job_log_copies=work.job_log_copies,
-            placer=work.placer,
-            shells=work.shells,
-            sandboxes=work.sandboxes,
-            schedules=work.schedules,
-            tunnels=work.tunnels,
-            logs=state.logs,
-            cluster=state.cluster,
-            guests=work.guests,
-            lab=state.lab,
-            everywhere=work.everywhere,
-            allocator=scheduling.allocator,
-            monitor=scheduling.monitor,
-            reporter=host.reporter,
-            copies=content.copies,
-            sites=content.sites,
-            tls=state.tls,
-            meter=host.meter,
-            gpu_guard=host.gpu_guard,
-            lifecycle=state.lifecycle,
-            registration=self.control.registration,
-            jobs_as_calls=self.control.jobs_as_calls,
-        )
+        if state.lab is None:  # A guest answers no other guests.
+            state.cluster.offer(self.control.guest_requests.offer)

@@ -9,17 +9,19 @@ from hostd.agent.functions.credentials import ContainerCredentials
 from hostd.agent.functions.launcher import Launcher
 from hostd.api.auth.parts import AuthParts
 from hostd.api.binding import Parts, part_of
+from hostd.api.entrance import Entrance
 from hostd.api.forwarding import Forwarder
 from hostd.api.gateway.web_server import WebServer
 from hostd.api.reader_address import ReaderAddresses
 from hostd.api.routes.artifacts import CallFiles
+from hostd.api.routes.sandbox_start import StartAnswers
 from hostd.api.server import APIServer, application
 from hostd.build import Builder
 from hostd.clock import Clock
 from hostd.config import Config
+from hostd.control.access.guest_grants import GuestGrants
 from hostd.control.access.identities import Identities
 from hostd.control.lifecycle import Lifecycle
-from hostd.control.services import Services
 from hostd.control.usage.metrics import Metrics
 from hostd.fs import CAS, FileSystem, ImageStore, StoreKeeper
 from hostd.functions import Scheduler
@@ -37,6 +39,7 @@ from hostd.runtime.gpu.gpu_guard import GPUGuard
 from hostd.runtime.meter import Meter
 from hostd.runtime.network.tunnels import Tunnels
 from hostd.runtime.volumes.volumes import VolumeWriter
+from hostd.sandbox.snapshots import Snapshots
 from hostd.scheduler.loop import Allocator
 from hostd.scheduler.monitor import HostMonitor
 from hostd.store import History, Sealer, Store
@@ -51,16 +54,34 @@ def api_parts(daemon: Assembly) -> Parts:
     state, content, host = daemon.state, daemon.content, daemon.host
     work, control = daemon.work, daemon.control
     addresses = ReaderAddresses(state.config, state.host_id, state.tls)
+    forwarder = Forwarder(state.cluster, state.lab, state.lifecycle, addresses)
     own = (
         addresses,
-        Forwarder(state.cluster, state.lab, state.lifecycle, addresses),
+        forwarder,
+        Entrance(
+            state.store,
+            state.host_id,
+            host.runtime,
+            work.agent,
+            control.containers,
+            control.sandbox_control,
+            forwarder,
+        ),
+        StartAnswers(
+            state.store,
+            addresses,
+            forwarder,
+            work.agent,
+            control.sandbox_starter,
+            control.sandbox_control,
+        ),
         FailedSignIns(state.clock, lambda event: state.history.record_event(event)),
         CallFiles(state.store, content.cas, content.fs, control.job_files, control.calls),
         AuthParts(
             state.config,
             state.store,
             state.sealer,
-            work.scheduler,
+            work.dispatcher,
             host.attachments,
             control.host_directories,
             state.lab,
@@ -92,7 +113,7 @@ def api_parts(daemon: Assembly) -> Parts:
         HostMonitor: daemon.scheduling.monitor,
         Launcher: work.launcher,
         ClusterLauncher: work.everywhere,
-        Scheduler: work.scheduler,
+        Scheduler: work.dispatcher,
         DurableCalls: work.durable,
         JobController: work.jobs,
         Builder: work.builder,
@@ -100,7 +121,8 @@ def api_parts(daemon: Assembly) -> Parts:
         Tunnels: work.tunnels,
         PeopleTLS: state.tls,
         Metrics: daemon.metrics,
-        Services: daemon.services,
+        GuestGrants: work.guests,
+        Snapshots: work.snapshots,
         **{type(each): each for each in (*own, *control.areas())},
     }
 
@@ -118,7 +140,7 @@ def servers(daemon: Assembly) -> tuple[APIServer, WebServer]:
         work.credentials,
         state.history,
         work.launcher,
-        work.scheduler,
+        work.dispatcher,
         state.tls,
         state.certificates,
         part_of(parts, Forwarder),

@@ -12,6 +12,7 @@ from hostd.cloud.controller.cloud_controller import Leading
 from hostd.cloud.controller.cloud_pools import CloudPools
 from hostd.cloud.controller.cloud_setup import PoolEditor
 from hostd.cloud.controller.cloud_trials import PoolTrials
+from hostd.control.access.guest_requests import GuestRequests
 from hostd.control.access.users import Users
 from hostd.control.apps.apps import Apps
 from hostd.control.apps.artifacts import Artifacts
@@ -50,11 +51,17 @@ from hostd.control.storage.disk_usage import DiskReport
 from hostd.control.usage.curves import UsageCurves
 from hostd.control.usage.metrics import Metrics
 from hostd.control.usage.shares import Shares
+from hostd.control.work.attempt_logs import AttemptLogs
+from hostd.control.work.containers import Containers
 from hostd.control.work.job_files import JobFiles
 from hostd.control.work.job_layer import JobLayers
 from hostd.control.work.job_views import JobViews
 from hostd.control.work.jobs import Jobs
 from hostd.control.work.jobs_as_calls import JobsAsCalls
+from hostd.control.work.logs import LogReader
+from hostd.control.work.sandbox_start import SandboxStarter
+from hostd.control.work.sandboxes import SandboxControl
+from hostd.control.work.shells import ShellControl
 from hostd.control.work.single_views import SingleViews
 from hostd.control.work.slurm_hosts import SlurmHosts
 from hostd.control.work.slurm_jobs import SlurmJobs
@@ -83,6 +90,7 @@ class Control:
         self._wire_hosts(state, content, host, scheduling, work)
         self._wire_images(state, content, work)
         self._wire_jobs(state, content, host, scheduling, work)
+        self._wire_containers(state, content, host, scheduling, work)
         self._wire_apps(state, content, host, work)
         self._wire_cloud(state, scheduling)
         self._wire_storage(state, content, work)
@@ -98,7 +106,7 @@ class Control:
         store, clock, cluster = state.store, state.clock, state.cluster
         self.uploads = Uploads(store, clock, cluster, content.cas, content.fs, content.copies)
         self.volume_users = VolumeUsers(
-            store, cluster, host.attachments, scheduling.allocator, work.scheduler
+            store, cluster, host.attachments, scheduling.allocator, work.dispatcher
         )
         self.objects = Objects(store, clock, self.volume_users)
         self.dicts = Dicts(store, clock, self.uploads)
@@ -146,7 +154,7 @@ class Control:
             clock,
             scheduling.allocator,
             scheduling.monitor,
-            work.scheduler,
+            work.dispatcher,
             self._metrics,
         )
         self.shares = Shares(store, clock, scheduling.allocator, self.gpu_names)
@@ -164,11 +172,11 @@ class Control:
             cluster,
             content.fs,
             self._keeper,
-            work.scheduler,
+            work.dispatcher,
             work.builder,
         )
         self.image_catalog = ImageCatalog(
-            store, clock, content.images, content.fs, work.scheduler, self.image_expiry
+            store, clock, content.images, content.fs, work.dispatcher, self.image_expiry
         )
         self.registration = Registration(
             store, state.lab, content.cas, content.images, content.fs, work.builder, self.uploads
@@ -198,7 +206,7 @@ class Control:
             self.job_views,
         )
         self.jobs_as_calls = JobsAsCalls(
-            store, clock, host.runtime, work.scheduler, work.jobs, self.job_views
+            store, clock, host.runtime, work.dispatcher, work.jobs, self.job_views
         )
         self.single_views = SingleViews(store, clock, scheduling.allocator, work.single_attempts)
         self.slurm_hosts = SlurmHosts(
@@ -209,6 +217,58 @@ class Control:
         )
         self.slurm_views = SlurmViews(store, cluster, work.jobs, self.job_views, self.jobs)
 
+    def _wire_containers(
+        self, state: State, content: Content, host: Host, scheduling: Scheduling, work: Work
+    ) -> None:
+        """Wire sandboxes, shells, the containers and logs of all work, and answers to guests."""
+        config, store, clock, cluster = state.config, state.store, state.clock, state.cluster
+        self.containers = Containers(store, work.dispatcher, work.jobs, self.jobs_as_calls)
+        self.sandbox_control = SandboxControl(
+            store, clock, state.host_id, cluster, work.agent, work.single_attempts
+        )
+        self.sandbox_starter = SandboxStarter(
+            store,
+            clock,
+            scheduling.monitor,
+            work.placer,
+            work.guests,
+            work.single_attempts,
+            work.agent,
+            work.sandboxes,
+        )
+        self.shells = ShellControl(
+            host_id=state.host_id,
+            hours_max=config.limits.job_hours_max,
+            store=store,
+            sealer=state.sealer,
+            placer=work.placer,
+            attempts=work.single_attempts,
+            agent=work.agent,
+            parts=work.host_parts,
+            images=content.images,
+            registration=self.registration,
+        )
+        attempt_logs = AttemptLogs(
+            config, store, clock, state.logs, content.cas, content.fetcher, work.job_log_copies
+        )
+        self.log_reader = LogReader(
+            store, cluster, state.logs, work.dispatcher, work.builder, attempt_logs
+        )
+        self.guest_requests = GuestRequests(
+            store,
+            clock,
+            state.host_id,
+            cluster,
+            state.sealer,
+            state.issuer,
+            content.images,
+            content.copies,
+            host.attachments,
+            scheduling.allocator,
+            work.credentials,
+            work.guests,
+        )
+
     def _wire_apps(self, state: State, content: Content, host: Host, work: Work) -> None:
         """Wire apps and their calls."""
         config, store, clock, cluster = state.config, state.store, state.clock, state.cluster
@@ -218,17 +278,19 @@ class Control:
             cluster,
             state.history,
             host.attachments,
-            work.scheduler,
+            work.dispatcher,
             self.registration,
             self.jobs_as_calls,
         )
-        self.artifacts = Artifacts(store, clock, content.cas, work.scheduler, self.uploads)
-        self.scheduled = ScheduledFunctions(store, clock, work.scheduler, work.schedules)
-        self.app_problems = AppProblems(store, clock, state.history, work.scheduler, self.scheduled)
+        self.artifacts = Artifacts(store, clock, content.cas, work.dispatcher, self.uploads)
+        self.scheduled = ScheduledFunctions(store, clock, work.dispatcher, work.schedules)
+        self.app_problems = AppProblems(
+            store, clock, state.history, work.dispatcher, self.scheduled
+        )
         self.calls = Calls(
             store,
             cluster,
-            work.scheduler,
+            work.dispatcher,
             work.durable,
             work.attempts,
             self.build_history,
@@ -238,24 +300,24 @@ class Control:
             self.app_problems,
             self.single_views,
         )
-        self.custom_domains = CustomDomains(config, cluster, work.scheduler, state.certificates)
+        self.custom_domains = CustomDomains(config, cluster, work.dispatcher, state.certificates)
         self.deployments = Deployments(
             store,
             clock,
             host.attachments,
-            work.scheduler,
+            work.dispatcher,
             work.schedules,
             self.uploads,
             self.registration,
             self.apps,
             self.custom_domains,
         )
-        self.earlier_versions = EarlierVersions(store, clock, work.scheduler, self.deployments)
-        self.json_calls = JSONCalls(store, host.attachments, work.scheduler, work.durable)
-        self.results = Results(store, clock, work.scheduler, work.durable, self.jobs_as_calls)
+        self.earlier_versions = EarlierVersions(store, clock, work.dispatcher, self.deployments)
+        self.json_calls = JSONCalls(store, host.attachments, work.dispatcher, work.durable)
+        self.results = Results(store, clock, work.dispatcher, work.durable, self.jobs_as_calls)
         self.callbacks = Callbacks(store, clock, host.attachments, self.webhooks, self.json_calls)
         self.calls_as_jobs = CallsAsJobs(
-            config, store, clock, work.scheduler, work.durable, work.jobs
+            config, store, clock, work.dispatcher, work.durable, work.jobs
         )
 
     def _wire_cloud(self, state: State, scheduling: Scheduling) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Mapping
 from functools import partial
 from pathlib import Path
 
@@ -33,11 +33,8 @@ from hostd.assembly.state import State
 from hostd.build import Builder
 from hostd.compat.v0_2 import rowless_work
 from hostd.control.access.guest_grants import GuestGrants
-from hostd.control.access.guest_requests import offer_requests
-from hostd.control.services import Services
 from hostd.control.storage.holdings import AppRoots
 from hostd.control.work.placer import Placer
-from hostd.control.work.shells import ShellControl
 from hostd.fs.garbage import GarbageRoots
 from hostd.functions import Scheduler
 from hostd.functions.attempt_log import AttemptLog
@@ -50,7 +47,6 @@ from hostd.jobs.attempt import Jobs
 from hostd.jobs.controller import JobController
 from hostd.jobs.saved_state import KeptAttempt
 from hostd.model.allocations import AllocationKind, HeldAllocation
-from hostd.peer.people import PeopleTLS
 from hostd.runtime import Runtime
 from hostd.runtime.attachments import read_mounts
 from hostd.runtime.logs.backlog import Backlogs
@@ -115,10 +111,7 @@ class Work:
         host: Host,
         scheduling: Scheduling,
         survivors: Survivors,
-        tls: PeopleTLS,
-        services: Callable[[], Services],
     ) -> None:
-        """``services`` may be called only after all areas are wired."""
         self._state = state
         self._content = content
         self._host = host
@@ -128,7 +121,7 @@ class Work:
         self._wire_functions()
         self._wire_builds()
         self._wire_controllers()
-        self._wire_agent(tls, services)
+        self._wire_agent()
 
     def offer(self) -> None:
         """Let other hosts start and reach work on this one."""
@@ -143,14 +136,9 @@ class Work:
         ):
             cluster.offer(register)
 
-    def offer_to_guests(self, services: Services) -> None:
-        """Answer the requests of guests, unless this host is a guest itself."""
-        if self._state.lab is None:
-            self._state.cluster.offer(partial(offer_requests, services))
-
     def roots(self) -> list[GarbageRoots]:
         """Return the parts that know which content the running work needs."""
-        return [AppRoots(self.scheduler), self.agent]
+        return [AppRoots(self.dispatcher), self.agent]
 
     def _wire_functions(self) -> None:
         """Create the parts that run function containers and dispatch calls to them."""
@@ -181,7 +169,7 @@ class Work:
             refused=scheduling.monitor.refused,
             logs=state.logs,
         )
-        self.scheduler = Scheduler(
+        self.dispatcher = Scheduler(
             launcher=self.everywhere,
             allocator=scheduling.allocator,
             clock=clock,
@@ -189,7 +177,7 @@ class Work:
             logs=state.logs,
         )
         self.durable = DurableCalls(
-            scheduler=self.scheduler,
+            scheduler=self.dispatcher,
             store=state.store,
             blobs=content.copies,
             clock=clock,
@@ -203,7 +191,7 @@ class Work:
         scheduling.monitor.check_guest = self.guests.checked_report
         self.claims.check_guest = self.guests.checked_claim
         self.attempts = AttemptLog(
-            scheduler=self.scheduler,
+            scheduler=self.dispatcher,
             launcher=self.everywhere,
             claims=self.claims,
             journal=self.durable.journal,
@@ -237,10 +225,10 @@ class Work:
         )
         self.job_log_copies = LogCopies(state.cluster, state.store, state.logs)
 
-    def _wire_agent(self, tls: PeopleTLS, services: Callable[[], Services]) -> None:
+    def _wire_agent(self) -> None:
         """Create this host's agent, with one ``Kind`` for each kind of lasting work."""
         state, content, host, found = self._state, self._content, self._host, self._survivors
-        parts = self._host_parts()
+        parts = self.host_parts = self._host_parts()
         jobs = Jobs(
             parts=parts,
             store=state.store,
@@ -251,7 +239,7 @@ class Work:
         )
         self.sandboxes = rowless_work.AllSandboxes(
             parts,
-            self._sandbox_parts(tls, services),
+            self._sandbox_parts(),
             manifests=content.images,
             store=state.store,
             host_id=state.host_id,
@@ -267,16 +255,6 @@ class Work:
             machine_left_s=host.machine_end.left_s,
         )
         self.sandboxes.inherit(self.agent, found.rowless)
-        self.shells = ShellControl(
-            host_id=state.host_id,
-            hours_max=state.config.limits.job_hours_max,
-            store=state.store,
-            sealer=state.sealer,
-            placer=self.placer,
-            attempts=self.single_attempts,
-            agent=self.agent,
-            parts=parts,
-        )
 
     def _host_parts(self) -> HostParts:
         """Create what all attempts on this host share."""
@@ -337,12 +315,12 @@ class Work:
         self.builder.on_ended = state.history.record_build
         self.container_service.run_step = self.builder.dispatcher.run_for_leader
 
-    def _sandbox_parts(self, tls: PeopleTLS, services: Callable[[], Services]) -> SandboxParts:
+    def _sandbox_parts(self) -> SandboxParts:
         """Create the tunnels of this host, and what else only sandboxes need."""
         state, content, host = self._state, self._content, self._host
         listen = state.config.web.listen.rpartition(":")[0] or "127.0.0.1"
-        self.tunnels = Tunnels(listen, tls, shim=host.runtime.shim)
-        snapshots = Snapshots(
+        self.tunnels = Tunnels(listen, state.tls, shim=host.runtime.shim)
+        self.snapshots = Snapshots(
             attachments=host.attachments,
             builder=self.builder,
             images=content.images,
@@ -355,10 +333,10 @@ class Work:
         )
         return SandboxParts(
             allocations=host.allocations,
-            snapshots=snapshots,
+            snapshots=self.snapshots,
             issuer=state.issuer,
             tunnels=self.tunnels,
-            open_gate=partial(open_gate, services),
+            open_gate=partial(open_gate, state.identities),
         )
 
     def _free_at_once(self, ended: HeldAllocation) -> None:

@@ -11,7 +11,7 @@ import pytest
 from hostd.agent.functions.remote_wire import Claimed, LeftContainer
 from hostd.clock import SystemClock
 from hostd.control.access.guest_grants import GuestGrants
-from hostd.control.access.guest_requests import QUESTIONS, _Guest
+from hostd.control.access.guest_requests import QUESTIONS, GuestRequests, _Guest
 from hostd.control.work.sandboxes import check_place
 from hostd.errors import InvalidError, PermissionDeniedError
 from hostd.ids import HostId, new_id
@@ -34,6 +34,7 @@ from hostd.store.apps import CreateEnvironment
 from hostd.store.attempts import AttemptRow, RecordAttempts
 from hostd.store.guests import AdmitGuest
 from hostd.store.identity import Issuer
+from tests.state_host import with_parts
 
 GUEST, OTHER = HostId(new_id("hg")), HostId(new_id("hg"))
 IMAGE = "im-" + "a" * 26
@@ -63,16 +64,15 @@ class Leader:
         async def variables(secret: str) -> dict[str, str]:
             return {"OF": secret}
 
-        services: Any = SimpleNamespace(
+        leader = with_parts(
+            GuestRequests,
             store=self.store,
             clock=CLOCK,
             guests=self.guests,
             attachments=SimpleNamespace(variables=variables),
             issuer=Issuer("https://lab.example.org", sealer=Sealer("ab" * 32), clock=CLOCK),
         )
-        return await QUESTIONS[subject](
-            _Guest(services, host_id, {}), Request(subject, key, number)
-        )
+        return await QUESTIONS[subject](_Guest(leader, host_id), Request(subject, key, number))
 
 
 @pytest.fixture

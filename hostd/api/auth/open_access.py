@@ -9,7 +9,7 @@ from typing import Protocol
 
 from aiohttp import web
 
-from hostd.control.access.standing import Records
+from hostd.control.access.identities import Identities
 from hostd.log import get_logger
 
 log = get_logger(__name__)
@@ -21,15 +21,15 @@ IS_ENDED = web.RequestKey("access_has_ended", bool)
 class Claim(Protocol):
     """What admitted a request. Equal ones are looked up once."""
 
-    async def holds(self, records: Records) -> bool:
+    async def holds(self, identities: Identities) -> bool:
         """Whether it still admits."""
 
 
 class OpenAccess:
     """The open requests of one server. Its task runs only while there are some."""
 
-    def __init__(self, records: Records) -> None:
-        self._records = records
+    def __init__(self, identities: Identities) -> None:
+        self._identities = identities
         self._open: dict[Claim, dict[int, web.BaseRequest]] = {}
         self._timer: asyncio.TimerHandle | None = None
         self._task: asyncio.Task[None] | None = None
@@ -62,7 +62,7 @@ class OpenAccess:
     async def _look(self) -> None:
         try:
             for claim in tuple(self._open):
-                if claim in self._open and not await claim.holds(self._records):
+                if claim in self._open and not await claim.holds(self._identities):
                     for request in tuple(self._open.get(claim, {}).values()):
                         _end(request)
         except Exception:  # the root of a task: the next look tries again

@@ -6,7 +6,7 @@ shells and the routes that submit or change jobs, or make objects, check for the
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 
 from aiohttp import web
@@ -22,15 +22,14 @@ from hostd.api.auth.ownership import (
     is_exempt,
 )
 from hostd.api.problems import Handler
-from hostd.api.route import V1, Route, Rule, body_of, endpoint_of
+from hostd.api.route import body_of, endpoint_of
 from hostd.clock import Clock
 from hostd.control.apps import schedules
 from hostd.control.apps.apps import Apps
 from hostd.control.apps.calls import Calls
 from hostd.control.apps.registration import with_address
 from hostd.control.hosts.host_client import HERE
-from hostd.control.services import Services
-from hostd.control.work.containers import container_info
+from hostd.control.work.containers import Containers
 from hostd.control.work.job_views import resolve_job
 from hostd.control.work.sandboxes import row_of
 from hostd.errors import AlreadyExistsError, NotFoundError, PermissionDeniedError
@@ -181,28 +180,34 @@ async def call_owner(
     check_owner(request, call.owner, f"call {call.id} of {call.function}")
 
 
-async def _check_container(apps: Apps, services: Services, request: web.Request, ref: str) -> None:
+async def _check_container(
+    apps: Apps, store: Store, containers: Containers, request: web.Request, ref: str
+) -> None:
     """A function's container has its app's secrets, whoever has called it."""
     if ref.startswith("sb-"):
-        row = await row_of(services, ref)
+        row = await row_of(store, ref)
         check_owner(request, row.owner, f"sandbox {row.id}")
         return
-    container = await container_info(services, ref)
+    container = await containers.container_info(ref)
     owner = container.owner
     with suppress(NotFoundError):
         owner = (await apps.find_app(container.app_id)).owner
     check_owner(request, owner, f"container {container.id} of {container.app}")
 
 
-async def container_owner(apps: Apps, services: Services, request: web.Request) -> None:
+async def container_owner(
+    apps: Apps, store: Store, containers: Containers, request: web.Request
+) -> None:
     """Allow only the owner of the container."""
-    await _check_container(apps, services, request, request.match_info["id"])
+    await _check_container(apps, store, containers, request, request.match_info["id"])
 
 
-async def tunnel_owner(apps: Apps, services: Services, request: web.Request) -> None:
+async def tunnel_owner(
+    apps: Apps, store: Store, containers: Containers, request: web.Request
+) -> None:
     """Allow only the owner of the container that the tunnel leads to."""
     if caller_of(request) is None:  # Code opens its own container's.
-        await _check_container(apps, services, request, request.query.get("container", ""))
+        await _check_container(apps, store, containers, request, request.query.get("container", ""))
 
 
 async def build(request: web.Request) -> None:
@@ -216,16 +221,16 @@ async def build(request: web.Request) -> None:
 # --- sandboxes ------------------------------------------------------------------------------------
 
 
-async def sandbox_owner(services: Services, request: web.Request) -> None:
+async def sandbox_owner(store: Store, request: web.Request) -> None:
     """Allow only the owner of the sandbox."""
-    row = await row_of(services, request.match_info["id"])
+    row = await row_of(store, request.match_info["id"])
     check_owner(request, row.owner, f"sandbox {row.id}")
 
 
-async def log_owner(services: Services, request: web.Request) -> None:
+async def log_owner(store: Store, request: web.Request) -> None:
     """Allow only its owner to read the log of a sandbox, as for its output; others are open."""
     if request.match_info["id"].startswith("sb-"):
-        await sandbox_owner(services, request)
+        await sandbox_owner(store, request)
 
 
 async def new_sandbox(request: web.Request) -> None:
@@ -234,9 +239,9 @@ async def new_sandbox(request: web.Request) -> None:
     await check_objects(request, wanted.secrets, wanted.mounts)
 
 
-async def new_process(services: Services, request: web.Request) -> None:
+async def new_process(store: Store, request: web.Request) -> None:
     """Allow only the owner of the sandbox, and only secrets that they may use."""
-    await sandbox_owner(services, request)
+    await sandbox_owner(store, request)
     await check_objects(request, (await body_of(request, ProcessRequest)).secrets)
 
 
@@ -282,19 +287,3 @@ async def secret_owner(store: Store, request: web.Request) -> None:
             f"secret {row.name} exists already and belongs to {row.owner_name}",
             hint="all users of an environment share its names: give yours another one",
         )
-
-
-_BY_ROUTE: Mapping[str, Rule] = {
-    "POST /sandboxes": new_sandbox,
-    "POST /sandboxes/{id}/processes": new_process,
-    "POST /memory-snapshots/{snapshot}/sandboxes": restored_sandbox,
-}
-_BELOW: Mapping[str, Rule] = {"containers": container_owner, "sandboxes": sandbox_owner}
-"""For all other routes below ``/KIND/{id}/``, so that a new one has a rule from the start."""
-
-
-def rule_of(route: Route) -> Rule | None:
-    """Return the rule of a route that is a row of a ``ROUTES`` table, if it has one."""
-    path = route.path.removeprefix(V1)
-    kind = path[1:].partition("/{id}/")[0] if "/{id}/" in path else ""
-    return _BY_ROUTE.get(f"{route.method} {path}", _BELOW.get(kind))

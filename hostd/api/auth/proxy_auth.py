@@ -15,7 +15,6 @@ from hostd.api.auth.admission import RequestId, Who
 from hostd.api.route import route
 from hostd.clock import scaled
 from hostd.control.access.identities import Identities
-from hostd.control.access.standing import Records
 from hostd.control.access.users import TOKEN_PREFIX, Users
 from hostd.errors import AuthError
 from hostd.model import ProxyTokenInfo, ProxyTokenRequest, may
@@ -33,15 +32,14 @@ class Shown:
 
     token: str = field(repr=False)
     environment: str
-    identities: Identities = field(compare=False, repr=False)
 
-    async def holds(self, records: Records) -> bool:
+    async def holds(self, identities: Identities) -> bool:
         """Whether it is a proxy auth token of the environment, or an API token that runs code."""
         if pair := PROXY_TOKEN.fullmatch(self.token):
-            return await records.store.proxy_tokens.opens(
-                self.environment, key=pair[1], secret=pair[2], now_us=records.clock.wall_us()
+            return await identities.store.proxy_tokens.opens(
+                self.environment, key=pair[1], secret=pair[2], now_us=identities.clock.wall_us()
             )
-        found = await self.identities.with_token(self.token)
+        found = await identities.with_token(self.token)
         return found is not None and may(found.role, "user")
 
 
@@ -57,7 +55,7 @@ async def check_proxy_auth(
     pair = f"{key}.{secret}" if secret.startswith("ws-") else secret
     tokens = (pair, own, _bearer(request.headers.get("Authorization", "")))
     for token in filter(None, tokens):
-        shown = Shown(token, environment, identities)
+        shown = Shown(token, environment)
         if token.isascii() and await shown.holds(identities):
             return shown
     if any(tokens):

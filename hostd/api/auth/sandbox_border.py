@@ -8,14 +8,13 @@ of no environment, so it names them by their whole id only, as it does blobs.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import replace
 
 import msgspec
 from aiohttp import web
 
 from hostd.api.auth.border import check_environment, own_sandbox
 from hostd.api.auth.parts import auth_parts
-from hostd.api.route import Route, body_of
+from hostd.api.route import body_of
 from hostd.build.base import NAMES
 from hostd.build.resolution import SCRATCH
 from hostd.errors import PermissionDeniedError
@@ -38,11 +37,6 @@ from hostd.store import Store
 from hostd.store.sealing import PREFIX as SEALED
 
 IMAGE_HINT = "begin with Image.debian_slim(), or build it with hostctl build and use Image.from_id"
-
-
-def for_code(*routes: Route) -> tuple[Route, ...]:
-    """Routes of sandboxes; those that name no guard get ``own_sandbox``."""
-    return tuple(replace(each, containers=each.containers or own_sandbox) for each in routes)
 
 
 async def new_sandbox(request: web.Request, caller: ContainerId) -> None:

@@ -11,14 +11,9 @@ from aiohttp import WSMsgType, web
 from hostd.api.auth import owner_rules
 from hostd.api.auth.admission import caller_of
 from hostd.api.auth.border import unguarded
-from hostd.api.auth.unix_identity import check_may_enter
-from hostd.api.forwarding import ask_its_host
+from hostd.api.entrance import Entrance, its_host
 from hostd.api.reader_address import ReaderAddresses
 from hostd.api.route import line_of, route, start_lines
-from hostd.control.hosts.host_client import HERE
-from hostd.control.services import Services
-from hostd.control.work.containers import container_info
-from hostd.control.work.sandboxes import find_running
 from hostd.errors import ConflictError, InvalidError
 from hostd.ids import HostId, is_guest
 from hostd.model import Tunnel, TunnelKind
@@ -29,27 +24,29 @@ ALIVE_EVERY_S = 20.0
 """A NAT router forgets connections that are silent for minutes."""
 
 
-async def find_container(services: Services, ref: str, *, is_here: bool = False) -> Container:
-    """A running container of a function or a sandbox, by the beginning of its id.
-
-    With ``is_here`` it is one of this host by its whole id: the leader asks.
-
-    Raises:
-        NotFoundError, ConflictError: there is none, or it has ended.
-    """
-    if ref.startswith("sb-"):
-        sandbox = await find_running(services, ref)
-        sandbox.touch()
-        return sandbox.running()
-    if is_here:
-        return services.runtime.container(ref)
-    return services.runtime.container((await container_info(services, ref)).id)
-
-
 def _port(text: str) -> int:
     if not text.isdecimal() or len(text) > 5 or not 1 <= int(text) <= 65_535:
         raise InvalidError(f"port is {text!r:.80}, expected 1 to 65535")
     return int(text)
+
+
+def _tunnel_in(request: web.Request) -> tuple[str, int, TunnelKind]:
+    """Return the container, the port and the kind of tunnel that a request asks for."""
+    ref = caller_of(request) or request.query.get("container", "")
+    port = _port(request.query.get("port", ""))
+    kind = msgspec.convert(request.query.get("kind", "tcp"), TunnelKind)
+    return ref, port, kind
+
+
+async def _tunnels_host(entrance: Entrance, request: web.Request) -> web.StreamResponse | None:
+    """Act as ``its_host`` for the container that the query names."""
+    return await entrance.ask_its_host(request, _tunnel_in(request)[0])
+
+
+async def _ports_host(entrance: Entrance, request: web.Request) -> web.StreamResponse | None:
+    """Act as ``its_host``, but refuse a wrong port before any host is looked up."""
+    _port(request.match_info["port"])
+    return await its_host(entrance, request)
 
 
 @route(
@@ -64,31 +61,27 @@ def _port(text: str) -> int:
     containers=unguarded,
     role="user",
     rule=owner_rules.tunnel_owner,
+    on_host=_tunnels_host,
     event="opened a tunnel to container {}",
 )
 async def open_tunnel(
     host_id: HostId,
     tunnels: Tunnels,
     addresses: ReaderAddresses,
-    services: Services,
+    entrance: Entrance,
     request: web.Request,
 ) -> web.StreamResponse:
     """Give a container's port an address, until the client hangs up.
 
     The reply is one line with the address. The tunnel lasts as long as the response.
     """
-    ref = caller_of(request) or request.query.get("container", "")
-    port = _port(request.query.get("port", ""))
-    kind = msgspec.convert(request.query.get("kind", "tcp"), TunnelKind)
-    if (answer := await ask_its_host(request, ref)) is not None:
-        return answer
+    ref, port, kind = _tunnel_in(request)
     if is_guest(host_id or ""):
         raise ConflictError(
             "a container on a cloud instance has no address outside",
             hint="hostctl forward reaches its ports through the API",
         )
-    container = await find_container(services, ref, is_here=HERE in request.headers)
-    await check_may_enter(request, container.id)
+    container = await entrance.container(request, ref)
     async with tunnels.open(container.address, port, kind=kind) as tunnel:
         response = await start_lines(request)
         await response.write(line_of(addresses.tunnel_for(request, tunnel)))
@@ -102,10 +95,11 @@ async def open_tunnel(
     media="application/octet-stream",
     role="user",
     rule=owner_rules.container_owner,
+    on_host=_ports_host,
     event="connected to a port of container {}",
 )
 async def connect_to_port(
-    services: Services, request: web.Request, ref: str, port_text: str
+    entrance: Entrance, request: web.Request, ref: str, port_text: str
 ) -> web.StreamResponse:
     """One TCP connection to a container or sandbox, as a WebSocket.
 
@@ -113,10 +107,7 @@ async def connect_to_port(
     now and then, for as long as the container runs.
     """
     port = _port(port_text)
-    if (answer := await ask_its_host(request, ref)) is not None:
-        return answer
-    container = await find_container(services, ref, is_here=HERE in request.headers)
-    await check_may_enter(request, container.id)
+    container = await entrance.container(request, ref)
     address = reachable(container.address, port)
     socket = web.WebSocketResponse(compress=False)
     if not socket.can_prepare(request):

@@ -19,8 +19,7 @@ from hostd.api.routes.calls import number_of
 from hostd.clock import Clock
 from hostd.control.hosts.host_client import HERE
 from hostd.control.objects.objects import PREFIXES
-from hostd.control.services import Services
-from hostd.control.work.containers import container_info
+from hostd.control.work.containers import Containers
 from hostd.errors import Error
 from hostd.functions import Scheduler
 from hostd.ids import FunctionId, HostId, new_id
@@ -42,7 +41,7 @@ async def note_changes(
     cluster: Cluster,
     history: History,
     dispatcher: Scheduler,
-    services: Services,
+    containers: Containers,
     request: web.Request,
     handler: Handler,
 ) -> web.StreamResponse:
@@ -51,7 +50,7 @@ async def note_changes(
     if endpoint is None or not (route := endpoint.route).event:
         return await handler(request)
     if route.method == "GET":  # It is noted when its answer begins, since that may last for days.
-        return await _open(clock, history, services, request, handler)
+        return await _open(clock, history, containers, request, handler)
     if caller_of(request) is not None and not _is_exec_of_code(request, route):
         return await handler(request)
     outcome, target = "done", "/".join(request.match_info.values())
@@ -104,13 +103,13 @@ def _record(
 
 
 async def _open(
-    clock: Clock, history: History, services: Services, request: web.Request, handler: Handler
+    clock: Clock, history: History, containers: Containers, request: web.Request, handler: Handler
 ) -> web.StreamResponse:
     if caller_of(request) is not None or (HERE in request.headers and is_from_host(request)):
         return await handler(request)
     ref = request.match_info.get("id", request.query.get("container", ""))
     with contextlib.suppress(Error):
-        ref = (await container_info(services, ref)).id if ref else ""
+        ref = (await containers.container_info(ref)).id if ref else ""
     request[_OPENED] = ref
     try:
         return await handler(request)

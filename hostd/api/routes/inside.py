@@ -3,37 +3,19 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 from aiohttp import web
 
 from hostd.agent.entry.files import Files
-from hostd.api.auth.unix_identity import check_may_enter
-from hostd.api.forwarding import ask_its_host
-from hostd.api.gateway.tunnels import find_container
-from hostd.api.route import V1, Route, reply_list
+from hostd.api.auth import owner_rules
+from hostd.api.entrance import Entrance, its_host
+from hostd.api.route import route
 from hostd.api.routes.sandbox_files import absolute_path, send_file
-from hostd.api.services import services_of
-from hostd.control.hosts.host_client import HERE
 from hostd.model import ContainerProcess, FileInfo
 from hostd.runtime import Container
 
-Answer = Callable[[web.Request, Container], Awaitable[web.StreamResponse]]
-
-
-def _on_its_host(answer: Answer) -> Callable[[web.Request], Awaitable[web.StreamResponse]]:
-    async def handler(request: web.Request) -> web.StreamResponse:
-        ref = request.match_info["id"]
-        if (elsewhere := await ask_its_host(request, ref)) is not None:
-            return elsewhere
-        services = services_of(request)
-        container = await find_container(services, ref, is_here=HERE in request.headers)
-        await check_may_enter(request, container.id)
-        return await answer(request, container)
-
-    handler.__name__, handler.__doc__ = answer.__name__, answer.__doc__
-    return handler
+_PATH = ("path", "absolute, in the container")
 
 
 def _files(container: Container) -> Files:
@@ -42,50 +24,41 @@ def _files(container: Container) -> Files:
     return Files(Path(f"/proc/{container.pid}/root"), uid=0, gid=0, rights=rights)
 
 
-async def list_container_processes(_: web.Request, container: Container) -> web.StreamResponse:
-    """GET /api/v1/containers/{id}/processes."""
-    return reply_list(await asyncio.to_thread(container.processes))
+@route("GET /containers/{id}/processes", on_host=its_host, rule=owner_rules.container_owner)
+async def list_container_processes(
+    entrance: Entrance, request: web.Request, ref: str
+) -> list[ContainerProcess]:
+    """List the processes of a container."""
+    container = await entrance.container(request, ref)
+    return await asyncio.to_thread(container.processes)
 
 
-async def list_container_directory(
-    request: web.Request, container: Container
-) -> web.StreamResponse:
-    """GET /api/v1/containers/{id}/directory."""
-    path = absolute_path(request)
-    return reply_list(await asyncio.to_thread(_files(container).list, path))
-
-
-async def read_container_file(request: web.Request, container: Container) -> web.StreamResponse:
-    """GET /api/v1/containers/{id}/file."""
-    return await send_file(request, _files(container), absolute_path(request))
-
-
-_PATH = ("path", "absolute, in the container")
-ROUTES = (
-    Route(
-        "GET",
-        V1 + "/containers/{id}/processes",
-        _on_its_host(list_container_processes),
-        "List the processes of a container",
-        reply=ContainerProcess,
-        many=True,
-    ),
-    Route(
-        "GET",
-        V1 + "/containers/{id}/directory",
-        _on_its_host(list_container_directory),
-        "List a directory of a container",
-        reply=FileInfo,
-        many=True,
-        query=(_PATH,),
-    ),
-    Route(
-        "GET",
-        V1 + "/containers/{id}/file",
-        _on_its_host(read_container_file),
-        "Read a file of a container",
-        media="application/octet-stream",
-        query=(_PATH,),
-        role="user",
-    ),
+@route(
+    "GET /containers/{id}/directory",
+    on_host=its_host,
+    query=(_PATH,),
+    rule=owner_rules.container_owner,
 )
+async def list_container_directory(
+    entrance: Entrance, request: web.Request, ref: str
+) -> list[FileInfo]:
+    """List a directory of a container."""
+    container = await entrance.container(request, ref)
+    path = absolute_path(request)
+    return await asyncio.to_thread(_files(container).list, path)
+
+
+@route(
+    "GET /containers/{id}/file",
+    on_host=its_host,
+    media="application/octet-stream",
+    query=(_PATH,),
+    role="user",
+    rule=owner_rules.container_owner,
+)
+async def read_container_file(
+    entrance: Entrance, request: web.Request, ref: str
+) -> web.StreamResponse:
+    """Read a file of a container."""
+    container = await entrance.container(request, ref)
+    return await send_file(request, _files(container), absolute_path(request))

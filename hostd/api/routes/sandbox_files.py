@@ -9,14 +9,16 @@ from aiohttp import web
 
 from hostd.agent.entry.files import Files
 from hostd.agent.entry.watch import changes
+from hostd.api.auth import owner_rules
 from hostd.api.auth.admission import is_viewer
-from hostd.api.auth.sandbox_border import for_code
-from hostd.api.route import Route, body_of, line_of, reply, reply_list, start_lines
-from hostd.api.routes.sandboxes import ONE, running_of, there
+from hostd.api.auth.border import own_sandbox
+from hostd.api.entrance import Entrance, its_host
+from hostd.api.route import body_of, line_of, reply, route, start_lines
 from hostd.errors import FileError, InvalidError
 from hostd.model import FileEvent, FileInfo, FileRequest
 
 CHUNK_BYTES = 256 * 1024
+_PATH = ("path", "absolute, in the sandbox")
 
 
 def absolute_path(request: web.Request) -> str:
@@ -27,18 +29,25 @@ def absolute_path(request: web.Request) -> str:
     return path
 
 
-async def _files_of(request: web.Request) -> tuple[Files, str]:
-    sandbox = await running_of(request)
+async def _files_of(entrance: Entrance, request: web.Request) -> tuple[Files, str]:
+    sandbox = await entrance.sandbox(request, request.match_info["id"])
     if not is_viewer(request):
         sandbox.touch()
     assert sandbox.files is not None, sandbox.id
     return sandbox.files, absolute_path(request)
 
 
-@there
-async def read_file(request: web.Request) -> web.StreamResponse:
-    """GET /api/v1/sandboxes/{id}/file."""
-    return await send_file(request, *await _files_of(request))
+@route(
+    "GET /sandboxes/{id}/file",
+    on_host=its_host,
+    media="application/octet-stream",
+    query=(_PATH,),
+    containers=own_sandbox,
+    rule=owner_rules.sandbox_owner,
+)
+async def read_file(entrance: Entrance, request: web.Request) -> web.StreamResponse:
+    """Read a file of a sandbox."""
+    return await send_file(request, *await _files_of(entrance, request))
 
 
 async def send_file(request: web.Request, files: Files, path: str) -> web.StreamResponse:
@@ -60,10 +69,17 @@ async def send_file(request: web.Request, files: Files, path: str) -> web.Stream
     return response
 
 
-@there
-async def write_file(request: web.Request) -> web.Response:
-    """PUT /api/v1/sandboxes/{id}/file."""
-    files, path = await _files_of(request)
+@route(
+    "PUT /sandboxes/{id}/file",
+    on_host=its_host,
+    query=(_PATH, ("append", "1: at its end")),
+    containers=own_sandbox,
+    rule=owner_rules.sandbox_owner,
+    event="wrote a file in sandbox {}",
+)
+async def write_file(entrance: Entrance, request: web.Request) -> FileInfo:
+    """Write a file of a sandbox."""
+    files, path = await _files_of(entrance, request)
     append = request.query.get("append") == "1"
     fd = await asyncio.to_thread(files.open_write, path, append=append)
     try:
@@ -71,7 +87,7 @@ async def write_file(request: web.Request) -> web.Response:
             await asyncio.to_thread(_write, fd, piece, path)
     finally:
         os.close(fd)
-    return reply(await asyncio.to_thread(files.info, path))
+    return await asyncio.to_thread(files.info, path)
 
 
 def _write(fd: int, data: bytes, path: str) -> None:
@@ -84,32 +100,59 @@ def _write(fd: int, data: bytes, path: str) -> None:
         raise FileError(text, errno=error.errno, path=path) from error
 
 
-@there
-async def list_directory(request: web.Request) -> web.Response:
-    """GET /api/v1/sandboxes/{id}/directory."""
-    files, path = await _files_of(request)
-    return reply_list(await asyncio.to_thread(files.list, path))
+@route(
+    "GET /sandboxes/{id}/directory",
+    on_host=its_host,
+    query=(_PATH,),
+    containers=own_sandbox,
+    rule=owner_rules.sandbox_owner,
+)
+async def list_directory(entrance: Entrance, request: web.Request) -> list[FileInfo]:
+    """List a directory of a sandbox."""
+    files, path = await _files_of(entrance, request)
+    return await asyncio.to_thread(files.list, path)
 
 
-@there
-async def show_file(request: web.Request) -> web.Response:
-    """GET /api/v1/sandboxes/{id}/stat."""
-    files, path = await _files_of(request)
-    return reply(await asyncio.to_thread(files.info, path))
+@route(
+    "GET /sandboxes/{id}/stat",
+    on_host=its_host,
+    query=(_PATH,),
+    containers=own_sandbox,
+    rule=owner_rules.sandbox_owner,
+)
+async def show_file(entrance: Entrance, request: web.Request) -> FileInfo:
+    """Show a file."""
+    files, path = await _files_of(entrance, request)
+    return await asyncio.to_thread(files.info, path)
 
 
-@there
-async def change_files(request: web.Request) -> web.Response:
-    """POST /api/v1/sandboxes/{id}/files."""
-    files, _ = await _files_of(request)
+@route(
+    "POST /sandboxes/{id}/files",
+    on_host=its_host,
+    request=FileRequest,
+    containers=own_sandbox,
+    rule=owner_rules.sandbox_owner,
+    event="changed files in sandbox {}",
+)
+async def change_files(entrance: Entrance, request: web.Request) -> web.Response:
+    """Make, remove, rename."""
+    files, _ = await _files_of(entrance, request)
     await asyncio.to_thread(files.change, await body_of(request, FileRequest))
     return reply({})
 
 
-@there
-async def watch_directory(request: web.Request) -> web.StreamResponse:
-    """GET /api/v1/sandboxes/{id}/watch."""
-    files, path = await _files_of(request)
+@route(
+    "GET /sandboxes/{id}/watch",
+    on_host=its_host,
+    reply=FileEvent,
+    media="application/x-ndjson",
+    query=(_PATH, ("recursive", "1: and in those below")),
+    containers=own_sandbox,
+    rule=owner_rules.sandbox_owner,
+)
+async def watch_directory(entrance: Entrance, request: web.Request) -> web.StreamResponse:
+    """Changes below a directory as JSON lines."""
+    files, path = await _files_of(entrance, request)
     events = changes(files, path, recursive=request.query.get("recursive") == "1")
     await anext(events)
     response = await start_lines(request)
@@ -117,44 +160,3 @@ async def watch_directory(request: web.Request) -> web.StreamResponse:
     async for some in events:
         await response.write(b"".join(map(line_of, some)))
     return response
-
-
-_PATH = ("path", "absolute, in the sandbox")
-ROUTES = for_code(
-    Route(
-        "GET",
-        ONE + "/file",
-        read_file,
-        "Read a file of a sandbox",
-        media="application/octet-stream",
-        query=(_PATH,),
-    ),
-    Route(
-        "PUT",
-        ONE + "/file",
-        write_file,
-        "Write a file of a sandbox",
-        reply=FileInfo,
-        query=(_PATH, ("append", "1: at its end")),
-    ),
-    Route(
-        "GET",
-        ONE + "/directory",
-        list_directory,
-        "List a directory of a sandbox",
-        reply=FileInfo,
-        many=True,
-        query=(_PATH,),
-    ),
-    Route("GET", ONE + "/stat", show_file, "Show a file", reply=FileInfo, query=(_PATH,)),
-    Route("POST", ONE + "/files", change_files, "Make, remove, rename", request=FileRequest),
-    Route(
-        "GET",
-        ONE + "/watch",
-        watch_directory,
-        "Changes below a directory as JSON lines",
-        reply=FileEvent,
-        media="application/x-ndjson",
-        query=(_PATH, ("recursive", "1: and in those below")),
-    ),
-)

@@ -10,26 +10,28 @@ from __future__ import annotations
 
 import contextlib
 import hmac
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from dataclasses import dataclass
 from functools import cached_property
 
 import aiohttp
 from aiohttp import web
 
+from hostd.agent.agent import Agent
+from hostd.api.auth import owner_rules
 from hostd.api.auth.admission import standing_of
+from hostd.api.auth.border import own_sandbox
 from hostd.api.auth.open_access import OpenAccess
-from hostd.api.auth.sandbox_border import for_code
 from hostd.api.auth.sessions import COOKIE
+from hostd.api.entrance import Entrance, its_host
 from hostd.api.forwarding import BEGUN, end_to_end, proxy
-from hostd.api.reader_address import tunnel_for
-from hostd.api.route import Route, body_of, reply, reply_list
-from hostd.api.routes.sandboxes import ONE, running_of, there
-from hostd.api.services import services_of
+from hostd.api.reader_address import ReaderAddresses
+from hostd.api.route import route
+from hostd.control.access.identities import Identities
 from hostd.control.access.standing import Standing
-from hostd.control.services import Services
-from hostd.ids import is_guest
+from hostd.ids import HostId, is_guest
 from hostd.model import ConnectToken, ConnectTokenRequest, Denial, OutboundPolicy, Tunnel
+from hostd.runtime import Runtime
 from hostd.runtime.network.tunnels import CONNECT_TIMEOUT_S, Tunnels
 from hostd.sandbox import Sandbox
 from hostd.sandbox.policy import NetworkPolicy
@@ -53,12 +55,11 @@ class _Gate:
     policy: NetworkPolicy
     port: int
     session: aiohttp.ClientSession
-    services: Callable[[], Services]
-    """A gate that outlived a daemon is open before the next one has all its services."""
+    identities: Identities
 
     @cached_property
     def _access(self) -> OpenAccess:
-        return OpenAccess(self.services())
+        return OpenAccess(self.identities)
 
     def _is_good(self, token: str) -> bool:
         return token.isascii() and hmac.compare_digest(
@@ -73,7 +74,7 @@ class _Gate:
         token = next(filter(self._is_good, given), None)
         metadata, _, by = (token or "")[64:].partition(".")
         standing = Standing.parse(by) if by else None
-        if token is None or (standing and not await standing.is_confirmed(self.services())):
+        if token is None or (standing and not await standing.is_confirmed(self.identities)):
             text = "the connect token is missing, wrong, or has ended"
             return web.Response(status=401, text=text, headers={"WWW-Authenticate": "Bearer"})
         if self.session.closed:
@@ -125,7 +126,7 @@ async def _refuse_redirect(*_: object) -> None:
 
 @contextlib.asynccontextmanager
 async def open_gate(
-    services: Callable[[], Services], tunnels: Tunnels, sandbox: Sandbox, port: int
+    identities: Identities, tunnels: Tunnels, sandbox: Sandbox, port: int
 ) -> AsyncIterator[Tunnel]:
     """Take connect tokens for a port of a sandbox as long as the block lasts."""
     name = f"{sandbox.id}/gate-{port}"
@@ -139,7 +140,7 @@ async def open_gate(
         skip_auto_headers=("Accept-Encoding", "Content-Type", "User-Agent"),
         trace_configs=[trace],
     ) as session:
-        gate = _Gate(sandbox, sandbox.networked(), port, session, services)
+        gate = _Gate(sandbox, sandbox.networked(), port, session, identities)
         server = web.Server(
             gate.answer, handler_cancellation=True, access_log=None, auto_decompress=False
         )
@@ -150,62 +151,63 @@ async def open_gate(
             await server.shutdown(SHUTDOWN_TIMEOUT_S)
 
 
-@there
-async def create_connect_token(request: web.Request) -> web.Response:
-    """POST /api/v1/sandboxes/{id}/tokens."""
-    wanted = await body_of(request, ConnectTokenRequest)
-    sandbox, port = await running_of(request), wanted.port
-    services, content = services_of(request), wanted.user_metadata.encode().hex()
-    tunnel = await sandbox.gate(port, open_gate(lambda: services, services.tunnels, sandbox, port))
+@route(
+    "POST /sandboxes/{id}/tokens",
+    on_host=its_host,
+    status=201,
+    containers=own_sandbox,
+    rule=owner_rules.sandbox_owner,
+    event="made a connect token for sandbox {}",
+)
+async def create_connect_token(
+    host_id: HostId,
+    identities: Identities,
+    tunnels: Tunnels,
+    addresses: ReaderAddresses,
+    entrance: Entrance,
+    request: web.Request,
+    ref: str,
+    wanted: ConnectTokenRequest,
+) -> ConnectToken:
+    """Make a connect token for an HTTP server in it."""
+    sandbox, port = await entrance.sandbox(request, ref), wanted.port
+    content = wanted.user_metadata.encode().hex()
+    tunnel = await sandbox.gate(port, open_gate(identities, tunnels, sandbox, port))
     standing = standing_of(request, "user")
-    if not standing.is_lasting and not is_guest(services.host_id):  # A guest knows no users.
+    if not standing.is_lasting and not is_guest(host_id):  # A guest knows no users.
         content += "." + standing.text
     token = _token(sandbox, port, content)
-    return reply(
-        ConnectToken(tunnel=tunnel_for(services, request, tunnel), token=token), status=201
-    )
+    return ConnectToken(tunnel=addresses.tunnel_for(request, tunnel), token=token)
 
 
-@there
-async def set_outbound_policy(request: web.Request) -> web.Response:
-    """PUT /api/v1/sandboxes/{id}/network."""
-    wanted = await body_of(request, OutboundPolicy)
-    await (await running_of(request)).networked().set_outbound(wanted)
-    return reply(wanted)
-
-
-@there
-async def list_denials(request: web.Request) -> web.Response:
-    """GET /api/v1/sandboxes/{id}/denials: also of one that ended lately."""
-    services = services_of(request)
-    sandbox = services.agent.find(request.match_info["id"], Sandbox) or await running_of(request)
-    await services.runtime.refusals.look()
-    return reply_list(sandbox.policy.denials if sandbox.policy is not None else [])
-
-
-ROUTES = for_code(
-    Route(
-        "POST",
-        ONE + "/tokens",
-        create_connect_token,
-        "Make a connect token for an HTTP server in it",
-        request=ConnectTokenRequest,
-        reply=ConnectToken,
-    ),
-    Route(
-        "PUT",
-        ONE + "/network",
-        set_outbound_policy,
-        "Replace what it may reach",
-        request=OutboundPolicy,
-        reply=OutboundPolicy,
-    ),
-    Route(
-        "GET",
-        ONE + "/denials",
-        list_denials,
-        "What its network policy refused",
-        reply=Denial,
-        many=True,
-    ),
+@route(
+    "PUT /sandboxes/{id}/network",
+    on_host=its_host,
+    containers=own_sandbox,
+    rule=owner_rules.sandbox_owner,
+    event="changed the network of sandbox {}",
 )
+async def set_outbound_policy(
+    entrance: Entrance, request: web.Request, ref: str, wanted: OutboundPolicy
+) -> OutboundPolicy:
+    """Replace what it may reach."""
+    await (await entrance.sandbox(request, ref)).networked().set_outbound(wanted)
+    return wanted
+
+
+@route(
+    "GET /sandboxes/{id}/denials",
+    on_host=its_host,
+    containers=own_sandbox,
+    rule=owner_rules.sandbox_owner,
+)
+async def list_denials(
+    runtime: Runtime, agent: Agent, entrance: Entrance, request: web.Request, ref: str
+) -> list[Denial]:
+    """What its network policy refused.
+
+    The sandbox may have ended lately.
+    """
+    sandbox = agent.find(ref, Sandbox) or await entrance.sandbox(request, ref)
+    await runtime.refusals.look()
+    return sandbox.policy.denials if sandbox.policy is not None else []

@@ -3,35 +3,25 @@
 from __future__ import annotations
 
 import asyncio
-import functools
 import math
 import signal
-from typing import TYPE_CHECKING
 
 import msgspec
 from aiohttp import web
 
 from hostd.agent.entry.interactive import TERMINATED
-from hostd.agent.entry.process import LastingCommand
-from hostd.api.auth.border import check_environment, unguarded
-from hostd.api.auth.sandbox_border import for_code, new_mount, new_process
-from hostd.api.auth.unix_identity import check_may_enter
-from hostd.api.forwarding import ask_its_host
-from hostd.api.reader_address import sandbox_for
-from hostd.api.route import V1, Route, body_of, reply, reply_list, whole_number
-from hostd.api.services import services_of
-from hostd.control.apps.registration import known_image
+from hostd.api.auth import owner_rules
+from hostd.api.auth.border import check_environment, own_sandbox, unguarded
+from hostd.api.auth.sandbox_border import new_mount, new_process
+from hostd.api.entrance import Entrance, its_host
+from hostd.api.reader_address import ReaderAddresses
+from hostd.api.route import body_of, reply, route, whole_number
+from hostd.control.access.guest_grants import GuestGrants
+from hostd.control.apps.registration import Registration
 from hostd.control.hosts.host_client import HERE
-from hostd.control.work.sandboxes import (
-    end_while_away,
-    find_running,
-    info_of,
-    is_reachable,
-    row_of,
-    set_tags,
-    settled_here,
-)
+from hostd.control.work.sandboxes import SandboxControl, row_of
 from hostd.errors import ConflictError, InvalidError, NotFoundError
+from hostd.fs import FileSystem
 from hostd.ids import is_guest
 from hostd.model import (
     Done,
@@ -43,159 +33,208 @@ from hostd.model import (
     SnapshotRequest,
     TagsRequest,
 )
-from hostd.sandbox import Sandbox
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from hostd.api.problems import Handler
+from hostd.runtime.attachments import Attachments
+from hostd.sandbox.snapshots import Snapshots
+from hostd.store import SandboxRow, Store
 
 WAIT_S_MAX = 55.0
 """Of one request; clients ask again."""
-BASE = V1 + "/sandboxes"
-ONE = BASE + "/{id}"
-PROCESS = ONE + "/processes/{process}"
 
 
-async def running_of(request: web.Request) -> Sandbox:
-    """The running sandbox that the path names; errors as ``find_running``."""
-    sandbox = await find_running(services_of(request), request.match_info["id"])
-    await check_may_enter(request, sandbox.id)
-    return sandbox
+async def _guest_of(store: Store, request: web.Request) -> SandboxRow | None:
+    """Return the sandbox of the path if the leader is about to ask a guest about it."""
+    row = None if HERE in request.headers else await store.sandboxes.find(request.match_info["id"])
+    return row if row is not None and is_guest(row.host_id) else None
 
 
-async def process_of(request: web.Request) -> LastingCommand:
-    """The command that the path names, also of a sandbox that ended lately."""
-    sandbox = services_of(request).agent.find(request.match_info["id"], Sandbox)
-    if sandbox is not None:
-        await check_may_enter(request, sandbox.id)
-    return (sandbox or await running_of(request)).process(request.match_info["process"])
+async def _host_with_secrets(
+    store: Store, guests: GuestGrants, entrance: Entrance, request: web.Request
+) -> web.StreamResponse | None:
+    """Act as ``its_host``, after letting a guest have the secrets of the new command."""
+    row = await _guest_of(store, request)
+    if row is not None and (secrets := (await body_of(request, ProcessRequest)).secrets):
+        await guests.extend(row.host_id, row.id, secrets, ())
+    return await its_host(entrance, request)
 
 
-def there(handler: Handler) -> Handler:
-    """Let the host on which the sandbox runs, or ran, answer."""
-
-    @functools.wraps(handler)
-    async def answer(request: web.Request) -> web.StreamResponse:
-        return await ask_its_host(request, request.match_info["id"]) or await handler(request)
-
-    return answer
-
-
-def granting(record: type[ProcessRequest | ImageMountRequest]) -> Callable[[Handler], Handler]:
-    """As ``there``; a guest may have the secrets or the image that the request names."""
-
-    def wrap(handler: Handler) -> Handler:
-        @functools.wraps(handler)
-        async def answer(request: web.Request) -> web.StreamResponse:
-            services = services_of(request)
-            ref = request.match_info["id"]
-            row = None if HERE in request.headers else await services.store.sandboxes.find(ref)
-            if row is not None and is_guest(row.host_id):
-                wanted: object = await body_of(request, record)
-                if isinstance(wanted, ProcessRequest) and wanted.secrets:
-                    await services.guests.extend(row.host_id, row.id, wanted.secrets, ())
-                elif isinstance(wanted, ImageMountRequest) and wanted.image_id is not None:
-                    image = await known_image(services, wanted.image_id)
-                    await services.guests.extend(row.host_id, row.id, (), [image])
-            return await there(handler)(request)
-
-        return answer
-
-    return wrap
+async def _host_with_image(
+    store: Store,
+    guests: GuestGrants,
+    registration: Registration,
+    entrance: Entrance,
+    request: web.Request,
+) -> web.StreamResponse | None:
+    """Act as ``its_host``, after letting a guest have the image that is to be mounted."""
+    if (row := await _guest_of(store, request)) is not None:
+        ref = (await body_of(request, ImageMountRequest)).image_id
+        if ref is not None:
+            await guests.extend(row.host_id, row.id, (), [await registration.known_image(ref)])
+    return await its_host(entrance, request)
 
 
-async def list_sandboxes(request: web.Request) -> web.Response:
-    """GET /api/v1/sandboxes."""
-    services = services_of(request)
-    rows = await services.store.sandboxes.all(ended=request.query.get("all") == "1")
+@route(
+    "GET /sandboxes",
+    containers=unguarded,
+    query=(
+        ("all", "1: also those that ended in the last week"),
+        ("environment", "of this environment"),
+        ("app", "of this app"),
+        ("name", "of this name"),
+        ("tag", "NAME=VALUE; may be repeated"),
+    ),
+)
+async def list_sandboxes(
+    store: Store, addresses: ReaderAddresses, sandbox_control: SandboxControl, request: web.Request
+) -> list[SandboxInfo]:
+    """List sandboxes."""
+    rows = await store.sandboxes.all(ended=request.query.get("all") == "1")
     environment = check_environment(request, request.query.get("environment"))
     app, name = request.query.get("app"), request.query.get("name")
     wanted = [text.partition("=")[::2] for text in request.query.getall("tag", [])]
-    return reply_list(
-        [
-            sandbox_for(services, request, info_of(services, row))
-            for row in rows
-            if (app is None or row.app == app)
-            and environment in (None, row.environment)
-            and (name is None or row.name == name)
-            and all(row.tags.get(key) == value for key, value in wanted)
-        ]
-    )
+    return [
+        addresses.sandbox_for(request, sandbox_control.info_of(row))
+        for row in rows
+        if (app is None or row.app == app)
+        and environment in (None, row.environment)
+        and (name is None or row.name == name)
+        and all(row.tags.get(key) == value for key, value in wanted)
+    ]
 
 
-async def show_sandbox(request: web.Request) -> web.StreamResponse:
-    """GET /api/v1/sandboxes/{id}."""
-    services = services_of(request)
-    row = await row_of(services, request.match_info["id"])
-    if row.ended_at_us is None and is_reachable(services, row):
-        answer = await ask_its_host(request, request.match_info["id"])
+@route(
+    "GET /sandboxes/{id}",
+    reply=SandboxInfo,
+    query=(("wait_s", "wait so long for its end"),),
+    containers=own_sandbox,
+)
+async def show_sandbox(
+    store: Store,
+    addresses: ReaderAddresses,
+    entrance: Entrance,
+    sandbox_control: SandboxControl,
+    request: web.Request,
+    ref: str,
+) -> web.StreamResponse:
+    """Show a sandbox."""
+    row = await row_of(store, ref)
+    if row.ended_at_us is None and sandbox_control.is_reachable(row):
+        answer = await entrance.ask_its_host(request, ref)
         if answer is not None:
             return answer
     sandbox_id = row.id
-    sandbox = await settled_here(services, row)
+    sandbox = await sandbox_control.settled_here(row)
     if sandbox is not None:
         await _wait(sandbox.gone.wait(), request)
         if sandbox.failure is not None or (sandbox.ending and sandbox.container is None):
             await sandbox.gone.wait()  # It does not run, so it is not shown as running.
-    info = info_of(services, await row_of(services, sandbox_id))
-    return reply(sandbox_for(services, request, info))
+    info = sandbox_control.info_of(await row_of(store, sandbox_id))
+    return reply(addresses.sandbox_for(request, info))
 
 
-async def terminate_sandbox(request: web.Request) -> web.StreamResponse:
-    """POST /api/v1/sandboxes/{id}/terminate."""
-    services = services_of(request)
-    row = await row_of(services, request.match_info["id"])
+@route(
+    "POST /sandboxes/{id}/terminate",
+    reply=SandboxInfo,
+    containers=own_sandbox,
+    rule=owner_rules.sandbox_owner,
+    event="ended sandbox {}",
+)
+async def terminate_sandbox(
+    store: Store,
+    addresses: ReaderAddresses,
+    entrance: Entrance,
+    sandbox_control: SandboxControl,
+    request: web.Request,
+    ref: str,
+) -> web.StreamResponse:
+    """End a sandbox."""
+    row = await row_of(store, ref)
     sandbox_id = row.id
-    if row.ended_at_us is None and not is_reachable(services, row):
-        await end_while_away(services, row)
-    elif (answer := await ask_its_host(request, request.match_info["id"])) is not None:
+    if row.ended_at_us is None and not sandbox_control.is_reachable(row):
+        await sandbox_control.end_while_away(row)
+    elif (answer := await entrance.ask_its_host(request, ref)) is not None:
         return answer
-    sandbox = await settled_here(services, row)
+    sandbox = await sandbox_control.settled_here(row)
     if sandbox is not None:
         sandbox.end(TERMINATED, "terminated by request", "cancelled")
         await sandbox.gone.wait()
-    info = info_of(services, await row_of(services, sandbox_id))
-    return reply(sandbox_for(services, request, info))
+    info = sandbox_control.info_of(await row_of(store, sandbox_id))
+    return reply(addresses.sandbox_for(request, info))
 
 
-@there
-async def reload_sandbox_volumes(request: web.Request) -> web.Response:
-    """POST /api/v1/sandboxes/{id}/reload."""
-    services = services_of(request)
-    sandbox = await running_of(request)
-    count = await sandbox.with_mounts(lambda mounts: mounts.reload(services.attachments))
-    return reply(Done(count=count))
+@route(
+    "POST /sandboxes/{id}/reload",
+    on_host=its_host,
+    containers=own_sandbox,
+    rule=owner_rules.sandbox_owner,
+    event="reloaded the volumes of sandbox {}",
+)
+async def reload_sandbox_volumes(
+    attachments: Attachments, entrance: Entrance, request: web.Request, ref: str
+) -> Done:
+    """Show it the newest versions of its volumes."""
+    sandbox = await entrance.sandbox(request, ref)
+    count = await sandbox.with_mounts(lambda mounts: mounts.reload(attachments))
+    return Done(count=count)
 
 
-async def tag_sandbox(request: web.Request) -> web.Response:
-    """PUT /api/v1/sandboxes/{id}/tags."""
-    wanted = await body_of(request, TagsRequest)
-    return reply(await set_tags(services_of(request), request.match_info["id"], wanted.tags))
+@route(
+    "PUT /sandboxes/{id}/tags",
+    containers=own_sandbox,
+    rule=owner_rules.sandbox_owner,
+    event="tagged sandbox {}",
+)
+async def tag_sandbox(
+    sandbox_control: SandboxControl, ref: str, wanted: TagsRequest
+) -> SandboxInfo:
+    """Set its tags."""
+    return await sandbox_control.set_tags(ref, wanted.tags)
 
 
-@there
-async def snapshot_sandbox(request: web.Request) -> web.Response:
-    """POST /api/v1/sandboxes/{id}/snapshot."""
-    sandbox = await running_of(request)
+@route(
+    "POST /sandboxes/{id}/snapshot",
+    on_host=its_host,
+    request=SnapshotRequest,
+    status=201,
+    containers=own_sandbox,
+    rule=owner_rules.sandbox_owner,
+    event="made an image of sandbox {}",
+)
+async def snapshot_sandbox(
+    entrance: Entrance, snapshots: Snapshots, request: web.Request, ref: str
+) -> SnapshotReply:
+    """Make an image of its files."""
+    sandbox = await entrance.sandbox(request, ref)
     wanted = await body_of(request, SnapshotRequest) if await request.read() else SnapshotRequest()
-    image = await services_of(request).sandboxes.snapshots.of_files(sandbox, wanted)
-    return reply(SnapshotReply(image_id=image), status=201)
+    image = await snapshots.of_files(sandbox, wanted)
+    return SnapshotReply(image_id=image)
 
 
-@granting(ImageMountRequest)
-async def mount_in_sandbox(request: web.Request) -> web.Response:
-    """PUT /api/v1/sandboxes/{id}/mounts."""
-    services, wanted = services_of(request), await body_of(request, ImageMountRequest)
-    sandbox = await running_of(request)
+@route(
+    "PUT /sandboxes/{id}/mounts",
+    on_host=_host_with_image,
+    containers=new_mount,
+    rule=owner_rules.sandbox_owner,
+    event="changed the mounts of sandbox {}",
+)
+async def mount_in_sandbox(
+    store: Store,
+    fs: FileSystem,
+    registration: Registration,
+    entrance: Entrance,
+    request: web.Request,
+    ref: str,
+    wanted: ImageMountRequest,
+) -> Done:
+    """Mount or unmount an image in it."""
+    sandbox = await entrance.sandbox(request, ref)
     if wanted.image_id is None:
         await sandbox.with_mounts(lambda mounts: mounts.unmount_image(wanted.path))
     else:
-        await services.store.barrier()  # The image may be brand new.
-        image = await known_image(services, wanted.image_id)
-        await services.fs.prepare_image(image)
+        await store.barrier()  # The image may be brand new.
+        image = await registration.known_image(wanted.image_id)
+        await fs.prepare_image(image)
         await sandbox.with_mounts(lambda mounts: mounts.mount_image(wanted.path, image))
-    return reply(Done(count=1))
+    return Done(count=1)
 
 
 # --- its commands ---------------------------------------------------------------------------------
@@ -217,33 +256,60 @@ async def _wait(condition: object, request: web.Request) -> None:
         return
 
 
-@granting(ProcessRequest)
-async def exec_in_sandbox(request: web.Request) -> web.Response:
-    """POST /api/v1/sandboxes/{id}/processes."""
-    sandbox = await running_of(request)
-    services, wanted = services_of(request), await body_of(request, ProcessRequest)
+@route(
+    "POST /sandboxes/{id}/processes",
+    on_host=_host_with_secrets,
+    request=ProcessRequest,
+    containers=new_process,
+    status=201,
+    rule=owner_rules.new_process,
+    event="ran a command in sandbox {}",
+)
+async def exec_in_sandbox(
+    store: Store, attachments: Attachments, entrance: Entrance, request: web.Request, ref: str
+) -> ProcessInfo:
+    """Run a command in a sandbox."""
+    sandbox = await entrance.sandbox(request, ref)
+    wanted = await body_of(request, ProcessRequest)
     if wanted.secrets and HERE in request.headers:
-        await services.store.barrier()  # They may be brand new.
+        await store.barrier()  # They may be brand new.
     env: dict[str, str] = {}
     for secret in wanted.secrets:
-        env |= await services.attachments.variables(secret)
+        env |= await attachments.variables(secret)
     process = await sandbox.exec(msgspec.structs.replace(wanted, env=env | wanted.env))
-    return reply(process.info, status=201)
+    return process.info
 
 
-@there
-async def show_process(request: web.Request) -> web.Response:
-    """GET /api/v1/sandboxes/{id}/processes/{process}."""
-    process = await process_of(request)
+@route(
+    "GET /sandboxes/{id}/processes/{process}",
+    on_host=its_host,
+    query=(("wait_s", "wait so long for its end"),),
+    containers=own_sandbox,
+    rule=owner_rules.sandbox_owner,
+)
+async def show_process(
+    entrance: Entrance, request: web.Request, ref: str, process_text: str
+) -> ProcessInfo:
+    """Show a command; main is the sandbox's own."""
+    process = await entrance.command(request, ref, process_text)
     await _wait(process.wait(), request)
-    return reply(process.info)
+    return process.info
 
 
-@there
-async def read_process(request: web.Request) -> web.StreamResponse:
-    """GET /api/v1/sandboxes/{id}/processes/{process}/{stream}."""
-    process = await process_of(request)
-    spool = {"stdout": process.stdout, "stderr": process.stderr}.get(request.match_info["stream"])
+@route(
+    "GET /sandboxes/{id}/processes/{process}/{stream}",
+    on_host=its_host,
+    media="application/octet-stream",
+    query=(("after", "leave out so many bytes"),),
+    containers=own_sandbox,
+    rule=owner_rules.sandbox_owner,
+)
+async def read_process(
+    entrance: Entrance, request: web.Request, ref: str, process_text: str, stream: str
+) -> web.StreamResponse:
+    """What a command writes, until it ends."""
+    process = await entrance.command(request, ref, process_text)
+    spool = {"stdout": process.stdout, "stderr": process.stderr}.get(stream)
     if spool is None:
         raise NotFoundError("a command has the streams stdout and stderr")
     after = whole_number("after", request.query.get("after", "0"))
@@ -255,116 +321,41 @@ async def read_process(request: web.Request) -> web.StreamResponse:
     return response
 
 
-@there
-async def write_process(request: web.Request) -> web.Response:
-    """POST /api/v1/sandboxes/{id}/processes/{process}/stdin."""
-    process = await process_of(request)
+@route(
+    "POST /sandboxes/{id}/processes/{process}/stdin",
+    on_host=its_host,
+    query=(("eof", "1: this was the last"),),
+    containers=own_sandbox,
+    rule=owner_rules.sandbox_owner,
+    event="wrote to a command in sandbox {}",
+)
+async def write_process(
+    entrance: Entrance, request: web.Request, ref: str, process_text: str
+) -> ProcessInfo:
+    """Give a command input."""
+    process = await entrance.command(request, ref, process_text)
     async for piece in request.content.iter_any():
         if not await process.write(piece):
             raise ConflictError(f"command {process.id} does not read its input (any more)")
     if request.query.get("eof") == "1":
         await process.write_eof()
-    return reply(process.info)
+    return process.info
 
 
-@there
-async def signal_process(request: web.Request) -> web.Response:
-    """POST /api/v1/sandboxes/{id}/processes/{process}/signal/{number}."""
-    process = await process_of(request)
-    try:
-        process.signal(signal.Signals(int(request.match_info["number"])))
-    except ValueError:
-        raise InvalidError(f"there is no signal {request.match_info['number']}") from None
-    return reply(process.info)
-
-
-ROUTES = for_code(
-    Route(
-        "GET",
-        BASE,
-        list_sandboxes,
-        "List sandboxes",
-        reply=SandboxInfo,
-        many=True,
-        containers=unguarded,
-        query=(
-            ("all", "1: also those that ended in the last week"),
-            ("environment", "of this environment"),
-            ("app", "of this app"),
-            ("name", "of this name"),
-            ("tag", "NAME=VALUE; may be repeated"),
-        ),
-    ),
-    Route(
-        "GET",
-        ONE,
-        show_sandbox,
-        "Show a sandbox",
-        reply=SandboxInfo,
-        query=(("wait_s", "wait so long for its end"),),
-    ),
-    Route("POST", ONE + "/terminate", terminate_sandbox, "End a sandbox", reply=SandboxInfo),
-    Route(
-        "POST",
-        ONE + "/reload",
-        reload_sandbox_volumes,
-        "Show it the newest versions of its volumes",
-        reply=Done,
-    ),
-    Route(
-        "PUT", ONE + "/tags", tag_sandbox, "Set its tags", request=TagsRequest, reply=SandboxInfo
-    ),
-    Route(
-        "POST",
-        ONE + "/snapshot",
-        snapshot_sandbox,
-        "Make an image of its files",
-        request=SnapshotRequest,
-        reply=SnapshotReply,
-    ),
-    Route(
-        "PUT",
-        ONE + "/mounts",
-        mount_in_sandbox,
-        "Mount or unmount an image in it",
-        request=ImageMountRequest,
-        containers=new_mount,
-        reply=Done,
-    ),
-    Route(
-        "POST",
-        ONE + "/processes",
-        exec_in_sandbox,
-        "Run a command in a sandbox",
-        request=ProcessRequest,
-        containers=new_process,
-        reply=ProcessInfo,
-    ),
-    Route(
-        "GET",
-        PROCESS,
-        show_process,
-        "Show a command; main is the sandbox's own",
-        reply=ProcessInfo,
-        query=(("wait_s", "wait so long for its end"),),
-    ),
-    Route(
-        "GET",
-        PROCESS + "/{stream}",
-        read_process,
-        "What a command writes, until it ends",
-        media="application/octet-stream",
-        query=(("after", "leave out so many bytes"),),
-    ),
-    Route(
-        "POST",
-        PROCESS + "/stdin",
-        write_process,
-        "Give a command input",
-        reply=ProcessInfo,
-        query=(("eof", "1: this was the last"),),
-    ),
-    Route(
-        "POST", PROCESS + "/signal/{number}", signal_process, "Signal a command", reply=ProcessInfo
-    ),
+@route(
+    "POST /sandboxes/{id}/processes/{process}/signal/{number}",
+    on_host=its_host,
+    containers=own_sandbox,
+    rule=owner_rules.sandbox_owner,
+    event="signalled a command in sandbox {}",
 )
+async def signal_process(
+    entrance: Entrance, request: web.Request, ref: str, process_text: str, number: str
+) -> ProcessInfo:
+    """Signal a command."""
+    process = await entrance.command(request, ref, process_text)
+    try:
+        process.signal(signal.Signals(int(number)))
+    except ValueError:
+        raise InvalidError(f"there is no signal {number}") from None
+    return process.info

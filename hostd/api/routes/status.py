@@ -16,9 +16,8 @@ from hostd.control.gpus import gpu_alerts
 from hostd.control.hosts import policy
 from hostd.control.hosts.doctor import all_checks
 from hostd.control.lifecycle import Lifecycle
-from hostd.control.services import Services
 from hostd.control.storage.backups import Backups
-from hostd.control.work.containers import list_containers
+from hostd.control.work.containers import Containers
 from hostd.fs import CAS, FileSystem
 from hostd.functions import Scheduler
 from hostd.ids import HostId
@@ -48,7 +47,7 @@ async def show_status(  # noqa: PLR0913 - one for each part that it uses
     runtime: Runtime,
     dispatcher: Scheduler,
     tls: PeopleTLS,
-    services: Services,
+    containers: Containers,
     request: web.Request,
 ) -> HostStatus:
     """This host in one record."""
@@ -71,7 +70,7 @@ async def show_status(  # noqa: PLR0913 - one for each part that it uses
         oci_runtime=runtime.program.name,
         listen=addresses[0] if addresses else "",
         url=tls.url_at(addresses[0]) if addresses else "",
-        containers=len(await list_containers(services, everything=False)),
+        containers=len(await containers.list_containers(everything=False)),
         cpu_count=os.cpu_count() or 1,
         memory_bytes=os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES"),
         disk_free_bytes=shutil.disk_usage(config.data_dir).free,

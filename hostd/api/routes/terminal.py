@@ -1,74 +1,50 @@
-"""Interactive commands over a WebSocket: in a running container, or in a new one on an image.
+"""Routes for interactive commands: in a running container, or in a new one on an image.
 
-The first message (text) is the request. Then binary messages carry bytes: their first byte is the
-channel (0 stdin, 1 stdout, 2 stderr; a terminal has 0 and 1 only). Text from the client is
-``{"resize": [rows, columns]}`` or ``{"eof": true}``. The server ends with ``{"exit_code": n}`` or
-``{"problem": {…}}`` as text. When the client goes, the command is killed. A shell that waits
-for a host says why on channel 2, with a terminal too.
-
-A client that opens a shell with ``resumable=1`` gets ``{"shell": id, "key": key}`` when it has
-started, and hostd's own lines on channel 3. If a daemon on the way is lost, that client connects
-with ``resume=1`` and sends a ``ShellResumption``. The leader reaches the shell's host in that way.
+``terminal_session.py`` describes their messages.
 """
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from typing import Any, TypeVar
 
-import msgspec
-from aiohttp import WSCloseCode, WSMessage, WSMsgType, web
+from aiohttp import web
 
-from hostd.agent.entry.session import NOTICE, STARTED, Session
-from hostd.agent.shells import ShellOrder
+from hostd.agent.entry.session import Session
+from hostd.api.auth import owner_rules
 from hostd.api.auth.admission import is_from_host, owner_of
 from hostd.api.auth.ownership import check_attachments
-from hostd.api.auth.unix_identity import check_may_enter
-from hostd.api.forwarding import RELAYED, ask_its_host
-from hostd.api.gateway.tunnels import find_container
-from hostd.api.problems import problem_of
-from hostd.api.remote_shell import CHANNELS, STDIN, remote_shell
-from hostd.api.route import V1, Route
-from hostd.api.services import services_of
-from hostd.control.apps.registration import known_image, layers_of
-from hostd.control.hosts.host_client import HERE, session_with
-from hostd.control.work.shells import ShellClient
-from hostd.errors import InvalidError, PermissionDeniedError, to_problem
+from hostd.api.entrance import Entrance, its_host
+from hostd.api.remote_shell import remote_shell
+from hostd.api.route import route
+from hostd.api.terminal_session import FIRST_MESSAGE_TIMEOUT_S, Client, converse
+from hostd.control.hosts.host_client import HERE, host_session
+from hostd.control.lifecycle import Lifecycle
+from hostd.control.work.shells import ShellClient, ShellControl
+from hostd.errors import PermissionDeniedError
 from hostd.ids import HostId
-from hostd.model import ExecRequest, Record, ShellRequest
+from hostd.model import ExecRequest, ShellRequest
 from hostd.model.containers import ShellResumption
+from hostd.peer import Cluster
 from hostd.runtime.placed import Requester
 
-FIRST_MESSAGE_TIMEOUT_S = 10.0
-MESSAGE_BYTES_MAX = 2**20
-PING_S = 15.0
-MESSAGES_KEPT_MAX = 64
-"""Of the client, until the command takes them."""
-CONTROL_C, INTERRUPTED = b"\3", 130
 
-R = TypeVar("R", ExecRequest, ShellRequest, ShellResumption)
-
-
-class Control(Record, frozen=True, kw_only=True):
-    """A text message of the client."""
-
-    resize: tuple[int, int] | None = None
-    eof: bool = False
-
-
-async def exec_in_container(request: web.Request) -> web.StreamResponse:
-    """GET /api/v1/containers/{id}/exec (WebSocket)."""
-    services = services_of(request)
-    wanted = request.match_info["id"]
-    if (answer := await ask_its_host(request, wanted)) is not None:
-        return answer
+@route(
+    "GET /containers/{id}/exec",
+    on_host=its_host,
+    media="application/octet-stream",
+    role="user",
+    rule=owner_rules.container_owner,
+    event="ran a command in container {}",
+)
+async def exec_in_container(
+    entrance: Entrance, request: web.Request, ref: str
+) -> web.StreamResponse:
+    """Run a command in a container (WebSocket)."""
 
     @asynccontextmanager
-    async def start(record: ExecRequest, _: _Client) -> AsyncIterator[Session]:
-        container = await find_container(services, wanted, is_here=HERE in request.headers)
-        await check_may_enter(request, container.id)
+    async def start(record: ExecRequest, _: Client) -> AsyncIterator[Session]:
+        container = await entrance.container(request, ref)
         size = (record.rows, record.columns) if record.tty else None
         process = await container.exec(record.args, env=record.env, cwd=record.workdir, tty=size)
         try:
@@ -76,213 +52,59 @@ async def exec_in_container(request: web.Request) -> web.StreamResponse:
         finally:
             await process.close()
 
-    return await _converse(request, ExecRequest, start)
+    return await converse(request, ExecRequest, start)
 
 
-async def open_shell(request: web.Request) -> web.StreamResponse:
-    """GET /api/v1/shell (WebSocket)."""
-    services, shells = services_of(request), services_of(request).shells
+@route(
+    "GET /shell",
+    query=(
+        ("resumable", "1: the client can resume the shell after a break"),
+        ("resume", "1: the first message is a ShellResumption"),
+    ),
+    media="application/octet-stream",
+    role="user",
+    event="opened a shell",
+)
+async def open_shell(
+    cluster: Cluster, lifecycle: Lifecycle, shells: ShellControl, request: web.Request
+) -> web.StreamResponse:
+    """Open a container on an image (WebSocket)."""
     if HERE in request.headers:
         if not is_from_host(request):
             raise PermissionDeniedError(
                 "only the leader chooses the host of a shell", hint=f"leave the header {HERE} out"
             )
 
-        def attach(at: ShellResumption, client: _Client) -> AbstractAsyncContextManager[Session]:
+        def attach(at: ShellResumption, client: Client) -> AbstractAsyncContextManager[Session]:
             client.offer(at.id, "")
             return shells.attach_here(at.id, at)
 
-        return await _converse(request, ShellResumption, attach)
+        return await converse(request, ShellResumption, attach)
 
     def connect(host_id: HostId, at: ShellResumption) -> AbstractAsyncContextManager[Session]:
-        client = session_with(services, host_id, timeout_s=FIRST_MESSAGE_TIMEOUT_S)
+        client = host_session(cluster, host_id, timeout_s=FIRST_MESSAGE_TIMEOUT_S)
         return remote_shell(client, host_id, at)
 
-    def described(client: _Client) -> ShellClient:
+    def described(client: Client) -> ShellClient:
         def has_left() -> bool:
-            return (
-                client.has_left
-                and services.cluster.leads
-                and not services.lifecycle.stopping.is_set()
-            )
+            return client.has_left and cluster.leads and not lifecycle.stopping.is_set()
 
         return ShellClient(
             on_wait=client.tell_wait, on_resumable=client.offer, has_left=has_left, connect=connect
         )
 
-    def resume(wanted: ShellResumption, client: _Client) -> AbstractAsyncContextManager[Session]:
+    def resume(wanted: ShellResumption, client: Client) -> AbstractAsyncContextManager[Session]:
         client.offer(wanted.id, wanted.key)
         return shells.resume(wanted, described(client))
 
     @asynccontextmanager
-    async def start(wanted: ShellRequest, client: _Client) -> AsyncIterator[Session]:
+    async def start(wanted: ShellRequest, client: Client) -> AsyncIterator[Session]:
         await check_attachments(request, wanted.secrets, wanted.mounts)
-        image = await known_image(services, wanted.image_id)
-        order = ShellOrder(
-            request=msgspec.structs.replace(wanted, source=[]),
-            image=image,
-            layers=await layers_of(services, image, tuple(wanted.source)),
-            config=services.images.manifest(image).config,
-            is_resumable=client.can_resume,
-        )
-        async with shells.open(order, Requester(owner_of(request)), described(client)) as session:
+        requester = Requester(owner_of(request))
+        opening = shells.open(wanted, requester, described(client), is_resumable=client.can_resume)
+        async with opening as session:
             yield session
 
     if request.query.get("resume") == "1":
-        return await _converse(request, ShellResumption, resume)
-    return await _converse(request, ShellRequest, start)
-
-
-async def _converse(
-    request: web.Request,
-    record: type[R],
-    start: Callable[[R, _Client], AbstractAsyncContextManager[Session]],
-) -> web.StreamResponse:
-    """Read the request, run the command, connect it to the client."""
-    # The leader answers no ping while its own client is slow, and hosts watch each other anyway.
-    ping_s = None if record is ShellResumption and HERE in request.headers else PING_S
-    socket = web.WebSocketResponse(max_msg_size=MESSAGE_BYTES_MAX, heartbeat=ping_s, compress=False)
-    await socket.prepare(request)
-    try:
-        async with asyncio.timeout(FIRST_MESSAGE_TIMEOUT_S):
-            first = await socket.receive()
-        if first.type is not WSMsgType.TEXT:
-            raise InvalidError(f"the first message must be a {record.__name__} as text")
-        wanted = msgspec.json.decode(first.data, type=record)
-        async with asyncio.TaskGroup() as tasks:
-            client = _Client(request, socket, tasks, has_terminal=wanted.tty)
-            running = tasks.create_task(client.run(start(wanted, client)))
-            receiving = tasks.create_task(client.receive())
-            try:
-                await asyncio.wait((running, receiving), return_when=asyncio.FIRST_COMPLETED)
-            finally:
-                client.is_over = not running.done()
-            running.cancel()
-            receiving.cancel()
-        await _end(socket, {"exit_code": INTERRUPTED if running.cancelled() else running.result()})
-    except Exception as error:  # noqa: BLE001 - the root of a session: every error is told
-        cause: BaseException = error
-        while isinstance(cause, BaseExceptionGroup):
-            cause = cause.exceptions[0]
-        await _end(socket, {"problem": to_problem(problem_of(cause))})
-    return socket
-
-
-class _Client:
-    """The WebSocket of a session. It is read from the start: pings come while a shell waits."""
-
-    def __init__(
-        self,
-        request: web.Request,
-        socket: web.WebSocketResponse,
-        tasks: asyncio.TaskGroup,
-        *,
-        has_terminal: bool,
-    ) -> None:
-        self.can_resume = HERE in request.headers or "1" in (
-            request.query.get("resumable"),
-            request.query.get("resume"),
-        )
-        self.is_over = False
-        """The connection has ended before the command did."""
-        self._is_relayed = RELAYED in request.headers
-        self._is_interrupted = False
-        self._offer: dict[str, str] | None = None
-        self._socket = socket
-        self._tasks = tasks
-        self._has_terminal = has_terminal
-        self._is_waiting = False
-        self._messages: asyncio.Queue[WSMessage] = asyncio.Queue(MESSAGES_KEPT_MAX)
-
-    @property
-    def has_left(self) -> bool:
-        """Whether the client has gone, and not a host that passed its connection on."""
-        is_cut = self._is_relayed and self._socket.close_code != WSCloseCode.OK
-        return self._is_interrupted or ((self.is_over or self._socket.closed) and not is_cut)
-
-    def offer(self, shell_id: str, key: str) -> None:
-        """Take what the client is told when its shell has started, if it can resume one."""
-        self._offer = {"shell": shell_id, "key": key} if self.can_resume else None
-
-    def tell_wait(self, reason: str) -> None:
-        """Show why the command has not begun."""
-        self._is_waiting = True
-        line = f"hostd: {reason}" + ("\r\n" if self._has_terminal else "\n")
-        self._tasks.create_task(self._socket.send_bytes(self._channel(NOTICE) + line.encode()))
-
-    async def receive(self) -> None:
-        """Take messages until the client goes, or ends the wait with Ctrl-C."""
-        async for message in self._socket:
-            is_typed = self._has_terminal and message.type is WSMsgType.BINARY
-            if self._is_waiting and is_typed and CONTROL_C in message.data:
-                self._is_interrupted = True
-                return
-            await self._messages.put(message)
-
-    async def run(self, opening: AbstractAsyncContextManager[Session]) -> int:
-        """Pass bytes both ways until the command ends; its exit status."""
-        async with opening as session, asyncio.TaskGroup() as tasks:
-            self._is_waiting = False
-            feeding = tasks.create_task(self._feed(session))
-            while (piece := await session.read()) is not None:
-                stream, data = piece
-                if stream != STARTED:
-                    await self._socket.send_bytes(self._channel(stream) + data)
-                elif self._offer is not None:
-                    await self._socket.send_str(msgspec.json.encode(self._offer).decode())
-            status = await session.wait()
-            feeding.cancel()
-        return status
-
-    def _channel(self, stream: str) -> bytes:
-        return CHANNELS["stderr" if stream == NOTICE and not self.can_resume else stream]
-
-    async def _feed(self, session: Session) -> None:
-        while True:
-            await _take(await self._messages.get(), session)
-
-
-async def _take(message: WSMessage, session: Session) -> None:
-    if message.type is WSMsgType.BINARY and message.data[:1] == STDIN:
-        await session.write(message.data[1:])
-    elif message.type is WSMsgType.TEXT:
-        control = msgspec.json.decode(message.data, type=Control)
-        if control.resize is not None and (resizing := session.resize(*control.resize)):
-            await resizing
-        if control.eof:
-            await session.write_eof()
-    else:
-        raise InvalidError("a message of a session is stdin bytes, resize or eof")
-
-
-async def _end(socket: web.WebSocketResponse, last: dict[str, Any]) -> None:
-    """Send the last message and close; a client that is gone needs neither."""
-    try:
-        await socket.send_str(msgspec.json.encode(last).decode())
-        await socket.close()
-    except ConnectionError:
-        return
-
-
-ROUTES = (
-    Route(
-        "GET",
-        V1 + "/containers/{id}/exec",
-        exec_in_container,
-        "Run a command in a container (WebSocket)",
-        media="application/octet-stream",
-        role="user",
-    ),
-    Route(
-        "GET",
-        V1 + "/shell",
-        open_shell,
-        "Open a container on an image (WebSocket)",
-        query=(
-            ("resumable", "1: the client can resume the shell after a break"),
-            ("resume", "1: the first message is a ShellResumption"),
-        ),
-        media="application/octet-stream",
-        role="user",
-    ),
-)
+        return await converse(request, ShellResumption, resume)
+    return await converse(request, ShellRequest, start)

@@ -10,6 +10,7 @@ from __future__ import annotations
 import dataclasses
 import time
 from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -31,8 +32,16 @@ from hostd.store.guests import Grant
 from hostd.store.jobs import ReportJobAttempts
 
 if TYPE_CHECKING:
-    from hostd.control.services import Services
-    from hostd.peer import Peers
+    from hostd.agent.functions.credentials import ContainerCredentials
+    from hostd.clock import Clock
+    from hostd.control.access.guest_grants import GuestGrants
+    from hostd.fs import ImageStore
+    from hostd.peer import Cluster, Peers
+    from hostd.peer.copies import Copies
+    from hostd.runtime.attachments import Attachments
+    from hostd.scheduler.loop import Allocator
+    from hostd.store import Sealer, Store
+    from hostd.store.identity import Issuer
     from hostd.store.job_records import JobAttemptRow
     from hostd.store.objects import ObjectRow
 
@@ -41,46 +50,61 @@ DELIVERED_S = 60.0
 REASON_CHARACTERS_MAX = 4_000
 
 
-def offer_requests(services: Services, peers: Peers) -> None:
-    """Let guests ask this host, while it leads."""
-    delivered: dict[ImageId, float] = {}
+@dataclass(frozen=True)
+class GuestRequests:
+    """Answers the requests of guests while this host leads."""
 
-    async def answer(guest: HostId, request: Request) -> Answer:
-        if services.cluster.leads:
-            await services.store.barrier()
-        if not (services.cluster.leads and services.cluster.is_elected):
-            raise ConnectionError(f"host {services.host_id} does not lead")
-        if guest not in services.cluster.hosts:
+    store: Store
+    clock: Clock
+    host_id: HostId
+    cluster: Cluster
+    sealer: Sealer
+    issuer: Issuer
+    images: ImageStore
+    copies: Copies
+    attachments: Attachments
+    allocator: Allocator
+    credentials: ContainerCredentials
+    guests: GuestGrants
+    delivered: dict[ImageId, float] = field(default_factory=dict)
+    """The images that have arrived from guests lately, each with its time."""
+
+    def offer(self, peers: Peers) -> None:
+        """Let guests ask this host."""
+        peers.answer(REQUEST, Request, self._answer)
+
+    async def _answer(self, guest: HostId, request: Request) -> Answer:
+        if self.cluster.leads:
+            await self.store.barrier()
+        if not (self.cluster.leads and self.cluster.is_elected):
+            raise ConnectionError(f"host {self.host_id} does not lead")
+        if guest not in self.cluster.hosts:
             raise PermissionDeniedError(f"host {guest} does not belong to the cluster")
-        value = await QUESTIONS[request.subject](_Guest(services, guest, delivered), request)
+        value = await QUESTIONS[request.subject](_Guest(self, guest), request)
         return Answer(msgspec.Raw(msgspec.msgpack.encode(value)))
-
-    peers.answer(REQUEST, Request, answer)
 
 
 class _Guest:
     """One request of one guest."""
 
-    def __init__(
-        self, services: Services, host_id: HostId, delivered: dict[ImageId, float]
-    ) -> None:
-        self._services = services
-        self._store = services.store
+    def __init__(self, leader: GuestRequests, host_id: HostId) -> None:
+        self._leader = leader
+        self._store = leader.store
         self._id = host_id
-        self._delivered = delivered
-        self._now_us = services.clock.wall_us()
+        self._delivered = leader.delivered
+        self._now_us = leader.clock.wall_us()
 
     def _refusal(self, what: str) -> PermissionDeniedError:
         return PermissionDeniedError(f"no container on guest {self._id} needs {what:.120}")
 
     async def _grant(self, container_id: str, *, may_have_ended: bool = False) -> Grant:
-        grant = (await self._services.guests.of(self._id, [container_id])).get(container_id)
+        grant = (await self._leader.guests.of(self._id, [container_id])).get(container_id)
         if grant is None or (grant.has_ended and not may_have_ended):
             raise PermissionDeniedError(f"{container_id:.80} does not run on guest {self._id}")
         return grant
 
     async def _running(self, text: str) -> list[Grant]:
-        grants = await self._services.guests.naming(self._id, text)
+        grants = await self._leader.guests.naming(self._id, text)
         return [each for each in grants if not each.has_ended]
 
     # --- jobs -----------------------------------------------------------------------------------
@@ -105,7 +129,7 @@ class _Guest:
     async def order(self, request: Request) -> Order | None:
         if await self.attempt(request) is None:
             return None
-        return await read_order(self._store, self._services.sealer, request.key)
+        return await read_order(self._store, self._leader.sealer, request.key)
 
     async def curve(self, request: Request) -> dict[str, str]:
         await self._grant(request.key)
@@ -148,9 +172,9 @@ class _Guest:
 
     async def record_readings(self, command: RecordReadings) -> Change:
         named = {each.id for each in command.readings} | {key for key, _ in command.curves}
-        grants = await self._services.guests.of(self._id, named)
-        joined_us = self._services.cluster.hosts[self._id].joined_at_us
-        account = self._services.allocator.ledger.accounts.get(self._id)
+        grants = await self._leader.guests.of(self._id, named)
+        joined_us = self._leader.cluster.hosts[self._id].joined_at_us
+        account = self._leader.allocator.ledger.accounts.get(self._id)
         cpu_s_max = CORES_MAX * (self._now_us - joined_us) / 1e6
         readings = tuple(
             replace(
@@ -178,7 +202,7 @@ class _Guest:
         for grant in await self._running(request.key):
             buckets = (each.secret for each in grant.mounts if isinstance(each, BucketMount))
             if request.key in (*grant.secrets, *buckets):
-                return await self._services.attachments.variables(request.key)
+                return await self._leader.attachments.variables(request.key)
         raise self._refusal(f"secret {request.key:.40}")
 
     async def identity(self, request: Request) -> str:
@@ -186,18 +210,18 @@ class _Guest:
             has_role = any(isinstance(each, BucketMount) and each.role_arn for each in grant.mounts)
             life_s = max(grant.token_life_s, token_files.LIFE_S if has_role else 0)
             if grant.environment == request.key and life_s and request.number <= life_s:
-                return await self._services.issuer.token(request.key, life_s=request.number)
+                return await self._leader.issuer.token(request.key, life_s=request.number)
         raise self._refusal(f"such an identity token of environment {request.key}")
 
     async def credential(self, request: Request) -> str:
         if (await self._grant(request.key)).held.kind not in ("function", "job"):
             raise self._refusal(f"the API for {request.key}")
-        return self._services.credentials.issue(request.key)
+        return self._leader.credentials.issue(request.key)
 
     # --- volumes --------------------------------------------------------------------------------
 
     async def volume(self, request: Request) -> ObjectRow | None:
-        grants = await self._services.guests.naming(self._id, request.key)
+        grants = await self._leader.guests.naming(self._id, request.key)
         row = await self._mounted(request.key, grants, writes=False)
         return row and dataclasses.replace(row, owner="", owner_name="")
 
@@ -228,7 +252,7 @@ class _Guest:
             raise PermissionDeniedError(f"attempt {command.writer} has ended")
         await self._mounted(command.volume_id, [grant], writes=True)
         await self._take(command.image_id)
-        manifest = self._services.images.manifest(command.image_id)
+        manifest = self._leader.images.manifest(command.image_id)
         return replace(command, entries=manifest.entries, size_bytes=manifest.size_bytes)
 
     # --- sandboxes ------------------------------------------------------------------------------
@@ -286,13 +310,13 @@ class _Guest:
         if not any(each.sandbox for each in await self._running("sandbox")):
             raise self._refusal("to record an image")
         await self._take(command.id)
-        manifest = self._services.images.manifest(command.id)
+        manifest = self._leader.images.manifest(command.id)
         facts = ("index_bytes", "entries", "size_bytes", "blobs", "config", "python")
         true = {name: getattr(manifest, name) for name in facts}
         return replace(command, index=Digest(manifest.index), **true)
 
     async def deliver(self, request: Request) -> None:
-        if not await self._services.guests.naming(self._id, self._id):
+        if not await self._leader.guests.naming(self._id, self._id):
             raise self._refusal("to store anything")
         await self._take(ImageId(request.key))
 
@@ -300,7 +324,7 @@ class _Guest:
         """Have all of it in the lab: the guest may be gone in a moment."""
         if self._delivered.get(image, 0) > time.monotonic():
             return
-        await self._services.copies.take(self._id, images=[image])
+        await self._leader.copies.take(self._id, images=[image])
         now_s = time.monotonic()
         for old in [key for key, until_s in self._delivered.items() if until_s < now_s]:
             del self._delivered[old]
@@ -316,7 +340,7 @@ class _Guest:
             checked = await check(self, command)
         except msgspec.MsgspecError as error:
             raise InvalidError(f"the command of guest {self._id} is damaged: {error}") from error
-        return await self._store.propose(replace(checked, at_us=self._services.clock.wall_us()))
+        return await self._store.propose(replace(checked, at_us=self._leader.clock.wall_us()))
 
 
 QUESTIONS: Mapping[Subject, Callable[[_Guest, Request], Awaitable[object]]] = {

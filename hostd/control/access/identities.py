@@ -12,7 +12,7 @@ from hostd.store import Store
 
 @dataclass(frozen=True)
 class Identities:
-    """Looks tokens up in this host's copy of the state."""
+    """Looks credentials up in this host's copy of the state, for the checks of access."""
 
     store: Store
     clock: Clock

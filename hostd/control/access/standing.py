@@ -3,27 +3,15 @@
 from __future__ import annotations
 
 import base64
-from typing import Protocol
 
 import msgspec
 
 from hostd.clock import Clock
+from hostd.control.access.identities import Identities
 from hostd.errors import AuthError
 from hostd.model import Identity, Role, may
 from hostd.store import Store
 from hostd.store.lineage import Derive
-
-
-class Records(Protocol):
-    """Where a standing is looked up."""
-
-    @property
-    def store(self) -> Store:
-        """This host's copy of the state."""
-
-    @property
-    def clock(self) -> Clock:
-        """The clock by which credentials end."""
 
 
 class Standing(msgspec.Struct, frozen=True, array_like=True):
@@ -60,23 +48,23 @@ class Standing(msgspec.Struct, frozen=True, array_like=True):
         data = b"" if self.is_lasting else msgspec.json.encode(self)
         return base64.urlsafe_b64encode(data).decode().rstrip("=")
 
-    async def holds(self, records: Records) -> bool:
+    async def holds(self, identities: Identities) -> bool:
         """By this host's copy of the state."""
-        now_us = records.clock.wall_us()
+        now_us = identities.clock.wall_us()
         if 0 < self.ends_at_us <= now_us:
             return False
         for maker, least in self.makers:
-            user = await records.store.users.behind(maker, now_us)
+            user = await identities.store.users.behind(maker, now_us)
             if user is None or not may(user.role, least):
                 return False
         return True
 
-    async def is_confirmed(self, records: Records) -> bool:
+    async def is_confirmed(self, identities: Identities) -> bool:
         """``holds``, on a host that may not have heard yet of a token that another has taken."""
-        if await self.holds(records):
+        if await self.holds(identities):
             return True
-        await records.store.barrier()
-        return await self.holds(records)
+        await identities.store.barrier()
+        return await self.holds(identities)
 
 
 def end_within(who: Identity, wanted_us: int) -> int:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 from msgspec import UNSET
 from msgspec.structs import replace
@@ -32,9 +31,6 @@ from hostd.model import (
 from hostd.peer.guest_store import Lab
 from hostd.runtime.oci.bundle import INIT_TARGET
 from hostd.store import Store
-
-if TYPE_CHECKING:
-    from hostd.control.services import Services
 
 SCALEDOWN_S_OF_0_1 = 1_200
 
@@ -193,15 +189,3 @@ def with_address(spec: FunctionSpec, app: AppRequest, *, is_deployed: bool) -> F
     if spec.web is not None:
         return replace(spec, web=addressed(spec.web, spec.name), retries=Retries())
     return replace(spec, methods=methods) if methods != spec.methods else spec
-
-
-async def known_image(services: Services, ref: str) -> ImageId:
-    """Serve the callers that still take ``Services``."""
-    return await services.registration.known_image(ref)
-
-
-async def layers_of(
-    services: Services, image: ImageId, source: tuple[SourceFile, ...]
-) -> tuple[ImageId, ...]:
-    """Serve the callers that still take ``Services``."""
-    return await services.registration.layers_of(image, source)

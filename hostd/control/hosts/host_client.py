@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import aiohttp
 
 from hostd.errors import Error
 from hostd.ids import HostId
 from hostd.peer import Cluster
-
-if TYPE_CHECKING:
-    from hostd.control.services import Services
 
 HERE = "Hostd-Here"
 
@@ -40,8 +37,3 @@ async def post_to(
             return await reply.json()
     except (aiohttp.ClientError, OSError, Error):
         return None
-
-
-def session_with(services: Services, host_id: HostId, *, timeout_s: float) -> aiohttp.ClientSession:
-    """Serve the callers that still take ``Services``."""
-    return host_session(services.cluster, host_id, timeout_s=timeout_s)

@@ -8,15 +8,21 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import AsyncGenerator, Iterable, Sequence
+from dataclasses import dataclass
 from typing import NamedTuple
 
 from hostd.agent.saved_logs import read_saved
-from hostd.control.services import Services
-from hostd.control.work.job_views import find_job
+from hostd.allocations.log_copies import LogCopies
+from hostd.clock import Clock
+from hostd.config import Config
+from hostd.control.work.job_views import resolve_job
 from hostd.control.work.sandboxes import row_of
 from hostd.errors import Error, NotFoundError
+from hostd.fs import CAS, Fetcher
 from hostd.model import LogLine
 from hostd.runtime.logs.logread import Cursor, Lines
+from hostd.runtime.logs.logstore import LogStore
+from hostd.store import Store
 from hostd.store.job_logs import EndedLog
 
 LOOK_S_MIN, LOOK_S_MAX = 0.02, 1.0
@@ -57,136 +63,164 @@ class WorkLog(NamedTuple):
         return self._replace(rank=rank)
 
 
-async def find_log(services: Services, ref: str) -> WorkLog | None:
-    """What an id or its beginning names; None: no work that has attempts of its own.
+@dataclass(frozen=True)
+class AttemptLogs:
+    """Reads the logs of attempts: from this host, or from the copies that were saved."""
 
-    Raises:
-        ConflictError: it begins the ids of several jobs.
-        NotFoundError: the array has no such task, or there is no such sandbox.
-    """
-    jobs = services.store.jobs
-    if ref.startswith("sb-"):  # Its lines are private, so no other reader may look for them.
-        ref = (await row_of(services, ref)).id
-        return WorkLog(ref, f"sandbox {ref}", container_id=ref)
-    if not ref.startswith(("fc-", "ap-", "ct-")):
-        return None
-    attempt = await jobs.attempt(ref) if ref.startswith("ct-") else None
-    if ref.startswith("ct-") and attempt is None:
-        return None
-    if attempt is not None and attempt.kind != "job":
-        return WorkLog(ref, f"{attempt.kind} {ref}", container_id=ref)
-    try:
-        job, index = await jobs.find(attempt.job_id if attempt else "fc" + ref[2:])
-    except NotFoundError:
-        return None
-    if index is not None:
-        await find_job(services, f"{job.id}_{index}")  # It refuses a task that is none.
-    if job.terms.function_id:
-        return None
-    shape = bool(job.terms.array), job.terms.nodes
-    return WorkLog(job.id, f"job {job.name}", *shape, index, ref if attempt else "")
+    config: Config
+    store: Store
+    clock: Clock
+    logs: LogStore
+    cas: CAS
+    fetcher: Fetcher
+    job_log_copies: LogCopies
 
+    async def find_log(self, ref: str) -> WorkLog | None:
+        """What an id or its beginning names; None: no work that has attempts of its own.
 
-async def read(
-    services: Services,
-    log: WorkLog,
-    wanted: Lines,
-    *,
-    follow: bool,
-    elsewhere: Sequence[Sequence[LogLine]],
-    with_saved: bool = True,
-) -> AsyncGenerator[list[LogLine], None]:
-    """The last lines of all hosts; with ``follow`` then new ones, until the work has ended.
+        Raises:
+            ConflictError: it begins the ids of several jobs.
+            NotFoundError: the array has no such task, or there is no such sandbox.
+        """
+        jobs = self.store.jobs
+        if ref.startswith("sb-"):  # Its lines are private, so no other reader may look for them.
+            ref = (await row_of(self.store, ref)).id
+            return WorkLog(ref, f"sandbox {ref}", container_id=ref)
+        if not ref.startswith(("fc-", "ap-", "ct-")):
+            return None
+        attempt = await jobs.attempt(ref) if ref.startswith("ct-") else None
+        if ref.startswith("ct-") and attempt is None:
+            return None
+        if attempt is not None and attempt.kind != "job":
+            return WorkLog(ref, f"{attempt.kind} {ref}", container_id=ref)
+        try:
+            job, index = await jobs.find(attempt.job_id if attempt else "fc" + ref[2:])
+        except NotFoundError:
+            return None
+        if index is not None:
+            await resolve_job(self.store, f"{job.id}_{index}")  # It refuses a task that is none.
+        if job.terms.function_id:
+            return None
+        shape = bool(job.terms.array), job.terms.nodes
+        return WorkLog(job.id, f"job {job.name}", *shape, index, ref if attempt else "")
 
-    Args:
-        elsewhere: what other hosts answered to the same question.
-        with_saved: False when another host asks for this one's part.
-    """
-    names = await _containers(services, log)
-    cursors = {name: services.logs.cursor_at_end(name) for name in names}
-    own = await services.logs.last_of(names, wanted)
-    history = await asyncio.to_thread(_merged, log, wanted.count, [*elsewhere, own])
-    if with_saved:
-        history = await _with_saved(services, log, wanted, history)
-    yield history
-    if not follow:
-        return
-    for line in history:
-        cursor = cursors.get(line.container_id, Cursor())
-        cursors[line.container_id] = cursor._replace(at_us=max(cursor.at_us, line.at_us))
-    text, heard_s, is_over = wanted.text.lower(), time.monotonic(), False
-    while True:
-        names = await _containers(services, log)
-        fresh = [n for n in names if services.logs.has_more(n, cursors.get(n, Cursor()))]
-        lines: list[LogLine] = []
-        for name in fresh[:1] if log.is_in_turn else fresh:
-            lines, cursors[name] = await services.logs.read_on(name, cursors.get(name, Cursor()))
-            yield [e for e in lines if e.at_us >= wanted.since_us and text in e.text.lower()]
-            heard_s = time.monotonic()
-        if fresh:
-            is_behind = any(services.logs.has_more(n, cursors.get(n, Cursor())) for n in fresh)
-            await asyncio.sleep(0 if is_behind and len(lines) > PAGE_LINES else LOOK_S_MIN)
-            continue
-        if is_over:
+    async def read(
+        self,
+        log: WorkLog,
+        wanted: Lines,
+        *,
+        follow: bool,
+        elsewhere: Sequence[Sequence[LogLine]],
+        with_saved: bool = True,
+    ) -> AsyncGenerator[list[LogLine], None]:
+        """The last lines of all hosts; with ``follow`` then new ones, until the work has ended.
+
+        Args:
+            elsewhere: what other hosts answered to the same question.
+            with_saved: False when another host asks for this one's part.
+        """
+        names = await self._containers(log)
+        cursors = {name: self.logs.cursor_at_end(name) for name in names}
+        own = await self.logs.last_of(names, wanted)
+        history = await asyncio.to_thread(_merged, log, wanted.count, [*elsewhere, own])
+        if with_saved:
+            history = await self._with_saved(log, wanted, history)
+        yield history
+        if not follow:
             return
-        is_over = await _has_ended(services, log)
-        if is_over:
-            await services.job_log_copies.catch_up(log.work_id)
-        else:
-            pause_s = min(max((time.monotonic() - heard_s) / 10, LOOK_S_MIN), LOOK_S_MAX)
-            await services.logs.wait_line(log.work_id, timeout_s=pause_s)
+        for line in history:
+            cursor = cursors.get(line.container_id, Cursor())
+            cursors[line.container_id] = cursor._replace(at_us=max(cursor.at_us, line.at_us))
+        text, heard_s, is_over = wanted.text.lower(), time.monotonic(), False
+        while True:
+            names = await self._containers(log)
+            fresh = [n for n in names if self.logs.has_more(n, cursors.get(n, Cursor()))]
+            lines: list[LogLine] = []
+            for name in fresh[:1] if log.is_in_turn else fresh:
+                lines, cursors[name] = await self.logs.read_on(name, cursors.get(name, Cursor()))
+                yield [e for e in lines if e.at_us >= wanted.since_us and text in e.text.lower()]
+                heard_s = time.monotonic()
+            if fresh:
+                is_behind = any(self.logs.has_more(n, cursors.get(n, Cursor())) for n in fresh)
+                await asyncio.sleep(0 if is_behind and len(lines) > PAGE_LINES else LOOK_S_MIN)
+                continue
+            if is_over:
+                return
+            is_over = await self._has_ended(log)
+            if is_over:
+                await self.job_log_copies.catch_up(log.work_id)
+            else:
+                pause_s = min(max((time.monotonic() - heard_s) / 10, LOOK_S_MIN), LOOK_S_MAX)
+                await self.logs.wait_line(log.work_id, timeout_s=pause_s)
 
-
-async def _with_saved(
-    services: Services, log: WorkLog, wanted: Lines, lines: list[LogLine]
-) -> list[LogLine]:
-    """Add what only the saved logs have, and say where lines are gone."""
-    ended = await services.store.job_logs.of_job(
-        log.work_id, position=log.position, rank=log.rank, container_id=log.container_id
-    )
-    unpacked_bytes, gaps, merged_count = 0, list[LogLine](), len(lines)
-    has_lines = {line.container_id for line in lines}
-    for each in ended:
-        if len(lines) > merged_count + wanted.count:
-            lines = await asyncio.to_thread(_merged, log, wanted.count, [lines])
-            merged_count = len(lines)
-        is_full = merged_count >= wanted.count
-        if each.ended_at_us < wanted.since_us or (
-            is_full and (not lines or each.ended_at_us < lines[0].at_us)
-        ):
-            break
-        gap = _gap_of(services, each, is_elsewhere=each.container_id in has_lines)
-        if each.saved and each.saved.size_bytes > services.logs.size_of(each.container_id):
-            if unpacked_bytes > UNPACKED_BYTES_MAX:
-                gaps.append(_note(log, each, "earlier attempts were not read: name one task"))
+    async def _with_saved(self, log: WorkLog, wanted: Lines, lines: list[LogLine]) -> list[LogLine]:
+        """Add what only the saved logs have, and say where lines are gone."""
+        ended = await self.store.job_logs.of_job(
+            log.work_id, position=log.position, rank=log.rank, container_id=log.container_id
+        )
+        unpacked_bytes, gaps, merged_count = 0, list[LogLine](), len(lines)
+        has_lines = {line.container_id for line in lines}
+        for each in ended:
+            if len(lines) > merged_count + wanted.count:
+                lines = await asyncio.to_thread(_merged, log, wanted.count, [lines])
+                merged_count = len(lines)
+            is_full = merged_count >= wanted.count
+            if each.ended_at_us < wanted.since_us or (
+                is_full and (not lines or each.ended_at_us < lines[0].at_us)
+            ):
                 break
-            unpacked_bytes += each.saved.size_bytes
-            try:
-                lines += await _read_saved(services, each, wanted)
-            except (Error, OSError) as error:
-                gap = f"the saved log of this attempt cannot be read: {error}"
-        if gap and each.ended_at_us <= (wanted.until_us or each.ended_at_us):
-            gaps.append(_note(log, each, gap))
-    return await asyncio.to_thread(_merged, log, wanted.count, [lines, gaps[:GAPS_MAX]])
+            gap = self._gap_of(each, is_elsewhere=each.container_id in has_lines)
+            if each.saved and each.saved.size_bytes > self.logs.size_of(each.container_id):
+                if unpacked_bytes > UNPACKED_BYTES_MAX:
+                    gaps.append(_note(log, each, "earlier attempts were not read: name one task"))
+                    break
+                unpacked_bytes += each.saved.size_bytes
+                try:
+                    lines += await self._read_saved(each, wanted)
+                except (Error, OSError) as error:
+                    gap = f"the saved log of this attempt cannot be read: {error}"
+            if gap and each.ended_at_us <= (wanted.until_us or each.ended_at_us):
+                gaps.append(_note(log, each, gap))
+        return await asyncio.to_thread(_merged, log, wanted.count, [lines, gaps[:GAPS_MAX]])
 
+    async def _read_saved(self, ended: EndedLog, wanted: Lines) -> list[LogLine]:
+        assert ended.saved is not None, ended.container_id
+        if ended.saved.blob is not None:
+            await self.fetcher.fetch(ended.saved.blob)
+        scratch = self.config.data_dir / "logs"
+        return await asyncio.to_thread(read_saved, ended.saved, wanted, self.cas, scratch)
 
-async def _read_saved(services: Services, ended: EndedLog, wanted: Lines) -> list[LogLine]:
-    assert ended.saved is not None, ended.container_id
-    if ended.saved.blob is not None:
-        await services.fetcher.fetch(ended.saved.blob)
-    scratch = services.config.data_dir / "logs"
-    return await asyncio.to_thread(read_saved, ended.saved, wanted, services.cas, scratch)
+    def _gap_of(self, ended: EndedLog, *, is_elsewhere: bool) -> str:
+        """Return why lines of an attempt may be missing; empty if its log is whole."""
+        if ended.is_lost:
+            return "this attempt was lost with its host, so its last lines may be missing"
+        is_late = self.clock.wall_us() - ended.ended_at_us > SAVED_WITHIN_US
+        is_here = self.logs.size_of(ended.container_id) > 0
+        if ended.saved is None and is_late and not (is_here or is_elsewhere):
+            return (
+                "no lines of this attempt are kept: it printed none, or its host has dropped them"
+            )
+        return ""
 
+    async def _containers(self, log: WorkLog) -> list[str]:
+        """Those that may have lines on this host, oldest first."""
+        if log.container_id:
+            return [log.container_id]
+        if log.position is None and log.is_array and log.rank is None:
+            return sorted(self.logs.containers_of(log.work_id))
+        attempts = await self.store.jobs.attempts(log.work_id, log.position, limit=ATTEMPTS_MAX)
+        return [each.container_id for each in attempts if log.rank in (None, each.rank)]
 
-def _gap_of(services: Services, ended: EndedLog, *, is_elsewhere: bool) -> str:
-    """Return why lines of an attempt may be missing; empty if its log is whole."""
-    if ended.is_lost:
-        return "this attempt was lost with its host, so its last lines may be missing"
-    is_late = services.clock.wall_us() - ended.ended_at_us > SAVED_WITHIN_US
-    is_here = services.logs.size_of(ended.container_id) > 0
-    if ended.saved is None and is_late and not (is_here or is_elsewhere):
-        return "no lines of this attempt are kept: it printed none, or its host has dropped them"
-    return ""
+    async def _has_ended(self, log: WorkLog) -> bool:
+        jobs = self.store.jobs
+        if log.container_id:
+            attempt = await jobs.attempt(log.container_id)
+            return attempt is None or attempt.ended_at_us > 0
+        task = await jobs.task(log.work_id, log.position) if log.position is not None else None
+        if task is not None and task.status.state in ("succeeded", "failed", "cancelled"):
+            return True
+        job = await jobs.get(log.work_id)
+        return job is None or job.status.ended_at_us > 0
 
 
 def _note(log: WorkLog, ended: EndedLog, text: str) -> LogLine:
@@ -199,16 +233,6 @@ def _note(log: WorkLog, ended: EndedLog, text: str) -> LogLine:
     )
 
 
-async def _containers(services: Services, log: WorkLog) -> list[str]:
-    """Those that may have lines on this host, oldest first."""
-    if log.container_id:
-        return [log.container_id]
-    if log.position is None and log.is_array and log.rank is None:
-        return sorted(services.logs.containers_of(log.work_id))
-    attempts = await services.store.jobs.attempts(log.work_id, log.position, limit=ATTEMPTS_MAX)
-    return [each.container_id for each in attempts if log.rank in (None, each.rank)]
-
-
 def _merged(log: WorkLog, count: int, parts: Iterable[Iterable[LogLine]]) -> list[LogLine]:
     """A task's attempts follow each other, whatever the clocks of their hosts say."""
     lines = {(line.container_id, line.at_us): line for part in parts for line in part}
@@ -216,15 +240,3 @@ def _merged(log: WorkLog, count: int, parts: Iterable[Iterable[LogLine]]) -> lis
     if not log.is_in_turn:
         found.sort(key=lambda line: line.at_us)
     return found[max(len(found) - count, 0) :]
-
-
-async def _has_ended(services: Services, log: WorkLog) -> bool:
-    jobs = services.store.jobs
-    if log.container_id:
-        attempt = await jobs.attempt(log.container_id)
-        return attempt is None or attempt.ended_at_us > 0
-    task = await jobs.task(log.work_id, log.position) if log.position is not None else None
-    if task is not None and task.status.state in ("succeeded", "failed", "cancelled"):
-        return True
-    job = await jobs.get(log.work_id)
-    return job is None or job.status.ended_at_us > 0

@@ -2,44 +2,55 @@
 
 from __future__ import annotations
 
-from hostd.control.services import Services
-from hostd.control.work import jobs_as_calls
+from dataclasses import dataclass
+
+from hostd.control.work.jobs_as_calls import JobsAsCalls
 from hostd.errors import NotFoundError
+from hostd.functions import Scheduler
 from hostd.ids import ContainerId
+from hostd.jobs.controller import JobController
 from hostd.model import ContainerInfo
+from hostd.store import Store
 
 
-async def list_containers(services: Services, *, everything: bool) -> list[ContainerInfo]:
-    """Live ones, newest first; with ``everything`` then those that ended lately."""
-    of_jobs = await jobs_as_calls.containers(services, everything=everything)
-    of_functions = services.scheduler.containers(everything)
-    if not of_jobs:
-        return of_functions
-    found = [*of_functions, *of_jobs]
-    return sorted(found, key=lambda each: (each.state == "exited", -each.started_at_us))
+@dataclass(frozen=True)
+class Containers:
+    """Finds and stops the containers of functions and of jobs."""
 
+    store: Store
+    dispatcher: Scheduler
+    job_controller: JobController
+    jobs_as_calls: JobsAsCalls
 
-async def container_info(services: Services, ref: str) -> ContainerInfo:
-    """A container by its id or the beginning of that, or that of a running job.
+    async def list_containers(self, *, everything: bool) -> list[ContainerInfo]:
+        """Live ones, newest first; with ``everything`` then those that ended lately."""
+        of_jobs = await self.jobs_as_calls.containers(everything=everything)
+        of_functions = self.dispatcher.containers(everything)
+        if not of_jobs:
+            return of_functions
+        found = [*of_functions, *of_jobs]
+        return sorted(found, key=lambda each: (each.state == "exited", -each.started_at_us))
 
-    Raises:
-        NotFoundError, ConflictError: there is none, or there are several.
-    """
-    try:
-        return services.scheduler.container(ContainerId(ref))
-    except NotFoundError:
-        if (found := await jobs_as_calls.container(services, ref)) is None:
-            raise
-        return found
+    async def container_info(self, ref: str) -> ContainerInfo:
+        """A container by its id or the beginning of that, or that of a running job.
 
+        Raises:
+            NotFoundError, ConflictError: there is none, or there are several.
+        """
+        try:
+            return self.dispatcher.container(ContainerId(ref))
+        except NotFoundError:
+            if (found := await self.jobs_as_calls.container(ref)) is None:
+                raise
+            return found
 
-async def stop_container(services: Services, ref: str, who: str) -> ContainerInfo:
-    """End a container; its input or task runs again."""
-    container_id = ContainerId((await container_info(services, ref)).id)
-    if await services.store.jobs.attempt(container_id) is None:
-        services.scheduler.stop_container(container_id)
-    else:
-        reason = f"was interrupted: {who} stopped its container"
-        (await services.jobs.ready()).stop(container_id, "interrupted", reason)
-        await services.jobs.written()
-    return await container_info(services, container_id)
+    async def stop_container(self, ref: str, who: str) -> ContainerInfo:
+        """End a container; its input or task runs again."""
+        container_id = ContainerId((await self.container_info(ref)).id)
+        if await self.store.jobs.attempt(container_id) is None:
+            self.dispatcher.stop_container(container_id)
+        else:
+            reason = f"was interrupted: {who} stopped its container"
+            (await self.job_controller.ready()).stop(container_id, "interrupted", reason)
+            await self.job_controller.written()
+        return await self.container_info(container_id)

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from itertools import chain, islice
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from msgspec.structs import asdict, replace
 
@@ -26,9 +26,6 @@ from hostd.scheduler.loop import Allocator
 from hostd.scheduler.monitor import HostMonitor
 from hostd.store import Store
 from hostd.store.job_records import JobAttemptRow, JobRow, TaskRow
-
-if TYPE_CHECKING:
-    from hostd.control.services import Services
 
 NAMESAKES_SHOWN = 20
 HOSTS_NAMED = 3
@@ -401,8 +398,3 @@ def _open_in_order(jobs: OpenJobs, wanted: JobFilter) -> Iterator[Job]:
     running = dict.fromkeys(each.job for each in jobs.running.values())
     waiting = (job for job in jobs.waiting.in_order(wanted.owner) if job not in running)
     return filter(wanted.fits, chain(running, waiting))
-
-
-async def find_job(services: Services, ref: str) -> Found:
-    """Serve the callers that still take ``Services``."""
-    return await resolve_job(services.store, ref)

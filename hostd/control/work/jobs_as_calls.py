@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from itertools import groupby
-from typing import TYPE_CHECKING, Literal
+from typing import Literal
 
 import msgspec
 from msgspec.structs import asdict
@@ -52,9 +52,6 @@ from hostd.scheduler.reasons import ordinal
 from hostd.store import Store
 from hostd.store.job_records import JobAttemptRow, JobRow, app_id_of
 from hostd.store.jobs import TaskStatus
-
-if TYPE_CHECKING:
-    from hostd.control.services import Services
 
 LISTED_MAX = 200
 """Of the latest jobs, among apps and among ended containers."""
@@ -426,13 +423,3 @@ def app_of(row: JobRow) -> AppInfo:
         version=1,
         owner=row.owner,
     )
-
-
-async def containers(services: Services, *, everything: bool) -> list[ContainerInfo]:
-    """Serve the callers that still take ``Services``."""
-    return await services.jobs_as_calls.containers(everything=everything)
-
-
-async def container(services: Services, ref: str) -> ContainerInfo | None:
-    """Serve the callers that still take ``Services``."""
-    return await services.jobs_as_calls.container(ref)

@@ -14,14 +14,18 @@ from dataclasses import dataclass
 import aiohttp
 import msgspec
 
-from hostd.control.hosts.host_client import session_with
-from hostd.control.services import Services
-from hostd.control.work import attempt_logs
+from hostd.build import Builder
+from hostd.control.hosts.host_client import host_session
+from hostd.control.work.attempt_logs import AttemptLogs
 from hostd.errors import NotFoundError
+from hostd.functions import Scheduler
 from hostd.functions.variants import Reference
 from hostd.ids import BuildId, HostId
 from hostd.model import LogLine
+from hostd.peer import Cluster
 from hostd.runtime.logs.logread import Lines
+from hostd.runtime.logs.logstore import LogStore
+from hostd.store import Store
 
 COMEBACK_S = 10.0
 """For a client to make its app again after a break; it tries at least once a second."""
@@ -45,103 +49,110 @@ class LogQuery:
     """Asks another host for its part. It is None when this host is asked for its own part."""
 
 
-async def read(services: Services, query: LogQuery) -> AsyncGenerator[Sequence[LogLine], None]:
-    """Yield the last lines of a job, sandbox, shell, container, call, function, app or build.
+@dataclass(frozen=True)
+class LogReader:
+    """Finds out what kind of work an id names, and reads its log."""
 
-    With ``follow``, new lines come after them until the work has ended.
+    store: Store
+    cluster: Cluster
+    logs: LogStore
+    dispatcher: Scheduler
+    builder: Builder
+    attempt_logs: AttemptLogs
 
-    Raises:
-        NotFoundError: nothing has this id, or its log is gone.
-        ConflictError: it begins several ids.
-    """
-    if (log := await attempt_logs.find_log(services, query.ref)) is not None:
-        pages = attempt_logs.read(
-            services,
-            log if query.rank is None else log.of_rank(query.rank),
-            query.lines,
+    async def read(self, query: LogQuery) -> AsyncGenerator[Sequence[LogLine], None]:
+        """Yield the last lines of a job, sandbox, shell, container, call, function, app or build.
+
+        With ``follow``, new lines come after them until the work has ended.
+
+        Raises:
+            NotFoundError: nothing has this id, or its log is gone.
+            ConflictError: it begins several ids.
+        """
+        if (log := await self.attempt_logs.find_log(query.ref)) is not None:
+            pages = self.attempt_logs.read(
+                log if query.rank is None else log.of_rank(query.rank),
+                query.lines,
+                follow=query.follow,
+                elsewhere=await self._parts_of_others(query),
+                with_saved=query.path_for_others is not None,
+            )
+        elif query.ref.startswith("bd-"):
+            pages = _one_by_one(self._of_build(query.ref))
+        else:
+            pages = _one_by_one(await self._of_functions(query))
+        async with aclosing(pages):
+            async for page in pages:
+                yield page
+
+    async def _of_build(self, build_id: str) -> AsyncGenerator[LogLine, None]:
+        """The log of one of the last builds, to its end."""
+        build = self.builder.find(BuildId(build_id))
+        async with aclosing(build.events()) as events:
+            async for event in events:
+                if event.kind in ("step", "line", "cached"):
+                    yield LogLine(
+                        at_us=event.at_us,
+                        container_id=build_id,
+                        stream=event.stream if event.kind == "line" else "system",
+                        text=event.text,
+                    )
+
+    async def _of_functions(self, query: LogQuery) -> AsyncGenerator[LogLine, None]:
+        ident, wanted = query.ref, query.lines
+        function_id = Reference.parse(ident).function_id if ident.startswith("fu-") else None
+        if function_id and query.path_for_others is not None:  # Only the leader knows its app.
+            ident = self.dispatcher.definition(function_id).app_id
+        if query.follow:
+            await self._wait_live(ident, is_resumed=wanted.since_us > 0)
+        return self.logs.read(
+            ident,
+            tail=wanted.count,
             follow=query.follow,
-            elsewhere=await _parts_of_others(services, query),
-            with_saved=query.path_for_others is not None,
+            since_us=wanted.since_us,
+            until_us=wanted.until_us,
+            text=wanted.text,
+            function_id=function_id or "",
+            elsewhere=await self._parts_of_others(query),
         )
-    elif query.ref.startswith("bd-"):
-        pages = _one_by_one(_of_build(services, query.ref))
-    else:
-        pages = _one_by_one(await _of_functions(services, query))
-    async with aclosing(pages):
-        async for page in pages:
-            yield page
+
+    async def _wait_live(self, ident: str, *, is_resumed: bool) -> None:
+        """Wait for what the dispatcher does not have yet; a client that leaves cancels it.
+
+        A spawned call may wait in the store. Other things come back to a new leader with their
+        clients.
+        """
+        loop = asyncio.get_running_loop()
+        until_s = loop.time() + (COMEBACK_S if is_resumed else 0)
+        while not self.logs.is_live(ident):
+            try:
+                if (await self.store.calls.find(ident)).ended_at_us:
+                    return
+            except NotFoundError:
+                if loop.time() >= until_s:
+                    return
+            await asyncio.sleep(LOOK_S)
+
+    async def _parts_of_others(self, query: LogQuery) -> list[list[LogLine]]:
+        """Return the answers of the other hosts that have a part of the log."""
+        peers = self.cluster.peers
+        if peers is None or query.path_for_others is None:
+            return []
+
+        async def ask(host_id: HostId) -> list[LogLine] | None:
+            try:
+                async with (
+                    host_session(self.cluster, host_id, timeout_s=PEER_TIMEOUT_S) as session,
+                    session.get(f"http://localhost{query.path_for_others}") as answer,
+                ):
+                    return _decoder.decode_lines(await answer.read())
+            except (aiohttp.ClientError, OSError):
+                return None  # It has no such log, or has just been lost.
+
+        return [each for each in await asyncio.gather(*map(ask, peers.lab)) if each is not None]
 
 
 async def _one_by_one(lines: AsyncGenerator[LogLine, None]) -> AsyncGenerator[list[LogLine], None]:
     async with aclosing(lines):
         async for line in lines:
             yield [line]
-
-
-async def _of_build(services: Services, build_id: str) -> AsyncGenerator[LogLine, None]:
-    """The log of one of the last builds, to its end."""
-    build = services.builder.find(BuildId(build_id))
-    async with aclosing(build.events()) as events:
-        async for event in events:
-            if event.kind in ("step", "line", "cached"):
-                yield LogLine(
-                    at_us=event.at_us,
-                    container_id=build_id,
-                    stream=event.stream if event.kind == "line" else "system",
-                    text=event.text,
-                )
-
-
-async def _of_functions(services: Services, query: LogQuery) -> AsyncGenerator[LogLine, None]:
-    ident, wanted = query.ref, query.lines
-    function_id = Reference.parse(ident).function_id if ident.startswith("fu-") else None
-    if function_id and query.path_for_others is not None:  # Only the leader knows its app.
-        ident = services.scheduler.definition(function_id).app_id
-    if query.follow:
-        await _wait_live(services, ident, is_resumed=wanted.since_us > 0)
-    return services.logs.read(
-        ident,
-        tail=wanted.count,
-        follow=query.follow,
-        since_us=wanted.since_us,
-        until_us=wanted.until_us,
-        text=wanted.text,
-        function_id=function_id or "",
-        elsewhere=await _parts_of_others(services, query),
-    )
-
-
-async def _wait_live(services: Services, ident: str, *, is_resumed: bool) -> None:
-    """Wait for what this scheduler does not have yet; a client that leaves cancels it.
-
-    A spawned call may wait in the store. Other things come back to a new leader with their clients.
-    """
-    loop = asyncio.get_running_loop()
-    until_s = loop.time() + (COMEBACK_S if is_resumed else 0)
-    while not services.logs.is_live(ident):
-        try:
-            if (await services.store.calls.find(ident)).ended_at_us:
-                return
-        except NotFoundError:
-            if loop.time() >= until_s:
-                return
-        await asyncio.sleep(LOOK_S)
-
-
-async def _parts_of_others(services: Services, query: LogQuery) -> list[list[LogLine]]:
-    """Return the answers of the other hosts that have a part of the log."""
-    peers = services.cluster.peers
-    if peers is None or query.path_for_others is None:
-        return []
-
-    async def ask(host_id: HostId) -> list[LogLine] | None:
-        try:
-            async with (
-                session_with(services, host_id, timeout_s=PEER_TIMEOUT_S) as session,
-                session.get(f"http://localhost{query.path_for_others}") as answer,
-            ):
-                return _decoder.decode_lines(await answer.read())
-        except (aiohttp.ClientError, OSError):
-            return None  # It has no such log, or has just been lost.
-
-    return [each for each in await asyncio.gather(*map(ask, peers.lab)) if each is not None]

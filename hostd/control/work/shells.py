@@ -7,6 +7,8 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass, field
 
+from msgspec.structs import replace
+
 from hostd.agent.agent import Agent
 from hostd.agent.attempt import HostParts
 from hostd.agent.entry.session import Session
@@ -14,9 +16,12 @@ from hostd.agent.functions.job_spec import short_time
 from hostd.agent.shells import Shell, ShellOrder
 from hostd.allocations.single_attempts import SingleAttempts
 from hostd.compat.v0_2 import rowless_work
+from hostd.control.apps.registration import Registration
 from hostd.control.work.placer import Placer
 from hostd.errors import ConflictError, ConnectionError, InvalidError, PermissionDeniedError
+from hostd.fs import ImageStore
 from hostd.ids import HostId
+from hostd.model import ShellRequest
 from hostd.model.containers import ShellPosition, ShellResumption
 from hostd.runtime.placed import Requester
 from hostd.store import Sealer, Store
@@ -51,18 +56,26 @@ class ShellControl:
     attempts: SingleAttempts
     agent: Agent
     parts: HostParts
+    images: ImageStore
+    registration: Registration
     _clients: dict[str, ShellClient] = field(default_factory=dict)
     """The latest client of each shell. An earlier one that times out must not end the shell."""
 
     @asynccontextmanager
     async def open(
-        self, order: ShellOrder, requester: Requester, client: ShellClient
+        self,
+        request: ShellRequest,
+        requester: Requester,
+        client: ShellClient,
+        *,
+        is_resumable: bool,
     ) -> AsyncIterator[Session]:
         """Wait in the queue, start the shell, and yield its session.
 
         Raises:
             InvalidError: its time limit is over the cluster's.
         """
+        order = await self._order_for(request, is_resumable=is_resumable)
         wanted, ceiling_s = order.request, self.hours_max * 3_600
         if ceiling_s and (wanted.time_s or 0) > ceiling_s:
             raise InvalidError(
@@ -121,6 +134,17 @@ class ShellControl:
         """Yield the session of a shell that runs on this host."""
         with (await self.agent.wait_for(shell_id, Shell)).attached(position) as session:
             yield session
+
+    async def _order_for(self, wanted: ShellRequest, *, is_resumable: bool) -> ShellOrder:
+        """Resolve the image and the source files that a request names."""
+        image = await self.registration.known_image(wanted.image_id)
+        return ShellOrder(
+            request=replace(wanted, source=[]),
+            image=image,
+            layers=await self.registration.layers_of(image, tuple(wanted.source)),
+            config=self.images.manifest(image).config,
+            is_resumable=is_resumable,
+        )
 
     def _attach(
         self, host_id: HostId, wanted: ShellResumption, client: ShellClient

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Annotated
 
 import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestClient, TestServer
 
+from hostd.api.problems import answer_problems
 from hostd.api.route import Endpoint, route
 from hostd.api.server import ROUTES
 from hostd.model import Done, RenameRequest
@@ -66,3 +68,15 @@ def test_a_missing_part_is_found_before_any_request(declared):
 def test_no_operation_is_declared_twice():
     assert len({(each.method, each.path) for each in ROUTES}) == len(ROUTES)
     assert len({each.handler.__name__ for each in ROUTES}) == len(ROUTES)
+
+
+async def test_another_host_answers_before_the_body_is_decoded(declared):
+    async def elsewhere(counter: Counter, request: web.Request) -> web.StreamResponse | None:
+        return web.Response(text=str(counter.step)) if "far" in request.query else None
+
+    far = replace(declared[0], on_host=elsewhere)
+    app = web.Application(middlewares=[answer_problems])
+    app.router.add_route(far.method, far.path, Endpoint(far, {Counter: Counter()}).handle)
+    async with TestClient(TestServer(app)) as client:
+        assert await (await client.post("/api/v1/a/x/b/yy?far", data="no JSON")).text() == "7"
+        assert (await client.post("/api/v1/a/x/b/yy", data="no JSON")).status == 400

@@ -1,0 +1,86 @@
+"""The one way into a running container or sandbox: to its host, and there past the checks.
+
+A route that leads into a container declares ``on_host=its_host``, so its handler runs on the
+container's host. The handler then asks ``Entrance`` for the container, the sandbox or the command.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from aiohttp import web
+
+from hostd.agent.agent import Agent
+from hostd.agent.entry.process import LastingCommand
+from hostd.api.auth.unix_identity import check_may_enter
+from hostd.api.forwarding import Forwarder
+from hostd.control.hosts.host_client import HERE
+from hostd.control.work.containers import Containers
+from hostd.control.work.sandboxes import SandboxControl
+from hostd.ids import HostId
+from hostd.runtime import Container, Runtime
+from hostd.sandbox import Sandbox
+from hostd.store import Store
+
+
+@dataclass(frozen=True)
+class Entrance:
+    """Finds a container by the beginning of its id, and refuses those who may not enter it."""
+
+    store: Store
+    host_id: HostId
+    runtime: Runtime
+    agent: Agent
+    containers: Containers
+    sandbox_control: SandboxControl
+    forwarder: Forwarder
+
+    async def ask_its_host(self, request: web.Request, ref: str) -> web.StreamResponse | None:
+        """Let the host of a container or sandbox answer; None when that is this one, or unknown."""
+        if HERE in request.headers:
+            return None
+        if ref.startswith("sb-"):
+            row = await self.store.sandboxes.find(ref)
+            found, host_id = (row.id, row.host_id) if row is not None else (ref, "")
+        else:
+            container = await self.containers.container_info(ref)
+            found, host_id = container.id, container.host_id
+        if host_id in ("", self.host_id):
+            return None
+        path = request.path_qs.replace(ref, found, 1)
+        return await self.forwarder.forward(request, HostId(host_id), path=path)
+
+    async def container(self, request: web.Request, ref: str) -> Container:
+        """Return a running container of this host, whatever kind of work it runs.
+
+        Raises:
+            NotFoundError, ConflictError: there is none, or it has ended.
+            PermissionDeniedError: it has somebody else's Unix identity.
+        """
+        if ref.startswith("sb-"):
+            sandbox = await self.sandbox_control.find_running(ref)
+            sandbox.touch()
+            container = sandbox.running()
+        elif HERE in request.headers:  # The leader asks, by the whole id.
+            container = self.runtime.container(ref)
+        else:
+            container = self.runtime.container((await self.containers.container_info(ref)).id)
+        await check_may_enter(request, container.id)
+        return container
+
+    async def sandbox(self, request: web.Request, ref: str) -> Sandbox:
+        """Return a running sandbox of this host. The errors are those of ``container``."""
+        sandbox = await self.sandbox_control.find_running(ref)
+        await check_may_enter(request, sandbox.id)
+        return sandbox
+
+    async def command(self, request: web.Request, ref: str, command_id: str) -> LastingCommand:
+        """Return a command of a sandbox, also of one that has ended lately."""
+        if (sandbox := self.agent.find(ref, Sandbox)) is not None:
+            await check_may_enter(request, sandbox.id)
+        return (sandbox or await self.sandbox(request, ref)).process(command_id)
+
+
+async def its_host(entrance: Entrance, request: web.Request) -> web.StreamResponse | None:
+    """Let the host answer on which the container or sandbox of the path runs, or ran."""
+    return await entrance.ask_its_host(request, request.match_info["id"])
