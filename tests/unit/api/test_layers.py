@@ -1,6 +1,7 @@
 """The border between api/ and control/, where an import contract cannot see it."""
 
 import ast
+import re
 from pathlib import Path
 
 import hostd
@@ -42,3 +43,16 @@ def test_only_the_access_checks_reach_their_parts_through_the_request():
         if "auth_parts(" in path.read_text()
     }
     assert users == {"api/auth"}
+
+
+def test_the_design_of_control_lists_the_loops_that_a_leader_runs():
+    functions = ast.parse((PACKAGE / "running.py").read_text()).body
+    [loops] = [each for each in functions if getattr(each, "name", "") == "_leader_loops"]
+    running = [
+        ast.unparse(each.args[0] if isinstance(each, ast.Call) else each).partition("(")[0]
+        for each in loops.body[-1].value.elts
+    ]
+    section = (PACKAGE / "control/DESIGN.md").read_text().split("## Loops")[1].split("\n## ")[0]
+    cells = re.findall(r"^\| (`.*?) \|", section, re.MULTILINE)
+    listed = [name for cell in cells for name in re.findall(r"`(.*?)`", cell)]
+    assert sorted(listed) == sorted(".".join(name.split(".")[-2:]) for name in running)
