@@ -79,4 +79,4 @@ async def test_another_host_answers_before_the_body_is_decoded(declared):
     app.router.add_route(far.method, far.path, Endpoint(far, {Counter: Counter()}).handle)
     async with TestClient(TestServer(app)) as client:
         assert await (await client.post("/api/v1/a/x/b/yy?far", data="no JSON")).text() == "7"
-        assert (await client.post("/api/v1/a/x/b/yy", data="no JSON")).status == 400
+        assert (await client.post("/api/v1/a/x/b/yy", data="no JSON")).status == 422
