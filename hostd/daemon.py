@@ -92,6 +92,7 @@ def ask_daemon(
         raise ConnectionError(
             f"no hostd answers at {config.socket}: {error}",
             hint="systemctl start hostd; of a host that is gone others let go: hostctl host remove",
+            socket=str(config.socket),
         ) from error
     finally:
         connection.close()
@@ -112,7 +113,7 @@ def join(config: Config, address: str, token: str, *, discard_state: bool) -> in
     try:
         outcome = ask_daemon(config, "POST", "/api/v1/join", order)
     except ConnectionError as error:
-        if not str(error).startswith("no hostd answers"):
+        if "socket" not in error.fields:  # The daemon runs, and cannot reach the other host.
             raise
         os.close(lock_directory(config.data_dir))
         if (config.data_dir / "state.db").exists() and not discard_state:

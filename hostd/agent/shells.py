@@ -117,11 +117,12 @@ class Shell(InteractiveAttempt, Workload):
         """Return a container whose init only waits."""
         assert isinstance(self._source, ShellOrder), self.id
         config, request = self._source.config, self._source.request
+        env = {**config.env, **attached.env, **request.env, "HOSTD_SHELL_ID": self.id}
         return ContainerSpec(
             id=self.id,
             rootfs=root.path,
             args=(INIT_TARGET, "-P"),
-            env=with_thread_counts({**config.env, **attached.env, **request.env}, request.cpu),
+            env=with_thread_counts(env, request.cpu),
             mounts=[BindMount(source=self._lib, target=LIB_TARGET), *attached.mounts],
             cwd=config.workdir or "/",
             init_cwd="/",  # Only the shell's user may be able to enter a host directory.

@@ -8,6 +8,7 @@ from urllib.parse import quote
 import click
 
 from hostd.cli import execute
+from hostd.cli.amounts import Duration, Size
 from hostd.cli.group import CommandGroup
 from hostd.cli.image import image_path
 from hostd.cli.output import Columns, print_list, print_record
@@ -15,6 +16,7 @@ from hostd.cli.settings import Settings
 from hostd.cli.units import age, moment
 from hostd.errors import InvalidError
 from hostd.sdk.sandbox_network import warn_of_address
+from hostd.units import MIB
 
 BASE = "/api/v1/sandboxes"
 START_TIMEOUT_S = 300.0
@@ -61,10 +63,10 @@ def command() -> None:
 @click.option("--app", default="default", help="Names are unique within an app.")
 @click.option("--name", help="A name to find it by.")
 @click.option("--tag", "tags", multiple=True, metavar="NAME=VALUE", help="Tag it.")
-@click.option("--timeout-s", type=float, default=300, help="Seconds until it ends (300).")
-@click.option("--idle-timeout", type=float, help="End it after so many idle seconds.")
+@click.option("--timeout-s", type=Duration(), default=300, help="Time until it ends (5m).")
+@click.option("--idle-timeout", type=Duration(), help="End it after being idle for so long.")
 @click.option("--cpu", type=float, help="Cores it may use.")
-@click.option("--memory", type=int, help="MiB it may use.")
+@click.option("--memory", type=Size(MIB), help="Memory it may use: 16G; MiB without a unit.")
 @click.option("--gpu", metavar="KIND[:COUNT]", help="GPUs of its own: any, H100:2.")
 @click.option("--gpu-memory", metavar="SIZE", help="Share a GPU, and take so much of it: 10G.")
 @click.option("--checkpoints", is_flag=True, help="Allow hostctl sandbox checkpoint.")

@@ -194,11 +194,11 @@ class JobAttempt(Attempt, Workload):
         self.allocation.release()
         self._jobs.on_ended(self.id)
 
-    def _ended(self, outcome: JobOutcome, reason: str) -> AttemptEnd:
-        if reason == CAME_BACK:
+    def _ended(self, outcome: JobOutcome, reason: str, *, is_plain: bool = False) -> AttemptEnd:
+        if self._is_given_up and outcome == "lost":
             host = self._parts.host_name()
             self.say(f"host {host} came back with an earlier attempt, which is ended now")
-        elif not ends.is_plain(reason):
+        elif not is_plain:
             self.say(f"the job {reason}")
         return super()._ended(outcome, reason)
 
@@ -366,8 +366,9 @@ class JobAttempt(Attempt, Workload):
             grace = "--grace " if stop.grace_s == self._job.program.grace_s else ""
             text = f"it still ran after {stop.signal} and {grace}{stop.grace_s:g}s"
             self.say(f"the job was killed: {text}")
-        outcome, reason, status = ends.name_end(self._job, kept, exited, self._not_executed)
-        end = self._ended(outcome, reason)
+        named = ends.name_end(self._job, kept, exited, self._not_executed)
+        end = self._ended(named.outcome, named.reason, is_plain=named.is_plain)
+        status = exited.status if named.status is None else named.status
         return replace(end, exit_status=status, peak_bytes=exited.peak_bytes, cpu_s=exited.cpu_s)
 
     def _act(self, container: Container, kept: KeptAttempt) -> float:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import signal
+from typing import NamedTuple
 
 from hostd.agent.functions.job_spec import short_time
 from hostd.errors import OutOfMemoryError
@@ -13,7 +14,6 @@ from hostd.runtime.spec import ContainerExit
 from hostd.store.job_records import JobRow
 
 _NOT_EXECUTED = re.compile(rb"ERROR \(catatonit:\d+\): failed to exec pid1: (.+)")
-_PLAIN = re.compile(r"ended with exit status \d+")
 
 
 def tells_of_full_disk(why: str) -> bool:
@@ -32,25 +32,28 @@ def time_limit_reason(job: JobRow) -> str:
     return f"reached its time limit, --time {job.program.time_text or short_time(job.terms.time_s)}"
 
 
-def is_plain(reason: str) -> bool:
-    """Whether the exit status says it all, so that the log needs no line."""
-    return _PLAIN.fullmatch(reason) is not None
+class End(NamedTuple):
+    """How an attempt's processes have ended."""
+
+    outcome: JobOutcome
+    reason: str
+    is_plain: bool = False
+    """The exit status says it all, so the log needs no line."""
+    status: int | None = None
+    """The exit status to report, if it is not the init's."""
 
 
 def name_end(
     job: JobRow, kept: KeptAttempt, exited: ContainerExit, not_executed: str
-) -> tuple[JobOutcome, str, int]:
-    """Outcome, reason and exit status of an attempt whose processes have ended."""
+) -> End:
+    """Name the end of an attempt whose processes have ended."""
     status = exited.status
     if kept.stop is not None and (kept.is_signalled or kept.is_killed):
-        return kept.stop.outcome, kept.stop.reason, status
+        return End(kept.stop.outcome, kept.stop.reason)
     if exited.shortage is not None:
         text = f"{exited.describe()}; {exited.shortage.hint}"
-        return (
-            "out_of_memory" if isinstance(exited.shortage, OutOfMemoryError) else "failed",
-            text,
-            status,
-        )
+        is_memory = isinstance(exited.shortage, OutOfMemoryError)
+        return End("out_of_memory" if is_memory else "failed", text)
     if exited.oom:
         text = f"ran out of memory at a peak of {exited.peak_bytes / 2**20:.0f} MiB"
         if exited.is_host_oom and kept.memory_limit_mib:
@@ -61,13 +64,13 @@ def name_end(
             text += f", with its host's default of {kept.memory_limit_mib}M; --memory gives more"
         else:
             text += ": its host had no more; --memory reserves some"
-        return "out_of_memory", text, status
+        return End("out_of_memory", text)
     if not_executed and status == 1:
         status = 127 if not_executed.startswith("No such file") else 126
         text = f"ended with exit status {status}: {job.program.command[0][:200]}: {not_executed}"
-        return "failed", text, status
+        return End("failed", text, status=status)
     text = f"ended with exit status {status}"
     if status - 128 in set(signal.Signals):
         number = signal.Signals(status - 128)
-        text += f": killed by {number.name} ({signal.strsignal(number)})"
-    return "failed" if status else "succeeded", text, status
+        return End("failed", f"{text}: killed by {number.name} ({signal.strsignal(number)})")
+    return End("failed" if status else "succeeded", text, is_plain=True)

@@ -92,7 +92,7 @@ def _daemon(data_dir: Path, address: str = "", **settings: str) -> DaemonProcess
 
 
 @contextmanager
-def lab_with_guests(*names: str, members: int = 1) -> Iterator[GuestLab]:
+def lab_with_guests(*names: str, members: int = 1, with_api: bool = False) -> Iterator[GuestLab]:
     """The first guest has a daemon. The first member leads, and has the base image."""
     data_dir = shared_data_dir()
     directory = Path(tempfile.mkdtemp(prefix="guests-", dir=CACHE))
@@ -107,6 +107,7 @@ def lab_with_guests(*names: str, members: int = 1) -> Iterator[GuestLab]:
             _daemon(
                 directory / str(number) if number else data_dir,
                 **{"api.oidc_issuer": ISSUER, "web.listen": f"127.0.0.1:{free_port()}"},
+                **({"api.listen": f"127.0.0.1:{free_port()}"} if with_api else {}),
             )
             for number in range(members)
         ]

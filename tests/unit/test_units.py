@@ -52,10 +52,17 @@ DURATION_FLAGS = {
     "image prune --unused": SECOND,
     "jupyter --hours": HOUR,
     "jupyter --idle": HOUR,
+    "sandbox create --idle-timeout": SECOND,
+    "sandbox create --timeout-s": SECOND,
     "token create --days": DAY,
 }  # fmt: skip
 """Each flag with the unit that its bare numbers have had since it was released."""
-SIZE_FLAGS = {"cloud add --disk": GIB, "cloud set --disk": GIB, "jupyter --memory": MIB}
+SIZE_FLAGS = {
+    "cloud add --disk": GIB,
+    "cloud set --disk": GIB,
+    "jupyter --memory": MIB,
+    "sandbox create --memory": MIB,
+}
 JOB_FLAGS = {
     **dict.fromkeys(("submit --time", "shell --time"), job_options.time_limit_s),
     **dict.fromkeys(("submit --memory", "shell --memory"), job_options.mebibytes),
@@ -63,7 +70,6 @@ JOB_FLAGS = {
     "submit --grace": job_options.grace_s,
 }  # fmt: skip
 """These flags are texts to click, because the SDK and script lines share their readers."""
-BARE_NUMBERS_ONLY = {f"sandbox create --{flag}" for flag in ("timeout-s", "idle-timeout", "memory")}
 
 
 def options(command: click.Command, path: str = "") -> Iterator[tuple[str, click.Option]]:
@@ -93,7 +99,7 @@ def test_no_flag_has_a_parser_of_its_own() -> None:
         or re.search(words, each.help or "")
     }
     counts = {"share set --max-gpu-hours"}
-    assert amounts - counts == {*DURATION_FLAGS, *SIZE_FLAGS, *JOB_FLAGS, *BARE_NUMBERS_ONLY}
+    assert amounts - counts == {*DURATION_FLAGS, *SIZE_FLAGS, *JOB_FLAGS}
 
 
 def in_base_unit(read: Callable[[str], float | None], unit: int, text: str) -> float | None:
