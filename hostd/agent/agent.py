@@ -17,7 +17,7 @@ from typing import TypeVar
 
 from hostd.agent.attempt import Attempt, HostParts, Kind
 from hostd.agent.entry.interactive import InteractiveAttempt
-from hostd.agent.saved_state import SavedAttempt
+from hostd.agent.saved_state import SavedContainer
 from hostd.agent.wakeups import Wakeups
 from hostd.errors import ConflictError, Error, TimeoutError
 from hostd.fs.garbage import Needed
@@ -58,7 +58,7 @@ class Agent:
         store: Store,
         host_id: HostId,
         wakeups: Wakeups,
-        found: Sequence[SavedAttempt],
+        found: Sequence[SavedContainer],
         machine_left_s: Callable[[], float] = lambda: math.inf,
     ) -> None:
         """Prepare the agent.
@@ -184,7 +184,7 @@ class Agent:
             if saved.held.kind == "job":
                 await self._adopt(saved)
 
-    async def _adopt(self, saved: SavedAttempt) -> None:
+    async def _adopt(self, saved: SavedContainer) -> None:
         container_id, kind = saved.container.id, self._kinds.get(saved.held.kind)
         is_reported = container_id in self._taken
         if (

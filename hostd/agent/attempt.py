@@ -18,7 +18,7 @@ from msgspec import UNSET, UnsetType
 from hostd.agent.attempt_log import AttemptLog
 from hostd.agent.reports import Reports
 from hostd.agent.saved_logs import LogSaver
-from hostd.agent.saved_state import SavedAttempt, SavedStates
+from hostd.agent.saved_state import SavedContainer, SavedStates
 from hostd.clock import Clock
 from hostd.config import Config
 from hostd.ids import ContainerId
@@ -73,7 +73,7 @@ class Kind(Protocol):
     async def attempts(self, rows: Sequence[JobAttemptRow]) -> list[Attempt]:
         """Return the attempts for new rows, leaving out those whose work is gone."""
 
-    async def adopt(self, saved: SavedAttempt) -> Attempt | None:
+    async def adopt(self, saved: SavedContainer) -> Attempt | None:
         """Return the attempt that an earlier daemon saved; None if nobody wants it any more."""
 
 

@@ -1,6 +1,6 @@
-"""The saved state by which the next daemon goes on with the attempts of this host.
+"""The saved state by which the next daemon goes on with the containers of this host.
 
-    <run>/notes/jobs/<id>           a ``SavedAttempt``, from the start until the end is reported
+    <run>/notes/jobs/<id>           a ``SavedContainer``, from the start until the end is dealt with
     <id>, in the shim               its private part, which may have secrets, and a pidfd of PID 1
     <id>/…, in the shim             the streams of its commands, and its listening sockets
     container/<id>, in the shim     a job's PID 1 as the shim's child, and its two pipes
@@ -12,6 +12,7 @@ alone, because the run directory may be on a disk.
 from __future__ import annotations
 
 import os
+import shutil
 from collections.abc import Mapping
 from pathlib import Path
 
@@ -31,8 +32,8 @@ log = get_logger(__name__)
 NOTES = "notes/jobs"
 
 
-class SavedAttempt(msgspec.Struct, kw_only=True):
-    """What the next daemon must know of any attempt. A kind adds its own fields in a subclass."""
+class SavedContainer(msgspec.Struct, kw_only=True):
+    """What the next daemon must know of any container. A kind adds its own fields in a subclass."""
 
     boot_id: str
     container: KeptContainer
@@ -43,19 +44,37 @@ class SavedAttempt(msgspec.Struct, kw_only=True):
     """The names of the image mounts that it has besides its root."""
 
 
+def take_run_dir(run_dir: Path, host_id: str) -> bool:
+    """Mark a run directory as this host's, and return whether it was that before.
+
+    Containers that began under another host's state cannot go on, so their records are deleted.
+    """
+    mark = run_dir / "owner"
+    if mark.exists() and mark.read_text() == host_id:
+        return True
+    shutil.rmtree(run_dir / "notes", ignore_errors=True)
+    mark.write_text(host_id)
+    return False
+
+
 class SavedStates:
     """Writes and finds the saved states in one run directory."""
 
     def __init__(self, run_dir: Path, shim: Shim) -> None:
         self._directory = run_dir / NOTES
+        self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         self._shim = shim
 
-    def write(self, saved: SavedAttempt) -> None:
-        """Replace an attempt's saved state. A failure is logged, and the attempt goes on."""
+    def path_of(self, container_id: str) -> Path:
+        """Return the file that has a container's saved state."""
+        return self._directory / container_id
+
+    def write(self, saved: SavedContainer) -> None:
+        """Replace a container's saved state. A failure is logged, and the container goes on."""
         try:
             write_note(self._directory / saved.container.id, saved)
         except OSError as error:
-            log.warning("an attempt will not outlive hostd", id=saved.held.id, why=str(error))
+            log.warning("a container will not outlive hostd", id=saved.held.id, why=str(error))
 
     def write_private(self, container: KeptContainer, record: object = None) -> None:
         """Replace the private part. The shim then kills the container if no daemon comes."""
@@ -74,15 +93,15 @@ class SavedStates:
         return content(self._shim.found[container_id].fds[0])
 
     def remove(self, container_id: str) -> None:
-        """Forget an attempt whose end is reported."""
+        """Forget a container whose end is dealt with."""
         (self._directory / container_id).unlink(missing_ok=True)
 
-    def find(self, formats: Mapping[AllocationKind, type[SavedAttempt]]) -> list[SavedAttempt]:
+    def find(self, formats: Mapping[AllocationKind, type[SavedContainer]]) -> list[SavedContainer]:
         """Return what an earlier daemon has saved. Blocks, and must precede ``Runtime.start``."""
         self._shim.find()
         found = []
-        for name, common in read_notes(self._directory, SavedAttempt).items():
-            saved = read_note(self._directory / name, formats.get(common.held.kind, SavedAttempt))
+        for name, common in read_notes(self._directory, SavedContainer).items():
+            saved = read_note(self._directory / name, formats.get(common.held.kind, SavedContainer))
             if saved is None or saved.boot_id != boot_id():
                 self.remove(name)
                 continue

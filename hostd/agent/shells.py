@@ -20,7 +20,7 @@ from hostd.agent.entry.process import LastingCommand
 from hostd.agent.entry.session import NOTICE, STARTED
 from hostd.agent.functions.function_spec import LIB_TARGET
 from hostd.agent.functions.job_spec import short_time
-from hostd.agent.saved_state import SavedAttempt
+from hostd.agent.saved_state import SavedContainer
 from hostd.errors import ConflictError, TimeoutError
 from hostd.fs import RootFS
 from hostd.ids import ImageId
@@ -49,7 +49,7 @@ class ShellOrder(msgspec.Struct, frozen=True, kw_only=True):
     """Its client connects again after a break. Otherwise the shell ends with the connection."""
 
 
-class SavedShell(SavedAttempt, kw_only=True):
+class SavedShell(SavedContainer, kw_only=True):
     """The saved state of a shell. Its variables are read from its init again."""
 
     main: str
@@ -312,7 +312,7 @@ class Shells:
             for row, held, order in await orders_of(self._parts, rows, ShellOrder)
         ]
 
-    async def adopt(self, saved: SavedAttempt) -> Attempt | None:
+    async def adopt(self, saved: SavedContainer) -> Attempt | None:
         """Return the shell that an earlier daemon has saved."""
         assert isinstance(saved, SavedShell), saved.held.id
         return Shell(self._parts, saved.held, saved)

@@ -15,10 +15,10 @@ from hostd.agent.functions.custody import Custody
 from hostd.agent.functions.launcher import Launcher
 from hostd.agent.functions.remote_service import ContainerService
 from hostd.agent.functions.remote_web import RemoteWeb
-from hostd.agent.functions.survivors import read_survivors
+from hostd.agent.functions.survivors import Survivor, with_inputs
 from hostd.agent.reports import Reports
 from hostd.agent.saved_logs import LogSaver
-from hostd.agent.saved_state import SavedAttempt, SavedStates
+from hostd.agent.saved_state import SavedContainer, SavedStates, take_run_dir
 from hostd.agent.shells import SavedShell, Shells
 from hostd.agent.wakeups import Wakeups
 from hostd.allocations.log_copies import LogCopies
@@ -31,7 +31,7 @@ from hostd.assembly.host import Host
 from hostd.assembly.scheduling import Scheduling
 from hostd.assembly.state import State
 from hostd.build import Builder
-from hostd.compat.v0_2 import rowless_work
+from hostd.compat.v0_2 import function_notes, rowless_work
 from hostd.control.access.guest_grants import GuestGrants
 from hostd.control.storage.holdings import AppRoots
 from hostd.control.work.placer import Placer
@@ -56,11 +56,12 @@ from hostd.sandbox.snapshots import Snapshots
 from hostd.sandbox.start import SandboxParts
 from hostd.sandbox.survivors import find_sandboxes
 
-SAVED_FORMATS: Mapping[AllocationKind, type[SavedAttempt]] = {
+SAVED_FORMATS: Mapping[AllocationKind, type[SavedContainer]] = {
+    "function": Survivor,
     "job": KeptAttempt,
     "shell": SavedShell,
 }
-"""The kinds that save more than all attempts do."""
+"""The kinds that save more than all containers do."""
 
 
 class Survivors:
@@ -68,10 +69,15 @@ class Survivors:
 
     async def find(self, state: State, runtime: Runtime) -> None:
         """Start the runtime. It keeps the containers that can go on, and removes the others."""
-        found = await asyncio.to_thread(read_survivors, state.run, state.host_id)
+        is_own = await asyncio.to_thread(take_run_dir, state.run, state.host_id)
         self.mounts = await asyncio.to_thread(read_mounts, state.run)
         self.saved = SavedStates(state.run, runtime.shim)
-        attempts = await asyncio.to_thread(self.saved.find, SAVED_FORMATS)
+        saved = await asyncio.to_thread(self.saved.find, SAVED_FORMATS)
+        attempts = [each for each in saved if not isinstance(each, Survivor)]
+        functions = [each for each in saved if isinstance(each, Survivor)]
+        if is_own:
+            functions += function_notes.read(state.run, {each.id for each in functions})
+        found = await asyncio.to_thread(with_inputs, state.run, functions)
         self.sandboxes = find_sandboxes(self.saved, runtime, state.host_id)
         self.rowless = rowless_work.saved_states(self.sandboxes, attempts)
         self.attempts = [*attempts, *self.rowless]
@@ -82,6 +88,9 @@ class Survivors:
         self.live = live = (await runtime.start(containers)).union(e.held.id for e in self.attempts)
         self.functions = [each for each in found if each.id in live]
         self.ended_functions = [each for each in found if each.id not in live]
+        for each in functions:
+            if each.id not in live:
+                self.saved.remove(each.id)
         state.stack.push_async_callback(runtime.close)
 
     def mounted_images(self) -> set[str]:

@@ -26,7 +26,7 @@ from msgspec.structs import replace
 from hostd.agent.attempt import Attempt, HostParts
 from hostd.agent.functions.credentials import ContainerCredentials
 from hostd.agent.functions.function_spec import MIB
-from hostd.agent.saved_state import SavedAttempt
+from hostd.agent.saved_state import SavedContainer
 from hostd.clock import scaled
 from hostd.errors import (
     ContainerStartError,
@@ -55,7 +55,7 @@ from hostd.runtime.volumes.late_mounts import wait_mounted
 from hostd.runtime.volumes.unsaved import keep_unsaved
 from hostd.store import Store
 from hostd.store.job_records import JobAttemptRow, JobRow
-from hostd.store.jobs import CAME_BACK, AttemptEnd
+from hostd.store.jobs import AttemptEnd
 
 if TYPE_CHECKING:
     from hostd.fs import ImageStore, RootFS
@@ -89,7 +89,7 @@ class Jobs:
         jobs = {job.id: job for job in await self.store.jobs.by_ids({row.job_id for row in rows})}
         return [JobAttempt(self, jobs[row.job_id], row) for row in rows if row.job_id in jobs]
 
-    async def adopt(self, saved: SavedAttempt) -> Attempt | None:
+    async def adopt(self, saved: SavedContainer) -> Attempt | None:
         """Return the attempt that an earlier daemon has saved, unless its job is gone."""
         assert isinstance(saved, KeptAttempt), saved.held.id
         row = await self.store.jobs.attempt(saved.held.id)

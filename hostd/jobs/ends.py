@@ -43,9 +43,7 @@ class End(NamedTuple):
     """The exit status to report, if it is not the init's."""
 
 
-def name_end(
-    job: JobRow, kept: KeptAttempt, exited: ContainerExit, not_executed: str
-) -> End:
+def name_end(job: JobRow, kept: KeptAttempt, exited: ContainerExit, not_executed: str) -> End:
     """Name the end of an attempt whose processes have ended."""
     status = exited.status
     if kept.stop is not None and (kept.is_signalled or kept.is_killed):

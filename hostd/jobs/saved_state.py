@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from hostd.agent.saved_state import SavedAttempt
+from hostd.agent.saved_state import SavedContainer
 from hostd.ids import ImageId
 from hostd.model.jobs import JobOutcome
 from hostd.store.jobs import AttemptEnd
@@ -30,7 +30,7 @@ class SavedPaths(msgspec.Struct, frozen=True):
     dropped: tuple[str, ...]
 
 
-class KeptAttempt(SavedAttempt, kw_only=True):
+class KeptAttempt(SavedContainer, kw_only=True):
     """The saved state of a job's attempt."""
 
     paths: SavedPaths

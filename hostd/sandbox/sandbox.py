@@ -12,7 +12,7 @@ from hostd.agent.attempt import HostParts, Record
 from hostd.agent.entry.files import Files
 from hostd.agent.entry.interactive import TIMED_OUT, InteractiveAttempt
 from hostd.agent.entry.process import LastingCommand
-from hostd.agent.saved_state import SavedAttempt
+from hostd.agent.saved_state import SavedContainer
 from hostd.errors import ConflictError, ResourceExhaustedError
 from hostd.ids import ImageId, new_id
 from hostd.model import ImageConfig, ProcessRequest, SandboxRequest, Tunnel, VolumeMount
@@ -49,7 +49,7 @@ class Sandbox(InteractiveAttempt):
         request: SandboxRequest,
         image: ImageId,
         *,
-        saved: SavedAttempt | None = None,
+        saved: SavedContainer | None = None,
         record: Record | None = None,
     ) -> None:
         super().__init__(parts, held, saved, record=record)

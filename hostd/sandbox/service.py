@@ -10,7 +10,7 @@ import msgspec
 
 from hostd.agent.attempt import Attempt, HostParts, Record
 from hostd.agent.entry.interactive import begun_from, orders_of
-from hostd.agent.saved_state import SavedAttempt
+from hostd.agent.saved_state import SavedContainer
 from hostd.errors import ConfigError, InvalidError
 from hostd.fs import ImageStore
 from hostd.ids import HostId, ImageId
@@ -101,7 +101,7 @@ class Sandboxes:
         orders = await orders_of(self._host, rows, SandboxOrder)
         return [begun_from(row, self._new(held, order)) for row, held, order in orders]
 
-    async def adopt(self, saved: SavedAttempt) -> Attempt | None:
+    async def adopt(self, saved: SavedContainer) -> Attempt | None:
         """Return the sandbox that an earlier daemon has saved, unless the shim has died since."""
         return self._adopted(saved)
 
@@ -111,7 +111,7 @@ class Sandboxes:
         keeper = Keeper(partial(self._start, order), self._save)
         return Sandbox(self._host, keeper, held, order.request, order.image, record=record)
 
-    def _adopted(self, saved: SavedAttempt, record: Record | None = None) -> Sandbox | None:
+    def _adopted(self, saved: SavedContainer, record: Record | None = None) -> Sandbox | None:
         if (kept := self._kept.pop(saved.held.id, None)) is None:
             return None
         keeper = Keeper(lambda sandbox: SandboxStart(self._parts, sandbox).adopt(kept), self._save)
@@ -186,7 +186,7 @@ class Sandboxes:
         )
 
 
-def saved_part(kept: KeptSandbox, held: HeldAllocation) -> SavedAttempt:
+def saved_part(kept: KeptSandbox, held: HeldAllocation) -> SavedContainer:
     """Return the part of a sandbox's saved state that all attempts have."""
     roots = tuple(kept.places.images.values())
-    return SavedAttempt(boot_id=boot_id(), container=kept.container, held=held, roots=roots)
+    return SavedContainer(boot_id=boot_id(), container=kept.container, held=held, roots=roots)

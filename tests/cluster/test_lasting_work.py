@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import signal
+import sqlite3
 import subprocess
 import sys
 from contextlib import ExitStack, closing, contextmanager, suppress
@@ -147,6 +148,11 @@ class Site:
     def hosts(self):
         return {each["id"]: each for each in self.ask("GET", "/hosts")["items"]}
 
+    def hand_lead_to(self, host):
+        with closing(sqlite3.connect(f"file:{host.data_dir}/state.db?mode=ro", uri=True)) as db:
+            [(member,)] = db.execute("SELECT identity FROM meta")
+        self.ask("PUT", "/cluster/leader", {"member": member})
+
     def settle(self):
         """All hosts answer, the first member leads, and only ``host`` takes work."""
         wait_for("all hosts", lambda: all(e["is_connected"] for e in self.hosts().values()))
@@ -156,7 +162,7 @@ class Site:
 
         def leads():
             if not self.hosts()[leader_id]["is_leader"]:
-                self.ask("PUT", "/cluster/leader", {"host": leader_id})
+                self.hand_lead_to(self.leader)
             return self.hosts()[leader_id]["is_leader"]
 
         wait_for("the first member's lead", leads)
@@ -238,7 +244,7 @@ def test_work_goes_on_when_the_daemon_of_its_host_is_killed(site):
 
 def test_work_goes_on_when_the_leader_changes(site):
     with site.running() as works:
-        site.ask("PUT", "/cluster/leader", {"host": host_id_of(site.entry)})
+        site.hand_lead_to(site.entry)
         assert_go_on(works)
         site.settle()
         site.leader.kill9()

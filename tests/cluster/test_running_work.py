@@ -334,23 +334,27 @@ COUNTS = (
 )
 
 
-def test_no_log_line_is_lost_or_doubled_by_faults_of_the_leader_and_the_network(lab):
+@pytest.mark.parametrize("kind", ["job", "call"])
+def test_no_log_line_is_lost_or_doubled_by_faults_of_the_leader_and_the_network(lab, kind):
     host = lab.hosts[0]
     with jobs.only_open(lab, host):
-        done = host.hostctl("submit", "-o", "id", "--no-files", "--", "sh", "-c", COUNTS)
-        work = Work(done.stdout.strip(), "", 0, host_id_of(host))
+        if kind == "job":
+            done = host.hostctl("submit", "-o", "id", "--no-files", "--", "sh", "-c", COUNTS)
+            work_id = done.stdout.strip()
+        else:
+            run = hostd.Function.from_name("lasting", "run", client=host.client())
+            work_id = run.spawn(COUNTS).object_id
+        work = Work(work_id, "", 0, host_id_of(host))
         wait_for("it runs", lambda: work.is_followed(host))
     for fault in (cut_off_for_7_s, kill_and_start, hang_up):
         for victim in {lab.leader(), host}:
-            # The one moment between reading a line and writing it down is not covered.
-            if fault is not kill_and_start or victim is not host:
-                fault(lab, victim)
-                assert_untouched(lab, [])
-                wait_for("the leader follows it", lambda: work.is_followed(host))
+            fault(lab, victim)
+            assert_untouched(lab, [])
+            wait_for("the leader follows it", lambda: work.is_followed(host))
     shells = [
         p for p in psutil.process_iter(["cmdline"]) if p.info["cmdline"] == ["sh", "-c", COUNTS]
     ]
-    assert shells, host.hostctl("job", "show", work.id).stdout
+    assert shells, host.hostctl("explain", work.id).stdout
     min(shells, key=psutil.Process.create_time).send_signal(signal.SIGUSR1)
     wait_for("its result", lambda: work.shown(host)["state"] == "succeeded")
     stored = read_lines(host.client(), work.id, tail=1_000_000, follow=False)

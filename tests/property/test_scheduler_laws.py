@@ -92,7 +92,15 @@ def left_behind(container: FakeContainer) -> Survivor:
         HeldInput(token, "" if streams or token in container.cancelled else payload.decode(), 0)
         for token, payload in container.inputs.items()
     ]
-    return Survivor(container=kept, function=container.function, gpus=[], lib="", inputs=inputs)
+    return Survivor(
+        boot_id="",
+        held=None,
+        container=kept,
+        function=container.function,
+        gpus=[],
+        lib="",
+        inputs=inputs,
+    )
 
 
 ends = st.sampled_from(

@@ -24,7 +24,7 @@ from msgspec.structs import replace
 from hostd.agent.attempt import Attempt, HostParts, Record
 from hostd.agent.entry.journal import Command, Journal
 from hostd.agent.entry.process import LastingCommand, adopt_commands, time_left_s
-from hostd.agent.saved_state import SavedAttempt
+from hostd.agent.saved_state import SavedContainer
 from hostd.clock import scaled
 from hostd.errors import ConflictError, Error, NotFoundError, ResourceExhaustedError, unforeseen
 from hostd.ids import new_id
@@ -64,7 +64,7 @@ class InteractiveAttempt(Attempt):
         self,
         parts: HostParts,
         held: HeldAllocation,
-        saved: SavedAttempt | None,
+        saved: SavedContainer | None,
         *,
         record: Record | None = None,
     ) -> None:
@@ -302,7 +302,7 @@ class InteractiveAttempt(Attempt):
             self._starting = None
         raise ConflictError(f"{self.title} has ended: {self.ending.reason}")
 
-    async def _adopt_or_end(self, saved: SavedAttempt) -> Container:
+    async def _adopt_or_end(self, saved: SavedContainer) -> Container:
         allocations, stack = self._parts.allocations, self.allocation.stack
         for name in saved.roots:
             if (root := allocations.fs.adopt_rootfs(name)) is not None:

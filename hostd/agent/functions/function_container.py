@@ -34,6 +34,7 @@ from hostd.agent.functions.phases import PhaseTimer
 from hostd.agent.functions.runner_link import Hello, Ready, RunnerLink, RunnerSocket
 from hostd.agent.functions.survivors import Notes, Survivor, streaming_methods
 from hostd.agent.functions.workshop import Workshop
+from hostd.compat.v0_2 import function_notes
 from hostd.errors import (
     BlobMissingError,
     ConnectionError,
@@ -56,6 +57,7 @@ from hostd.runtime.attachments import Attached
 from hostd.runtime.network.gang_variables import gang_defaults, gang_variables
 from hostd.runtime.network.refusals import GENERAL_HINT
 from hostd.runtime.oci import oom_order
+from hostd.runtime.patience import boot_id
 from hostd.runtime.spec import ContainerExit, ContainerSpec, Usage
 
 if TYPE_CHECKING:
@@ -429,6 +431,7 @@ class FunctionContainer(Workload):
         if self._web is not None:
             self._web.close()
         await self._allocation.close()
+        self._shop.saved.remove(self.id)
         directory = self._shop.run_dir / "ct" / self.id
         await asyncio.to_thread(shutil.rmtree, directory, ignore_errors=True)
 
@@ -497,13 +500,19 @@ class FunctionContainer(Workload):
         """Let the next daemon find it."""
         if self._wait_s and self._container is not None:
             survivor = Survivor(
+                boot_id=boot_id(),
+                # A job of hostd 0.1.0 runs as a function, and is adopted as one.
+                held=msgspec.structs.replace(self._allocation.held, kind="function"),
                 container=self._shop.allocations.runtime.keepsake(self._container),
                 function=self._function,
                 gpus=list(self._allocation.held.gpus),
                 lib=os.path.realpath(self._shop.lib),
                 template=self._template.keepsake() if self._template is not None else None,
             )
-            self._notes.write_container(survivor)
+            self._shop.saved.write(survivor)
+            function_notes.link(
+                self._shop.saved.path_of(self.id), self._shop.run_dir / "ct" / self.id
+            )
             self.note_inputs()
 
     def note_inputs(self) -> None:

@@ -26,6 +26,7 @@ from hostd.agent.functions.survivors import Survivor, remove_others
 from hostd.agent.functions.templates import Templates
 from hostd.agent.functions.web_hub import WebHub
 from hostd.agent.functions.workshop import StartsUnderWay, Workshop
+from hostd.agent.saved_state import SavedStates
 from hostd.clock import Clock
 from hostd.config import Config
 from hostd.errors import AlreadyExistsError, DaemonStoppedError
@@ -100,6 +101,7 @@ class Launcher:
             clock=clock,
             config=config,
             run_dir=run_dir,
+            saved=SavedStates(run_dir, allocations.runtime.shim),
             staged=asyncio.Event(),
             starts=asyncio.Semaphore(STARTS_MAX),
             under_way=StartsUnderWay(),

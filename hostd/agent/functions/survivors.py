@@ -1,11 +1,11 @@
-"""What lets containers outlive the daemon: files that tell the next one how to go on with them.
+"""What lets a function's container outlive the daemon.
 
-    <run>/ct/<id>/container     written when the container is ready: what it is, where it is
+Its saved state (``agent/saved_state.py``) is written when it is ready. Two files change more often:
+
     <run>/ct/<id>/inputs        which inputs it has, by ids that their callers know
     <run>/ct/<id>/io/lease      when the container of an exclusive function must have ended
-    <run>/notes/                of other parts: what containers have mounted, sandboxes
 
-The second file is written when an input comes alone, and for those in quick succession a moment
+The first file is written when an input comes alone, and for those in quick succession a moment
 later: so whoever asks again for an input that takes long finds it running. A short one may run
 twice. A long one stays in the file until the next input comes: its runner keeps the answer as long,
 which may not have reached the store. A damaged file means that its container is swept, as is one
@@ -21,14 +21,12 @@ from pathlib import Path
 
 import msgspec
 
+from hostd.agent.saved_state import SavedContainer
 from hostd.ids import ContainerId
-from hostd.log import get_logger
 from hostd.model import FunctionDefinition, FunctionSpec, HeldInput
 from hostd.runner import wire
 from hostd.runtime.adoption import KeptContainer
-from hostd.runtime.notes import write_note
-
-log = get_logger(__name__)
+from hostd.runtime.notes import read_note, write_note
 
 RESUME_S = 150.0
 """For a leader that knows of a container to resume it: clients try to reach a host for a minute,
@@ -39,15 +37,12 @@ QUICK_US = 50_000
 """Inputs that follow each other faster are written down by ``note_late``."""
 
 
-class Survivor(msgspec.Struct, frozen=True, kw_only=True):
+class Survivor(SavedContainer, kw_only=True):
     """A function's container that was ready when its daemon went."""
 
-    container: KeptContainer
     function: FunctionDefinition
     gpus: list[str]
-    lib: str
-    """The directory that it has as ``/run/hostd/lib``: its runner may still load modules."""
-    inputs: list[HeldInput] = []
+    inputs: list[HeldInput] = msgspec.field(default_factory=list)
     template: KeptContainer | None = None
     """Of which it is a copy: it ends with that one's PID 1."""
 
@@ -72,16 +67,12 @@ def is_exclusive(spec: FunctionSpec) -> bool:
 
 
 class Notes:
-    """The two files of one container."""
+    """The record of one container's inputs."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self._written: list[HeldInput] = []
         self._last_us = -QUICK_US
-
-    def write_container(self, survivor: Survivor) -> None:
-        """From now on the container may outlive us."""
-        write_note(self._directory / "container", survivor)
 
     def note(self, inputs: Mapping[int, HeldInput], now_us: int) -> None:
         """It is about to get one more input, and has these then."""
@@ -120,29 +111,14 @@ def read_lease(directory: Path) -> float | None:
         return None
 
 
-def read_survivors(run_dir: Path, owner: str) -> list[Survivor]:
-    """Containers of an earlier daemon that may still run.
-
-    Args:
-        run_dir: of both daemons.
-        owner: who has the state that their apps are in; containers of another one cannot go on.
-    """
-    found: list[Survivor] = []
-    mark = run_dir / "owner"
-    if not mark.exists() or mark.read_text() != owner:
-        shutil.rmtree(run_dir / "notes", ignore_errors=True)
-        mark.write_text(owner)
-        return found
-    for path in sorted((run_dir / "ct").glob("*/container")):
-        try:
-            survivor = msgspec.msgpack.decode(path.read_bytes(), type=Survivor)
-            notes = path.with_name("inputs")
-            held = notes.read_bytes() if notes.exists() else msgspec.msgpack.encode([])
-            inputs = msgspec.msgpack.decode(held, type=list[HeldInput])
-        except (OSError, msgspec.DecodeError, msgspec.ValidationError) as error:
-            log.warning("a container cannot go on", container=path.parent.name, why=str(error))
-        else:
-            found.append(msgspec.structs.replace(survivor, inputs=inputs))
+def with_inputs(run_dir: Path, survivors: Iterable[Survivor]) -> list[Survivor]:
+    """Return the containers with their inputs, leaving out one whose record is damaged."""
+    found = []
+    for each in survivors:
+        path = run_dir / "ct" / each.id / "inputs"
+        inputs = read_note(path, list[HeldInput]) if path.exists() else []
+        if inputs is not None:
+            found.append(msgspec.structs.replace(each, inputs=inputs))
     return found
 
 

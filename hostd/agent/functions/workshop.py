@@ -23,6 +23,7 @@ from hostd.agent.functions.runner_link import Load
 from hostd.agent.functions.shared_memory import SharedMemory
 from hostd.agent.functions.staging import stage_for_modal
 from hostd.agent.functions.web_hub import WebHub
+from hostd.agent.saved_state import SavedStates
 from hostd.clock import Clock
 from hostd.config import Config
 from hostd.ids import ContainerId, ImageId
@@ -82,6 +83,7 @@ class Workshop:
     clock: Clock
     config: Config
     run_dir: Path
+    saved: SavedStates
     staged: asyncio.Event
     """Set when ``lib`` is there."""
     starts: asyncio.Semaphore

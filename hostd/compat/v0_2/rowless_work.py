@@ -17,7 +17,7 @@ import msgspec
 from hostd.agent.agent import Agent
 from hostd.agent.attempt import Attempt
 from hostd.agent.entry.interactive import RESTARTED, TERMINATED
-from hostd.agent.saved_state import SavedAttempt
+from hostd.agent.saved_state import SavedContainer
 from hostd.allocations.single_attempts import SingleAttempts
 from hostd.errors import AlreadyExistsError, Error, TimeoutError
 from hostd.ids import ContainerId, new_id
@@ -65,8 +65,8 @@ def _held_by(sandbox_id: str, request: SandboxRequest, gpus: Sequence[str]) -> H
 
 
 def saved_states(
-    kept: Mapping[str, KeptSandbox], found: Iterable[SavedAttempt]
-) -> list[SavedAttempt]:
+    kept: Mapping[str, KeptSandbox], found: Iterable[SavedContainer]
+) -> list[SavedContainer]:
     """Return saved states for the sandboxes of which an earlier daemon left only a private part."""
     known = {each.held.id for each in found}
     return [
@@ -89,7 +89,7 @@ class NoRecord:
 class AllSandboxes(Sandboxes, NoRecord):
     """Adds the sandboxes without an attempt to a host's ``Sandboxes``, and is their ``Record``."""
 
-    def inherit(self, agent: Agent, rowless: Iterable[SavedAttempt]) -> None:
+    def inherit(self, agent: Agent, rowless: Iterable[SavedContainer]) -> None:
         """Finish the set-up with the agent, and with the result of ``saved_states``."""
         self._agent = agent
         self._inherited = tuple(each.held.id for each in rowless)
@@ -97,7 +97,7 @@ class AllSandboxes(Sandboxes, NoRecord):
         self.agreed = asyncio.Event()
         """Is set when the state knows which ones of an earlier daemon have ended."""
 
-    async def adopt(self, saved: SavedAttempt) -> Attempt | None:
+    async def adopt(self, saved: SavedContainer) -> Attempt | None:
         """Return the sandbox that an earlier daemon has saved."""
         return self._adopted(saved, self if saved.held.id in self._inherited else None)
 

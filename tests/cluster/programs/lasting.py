@@ -25,3 +25,8 @@ def wait(marker: str) -> str:
 @app.function(timeout=3_600, nonpreemptible=True, single_use_containers=True)
 def wait_alone(marker: str) -> str:
     return _wait(marker)
+
+
+@app.function(timeout=3_600)
+def run(script):
+    subprocess.run(["sh", "-c", script], check=True)

@@ -15,9 +15,11 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import hostd
-from hostd.agent.functions.survivors import read_survivors
+from hostd.agent.functions.survivors import Survivor, with_inputs
+from hostd.agent.saved_state import NOTES
 from hostd.errors import Error
 from hostd.runtime.naming import Names
+from hostd.runtime.notes import read_note
 from hostd.sdk import asking
 from tests.daemon_process import DaemonProcess, free_port, shared_data_dir
 from tests.integration.e2e.conftest import PROGRAMS
@@ -49,7 +51,8 @@ def begun_at(daemon):
 
 def noted_inputs(daemon):
     """How many the next daemon would find running."""
-    found = read_survivors(daemon.run_dir, (daemon.run_dir / "owner").read_text())
+    saved = [read_note(path, Survivor) for path in (daemon.run_dir / NOTES).glob("ct-*")]
+    found = with_inputs(daemon.run_dir, filter(None, saved))
     return sum(bool(held.input_id) for each in found for held in each.inputs)
 
 

@@ -42,7 +42,13 @@ class Restarted(ClusterOfOne):
         )  # fmt: skip
         inputs = [HeldInput(token=5, input_id=f"{OLD}:7", sent_us=0)]
         survivor = Survivor(
-            container=kept, function=function, gpus=list(gpus), lib="", inputs=inputs
+            boot_id="",
+            held=None,
+            container=kept,
+            function=function,
+            gpus=list(gpus),
+            lib="",
+            inputs=inputs,
         )
         self.launcher.survivors[ContainerId("ct-1")] = survivor
         self.monitor.refresh_here()
