@@ -69,7 +69,7 @@ def tasks(job: Item) -> str:
 
 def why(job: Item) -> str:
     """Why it waits and until when, or how it ended."""
-    is_plain = job["state"] == "succeeded" or job["reason"] == f"it runs on {_where(job)}"
+    is_plain = job["state"] == "succeeded" or (job["state"], job.get("remark")) == ("running", "")
     reason = "" if is_plain else job["reason"]
     return "; ".join(filter(None, (tasks(job), reason, expected_start(job))))
 

@@ -201,6 +201,9 @@ class JobInfo(Reply, frozen=True, kw_only=True):
     state: JobState
     reason: str
     """One sentence: why it waits, or how it ended."""
+    remark: str | None = None
+    """The reason without what other fields say, such as its hosts or what it needs. It is empty
+    if nothing is left, and None if the reason repeats no field."""
     cpu: float
     memory_mib: int | None
     gpu: list[str]

@@ -31,7 +31,7 @@ export default function Job({ id }) {
   return html`<${Page} title=${job ? (index ? `${job.name}, task ${index}` : job.name) : id} badge=${job && html`<${State} state=${job.state} />`} crumbs=${[["Queue", "/queue"], ...(index ? [[job.name, `/jobs/${whole}?tab=tasks`]] : [])]}
     actions=${job && html`<${JobActions} job=${job} />`} command=${commands[tab] ?? `hostctl job show ${id}`}>
     <${Loaded} of=${shown}>${() => html`
-      ${job.reason && job.state !== "succeeded" && job.reason !== `it runs on ${job.hosts.join(", ")}` ? html`<div class=${`explain ${job.state}`}><strong class="whole">${job.reason}</strong></div>` : null}
+      ${job.reason && job.state !== "succeeded" && job.remark !== "" ? html`<div class=${`explain ${job.state}`}><strong class="whole">${job.reason}</strong></div>` : null}
       <p class="command" title=${commandLine(job.command).slice(0, 1_000)}><code>${commandLine(job.command).slice(0, 1_000)}</code></p>
       <${Facts} rows=${[
         ["Owner", job.owner || "everybody"], ["Needs", [gpusOf(job), coresOf(job)].filter(Boolean).join(", ")], ["Place in the queue", job.place],

@@ -16,7 +16,7 @@ const lines = (first, second, title) => html`<div class="two" title=${title}><di
 /** @param {any} job */
 function why(job) {
   // What it needs has a column of its own.
-  const first = job.reason.replace(/^it needs [^;]*; /, "");
+  const first = job.remark || job.reason;
   const start = startOf(job.start);
   const second = [start && `starts ${start}`, job.array && tasksOf(job)].filter(Boolean).join("; ");
   return lines(first, second, [job.reason, second, job.start?.cause].filter(Boolean).join("\n"));

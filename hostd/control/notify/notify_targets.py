@@ -42,14 +42,16 @@ class Target:
             return cls("mail", mailbox)
         address = text.removeprefix(SLACK)
         if "://" not in address:
-            raise InvalidError(f"--notify {text[:80]!r} is no address", hint=HINT)
+            raise InvalidError(f"--notify {text[:80]!r} is no address", hint=HINT, option="notify")
         try:
             url = URL(address)
             is_good = url.scheme in ("http", "https") and url.host and url.port
         except ValueError:
             is_good = False
         if not is_good or " " in address or not address.isprintable():
-            raise InvalidError("--notify has a URL that is not http(s)://HOST/…", hint=HINT)
+            raise InvalidError(
+                "--notify has a URL that is not http(s)://HOST/…", hint=HINT, option="notify"
+            )
         return cls("webhook" if address == text else "slack", address)
 
     @property
@@ -70,7 +72,9 @@ def _parse(text: str) -> tuple[frozenset[str], Target | None]:
         return events, Target.parse(text)
     names = [name.strip().lower() for name in found[1].split(",")]
     if unknown := [name for name in names if name not in EVENTS]:
-        raise InvalidError(f"--notify {unknown[0][:80]!r} is no event and no address", hint=HINT)
+        raise InvalidError(
+            f"--notify {unknown[0][:80]!r} is no event and no address", hint=HINT, option="notify"
+        )
     events = frozenset(event for name in names for event in EVENTS[name])
     return events, Target.parse(found[2]) if found[2] else None
 
@@ -93,7 +97,7 @@ def targets_for(event: str, texts: Sequence[str], default: Sequence[str]) -> lis
 def check_notify(config: Config, texts: Sequence[str]) -> None:
     """Refuse texts that are malformed, or name a target that cannot be reached; InvalidError."""
     if NONE in texts and len(set(texts)) > 1:
-        raise InvalidError("--notify none cannot be given with another --notify")
+        raise InvalidError("--notify none cannot be given with another --notify", option="notify")
     for target in targets_of(texts):
         if target.kind == "mail":
             if not config.mail.server:

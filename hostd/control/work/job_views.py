@@ -146,25 +146,30 @@ class _Present:
         job = self._jobs.jobs.get(found.row.id) if self._jobs is not None else None
         if job is None:
             return replace(info, reason=info.reason or "the leader has not read it yet")
-        place, reason = self._wait(job, found.position)
+        place, reason, obstacle = self._wait(job, found.position)
         if info.state != "running":
-            return replace(info, place=place, reason=reason or "it is about to start")
+            return replace(
+                info, place=place, reason=reason or "it is about to start", remark=obstacle
+            )
         running = [
             e for e in self._running.get(job.id, ()) if found.position in (None, e.row.position)
         ]
         since_us = min((each.row.started_at_us for each in running), default=info.started_at_us)
         run_s = max(self.now_us - (since_us or self.now_us), 0) / 1e6
         hosts = sorted({self._job_controller.host(each.row.host_id).name for each in running})
-        text = self._trouble(running) or (f"it runs on {_some(hosts)}" if hosts else "it runs")
+        trouble = self._trouble(running)
+        remarks = [trouble] if trouble else []
         holds = (self._holds.get(each.row.container_id, ()) for each in running if each.row.gpus)
         unused_s = max((each.unused_s for own in holds for each in own), default=0)
         if unused_s and unused_s >= self._config.limits.gpu_idle_s:
-            text += f"; it has left a GPU unused for {short_time(round(unused_s))}"
+            remarks.append(f"it has left a GPU unused for {short_time(round(unused_s))}")
         is_whole_array = job.terms.array and found.position is None
         if is_whole_array and (waiting := info.tasks.get("queued", 0) + info.tasks.get("held", 0)):
-            text += f"; {waiting:,} more tasks wait: {reason}"
+            remarks.append(f"{waiting:,} more tasks wait: {reason}")
         left_s = max(job.terms.time_s - run_s, 0)
-        return replace(info, reason=text, run_s=run_s, left_s=left_s, hosts=hosts)
+        where = [] if trouble else [f"it runs on {_some(hosts)}" if hosts else "it runs"]
+        text, remark = "; ".join([*where, *remarks]), "; ".join(remarks)
+        return replace(info, reason=text, remark=remark, run_s=run_s, left_s=left_s, hosts=hosts)
 
     @cached_property
     def _holds(self) -> dict[str, list[GPUHold]]:
@@ -186,26 +191,27 @@ class _Present:
             then = f"for {max(left_s, 0):.0f} s more"
         return f"it waits for host {name}, which does not answer and may still run it, {then}"
 
-    def _wait(self, job: Job, position: int | None) -> tuple[int | None, str]:
-        """The place and reason of what waits of a job."""
+    def _wait(self, job: Job, position: int | None) -> tuple[int | None, str, str | None]:
+        """Return the place, the reason and the scheduler's obstacle of what waits of a job."""
         assert self._jobs is not None
         allocator = self._allocator
         if job.status.is_held:
-            return None, f"it {job.status.reason}; hostctl job release lets it start"
+            return None, f"it {job.status.reason}; hostctl job release lets it start", None
         is_pending = position is not None and job.task(position).state == "held"
         if not job.status.is_released and (is_pending or not job.count("queued")):
             index = next(job.pending_indexes(), 0) if position is None else position
-            return None, self._jobs.dependencies.verdict(job, index, self.now_us).reason
+            return None, self._jobs.dependencies.verdict(job, index, self.now_us).reason, None
         beyond = self._jobs.waiting.beyond(job)
         request_id = beyond[1].id if beyond else job.terms.function_id or job.id
         if (waiting := allocator.waiting(request_id)) is not None:
-            return beyond[0] if beyond else waiting.place, waiting.reason
+            return beyond[0] if beyond else waiting.place, waiting.reason, waiting.obstacle
         if job.terms.array and job.count("running") >= job.array.at_once:
-            return None, f"--array {job.terms.array} lets {job.array.at_once} run at once"
+            return None, f"--array {job.terms.array} lets {job.array.at_once} run at once", None
         again = next((each for each in job.tasks.values() if each.state == "queued"), None)
         return (
             None,
             f"it {again.reason}, and runs again in a moment" if again and again.reason else "",
+            None,
         )
 
     def attempt(self, row: JobAttemptRow, *, is_of_array: bool) -> JobAttemptInfo:

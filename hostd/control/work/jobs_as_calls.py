@@ -91,7 +91,10 @@ def _sentence(job: JobInfo, now_us: int) -> str:
         took = f", after {span(round(job.run_s * 1e6))}" if job.run_s else ""
         return f"{job.reason or job.state}{took}"
     if job.state == "running":
-        return f"runs for {span(round((job.run_s or 0) * 1e6))}; {job.reason}"
+        where = f" on {', '.join(job.hosts)}" if job.hosts else ""
+        remark = job.reason if job.remark is None else job.remark
+        runs = f"runs for {span(round((job.run_s or 0) * 1e6))}{where}"
+        return f"{runs}; {remark}" if remark else runs
     place = f" ({ordinal(job.place)} in the queue)" if job.place else ""
     return f"is {job.state} for {span(now_us - job.submitted_at_us)}{place}: {job.reason}"
 

@@ -18,6 +18,7 @@ RUNNING = JobInfo(
     id="fc-01k0000000aaaaaaaaaaaaaaaa", name="finetune_a_large_model-k3f9", owner="margarethe",
     environment="main", command=["python", "train.py", "\x1b[2J\n"], state="running",
     reason="it runs on gpu01",
+    remark="",
     cpu=16, memory_mib=65_536, gpu=["H100:2"], priority=0, work_class="normal",
     submitted_at_us=NOW_US, started_at_us=NOW_US, ended_at_us=None, time_s=259_200, run_s=5_400,
     left_s=253_800, hosts=["gpu01"],
