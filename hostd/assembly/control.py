@@ -12,6 +12,7 @@ from hostd.cloud.controller.cloud_controller import Leading
 from hostd.cloud.controller.cloud_pools import CloudPools
 from hostd.cloud.controller.cloud_setup import PoolEditor
 from hostd.cloud.controller.cloud_trials import PoolTrials
+from hostd.compat.v0_1 import calls_as_jobs
 from hostd.control.access.guest_requests import GuestRequests
 from hostd.control.access.users import Users
 from hostd.control.apps.apps import Apps
@@ -25,7 +26,6 @@ from hostd.control.apps.problems import AppProblems
 from hostd.control.apps.registration import Registration
 from hostd.control.apps.results import Results
 from hostd.control.apps.schedules import ScheduledFunctions
-from hostd.control.calls_as_jobs import CallsAsJobs
 from hostd.control.gpus.gpu_names import GPUNames
 from hostd.control.gpus.gpus import GPUViews
 from hostd.control.hosts.host_directories import HostDirectories
@@ -316,7 +316,7 @@ class Control:
         self.json_calls = JSONCalls(store, host.attachments, work.dispatcher, work.durable)
         self.results = Results(store, clock, work.dispatcher, work.durable, self.jobs_as_calls)
         self.callbacks = Callbacks(store, clock, host.attachments, self.webhooks, self.json_calls)
-        self.calls_as_jobs = CallsAsJobs(
+        self.calls_as_jobs = calls_as_jobs.CallsAsJobs(
             config, store, clock, work.dispatcher, work.durable, work.jobs
         )
 

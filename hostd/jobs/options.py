@@ -13,7 +13,6 @@ from typing import Literal, NamedTuple, get_args
 from hostd.errors import InvalidError
 from hostd.model.jobs import JobSignal
 from hostd.units import MINUTE, parse_duration, round_up
-from hostd.units import memory_text as memory_text
 
 TASKS_MAX = 100_000
 CONDITIONS_MAX = 128

@@ -41,6 +41,8 @@ class Books:
         """Dollars by pool, user and day."""
         self.is_stale = True
         """A command may have happened that is not in it."""
+        self.powered_off: set[str] = set()
+        """The launches of checks that ended because the cloud reported their instance as ended."""
         self._store = store
         self._clock = clock
         self._lock = asyncio.Lock()
@@ -81,11 +83,19 @@ class Books:
                 raise ConflictError(f"launch {launch_id} is {row.phase if row else 'gone'} by now")
             return await self._change(row, fields)
 
-    async def end(self, launch_id: str, reason: str, **fields: object) -> None:
-        """Have an instance terminated; nothing if it is already."""
+    async def end(
+        self, launch_id: str, reason: str, *, is_reported: bool = False, **fields: object
+    ) -> None:
+        """Have an instance terminated; nothing if it is already.
+
+        Args:
+            is_reported: the cause is that the cloud has reported the instance as ended.
+        """
         async with self._lock:
             row = self.launches.get(launch_id)
             if row is not None and not row.has_reached("terminating"):
+                if is_reported and row.purpose == "check":
+                    self.powered_off.add(launch_id)
                 await self._change(
                     row, dict(fields, phase="terminating", reason=reason, trouble="")
                 )

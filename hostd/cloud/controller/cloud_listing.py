@@ -82,7 +82,7 @@ class Listings:
         if not row.has_reached("ready") and not row.request.offer.is_spot:
             await self._launches.fail(row, reason)
         else:
-            await books.end(row.id, row.reason if row.stop_at_us else reason)
+            await self._end_as_reported(row, reason)
         if state == "gone":
             await self._finish(row)
 
@@ -98,8 +98,14 @@ class Listings:
             ):
                 await self._finish(row)
         elif is_missing and row.has_reached("ready") and not self._parts.is_reachable(row.host_id):
-            reason = row.reason if row.stop_at_us else "the cloud reports it gone"
-            await self._books.end(row.id, reason)
+            await self._end_as_reported(row, "the cloud reports it gone")
+
+    async def _end_as_reported(self, row: LaunchRow, reason: str) -> None:
+        """End a launch whose instance has ended. One that was being stopped keeps its reason."""
+        if row.stop_at_us:
+            await self._books.end(row.id, row.reason)
+        else:
+            await self._books.end(row.id, reason, is_reported=True)
 
     async def _collect(self, provider: Provider, listed: tuple[Instance, ...]) -> bool:
         """Terminate the instances that have no row; whether there were any."""

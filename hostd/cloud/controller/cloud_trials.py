@@ -200,7 +200,7 @@ class PoolTrials:
                 hint="it would run on if the lab were gone:"
                 " pause the pool; its image needs systemd",
             ) from None
-        if not ended.reason.startswith("the cloud reports"):
+        if trial.id not in self.leading.controller.books.powered_off:
             raise ExecutionError(f"instance {trial.id} was ended before its switch: {ended.reason}")
         trial.found(passed("switch", "it powered itself off when its lease ended"))
         provider = await self.cloud_credentials.provider_of(pool)

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
+from hostd.backoff import backoff_s
 from hostd.clock import Clock, scaled
 from hostd.config import Config
 from hostd.control.notify.callbacks import RETRY_DELAYS_S
@@ -107,7 +108,7 @@ class Notifier:
 
     async def _serve(self, owner: str, text: str) -> None:
         """Send a lane's messages until none is due."""
-        target, pause_s = Target.parse(text), LOOK_S
+        target, sent = Target.parse(text), 0
         while True:
             due_by_us = self.clock.wall_us()
             due = await self.store.notifications.due(owner, text, due_by_us, limit=BATCH_MAX)
@@ -130,8 +131,8 @@ class Notifier:
             if await self._record(command):
                 self._note_lost(command, target)
             if target.kind != "webhook" and not failure:
-                await asyncio.sleep(pause_s)
-                pause_s = min(2 * pause_s, PAUSE_S_MAX)
+                sent += 1
+                await asyncio.sleep(backoff_s(sent, LOOK_S, PAUSE_S_MAX))
 
     async def _send_due(
         self, target: Target, due: list[tuple[int, Event]], due_by_us: int

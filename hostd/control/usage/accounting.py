@@ -17,6 +17,7 @@ from hostd.model.usage import UsageReport, UsageRow
 from hostd.runtime.meter import Meter
 from hostd.store import Store
 from hostd.store.accounting import DAY_US, KEYS
+from hostd.units import DAY, parse_duration, round_up
 
 EPOCH = date(1970, 1, 1)
 SINCE_DEFAULT = "4w"
@@ -66,11 +67,17 @@ def _row(keys: dict[str, str], seconds: Sequence[float]) -> UsageRow:
 
 
 def _first_day(text: str, last: date) -> date:
-    """``7d`` are the last seven days; ``4w`` this week and the three before, from Monday on."""
-    if (found := re.fullmatch(r"([1-9][0-9]{0,3})([dw])", text)) is None:
+    """Return the first day of a report, from a date or from a duration with a unit.
+
+    ``7d`` means the last seven days. ``4w`` means this week and the three before, from Monday on.
+    """
+    # A number alone, or a date with a mistake in it, must not pass for a duration.
+    length = parse_duration(text, DAY) if text[-1:].isalpha() else None
+    if not length:
         return _day("since", text)
-    before = int(found[1]) - 1
-    days = before if found[2] == "d" else 7 * before + last.weekday()
+    days = round_up(length) - 1
+    if re.fullmatch(r"\d+\s*w(eeks?)?", text, re.IGNORECASE):
+        days -= 6 - last.weekday()
     return last - timedelta(min(days, max((last - EPOCH).days, 0)))
 
 

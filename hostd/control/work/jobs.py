@@ -27,7 +27,7 @@ from hostd.ids import CallId, ImageId, new_id
 from hostd.jobs.controller import JobController
 from hostd.jobs.job import ENDED, Job
 from hostd.jobs.open_jobs import OpenJobs
-from hostd.jobs.options import Condition, memory_text, parse_array, parse_dependency, parse_signal
+from hostd.jobs.options import Condition, parse_array, parse_dependency, parse_signal
 from hostd.jobs.waiting import request_of
 from hostd.model.jobs import TIME_S, JobDetails, JobProgram, JobTerms, NewJob
 from hostd.model.slurm import SlurmJob
@@ -38,6 +38,7 @@ from hostd.scheduler.request import AllocationRequest
 from hostd.store import Store
 from hostd.store.job_records import JobRow
 from hostd.store.jobs import AddJob, JobStatus
+from hostd.units import memory_text
 
 CANCEL_WAIT_S = 1.0
 """For a running job to end, so that the answer mostly tells its last state."""

@@ -19,7 +19,7 @@ from hostd.control.work.slurm_hosts import SlurmHosts, known_nodes
 from hostd.errors import ConflictError, InvalidError, NoCapacityError, NotFoundError
 from hostd.jobs.controller import JobController
 from hostd.jobs.host_system import View
-from hostd.jobs.options import memory_text, parse_array, parse_signal, signal_text
+from hostd.jobs.options import parse_array, parse_signal, signal_text
 from hostd.model.jobs import TIME_S_MAX, JobDetails, NewJob
 from hostd.model.slurm import (
     DEFAULT_PARTITION,
@@ -34,6 +34,7 @@ from hostd.scheduler.gpus import choose_first, is_kind
 from hostd.scheduler.ledger import Host
 from hostd.scheduler.loop import Allocator
 from hostd.store import Store
+from hostd.units import memory_text
 
 REFUSED = "Batch job submission failed"
 UNAVAILABLE = "Requested node configuration is not available"

@@ -105,6 +105,8 @@ async def test_held_and_used_are_summed_by_user_kind_and_week(lab):
     assert await lab.hours(since="1w") == await lab.hours(since="1d") == {"ada": (12, 6, 24, 6)}
     assert (await lab.report(until="2026-03-01")).total.core_hours_held == 25
     assert (await lab.report()).since == "2026-02-09"
+    for one, same in (("4w", "4 weeks"), ("2d", "48h"), ("2d", "1d1h"), ("9d", "1w2d")):
+        assert (await lab.report(since=one)).since == (await lab.report(since=same)).since
 
 
 async def test_hours_stay_with_the_group_that_their_user_was_in(lab):
@@ -173,6 +175,7 @@ async def test_what_the_state_did_not_confirm_is_sent_again_and_counts_once(lab,
     ("wanted", "text"),
     [
         ({"by": "user,owner"}, "cannot be summed by 'owner'"),
+        ({"since": "2026-03"}, "since is '2026-03', which is no day"),
         ({"since": "0d"}, "since is '0d', which is no day"),
         ({"until": "2026-02-30"}, "until is '2026-02-30'"),
         ({"since": "2027-01-01"}, "after its end on 2026-03-01"),
