@@ -195,6 +195,7 @@ class Agent:
             self.begin(attempt)
             return
         async with self.allocations.hold(saved.held) as allocation:
+            allocation.adopt_roots(saved.roots)
             await allocation.discard(saved.container)
         self._parts.backlogs.open(container_id).close()
         self._parts.saved.remove(container_id)

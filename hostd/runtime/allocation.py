@@ -365,6 +365,11 @@ class Allocation:
             self.stack.push_async_callback(attachments.detach, self.id)
         return root
 
+    def adopt_roots(self, names: Sequence[str]) -> None:
+        """Take over the images that were mounted in a container besides its root."""
+        for root in filter(None, map(self._host.fs.adopt_rootfs, names)):
+            self.stack.push_async_callback(self._host.fs.unmount_rootfs, root)
+
     async def discard(self, kept: KeptContainer) -> None:
         """Take over whatever is left of an earlier daemon's container, for ``close`` to remove."""
         self.adopt_files()

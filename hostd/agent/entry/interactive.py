@@ -303,11 +303,8 @@ class InteractiveAttempt(Attempt):
         raise ConflictError(f"{self.title} has ended: {self.ending.reason}")
 
     async def _adopt_or_end(self, saved: SavedContainer) -> Container:
-        allocations, stack = self._parts.allocations, self.allocation.stack
-        for name in saved.roots:
-            if (root := allocations.fs.adopt_rootfs(name)) is not None:
-                stack.push_async_callback(allocations.fs.unmount_rootfs, root)
-        if allocations.runtime.has(self.id) and self.id in self._shim.found:
+        self.allocation.adopt_roots(saved.roots)
+        if self._parts.allocations.runtime.has(self.id) and self.id in self._shim.found:
             return await self._open_container()
         await self.allocation.discard(saved.container)
         self.end(TERMINATED, RESTARTED, "lost")
