@@ -20,10 +20,17 @@ from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
 
 from hostd.runtime import syscalls
-from hostd.runtime.firewall.firewall import Limit
 from hostd.runtime.naming import Names
-from hostd.runtime.network.netns import NetworkNamespace
-from hostd.runtime.network.network import Network
+
+try:
+    from hostd.runtime.firewall.firewall import Limit
+    from hostd.runtime.network.netns import NetworkNamespace
+    from hostd.runtime.network.network import Network
+except ModuleNotFoundError:  # This program also runs with the code of 0.1.0 and 0.2.0.
+    from hostd.runtime.netns import NetworkNamespace
+
+    from hostd.runtime.firewall import Limit
+    from hostd.runtime.network import Network
 
 ROOT = Path(__file__).resolve().parent.parent
 RUN_DIR = Path("/run/site")

@@ -24,7 +24,7 @@ def test_old_python_gets_a_sentence_and_no_syntax_error():
 
 def test_old_sqlite_fails_the_check_and_stops_the_daemon_before_it_writes(tmp_path):
     old = "sqlite3.sqlite_version_info = (3, 34, 1); sqlite3.sqlite_version = '3.34.1'"
-    only = "from hostd.runtime import checks as c; c.CHECKS = [e for e in c.CHECKS if e[0] == 'sqlite']"
+    only = "from hostd.runtime.doctor import checks as c; c.CHECKS = [e for e in c.CHECKS if e[0] == 'sqlite']"
     done = hostd(f"{old}; {only}", "doctor")
     assert (done.returncode, done.stdout.split()[:2]) == (1, ["fail", "sqlite"])
     assert "fix: install hostd from a bundle" in done.stdout

@@ -253,8 +253,8 @@ async def test_a_baked_image_is_offered_for_its_kind_and_version(cloud, connect,
     }
     await provider.launch(wish(offers[0]))
     assert "exists" in (await refusal(provider.make_image(instance, offer))).text
-    for module in ("common", f"{cloud.provider}_check"):
-        monkeypatch.setattr(f"hostd.cloud.{module}.__version__", "9.9")
+    for module in ("common", f"{cloud.provider}.{cloud.provider}_check"):
+        monkeypatch.setattr(f"hostd.cloud.providers.{module}.__version__", "9.9")
     assert not any(each.is_baked for each in await provider.offers())
     assert "still billed" in await problems(provider, "warning")
 

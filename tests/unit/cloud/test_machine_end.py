@@ -22,6 +22,8 @@ class Attempt(list):
     def stop(self, _outcome, _reason, *, within_s=None):
         self.append(within_s)
 
+    interrupt = agent.Attempt.interrupt
+
 
 @pytest.fixture
 def clock(tmp_path, monkeypatch):
@@ -34,7 +36,11 @@ def clock(tmp_path, monkeypatch):
 
 def agent_with_attempt(prefix, end):
     parts = SimpleNamespace(allocations=None, reports=SimpleNamespace(ended=()))
-    made, attempt = agent.Agent(parts, new_id(prefix), None, (), end.left_s), Attempt()
+    made = agent.Agent(
+        parts, {}, store=None, host_id=new_id(prefix), wakeups=None, found=(),
+        machine_left_s=end.left_s,
+    )  # fmt: skip
+    attempt = Attempt()
     made._attempts[attempt.id] = attempt
     return made, attempt
 
