@@ -1,6 +1,7 @@
-"""Warm call, map and cold start of this checkout beside those of the release, or of another commit.
+"""The latencies of this checkout beside those of a release, or of another commit.
 
-Each side runs its own ``warm_call`` and ``cold_start``, in turns, so that both meet the same load.
+Each side runs its own ``warm_call`` and ``cold_start``, and this checkout's ``work_starts``. The
+sides take turns, so that both meet the same load.
 """
 
 from __future__ import annotations
@@ -8,6 +9,7 @@ from __future__ import annotations
 import argparse
 import json
 import os
+import shutil
 import statistics
 import subprocess
 import sys
@@ -18,8 +20,9 @@ from typing import Any
 from benchmarks.measure import ratio, report
 
 ROOT = Path(__file__).resolve().parent.parent
-RELEASE = "4e35cd1"
+RELEASE = "0b5babb"
 TIMEOUT_S = 1_800
+STARTS = ("sandbox_start", "sandbox_exec", "submit_to_running")
 
 
 def run(tree: Path, name: str) -> Any:
@@ -37,11 +40,12 @@ def run(tree: Path, name: str) -> Any:
 
 def measure(tree: Path) -> dict[str, float]:
     """One round of a tree."""
-    warm, cold = run(tree, "warm_call"), run(tree, "cold_start")
+    warm, cold, starts = (run(tree, name) for name in ("warm_call", "cold_start", "work_starts"))
     return {
         "warm_call_ms": warm["remote"]["median_ms"],
         "map_per_s": warm["map_per_s"],
         "cold_start_ms": cold["start"]["median_ms"],
+        **{f"{name}_ms": starts[name]["median_ms"] for name in STARTS},
     }
 
 
@@ -54,6 +58,7 @@ def main() -> None:
     files = subprocess.check_output(["git", "archive", options.commit], cwd=ROOT)
     with tempfile.TemporaryDirectory() as other:
         subprocess.run(["tar", "-x", "-C", other], input=files, check=True)
+        shutil.copy(ROOT / "benchmarks/work_starts.py", Path(other, "benchmarks"))
         rounds = [(measure(Path(other)), measure(ROOT)) for _ in range(options.rounds)]
     figures: dict[str, Any] = {"commit": options.commit}
     for name in rounds[0][0]:
