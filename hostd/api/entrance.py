@@ -20,14 +20,12 @@ from hostd.control.work.sandboxes import SandboxControl
 from hostd.ids import HostId
 from hostd.runtime import Container, Runtime
 from hostd.sandbox import Sandbox
-from hostd.store import Store
 
 
 @dataclass(frozen=True)
 class Entrance:
     """Finds a container by the beginning of its id, and refuses those who may not enter it."""
 
-    store: Store
     host_id: HostId
     runtime: Runtime
     agent: Agent
@@ -36,19 +34,14 @@ class Entrance:
     forwarder: Forwarder
 
     async def ask_its_host(self, request: web.Request, ref: str) -> web.StreamResponse | None:
-        """Let the host of a container or sandbox answer; None when that is this one, or unknown."""
+        """Let the host of a container or sandbox answer; None when that is this one."""
         if HERE in request.headers:
             return None
-        if ref.startswith("sb-"):
-            row = await self.store.sandboxes.find(ref)
-            found, host_id = (row.id, row.host_id) if row is not None else (ref, "")
-        else:
-            container = await self.containers.container_info(ref)
-            found, host_id = container.id, container.host_id
-        if host_id in ("", self.host_id):
+        found = await self.containers.locate(ref)
+        if found.host_id in ("", self.host_id):
             return None
-        path = request.path_qs.replace(ref, found, 1)
-        return await self.forwarder.forward(request, HostId(host_id), path=path)
+        path = request.path_qs.replace(ref, found.id, 1)
+        return await self.forwarder.forward(request, HostId(found.host_id), path=path)
 
     async def container(self, request: web.Request, ref: str) -> Container:
         """Return a running container of this host, whatever kind of work it runs.
@@ -64,7 +57,7 @@ class Entrance:
         elif HERE in request.headers:  # The leader asks, by the whole id.
             container = self.runtime.container(ref)
         else:
-            container = self.runtime.container((await self.containers.container_info(ref)).id)
+            container = self.runtime.container((await self.containers.locate(ref)).id)
         await check_may_enter(request, container.id)
         return container
 

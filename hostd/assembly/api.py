@@ -59,7 +59,6 @@ def api_parts(daemon: Assembly) -> Parts:
         addresses,
         forwarder,
         Entrance(
-            state.store,
             state.host_id,
             host.runtime,
             work.agent,

@@ -222,7 +222,9 @@ class Control:
     ) -> None:
         """Wire sandboxes, shells, the containers and logs of all work, and answers to guests."""
         config, store, clock, cluster = state.config, state.store, state.clock, state.cluster
-        self.containers = Containers(store, work.dispatcher, work.jobs, self.jobs_as_calls)
+        self.containers = Containers(
+            store, work.dispatcher, work.jobs, self.jobs_as_calls, self.single_views
+        )
         self.sandbox_control = SandboxControl(
             store, clock, state.host_id, cluster, work.agent, work.single_attempts
         )

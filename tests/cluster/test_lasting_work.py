@@ -6,6 +6,7 @@ print rising numbers until the test sends them a signal. A new kind needs one cl
 
 from __future__ import annotations
 
+import json
 import os
 import signal
 import sqlite3
@@ -16,7 +17,8 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 import psutil
 import pytest
 
-from hostd.errors import Error
+from hostd.cli.terminal import TEXT
+from hostd.errors import Error, PermissionDeniedError
 from hostd.ids import new_id
 from hostd.sdk.client import Client
 from tests.cluster.guests import lab_with_guests
@@ -233,6 +235,17 @@ def assert_end_with_whole_logs(works):
         wait_for("its explanation", lambda w=work: "status 3" in w.explained())
 
 
+def test_commands_and_files_reach_every_kind_in_the_same_way(site):
+    with site.running() as works:
+        for work in works:
+            script = f"echo {work.marker} > /tmp/note; cat /proc/*/cmdline"
+            assert work.marker + "\0" in work.hostctl(
+                site.entry.environ, "exec", work.id, "--", "sh", "-c", script
+            )
+            path = f"/api/v1/containers/{work.id}/file?path=/tmp/note"
+            assert site.entry.client().request_bytes("GET", path).decode().strip() == work.marker
+
+
 def test_work_goes_on_when_the_daemon_of_its_host_is_killed(site):
     with site.running() as works:
         for _ in range(2):
@@ -285,7 +298,23 @@ def test_a_host_that_was_declared_lost_ends_its_work_when_it_is_back(site):
         assert not works[1].pids()
 
 
+def assert_private(site, sandbox, shell):
+    name = f"bob-{sandbox.marker[-8:]}"
+    site.ask("POST", "/users", {"name": name, "role": "user"})
+    token = site.ask("POST", "/tokens", {"user": name, "valid_s": 900})["token"]
+    url = f"http://{site.entry.settings['api.listen']}"
+    with closing(Client(url=url, token=token)) as other:
+        wait_for("the token", lambda: other.request("GET", "/api/v1/session"))
+        for path in (f"/logs/{sandbox.id[:20]}", f"/containers/{shell.id}/processes"):
+            with pytest.raises(PermissionDeniedError, match="ada"):
+                other.request_bytes("GET", f"/api/v1{path}")
+        with closing(other.websocket("/api/v1/shell?resume=1")) as socket:
+            socket.send([json.dumps({"id": shell.id, "key": "0" * 64}).encode()], kind=TEXT)
+            assert "not the key" in bytes(socket.receive()[1]).decode()
+
+
 def test_streams_and_shells_end_with_their_owners_access(site):
+    site.ask("PATCH", "/cluster/policy", {"ownership": True})
     name = f"ada-{site.host_id[:2]}-{site.host_id[-4:]}"
     site.ask("POST", "/users", {"name": name, "role": "user"})
     token = site.ask("POST", "/tokens", {"user": name, "valid_s": 900})
@@ -297,6 +326,7 @@ def test_streams_and_shells_end_with_their_owners_access(site):
         works = stack.enter_context(site.running(environ))
         followed = [client.lines("GET", f"/api/v1/logs/{e.id}?follow=1") for e in works[:2]]
         assert all(next(each)["text"] for each in followed)
+        assert_private(site, *works[1:])
         site.ask("DELETE", f"/tokens/{token['id']}")
         for lines in followed:
             with pytest.raises(Error):

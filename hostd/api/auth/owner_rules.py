@@ -181,33 +181,26 @@ async def call_owner(
 
 
 async def _check_container(
-    apps: Apps, store: Store, containers: Containers, request: web.Request, ref: str
+    apps: Apps, containers: Containers, request: web.Request, ref: str
 ) -> None:
     """A function's container has its app's secrets, whoever has called it."""
-    if ref.startswith("sb-"):
-        row = await row_of(store, ref)
-        check_owner(request, row.owner, f"sandbox {row.id}")
-        return
-    container = await containers.container_info(ref)
-    owner = container.owner
-    with suppress(NotFoundError):
-        owner = (await apps.find_app(container.app_id)).owner
-    check_owner(request, owner, f"container {container.id} of {container.app}")
+    found = await containers.locate(ref)
+    owner = found.owner
+    if found.app_id:
+        with suppress(NotFoundError):
+            owner = (await apps.find_app(found.app_id)).owner
+    check_owner(request, owner, found.title)
 
 
-async def container_owner(
-    apps: Apps, store: Store, containers: Containers, request: web.Request
-) -> None:
+async def container_owner(apps: Apps, containers: Containers, request: web.Request) -> None:
     """Allow only the owner of the container."""
-    await _check_container(apps, store, containers, request, request.match_info["id"])
+    await _check_container(apps, containers, request, request.match_info["id"])
 
 
-async def tunnel_owner(
-    apps: Apps, store: Store, containers: Containers, request: web.Request
-) -> None:
+async def tunnel_owner(apps: Apps, containers: Containers, request: web.Request) -> None:
     """Allow only the owner of the container that the tunnel leads to."""
     if caller_of(request) is None:  # Code opens its own container's.
-        await _check_container(apps, store, containers, request, request.query.get("container", ""))
+        await _check_container(apps, containers, request, request.query.get("container", ""))
 
 
 async def build(request: web.Request) -> None:

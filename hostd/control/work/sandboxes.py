@@ -96,7 +96,7 @@ class SandboxControl:
 
         Raises:
             NotFoundError: there was never one.
-            ConflictError: it has ended.
+            ConflictError: it has ended, or has not started yet.
         """
         sandbox = running_here(self.agent, ref)
         if sandbox is None:
@@ -105,6 +105,9 @@ class SandboxControl:
             if sandbox is None:
                 text = f"sandbox {row.id} has ended: {row.reason}"
                 raise ConflictError(text, returncode=row.returncode)
+        if sandbox.container is None:
+            state = "is still starting" if sandbox.ending is None else "has ended"
+            raise ConflictError(f"sandbox {sandbox.id} {state}")
         return sandbox
 
     def is_reachable(self, row: SandboxRow) -> bool:
