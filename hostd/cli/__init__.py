@@ -23,11 +23,7 @@ COMMANDS: dict[str, tuple[str, str, str]] = {
     "shell": ("shell", "Open a shell in an image or in a function's environment.", "Run"),
     "jupyter": ("jupyter", "Open JupyterLab in a sandbox.", "Run"),
     "exec": ("execute", "Run a command in a running container.", "Run"),
-    "forward": (
-        "forward",
-        "Give a port of a container or sandbox an address until Ctrl-C.",
-        "Run",
-    ),
+    "forward": ("forward", "Reach a port of a workspace, job or container from here.", "Run"),
     "stop": ("stop", "Stop apps and containers, cancel jobs and calls.", "Run"),
     "status": ("status", "Show whether the host is healthy, in one screen.", "Look"),
     "top": ("top", "Show how busy hosts and functions are, live.", "Look"),

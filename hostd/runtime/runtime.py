@@ -15,6 +15,7 @@ import json
 import os
 import re
 import shutil
+import socket
 import stat
 import subprocess
 from collections.abc import Mapping, Sequence
@@ -42,6 +43,7 @@ from hostd.runtime.adoption import KeptContainer, is_alive, made_before, namespa
 from hostd.runtime.container import Container, Host, Made
 from hostd.runtime.logs.output import ContainerOutput
 from hostd.runtime.naming import Names
+from hostd.runtime.network.inner_ports import connect_inside
 from hostd.runtime.network.netns import NetworkNamespace
 from hostd.runtime.network.network import Network
 from hostd.runtime.network.refusals import Refusals
@@ -171,6 +173,12 @@ class Runtime:
             return self._containers[name]
         except KeyError:
             raise ConflictError(f"container {name} does not run") from None
+
+    async def connect(self, container: Container, port: int) -> socket.socket:
+        """Connect to a TCP port of a container, as ``connect_inside`` does. Raises OSError."""
+        if (namespace := self._namespaces.get(container.id)) is None:
+            raise ConnectionRefusedError(f"container {container.id} has ended")
+        return await connect_inside(self._network, namespace, port)
 
     def has(self, name: str) -> bool:
         """Whether a container exists, be it one of an earlier daemon that is not adopted yet."""

@@ -18,7 +18,7 @@ from hostd.errors import ConflictError, InvalidError
 from hostd.ids import HostId, is_guest
 from hostd.model import Tunnel, TunnelKind
 from hostd.runtime import Container
-from hostd.runtime.network.tunnels import CHUNK_BYTES, CONNECT_TIMEOUT_S, Tunnels, reachable
+from hostd.runtime.network.tunnels import CHUNK_BYTES, CONNECT_TIMEOUT_S, Tunnels
 
 ALIVE_EVERY_S = 20.0
 """A NAT router forgets connections that are silent for minutes."""
@@ -108,18 +108,20 @@ async def connect_to_port(
     """
     port = _port(port_text)
     container = await entrance.container(request, ref)
-    address = reachable(container.address, port)
     socket = web.WebSocketResponse(compress=False)
     if not socket.can_prepare(request):
         return await _tell_alive(request, container)
     try:
         async with asyncio.timeout(CONNECT_TIMEOUT_S):
-            reader, writer = await asyncio.open_connection(address, port, limit=CHUNK_BYTES)
+            connection = await entrance.runtime.connect(container, port)
     except OSError as error:
         raise ConflictError(
             f"port {port} of {container.id} takes no connection",
-            hint="its server must listen on 0.0.0.0",
+            hint="under gVisor, its server must listen on 0.0.0.0"
+            if container.spec.isolation == "gvisor"
+            else "start its server, or check which port that listens on",
         ) from error
+    reader, writer = await asyncio.open_connection(sock=connection, limit=CHUNK_BYTES)
     return await carry(request, socket, reader, writer)
 
 

@@ -323,13 +323,15 @@ class Network:
             ) from error
         return joined
 
-    async def socket_in(self, namespace: NetworkNamespace) -> socket.socket:
+    async def socket_in(
+        self, namespace: NetworkNamespace, family: int = socket.AF_INET
+    ) -> socket.socket:
         """A TCP socket of a namespace that does not block. OSError."""
 
         def make() -> socket.socket:
             assert self._maker is not None
             with self._maker.entered(namespace.path):
-                return socket.socket(type=socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+                return socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
 
         return await self._call(make)
 
