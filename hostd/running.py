@@ -33,6 +33,7 @@ from hostd.assembly import Assembly
 from hostd.assembly.api import servers
 from hostd.clock import SystemClock
 from hostd.cloud.controller.instance_boot import InstanceBoot
+from hostd.compat.v0_1 import gate
 from hostd.config import Config
 from hostd.control.gpus.gpu_watch import GPUWatch
 from hostd.control.hosts import past
@@ -45,9 +46,6 @@ from hostd.errors import Error
 from hostd.log import configure, get_logger
 from hostd.peer import program
 from hostd.peer.agreed_clock import AgreedClock
-from hostd.peer.upgrade import next_version
-from hostd.runtime.firewall import xfrm
-from hostd.runtime.naming import Names
 from hostd.runtime.volumes.unsaved import keep_expiring_unsaved
 from hostd.sandbox.snapshots import expire_snapshots
 from hostd.store import Housekeeper
@@ -60,8 +58,6 @@ THREADS = 64
 SETTLE_S = 0.1
 """For results and lines that were read to reach their clients before a restart."""
 SYSTEMCTL_TIMEOUT_S = 5.0
-VERSION_WITHOUT_GATE = "0.1.0"
-"""Its rules mark no packets: behind the gate its containers would have no network."""
 
 
 class Orders:
@@ -130,8 +126,7 @@ async def leave(daemon: Assembly, orders: Orders) -> None:
     work.launcher.note_inputs()
     state.logs.close()
     state.history.close()
-    if next_version() == VERSION_WITHOUT_GATE:
-        xfrm.remove_gate(Names.of(state.config.run_dir))
+    gate.remove_before_downgrade(state.config.run_dir)
     if orders.begins_anew:
         begin_anew()
     os._exit(0)

@@ -103,6 +103,15 @@ def spell_duration(seconds: float) -> str:
     return f"{whole}s"
 
 
+def spell_limit(seconds: float) -> str:
+    """Spell a time limit as flags take it, without rounding: ``1h30m5s``, ``0.5s``."""
+    text = ""
+    for unit, length in (("d", DAY), ("h", HOUR), ("m", MINUTE)):
+        count, seconds = divmod(seconds, length)
+        text += f"{count:.0f}{unit}" if count else ""
+    return text + (f"{seconds:.6g}s" if seconds or not text else "")
+
+
 def memory_text(mib: int) -> str:
     """Spell an amount of memory as flags take it and as Slurm prints it: ``100M``, ``16G``."""
     return f"{mib // 1_024}G" if mib and not mib % 1_024 else f"{mib}M"

@@ -19,7 +19,6 @@ from hostd.agent.entry.interactive import TERMINATED, InteractiveAttempt, begun_
 from hostd.agent.entry.process import LastingCommand
 from hostd.agent.entry.session import NOTICE, STARTED
 from hostd.agent.functions.function_spec import LIB_TARGET
-from hostd.agent.functions.job_spec import short_time
 from hostd.agent.saved_state import SavedContainer
 from hostd.errors import ConflictError, TimeoutError
 from hostd.fs import RootFS
@@ -35,6 +34,7 @@ from hostd.runtime.oci.threads import with_thread_counts
 from hostd.runtime.patience import IRREPLACEABLE_WAIT_S, boot_id
 from hostd.runtime.spec import BindMount, ContainerSpec
 from hostd.store.job_records import JobAttemptRow
+from hostd.units import spell_limit
 
 
 class ShellOrder(msgspec.Struct, frozen=True, kw_only=True):
@@ -173,7 +173,7 @@ class Shell(InteractiveAttempt, Workload):
     def _time_limit(self) -> tuple[float, str] | None:
         if self._time_s is None:
             return None
-        return self._time_s, f"reached its time limit, --time {short_time(self._time_s)}"
+        return self._time_s, f"reached its time limit, --time {spell_limit(self._time_s)}"
 
     def _on_main(self, main: LastingCommand) -> None:
         main.wait_for_reader(self.news.set)

@@ -22,6 +22,7 @@ from msgspec.structs import replace
 from hostd.agent.functions.events import is_lost
 from hostd.agent.functions.survivors import LONG_US, is_exclusive, streaming_methods
 from hostd.clock import Clock
+from hostd.compat.v0_1 import patience as patience_of_0_1
 from hostd.functions.calls import Input, InputPhase
 from hostd.functions.container import Container
 from hostd.functions.explain import clock_time, span
@@ -29,7 +30,7 @@ from hostd.functions.ports import Survivor
 from hostd.ids import ContainerId, HostId, is_guest
 from hostd.log import get_logger
 from hostd.model import AttemptOutcome, OutputStatus
-from hostd.runtime.patience import FENCE_S, GUEST_FENCE_S, OF_RELEASE_0_1, Patience
+from hostd.runtime.patience import FENCE_S, GUEST_FENCE_S, Patience
 from hostd.store.attempts import AttemptRow
 
 log = get_logger(__name__)
@@ -468,7 +469,7 @@ class Attempts:
         age_s = (self._led_at_us - entry.call.created_at_us) / 1e6
         wait_s = max(self.recorder.patience_of(each).wait_s(age_s) for each in self._unrecorded)
         if is_exclusive(entry.call.pool.function.spec):
-            wait_s = max(wait_s, OF_RELEASE_0_1.max_s) + FENCE_S
+            wait_s = max(wait_s, patience_of_0_1.ASSUMED.max_s) + FENCE_S
         else:
             wait_s = min(wait_s, UNRECORDED_WAIT_MAX_S)
         return self._led_us + round(wait_s * 1e6)

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
-from hostd.agent.functions.job_spec import time_limit_error
 from hostd.clock import Clock
+from hostd.compat.v0_1 import job_spec
 from hostd.errors import Error, FunctionTimeoutError
 from hostd.functions.attempts import Attempts
 from hostd.functions.calls import Input
@@ -65,7 +65,7 @@ class Deadlines:
 def timeout_error(pool: Pool, entry: Input) -> Error:
     """What the caller of a late input gets."""
     if pool.function.spec.module == JOB_MODULE:
-        return time_limit_error(pool.function.spec)
+        return job_spec.time_limit_error(pool.function.spec)
     return FunctionTimeoutError(
         f"input {entry.index} of {pool.name} ran longer than timeout={span(pool.timeout_us)}",
         hint="raise timeout= of the function, or make its inputs smaller",

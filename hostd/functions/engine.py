@@ -20,8 +20,8 @@ from typing import Literal
 import msgspec
 
 from hostd.agent.functions.events import is_lost
-from hostd.agent.functions.job_spec import end_within_s
 from hostd.clock import Clock, scaled
+from hostd.compat.v0_1 import job_spec
 from hostd.errors import (
     ConnectionError,
     ContainerExitedError,
@@ -616,7 +616,7 @@ class Engine:
             return
         # Its grace counts from when its turn began: before that it waited for its neighbour.
         begun_us = max(container.head_us, container.cancelled_us)
-        grace_s = end_within_s(container.pool.function.spec) or CANCEL_GRACE_S
+        grace_s = job_spec.end_within_s(container.pool.function.spec) or CANCEL_GRACE_S
         left_us = begun_us + round(grace_s * 1e6) - self._clock.monotonic_us()
         if container.pool.is_shared:
             if left_us <= 0 and len(abandoned) < len(container.in_flight):

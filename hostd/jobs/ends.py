@@ -6,12 +6,12 @@ import re
 import signal
 from typing import NamedTuple
 
-from hostd.agent.functions.job_spec import short_time
 from hostd.errors import OutOfMemoryError
 from hostd.jobs.saved_state import KeptAttempt
 from hostd.model.jobs import JobOutcome
 from hostd.runtime.spec import ContainerExit
 from hostd.store.job_records import JobRow
+from hostd.units import spell_limit
 
 _NOT_EXECUTED = re.compile(rb"ERROR \(catatonit:\d+\): failed to exec pid1: (.+)")
 
@@ -29,7 +29,9 @@ def why_not_executed(line: bytes) -> str:
 
 def time_limit_reason(job: JobRow) -> str:
     """Of an attempt that has used up its time."""
-    return f"reached its time limit, --time {job.program.time_text or short_time(job.terms.time_s)}"
+    return (
+        f"reached its time limit, --time {job.program.time_text or spell_limit(job.terms.time_s)}"
+    )
 
 
 class End(NamedTuple):

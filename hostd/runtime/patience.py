@@ -41,10 +41,6 @@ class Patience(msgspec.Struct, frozen=True, array_like=True):
         return min(max(age_s, self.min_s), self.max_s)
 
 
-OF_RELEASE_0_1 = Patience(300.0, 300.0)
-"""Hosts of hostd 0.1.0 do not tell theirs; they keep a container for 150 s, at most twice."""
-
-
 @cache
 def boot_id() -> str:
     """The kernel's name for this boot of the machine."""

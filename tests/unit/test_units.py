@@ -33,6 +33,7 @@ from hostd.units import (
     parse_size,
     round_up,
     spell_duration,
+    spell_limit,
 )
 
 HALF_HOUR = ["1800s", "30m", "30M", "30 min", ".5h", "0.5 hours", "29m60s", "0h 30m", "1.8e3s",
@@ -206,6 +207,11 @@ def test_a_flag_refuses_what_is_out_of_its_range() -> None:
 
 def test_rounding_up_ignores_the_error_of_binary_fractions() -> None:
     assert [round_up(each) for each in (1.1 * HOUR, 0, 1e-9, 1.5, 2.5, 2.0**40 + 0.5)] == [3_960, 0, 1, 2, 3, 2**40 + 1]  # fmt: skip
+
+
+@pytest.mark.parametrize("text", ["0s", "0.5s", "1m0.1s", "1h30m", "1h1s", "7d", "4d4h30m5s"])
+def test_a_limit_is_spelled_without_rounding(text: str) -> None:
+    assert spell_limit(parse_duration(text)) == text
 
 
 @given(st.integers(0, 3_599), st.integers(0, 2**24))

@@ -34,6 +34,7 @@ from hostd.agent.functions.survivors import (
     read_lease,
     write_lease,
 )
+from hostd.compat.v0_1 import patience as patience_of_0_1
 from hostd.config import RuntimeConfig
 from hostd.errors import ConnectionError, Error
 from hostd.ids import ContainerId, now_us
@@ -43,7 +44,7 @@ from hostd.peer.connection import SILENCE_S
 from hostd.runtime.logs.backlog import Backlog, Backlogs
 from hostd.runtime.logs.lines import SYSTEM
 from hostd.runtime.logs.logstore import LogStore, log_line
-from hostd.runtime.patience import OF_RELEASE_0_1, Patience, boot_id
+from hostd.runtime.patience import Patience, boot_id
 
 if TYPE_CHECKING:
     from hostd.agent.functions.events import ContainerEvents
@@ -135,7 +136,7 @@ class Custody:
         held = ward.handle.held.values() if ward.handle is not None else ()
         lease_s = min(self._patience.wait_s(_age_s(held, now_s)), self._outlive_s)
         if not self._is_leader_patient:
-            lease_s = min(lease_s, OF_RELEASE_0_1.max_s)
+            lease_s = min(lease_s, patience_of_0_1.ASSUMED.max_s)
         try:
             write_lease(ward.directory, now_s + lease_s)
         except OSError as error:

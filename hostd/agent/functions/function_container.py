@@ -29,11 +29,11 @@ from hostd.agent.functions import web_hub
 from hostd.agent.functions.ending import Stage, Tail, Verdict, exit_error, with_tail
 from hostd.agent.functions.events import LOST, ContainerEvents
 from hostd.agent.functions.function_spec import entrypoint_of, held_by, memory_limit_bytes, setup_of
-from hostd.agent.functions.job_spec import end_within_s, in_job_terms
 from hostd.agent.functions.phases import PhaseTimer
 from hostd.agent.functions.runner_link import Hello, Ready, RunnerLink, RunnerSocket
 from hostd.agent.functions.survivors import Notes, Survivor, streaming_methods
 from hostd.agent.functions.workshop import Workshop
+from hostd.compat.v0_1 import job_spec
 from hostd.compat.v0_2 import function_notes
 from hostd.errors import (
     BlobMissingError,
@@ -174,7 +174,9 @@ class FunctionContainer(Workload):
 
     def stop(self, *, grace_s: float | None = None) -> None:
         """End it: SIGTERM, then SIGKILL. ``container_exited`` follows."""
-        usual_s = end_within_s(self._function.spec) or self._shop.config.runtime.stop_grace_s
+        usual_s = (
+            job_spec.end_within_s(self._function.spec) or self._shop.config.runtime.stop_grace_s
+        )
         self._decide(Verdict(grace_s=usual_s if grace_s is None else grace_s))
 
     def kill(self) -> None:
@@ -396,7 +398,7 @@ class FunctionContainer(Workload):
                 f"the image's ENTRYPOINT {list(self._entrypoint)} must exec its arguments;"
                 " image.entrypoint([]) clears it"
             )
-        error = in_job_terms(error, self._function.spec)
+        error = job_spec.in_job_terms(error, self._function.spec)
         is_bus_error = exited is not None and exited.signal == signal.SIGBUS
         error = self._absence(os.strerror(errno.EIO) if is_bus_error else error.text) or error
         return error, error.text.splitlines()[0] if error.text else error.code

@@ -10,9 +10,10 @@ from __future__ import annotations
 
 import msgspec
 
+from hostd.compat.v0_1 import patience as patience_of_0_1
 from hostd.ids import ContainerId
 from hostd.model import FunctionDefinition, HeldInput, InputTimings, OutputStatus, RunnerInput
-from hostd.runtime.patience import OF_RELEASE_0_1, Patience
+from hostd.runtime.patience import Patience
 
 RUN, CLAIM = "container.run", "container.claim"
 """Names of the services."""
@@ -153,4 +154,4 @@ class Claimed(msgspec.Struct, frozen=True, array_like=True):
     others: list[ContainerId] = []
     """Containers that this leader follows already, and those that are being ended."""
     boot_id: str = ""
-    patience: Patience = OF_RELEASE_0_1
+    patience: Patience = patience_of_0_1.ASSUMED

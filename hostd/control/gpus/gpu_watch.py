@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable
 
-from hostd.agent.functions.job_spec import short_time
 from hostd.clock import Clock
 from hostd.config import Config
 from hostd.control.gpus import gpu_alerts
@@ -33,6 +32,7 @@ from hostd.store import History, Store
 from hostd.store.alerts import RaiseAlert
 from hostd.store.job_records import JobAttemptRow
 from hostd.store.notifications import Event
+from hostd.units import spell_duration
 
 log = get_logger(__name__)
 
@@ -250,9 +250,9 @@ class GPUWatch:
     def _idle_text(self, allocation: Allocation, holds: list[GPUHold]) -> str:
         count, total = sum(e.unused_s >= self._limits.gpu_idle_s for e in holds), len(holds)
         which = "its GPU" if total == 1 else f"{count} of its {total} GPUs"
-        text = f"it has not used {which} for {short_time(round(_longest(holds)))}"
+        text = f"it has not used {which} for {spell_duration(_longest(holds))}"
         if self._may_end(allocation) and count == total:
-            text += f"; after {short_time(self._reclaim_s)} it is ended when somebody waits"
+            text += f"; after {spell_duration(self._reclaim_s)} it is ended when somebody waits"
         return text
 
     async def _tell(self, key: str, what: str, text: str) -> None:
@@ -295,7 +295,7 @@ class GPUWatch:
     async def _reclaim(self, key: str, taker: str) -> None:
         if (allocation := self._allocations.get(key)) is None:
             return
-        why = f"it had not used its GPU for {short_time(self._reclaim_s)} or more"
+        why = f"it had not used its GPU for {spell_duration(self._reclaim_s)} or more"
         if _is_job(allocation):
             jobs = await self._job_controller.ready()
             jobs.stop(ContainerId(key), "preempted", f"was preempted for {taker}: {why}")

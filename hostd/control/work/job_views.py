@@ -10,7 +10,6 @@ from typing import NamedTuple
 
 from msgspec.structs import asdict, replace
 
-from hostd.agent.functions.job_spec import short_time
 from hostd.clock import Clock
 from hostd.config import Config
 from hostd.control.gpus.gpus import holds_by_container
@@ -26,6 +25,7 @@ from hostd.scheduler.loop import Allocator
 from hostd.scheduler.monitor import HostMonitor
 from hostd.store import Store
 from hostd.store.job_records import JobAttemptRow, JobRow, TaskRow
+from hostd.units import spell_duration
 
 NAMESAKES_SHOWN = 20
 HOSTS_NAMED = 3
@@ -162,7 +162,7 @@ class _Present:
         holds = (self._holds.get(each.row.container_id, ()) for each in running if each.row.gpus)
         unused_s = max((each.unused_s for own in holds for each in own), default=0)
         if unused_s and unused_s >= self._config.limits.gpu_idle_s:
-            remarks.append(f"it has left a GPU unused for {short_time(round(unused_s))}")
+            remarks.append(f"it has left a GPU unused for {spell_duration(unused_s)}")
         is_whole_array = job.terms.array and found.position is None
         if is_whole_array and (waiting := info.tasks.get("queued", 0) + info.tasks.get("held", 0)):
             remarks.append(f"{waiting:,} more tasks wait: {reason}")

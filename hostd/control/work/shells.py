@@ -12,7 +12,6 @@ from msgspec.structs import replace
 from hostd.agent.agent import Agent
 from hostd.agent.attempt import HostParts
 from hostd.agent.entry.session import Session
-from hostd.agent.functions.job_spec import short_time
 from hostd.agent.shells import Shell, ShellOrder
 from hostd.allocations.single_attempts import SingleAttempts
 from hostd.compat.v0_2 import rowless_work
@@ -79,7 +78,7 @@ class ShellControl:
         wanted, ceiling_s = order.request, self.hours_max * 3_600
         if ceiling_s and (wanted.time_s or 0) > ceiling_s:
             raise InvalidError(
-                f"--time is more than this cluster allows, {short_time(ceiling_s)}",
+                f"--time is more than this cluster allows, {self.hours_max:g}h",
                 hint="the administrator sets limits.job_hours_max",
             )
         has_row = self.store.all_hosts_know(SCHEMA)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from hostd.agent.functions.job_spec import short_time
 from hostd.allocations.single_attempts import SingleAttempts
 from hostd.clock import Clock
 from hostd.model import Explanation
@@ -12,6 +11,7 @@ from hostd.scheduler.loop import Allocator
 from hostd.scheduler.reasons import ordinal
 from hostd.store import Store
 from hostd.store.job_records import JobAttemptRow
+from hostd.units import spell_duration
 
 
 @dataclass(frozen=True)
@@ -64,4 +64,4 @@ class SingleViews:
 
 def _span(length_us: int) -> str:
     seconds = max(round(length_us / 1e6), 1)
-    return short_time(seconds if seconds < 120 else seconds // 60 * 60)
+    return spell_duration(seconds if seconds < 120 else seconds // 60 * 60)

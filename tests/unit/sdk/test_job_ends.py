@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from hostd.agent.functions import job_spec
+from hostd.compat.v0_1 import job_spec
 from hostd.sdk import job
 
 RUNNER = """

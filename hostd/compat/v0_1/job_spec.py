@@ -5,6 +5,7 @@ from __future__ import annotations
 from hostd.errors import Error, FunctionTimeoutError, OutOfMemoryError
 from hostd.model import FunctionSpec
 from hostd.model.apps import JOB_MODULE
+from hostd.units import spell_limit
 
 GRACE_S = 30.0
 """As in ``hostd/sdk/job.py``."""
@@ -23,18 +24,10 @@ def end_within_s(spec: FunctionSpec) -> float:
 def time_limit_error(spec: FunctionSpec) -> FunctionTimeoutError:
     """The end of a job that has used up its time."""
     return FunctionTimeoutError(
-        f"job {spec.name} reached its time limit, --time {short_time(spec.timeout_s)}",
+        f"job {spec.name} reached its time limit, --time {spell_limit(spec.timeout_s)}",
         hint="submit it with a longer --time",
         timeout_s=spec.timeout_s,
     )
-
-
-def short_time(seconds: float) -> str:
-    """A time as ``--time`` takes it."""
-    for unit, length in (("h", 3_600), ("m", 60)):
-        if seconds % length == 0:
-            return f"{seconds // length:.0f}{unit}"
-    return f"{seconds:.10g}s"
 
 
 def in_job_terms(error: Error, spec: FunctionSpec) -> Error:
