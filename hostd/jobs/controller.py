@@ -22,7 +22,7 @@ from hostd.jobs.job import Job
 from hostd.jobs.open_jobs import OpenJobs
 from hostd.log import get_logger
 from hostd.scheduler.loop import Allocator
-from hostd.store import Store
+from hostd.store import Store, job_actions
 from hostd.store.job_records import JobAttemptRow, JobRow, TaskRow
 from hostd.store.jobs import ExpireJobs, LeadJobs
 
@@ -246,7 +246,9 @@ class JobController:
             jobs.decisions = Decisions()
             try:
                 if decisions.jobs or decisions.stops:
-                    for command in decisions.commands(epoch, self._clock.wall_us()):
+                    now_us = self._clock.wall_us()
+                    is_known = self._store.all_hosts_know(job_actions.SCHEMA)
+                    for command in decisions.commands(epoch, now_us, with_actions=is_known):
                         await self._store.propose(command)
             except Error as error:
                 decisions.error = error

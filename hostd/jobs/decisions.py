@@ -6,10 +6,13 @@ import asyncio
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 
+from msgspec.structs import asdict
+
 from hostd.errors import Error
 from hostd.ids import ContainerId, HostId
 from hostd.jobs.job import Job
 from hostd.model.jobs import JobEvent, StopCause
+from hostd.store.job_actions import ChangeJobsWithActions, JobAction
 from hostd.store.jobs import AttemptEnd, ChangeJobs, NewAttempt, TaskStatus
 
 ROWS_PER_COMMAND = 2_000
@@ -26,21 +29,26 @@ class Decisions:
     ends: list[AttemptEnd] = field(default_factory=list)
     settled: list[ContainerId] = field(default_factory=list)
     notices: list[tuple[str, JobEvent, str]] = field(default_factory=list)
+    actions: list[JobAction] = field(default_factory=list)
     hosts: set[HostId] = field(default_factory=set)
     """Whose agents must look."""
     done: asyncio.Event = field(default_factory=asyncio.Event)
     error: Error | None = None
     """Once it is ``done``: why it may not be stored."""
 
-    def commands(self, epoch: int, at_us: int) -> Iterator[ChangeJobs]:
-        """Mostly one. Of several, tasks go first: a leader that reads them works out the rest."""
+    def commands(self, epoch: int, at_us: int, *, with_actions: bool) -> Iterator[ChangeJobs]:
+        """Mostly one. Of several, tasks go first: a leader that reads them works out the rest.
+
+        Args:
+            with_actions: whether all hosts know the table of actions.
+        """
         tasks = tuple((*key, task) for key, task in self.tasks.items())
         jobs = tuple((job.id, job.status) for job in self.jobs)
         notices, most = tuple(self.notices), ROWS_PER_COMMAND
         while len(tasks) > most:
             yield ChangeJobs(at_us=at_us, epoch=epoch, tasks=tasks[:most])
             tasks = tasks[most:]
-        yield ChangeJobs(
+        change = ChangeJobs(
             at_us=at_us,
             epoch=epoch,
             jobs=jobs[:most],
@@ -51,6 +59,9 @@ class Decisions:
             settled=tuple(self.settled),
             notices=notices[:most],
         )
+        if self.actions and with_actions:
+            change = ChangeJobsWithActions(**asdict(change), actions=tuple(self.actions))
+        yield change
         for at in range(most, max(len(jobs), len(notices)), most):
             part = slice(at, at + most)
             yield ChangeJobs(at_us=at_us, epoch=epoch, jobs=jobs[part], notices=notices[part])

@@ -28,6 +28,7 @@ from hostd.scheduler.loop import Allocator
 from hostd.scheduler.plan import Placement, Start
 from hostd.scheduler.ranks import form_gang
 from hostd.scheduler.request import AllocationRequest
+from hostd.store.job_actions import ALL_TASKS, ActionCode, JobAction
 from hostd.store.job_records import JobAttemptRow
 from hostd.store.jobs import AttemptEnd, NewAttempt
 
@@ -183,8 +184,10 @@ class OpenJobs:
             if each.job is job and index in (None, each.row.position):
                 yield each
 
-    def cancel(self, job: Job, index: int | None, reason: str) -> None:
+    def cancel(self, job: Job, index: int | None, user: str) -> None:
         """End a job or one task; what runs gets its grace."""
+        reason = f"was cancelled by {user}" if user else "was cancelled"
+        self._record(job.id, index, "cancelled", user=user)
         job.cancel(index, reason)
         for each in self.attempts_of(job, index):
             self.stop(each.row.container_id, "cancelled", reason)
@@ -207,11 +210,26 @@ class OpenJobs:
         """See ``Job.rerun``; the job may have ended long ago."""
         had_ended = job.has_ended
         job.rerun(index, self._clock.wall_us())
+        self._record(job.id, index, "rerun")
         if had_ended:
             self.add(job, targets)
         else:
             self._evaluate(job, None)
         self.changed(job)
+
+    def leave_failed_gpu(self, container_id: ContainerId, reason: str) -> None:
+        """Interrupt an attempt whose GPU has failed, unless it is being stopped anyway."""
+        if (running := self.running.get(container_id)) is not None and running.row.stop is None:
+            row = running.row
+            self._record(row.job_id, row.position, "left_failed_gpu", attempt=row.number)
+        self.stop(container_id, "interrupted", reason)
+
+    def _record(
+        self, job_id: str, index: int | None, code: ActionCode, *, user: str = "", attempt: int = 0
+    ) -> None:
+        position = ALL_TASKS if index is None else index
+        action = JobAction(job_id, position, code, self._clock.wall_us(), user, attempt)
+        self.decisions.actions.append(action)
 
     def stop(self, container_id: ContainerId, cause: StopCause, reason: str) -> None:
         """Tell the hosts of an attempt to end it; only a cancellation replaces an earlier cause."""

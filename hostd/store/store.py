@@ -59,6 +59,7 @@ from hostd.store.guests import Guests
 from hostd.store.holders import Holders
 from hostd.store.hosts import Hosts
 from hostd.store.images import Images
+from hostd.store.job_actions import JobActions
 from hostd.store.job_logs import JobLogs
 from hostd.store.job_records import JobRecords
 from hostd.store.memory_snapshots import MemorySnapshots
@@ -156,6 +157,7 @@ class Store:
         self.former_workers = FormerWorkers(reader)
         self.users = Users(reader)
         self.unix_accounts = UnixAccounts(reader)
+        self.job_actions = JobActions(reader)
         self.job_logs = JobLogs(reader)
         self.certificates = Certificates(reader)
         self.proxy_tokens = ProxyTokens(reader)

@@ -12,7 +12,7 @@ from hostd.jobs.open_jobs import HostState, OpenJobs
 from hostd.jobs.options import parse_array
 from hostd.model.jobs import JobProgram, JobTerms
 from hostd.runtime.patience import Patience
-from hostd.store import domains, jobs
+from hostd.store import domains, job_actions, jobs
 from hostd.store.job_records import JobRecords
 from tests.fakes.unlike_hosts import UnlikeHosts
 
@@ -35,8 +35,10 @@ class JobLab:
         self.hosts = UnlikeHosts(*hosts)
         self.clock, self.allocator = self.hosts.clock, self.hosts.allocator
         self.db = sqlite3.connect(":memory:")
-        self.db.executescript(jobs.TABLES)
+        self.db.executescript(jobs.TABLES + job_actions.TABLES)
         self.records = JobRecords(self)
+        self.actions = job_actions.JobActions(self)
+        self.has_old_host = False
         self.ids = {}
         self.away, self.removed, self.drained = set(), set(), set()
         self._indexes = itertools.count(1)
@@ -80,7 +82,8 @@ class JobLab:
         self.open.tick()
         self.hosts.timers.advance(0.3)
         decisions, self.open.decisions = self.open.decisions, Decisions()
-        for command in decisions.commands(self.epoch, self.clock.wall_us()):
+        now_us = self.clock.wall_us()
+        for command in decisions.commands(self.epoch, now_us, with_actions=not self.has_old_host):
             self.apply(command)
         self.open.stored(decisions)
         self.allocator.check()
@@ -148,8 +151,8 @@ class JobLab:
         self.open.changed(job)
         self.settle()
 
-    def cancel(self, name, index=None):
-        self.open.cancel(self.job(name), index, "was cancelled by bo")
+    def cancel(self, name, index=None, user="bo"):
+        self.open.cancel(self.job(name), index, user)
         self.settle()
 
     def rerun(self, name, index=None):

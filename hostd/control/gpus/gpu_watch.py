@@ -10,6 +10,7 @@ import asyncio
 from collections.abc import Awaitable
 
 from hostd.clock import Clock
+from hostd.compat.v0_2 import job_reasons
 from hostd.config import Config
 from hostd.control.gpus import gpu_alerts
 from hostd.control.gpus.gpu_suspects import Fault, Repeat, find_repeats
@@ -42,8 +43,6 @@ QUIET_US = 86_400 * 1_000_000
 SCHEMA = 3
 SUSPECTS_MAX = 256
 """Of one failure; a guest may report any number."""
-MOVED = "was interrupted: its GPU has failed"
-"""The stored reason of an attempt that has left a failed GPU begins so, also in version 0.2.0."""
 
 
 async def resume(
@@ -200,13 +199,23 @@ class GPUWatch:
 
     async def _move(self, container_id: str, text: str) -> None:
         """Take an attempt off a failed GPU. Its task runs again unless it has moved so before."""
-        records = self._store.jobs
-        if (attempt := await records.attempt(container_id)) is not None:
-            rows = await records.attempts(attempt.job_id, attempt.position)
-            if any(e.number < attempt.number and e.stop_reason.startswith(MOVED) for e in rows):
-                await self._fail_task(attempt, text)
+        attempt = await self._store.jobs.attempt(container_id)
+        if attempt is not None and await self._has_moved_before(attempt):
+            await self._fail_task(attempt, text)
         jobs = await self._job_controller.ready()
-        jobs.stop(ContainerId(container_id), "interrupted", f"was interrupted: {text}")
+        jobs.leave_failed_gpu(ContainerId(container_id), f"was interrupted: {text}")
+
+    async def _has_moved_before(self, attempt: JobAttemptRow) -> bool:
+        """Return whether an earlier attempt of the same task has left a failed GPU."""
+        moved = [
+            each.attempt
+            for each in await self._store.job_actions.of([attempt.job_id])
+            if (each.code, each.position) == ("left_failed_gpu", attempt.position)
+        ]
+        if not moved:
+            rows = await self._store.jobs.attempts(attempt.job_id, attempt.position)
+            moved = [e.number for e in rows if job_reasons.has_left_failed_gpu(e.stop_reason)]
+        return any(number < attempt.number for number in moved)
 
     def _note_outages(self) -> dict[str, str]:
         """Record the changes; the containers on GPUs that have failed, each with the reason."""

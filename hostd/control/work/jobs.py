@@ -269,7 +269,7 @@ class Jobs:
         else:
             async with self.job_controller.changing(row) as (jobs, job, _):
                 if not job.has_ended:
-                    jobs.cancel(job, found.position, f"was {cause}")
+                    jobs.cancel(job, found.position, who)
         await self.wait_end(found, CANCEL_WAIT_S)
 
     async def cancel_all(
@@ -289,7 +289,7 @@ class Jobs:
                 raise ConflictError("the leader of the jobs has changed", hint="ask again")
             for job in ordered[at : at + CANCELLED_AT_ONCE]:
                 if not job.has_ended and not job.terms.function_id:
-                    jobs.cancel(job, None, f"was {cause}")
+                    jobs.cancel(job, None, who)
             await self.job_controller.written()
         for job in chosen:
             if job.terms.function_id:

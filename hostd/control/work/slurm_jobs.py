@@ -217,7 +217,7 @@ class SlurmJobs:
         elif not found.row.status.ended_at_us:
             async with self.job_controller.changing(found.row) as (open_jobs, job, _):
                 if not job.has_ended:
-                    open_jobs.cancel(job, found.position, f"was cancelled by {who}")
+                    open_jobs.cancel(job, found.position, who)
 
     async def requeue(self, found: Found, who: str) -> None:
         """Start a job or task again, however its running attempt ends."""

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
+from hostd.compat.v0_2 import job_reasons
 from hostd.control.work import jobs
 from hostd.control.work.job_views import Found, JobFilter, JobViews
 from hostd.control.work.jobs import Jobs
@@ -34,6 +35,7 @@ from hostd.model.slurm import (
 )
 from hostd.peer import Cluster
 from hostd.store import Store
+from hostd.store.job_actions import JobAction, cancelled_by
 from hostd.store.job_records import JobAttemptRow, JobRow, TaskRow
 from hostd.store.jobs import TaskStatus
 
@@ -84,7 +86,8 @@ class SlurmViews:
         infos = self.job_views.infos_of([row for row in rows if not row.status.ended_at_us])
         targets = {key for row in rows for key in re.findall(r"fc-\w{26}", row.dependency)}
         numbers = {row.id: row.number for row in await records.by_ids(targets)}
-        listing = _Listing(infos, tasks, attempts, known_nodes(self.cluster), numbers)
+        actions = await self.store.job_actions.of(started)
+        listing = _Listing(infos, tasks, attempts, actions, known_nodes(self.cluster), numbers)
         made = await asyncio.to_thread(
             lambda: [task for row in rows for task in listing.of(row, chosen.get(row.id, {None}))]
         )
@@ -143,6 +146,7 @@ class _Listing:
         infos: Sequence[JobInfo],
         tasks: Sequence[TaskRow],
         attempts: Sequence[JobAttemptRow],
+        actions: Sequence[JobAction],
         nodes: Mapping[HostId, Node],
         numbers: Mapping[str, int],
     ) -> None:
@@ -150,6 +154,9 @@ class _Listing:
         self._nodes, self._numbers = nodes, numbers
         self._tasks: dict[str, list[TaskRow]] = defaultdict(list)
         self._ranks: dict[tuple[str, int], list[JobAttemptRow]] = defaultdict(list)
+        self._actions: dict[str, list[JobAction]] = defaultdict(list)
+        for action in actions:
+            self._actions[action.job_id].append(action)
         for task in tasks:
             self._tasks[task.job_id].append(task)
         for attempt in sorted(attempts, key=lambda each: each.rank):
@@ -167,10 +174,10 @@ class _Listing:
                 continue
             number = task_number(row.number, indexes, index) if row.program.slurm else row.number
             own = replace(shared, id=number, indexes=str(index) if row.terms.array else "")
-            yield self._in_state(own, job, task, self._ranks[row.id, index])
+            yield self._in_state(own, job, index, self._ranks[row.id, index])
         for group in untouched.values():
             own = replace(shared, indexes=index_text(group), is_range=True)
-            yield self._in_state(own, job, job.task(group[0]), [])
+            yield self._in_state(own, job, group[0], [])
 
     def _shared(self, row: JobRow) -> SlurmTask:
         terms, slurm, info = row.terms, row.program.slurm, self._infos.get(row.id)
@@ -216,9 +223,9 @@ class _Listing:
         )
 
     def _in_state(
-        self, own: SlurmTask, job: Job, task: TaskStatus, ranks: Sequence[JobAttemptRow]
+        self, own: SlurmTask, job: Job, index: int, ranks: Sequence[JobAttemptRow]
     ) -> SlurmTask:
-        info = self._infos.get(job.id)
+        info, task = self._infos.get(job.id), job.task(index)
         if task.state not in (*ENDED, "running"):
             reason = _wait(job, task, info)
             return replace(
@@ -240,13 +247,13 @@ class _Listing:
         if task.state != "failed":
             state, reason = "COMPLETED" if task.state == "succeeded" else "CANCELLED", "None"
         ended_us = max((each.ended_at_us for each in ranks), default=job.status.ended_at_us)
-        by = re.fullmatch(r"was cancelled by (.+)", task.reason)
+        by = cancelled_by(self._actions[job.id], index) if state == "CANCELLED" else ""
         return replace(
             own,
             state=state,
             reason=reason,
             why=task.reason,
-            cancelled_by=by[1] if by and state == "CANCELLED" else "",
+            cancelled_by=job_reasons.cancelled_by(task.reason) if by is None else by,
             exit_status=int(state == "FAILED") if task.exit_status is None else task.exit_status,
             ended_s=(ended_us or job.submitted_at_us) // 10**6,
         )

@@ -46,6 +46,7 @@ class Site(JobLab):
             "history": SimpleNamespace(record_event=lambda _: None),
             "store": SimpleNamespace(
                 jobs=self.records,
+                job_actions=self.actions,
                 users=SimpleNamespace(all=later(users)),
                 notifications=self,
                 propose=self.propose,
@@ -118,6 +119,20 @@ async def test_a_job_moves_once_and_leaves_one_gpu_out_of_use(site, nodes):
     site.rerun("a")
     await site.look()
     assert [each.stop for each in site.active("a")] == [None] * (nodes or 1)
+
+
+@pytest.mark.parametrize("has_old_host", [False, True])
+async def test_the_first_failure_is_known_by_its_code_or_else_in_the_words_of_0_2_0(
+    site, has_old_host
+):
+    site.has_old_host = has_old_host
+    site.submit("a", gpu=ONE, retries=9)
+    await site.fail_under("a", names_suspects=False)
+    if not has_old_host:
+        site.db.execute("UPDATE job_attempts SET stop_reason = 'other words'")
+    site.has_old_host = False
+    await site.fail_under("a", names_suspects=False)
+    assert site.states("a") == ["failed"]
 
 
 async def test_a_new_leader_knows_the_first_failure_and_the_verdict(site):

@@ -5,6 +5,7 @@ import pytest
 from hostd.jobs import decisions, waiting
 from hostd.jobs.job import LOSSES_MAX
 from hostd.store.change import Reject
+from hostd.store.job_actions import cancelled_by
 from hostd.store.jobs import ChangeJobs, ExpireJobs, ReportJobAttempts
 from tests.fakes.job_lab import JobLab, at_once
 from tests.fakes.unlike_hosts import host
@@ -276,3 +277,22 @@ def test_ended_jobs_expire_unless_somebody_waits_for_them(lab):
     lab.new_leader()
     lab.end("open")
     assert lab.states("waits") == ["running"]
+
+
+def test_who_cancelled_a_task_is_recorded_until_it_is_rerun_or_its_job_expires(lab):
+    def users():
+        actions = at_once(lab.actions.of([lab.ids["a"]]))
+        return [cancelled_by(actions, index) for index in range(3)]
+
+    lab.submit("full", cpu=4)
+    lab.submit("a", array="0-2")
+    lab.cancel("a", 0, user="ada")
+    assert users() == ["ada", None, None]
+    lab.cancel("a", user="bo")
+    assert users() == ["ada", "bo", "bo"]
+    lab.rerun("a", 1)
+    assert users() == ["ada", None, "bo"]
+    lab.cancel("a", user="cy")
+    assert users() == ["ada", "cy", "bo"]
+    lab.apply(ExpireJobs(at_us=0, before_us=lab.clock.wall_us() + 1))
+    assert users() == [None] * 3
