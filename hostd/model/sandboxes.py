@@ -151,6 +151,10 @@ class ConnectToken(Reply, frozen=True, kw_only=True):
     token: str
 
 
+SandboxEnd = Literal["exited", "timed_out", "terminated"]
+"""exited: its own command has ended. terminated: somebody or its host has ended it."""
+
+
 class SandboxInfo(Reply, frozen=True, kw_only=True):
     """A sandbox as the API shows it."""
 
@@ -171,6 +175,8 @@ class SandboxInfo(Reply, frozen=True, kw_only=True):
     """Of its command; 124: its time was over, 137: terminated."""
     reason: str = ""
     """Why it ended."""
+    end: SandboxEnd | None = None
+    """The same as a code. It is None while it runs, and for a sandbox of an earlier release."""
     tunnels: list[Tunnel] = []
     owner: str = ""
     """Who started it, or owns the container that did; empty: everybody."""

@@ -294,9 +294,10 @@ class Sandbox:
         while self._ask(WAIT_S) is None:
             pass
         info = self._client.request("GET", self._path)
-        if raise_on_termination and info["reason"] != "its command ended":
+        end = info.get("end") or _end_in_earlier_release(info)
+        if raise_on_termination and end != "exited":
             text = f"sandbox {self.object_id} has ended: {info['reason']}"
-            kind = SandboxTimeoutError if info["returncode"] == 124 else SandboxTerminatedError
+            kind = SandboxTimeoutError if end == "timed_out" else SandboxTerminatedError
             raise for_caller(kind(text, returncode=info["returncode"]))
         return int(info["returncode"])
 
@@ -609,3 +610,10 @@ def _limits(cpu: Request, memory: Request) -> dict[str, object]:
         "memory_limit_mib": fields.get("memory_limit_mib", fields.get("memory_mib")),
     }
     return {name: value for name, value in limits.items() if value is not None}
+
+
+def _end_in_earlier_release(info: dict[str, Any]) -> str:
+    """Return the code of a sandbox's end, which hostd 0.2.0 gives only as a sentence."""
+    if info["reason"] == "its command ended":
+        return "exited"
+    return "timed_out" if info["returncode"] == 124 else "terminated"

@@ -10,6 +10,7 @@ import msgspec
 
 from hostd.errors import AlreadyExistsError, ConflictError, NotFoundError
 from hostd.ids import HostId, ImageId
+from hostd.model.sandboxes import SandboxEnd
 from hostd.store.change import Change, Domain, Reject
 from hostd.store.owners import OWNER, set_owner
 from hostd.store.reading import Reader
@@ -177,11 +178,19 @@ class SandboxRow:
     reason: str
     environment: str
     owner: str
+    end: SandboxEnd | None
+    """Comes from its attempt. None: it runs, or it has no attempt."""
 
 
+_END = (
+    "(SELECT CASE WHEN outcome = 'timed_out' THEN outcome"
+    " WHEN outcome IN ('succeeded', 'failed') AND exit_status IS NOT NULL THEN 'exited'"
+    " ELSE 'terminated' END"
+    " FROM job_attempts WHERE container_id = sandboxes.id AND job_attempts.ended_at_us > 0)"
+)
 _COLUMNS = (
     "SELECT id, app, name, tags, image_id, isolation, host_id, created_at_us, ended_at_us,"  # noqa: S608
-    f" returncode, reason, environment, {OWNER} FROM sandboxes "
+    f" returncode, reason, environment, {OWNER}, {_END} FROM sandboxes "
 )
 
 
@@ -200,6 +209,7 @@ def _row(row: Any) -> SandboxRow:
         reason=row[10],
         environment=row[11],
         owner=row[12],
+        end=row[13],
     )
 
 

@@ -55,6 +55,8 @@ class Ending:
     returncode: int
     reason: str
     outcome: JobOutcome = "failed"
+    is_exit: bool = False
+    """Its own command has ended by itself."""
 
 
 class InteractiveAttempt(Attempt):
@@ -128,10 +130,12 @@ class InteractiveAttempt(Attempt):
 
     # --- for clients and the agent ---------------------------------------------------------------
 
-    def end(self, returncode: int, reason: str, outcome: JobOutcome = "failed") -> None:
+    def end(
+        self, returncode: int, reason: str, outcome: JobOutcome = "failed", *, is_exit: bool = False
+    ) -> None:
         """Let the attempt end; the first reason counts."""
         if self.ending is None:
-            self.ending = Ending(returncode, reason, outcome)
+            self.ending = Ending(returncode, reason, outcome, is_exit)
             self._has_ended.set()
             self.news.set()
             if self._starting is not None:
@@ -140,7 +144,7 @@ class InteractiveAttempt(Attempt):
     def end_with_main(self, status: int) -> None:
         """Let the attempt end because its own command has, unless its host has killed that."""
         if self.container is None or self.container.shortage is None:  # Else ``_watch`` says why.
-            self.end(status, "its command ended", "failed" if status else "succeeded")
+            self.end(status, "its command ended", "failed" if status else "succeeded", is_exit=True)
 
     def stop(self, outcome: JobOutcome, reason: str, *, within_s: float | None = None) -> None:
         """Kill the container at once."""
@@ -285,7 +289,9 @@ class InteractiveAttempt(Attempt):
             self._expect_client(None)
         ending = self.ending
         assert ending is not None, self.id
-        return replace(self._ended(ending.outcome, ending.reason), exit_status=ending.returncode)
+        # A command that has failed is told from a container that has failed by its exit status.
+        status = None if ending.outcome == "failed" and not ending.is_exit else ending.returncode
+        return replace(self._ended(ending.outcome, ending.reason), exit_status=status)
 
     async def _open(self) -> Container:
         if self._saved is not None:

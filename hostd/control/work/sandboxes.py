@@ -75,6 +75,7 @@ class SandboxControl:
             ended_at_us=row.ended_at_us,
             returncode=row.returncode,
             reason=row.reason,
+            end=row.end,
             tunnels=tunnels,
             owner=row.owner,
             notes=running.notes if running is not None else [],

@@ -54,6 +54,23 @@ def test_a_command_is_the_sandbox_and_its_output_can_be_read_afterwards(daemon):
         done.exec("true")
 
 
+@pytest.mark.parametrize(
+    ("script", "timeout", "end", "returncode"),
+    [
+        ("exit 137", 600, "exited", 137),
+        ("sleep 600", 1, "timed_out", 124),
+        ("sleep 600", 600, "terminated", 137),
+    ],
+)
+def test_the_end_of_a_sandbox_has_a_code(daemon, script, timeout, end, returncode):
+    made = hostd.Sandbox.create("sh", "-c", script, timeout=timeout, isolation="runc")
+    if end == "terminated":
+        made.terminate()
+    made.wait(raise_on_termination=False)
+    info = daemon.client().request("GET", f"/api/v1/sandboxes/{made.object_id}")
+    assert (info["end"], info["returncode"]) == (end, returncode)
+
+
 def test_exec_has_separate_streams_and_an_input(sandbox):
     process = sandbox.exec(
         "sh", "-c", "read a; echo got $a $B; echo problem >&2; exit 4", env={"B": "b"}
