@@ -115,6 +115,8 @@ class Attempts:
         """Ended attempts of inputs that nobody has asked this leader for yet, by id and token."""
         self._superseded: set[int] = set()
         """Tokens that a host still holds, of attempts that have ended."""
+        self._returned: set[int] = set()
+        """Tokens of lost attempts for which this leader has recorded that their host came back."""
         self._unrecorded: set[HostId] = set()
         """Hosts that have no records and have not told this leader what they run."""
         self._began_unrecorded = False
@@ -424,8 +426,9 @@ class Attempts:
 
     def _end_old_copy(self, row: AttemptRow) -> None:
         assert self.recorder is not None
-        if "came back" in row.reason:
+        if row.token in self._returned:
             return
+        self._returned.add(row.token)
         when = clock_time(self._clock.wall_us())
         text = f"came back at {when} with this attempt still there, which was ended then"
         self.recorder.put(replace(row, reason=f"{row.reason}; the host {text}"))

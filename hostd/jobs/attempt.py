@@ -181,7 +181,7 @@ class JobAttempt(Attempt, Workload):
         problems = [unsaved, await self._commit_volumes()]
         await self.allocation.wait_evicted()
         shortage, dropped = self.allocation.shortage, self.allocation.dropped
-        if shortage and shortage.text not in end.reason and (dropped or end.outcome == "failed"):
+        if shortage and not kept.is_ended_by_shortage and (dropped or end.outcome == "failed"):
             problems.append(shortage.text)  # It has ended by itself on the full disk.
         problems.append(dropped)
         if problem := "; ".join(filter(None, problems)):
@@ -367,6 +367,7 @@ class JobAttempt(Attempt, Workload):
             text = f"it still ran after {stop.signal} and {grace}{stop.grace_s:g}s"
             self.say(f"the job was killed: {text}")
         named = ends.name_end(self._job, kept, exited, self._not_executed)
+        kept.is_ended_by_shortage = named.is_shortage
         end = self._ended(named.outcome, named.reason, is_plain=named.is_plain)
         status = exited.status if named.status is None else named.status
         return replace(end, exit_status=status, peak_bytes=exited.peak_bytes, cpu_s=exited.cpu_s)

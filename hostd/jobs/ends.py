@@ -43,6 +43,8 @@ class End(NamedTuple):
     """The exit status says it all, so the log needs no line."""
     status: int | None = None
     """The exit status to report, if it is not the init's."""
+    is_shortage: bool = False
+    """The host ended it for lack of disk or memory, and the reason says so."""
 
 
 def name_end(job: JobRow, kept: KeptAttempt, exited: ContainerExit, not_executed: str) -> End:
@@ -53,7 +55,7 @@ def name_end(job: JobRow, kept: KeptAttempt, exited: ContainerExit, not_executed
     if exited.shortage is not None:
         text = f"{exited.describe()}; {exited.shortage.hint}"
         is_memory = isinstance(exited.shortage, OutOfMemoryError)
-        return End("out_of_memory" if is_memory else "failed", text)
+        return End("out_of_memory" if is_memory else "failed", text, is_shortage=True)
     if exited.oom:
         text = f"ran out of memory at a peak of {exited.peak_bytes / 2**20:.0f} MiB"
         if exited.is_host_oom and kept.memory_limit_mib:

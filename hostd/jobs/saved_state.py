@@ -49,3 +49,5 @@ class KeptAttempt(SavedContainer, kw_only=True):
     is_killed: bool = False
     end: AttemptEnd | None = None
     """Its processes have ended so; its files may not be saved yet."""
+    is_ended_by_shortage: bool = False
+    """The reason of that end names the host's lack of disk or memory."""

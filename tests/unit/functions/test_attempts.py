@@ -212,7 +212,8 @@ def test_an_old_copy_is_killed_and_its_owner_told() -> None:
     one.wait(100)
     one.run()
     assert one.come_back(left)
-    assert "came back" in next(iter(one.rows.values())).reason
+    assert one.come_back(left)  # Its connection broke before it got the verdict.
+    assert next(iter(one.rows.values())).reason.count("came back") == 1
     assert [line.text.split(" ended after")[0] for line in one.sink.lines[1:]] == [
         "attempt 1 on host gpu1",
         "attempt 2 starts on host gpu1",
