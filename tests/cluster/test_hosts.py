@@ -635,7 +635,8 @@ def test_a_removed_host_says_so_and_may_join_again(lab, tmp_path):
         act(tab.open("/admin?tab=members"), "Let it lead")
         wait_for("another leader", lambda: lab.leader() is not gone and lab.is_whole(asked))
         page = tab.open(f"/hosts/{host_id_of(gone)}")
-        act(page, "Remove", typed=socket.gethostname())
+        names = {each["id"]: each["name"] for each in listed(asked, "hosts")}
+        act(page, "Remove", typed=names[host_id_of(gone)])
     wait_for(
         "it knows",
         lambda: "was removed from its cluster" in gone.hostctl("host", "list").stderr,

@@ -234,7 +234,7 @@ def test_a_container_on_another_host_ends_when_its_client_goes(lab, tmp_path, ki
 
 
 @pytest.mark.long
-def test_a_step_begins_again_and_a_shell_says_so_when_their_host_is_lost(lab, tmp_path):
+def test_a_step_begins_again_and_a_shell_is_resumed_when_their_daemon_is_killed(lab, tmp_path):
     """Last: the host comes back without its GPUs."""
     leader, other = lab.hosts
     seconds = f"8{os.getpid()}"
@@ -242,13 +242,24 @@ def test_a_step_begins_again_and_a_shell_says_so_when_their_host_is_lost(lab, tm
     with (
         cordoned(leader),
         following(leader, tmp_path / "build", "build", context(tmp_path / "c", step)) as build,
-        following(leader, tmp_path / "shell", "shell", "-c", f"sleep {seconds}") as shell,
+        following(leader, tmp_path / "shell", "shell", "-c", f"sleep {seconds}1; exit 7") as shell,
     ):
-        wait_for("both run", lambda: len(sleepers(seconds)) == 2)
+        wait_for("the step's process", lambda: sleepers(seconds))
+        (before,) = wait_for("the shell's process", lambda: sleepers(f"{seconds}1"))
         other.kill9()
         assert build.wait(120) == 0, (tmp_path / "build").read_text()
-        assert shell.wait(120) == 125
+        wait_for(
+            "the shell's notice", lambda: "connecting again" in (tmp_path / "shell").read_text()
+        )
+        assert shell.poll() is None
+        other.start()
+        wait_for(
+            "the shell's return", lambda: "the shell goes on" in (tmp_path / "shell").read_text()
+        )
+        assert sleepers(seconds) == []
+        (after,) = sleepers(f"{seconds}1")
+        assert after.pid == before.pid
+        after.terminate()
+        assert shell.wait(120) == 7
     assert "the step begins again" in (tmp_path / "build").read_text()
     assert "unexpected" not in (tmp_path / "shell").read_text()
-    other.start()
-    assert sleepers(seconds) == []
