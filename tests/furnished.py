@@ -164,6 +164,9 @@ class Furnished:
         ids |= {"logs": job, "explain": job, "hosts": self.root("GET", "/hosts")["items"][0]["id"]}
         ids["slurm"] = str(ask("GET", "/slurm/jobs?name=hers")["items"][0]["id"])
         ids["proxy-tokens"] = ask("POST", "/proxy-tokens", {})["id"]
+        ids["workspaces"] = ask("POST", "/workspaces", {"name": "hers", "image_id": ids["images"]})[
+            "name"
+        ]
         ids["tokens"] = self.tokens["spare"]["id"]
 
     def request(self, route: Route) -> Request:
@@ -198,6 +201,8 @@ class Furnished:
             "PUT /apps/{id}": app,
             "POST /deployments": app,
             "PUT /apps/{id}/tags": {"tags": {"a": "b"}},
+            "POST /workspaces": {"name": "new", **image},
+            "POST /workspaces/{id}/move": {"host": self.ids["hosts"]},
             "POST /environments": {"name": "other"},
             "PATCH /functions/{id}/autoscaler": {"max_containers": 7},
             "POST /jobs": {"name": "new", "command": ["true"], "is_held": True, **image},

@@ -104,7 +104,7 @@ class StateHost:
             store=store,
             cluster=cluster,
             lifecycle=lifecycle,
-            identities=Identities(store, self.clock, TOKEN),
+            identities=Identities(store, self.clock, TOKEN, Sealer("5e" * 32)),
             history=History(self.data_dir / "history.db", clock=self.clock),
             cas=cas,
             images=images,

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
 import msgspec
@@ -47,6 +47,8 @@ class ShellOrder(msgspec.Struct, frozen=True, kw_only=True):
     config: ImageConfig
     is_resumable: bool = False
     """Its client connects again after a break. Otherwise the shell ends with the connection."""
+    workspace: str = ""
+    """The container of the workspace whose files the shell uses in place of the layers."""
 
 
 class SavedShell(SavedContainer, kw_only=True):
@@ -59,6 +61,7 @@ class SavedShell(SavedContainer, kw_only=True):
     time_s: float | None
     deadline_s: float | None
     input_bytes: int
+    workspace: str = ""
 
 
 class Shell(InteractiveAttempt, Workload):
@@ -77,6 +80,7 @@ class Shell(InteractiveAttempt, Workload):
         super().__init__(parts, held, saved, record=record)
         self.output = self.log
         self.logged_until_us = self.log.inherited_until_us
+        self.noun = "the shell"
         self.notices: list[str] = []
         self.session: ShellSession | None = None
         self._source = source
@@ -199,6 +203,7 @@ class Shell(InteractiveAttempt, Workload):
                 time_s=self._time_s,
                 deadline_s=self.deadline_s,
                 input_bytes=self.input_bytes,
+                workspace=self._source.workspace,
             )
             self._parts.saved.write(saved)
 
@@ -215,7 +220,7 @@ class ShellSession:
         if not shell.has_terminal:
             reason = "a part of its input was lost with the connection to its client"
             shell.end(TERMINATED, reason, "lost")
-            raise ConflictError(f"the shell was ended: {reason}")
+            raise ConflictError(f"{shell.noun} was ended: {reason}")
         shell.input_bytes = position.stdin
         shell.notify("some of the last keys were lost with the connection")
 
@@ -287,11 +292,11 @@ class ShellSession:
         await shell.gone.wait()
         assert shell.ending is not None, shell.id
         if (error := shell.allocation.shortage) is not None:
-            raise type(error)(f"the shell was ended: {error.text}", hint=error.hint)
+            raise type(error)(f"{shell.noun} was ended: {error.text}", hint=error.hint)
         if shell.ending.outcome == "timed_out":
-            raise TimeoutError(f"the shell {shell.ending.reason}")
+            raise TimeoutError(f"{shell.noun} {shell.ending.reason}")
         if shell.ending.outcome not in ("succeeded", "failed", "out_of_memory"):
-            raise ConflictError(f"the shell was ended: {shell.ending.reason}")
+            raise ConflictError(f"{shell.noun} was ended: {shell.ending.reason}")
         return status
 
     async def _main(self) -> LastingCommand | None:
@@ -302,17 +307,22 @@ class ShellSession:
 class Shells:
     """The ``Kind`` of shells."""
 
-    def __init__(self, parts: HostParts) -> None:
+    def __init__(
+        self,
+        parts: HostParts,
+        make: Callable[[HostParts, HeldAllocation, ShellOrder | SavedShell], Shell] = Shell,
+    ) -> None:
         self._parts = parts
+        self._make = make
 
     async def attempts(self, rows: Sequence[JobAttemptRow]) -> list[Attempt]:
         """Return a shell for each row whose order is still there."""
         return [
-            begun_from(row, Shell(self._parts, held, order))
+            begun_from(row, self._make(self._parts, held, order))
             for row, held, order in await orders_of(self._parts, rows, ShellOrder)
         ]
 
     async def adopt(self, saved: SavedContainer) -> Attempt | None:
         """Return the shell that an earlier daemon has saved."""
         assert isinstance(saved, SavedShell), saved.held.id
-        return Shell(self._parts, saved.held, saved)
+        return self._make(self._parts, saved.held, saved)

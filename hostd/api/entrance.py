@@ -20,6 +20,7 @@ from hostd.control.work.sandboxes import SandboxControl
 from hostd.ids import HostId
 from hostd.runtime import Container, Runtime
 from hostd.sandbox import Sandbox
+from hostd.workspace.workspace import Workspace
 
 
 @dataclass(frozen=True)
@@ -59,6 +60,8 @@ class Entrance:
         else:
             container = self.runtime.container((await self.containers.locate(ref)).id)
         await check_may_enter(request, container.id)
+        if (workspace := self.agent.find(container.id, Workspace)) is not None:
+            workspace.touch()
         return container
 
     async def sandbox(self, request: web.Request, ref: str) -> Sandbox:

@@ -66,6 +66,7 @@ from hostd.control.work.single_views import SingleViews
 from hostd.control.work.slurm_hosts import SlurmHosts
 from hostd.control.work.slurm_jobs import SlurmJobs
 from hostd.control.work.slurm_views import SlurmViews
+from hostd.control.work.workspaces import WorkspaceControl
 from hostd.fs import StoreKeeper
 from hostd.peer import Upgrades
 
@@ -249,6 +250,9 @@ class Control:
             parts=work.host_parts,
             images=content.images,
             registration=self.registration,
+        )
+        self.workspaces = WorkspaceControl(
+            store, clock, state.identities, work.placer, work.single_attempts, self.registration
         )
         attempt_logs = AttemptLogs(
             config, store, clock, state.logs, content.cas, content.fetcher, work.job_log_copies

@@ -92,7 +92,7 @@ class State:
             self.store.follow(self.lab)
             self.issuer = LabIssuer(self.lab, sealer=self.sealer, clock=clock)
         token = self._shared_key("api-token", lambda: f"hd_{secrets.token_hex(20)}")
-        self.identities = Identities(self.store, clock, token)
+        self.identities = Identities(self.store, clock, token, self.sealer)
         self.tls = PeopleTLS(self.config, self.cluster, clock)
         self.certificates = DomainCertificates(
             self.config.web, store=self.store, sealer=self.sealer, clock=clock

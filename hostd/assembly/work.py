@@ -55,11 +55,15 @@ from hostd.runtime.patience import Patience
 from hostd.sandbox.snapshots import Snapshots
 from hostd.sandbox.start import SandboxParts
 from hostd.sandbox.survivors import find_sandboxes
+from hostd.workspace.borrower import make_shell
+from hostd.workspace.homes import Homes
+from hostd.workspace.workspace import SavedWorkspace, Workspace, Workspaces
 
 SAVED_FORMATS: Mapping[AllocationKind, type[SavedContainer]] = {
     "function": Survivor,
     "job": KeptAttempt,
     "shell": SavedShell,
+    "workspace": SavedWorkspace,
 }
 """The kinds that save more than all containers do."""
 
@@ -147,7 +151,7 @@ class Work:
 
     def roots(self) -> list[GarbageRoots]:
         """Return the parts that know which content the running work needs."""
-        return [AppRoots(self.dispatcher), self.agent]
+        return [AppRoots(self.dispatcher), self.agent, self.homes]
 
     def _wire_functions(self) -> None:
         """Create the parts that run function containers and dispatch calls to them."""
@@ -254,9 +258,21 @@ class Work:
             host_id=state.host_id,
             kept=found.sandboxes,
         )
-        self.agent = Agent(
+        self.homes = Homes(
+            state.data / "workspaces", store=state.store, fs=content.fs, secure=content.secure
+        )
+
+        async def find_workspace(container_id: str) -> Workspace:
+            return await self.agent.wait_for(container_id, Workspace)
+
+        self.agent: Agent = Agent(
             parts,
-            {"sandbox": self.sandboxes, "shell": Shells(parts), "job": jobs},
+            {
+                "sandbox": self.sandboxes,
+                "workspace": Workspaces(parts, self.homes, content.images),
+                "shell": Shells(parts, partial(make_shell, find_workspace)),
+                "job": jobs,
+            },
             store=state.store,
             host_id=state.host_id,
             wakeups=self.job_wakeups,

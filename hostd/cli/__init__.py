@@ -21,6 +21,11 @@ COMMANDS: dict[str, tuple[str, str, str]] = {
     "attach": ("attach", "Follow a job or a spawned call to its end.", "Run"),
     "build": ("build", "Build an image from a Python file or a Dockerfile.", "Run"),
     "shell": ("shell", "Open a shell in an image or in a function's environment.", "Run"),
+    "workspace": (
+        "workspace",
+        "Keep a container of your own to edit and debug in.",
+        "Run",
+    ),
     "jupyter": ("jupyter", "Open JupyterLab in a sandbox.", "Run"),
     "exec": ("execute", "Run a command in a running container.", "Run"),
     "forward": ("forward", "Reach a port of a workspace, job or container from here.", "Run"),
@@ -91,6 +96,7 @@ ALIASES = {
     "hosts": "host",
     "users": "user",
     "tokens": "token",
+    "workspaces": "workspace",
 }
 
 

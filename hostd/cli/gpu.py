@@ -7,6 +7,7 @@ from urllib.parse import quote
 
 import click
 
+from hostd.cli import gpu_run
 from hostd.cli.group import CommandGroup
 from hostd.cli.output import Columns, Item, print_list
 from hostd.cli.settings import Settings
@@ -162,3 +163,6 @@ def _meaning(name: str, word: str) -> str:
     if name not in MEMORY_GB:
         raise InvalidError(f"the memory of {name:.80} is not known", hint="name it, such as 24GB")
     return f"{MEMORY_GB[name]}GB"
+
+
+command.add_command(gpu_run.command)

@@ -55,7 +55,7 @@ def command(settings: Settings, /, place: str, text: str | None, **options: Any)
     that hostctl or hostd failed.
     """
     with pass_through(settings):
-        asked, named = _resources(options), _named(settings, options)
+        asked, named = resource_fields(options), named_fields(settings, options)
         image_id, source, fields = _environment(settings, place, options)
         fields.update(asked)
         fields.update({key: [*fields.get(key, []), *more] for key, more in named.items() if more})
@@ -72,24 +72,29 @@ def command(settings: Settings, /, place: str, text: str | None, **options: Any)
             # Where the runner would find the function's module.
             **terminal_request({"PYTHONPATH": paths} if source else {}),
         }
-        connect = settings.client().websocket
-        socket = connect("/api/v1/shell?resumable=1")
-        return run_session(socket, request, lambda: connect("/api/v1/shell?resume=1"))
+        return open_shell(settings, request)
+
+
+def open_shell(settings: Settings, request: dict[str, object]) -> int:
+    """Run a shell with this terminal, resume it after a break, and return its exit code."""
+    connect = settings.client().websocket
+    socket = connect("/api/v1/shell?resumable=1")
+    return run_session(socket, request, lambda: connect("/api/v1/shell?resume=1"))
 
 
 Place = tuple[str, list[dict[str, object]], dict[str, Any]]
 """An image, the files that lie over it, and a function's secrets, mounts and GPUs."""
 
 
-def _resources(options: dict[str, Any]) -> dict[str, Any]:
+def resource_fields(options: dict[str, Any]) -> dict[str, Any]:
     """The request's fields for the options that were given: an older hostd refuses the others."""
     given = {
         "cpu": job_options.cores(options["cpu"]),
         "memory_mib": job_options.mebibytes(options["memory"]),
-        "hosts": job_options.hosts(options["host"]),
-        "labels": job_options.labels(options["label"]),
-        "cloud": job_options.cloud(options["cloud"]),
-        "time_s": options["time"] is not None and job_options.time_limit_s(options["time"]),
+        "hosts": job_options.hosts(options.get("host", ())),
+        "labels": job_options.labels(options.get("label", ())),
+        "cloud": job_options.cloud(options.get("cloud")),
+        "time_s": options.get("time") is not None and job_options.time_limit_s(options["time"]),
     }
     fields: dict[str, Any] = {key: value for key, value in given.items() if value}
     if options["gpus"] is not None:
@@ -100,7 +105,7 @@ def _resources(options: dict[str, Any]) -> dict[str, Any]:
     return fields
 
 
-def _named(settings: Settings, options: dict[str, Any]) -> dict[str, Any]:
+def named_fields(settings: Settings, options: dict[str, Any]) -> dict[str, Any]:
     """The secrets and mounts that the options name."""
     from hostd.sdk.attached import resolved
     from hostd.sdk.job_submit import named_objects
@@ -117,7 +122,7 @@ def _environment(settings: Settings, place: str, options: dict[str, Any]) -> Pla
         return _of_function(settings, place, options)
     image_id = str(settings.request("GET", image_path(place))["id"]) if place else None
     if image_id is None or options["requirements"] or options["pip"]:
-        image_id = _built(settings, image_id, options)
+        image_id = built_image(settings, image_id, options)
     return image_id, [], {}
 
 
@@ -134,7 +139,7 @@ def _of_function(settings: Settings, place: str, options: dict[str, Any]) -> Pla
     target = find(module, name)
     if not isinstance(target, Function):
         raise InvalidError(f"{target.name} is a local entrypoint: it has no container")
-    image_id = _built(settings, target.image, options)
+    image_id = built_image(settings, target.image, options)
     contents = Contents()
     source = contents.describe(of_function(target))
     contents.upload(settings.client(), PlainOutput())
@@ -143,7 +148,8 @@ def _of_function(settings: Settings, place: str, options: dict[str, Any]) -> Pla
     return image_id, source, {**resolved(given, settings.client()), **more}
 
 
-def _built(settings: Settings, base: Image | str | None, options: dict[str, Any]) -> str:
+def built_image(settings: Settings, base: Image | str | None, options: dict[str, Any]) -> str:
+    """Build the image with what --requirements and --pip add, and return its id."""
     image = job_image(base, options["requirements"], options["pip"])
     shown = progress(settings)
     with shown.shown():

@@ -54,7 +54,12 @@ class ChangeReader:
         self._last: Node | None = None
         self._stored = Tree()
         """As ``_last``, also for the last reading."""
+        self._trusted = Tree()
         self._now_ns = 0
+
+    def trust(self, earlier: Tree) -> None:
+        """Do not read the files that have the same size and time as in an earlier stored copy."""
+        self._trusted = earlier
 
     def read(self, cas: CAS, *, now_ns: int, is_last: bool) -> Node:
         """The changes, with whiteouts and opaque directories; their blobs are on disk.
@@ -137,6 +142,13 @@ class ChangeReader:
             status = os.fstat(fd)
             if not stat.S_ISREG(status.st_mode):
                 return whiteout()
+            old = self._trusted.lookup(path)
+            if (
+                old
+                and old.digest
+                and (old.size, old.mtime_ns) == (status.st_size, status.st_mtime_ns)
+            ):
+                return _node(status, digest=old.digest, size=old.size)
             data = os.read(fd, INLINE_MAX + 1)
             if len(data) > INLINE_MAX:
                 node = stored_file(_node(status), fd, batch, self._cas, self._stored.lookup(path))

@@ -7,7 +7,7 @@ from typing import Literal
 
 from hostd.model.base import Reply
 
-AllocationKind = Literal["function", "job", "sandbox", "build", "shell"]
+AllocationKind = Literal["function", "job", "sandbox", "build", "shell", "workspace"]
 WorkClass = Literal["normal", "nonpreemptible", "scavenger", "urgent"]
 """How work stands in the queue, and whether it gives way; see docs/queue.md."""
 

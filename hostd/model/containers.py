@@ -89,7 +89,11 @@ class ExecRequest(Record, frozen=True, kw_only=True):
 class ShellRequest(Record, frozen=True, kw_only=True):
     """Open a container on an image for a person."""
 
-    image_id: str
+    image_id: str = ""
+    workspace: Annotated[str, Meta(max_length=64)] = ""
+    """In place of an image and its mounts: the caller's running workspace, whose files it uses."""
+    workdir: Annotated[str, Meta(max_length=4096)] | None = None
+    """Where the command begins in the workspace."""
     args: list[str] = msgspec.field(default_factory=lambda: ["/bin/sh"])
     env: EnvMap = {}
     secrets: Annotated[list[str], Meta(max_length=100)] = []

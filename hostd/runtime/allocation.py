@@ -236,6 +236,7 @@ class Allocation:
         self._host = host
         self._is_closed = False
         self._is_resetting = False
+        self._borrowed_root: RootFS | None = None
 
     @property
     def gpu_count(self) -> float:
@@ -263,15 +264,7 @@ class Allocation:
         if gpus:
             await host.wait_gpus(self.held, setup.gpu_wait_s)
         async with workload.start_turn():
-            root = self.root = await host.fs.mount_rootfs(
-                self.id,
-                setup.layers,
-                plain_upper=setup.plain_upper,
-                is_shifted=setup.is_shifted,
-                function=setup.function,
-                owner=access.owner,
-            )
-            self.stack.push_async_callback(host.fs.unmount_rootfs, root)
+            root = self._borrowed_root or await self._mount_root(setup, access)
             workload.on_mounted(root)
             attached = await self._attach(setup, root, access)
             workload.on_attached(root)
@@ -304,6 +297,22 @@ class Allocation:
         await meeting.wait_all()  # Without its turn, which another rank may need.
         await workload.run(container)
         return container
+
+    def borrow_root(self, lender: Allocation) -> None:
+        """Let the container run on the root of another one, which must outlast it."""
+        self._borrowed_root = lender.root
+
+    async def _mount_root(self, setup: Setup, access: DirectoryAccess) -> RootFS:
+        root = self.root = await self._host.fs.mount_rootfs(
+            self.id,
+            setup.layers,
+            plain_upper=setup.plain_upper,
+            is_shifted=setup.is_shifted,
+            function=setup.function,
+            owner=access.owner,
+        )
+        self.stack.push_async_callback(self._host.fs.unmount_rootfs, root)
+        return root
 
     async def _directory_access(self, setup: Setup, workload: Workload) -> DirectoryAccess:
         if self._host.attachments is None:
@@ -339,7 +348,7 @@ class Allocation:
             ConnectionError: the container, its root or a mount was lost meanwhile.
         """
         host, attachments = self._host, self._host.attachments
-        root = self.adopt_files()
+        root = self.adopt_files() or self._borrowed_root
         try:
             container = await host.runtime.adopt(
                 kept, workload.output, spec, logged_until_us=workload.logged_until_us
@@ -383,7 +392,7 @@ class Allocation:
         self.stack.callback(self._release_early)  # The last commit of its volumes may take long.
         self.stack.push_async_callback(self._tell_host_oom, container)
         self.stack.push_async_callback(container.delete)
-        if container.address is not None:
+        if container.address is not None and self._borrowed_root is None:
             refusals = self._host.runtime.refusals
             listener = workload.refusal_listener(refusals)
             self.stack.enter_context(refusals.listening(container.address, listener))

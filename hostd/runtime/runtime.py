@@ -486,6 +486,8 @@ class Runtime:
         try:
             if spec.is_of_template:
                 namespace = await self._network.reserve(spec.network)
+            if spec.network_of:
+                namespace = self._namespaces[self.container(spec.network_of).id]
             namespace = namespace or await self._network.take(
                 spec.network, spec.opened, recycled=spec.is_held
             )
@@ -628,6 +630,8 @@ class Runtime:
             rootfs.check_pseudo_directories(root_fd)
             user = rootfs.resolve_user(root_fd, spec.user)
             user = replace(user, groups=tuple(spec.groups) or user.groups, account=spec.account)
+            if spec.is_confined and spec.account_is_root:
+                user = replace(user, is_root_inside=True)
             owner = user.uid if spec.account else 0
             for mount in (*files, *spec.mounts):
                 directory = mount.source.is_dir()
@@ -674,7 +678,12 @@ class Runtime:
         )
         if not gone:
             log.error("half-made container not removed", container=container_id)
-        self._network.release(namespace)
+        if not self._is_shared(namespace):
+            self._network.release(namespace)
+
+    def _is_shared(self, namespace: NetworkNamespace) -> bool:
+        """Return whether a container still uses a namespace (``ContainerSpec.network_of``)."""
+        return not namespace.is_host and namespace in self._namespaces.values()
 
     def _forget(self, container: Container) -> None:
         if container.spec.is_held:
@@ -682,7 +691,7 @@ class Runtime:
         self._containers.pop(container.id, None)
         self._ids.discard(container.id)
         namespace = self._namespaces.pop(container.id, None)
-        if namespace is None:
+        if namespace is None or self._is_shared(namespace):
             return
         if container.spec.is_held and namespace.address is not None and not namespace.gang_hosts:
             self._network.recycle(namespace)

@@ -78,6 +78,9 @@ class ContainerSpec:
         is_confined: it has a user namespace in which only the account's uid is mapped, so that the
             OCI runtime cannot override permissions when it follows a path into a host directory.
             ``Runtime.create`` sets this for an account wherever the host can do it.
+        account_is_root: a confined container shows the account as its root, and has further ids
+            for the users that packages bring. They are nobody's on the host.
+        has_driver: the files of the GPUs' driver are among its mounts and in its root already.
         has_host_system: its ``/usr`` is the host's, which has the GPUs' driver already.
         mounts: in the order given; targets are absolute and made when absent.
         placed: paths of the rootfs that the host wrote for this container: no part of a layer.
@@ -91,6 +94,7 @@ class ContainerSpec:
         pids_max: processes and threads; None: the host's ``runtime.pids_max``.
         network: ``bridge``: own address, internet through NAT; ``none``: a loopback device only;
             ``host``: the host's own, without any limit.
+        network_of: the id of a running container whose network namespace it shares.
         names: more lines of ``/etc/hosts``: names with their addresses.
         opened: IPv4 addresses in closed ranges that this container may reach all the same: the
             site's proxy and package mirrors for a build step. Never link-local ones.
@@ -121,6 +125,8 @@ class ContainerSpec:
     groups: Sequence[int] = ()
     account: str = ""
     is_confined: bool = False
+    account_is_root: bool = False
+    has_driver: bool = False
     has_host_system: bool = False
     hostname: str = ""
     mounts: Sequence[BindMount] = ()
@@ -133,6 +139,7 @@ class ContainerSpec:
     ends_whole_at_limit: bool = False
     pids_max: int | None = None
     network: NetworkMode = "bridge"
+    network_of: str = ""
     names: Mapping[str, str] = field(default_factory=dict)
     opened: Sequence[str] = ()
     isolation: Isolation = "oci"

@@ -19,6 +19,7 @@ SLOTS: Final[Mapping[AllocationKind, Slot]] = {
     "sandbox": "sandboxes",
     "build": "build_steps",
     "shell": "shells",
+    "workspace": "shells",
 }
 """What an allocation of each kind counts as on its host."""
 LAB: Final = ""

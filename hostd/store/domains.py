@@ -52,6 +52,7 @@ from hostd.store import (
     users,
     versions,
     volumes,
+    workspaces,
 )
 from hostd.store.change import Apply, Change, Domain
 
@@ -98,6 +99,7 @@ DOMAINS: tuple[Domain, ...] = (
     job_actions.DOMAIN,
     attempt_orders.DOMAIN,
     owners.PROTECTION_DOMAIN,
+    workspaces.DOMAIN,
     once.domain(lambda db, index, data: apply(db, index, decode(data))),
 )
 

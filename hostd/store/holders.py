@@ -25,6 +25,9 @@ _QUERIES = (
     " WHERE a.state != 'stopped' AND t.path GLOB '*]' AND t.type = 'text'"
     " AND t.key IN ('image_id', 'serialized', 'digest')"
     " AND (t.key != 'image_id' OR v.version = a.version OR t.atom IN (SELECT id FROM images))",
+    "SELECT t.value, 'workspace ' || name || ' of ' || owner FROM workspaces, json_each(json_array("
+    "json_extract(saved, '$.home'), json_extract(saved, '$.root'),"
+    " json_extract(request, '$.image_id'))) t WHERE t.value NOT NULL",
     "SELECT id, 'image ' || coalesce((SELECT min(name) FROM image_names WHERE image_id = id), id)"
     " FROM images",
     f"SELECT blob, {_OBJECT} FROM dict_entries JOIN objects o ON o.id = dict_id"  # noqa: S608

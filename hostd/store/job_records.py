@@ -14,6 +14,7 @@ from hostd.ids import ContainerId, HostId, ImageId
 from hostd.model.allocations import AllocationKind, HeldAllocation, gpu_memory_of
 from hostd.model.gangs import Gang
 from hostd.model.jobs import JobOutcome, JobProgram, JobTerms, StopCause
+from hostd.model.workspaces import CONTAINER_PREFIX
 from hostd.store.jobs import JobStatus, TaskStatus
 from hostd.store.reading import Reader
 
@@ -97,6 +98,8 @@ class JobAttemptRow(msgspec.Struct, frozen=True, array_like=True):
         """The kind of its work. A single attempt (``attempt_orders.py``) is its own work."""
         if self.job_id != self.container_id:
             return "job"
+        if self.job_id.startswith(f"{CONTAINER_PREFIX}-"):
+            return "workspace"
         return "sandbox" if self.job_id.startswith("sb-") else "shell"
 
 

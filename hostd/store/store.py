@@ -83,6 +83,7 @@ from hostd.store.unix_accounts import UnixAccounts
 from hostd.store.usage import UsageRecords
 from hostd.store.users import Users
 from hostd.store.volumes import Volumes
+from hostd.store.workspaces import WorkspaceRows
 
 log = get_logger(__name__)
 
@@ -146,6 +147,7 @@ class Store:
         self.secrets = Secrets(reader)
         self.sandboxes = SandboxRecords(reader)
         self.orders = AttemptOrders(reader)
+        self.workspaces = WorkspaceRows(reader)
         self.traces = Traces(reader)
         self.mentions = Mentions(reader)
         self.holders = Holders(reader)

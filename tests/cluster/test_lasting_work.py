@@ -1,7 +1,7 @@
 """The contract that every kind of lasting work keeps, on a member and on a guest.
 
-A job, a sandbox and a shell run side by side on one host, and each fault meets all three. They
-print rising numbers until the test sends them a signal. A new kind needs one class here.
+A job, a sandbox, a shell and a workspace run side by side on one host, and each fault meets all.
+They print rising numbers until the test sends them a signal. A new kind needs one class here.
 """
 
 from __future__ import annotations
@@ -43,6 +43,7 @@ class Work:
     """One counter. ``id`` is what ``logs`` and ``explain`` take."""
 
     ends_with_access = False
+    explanation_at_end = "status 3"
 
     def __init__(self, site, environ):
         self.site, self.marker = site, new_id("ct")
@@ -128,6 +129,31 @@ class Shell(Work):
         super().close()
 
 
+class Workspace(Work):
+    """Its counter writes to a file in its home, and it runs on after the counter's end."""
+
+    explanation_at_end = "has run for"
+
+    def start(self, environ):
+        options = ("--json", "--image", self.site.image)
+        made = json.loads(self.hostctl(environ, "workspace", "create", self.marker, *options))
+        self.id, self.path = made["container_id"], f"/workspaces/{made['id']}"
+        self.home = self.site.host.data_dir / f"workspaces/{made['id']}.0/home"
+        script = """setsid sh -c '"$@" > out; echo $? > status' - "$@" </dev/null >&- 2>&- &"""
+        self.hostctl(environ, "exec", self.id, "--", "sh", "-c", script, "-", *self.command)
+
+    def output(self):
+        return (self.home / "out").read_text().split("\n")[:-1]
+
+    def exit_status(self):
+        return int((self.home / "status").read_text() or 0)
+
+    def close(self):
+        super().close()
+        with suppress(Error):  # A leader may just be elected.
+            self.site.ask("DELETE", self.path)
+
+
 def client_of(environ):
     if "HOSTD_URL" in environ:
         return Client(url=environ["HOSTD_URL"], token=environ["HOSTD_TOKEN"])
@@ -143,6 +169,7 @@ class Site:
         self.host = member if place == "member" else lab.daemon
         self.host_id = host_id_of(member) if place == "member" else lab.guests["guest"].id
         self.image = lab.image
+        self.kinds = [Job, Sandbox, Shell, *([Workspace] if place == "member" else [])]
 
     def ask(self, method, path, body=None):
         return self.entry.client().request(method, f"/api/v1{path}", body, timeout=60)
@@ -178,7 +205,7 @@ class Site:
         with ExitStack() as stack:
             works = [
                 stack.enter_context(closing(kind(self, environ or self.entry.environ)))
-                for kind in (Job, Sandbox, Shell)
+                for kind in self.kinds
             ]
             for work in works:
                 wait_for(f"the first line of the {type(work).__name__}", work.output)
@@ -232,7 +259,7 @@ def assert_end_with_whole_logs(works):
         wait_for(f"the end of the {type(work).__name__}", lambda w=work: w.exit_status() == 3)
         *counted, last = wait_for("its output", work.output)
         assert [int(each.split()[0]) for each in counted] == list(range(int(last.split()[1]) + 1))
-        wait_for("its explanation", lambda w=work: "status 3" in w.explained())
+        wait_for("its explanation", lambda w=work: w.explanation_at_end in w.explained())
 
 
 def test_commands_and_files_reach_every_kind_in_the_same_way(site):
@@ -326,7 +353,7 @@ def test_streams_and_shells_end_with_their_owners_access(site):
         works = stack.enter_context(site.running(environ))
         followed = [client.lines("GET", f"/api/v1/logs/{e.id}?follow=1") for e in works[:2]]
         assert all(next(each)["text"] for each in followed)
-        assert_private(site, *works[1:])
+        assert_private(site, *works[1:3])
         site.ask("DELETE", f"/tokens/{token['id']}")
         for lines in followed:
             with pytest.raises(Error):

@@ -125,6 +125,10 @@ class InteractiveAttempt(Attempt):
         """Return what runs beside the commands, and is cancelled at the end."""
         return ()
 
+    async def _finish(self) -> str:
+        """Save what must outlast the attempt while its root is mounted; return what went wrong."""
+        return ""
+
     async def _follow(self, main: LastingCommand) -> None:
         self.end_with_main(await main.wait())
 
@@ -269,12 +273,14 @@ class InteractiveAttempt(Attempt):
         self._expect_client(CLAIM_TIMEOUT_S)
 
     async def _run(self) -> AttemptEnd:
+        problem = ""
         try:
             async with self.allocation:
                 try:
                     await self._serve(await self._open())
                 finally:
                     self._shim.drop(self.id)  # PID 1 does not end while a command is a zombie.
+                    problem = await self._finish()
         except* (Error, OSError) as group:
             error = _first(group, self.allocation.held.kind)
             self.end(TERMINATED, error.text)
@@ -291,7 +297,8 @@ class InteractiveAttempt(Attempt):
         assert ending is not None, self.id
         # A command that has failed is told from a container that has failed by its exit status.
         status = None if ending.outcome == "failed" and not ending.is_exit else ending.returncode
-        return replace(self._ended(ending.outcome, ending.reason), exit_status=status)
+        reason = "; ".join(filter(None, (ending.reason, problem)))
+        return replace(self._ended(ending.outcome, reason), exit_status=status)
 
     async def _open(self) -> Container:
         if self._saved is not None:

@@ -72,7 +72,23 @@ finally:
     sys.path[:] = [here, "/root", *sys.path, lib, lib + "/{FOR_MODAL}"]
 """
 """Beside ``modal.py``, for child processes there: the libraries come behind the image's own."""
-_for_modal = threading.Lock()
+_adding = threading.Lock()
+
+FOR_HOSTCTL = "for_hostctl"
+"""Below it, from the first workspace on: ``bin/hostctl`` and the library that it needs."""
+HOSTCTL_MODULES = ("clock.py", "phase_names.py")
+_HOSTCTL = f"""\
+#!/bin/sh
+if ! command -v python3 >/dev/null; then
+    echo "hostctl needs python3, which this image lacks; install it in the workspace" >&2
+    exit 125
+fi
+exec python3 -c 'import sys
+lib = sys.argv.pop(1)
+sys.argv[0], sys.path[:1] = "hostctl", [lib + "/{FOR_HOSTCTL}", lib]
+from hostd.cli import main
+sys.exit(main())' "${{0%/{FOR_HOSTCTL}/bin/hostctl}}" "$@"
+"""
 
 COMPILE_TIMEOUT_S = 30.0
 """Some thirty files; a fraction of a second when the machine is idle."""
@@ -118,7 +134,7 @@ def stage(directory: Path, *, in_use: Collection[str] = ()) -> None:
 
 def stage_for_modal(directory: Path) -> None:
     """Add the libraries of Modal's containers to a staged directory, once; blocking."""
-    with _for_modal:
+    with _adding:
         if (directory / FOR_MODAL).exists():
             return
         temporary = Path(tempfile.mkdtemp(dir=directory))
@@ -131,6 +147,33 @@ def stage_for_modal(directory: Path) -> None:
                 shutil.copyfile(origin, temporary / origin.name)
         _make_readable(temporary)
         temporary.rename(directory / FOR_MODAL)
+
+
+def stage_for_hostctl(directory: Path) -> None:
+    """Add the command line to a staged directory, once; blocking."""
+    with _adding:
+        if (directory / FOR_HOSTCTL).exists():
+            return
+        temporary = Path(tempfile.mkdtemp(dir=directory))
+        shutil.rmtree(commands := directory / "hostd/cli", ignore_errors=True)
+        origins = {
+            commands: Path(hostd.__file__).with_name("cli"),
+            temporary / "click": _library("click"),
+        }
+        for target, origin in origins.items():
+            _copy_package(origin, target)
+            _copy_bytecode(origin, target)
+        for name in HOSTCTL_MODULES:
+            shutil.copyfile(origins[commands].with_name(name), commands.with_name(name))
+            commands.with_name(name).chmod(0o644)
+        (temporary / "bin").mkdir()
+        (temporary / "bin/hostctl").write_text(_HOSTCTL)
+        for each in (commands, temporary):
+            _make_readable(each)
+            if python := _other_interpreter():
+                _compile(python, each)
+        (temporary / "bin/hostctl").chmod(0o755)
+        temporary.rename(directory / FOR_HOSTCTL)
 
 
 def _copy_package(source: Path, target: Path) -> None:

@@ -17,6 +17,7 @@ from hostd.api.auth.parts import auth_parts
 from hostd.control.hosts.host_client import HERE
 from hostd.errors import PermissionDeniedError
 from hostd.model import FunctionSpec, HostMount, Mount
+from hostd.model.workspaces import has_workspace_files
 
 CODE_OF: Final = "Hostd-Code-Of"
 """In this header the leader tells a container's host whose code sent a request."""
@@ -75,6 +76,13 @@ async def check_may_enter(request: web.Request, container_id: str) -> None:
     parts = auth_parts(request)
     if is_admin(request) or parts.lab is not None:
         return
+    if has_workspace_files(container_id):
+        order = (await parts.store.orders.among([container_id])).get(container_id)
+        if order is None or order.needs.held.owner != author_of(request) or caller_of(request):
+            raise PermissionDeniedError(
+                f"container {container_id} is a private workspace",
+                hint="only its owner and admins may enter it",
+            )
     is_untold = HERE in request.headers and CODE_OF not in request.headers
     # A leader of 0.2.0 does not tell whose code asks, and has applied owners' rules.
     if not (is_untold and caller_of(request) and not parts.store.all_hosts_know(4)):

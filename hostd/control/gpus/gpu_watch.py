@@ -238,7 +238,7 @@ class GPUWatch:
 
     def _may_end(self, allocation: Allocation) -> bool:
         """Functions make way by themselves."""
-        is_person = allocation.held.kind in ("sandbox", "shell")
+        is_person = allocation.held.kind in ("sandbox", "shell", "workspace")
         return bool(self._limits.gpu_reclaim_s) and (_is_job(allocation) or is_person)
 
     @property

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from hostd.model import ContainerInfo
     from hostd.scheduler.ledger import Allocation
 
-HOLDERS = {"sandbox": "sandbox", "build": "build step", "shell": "shell"}
+HOLDERS = {"sandbox": "sandbox", "build": "build step", "shell": "shell", "workspace": "workspace"}
 """Who has GPUs besides functions and jobs, by the kind of its allocation."""
 _OF_FIRST = ("container_id", "function", "owner", "kind", "name", "job_id", "since_us", "until_us")
 UNUSED_S_MAX = 1e9

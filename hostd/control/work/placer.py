@@ -12,10 +12,12 @@ from typing import TYPE_CHECKING
 
 from hostd.build.executor import STEP_TIMEOUT_S
 from hostd.clock import Clock
+from hostd.control.work.gpu_wait import explain_gpu_wait
 from hostd.errors import VersionMismatchError
-from hostd.ids import HostId, ImageId, new_id
+from hostd.ids import HostId, ImageId, is_guest, new_id
 from hostd.model import HostMount, SandboxRequest, ShellRequest
 from hostd.model.allocations import AllocationKind
+from hostd.model.workspaces import CONTAINER_PREFIX, GPU_RUN_PREFIX, WorkspaceRequest
 from hostd.peer.people import is_beyond_loopback
 from hostd.runtime.placed import Placed, Requester
 from hostd.scheduler.bound_to_lab import cloud_mode, wish_of
@@ -162,6 +164,68 @@ class Placer:
             on_wait=on_wait,
         )
 
+    def workspace(
+        self, owner: str, wanted: WorkspaceRequest, host_id: str, on_wait: Callable[[str], None]
+    ) -> AbstractAsyncContextManager[Placed]:
+        """For a workspace, on the host that has its home if there is one."""
+        request = self._workspace_request(owner, wanted, host_id)
+        return self._wait_for(request, SANDBOX_WAIT_S, on_wait)
+
+    def check_workspace(self, owner: str, wanted: WorkspaceRequest) -> None:
+        """Raise NoCapacityError if no host could ever run a workspace."""
+        self.allocator.check_possible(self._workspace_request(owner, wanted, ""))
+
+    def _workspace_request(
+        self, owner: str, wanted: WorkspaceRequest, host_id: str
+    ) -> AllocationRequest:
+        """A new workspace goes to a host with GPUs, because it can borrow only that host's."""
+        demand = Demand(
+            cpu=wanted.cpu or 0.0, memory_mib=wanted.memory_mib or 0, gpu=tuple(wanted.gpu)
+        )
+        hosts, labels = tuple(wanted.hosts), tuple(sorted(wanted.labels.items()))
+        if host_id:
+            hosts, labels = (host_id,), ()
+        elif not (hosts or labels or demand.gpu):
+            hosts = tuple(
+                each.id
+                for each in self._hosts()
+                if each.capacity.gpus
+                and not (each.closed or is_guest(each.id))
+                and each.capacity.cpu >= demand.cpu
+                and each.capacity.memory_mib >= demand.memory_mib
+            )
+        return AllocationRequest(
+            id=new_id(CONTAINER_PREFIX),
+            kind="workspace",
+            owner=owner,
+            name=wanted.name,
+            submitted_at_us=self.clock.wall_us(),
+            demand=demand,
+            constraints=Constraints(hosts=hosts, labels=labels),
+            cloud=NO_CLOUD,
+            image=wanted.image_id,
+        )
+
+    def gpu_run(
+        self, owner: str, wanted: ShellRequest, host_id: HostId, on_wait: Callable[[str], None]
+    ) -> AbstractAsyncContextManager[Placed]:
+        """For a command that borrows GPUs on the host of its workspace."""
+        ledger, gpu = self.allocator.ledger, tuple(wanted.gpu)
+        request = AllocationRequest(
+            id=new_id(GPU_RUN_PREFIX),
+            kind="shell",
+            owner=owner,
+            name=f"gpu run in {wanted.workspace}",
+            submitted_at_us=self.clock.wall_us(),
+            demand=Demand(cpu=wanted.cpu or 0.0, memory_mib=wanted.memory_mib or 0, gpu=gpu),
+            constraints=Constraints(hosts=(host_id,)),
+            cloud=NO_CLOUD,
+            time_limit_s=wanted.time_s,
+        )
+        return self._wait_for(
+            request, WAIT_S, lambda reason: on_wait(reason + explain_gpu_wait(ledger, host_id, gpu))
+        )
+
     def hand_over(self, allocation_id: str) -> None:
         """Let an allocation outlast its block, for as long as its host reports it."""
         self.allocator.hand_over(allocation_id)
@@ -208,8 +272,7 @@ class Placer:
         hellos = self.cluster.peers.hellos() if self.cluster.peers is not None else []
         return {host_id for host_id, hello in hellos if hello.schema < schema}
 
-    @asynccontextmanager
-    async def _allocate(  # noqa: PLR0913 - the fields of a request
+    def _allocate(  # noqa: PLR0913 - the fields of a request
         self,
         kind: AllocationKind,
         requester: Requester,
@@ -221,7 +284,7 @@ class Placer:
         cloud: CloudWish,
         time_limit_s: float | None = None,
         on_wait: Callable[[str], None] | None = None,
-    ) -> AsyncIterator[Placed]:
+    ) -> AbstractAsyncContextManager[Placed]:
         request = AllocationRequest(
             id=new_id(_PREFIXES[kind]),
             kind=kind,
@@ -240,6 +303,12 @@ class Placer:
         if kind == "sandbox":
             pools = self.allocator.cloud.usable(request, self.allocator.rules)
             timeout_s = BOOT_WAIT_S if pools else SANDBOX_WAIT_S
+        return self._wait_for(request, timeout_s, on_wait)
+
+    @asynccontextmanager
+    async def _wait_for(
+        self, request: AllocationRequest, timeout_s: float, on_wait: Callable[[str], None] | None
+    ) -> AsyncIterator[Placed]:
         async with self.allocator.allocate(request, timeout_s=timeout_s, on_wait=on_wait) as given:
             yield Placed(
                 held=given.held,
@@ -247,5 +316,5 @@ class Placer:
                 host_name=self.allocator.ledger.accounts[given.host_id].host.name,
                 peers=None if given.host_id == self.cluster.host_id else self.cluster.peers,
             )
-            if kind == "sandbox":
+            if request.kind == "sandbox":
                 self.allocator.hand_over(given.id)

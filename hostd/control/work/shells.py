@@ -19,13 +19,14 @@ from hostd.control.apps.registration import Registration
 from hostd.control.work.placer import Placer
 from hostd.errors import ConflictError, ConnectionError, InvalidError, PermissionDeniedError
 from hostd.fs import ImageStore
-from hostd.ids import HostId
-from hostd.model import ShellRequest
+from hostd.ids import HostId, ImageId
+from hostd.model import ImageConfig, ShellRequest
 from hostd.model.containers import ShellPosition, ShellResumption
 from hostd.runtime.placed import Requester
 from hostd.store import Sealer, Store
 from hostd.store.attempt_orders import SCHEMA
 from hostd.store.guests import Grant
+from hostd.store.workspaces import WorkspaceRow
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -74,7 +75,8 @@ class ShellControl:
         Raises:
             InvalidError: its time limit is over the cluster's.
         """
-        order = await self._order_for(request, is_resumable=is_resumable)
+        lender = await self._workspace_of(requester.owner, request) if request.workspace else None
+        order = await self._order_for(request, lender, is_resumable=is_resumable)
         wanted, ceiling_s = order.request, self.hours_max * 3_600
         if ceiling_s and (wanted.time_s or 0) > ceiling_s:
             raise InvalidError(
@@ -82,7 +84,11 @@ class ShellControl:
                 hint="the administrator sets limits.job_hours_max",
             )
         has_row = self.store.all_hosts_know(SCHEMA)
-        placing = self.placer.shell(requester, wanted, order.image, client.on_wait, has_row=has_row)
+        placing = (
+            self.placer.shell(requester, wanted, order.image, client.on_wait, has_row=has_row)
+            if lender is None
+            else self.placer.gpu_run(requester.owner, wanted, lender.host_id, client.on_wait)
+        )
         async with placing as placed, self._serving(placed.held.id, client):
             held = placed.held
             if has_row:
@@ -134,8 +140,33 @@ class ShellControl:
         with (await self.agent.wait_for(shell_id, Shell)).attached(position) as session:
             yield session
 
-    async def _order_for(self, wanted: ShellRequest, *, is_resumable: bool) -> ShellOrder:
+    async def _workspace_of(self, owner: str, wanted: ShellRequest) -> WorkspaceRow:
+        """Return the caller's running workspace that a request names."""
+        if wanted.image_id or wanted.source or wanted.secrets or wanted.mounts:
+            raise InvalidError("a command in a workspace has the workspace's image and mounts")
+        for row in (await self.store.workspaces.named(owner, wanted.workspace))[:1]:
+            if await self.store.workspaces.running_in(row.container_id) is not None:
+                return row
+        raise ConflictError(
+            f"{owner} has no running workspace {wanted.workspace}",
+            hint="hostctl workspace list shows yours",
+        )
+
+    async def _order_for(
+        self, wanted: ShellRequest, lender: WorkspaceRow | None, *, is_resumable: bool
+    ) -> ShellOrder:
         """Resolve the image and the source files that a request names."""
+        if lender is not None:
+            return ShellOrder(
+                request=wanted,
+                image=ImageId(lender.request.image_id),
+                layers=(),
+                config=ImageConfig(),
+                is_resumable=is_resumable,
+                workspace=lender.container_id,
+            )
+        if not wanted.image_id or wanted.workdir:
+            raise InvalidError("a shell needs an image_id and no workdir, or else a workspace")
         image = await self.registration.known_image(wanted.image_id)
         return ShellOrder(
             request=replace(wanted, source=[]),

@@ -38,7 +38,7 @@ class SingleViews:
     async def explain(self, ref: str) -> Explanation | None:
         """Return why a sandbox or shell waits, where it runs, or how it has ended, if it is one."""
         waiting = self.allocator.waiting(ref)
-        if waiting is not None and waiting.kind in ("sandbox", "shell"):
+        if waiting is not None and waiting.kind in ("sandbox", "shell", "workspace"):
             place = f"{ordinal(waiting.place)} in the queue"
             return Explanation(
                 id=ref, sentence=f"{waiting.kind} {ref} is {place}: {waiting.reason}"

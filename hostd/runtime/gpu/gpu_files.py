@@ -36,7 +36,7 @@ def with_driver(spec: ContainerSpec, driver: Driver, gpus: Sequence[GPU]) -> Con
     Raises:
         ContainerStartError: the image has something else where one of them belongs.
     """
-    if spec.has_host_system:
+    if spec.has_host_system or spec.has_driver:
         return spec
     env, binds, links = dict(spec.env), dict(driver.files), {}
     written = {**driver.vendor_files, PROFILE: _profile(gpus)}
@@ -61,7 +61,8 @@ def with_driver(spec: ContainerSpec, driver: Driver, gpus: Sequence[GPU]) -> Con
         for path, content in placed.items():
             rootfs.place(root_fd, path, content, owner=spec.first_id)
     mounts = [BindMount(source=file, target=target) for target, file in binds.items()]
-    return replace(spec, env=env, mounts=[*spec.mounts, *mounts], placed=[*spec.placed, *placed])
+    mounts, written_paths = [*spec.mounts, *mounts], [*spec.placed, *placed]
+    return replace(spec, env=env, mounts=mounts, placed=written_paths, has_driver=True)
 
 
 def _library_directory(root_fd: int) -> str:

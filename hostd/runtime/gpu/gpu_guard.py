@@ -238,7 +238,8 @@ class GPUGuard:
         asked_mib = allocation.held.gpu_memory_mib
         used = max((each.memory_used_bytes for each in allocation.gpu_holds), default=0)
         if 0 < asked_mib * MIB < used:
-            option = "--gpu-memory" if allocation.held.kind in ("job", "shell") else "gpu_memory="
+            is_flag = allocation.held.kind in ("job", "shell", "workspace")
+            option = "--gpu-memory" if is_flag else "gpu_memory="
             self._ends[allocation] = OutOfMemoryError(
                 f"it took {-(-used // MIB)} MiB of a shared GPU's memory, and had asked for"
                 f" {asked_mib} MiB",
@@ -334,7 +335,7 @@ async def _tell(allocation: Allocation, text: str) -> None:
     """In its log; a shell has none."""
     container = allocation.container
     assert container is not None, allocation.id
-    if allocation.held.kind != "shell":
+    if allocation.held.kind not in ("shell", "workspace"):
         container.note(text)
         return
     with contextlib.suppress(TimeoutError):  # Nobody reads the terminal.

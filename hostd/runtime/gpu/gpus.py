@@ -207,6 +207,16 @@ class HostGPUs:
         self.devices[:] = found.values()
         _write_ids(self._ids_file, self._ids)
 
+    def with_driver_only(self, spec: ContainerSpec) -> ContainerSpec:
+        """Return the container with the driver's files and no device, if there is a driver. Blocks.
+
+        Containers that share its root can then get GPUs without changing that root.
+        """
+        with contextlib.suppress(ContainerStartError):  # Whoever asks for a GPU hears why.
+            if self.devices:
+                return with_driver(spec, find_driver(self._root), self.devices)
+        return spec
+
     def equip(self, spec: ContainerSpec, ids: Sequence[str], memory_mib: int = 0) -> ContainerSpec:
         """The same container with these GPUs, or so much of each; blocking. Its root is mounted.
 

@@ -8,10 +8,11 @@ GHSA-6fw5-f8r9-fgfm. No OCI hooks, ever: they run on the host with an environmen
 
 from __future__ import annotations
 
+import itertools
 import os
 import resource
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -226,6 +227,8 @@ def process_object(
     has_devices: bool = False,
 ) -> dict[str, Any]:
     """A ``process`` object: of a container's first program, or of one that is executed later."""
+    if user.is_root_inside:
+        user = replace(user, uid=0, gid=0)
     capabilities = list(BUILD_CAPABILITIES if profile == "build" else FUNCTION_CAPABILITIES)
     process: dict[str, Any] = {
         "terminal": tty is not None,
@@ -327,6 +330,13 @@ def _namespaces(spec: ContainerSpec, netns: Path | None) -> list[dict[str, str]]
 
 
 def _id_mappings(spec: ContainerSpec, user: User) -> dict[str, Any]:
+    if user.is_root_inside:
+        return {
+            "uidMappings": _mappings((0, user.uid, 1), *_unused_ids(())),
+            "gidMappings": _mappings(
+                (0, user.gid, 1), *((e, e, 1) for e in user.groups), *_unused_ids(user.groups)
+            ),
+        }
     if spec.is_confined:
         # A capability counts only for files whose owner and group are both mapped. So root, which
         # the OCI runtime is while it prepares the container, overrides no colleague's permissions.
@@ -341,6 +351,13 @@ def _id_mappings(spec: ContainerSpec, user: User) -> dict[str, Any]:
     size = IDS if spec.first_id else ALL_IDS
     mapping = _mappings((0, spec.first_id, size))
     return {"uidMappings": mapping, "gidMappings": mapping}
+
+
+def _unused_ids(taken: Sequence[int]) -> list[tuple[int, int, int]]:
+    """Return ranges that map the ids from 1 on, but for the taken ones, to ids of nobody."""
+    borders = [0, *sorted(each for each in taken if each < IDS), IDS]
+    gaps = ((low + 1, high - low - 1) for low, high in itertools.pairwise(borders))
+    return [(first, FIRST_ID + first, size) for first, size in gaps if size]
 
 
 def _mappings(*ranges: tuple[int, int, int]) -> list[dict[str, int]]:

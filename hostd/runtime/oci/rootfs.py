@@ -43,6 +43,8 @@ class User:
     groups: tuple[int, ...] = ()
     account: str = ""
     """The host's Unix account that has these ids; empty for a user of the image."""
+    is_root_inside: bool = False
+    """The container's user namespace shows these ids as root's."""
 
 
 @contextmanager

@@ -1,0 +1,88 @@
+"""Routes for workspaces. ``{id}`` is an id, or the name of one of the caller's own."""
+
+from __future__ import annotations
+
+from aiohttp import web
+
+from hostd.api.auth.admission import Who, check_may
+from hostd.api.auth.ownership import check_attachments, check_objects
+from hostd.api.route import route
+from hostd.control.work.workspaces import WorkspaceControl
+from hostd.model.workspaces import WorkspaceInfo, WorkspaceMove, WorkspaceRequest
+from hostd.store import Store
+
+
+@route(
+    "GET /workspaces",
+    query=(
+        ("deleted", "1: those that can be restored, in place of the others"),
+        ("all", "1: for an admin, those of all people"),
+    ),
+)
+async def list_workspaces(
+    store: Store, workspaces: WorkspaceControl, request: web.Request, who: Who
+) -> list[WorkspaceInfo]:
+    """List the caller's workspaces."""
+    is_deleted = request.query.get("deleted") == "1"
+    if is_all := request.query.get("all") == "1":
+        check_may(request, "admin")
+    return [
+        await workspaces.info_of(row.id)
+        for row in await store.workspaces.all()
+        if (is_all or row.owner == who.name) and bool(row.deleted_at_us) == is_deleted
+    ]
+
+
+@route("POST /workspaces", status=201, event="created workspace {}")
+async def create_workspace(
+    workspaces: WorkspaceControl, request: web.Request, who: Who, wanted: WorkspaceRequest
+) -> WorkspaceInfo:
+    """Create a workspace without starting it."""
+    await check_attachments(request, wanted.secrets, wanted.mounts)
+    return await workspaces.create(who, wanted)
+
+
+@route("GET /workspaces/{id}")
+async def show_workspace(workspaces: WorkspaceControl, who: Who, ref: str) -> WorkspaceInfo:
+    """Show a workspace."""
+    return await workspaces.info_of((await workspaces.find(who, ref)).id)
+
+
+@route("POST /workspaces/{id}/start", event="connected to workspace {}")
+async def start_workspace(
+    workspaces: WorkspaceControl, request: web.Request, who: Who, ref: str
+) -> WorkspaceInfo:
+    """Start a workspace unless it runs, and answer when it does."""
+    row = await workspaces.find(who, ref)
+    if (found := await workspaces.info_of(row.id)).state == "running":
+        return found
+    # What was shared with its owner may be private by now.
+    await check_objects(request, row.request.secrets, row.request.mounts)
+    return await workspaces.start(row.id)
+
+
+@route("POST /workspaces/{id}/stop", event="stopped workspace {}")
+async def stop_workspace(workspaces: WorkspaceControl, who: Who, ref: str) -> WorkspaceInfo:
+    """Stop a workspace, and answer when its files are saved."""
+    return await workspaces.stop(await workspaces.find(who, ref), f"{who.name} stopped it")
+
+
+@route("POST /workspaces/{id}/move", event="moved workspace {}")
+async def move_workspace(
+    workspaces: WorkspaceControl, who: Who, ref: str, wanted: WorkspaceMove
+) -> WorkspaceInfo:
+    """Stop a workspace, and let it start on another host from now on."""
+    return await workspaces.move(await workspaces.find(who, ref), wanted)
+
+
+@route("DELETE /workspaces/{id}", event="deleted workspace {}")
+async def delete_workspace(workspaces: WorkspaceControl, who: Who, ref: str) -> WorkspaceInfo:
+    """Stop and delete a workspace. It can be restored for a day."""
+    return await workspaces.mark(await workspaces.find(who, ref), is_deleted=True)
+
+
+@route("POST /workspaces/{id}/restore", event="restored workspace {}")
+async def restore_workspace(workspaces: WorkspaceControl, who: Who, ref: str) -> WorkspaceInfo:
+    """Bring a deleted workspace back."""
+    row = await workspaces.find(who, ref, is_deleted=True)
+    return await workspaces.mark(row, is_deleted=False)

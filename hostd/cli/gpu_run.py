@@ -1,0 +1,56 @@
+"""hostctl gpu run: borrow GPUs for one command in a workspace."""
+
+from __future__ import annotations
+
+import os
+import re
+from typing import Any
+
+import click
+
+from hostd.cli.group import Command
+from hostd.cli.passing import pass_through
+from hostd.cli.settings import Settings
+from hostd.errors import InvalidError
+
+
+@click.command("run", cls=Command, context_settings={"allow_interspersed_args": False})
+@click.option("--gpus", "--gpu", metavar="N|TYPE[:N]", help="How many, or which: 2, H100:2 (1).")
+@click.option("--gpu-memory", metavar="SIZE", help="Share a GPU, and take so much of it: 10G.")
+@click.option("--time", metavar="TIME", help="End it after this long: 1h30m, 02:00:00.")
+@click.option("--cpu", type=float, metavar="CORES", help="Cores asked for.")
+@click.option("--memory", metavar="SIZE", help="Memory asked for: 512M, 16G; MiB without a unit.")
+@click.argument("words", nargs=-1, required=True, metavar="COMMAND...", type=click.UNPROCESSED)
+@click.pass_obj
+def command(settings: Settings, /, words: tuple[str, ...], **options: Any) -> int:
+    """Inside a workspace, run a command with a GPU.
+
+    The command waits in the queue. It has the workspace's files and network, and this terminal,
+    directory and environment. The GPU is given back when it ends. Its exit code becomes that of
+    hostctl; 125 says that hostctl or hostd failed.
+    """
+    from hostd.cli.shell import open_shell, resource_fields
+    from hostd.cli.terminal import terminal_request
+    from hostd.sdk.options import shared_gpus
+
+    with pass_through(settings):
+        if not (workspace := os.environ.get("HOSTD_WORKSPACE")):
+            raise InvalidError(
+                "hostctl gpu run works only inside a workspace",
+                hint="enter one with hostctl ssh NAME, or run a job with hostctl submit --gpus 1",
+            )
+        fields = resource_fields({**options, "gpus": options["gpus"] or "1"})
+        wishes = fields["gpu"]
+        if not wishes:
+            raise InvalidError(f"--gpus {options['gpus']} borrows nothing: run the command itself")
+        # Exported functions of bash have names that no other program can use.
+        env = {k: v for k, v in os.environ.items() if re.fullmatch(r"[A-Za-z_][A-Za-z0-9_]*", k)}
+        request = {
+            **fields,
+            "gpu": shared_gpus(wishes, options["gpu_memory"], "--gpu-memory"),
+            "workspace": workspace,
+            "args": list(words),
+            "workdir": os.getcwd(),
+            **terminal_request(env),
+        }
+        return open_shell(settings, request)

@@ -1,0 +1,188 @@
+"""hostctl workspace: create, list, show, start, stop, move, delete and restore."""
+
+from __future__ import annotations
+
+import re
+import sys
+from typing import Any
+from urllib.parse import quote
+
+import click
+
+from hostd.cli.amounts import Duration
+from hostd.cli.group import CommandGroup
+from hostd.cli.output import Columns, Item, print_list, print_record
+from hostd.cli.settings import Settings, in_environment, is_terminal
+from hostd.cli.units import moment
+from hostd.errors import AlreadyExistsError, Error, InvalidError
+
+BASE = "/api/v1/workspaces"
+WAIT_S = 900.0
+"""How long a start, a stop or a move may take; the server has shorter limits of its own."""
+DEVELOPER_PACKAGES = (
+    *("ca-certificates", "curl", "git", "less", "nano", "openssh-client", "procps", "rsync"),
+    *("sudo", "tmux", "vim-tiny"),
+)
+"""The default image of a workspace is Debian with Python and these."""
+COLUMNS: Columns = (
+    ("NAME", lambda item: item["name"]),
+    ("OWNER", lambda item: item["owner"]),
+    ("STATE", lambda item: item["state"]),
+    ("HOST", lambda item: item["host"] or "-"),
+    ("GPUS", lambda item: " or ".join(item["request"]["gpu"]) or "-"),
+    ("SAVED", lambda item: moment(item["saved_at_us"]) if item["saved_at_us"] else "-"),
+    ("ID", lambda item: item["id"]),
+    ("REASON", lambda item: item["reason"]),
+)
+
+
+def ask(settings: Settings, name: str, action: str, body: object = None) -> Any:
+    """Ask for an action on a workspace, and return the workspace when that is done."""
+    path = f"{BASE}/{quote(name, safe='')}/{action}"
+    return settings.client().request("POST", path, body, timeout=WAIT_S)
+
+
+def _print_state(settings: Settings, record: Item) -> None:
+    where = f" on host {record['host']}" if record["host"] else ""
+    reason = f": {record['reason']}" if record["reason"] else ""
+    print_record(settings, record, [(record["name"], f"{record['state']}{where}{reason}")])
+
+
+def _advise(settings: Settings, text: str) -> None:
+    if not settings.quiet:
+        click.echo(text, err=True)
+
+
+@click.group(cls=CommandGroup)
+def command() -> None:
+    """Keep a container of your own to edit and debug in."""
+
+
+@command.command("create")
+@in_environment
+@click.argument("name")
+@click.option("--image", metavar="IMAGE", help="Id, name or Dockerfile (Debian with tools).")
+@click.option("--requirements", multiple=True, metavar="FILE", help="Install what it lists.")
+@click.option("--pip", multiple=True, metavar="PACKAGE", help="Install it in the image.")
+@click.option("--cpu", type=float, metavar="CORES", help="Cores asked for.")
+@click.option("--memory", metavar="SIZE", help="Memory asked for: 512M, 16G; MiB without a unit.")
+@click.option("--gpus", "--gpu", metavar="N|TYPE[:N]", help="Hold GPUs for as long as it runs.")
+@click.option("--gpu-memory", metavar="SIZE", help="Share a GPU, and hold so much of it: 10G.")
+@click.option("--host", multiple=True, metavar="HOST", help="Run on one of these; repeatable.")
+@click.option("--label", multiple=True, metavar="KEY=VALUE", help="Of its host; repeatable.")
+@click.option("--volume", multiple=True, metavar="NAME[:PATH][:ro]", help="Mount it (/mnt/NAME).")
+@click.option("--host-dir", multiple=True, metavar="DIR[:PATH][:ro]", help="Mount the host's.")
+@click.option("--secret", multiple=True, metavar="NAME", help="Set its variables.")
+@click.option(
+    "--idle-timeout",
+    type=Duration(off="never"),
+    help="Stop it when it was not used for this long, or never (4h).",
+)
+@click.pass_obj
+def create(settings: Settings, /, name: str, **options: Any) -> None:
+    """Create a workspace and start it.
+
+    Its home and what you install in it outlast a stop. It holds no GPU unless you give --gpus:
+    inside, hostctl gpu run borrows one for a command.
+    """
+    from hostd.cli.shell import built_image, named_fields, resource_fields
+    from hostd.sdk.context import environment_of
+    from hostd.sdk.image import Image
+    from hostd.sdk.options import shared_gpus
+
+    if not re.fullmatch(r"[a-z0-9]([a-z0-9-]{0,38}[a-z0-9])?", name):
+        raise InvalidError(
+            f"{name!r:.80} cannot be the name of a workspace, because it becomes a host name",
+            hint="use up to 40 small letters, digits and inner hyphens, as in my-project",
+        )
+    if any(each["name"] == name for each in settings.request("GET", BASE)["items"]):
+        raise AlreadyExistsError(  # The server would say so only after the image is built.
+            f"you have a workspace {name} already",
+            hint=f"enter it with hostctl ssh {name}, or choose another name",
+        )
+    request = {**resource_fields(options), **named_fields(settings, options)}
+    request["gpu"] = shared_gpus(request.get("gpu", []), options["gpu_memory"], "--gpu-memory")
+    if options["idle_timeout"] is not None:
+        request["idle_s"] = options["idle_timeout"]
+    base = options["image"] or Image.debian_slim().apt_install(*DEVELOPER_PACKAGES)
+    request |= {"name": name, "environment": environment_of(None)}
+    settings.request("POST", BASE, {**request, "image_id": built_image(settings, base, options)})
+    try:
+        _print_state(settings, ask(settings, name, "start"))
+    except Error:
+        _advise(settings, f"The workspace exists; hostctl workspace start {name} tries again.")
+        raise
+    _advise(settings, f"Enter it with hostctl ssh {name}, or hostctl workspace open {name}.")
+
+
+@command.command("list")
+@click.option("-a", "--all", "everybody", is_flag=True, help="Those of all people (for admins).")
+@click.option("--deleted", is_flag=True, help="Those that can be restored.")
+@click.pass_obj
+def list_workspaces(settings: Settings, everybody: bool, deleted: bool) -> None:
+    """List your workspaces."""
+    found = settings.request("GET", f"{BASE}?all={int(everybody)}&deleted={int(deleted)}")
+    print_list(settings, found, COLUMNS)
+
+
+@command.command("show")
+@click.argument("name")
+@click.pass_obj
+def show(settings: Settings, name: str) -> None:
+    """Show a workspace."""
+    from hostd.units import spell_duration
+
+    record = settings.request("GET", f"{BASE}/{quote(name, safe='')}")
+    wanted = record["request"]
+    lines: list[tuple[str, object]] = [(key.lower(), text(record) or "-") for key, text in COLUMNS]
+    lines += [("container", record["container_id"] or "-"), ("home", record["home"])]
+    lines += [("image", wanted["image_id"]), *(("mount", e["path"]) for e in wanted["mounts"])]
+    lines += [("idle timeout", spell_duration(wanted["idle_s"]) if wanted["idle_s"] else "never")]
+    print_record(settings, record, lines)
+
+
+@command.command("start")
+@click.argument("name")
+@click.pass_obj
+def start(settings: Settings, name: str) -> None:
+    """Start a workspace. Connecting to a stopped one starts it too."""
+    _print_state(settings, ask(settings, name, "start"))
+
+
+@command.command("stop")
+@click.argument("name")
+@click.pass_obj
+def stop(settings: Settings, name: str) -> None:
+    """End all programs in a workspace, and save its files."""
+    _print_state(settings, ask(settings, name, "stop"))
+
+
+@command.command("move")
+@click.argument("name")
+@click.argument("host")
+@click.option("--force", is_flag=True, help="Give up the changes that its old host has not saved.")
+@click.pass_obj
+def move(settings: Settings, name: str, host: str, force: bool) -> None:
+    """Stop a workspace, and let it start on HOST from now on."""
+    _print_state(settings, ask(settings, name, "move", {"host": host, "accepts_loss": force}))
+
+
+@command.command("delete")
+@click.argument("name")
+@click.pass_obj
+def delete(settings: Settings, name: str) -> None:
+    """Stop a workspace and delete it with its home. That can be undone for a day."""
+    record = settings.request("GET", f"{BASE}/{quote(name, safe='')}")
+    if is_terminal(sys.stdin) and not settings.yes:
+        click.confirm(f"Delete workspace {record['name']} with its home?", abort=True, err=True)
+    record = settings.client().request("DELETE", f"{BASE}/{record['id']}", timeout=WAIT_S)
+    _print_state(settings, record)
+    _advise(settings, f"For a day, hostctl workspace restore {name} brings it back.")
+
+
+@command.command("restore")
+@click.argument("name")
+@click.pass_obj
+def restore(settings: Settings, name: str) -> None:
+    """Bring a deleted workspace back."""
+    _print_state(settings, ask(settings, name, "restore"))

@@ -1,0 +1,305 @@
+"""The leader's side of workspaces: it creates, starts, stops, moves and deletes them."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict
+from dataclasses import dataclass, field
+
+from msgspec.structs import replace
+
+from hostd.allocations.single_attempts import SingleAttempts
+from hostd.clock import Clock, scaled
+from hostd.control.access.identities import Identities
+from hostd.control.apps.registration import Registration
+from hostd.control.work.placer import Placer
+from hostd.errors import (
+    ConflictError,
+    ConnectionError,
+    ContainerStartError,
+    Error,
+    NotFoundError,
+    PermissionDeniedError,
+    TimeoutError,
+    VersionMismatchError,
+)
+from hostd.ids import ImageId, is_guest, new_id
+from hostd.log import get_logger
+from hostd.model import Identity
+from hostd.model.workspaces import (
+    UNDO_US,
+    WorkspaceInfo,
+    WorkspaceMove,
+    WorkspaceRequest,
+    WorkspaceState,
+)
+from hostd.store import Store, workspaces
+from hostd.store.guests import Grant
+from hostd.store.job_records import JobAttemptRow
+from hostd.store.workspaces import WorkspaceRow
+from hostd.units import spell_duration
+from hostd.workspace.furnishing import home_of
+from hostd.workspace.workspace import WorkspaceOrder
+
+log = get_logger(__name__)
+
+LOOK_S, TEND_EVERY_S = 0.02, scaled(5.0)
+WAIT_S = 600.0
+"""How long a request waits for a start or a stop, which may have a large home to copy."""
+
+
+@dataclass(frozen=True)
+class WorkspaceControl:
+    """Carries out what people ask of their workspaces. It is used while this host leads."""
+
+    store: Store
+    clock: Clock
+    identities: Identities
+    placer: Placer
+    attempts: SingleAttempts
+    registration: Registration
+    _starts: defaultdict[str, asyncio.Lock] = field(
+        default_factory=lambda: defaultdict(asyncio.Lock)
+    )
+    """An editor opens several connections at once, and each of them asks for the start."""
+    _waits: dict[str, str] = field(default_factory=dict)
+    """Why each workspace waits that is in the queue."""
+
+    async def find(self, who: Identity, ref: str, *, is_deleted: bool = False) -> WorkspaceRow:
+        """Return the caller's workspace of a name, or the one with an id.
+
+        Raises:
+            NotFoundError: there is none, or it is not in the state that ``is_deleted`` names.
+            PermissionDeniedError: it is somebody else's, and the caller is no admin.
+        """
+        row = await self.store.workspaces.get(ref)
+        if row is not None and row.owner != who.name and who.role != "admin":
+            raise PermissionDeniedError(
+                f"workspace {row.name} belongs to {row.owner} and is private",
+                hint="hostctl workspace create NAME makes one of your own",
+            )
+        rows = [row] if row is not None else await self.store.workspaces.named(who.name, ref)
+        for each in rows:
+            if bool(each.deleted_at_us) == is_deleted:
+                return each
+        if rows and not is_deleted:
+            hint = f"hostctl workspace restore {ref} brings it back"
+            raise NotFoundError(f"workspace {rows[0].name} is deleted", hint=hint)
+        which, flag = ("deleted workspace", " --deleted") if is_deleted else ("workspace", "")
+        hint = f"hostctl workspace list{flag} shows yours"
+        raise NotFoundError(f"{who.name} has no {which} {ref:.80}", hint=hint)
+
+    async def info_of(self, workspace_id: str) -> WorkspaceInfo:
+        """Return a workspace as the API shows it."""
+        row = await self._row(workspace_id)
+        state, reason = self._state_of(row, await self._attempt(row))
+        return WorkspaceInfo(
+            id=row.id,
+            name=row.name,
+            owner=row.owner,
+            state=state,
+            reason=reason,
+            container_id=row.container_id,
+            host_id=row.host_id,
+            host=self.attempts.host(row.host_id).name if row.host_id else "",
+            home=home_of(row.owner),
+            request=row.request,
+            saved_at_us=row.saved.at_us,
+            created_at_us=row.created_at_us,
+            deleted_at_us=row.deleted_at_us,
+        )
+
+    async def create(self, who: Identity, wanted: WorkspaceRequest) -> WorkspaceInfo:
+        """Record a new workspace, unless no host could ever run it."""
+        if not self.store.all_hosts_know(workspaces.SCHEMA):
+            raise VersionMismatchError(
+                "workspaces need hostd 0.3.0 on all hosts",
+                hint="the administrator finishes the upgrade: hostctl upgrade status",
+            )
+        wanted = replace(wanted, image_id=await self.registration.known_image(wanted.image_id))
+        self.placer.check_workspace(who.name, wanted)
+        command = workspaces.CreateWorkspace(
+            at_us=self.clock.wall_us(),
+            id=new_id("ws"),
+            owner=who.name,
+            user_id=who.user_id,
+            request=wanted,
+        )
+        await self.store.propose(command)
+        return await self.info_of(command.id)
+
+    async def start(self, workspace_id: str) -> WorkspaceInfo:
+        """Start a workspace unless it runs, and return when it does."""
+        async with self._starts[workspace_id]:
+            row = await self._row(workspace_id)
+            attempt = await self._attempt(row)
+            self._check_host(row)
+            if attempt is not None and attempt.stop is not None:
+                attempt = await self._wait(row, attempt.container_id, until_end=True)
+            if attempt is None or attempt.ended_at_us:
+                attempt = await self._place(await self._row(workspace_id))
+            else:
+                attempt = await self._wait(row, attempt.container_id)
+        if attempt is None or attempt.ended_at_us:
+            reason = attempt.reason if attempt is not None else "its attempt is gone"
+            raise ContainerStartError(f"workspace {row.name} did not start: {reason}")
+        return await self.info_of(workspace_id)
+
+    async def stop(self, row: WorkspaceRow, reason: str) -> WorkspaceInfo:
+        """Stop a workspace if it runs, and return when its files are saved."""
+        if (attempt := await self._attempt(row)) is not None and not attempt.ended_at_us:
+            await self.attempts.stop(attempt, "cancelled", reason)
+            await self._wait(row, attempt.container_id, until_end=True)
+        return await self.info_of(row.id)
+
+    async def mark(self, row: WorkspaceRow, *, is_deleted: bool) -> WorkspaceInfo:
+        """Delete and stop a workspace, or restore it."""
+        now_us = self.clock.wall_us()
+        await self.store.propose(
+            workspaces.MarkWorkspace(at_us=now_us, id=row.id, is_deleted=is_deleted)
+        )
+        if is_deleted:
+            return await self.stop(await self._row(row.id), "it was deleted")
+        return await self.info_of(row.id)
+
+    async def move(self, row: WorkspaceRow, wanted: WorkspaceMove) -> WorkspaceInfo:
+        """Stop a workspace, and give it another host.
+
+        Raises:
+            ConflictError: the host is a guest, or files would be lost without the caller's leave.
+        """
+        host = await self.store.hosts.find(wanted.host)
+        if is_guest(host.id):
+            raise ConflictError(f"{host.name} is a cloud instance, which cannot keep a workspace")
+        if host.id == row.host_id:
+            return await self.info_of(row.id)
+        self.placer.check_workspace(row.owner, replace(row.request, hosts=[host.id], labels={}))
+        if row.host_id and not self.attempts.host(row.host_id).is_connected:
+            self._check_saved(row, wanted)  # Giving its run up cannot be undone.
+        await self.stop(row, f"it was moved to host {host.name}")
+        self._check_saved(await self._row(row.id), wanted)
+        await self.store.propose(
+            workspaces.MoveWorkspace(at_us=self.clock.wall_us(), id=row.id, host_id=host.id)
+        )
+        return await self.info_of(row.id)
+
+    async def run(self) -> None:
+        """Stop the workspaces of people who have lost their access, and purge deleted ones."""
+        while True:
+            await asyncio.sleep(TEND_EVERY_S)
+            try:
+                await self._tend()
+            except Error as error:
+                log.warning("the workspaces were not looked after", why=str(error))
+
+    async def _tend(self) -> None:
+        rows, now_us = await self.store.workspaces.all(), self.clock.wall_us()
+        if any(0 < row.deleted_at_us <= now_us - UNDO_US for row in rows):
+            await self.store.propose(workspaces.PurgeWorkspaces(at_us=now_us))
+        for row in rows:
+            if (attempt := await self._attempt(row)) is None or attempt.ended_at_us:
+                continue
+            if row.deleted_at_us:
+                await self.attempts.stop(attempt, "cancelled", "it was deleted")
+            elif await self.identities.of_workspace(row) is None:
+                await self.attempts.stop(attempt, "cancelled", "its owner's access has ended")
+
+    async def _row(self, workspace_id: str) -> WorkspaceRow:
+        if (row := await self.store.workspaces.get(workspace_id)) is None:
+            raise NotFoundError(f"there is no workspace {workspace_id}")
+        return row
+
+    async def _attempt(self, row: WorkspaceRow) -> JobAttemptRow | None:
+        return await self.attempts.find(row.container_id) if row.container_id else None
+
+    def _state_of(
+        self, row: WorkspaceRow, attempt: JobAttemptRow | None
+    ) -> tuple[WorkspaceState, str]:
+        if row.deleted_at_us:
+            return "deleted", ""
+        if row.host_id and not (host := self.attempts.host(row.host_id)).is_connected:
+            return "unreachable", host.cause("removed" if host.is_removed else "overdue")
+        if attempt is None or attempt.ended_at_us:
+            if row.id in self._waits:
+                return "starting", self._waits[row.id]
+            return "stopped", attempt.reason if attempt is not None else ""
+        if attempt.stop is not None:
+            return "stopping", attempt.stop_reason
+        return "running" if attempt.began_at_us else "starting", ""
+
+    def _check_host(self, row: WorkspaceRow) -> None:
+        if row.host_id and not (host := self.attempts.host(row.host_id)).is_connected:
+            raise ConnectionError(
+                f"workspace {row.name} cannot be reached:"
+                f" {host.cause('removed' if host.is_removed else 'overdue')}",
+                hint=f"hostctl workspace move {row.name} HOST goes on from its saved copy",
+            )
+
+    def _check_saved(self, row: WorkspaceRow, wanted: WorkspaceMove) -> None:
+        if row.is_saved_whole or wanted.accepts_loss:
+            return
+        copy = "no copy of its files"
+        if row.saved.at_us:
+            age_s = max(round((self.clock.wall_us() - row.saved.at_us) / 1e6), 1)
+            copy = f"only a copy that was saved {spell_duration(age_s)} ago, while it ran"
+        raise ConflictError(
+            f"workspace {row.name} is not moved, because the cluster has {copy}",
+            hint=f"try again when host {self.attempts.host(row.host_id).name} has saved the rest;"
+            " with --force, the move gives up all later changes",
+        )
+
+    async def _place(self, row: WorkspaceRow) -> JobAttemptRow | None:
+        """Wait in the queue, write the attempt, and return it when it runs or has ended."""
+        request = row.request
+
+        def on_wait(reason: str) -> None:
+            self._waits[row.id] = reason
+
+        on_wait("")
+        try:
+            async with self.placer.workspace(row.owner, request, row.host_id, on_wait) as placed:
+                held, host_id = placed.held, placed.host_id
+                await self.store.propose(
+                    workspaces.RunWorkspace(
+                        at_us=self.clock.wall_us(), id=row.id, container_id=held.id, host_id=host_id
+                    )
+                )
+                order = WorkspaceOrder(
+                    id=row.id,
+                    moves=row.moves,
+                    request=request,
+                    saved=row.saved,
+                    token=self.identities.workspace_token(held.id),
+                )
+                needs = Grant(
+                    held=held,
+                    host_id=host_id,
+                    environment=request.environment,
+                    images=(ImageId(request.image_id),),
+                    secrets=tuple(request.secrets),
+                    mounts=tuple(request.mounts),
+                )
+                await self.attempts.place(needs, order)
+                try:
+                    return await self._wait(row, held.id)
+                finally:
+                    self.placer.hand_over(held.id)
+        finally:
+            del self._waits[row.id]
+
+    async def _wait(
+        self, row: WorkspaceRow, container_id: str, *, until_end: bool = False
+    ) -> JobAttemptRow | None:
+        """Return an attempt when it has ended, or without ``until_end`` when it runs."""
+        until_s = asyncio.get_running_loop().time() + WAIT_S
+        while asyncio.get_running_loop().time() < until_s:
+            found = await self.attempts.find(container_id)
+            if found is None or found.ended_at_us or (found.began_at_us and not until_end):
+                return found
+            self._check_host(row)
+            await asyncio.sleep(LOOK_S)
+        raise TimeoutError(
+            f"workspace {row.name} still {'stops' if until_end else 'starts'} after"
+            f" {spell_duration(WAIT_S)}",
+            hint="it goes on with that; hostctl workspace list shows its state",
+        )

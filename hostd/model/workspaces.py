@@ -1,0 +1,76 @@
+"""Workspaces: each is one person's lasting container."""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal
+
+from msgspec import Meta
+
+from hostd.model.apps import GPUWish
+from hostd.model.base import Name, Record, Reply
+from hostd.model.hosts import LabelMap
+from hostd.model.objects import Mount
+
+CONTAINER_PREFIX, GPU_RUN_PREFIX = "ct-w", "ct-wg"
+"""The prefixes for the ids of a workspace's containers, and of commands that borrow GPUs in one."""
+IDLE_DEFAULT_S = 4 * 3_600.0
+UNDO_US = 86_400 * 1_000_000
+"""A deleted workspace can be restored for this long."""
+
+WorkspaceName = Annotated[str, Meta(pattern=r"^[a-z0-9]([a-z0-9-]{0,38}[a-z0-9])?$")]
+"""It is a label of host names such as ``NAME.hostd`` and ``NAME.localhost``."""
+WorkspaceState = Literal["stopped", "starting", "running", "stopping", "unreachable", "deleted"]
+
+
+def has_workspace_files(container_id: str) -> bool:
+    """Return whether a container is a workspace, or a command that borrows GPUs in one."""
+    return container_id.startswith((f"{CONTAINER_PREFIX}-", f"{GPU_RUN_PREFIX}-"))
+
+
+class WorkspaceRequest(Record, frozen=True, kw_only=True):
+    """Create a workspace. It does not start yet."""
+
+    name: WorkspaceName
+    image_id: str
+    environment: Name = "main"
+    cpu: Annotated[float, Meta(gt=0, le=1024)] | None = None
+    memory_mib: Annotated[int, Meta(ge=16, le=1 << 24)] | None = None
+    gpu: Annotated[list[GPUWish], Meta(max_length=20)] = []
+    """The GPUs that it holds for as long as it runs."""
+    hosts: Annotated[list[Annotated[str, Meta(max_length=253)]], Meta(max_length=100)] = []
+    labels: LabelMap = {}
+    secrets: Annotated[list[str], Meta(max_length=100)] = []
+    mounts: Annotated[list[Mount], Meta(max_length=100)] = []
+    idle_s: Annotated[float, Meta(ge=0, le=366 * 86_400)] = IDLE_DEFAULT_S
+    """It stops when nobody has used it for this long; 0 means never."""
+
+
+class WorkspaceMove(Record, frozen=True, kw_only=True):
+    """Let a stopped workspace start on another host from now on."""
+
+    host: Annotated[str, Meta(min_length=1, max_length=253)]
+    accepts_loss: bool = False
+    """Go on from the last saved copy, even if the workspace has run since then."""
+
+
+class WorkspaceInfo(Reply, frozen=True, kw_only=True):
+    """A workspace as the API shows it."""
+
+    id: str
+    name: str
+    owner: str
+    state: WorkspaceState
+    reason: str
+    """Why it has stopped, or what it waits for."""
+    container_id: str
+    """Its present or last container; empty before the first start."""
+    host_id: str
+    host: str
+    """The name of the host that has its home; empty before the first start."""
+    home: str
+    """The path of the home inside the workspace."""
+    request: WorkspaceRequest
+    saved_at_us: int
+    """When its files were last saved into the cluster; 0 means never."""
+    created_at_us: int
+    deleted_at_us: int = 0

@@ -1,0 +1,76 @@
+"""Makes an image feel like a person's machine: its home, its login shell's PATH, and hostctl."""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+from pathlib import Path, PurePosixPath
+
+from hostd.agent.functions.function_spec import API_TARGET, LIB_TARGET
+from hostd.agent.functions.staging import FOR_HOSTCTL, IMPORT_DIRECTORY
+from hostd.fs.ownership import Owner
+from hostd.model import HostMount
+from hostd.model.users import ROOT_NAMES
+from hostd.model.workspaces import WorkspaceRequest
+from hostd.runtime.oci import rootfs
+from hostd.runtime.oci.bundle import DEFAULT_PATH
+
+PROFILE = "/etc/profile.d/hostd-workspace.sh"
+"""Login shells reset PATH, which would hide the image's own programs and hostctl."""
+SKELETON = (".bashrc", ".profile")
+
+
+def home_of(owner: str) -> str:
+    """Return the path of a person's home in their workspaces."""
+    return "/root" if owner in ROOT_NAMES else "/home/" + re.sub(r"[^\w.@-]", "_", owner)
+
+
+def has_home_of_host(request: WorkspaceRequest, home: str) -> bool:
+    """Return whether a host directory covers the home, as in a lab that has homes on NFS."""
+    mounts = (each for each in request.mounts if isinstance(each, HostMount))
+    return any(PurePosixPath(home).is_relative_to(each.path) for each in mounts)
+
+
+def variables(given: dict[str, str], request: WorkspaceRequest, token: str) -> dict[str, str]:
+    """Return the variables of the image and the secrets, with those for hostctl and the SDK."""
+    python_paths = (given.get("PYTHONPATH"), f"{LIB_TARGET}/{IMPORT_DIRECTORY}")
+    path = given.get("PATH", DEFAULT_PATH)
+    return {
+        "LANG": "C.UTF-8",
+        **given,
+        "PATH": f"{path}:{LIB_TARGET}/{FOR_HOSTCTL}/bin",
+        "PYTHONPATH": ":".join(filter(None, python_paths)),
+        "HOSTD_WORKSPACE": request.name,
+        "HOSTD_ENVIRONMENT": request.environment,
+        "HOSTD_SOCKET": f"{API_TARGET}/hostd.sock",
+        "HOSTD_TOKEN": token,
+    }
+
+
+def furnish_root(root: Path, owner: Owner, *, home: str, path: str) -> str:
+    """Give root its home and login shells their PATH, and return root's shell. Blocks."""
+    with rootfs.opened(root) as root_fd:
+        shell = "/bin/bash" if "bash" in rootfs.list_directory(root_fd, "/bin") else "/bin/sh"
+        lines = rootfs.read_text(root_fd, "/etc/passwd").splitlines()
+        own = next((each.split(":") for each in lines if each.startswith("root:")), [])
+        if len(own) == 7 and own[6] not in ("", "/bin/sh") and "nologin" not in own[6]:
+            shell = own[6]  # The person may have chosen it with chsh.
+        others = [each for each in lines if not each.startswith("root:")]
+        passwd = "\n".join([f"root:x:0:0:root:{home}:{shell}", *others, ""])
+        rootfs.place(root_fd, "/etc/passwd", passwd.encode(), owner=owner.uid)
+        profile = f"export PATH={shlex.quote(path)}\n"
+        profile += 'if [ -d "$HOME/.local/bin" ]; then PATH="$HOME/.local/bin:$PATH"; fi\n'
+        rootfs.place(root_fd, PROFILE, profile.encode(), owner=owner.uid)
+    return shell
+
+
+def furnish_home(root: Path, home: Path, owner: Owner) -> None:
+    """Give an empty home the image's settings for a new account. Blocks."""
+    if any(home.iterdir()):
+        return
+    with rootfs.opened(root) as root_fd:
+        for name in SKELETON:
+            if text := rootfs.read_text(root_fd, f"/etc/skel/{name}"):
+                (home / name).write_text(text)
+                os.chown(home / name, *owner)

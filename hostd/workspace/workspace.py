@@ -1,0 +1,347 @@
+"""One run of a workspace, as a kind of lasting work.
+
+The root is the image below a layer with all earlier changes. The home is a plain directory of this
+host. Both are saved into the content store while the workspace runs, and after its end.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import time
+from collections.abc import Coroutine, Sequence
+from dataclasses import dataclass, replace
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from hostd.agent.attempt import Attempt, HostParts
+from hostd.agent.entry.interactive import (
+    TERMINATED,
+    TIMED_OUT,
+    InteractiveAttempt,
+    begun_from,
+    orders_of,
+)
+from hostd.agent.functions.function_spec import API_TARGET, LIB_TARGET
+from hostd.agent.functions.staging import stage_for_hostctl
+from hostd.agent.saved_state import SavedContainer
+from hostd.errors import Error
+from hostd.fs import ImageStore, RootFS
+from hostd.fs.durable import storage_errors
+from hostd.fs.layer_saver import SAVE_EVERY_S
+from hostd.fs.ownership import Owner
+from hostd.ids import ImageId
+from hostd.model import ProcessRequest
+from hostd.model.allocations import HeldAllocation
+from hostd.model.workspaces import WorkspaceRequest
+from hostd.runtime import BindMount, Container, ContainerSpec, syscalls
+from hostd.runtime.allocation import Setup, Workload, finish_in_thread
+from hostd.runtime.attachments import Attached
+from hostd.runtime.oci.account_spec import why_not_confined
+from hostd.runtime.oci.bundle import INIT_TARGET, mount_targets
+from hostd.runtime.oci.threads import with_thread_counts
+from hostd.runtime.patience import boot_id
+from hostd.runtime.volumes.directory_mounts import unbind_directory
+from hostd.store.job_records import JobAttemptRow
+from hostd.store.workspaces import SavedFiles
+from hostd.units import MIB, spell_duration
+from hostd.workspace import furnishing
+from hostd.workspace.homes import Homes
+from hostd.workspace.idleness import Activity
+from hostd.workspace.saving import WorkspaceSaver
+
+LOOK_EVERY_S, WARNING_S = 30.0, 600.0
+"""How often idleness is checked, and how long before the stop the warning comes, at most."""
+PUBLISH_TIMEOUT_S = 10.0
+"""How long a stop waits for the copy to reach other hosts; ``Homes`` goes on with it later."""
+
+
+class WorkspaceOrder(msgspec.Struct, frozen=True, kw_only=True):
+    """All that a host must know to start a workspace."""
+
+    id: str
+    moves: int
+    request: WorkspaceRequest
+    saved: SavedFiles
+    token: str
+    """With it, hostctl acts as the owner for as long as this run lasts."""
+
+
+class SavedWorkspace(SavedContainer, kw_only=True):
+    """The saved state of a workspace. Its private part is the container's specification."""
+
+    order: WorkspaceOrder
+    """Without the token."""
+    placed: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Workspaces:
+    """The ``Kind`` of workspaces, with the parts that they need besides those of all attempts."""
+
+    parts: HostParts
+    homes: Homes
+    images: ImageStore
+
+    async def attempts(self, rows: Sequence[JobAttemptRow]) -> list[Attempt]:
+        """Return a workspace for each row whose order is still there."""
+        made: list[Attempt] = []
+        for row, held, order in await orders_of(self.parts, rows, WorkspaceOrder):
+            made.append(workspace := begun_from(row, Workspace(self, held, order)))
+            workspace.claim()  # It outlasts whoever has asked for it.
+        return made
+
+    async def adopt(self, saved: SavedContainer) -> Attempt | None:
+        """Return the workspace that an earlier daemon has saved."""
+        assert isinstance(saved, SavedWorkspace), saved.held.id
+        return Workspace(self, saved.held, saved.order, saved)
+
+
+class Workspace(InteractiveAttempt, Workload):
+    """A workspace that starts, runs or saves its last files on this host."""
+
+    def __init__(
+        self,
+        kind: Workspaces,
+        held: HeldAllocation,
+        order: WorkspaceOrder,
+        saved: SavedWorkspace | None = None,
+    ) -> None:
+        super().__init__(kind.parts, held, saved)
+        self.title = f"workspace {order.request.name}"
+        self.output = self.log
+        self.logged_until_us = self.log.inherited_until_us
+        self.borrowers: set[InteractiveAttempt] = set()
+        """The commands that run on its files in containers of their own."""
+        self._kind = kind
+        self._order = order
+        self._home = kind.homes.of(order.id, order.moves)
+        self._lib = Path(saved.lib if saved else "")
+        self._placed = saved.placed if saved else None
+        """None until the container has run, and so may have changed files."""
+        self._saver: WorkspaceSaver | None = None
+        self._saving = asyncio.Lock()
+        self._used_at_s = time.monotonic()
+
+    def touch(self) -> None:
+        """Note that somebody uses the workspace."""
+        self._used_at_s = time.monotonic()
+
+    def notify(self, text: str) -> None:
+        """Add a line of hostd's own to the workspace's log."""
+        self.say(text)
+
+    async def make_spec(self, root: RootFS, attached: Attached) -> ContainerSpec:
+        """Return a container whose init only waits, and in which the owner is root."""
+        request, parts = self._order.request, self._parts
+        config = self._kind.images.manifest(ImageId(request.image_id)).config
+        home, owner = furnishing.home_of(self.allocation.held.owner), root.owner or Owner(0, 0)
+        env = furnishing.variables({**config.env, **attached.env}, request, self._order.token)
+        shell = await finish_in_thread(
+            partial(furnishing.furnish_root, root.path, owner, home=home, path=env["PATH"])
+        )
+        mounts = [
+            BindMount(source=self._lib, target=LIB_TARGET),
+            BindMount(source=parts.config.container_socket.parent, target=API_TARGET),
+        ]
+        if not furnishing.has_home_of_host(request, home):
+            await finish_in_thread(partial(self._home.give_to, owner))
+            await finish_in_thread(
+                partial(furnishing.furnish_home, root.path, self._home.path, owner)
+            )
+            mounts.append(BindMount(source=self._bind_home(root), target=home, read_only=False))
+        spec = ContainerSpec(
+            id=self.id,
+            rootfs=root.path,
+            hostname=request.name,
+            args=(INIT_TARGET, "-P"),
+            env=with_thread_counts({**env, "HOME": home, "SHELL": shell}, request.cpu),
+            mounts=[*mounts, *attached.mounts],
+            cwd=home,
+            init_cwd="/",
+            cpu=request.cpu,
+            memory_limit_bytes=request.memory_mib and request.memory_mib * MIB,
+            profile="shell",
+            placed=[furnishing.PROFILE],
+            outlives=True,
+        )
+        spec = self._as_root(spec, attached)
+        if self.allocation.held.gpus:
+            return spec
+        return await finish_in_thread(partial(parts.allocations.gpus.with_driver_only, spec))
+
+    def _as_root(self, spec: ContainerSpec, attached: Attached) -> ContainerSpec:
+        """With host directories, the workspace's root is the owner's account on the host."""
+        if (account := attached.account) is not None:
+            if problem := why_not_confined(self._parts.allocations.runtime.program):
+                self.say(f"you are {account.name} here, and cannot become root: {problem}")
+                return spec
+            spec = replace(
+                spec,
+                account=account.name,
+                account_is_root=True,
+                user=f"{account.uid}:{account.gid}",
+                groups=account.groups,
+                follows=any(each.follows for each in spec.mounts),
+            )
+        return replace(spec, env={"USER": "root", "LOGNAME": "root", **spec.env})
+
+    def _bind_home(self, root: RootFS) -> Path:
+        """Show the home beside the root, where an OCI runtime in a user namespace can reach it."""
+        place = root.path.with_name(f"{self.id}-home")
+        place.mkdir(0o711)
+        self.allocation.stack.callback(unbind_directory, place)
+        syscalls.mount(str(self._home.path), place, flags=syscalls.MS_BIND)
+        return place
+
+    async def _take_home(self) -> None:
+        """Wait for an earlier run that still saves its files; the leader may have given it up."""
+        in_use = self._kind.homes.in_use
+        while (earlier := in_use.get(self._home)) is not None:
+            await earlier.wait()
+        is_free = in_use[self._home] = asyncio.Event()
+        self.allocation.stack.callback(is_free.set)
+        self.allocation.stack.callback(in_use.pop, self._home)
+
+    async def _open_container(self) -> Container:
+        await self._take_home()
+        if self._saved is not None:
+            return await self._adopt(self._saved)
+        try:
+            with storage_errors():
+                container = await self._start()
+        except Error as error:  # The leader learns only the reason, so that takes the hint along.
+            self.end(TERMINATED, "; ".join(filter(None, (error.text, error.hint))))
+            raise
+        self._placed = (*mount_targets(container.spec), *container.spec.placed)
+        return container
+
+    async def _start(self) -> Container:
+        request, fs = self._order.request, self._parts.allocations.fs
+        self._lib = Path(os.path.realpath(await self._parts.wait_lib()))
+        await asyncio.to_thread(stage_for_hostctl, self._lib)
+        saved = await self._kind.homes.prepare(self._home, self._order.saved)
+        for image in filter(None, (saved.home, saved.root)):
+            await fs.have_index(image)
+        self._home.note(saved)
+        changes = [await fs.plain_image(saved.root)] if saved.root else []
+        setup = Setup(
+            layers=[*changes, ImageId(request.image_id)],
+            environment=request.environment,
+            secrets=request.secrets,
+            mounts=request.mounts,
+        )
+        return await self.allocation.start(setup, self)
+
+    async def _adopt(self, saved: SavedContainer) -> Container:
+        spec = msgspec.msgpack.decode(
+            self._parts.saved.read_private(self.id),
+            type=ContainerSpec,
+            dec_hook=lambda _, at: Path(at),
+        )
+        has_mounts = bool(self._order.request.mounts)
+        container = await self.allocation.adopt(
+            saved.container, self, has_mounts=has_mounts, spec=spec
+        )
+        assert self.allocation.root is not None, self.id
+        self._bind_home(self.allocation.root)
+        self.adopt_commands(container, "")
+        return container
+
+    def _main_request(self) -> ProcessRequest | None:
+        return None
+
+    def _time_limit(self) -> tuple[float, str] | None:
+        return None
+
+    def _save(self) -> None:
+        container = self.running()
+        saved = SavedWorkspace(
+            boot_id=boot_id(),
+            container=self._parts.allocations.runtime.keepsake(container),
+            held=self.allocation.held,
+            lib=str(self._lib),
+            order=msgspec.structs.replace(self._order, token=""),
+            placed=self._placed or (),
+        )
+        self._parts.saved.write(saved)
+        self._parts.saved.write_private(saved.container, container.spec)
+
+    def _helpers(self) -> Sequence[Coroutine[Any, Any, None]]:
+        watches = [self._stop_when_idle()] if self._order.request.idle_s else []
+        return [self._keep_saving(), *watches]
+
+    async def _stop_when_idle(self) -> None:
+        assert self.container is not None, self.id
+        activity, limit_s = Activity(self.container), self._order.request.idle_s
+        warning_s, is_warned = min(WARNING_S, limit_s / 2), False
+        while True:
+            await asyncio.sleep(max(min(LOOK_EVERY_S, limit_s / 8), 0.1))
+            if await asyncio.to_thread(activity.was_used) or self.borrowers:
+                self.touch()
+            idle_s = time.monotonic() - self._used_at_s
+            if idle_s < limit_s - warning_s:
+                is_warned = False
+            elif not is_warned:
+                is_warned = True
+                text = (
+                    f"{self.title} is idle, and stops in {spell_duration(warning_s)} unless you"
+                    " press a key or run something; its files are kept"
+                )
+                self.say(text)
+                await asyncio.to_thread(activity.warn, text)
+            elif idle_s >= limit_s:
+                self.end(TIMED_OUT, f"it was idle for {spell_duration(limit_s)}", "timed_out")
+
+    async def _keep_saving(self) -> None:
+        told = ""
+        while True:
+            await asyncio.sleep(self._saver.pause_s if self._saver else SAVE_EVERY_S)
+            problem = await self._save_files()
+            if problem and problem != told and self.container is not None:
+                self.say(problem)
+                await asyncio.to_thread(Activity(self.container).warn, problem)
+            told = problem
+
+    async def _save_files(self, *, after_run: str = "") -> str:
+        """Save the home and the root's changes, and return what went wrong, if anything."""
+        root, placed = self.allocation.root, self._placed
+        if root is None or placed is None:
+            return ""
+
+        def save() -> None:
+            with storage_errors():
+                images = self._kind.images
+                saver = self._saver = self._saver or WorkspaceSaver(
+                    images, root, self._home, placed
+                )
+                saver.save(self._parts.clock.wall_us(), after_run=after_run)
+
+        try:
+            async with self._saving:
+                await finish_in_thread(save)
+        except (Error, OSError) as error:
+            text = error.text if isinstance(error, Error) else str(error)
+            return f"its latest files are not saved in the cluster: {text}"
+        return ""
+
+    async def _finish(self) -> str:
+        """End the borrowers, which write to the same files, and save for the last time."""
+        for borrower in list(self.borrowers):
+            borrower.stop("cancelled", f"its {self.title} has stopped")
+            await borrower.gone.wait()
+        if self._placed is None or self.allocation.root is None:
+            return ""
+        with contextlib.suppress(TimeoutError):
+            await self.allocation.stop()
+        self.allocation.release()
+        await self.allocation.wait_evicted()
+        problem = await self._save_files(after_run=self.id)
+        with contextlib.suppress(Error, TimeoutError):
+            async with asyncio.timeout(PUBLISH_TIMEOUT_S):
+                await self._kind.homes.publish(self._home)
+        return problem
