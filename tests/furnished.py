@@ -25,7 +25,7 @@ from tests.daemon_process import DaemonProcess, shared_data_dir
 PORT, WEB_PORT, CLONE_NEWNET = 7900, 7902, 0x4000_0000
 UPGRADE = {"Upgrade": "websocket", "Connection": "Upgrade", "Sec-WebSocket-Version": "13"}
 UPGRADE["Sec-WebSocket-Key"] = "A" * 22 + "=="
-SOCKETS = ("/stream", "/live", "/shell", "/exec", "/ports/{port}")
+SOCKETS = ("/stream", "/live", "/shell", "/exec", "/ssh", "/ports/{port}")
 PROGRAM = """
 import time
 import hostd

@@ -5,6 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from hostd.agent.agent import Agent
+from hostd.agent.entry.ssh import SshServers
+from hostd.agent.entry.ssh_kit import SshKit
 from hostd.agent.functions.credentials import ContainerCredentials
 from hostd.agent.functions.launcher import Launcher
 from hostd.api.auth.parts import AuthParts
@@ -38,6 +40,7 @@ from hostd.runtime.attachments import Attachments
 from hostd.runtime.gpu.gpu_guard import GPUGuard
 from hostd.runtime.meter import Meter
 from hostd.runtime.network.tunnels import Tunnels
+from hostd.runtime.sweep import KITS
 from hostd.runtime.volumes.volumes import VolumeWriter
 from hostd.sandbox.snapshots import Snapshots
 from hostd.scheduler.loop import Allocator
@@ -66,6 +69,7 @@ def api_parts(daemon: Assembly) -> Parts:
             control.sandbox_control,
             forwarder,
         ),
+        SshServers(SshKit(state.config.run_dir / KITS / "ssh")),
         StartAnswers(
             state.store,
             addresses,

@@ -28,6 +28,7 @@ COMMANDS: dict[str, tuple[str, str, str]] = {
     ),
     "jupyter": ("jupyter", "Open JupyterLab in a sandbox.", "Run"),
     "exec": ("execute", "Run a command in a running container.", "Run"),
+    "ssh": ("ssh", "Enter a workspace or a running job by SSH.", "Run"),
     "forward": ("forward", "Reach a port of a workspace, job or container from here.", "Run"),
     "stop": ("stop", "Stop apps and containers, cancel jobs and calls.", "Run"),
     "status": ("status", "Show whether the host is healthy, in one screen.", "Look"),

@@ -16,6 +16,7 @@ import itertools
 import json
 import os
 import signal
+import socket
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from concurrent.futures import Executor
 from dataclasses import dataclass, replace
@@ -323,6 +324,23 @@ class Container:
             if lasts_as:
                 shim.drop(lasts_as)
             raise
+        finally:
+            for suffix in (".json", ".pid", ".log"):
+                path.with_suffix(suffix).unlink(missing_ok=True)
+
+    async def exec_on_socket(
+        self, args: Sequence[str], *, env: Mapping[str, str], connection: socket.socket
+    ) -> None:
+        """Start a program as ``exec`` does, in ``/``, with a socket as its standard streams.
+
+        The program must end by itself when the other end of the socket is closed.
+        """
+        path = self.bundle / f"exec-{next(self._exec_serial)}.json"
+        self._write_process(path, args, env=env, cwd="/", tty=None)
+        stdio = Stdio(connection.fileno(), connection.fileno(), connection.fileno())
+        try:
+            pid = await self._host.oci.execute(self.id, path, stdio=stdio, console=None)
+            Process(pid).exited()  # PID 1 cannot end before this one is reaped.
         finally:
             for suffix in (".json", ".pid", ".log"):
                 path.with_suffix(suffix).unlink(missing_ok=True)

@@ -23,6 +23,9 @@ from hostd.runtime.oci.cgroup import Cgroup, CgroupTree
 KILL_TIMEOUT_S = 10.0
 """For killed processes to go; only one that hangs in the kernel needs longer than milliseconds."""
 
+KITS = "kits"
+"""In the run directory; see ``Places.kits``."""
+
 MOUNT_PASSES = 20
 """Mounts can lie upon each other; each pass takes off one layer."""
 
@@ -54,6 +57,11 @@ class Places:
     def netns(self) -> Path:
         """Pinned network namespaces."""
         return self.run_dir / "netns"
+
+    @property
+    def kits(self) -> Path:
+        """Mounts with programs that hostd brings into running containers."""
+        return self.run_dir / KITS
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,7 +111,7 @@ def remove_everything(places: Places, *, spared: Collection[str] = ()) -> Swept:
     for group in groups:
         processes += len(group.processes())
         complete = _kill_and_reap(group) and group.remove() and complete
-    for directory in (places.states, places.bundles, places.consoles, places.netns):
+    for directory in (places.states, places.bundles, places.consoles, places.netns, places.kits):
         entries = list(directory.iterdir()) if directory.is_dir() else []
         for entry in entries:
             if entry.name not in spared:

@@ -8,6 +8,7 @@ import contextlib
 import msgspec
 from aiohttp import WSMsgType, web
 
+from hostd.agent.entry.ssh import SshServers
 from hostd.api.auth import owner_rules
 from hostd.api.auth.admission import caller_of
 from hostd.api.auth.border import unguarded
@@ -122,6 +123,30 @@ async def connect_to_port(
             else "start its server, or check which port that listens on",
         ) from error
     reader, writer = await asyncio.open_connection(sock=connection, limit=CHUNK_BYTES)
+    return await carry(request, socket, reader, writer)
+
+
+@route(
+    "GET /containers/{id}/ssh",
+    media="application/octet-stream",
+    role="user",
+    rule=owner_rules.container_owner,
+    on_host=its_host,
+    event="connected by SSH to container {}",
+)
+async def connect_to_ssh(
+    entrance: Entrance, servers: SshServers, request: web.Request, ref: str
+) -> web.StreamResponse:
+    """One SSH connection to a container, as a WebSocket.
+
+    The messages are those of a port. hostd brings the server, which asks for no key.
+    """
+    container = await entrance.container(request, ref)
+    socket = web.WebSocketResponse(compress=False)
+    if not socket.can_prepare(request):
+        raise InvalidError(f"{request.path} is a WebSocket", hint="hostctl ssh connects to it")
+    connection = await servers.connect(container)
+    reader, writer = await asyncio.open_unix_connection(sock=connection, limit=CHUNK_BYTES)
     return await carry(request, socket, reader, writer)
 
 

@@ -214,6 +214,7 @@ def test_shells_tunnels_and_links_end_with_the_token_and_are_in_the_events(lab):
             opened(f"{V1}/shell", first={"image_id": ids["images"], **sleep}, headers=UPGRADE),
             opened(f"{V1}/tunnels?container={container}&port=80"),
             opened(f"{V1}/containers/{container}/ports/80"),
+            opened(f"{V1}/containers/{container}/ssh", headers=UPGRADE),
             opened(f"{V1}/logs/{ids['jobs']}?follow=1"),
             opened("/web/hers/", "", headers=pair, port=WEB_PORT),
         ]
@@ -237,6 +238,7 @@ def test_shells_tunnels_and_links_end_with_the_token_and_are_in_the_events(lab):
         "opened a shell",
         f"opened a tunnel to container {container}",
         f"connected to a port of container {container}",
+        f"connected by SSH to container {container}",
     } <= {each["text"] for each in events if each["actor"] == "olga (token)"}
     replaced = [each for each in events if each["text"] == "deployed app hers, replacing version 1"]
     assert [each["target"] for each in replaced] == [f"hers {ids['apps']}"]

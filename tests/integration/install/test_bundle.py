@@ -2,10 +2,14 @@
 
 import json
 import re
+import shlex
+import subprocess
 
 import pexpect
 import pytest
 
+from hostd.cli.ssh import OPTIONS
+from hostd.runtime.oci.bundle import DEFAULT_PATH
 from tests.bundle import URL, served
 from tests.daemon_process import ROOT
 from tests.machine import GONE, Machine, bare_debian_11, connect
@@ -55,6 +59,19 @@ def test_functions_jobs_and_sandboxes_run(host):
     box = host.run("hostctl sandbox create -o id").stdout.strip()
     assert host.run(f"hostctl sandbox exec {box} -- echo inside").stdout == "inside\n"
     host.run(f"hostctl sandbox stop {box}")
+
+
+def test_the_bundle_brings_its_ssh_server_into_a_job(host):
+    job = host.run("hostctl -q submit --no-files sleep 600").stdout.strip()
+    host.run(f"timeout 120 sh -c 'until hostctl exec {job} -- true; do sleep 0.1; done'")
+    # The machine has no ssh, so the one outside reaches it through a command inside.
+    proxy = shlex.join(host.command(f"exec hostctl ssh --stdio {job}")).replace("%", "%%")
+    options = [f"-o{key}={value}" for key, value in {"ProxyCommand": proxy, **OPTIONS}.items()]
+    command = ["ssh", "-F", "/dev/null", *options, "job.hostd", "echo $HOSTD_JOB_ID"]
+    env = {"PATH": DEFAULT_PATH, "HOME": "/root"}
+    done = subprocess.run(command, env=env, input="", capture_output=True, text=True, timeout=120)
+    assert done.stdout.strip() == job, done.stderr
+    host.run(f"hostctl -q job cancel {job}")
 
 
 @pytest.mark.parametrize("runtime", ["crun", "runc"])
