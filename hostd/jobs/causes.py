@@ -1,0 +1,222 @@
+"""Groups the failures of a job's tasks by their cause, and knows what helps against common ones.
+
+Pure. The host quotes a program's error in the reason of its attempt (``error_line.py``). The
+patterns here match such quotations, that is the words of Python, PyTorch, shells and the C library.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Mapping
+from typing import NamedTuple
+
+from hostd.jobs.error_line import tells_of_lost_peer
+from hostd.jobs.options import index_text
+from hostd.model.allocations import gpu_memory_of
+from hostd.model.job_causes import FailureCause
+from hostd.store.job_records import JobRow
+from hostd.store.jobs import TaskStatus
+
+CAUSES_SHOWN, CAUSES_IN_SUMMARY = 10, 3
+INDEX_CHARS_MAX = 40
+PACKAGES = {
+    "cv2": "opencv-python-headless",
+    "PIL": "pillow",
+    "sklearn": "scikit-learn",
+    "skimage": "scikit-image",
+    "yaml": "pyyaml",
+    "bs4": "beautifulsoup4",
+    "dotenv": "python-dotenv",
+    "dateutil": "python-dateutil",
+    "hydra": "hydra-core",
+    "Bio": "biopython",
+    "pkg_resources": "setuptools",
+}
+"""Well-known modules whose package has another name."""
+
+
+def _missing_module(found: re.Match[str], job: JobRow) -> str:
+    module, _, part = found[1].partition(".")
+    if part:
+        return f"the job's {module} has no {part}: it may be another version than on your machine"
+    return (
+        f"if it is a package, submit with --pip {PACKAGES.get(module, module)} or --requirements"
+        " FILE; a module of your own must lie in the directory from which you submit"
+    )
+
+
+def _path_in(text: str) -> str:
+    """Return the path that an error names: Python quotes it last, other programs before a colon."""
+    found = re.search(r"""['"\u2018]([^'"\u2019]+)['"\u2019][^'"]*$|(\S+): [A-Z][^:]*$""", text)
+    return found[1] or found[2] if found else ""
+
+
+def _missing_file(found: re.Match[str], job: JobRow) -> str:
+    path = _path_in(found.string)
+    for mount in job.program.mounts:
+        if f"{path}/".startswith(f"{mount.path}/"):
+            return f"{mount.path} is mounted, but does not have this file"
+    is_outside = path.startswith(("/", "..", "~")) and not path.startswith(job.program.directory)
+    if is_outside:
+        return (
+            "a job has only its image and the directory from which it was submitted;"
+            " bring other data with --volume or --host-dir"
+        )
+    return (
+        "hostctl submit --dry-run lists the files that go along; a directory for results must be"
+        " made before the job writes into it"
+    )
+
+
+def _read_only(found: re.Match[str], job: JobRow) -> str:
+    path = _path_in(found.string)
+    named = [each.path for each in job.program.mounts if f"{path}/".startswith(f"{each.path}/")]
+    what = f"{max(named, key=len)} is mounted read-only" if named else "that place is read-only"
+    return f"{what}: write to the working directory or $HOSTD_OUTPUT, or mount it without :ro"
+
+
+def _gpu_memory(found: re.Match[str], job: JobRow) -> str:
+    if gpu_memory_of(job.terms.gpu):
+        return "the job shares its GPU: use a smaller batch, more --gpu-memory, or --gpus 1"
+    return (
+        "use a smaller batch, or a GPU with more memory (hostctl gpu list, --gpus TYPE);"
+        " --memory does not give GPU memory"
+    )
+
+
+def _no_gpu(found: re.Match[str], job: JobRow) -> str:
+    if not job.terms.gpu:
+        return "the job has no GPU: submit it with --gpus 1, written before the script"
+    return "the job had a GPU, so the image's build of this library may lack CUDA or be too new"
+
+
+class _Rule(NamedTuple):
+    code: str
+    pattern: str
+    hint: str | Callable[[re.Match[str], JobRow], str]
+
+
+_RULES = (
+    _Rule("missing_module", r"No module named '?([\w.]+)", _missing_module),
+    _Rule(
+        "gpu_out_of_memory",
+        r"CUDA(?: error:)? out of memory|CUBLAS_STATUS_ALLOC_FAILED|OOM when allocating"
+        r"|RESOURCE_EXHAUSTED: Out of memory|cudaErrorMemoryAllocation",
+        _gpu_memory,
+    ),
+    _Rule(
+        "no_gpu",
+        r"no NVIDIA driver|No CUDA GPUs|not compiled with CUDA|no CUDA-capable|libcuda\.so"
+        r"|cuda\.is_available\(\) is False|nvidia-smi: (?:command )?not found",
+        _no_gpu,
+    ),
+    _Rule(
+        "too_few_gpus",
+        r"invalid device ordinal|Duplicate GPU detected",
+        "the program uses more GPUs than --gpus gave it; those that it has are numbered from 0",
+    ),
+    _Rule(
+        "wrong_cuda_build",
+        r"no kernel image is available|driver on your system is too old|driver version is insuff",
+        "the image's CUDA libraries do not fit this GPU or its driver; hostctl gpu list shows both",
+    ),
+    _Rule("read_only", r"Read-only file system", _read_only),
+    _Rule(
+        "missing_library",
+        r"cannot open shared object file",
+        "the image lacks a system library: install it in a Dockerfile, and name that with --image",
+    ),
+    _Rule(
+        "missing_command",
+        r"exit status 127\b|: command not found",
+        "the image does not have this program: add it with --pip, --requirements or --image",
+    ),
+    _Rule("missing_file", r"No such file or directory|FileNotFoundError", _missing_file),
+    _Rule(
+        "disk_full",
+        r"No space left on device|Disk quota exceeded",
+        "hostctl disk shows what fills the host's disk",
+    ),
+    _Rule(
+        "missing_variable",
+        r"KeyError: '([A-Z][A-Z0-9]*_[A-Z0-9_]+|RANK)'|: unbound variable|environment variable \w+",
+        "a job does not inherit your variables: pass them with --env NAME or --secret NAME;"
+        " those of distributed training come from torchrun or --nodes",
+    ),
+    _Rule(
+        "needs_login",
+        r"GatedRepoError|gated repo|api_key not configured|No API key configured|401 Client Error",
+        "a job does not have your logins: pass the token with --secret NAME or --env NAME",
+    ),
+    _Rule(
+        "needs_input",
+        r"EOF when reading a line|BdbQuit",
+        "a job has no keyboard: remove input() or breakpoint(), or work in hostctl shell",
+    ),
+    _Rule(
+        "wrong_arguments",
+        r"error: (?:unrecognized arguments|the following arguments are required)|No such option",
+        "all that follows the script is passed to it; the options of hostctl submit go before it",
+    ),
+    _Rule(
+        "worker_killed",
+        r"DataLoader worker .* (?:is killed by signal|exited unexpectedly)",
+        "its workers have probably run out of memory: use fewer of them, or more --memory",
+    ),
+)
+
+
+def cause_of(reason: str, job: JobRow) -> FailureCause:
+    """Return the kind of one failure, with the hint for it."""
+    for rule in _RULES:
+        if found := re.search(rule.pattern, reason):
+            hint = rule.hint if isinstance(rule.hint, str) else rule.hint(found, job)
+            return FailureCause(code=rule.code, reason=reason, hint=hint)
+    if tells_of_lost_peer(reason) and job.terms.nodes > 1:
+        hint = f"it lost contact with another rank; hostctl logs {job.id} has the output of all"
+        return FailureCause(code="lost_peer", reason=reason, hint=hint)
+    return FailureCause(code="other", reason=reason)
+
+
+def _groups(tasks: Mapping[int, TaskStatus]) -> list[tuple[str, list[int]]]:
+    """Return the first reason and the indexes of each group of failed tasks, the largest first.
+
+    Reasons that differ only in the figures of their quotation have the same cause.
+    """
+    groups: dict[tuple[int | None, str], tuple[str, list[int]]] = {}
+    for index in sorted(index for index, task in tasks.items() if task.state == "failed"):
+        task = tasks[index]
+        key = task.exit_status, re.sub(r"\d[\d.]*(?: [KMG]iB)?", "0", task.reason)
+        groups.setdefault(key, (task.reason, []))[1].append(index)
+    return sorted(groups.values(), key=lambda group: -len(group[1]))
+
+
+def causes_of(job: JobRow, tasks: Mapping[int, TaskStatus]) -> list[FailureCause]:
+    """Return the most frequent causes for which these tasks of an array have failed."""
+    causes = []
+    for reason, indexes in _groups(tasks)[:CAUSES_SHOWN]:
+        first = cause_of(reason, job)
+        causes.append(
+            FailureCause(
+                code=first.code,
+                reason=reason,
+                hint=first.hint,
+                count=len(indexes),
+                tasks=index_text(indexes),
+            )
+        )
+    return causes
+
+
+def summary_of(tasks: Mapping[int, TaskStatus]) -> str:
+    """Say how the failed tasks of an array have ended: ``3 tasks (0-2) ended with …; task 7 …``."""
+    groups, parts = _groups(tasks), []
+    for reason, indexes in groups[:CAUSES_IN_SUMMARY]:
+        named = index_text(indexes)
+        if len(named) > INDEX_CHARS_MAX:
+            named = named[:INDEX_CHARS_MAX].rpartition(",")[0] + ",…"
+        who = f"{len(indexes):,} tasks ({named})" if indexes[1:] else f"task {named}"
+        parts.append(f"{who} {reason}")
+    if rest := sum(len(indexes) for _, indexes in groups[CAUSES_IN_SUMMARY:]):
+        parts.append(f"{rest:,} more failed otherwise")
+    return "; ".join(parts)

@@ -1,0 +1,134 @@
+"""Finds the line that says why a program has failed, among the last lines of its output. Pure.
+
+The last line is seldom that line. Launchers such as torchrun raise an exception of their own when
+a worker has failed, the other workers complain of their lost peer, and libraries write warnings
+and summaries at exit. The search therefore goes backwards, past all of these.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from hostd.model import LogLine
+
+LINES_READ = 400
+"""Enough for the tracebacks of eight workers and their launcher's report."""
+LINE_CHARS_MAX, QUOTE_CHARS_MAX = 1_000, 300
+OUTPUT_AFTER_MAX = 30
+"""A program that has printed more ordinary lines after an error has survived that error."""
+
+_CONTROL = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]|[\x00-\x08\x0b-\x1f\x7f-\x9f]")
+_WORKER = re.compile(r"(?:\[(?:rank|default)(\d+)\]: ?)+|(\d+): ")
+"""The prefix that torch.distributed, ``torchrun --tee`` or ``srun --label`` gives to each line."""
+_FRAME = re.compile(r'\s+(?:\| +)*File "([^"]+)", line (\d+)')
+_LIBRARY = re.compile(r"-packages/|/lib/python|^<")
+_EXCEPTION = re.compile(r"(?:\w+\.)*(?:[A-Z]\w*)?(?:Error|Exception|Interrupt)(?::.*)?")
+_ANY_EXCEPTION = re.compile(r"[A-Za-z_][\w.<>]*(?::.*)?")
+_ERROR = re.compile(
+    r"\b(?:error|fatal|panic)(?:\[\w+\])?:|^error\b|\b(?-i:ERROR|FATAL|CRITICAL)\b|what\(\):"
+    r"|: (?:command )?not found$|no such file or directory|permission denied|no module named"
+    r"|read-only file system|no space left on device|out of memory|unbound variable"
+    r"|segmentation fault|error while loading|panicked at|syntax error",
+    re.IGNORECASE,
+)
+_NOISE = re.compile(
+    r"\s|wandb: (?!ERROR)|[WIE]\d{4} |\[[WI]\d* |[=*-]{5}|srun: |make(?:\[\d+\])?: \*\*\*"
+    r"|Traceback \(|During handling|The above exception|Execution halted|Set the environment var"
+    r"|.*(?:Warning: |\bWARN(?:ING)?\b|\bINFO\b|\bDEBUG\b|\d%\||\dit/s|\ds/it)"
+    r"|.*torch\.distributed\.elastic\.\S+: |Root Cause|Failures:|\[\d+\]:$|\S+ FAILED$"
+)
+_LAUNCHER = re.compile(
+    r"ChildFailedError|CalledProcessError|Process(?:Raised|Exited)Exception|SignalException"
+)
+_LOST_PEER = re.compile(
+    r"Connection (?:reset|closed) by (?:remote )?peer|ncclRemoteError|remote process exited"
+    r"|NCCL communicator was aborted|collective operation timeout|DistNetworkError|DistStoreError"
+    r"|Rendezvous(?:Connection|Closed|Timeout)Error|gloo.*(?:Timed out|Broken pipe)"
+)
+
+
+class _Error(NamedTuple):
+    text: str
+    worker: str
+    is_exception: bool
+    output_after: int
+    """How many ordinary lines the program has printed after it."""
+
+
+def tells_of_lost_peer(text: str) -> bool:
+    """Return whether an error is the kind that a rank gets when another rank has failed."""
+    return _LOST_PEER.search(text) is not None
+
+
+def error_line(lines: Sequence[LogLine]) -> str:
+    """Return the error that has ended a program, or an empty text if it has printed none.
+
+    A Python exception is preceded by the last place in the user's own code: ``train.py:12: …``.
+    """
+    errors = [each for each in _errors(lines) if each.output_after <= OUTPUT_AFTER_MAX]
+    telling = [each for each in errors if not _LAUNCHER.search(each.text)]
+    own = [each for each in telling if not tells_of_lost_peer(each.text)]
+    if not (errors := own or telling or errors):
+        return ""
+    # A script's "error: training failed" says less than the exception just before it.
+    recent = [each for each in errors if each.output_after == errors[-1].output_after]
+    errors = [each for each in recent if each.is_exception] or recent
+    if not errors[-1].worker:
+        return _shortened(errors[-1].text)
+    # Take the worker that failed first, and the last of its chained exceptions.
+    worker = next(each.worker for each in errors if each.worker)
+    text = next(each.text for each in reversed(errors) if each.worker == worker)
+    return _shortened(f"worker {worker}: {text}")
+
+
+def last_message(lines: Sequence[LogLine]) -> str:
+    """Return the last line, if it went to standard error, as that of ``sys.exit("why")`` does."""
+    for line in reversed(lines):
+        text = _text(line)
+        if text and line.stream != "system" and not _NOISE.match(text):
+            return _shortened(text) if line.stream == "stderr" else ""
+    return ""
+
+
+def _errors(lines: Sequence[LogLine]) -> list[_Error]:
+    """Return each line that reads like an error, oldest first."""
+    parsed = [(line.stream, *_split(_text(line))) for line in lines if line.stream != "system"]
+    found: list[_Error] = []
+    places: dict[tuple[str, str], str] = {}  # Of the tracebacks that have not ended yet.
+    printed = 0
+    for number, (stream, worker, text) in enumerate(parsed):
+        source = stream, worker
+        if frame := _FRAME.match(text):
+            is_own = not _LIBRARY.search(frame[1])
+            own = f"{frame[1].rpartition('/')[2]}:{frame[2]}: "
+            places[source] = own if is_own else places.get(source, "")
+        elif (_ANY_EXCEPTION if source in places else _EXCEPTION).fullmatch(text):
+            if text.endswith(":"):  # The message goes on in the next line.
+                rest = (each[2].strip() for each in parsed[number + 1 :] if each[:2] == source)
+                text = f"{text} {next(filter(None, rest), '')}"
+            is_raised = source in places or not text.startswith("Error")
+            found.append(_Error(places.pop(source, "") + text, worker, is_raised, printed))
+        elif _ERROR.search(text) and (not _NOISE.match(text) or "what():" in text):
+            found.append(_Error(text, worker, False, printed))
+        elif stream == "stdout" and text and not _NOISE.match(text):
+            printed += 1
+    return [each._replace(output_after=printed - each.output_after) for each in found]
+
+
+def _text(line: LogLine) -> str:
+    # A traceback may begin on the line of a progress bar.
+    latest = line.text.rstrip().rpartition("\r")[2]
+    return _CONTROL.sub("", latest[:LINE_CHARS_MAX]).rstrip()
+
+
+def _split(text: str) -> tuple[str, str]:
+    """Return the number of the worker that has written a line, if any, and the rest of it."""
+    found = _WORKER.match(text)
+    return (found[1] or found[2], text[found.end() :]) if found else ("", text)
+
+
+def _shortened(text: str) -> str:
+    text = " ".join(text.split())
+    return text if len(text) <= QUOTE_CHARS_MAX else text[: QUOTE_CHARS_MAX - 1] + "…"
