@@ -40,6 +40,7 @@ from hostd.store import Store
 
 log = get_logger(__name__)
 
+_CLOSING = aiohttp.ClientWSTimeout(ws_close=2.0)
 RELAYED = "Hostd-Relayed"
 """Marks requests to the API that another host passes on."""
 BEGUN = "begun"
@@ -261,7 +262,12 @@ async def _forward_socket(
     protocols = [name.strip() for name in offered if name.strip()]
     try:
         there = await session.ws_connect(
-            url, headers=kept, protocols=protocols, max_msg_size=bytes_max, compress=0
+            url,
+            headers=kept,
+            protocols=protocols,
+            max_msg_size=bytes_max,
+            compress=0,
+            timeout=_CLOSING,
         )
     except aiohttp.WSServerHandshakeError as refused:
         problem = refused.headers.get(PROBLEM) if refused.headers else None
@@ -272,16 +278,18 @@ async def _forward_socket(
         here = web.WebSocketResponse(protocols=chosen, max_msg_size=bytes_max, compress=False)
         request[BEGUN] = True
         await here.prepare(request)
-        try:
-            async with asyncio.TaskGroup() as tasks:
-                out = tasks.create_task(_copy(here, there))
-                back = tasks.create_task(_copy(there, here))
+        async with asyncio.TaskGroup() as tasks:
+            out = tasks.create_task(_copy(here, there))
+            back = tasks.create_task(_copy(there, here))
+            try:
                 await asyncio.wait((out, back), return_when=asyncio.FIRST_COMPLETED)
+            finally:
                 out.cancel()
+                # Once its reader is cancelled, aiohttp drops a socket without the closing
+                # handshake, and the server cannot tell a client that left from a broken relay.
+                code = WSCloseCode.SERVICE_RESTART if is_stopping() else WSCloseCode.OK
+                await there.close(code=code)
                 back.cancel()
-        finally:
-            if is_stopping():  # It is not the client that goes.
-                await there.close(code=WSCloseCode.SERVICE_RESTART)
         await here.close(code=there.close_code or 1000)
         return here
 
