@@ -195,7 +195,8 @@ def test_a_host_that_is_silent_for_long_is_given_up_and_its_copy_ends(lab, tmp_p
     try:
         wait_for("its wait", lambda: "waits for host" in work.explained(asked)["sentence"])
         [attempt] = work.explained(asked)["attempts"]
-        assert work.host_id in work.explained(asked)["sentence"]
+        name = asked.client().request("GET", f"/api/v1/hosts/{work.host_id}")["name"]
+        assert f"waits for host {name}," in work.explained(asked)["sentence"]
         assert attempt["waits_until_us"] > created + PATIENCE_S * 1e6
         [second] = wait_for("the second attempt", lambda: work.pids - {work.pid})
         assert time.monotonic() - cut_s > PATIENCE_S
@@ -296,6 +297,7 @@ def test_a_host_that_has_rebooted_needs_no_patience(lab, tmp_path):
     asked = lab.leader()
     host = next(each for each in lab.hosts if each is not asked)
     work = jobs.submit(lab, host)
+    wait_for("the record of its start", lambda: work.is_followed(asked))
     host.kill9()
     psutil.Process(work.pid).parent().kill()  # Its runner: the container ends.
     boot_id = tmp_path / "boot_id"
@@ -383,6 +385,7 @@ def test_a_job_s_files_and_lines_outlive_its_host_and_are_followed_across_attemp
     finally:
         lost.start()
     assert followed[0] == "2000"
-    assert followed[1].startswith("attempt 2 starts on host")
-    assert followed[2:] == [str(n + 1) for n in range(2000)]
+    assert followed[1].endswith("its last lines may be missing")
+    assert followed[2].startswith("attempt 2 starts on host")
+    assert followed[3:] == [str(n + 1) for n in range(2000)]
     assert_untouched(lab, [])

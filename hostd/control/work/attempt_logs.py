@@ -25,6 +25,7 @@ from hostd.runtime.logs.logstore import LogStore
 from hostd.store import Store
 from hostd.store.job_logs import EndedLog
 
+LOST_LINES = "this attempt was lost with its host, so its last lines may be missing"
 LOOK_S_MIN, LOOK_S_MAX = 0.02, 1.0
 """Between looks at whether a silent job has ended: a tenth of its silence, within these."""
 PAGE_LINES = 100
@@ -119,7 +120,11 @@ class AttemptLogs:
             elsewhere: what other hosts answered to the same question.
             with_saved: False when another host asks for this one's part.
         """
+        if with_saved and not follow and await self._has_ended(log):
+            # A guest's last lines may still be on their way.
+            await self.job_log_copies.catch_up(log.work_id)
         names = await self._containers(log)
+        told = {each.container_id for each in await self._lost(log)} if follow else set()
         cursors = {name: self.logs.cursor_at_end(name) for name in names}
         own = await self.logs.last_of(names, wanted)
         history = await asyncio.to_thread(_merged, log, wanted.count, [*elsewhere, own])
@@ -135,6 +140,10 @@ class AttemptLogs:
         while True:
             names = await self._containers(log)
             fresh = [n for n in names if self.logs.has_more(n, cursors.get(n, Cursor()))]
+            if is_over or (log.is_in_turn and not cursors.keys() >= set(fresh)):
+                lost = [e for e in await self._lost(log) if e.container_id not in {*told, *fresh}]
+                told.update(each.container_id for each in lost)
+                yield [_note(log, each, LOST_LINES) for each in lost]
             lines: list[LogLine] = []
             for name in fresh[:1] if log.is_in_turn else fresh:
                 lines, cursors[name] = await self.logs.read_on(name, cursors.get(name, Cursor()))
@@ -153,11 +162,18 @@ class AttemptLogs:
                 pause_s = min(max((time.monotonic() - heard_s) / 10, LOOK_S_MIN), LOOK_S_MAX)
                 await self.logs.wait_line(log.work_id, timeout_s=pause_s)
 
-    async def _with_saved(self, log: WorkLog, wanted: Lines, lines: list[LogLine]) -> list[LogLine]:
-        """Add what only the saved logs have, and say where lines are gone."""
-        ended = await self.store.job_logs.of_job(
+    async def _ended(self, log: WorkLog) -> list[EndedLog]:
+        return await self.store.job_logs.of_job(
             log.work_id, position=log.position, rank=log.rank, container_id=log.container_id
         )
+
+    async def _lost(self, log: WorkLog) -> list[EndedLog]:
+        """Return the attempts whose last lines went down with their hosts."""
+        return [each for each in await self._ended(log) if each.is_lost]
+
+    async def _with_saved(self, log: WorkLog, wanted: Lines, lines: list[LogLine]) -> list[LogLine]:
+        """Add what only the saved logs have, and say where lines are gone."""
+        ended = await self._ended(log)
         unpacked_bytes, gaps, merged_count = 0, list[LogLine](), len(lines)
         has_lines = {line.container_id for line in lines}
         for each in ended:
@@ -193,7 +209,7 @@ class AttemptLogs:
     def _gap_of(self, ended: EndedLog, *, is_elsewhere: bool) -> str:
         """Return why lines of an attempt may be missing; empty if its log is whole."""
         if ended.is_lost:
-            return "this attempt was lost with its host, so its last lines may be missing"
+            return LOST_LINES
         is_late = self.clock.wall_us() - ended.ended_at_us > SAVED_WITHIN_US
         is_here = self.logs.size_of(ended.container_id) > 0
         if ended.saved is None and is_late and not (is_here or is_elsewhere):
