@@ -2,6 +2,7 @@
 
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 import pytest
@@ -30,7 +31,9 @@ def test_functions_sandboxes_shells_and_jobs_share_an_instance_until_the_pool_is
 
         job = world.submit("--cloud", "only", "--", "sleep", "1d")
         wait_for("it runs", lambda: world.get(f"jobs/{job}")["hosts"] == [launch["id"]])
-        wait_for("its lease", lambda: world.get(f"cloud/pools/{POOL}")["day"]["reserved"] > 1)
+        in_six_hours_us = (time.time() + 6 * 3_600) * 1e6
+        wait_for("its lease", lambda: world.launches()[0]["lease_until_us"] > in_six_hours_us)
+        assert world.get(f"cloud/pools/{POOL}")["day"]["reserved"] > 0
         assert "--force preempts" in world.host.hostctl("cloud", "remove", POOL, "--yes").stderr
         world.hostctl("cloud", "remove", POOL, "--yes", "--force")
         wait_for("the pool is forgotten", lambda: not world.get("cloud/pools")["items"])

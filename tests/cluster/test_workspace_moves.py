@@ -43,7 +43,7 @@ class Lab:
 
 @pytest.fixture(scope="module")
 def lab():
-    with lab_with_guests(members=3, with_api=True) as made:
+    with lab_with_guests("guest", members=3, with_api=True) as made:
         lab = Lab(made.members)
         recipe = {"steps": [{"op": "from", "image": "debian_slim"}]}
         *_, last = lab.entry.client().lines("POST", "/api/v1/builds", {"recipe": recipe})

@@ -56,6 +56,7 @@ DURATION_FLAGS = {
     "sandbox create --idle-timeout": SECOND,
     "sandbox create --timeout-s": SECOND,
     "token create --days": DAY,
+    "workspace create --idle-timeout": SECOND,
 }  # fmt: skip
 """Each flag with the unit that its bare numbers have had since it was released."""
 SIZE_FLAGS = {
@@ -65,9 +66,9 @@ SIZE_FLAGS = {
     "sandbox create --memory": MIB,
 }
 JOB_FLAGS = {
-    **dict.fromkeys(("submit --time", "shell --time"), job_options.time_limit_s),
-    **dict.fromkeys(("submit --memory", "shell --memory"), job_options.mebibytes),
-    **{f"{each} --gpu-memory": job_options.gpu_memory for each in ("submit", "shell", "jupyter", "sandbox create")},
+    **dict.fromkeys(("submit --time", "shell --time", "gpu run --time"), job_options.time_limit_s),
+    **dict.fromkeys(("submit --memory", "shell --memory", "gpu run --memory", "workspace create --memory"), job_options.mebibytes),
+    **{f"{each} --gpu-memory": job_options.gpu_memory for each in ("submit", "shell", "jupyter", "sandbox create", "gpu run", "workspace create")},
     "submit --grace": job_options.grace_s,
 }  # fmt: skip
 """These flags are texts to click, because the SDK and script lines share their readers."""

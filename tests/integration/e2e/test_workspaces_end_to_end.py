@@ -67,7 +67,9 @@ def lab(tmp_path_factory):
         yield SimpleNamespace(host=daemon, homes=top / "home", image=image, **people)
         for each in daemon.client().request("GET", "/api/v1/workspaces?all=1")["items"]:
             assert each["state"] == "stopped"
-        assert "/ct-w" not in Path(f"/proc/{holder.pid}/mountinfo").read_text()
+        # The namespace began with a copy of all mounts, also those of other tests' workspaces.
+        own, mounts = f"{daemon.run_dir}/rootfs/ct-w", Path(f"/proc/{holder.pid}/mountinfo")
+        wait_for("no workspace is mounted", lambda: own not in mounts.read_text())
 
 
 @pytest.fixture(autouse=True)
