@@ -1,4 +1,4 @@
-"""The one parser of durations and the one parser of sizes, for every flag and setting.
+"""The one parser each of durations, sizes and points in time, for every flag and setting.
 
 All flags take the same spellings. They differ only in the unit of a number that has none, which
 each caller passes in. docs/cli.md lists the spellings.
@@ -9,10 +9,12 @@ Standard library only and Python 3.9: the SDK and the Slurm commands import this
 from __future__ import annotations
 
 import re
+import time
 
 SECOND, MINUTE, HOUR, DAY = 1, 60, 3_600, 86_400
 BYTE, MIB, GIB = 1, 2**20, 2**30
 DURATION_EXAMPLES = "90s, 1h30m, 3d, 02:00:00 or 1-12:00:00"
+MOMENT_EXAMPLES = "now+2h, 18:00, midnight, tomorrow or 2027-01-31T08:00"
 SIZE_EXAMPLES = "512M or 16G"
 
 _SECONDS = {
@@ -28,6 +30,8 @@ _NUMBER = rf"\+?(?:{_DIGITS}(?:\.(?:{_DIGITS})?)?|\.{_DIGITS})(?:e[+-]?\d+)?"
 """A number as Python's ``float`` reads it, unless it is negative, infinite or not a number."""
 _PART = rf"({_NUMBER})\s*({'|'.join(_SECONDS)})(?![a-z])\s*"
 _CLOCK = r"(?:(\d+)-)?(\d+(?::\d+){0,2})"
+_HOURS = {"midnight": 0, "elevenses": 11, "noon": 12, "fika": 15, "teatime": 16}
+"""Slurm's names for times of the day."""
 _LENGTH_MAX = 100
 _AMOUNT_MAX = 1e30
 """A larger amount is refused, so that callers can multiply and round without overflow."""
@@ -74,6 +78,69 @@ def parse_size(text: str, unit: int = BYTE) -> float | None:
     if not (found[2] or found[3]):
         return _bounded(float(found[1]))
     return _bounded(float(found[1]) * 1_024 ** "bkmgtp".index(found[2] or "b") / unit)
+
+
+def parse_moment(text: str, now_s: float) -> float | None:
+    """Return a point in time in seconds since the Unix epoch, or None if the text is not one.
+
+    The forms are those of ``sbatch --begin``, in the local time zone: ``now+90m`` (also ``+90m``
+    and ``90m``), ``18:00``, ``6pm``, ``noon``, ``tomorrow``, ``2027-01-31T08:00`` and ``01/31/27``.
+    A time of day that has passed means the next day. After ``now+``, a number alone is seconds.
+    """
+    text = text.strip().lower()
+    if len(text) > _LENGTH_MAX:
+        return None
+    found = re.fullmatch(rf"now|(?:now\s*)?\+(.+)|now\s*-(.+)|((?:{_PART})+)", text)
+    if found is None:
+        return _local_moment(text, now_s)
+    seconds = parse_duration(found[1] or found[2] or found[3] or "0")
+    if seconds is None or seconds > 36_500 * DAY:
+        return None
+    return max(now_s - seconds, 0.0) if found[2] else now_s + seconds
+
+
+def _local_moment(text: str, now_s: float) -> float | None:
+    import datetime  # noqa: PLC0415 - few commands need it, and all of them import this module
+
+    found = re.fullmatch(
+        r"(?:(today|tomorrow|\d{4}-\d\d?-\d\d?|\d\d([/.]?)\d\d\2\d\d|\d\d[/.]\d\d)(?:[t -]|$))?"
+        rf"(?:({'|'.join(_HOURS)})|(\d\d?)(?=[: ap])(?::(\d\d)(?::(\d\d))?)? ?([ap]m)?)?",
+        text,
+        re.ASCII,
+    )
+    if found is None or not text:
+        return None
+    date, _, name, hours, minutes, seconds, half = found.groups()
+    hour = _HOURS[name] if name else int(hours or 0)
+    if half and not 1 <= hour <= 12:
+        return None
+    hour = hour % 12 + 12 * (half == "pm") if half else hour
+    day, digits = datetime.date(*time.localtime(now_s)[:3]), re.sub(r"\D", "", date or "")
+    try:
+        if date == "tomorrow":
+            day += datetime.timedelta(1)
+        elif date and "-" in date:
+            day = datetime.date(*map(int, date.split("-")))
+        elif digits:
+            month_day = int(digits[:2]), int(digits[2:4])
+            year = (
+                2000 + int(digits[4:])
+                if digits[4:]
+                else day.year + (month_day < (day.month, day.day))
+            )
+            day = datetime.date(year, *month_day)
+        clock = datetime.time(hour, int(minutes or 0), int(seconds or 0))
+        moment = datetime.datetime.combine(day, clock)
+        if not date and moment.timestamp() <= now_s:
+            moment += datetime.timedelta(1)
+        return max(moment.timestamp(), 0.0) if moment.year < 9_000 else None
+    except (ValueError, OverflowError):
+        return None
+
+
+def spell_moment(at_s: float) -> str:
+    """Spell a point in time in the local time zone, which it names: ``2027-01-31 08:00 CET``."""
+    return time.strftime("%Y-%m-%d %H:%M:%S %Z", time.localtime(at_s)).replace(":00 ", " ")
 
 
 def _bounded(amount: float) -> float | None:

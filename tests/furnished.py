@@ -207,6 +207,7 @@ class Furnished:
             "PATCH /functions/{id}/autoscaler": {"max_containers": 7},
             "POST /jobs": {"name": "new", "command": ["true"], "is_held": True, **image},
             "POST /jobs/cancel": {"owner": "ada"},
+            "POST /jobs/{id}/update": {"more_time_s": 60},
             "POST /jobs/{id}/priority": {"priority": 1},
             "POST /slurm/jobs/{id}/priority": {"priority": 1},
             "POST /slurm/jobs/{id}/signal": {"signal": 10},

@@ -233,6 +233,8 @@ class Agent:
                     self._ended.popitem(last=False)
 
     def _obey(self, attempt: Attempt, row: JobAttemptRow) -> None:
+        if row.time_s is not None:
+            attempt.set_time_limit(row.time_s)
         if row.stop is None:
             return
         within_s: float | None = None

@@ -121,6 +121,9 @@ class Attempt(ABC):
         """End the attempt for a cause that lies with its host."""
         self.stop("interrupted", cause, within_s=within_s)
 
+    def set_time_limit(self, time_s: float) -> None:  # noqa: B027 - only jobs have one that changes
+        """Take the time limit that the state has now."""
+
     def give_up(self) -> None:
         """Kill the attempt: the state has its end already, and its work may run elsewhere."""
         if not self._is_given_up:

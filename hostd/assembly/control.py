@@ -55,6 +55,7 @@ from hostd.control.work.attempt_logs import AttemptLogs
 from hostd.control.work.containers import Containers
 from hostd.control.work.job_files import JobFiles
 from hostd.control.work.job_layer import JobLayers
+from hostd.control.work.job_updates import JobUpdates
 from hostd.control.work.job_views import JobViews
 from hostd.control.work.jobs import Jobs
 from hostd.control.work.jobs_as_calls import JobsAsCalls
@@ -206,6 +207,7 @@ class Control:
             self.job_layers,
             self.job_views,
         )
+        self.job_updates = JobUpdates(store, clock, work.jobs, self.jobs)
         self.jobs_as_calls = JobsAsCalls(
             store, clock, host.runtime, work.dispatcher, work.jobs, self.job_views
         )

@@ -1,4 +1,4 @@
-"""hostctl job: list, show, cancel, hold, release, rerun, priority; ``get`` is in job_get.py."""
+"""hostctl job: the commands that list, show and change jobs. Others have files of their own."""
 
 from __future__ import annotations
 
@@ -17,8 +17,10 @@ from hostd.cli.output import print_list, print_record
 from hostd.cli.settings import Settings
 from hostd.cli.units import plain
 from hostd.errors import ConflictError, ConnectionError, Error, NotFoundError, VersionMismatchError
+from hostd.sdk import job_update
 from hostd.sdk.job_options import PRIORITY_MAX
 from hostd.sdk.job_routes import JOBS, has_no_jobs, job_path, list_path
+from hostd.units import spell_limit
 
 LIMIT_DEFAULT, LIMIT_MAX = 100, 1_000
 STATES = ("queued", "held", "running", "succeeded", "failed", "cancelled")
@@ -158,20 +160,46 @@ def _only_one(settings: Settings, name: str) -> str:
 def _change(
     settings: Settings, jobs: Sequence[str], action: str, done: str, body: object = None
 ) -> int:
-    """Do it to each job, also after one was refused; the exit status."""
+    """Ask the route of an action for each job; the exit status."""
+    return _for_each(
+        settings,
+        jobs,
+        lambda job: _ask(settings.change, "POST", f"{job_path(job)}/{action}", body),
+        _after_cancel if action == "cancel" else lambda _: done,
+    )
+
+
+def _after_cancel(job: dict[str, Any]) -> str:
+    """Return the word for a job that was told to end: it may still be saving its files."""
+    if job["state"] in ("succeeded", "failed"):
+        return f"had {job['state']}"
+    return "stopping" if job["state"] == "running" else "cancelled"
+
+
+def _for_each(
+    settings: Settings,
+    jobs: Sequence[str],
+    change: Callable[[str], dict[str, Any]],
+    word: Callable[[dict[str, Any]], str],
+) -> int:
+    """Change each job, also after one was refused; the exit status."""
     status = 0
     for job in jobs:
         try:
-            record = _ask(settings.change, "POST", f"{job_path(job)}/{action}", body)
+            record = change(job)
         except (ConnectionError, VersionMismatchError):
             raise
         except Error as error:
             status = report(error, settings)
             continue
-        is_late = action == "cancel" and record["state"] in ("succeeded", "failed")
-        print_record(
-            settings, record, [(f"had {record['state']}" if is_late else done, record["id"])]
-        )
+        print_record(settings, record, [(word(record), record["id"])])
+        if word(record) == "stopping" and not settings.quiet:
+            sys.stdout.flush()
+            print(
+                f"note: it still has up to {spell_limit(record['grace_s'])} to end, and then saves"
+                f" its files; hostctl job get {record['id']} --wait waits for them",
+                file=sys.stderr,
+            )
     return status
 
 
@@ -191,12 +219,54 @@ def release(settings: Settings, jobs: tuple[str, ...]) -> int:
     return _change(settings, jobs, "release", "released")
 
 
+def _changes(function: Any) -> Any:
+    """Give a command the flags of the options that can change after the submission."""
+    function = click.option("--command", metavar="TEXT", help="Run this command instead.")(function)
+    for each in reversed(job_update.CHANGEABLE):
+        function = click.option(
+            f"--{each.flag}",
+            each.key,
+            type=each.kind if each.kind in (int, float) else None,
+            multiple=each.kind is list,
+            metavar=each.metavar,
+            help=job_update.HELP.get(each.key, each.help),
+        )(function)
+    return function
+
+
+def _update(settings: Settings, jobs: Sequence[str], flags: dict[str, Any], *, rerun: bool) -> int:
+    typed = {key: value for key, value in flags.items() if value not in (None, ())}
+    if not (typed or rerun):
+        raise click.UsageError("name what shall change, such as --time 5d")
+    return _for_each(
+        settings,
+        jobs,
+        lambda job: job_update.update(
+            settings.client(), job, typed, rerun=rerun, timeout_s=settings.timeout_s
+        ),
+        lambda _: "queued" if rerun else "updated",
+    )
+
+
+@command.command("update")
+@_JOBS
+@_changes
+@click.pass_obj
+def update(settings: Settings, /, jobs: tuple[str, ...], **flags: Any) -> int:
+    """Change the time limit of a running job, or the options of a waiting one."""
+    return _update(settings, jobs, flags, rerun=False)
+
+
 @command.command("rerun")
 @_JOBS
+@_changes
 @click.pass_obj
-def rerun(settings: Settings, jobs: tuple[str, ...]) -> int:
-    """Queue ended jobs again with the files that they wrote; of an array, what did not succeed."""
-    return _change(settings, jobs, "rerun", "queued")
+def rerun(settings: Settings, /, jobs: tuple[str, ...], **flags: Any) -> int:
+    """Queue ended jobs again with the files that they wrote; of an array, what did not succeed.
+
+    The options replace those of the job. It keeps its id, its log and its checkpoints.
+    """
+    return _update(settings, jobs, flags, rerun=True)
 
 
 @command.command("priority", context_settings={"ignore_unknown_options": True})

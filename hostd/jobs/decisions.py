@@ -12,7 +12,7 @@ from hostd.errors import Error
 from hostd.ids import ContainerId, HostId
 from hostd.jobs.job import Job
 from hostd.model.jobs import JobEvent, StopCause
-from hostd.store.job_actions import ChangeJobsWithActions, JobAction
+from hostd.store.job_actions import ChangeJobsWithActions, JobAction, Revision
 from hostd.store.jobs import AttemptEnd, ChangeJobs, NewAttempt, TaskStatus
 
 ROWS_PER_COMMAND = 2_000
@@ -30,6 +30,7 @@ class Decisions:
     settled: list[ContainerId] = field(default_factory=list)
     notices: list[tuple[str, JobEvent, str]] = field(default_factory=list)
     actions: list[JobAction] = field(default_factory=list)
+    revisions: list[Revision] = field(default_factory=list)
     hosts: set[HostId] = field(default_factory=set)
     """Whose agents must look."""
     done: asyncio.Event = field(default_factory=asyncio.Event)
@@ -59,8 +60,10 @@ class Decisions:
             settled=tuple(self.settled),
             notices=notices[:most],
         )
-        if self.actions and with_actions:
-            change = ChangeJobsWithActions(**asdict(change), actions=tuple(self.actions))
+        if self.revisions or (self.actions and with_actions):
+            change = ChangeJobsWithActions(
+                **asdict(change), actions=tuple(self.actions), revisions=tuple(self.revisions)
+            )
         yield change
         for at in range(most, max(len(jobs), len(notices)), most):
             part = slice(at, at + most)

@@ -16,6 +16,7 @@ from sys import intern
 
 from msgspec.structs import replace
 
+from hostd.jobs.causes import summary_of
 from hostd.jobs.options import Array, parse_array
 from hostd.model.jobs import JobState
 from hostd.store.job_records import JobAttemptRow, JobRow, TaskRow
@@ -68,7 +69,7 @@ class Job:
     @property
     def queued_at_us(self) -> int:
         """Its age in the queue counts from here."""
-        return self.status.queued_at_us or self.submitted_at_us
+        return max(self.status.queued_at_us or self.submitted_at_us, self.terms.begin_at_us)
 
     @property
     def pending(self) -> int:
@@ -252,7 +253,8 @@ class Job:
             reason = f"succeeded in all {total:,} tasks"
         elif not status.is_cancelled:
             verb = "failed" if state == "failed" else "was cancelled"
-            reason = f"{verb} in {self.count(state):,} of {total:,} tasks; task {index} {reason}"
+            how = summary_of(self.tasks) if state == "failed" else f"task {index} {reason}"
+            reason = f"{verb} in {self.count(state):,} of {total:,} tasks; {how}"
         statuses = [
             each.exit_status for each in self.tasks.values() if each.exit_status is not None
         ]

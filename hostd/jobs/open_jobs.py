@@ -28,7 +28,7 @@ from hostd.scheduler.loop import Allocator
 from hostd.scheduler.plan import Placement, Start
 from hostd.scheduler.ranks import form_gang
 from hostd.scheduler.request import AllocationRequest
-from hostd.store.job_actions import ALL_TASKS, ActionCode, JobAction
+from hostd.store.job_actions import ALL_TASKS, ActionCode, JobAction, Revision
 from hostd.store.job_records import JobAttemptRow
 from hostd.store.jobs import AttemptEnd, NewAttempt
 
@@ -76,6 +76,8 @@ class OpenJobs:
         """Until when."""
         self._timed: dict[Job, int] = {}
         """When their dependency may be met."""
+        self._deferred: dict[Job, int] = {}
+        """Their earliest start, while that lies ahead."""
 
     def close(self) -> None:
         """Leave the scheduler's queue; what runs stays in its ledger as the hosts report it."""
@@ -101,6 +103,7 @@ class OpenJobs:
         self.counts[job.owner] += 1
         self.dependencies.add(job, targets)
         now_us = self._clock.wall_us()
+        self._defer(job)
         self._follow(job, attempts)
         for row in attempts:
             if row.host_id in self._allocator.ledger.accounts and not row.ended_at_us:
@@ -116,6 +119,11 @@ class OpenJobs:
             self.changed(job)
         else:
             self.waiting.update(job)
+
+    def _defer(self, job: Job) -> None:
+        self._deferred.pop(job, None)
+        if job.terms.begin_at_us > self._clock.wall_us():
+            self._deferred[job] = job.terms.begin_at_us
 
     def _follow(self, job: Job, attempts: Sequence[JobAttemptRow]) -> None:
         gangs: dict[str, list[Running]] = {}
@@ -217,6 +225,19 @@ class OpenJobs:
             self._evaluate(job, None)
         self.changed(job)
 
+    def revise(self, job: Job, revision: Revision) -> None:
+        """Give a job other options; ``changed`` or ``rerun`` must follow."""
+        self.waiting.withdraw(job)
+        if job.terms.begin_at_us != revision.terms.begin_at_us:  # Waiting for it earns no age.
+            since_us = min(job.queued_at_us, revision.at_us)
+            job.status = replace(job.status, queued_at_us=since_us)
+        job.terms = revision.terms
+        self._defer(job)
+        self.decisions.revisions.append(revision)
+        for each in self.attempts_of(job):
+            self._allocator.set_time_limit(each.row.container_id, job.terms.time_s)
+            self.decisions.hosts.add(each.row.host_id)
+
     def leave_failed_gpu(self, container_id: ContainerId, reason: str) -> None:
         """Interrupt an attempt whose GPU has failed, unless it is being stopped anyway."""
         if (running := self.running.get(container_id)) is not None and running.row.stop is None:
@@ -259,7 +280,8 @@ class OpenJobs:
             self.changed(each.job)
 
     def _copies(self, job: Job) -> int:
-        return (0 if job in self._paused else job.wanted) + len(self._overdue.get(job, ()))
+        is_early = job in self._paused or job in self._deferred
+        return (0 if is_early else job.wanted) + len(self._overdue.get(job, ()))
 
     def _on_start(self, start: Start) -> None:
         job, now_us = self.jobs[start.request.id], self._clock.wall_us()
@@ -294,7 +316,7 @@ class OpenJobs:
     def tick(self) -> None:
         """See to pauses, delays of dependencies, and hosts that are away or drained."""
         now_us = self._clock.wall_us()
-        for due in (self._paused, self._timed):
+        for due in (self._paused, self._timed, self._deferred):
             for job in [job for job, due_us in due.items() if due_us <= now_us]:
                 del due[job]
                 self._evaluate(job, None)
@@ -351,6 +373,7 @@ class OpenJobs:
                 )
                 self._paused.pop(job, None)
                 self._timed.pop(job, None)
+                self._deferred.pop(job, None)
             self.waiting.update(job)
             concerned = self.dependencies.changed(job, indexes)
             is_whole = job.status.is_cancelled  # Its pending tasks have no rows that changed.

@@ -41,8 +41,12 @@ class KeptAttempt(SavedContainer, kw_only=True):
     memory_limit_mib: int
     deadline_s: float
     """On the host's monotonic clock."""
+    time_s: float = 0
+    """The time limit from which the deadline follows; 0: a daemon of 0.2.0 has saved it."""
     began_at_us: int = 0
     is_warned: bool = False
+    was_warned: bool = False
+    """It had its signal for an earlier deadline, so its init may still be held."""
     stop: Stop | None = None
     is_signalled: bool = False
     """Of the stop."""
@@ -51,3 +55,13 @@ class KeptAttempt(SavedContainer, kw_only=True):
     """Its processes have ended so; its files may not be saved yet."""
     is_ended_by_shortage: bool = False
     """The reason of that end names the host's lack of disk or memory."""
+
+    def move_deadline(self, time_s: float) -> bool:
+        """Take the job's present time limit, and return whether that is a change."""
+        if time_s == self.time_s:
+            return False
+        more_s = time_s - (self.time_s or time_s)
+        self.deadline_s, self.time_s = self.deadline_s + more_s, time_s
+        if more_s > 0 and self.is_warned:  # The signal comes again before the new limit.
+            self.is_warned, self.was_warned = False, True
+        return True

@@ -102,6 +102,11 @@ class WaitingJobs:
         if at < WINDOW:
             self._submit(job)
 
+    def withdraw(self, job: Job) -> None:
+        """Take a job out of its line, before its size changes; ``update`` must follow."""
+        if (entry := self._entries.get(job.id)) is not None:
+            self._remove(entry)
+
     def _remove(self, entry: _Entry) -> None:
         job = entry[-1]
         line = self._lines[key := _line_key(job)]

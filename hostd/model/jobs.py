@@ -17,12 +17,15 @@ from hostd.model.cloud import CloudMode
 from hostd.model.files import SourceFile
 from hostd.model.gangs import NODES_MAX, GangEnd, GangNetwork, needs_of
 from hostd.model.hosts import LabelMap
+from hostd.model.job_causes import FailureCause
 from hostd.model.objects import Mount
 from hostd.model.slurm import SlurmJob, SlurmWishes
 
 GRACE_S, GRACE_S_MAX = 30.0, 3_600.0
 TIME_S, TIME_S_MAX = 86_400.0, 100 * 365 * 86_400.0
 Priority = Annotated[int, Meta(ge=-1_000_000, le=1_000_000)]
+Moment = Annotated[int, Meta(ge=0, le=250_000_000_000 * 1_000_000)]
+"""Microseconds since the Unix epoch, before the year 10000."""
 _Short = Annotated[str, Meta(max_length=4_096)]
 
 JobState = Literal["queued", "held", "running", "succeeded", "failed", "cancelled"]
@@ -84,6 +87,8 @@ class NewJob(Record, frozen=True, kw_only=True):
     """Of each attempt. None: a day, or the administrator's ceiling if that is lower."""
     time_text: Annotated[str, Meta(max_length=64)] = ""
     """The same as the user wrote it, for messages."""
+    begin_at_us: Moment = 0
+    """It does not start before this time."""
     grace_s: Annotated[float, Meta(ge=0, le=GRACE_S_MAX)] = GRACE_S
     signal: _Short = ""
     """``USR1@120``: so many seconds before the time limit, and at a preemption."""
@@ -118,6 +123,8 @@ class JobTerms(Struct, frozen=True, kw_only=True, omit_defaults=True):
     cloud: CloudMode = "auto"
     image_id: str = ""
     time_s: float = TIME_S
+    begin_at_us: int = 0
+    """No task starts before this time."""
     retries: int = 0
     array: str = ""
     work_class: WorkClass = "normal"
@@ -234,6 +241,11 @@ class JobInfo(Reply, frozen=True, kw_only=True):
     tasks: dict[JobState, int] = {}
     """How many are in each state."""
     dependency: str = ""
+    begin_at_us: int | None = None
+    """Its earliest start, if it was given one."""
+    stalled_s: float | None = None
+    """For how long a running job has used neither processor nor GPU; None: it is not stalled.
+    An array is stalled if all of its running tasks are."""
 
 
 class JobDetails(JobInfo, frozen=True, kw_only=True):
@@ -254,6 +266,8 @@ class JobDetails(JobInfo, frozen=True, kw_only=True):
     """Oldest first; of a large array those that run or had trouble, and the first others."""
     task_states: list[tuple[JobState, str]] = []
     """Of an array: each state with its indexes, as ``0-3,7``."""
+    causes: list[FailureCause] = []
+    """Why it has failed; of an array, the most frequent causes among its tasks so far."""
     notes: list[str] = []
     """In the answer to a submission: what its owner should know."""
 
@@ -285,3 +299,29 @@ class JobPriority(Record, frozen=True, kw_only=True):
     """A waiting job's new priority."""
 
     priority: Priority
+
+
+class JobUpdate(Record, frozen=True, kw_only=True):
+    """Change the options of a job; None leaves one as it is. Fields are those of ``NewJob``.
+
+    Only the time limit and the retries can change while a task runs.
+    """
+
+    rerun: bool = False
+    """Also queue again what has ended, with the files that it has written."""
+    time_s: Annotated[float, Meta(ge=0.01, le=TIME_S_MAX)] | None = None
+    more_time_s: Annotated[float, Meta(ge=-TIME_S_MAX, le=TIME_S_MAX)] | None = None
+    """Is added to the present limit."""
+    retries: Annotated[int, Meta(ge=0, le=100)] | None = None
+    begin_at_us: Moment | None = None
+    cpu: Annotated[float, Meta(gt=0, le=1024)] | None = None
+    memory_mib: Annotated[int, Meta(ge=16, le=1 << 24)] | None = None
+    gpu: Annotated[list[GPUWish], Meta(max_length=20)] | None = None
+    nodes: Annotated[int, Meta(ge=1, le=NODES_MAX)] | None = None
+    hosts: Annotated[list[Annotated[str, Meta(max_length=253)]], Meta(max_length=100)] | None = None
+    labels: LabelMap | None = None
+    cloud: CloudMode | None = None
+    grace_s: Annotated[float, Meta(ge=0, le=GRACE_S_MAX)] | None = None
+    command: Annotated[list[str], Meta(min_length=1, max_length=100_000)] | None = None
+    env: EnvMap | None = None
+    """Is added to the job's variables."""

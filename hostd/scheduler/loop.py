@@ -14,6 +14,8 @@ from dataclasses import dataclass, replace
 from itertools import islice
 from typing import Protocol
 
+import msgspec
+
 from hostd.clock import Clock, scaled
 from hostd.errors import ConnectionError, ResourceExhaustedError, VersionMismatchError
 from hostd.ids import HostId, is_guest
@@ -427,6 +429,14 @@ class Allocator:
         allocation = self.ledger.allocations.get(allocation_id)
         if allocation is not None and allocation.saved_at_us != at_us:
             self.ledger.amend(replace(allocation, saved_at_us=at_us))
+
+    def set_time_limit(self, allocation_id: str, limit_s: float) -> None:
+        """A job's container has another time limit, counted from its start."""
+        if (allocation := self.ledger.allocations.get(allocation_id)) is not None:
+            ends_by_us = allocation.started_at_us + round(limit_s * 1e6)
+            held = msgspec.structs.replace(allocation.held, ends_by_us=ends_by_us)
+            self.ledger.amend(replace(allocation, held=held))
+            self._changed()
 
     def started(self, allocation_id: str) -> None:
         """A paced container is ready, or will never be: its host may start another."""

@@ -9,12 +9,22 @@ from __future__ import annotations
 import os
 import posixpath
 import re
+import time
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, NamedTuple
 
 from hostd.errors import InvalidError
-from hostd.units import DURATION_EXAMPLES, MIB, MINUTE, SIZE_EXAMPLES, parse_duration, parse_size
+from hostd.units import (
+    DURATION_EXAMPLES,
+    MIB,
+    MINUTE,
+    MOMENT_EXAMPLES,
+    SIZE_EXAMPLES,
+    parse_duration,
+    parse_moment,
+    parse_size,
+)
 
 YEAR_S = 365 * 86_400
 GRACE_S, GRACE_S_MAX = 30.0, 3_600.0
@@ -87,6 +97,15 @@ def time_limit_s(text: str | None) -> float:
     if seconds is None or seconds < 0.01:
         raise InvalidError(f"--time is {text!r}, expected a time such as {DURATION_EXAMPLES}")
     return min(seconds, 100.0 * YEAR_S)
+
+
+def begin_at_us(text: str | None) -> int | None:
+    """``--begin``, in this machine's time zone."""
+    if text is None:
+        return None
+    if (at_s := parse_moment(text, time.time())) is None:
+        raise InvalidError(f"--begin is {text!r:.80}, expected a time such as {MOMENT_EXAMPLES}")
+    return int(at_s) * 1_000_000
 
 
 def grace_s(text: str | None) -> float | None:
@@ -419,6 +438,13 @@ OPTIONS = (
         from_keyword=partial(_text, unit="s"),
         field="time_s",
         is_in_0_1=True,
+    ),
+    Option(
+        "begin",
+        "WHEN",
+        help="Start no earlier: now+2h, 18:00, 2027-01-31T08:00.",
+        read=begin_at_us,
+        field="begin_at_us",
     ),
     Option(
         "grace",

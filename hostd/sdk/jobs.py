@@ -19,8 +19,11 @@ if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
     from os import PathLike
 
+    from typing_extensions import Unpack
+
     from hostd.sdk.image import Image
     from hostd.sdk.job_files import Downloaded, JobFile
+    from hostd.sdk.job_update import JobChange
     from hostd.sdk.logs import Logs
     from hostd.sdk.secrets import Secret
 
@@ -75,6 +78,7 @@ class Job:
         labels: Mapping[str, str] | None = None,
         cloud: str | None = None,
         time: float | str | None = None,
+        begin: str | None = None,
         grace: float | str | None = None,
         signal: str | None = None,
         retries: int | None = None,
@@ -188,9 +192,24 @@ class Job:
         self._change("release")
 
     @both
-    def rerun(self) -> None:
-        """Queue an ended job again with the files that it wrote; of an array, what failed."""
-        self._change("rerun")
+    def update(self, **options: Unpack[JobChange]) -> None:
+        """Change its options, which are keywords of ``submit``; ``time="+12h"`` adds to its limit.
+
+        Only ``time`` and ``retries`` can change while it runs.
+        """
+        from hostd.sdk.job_update import typed_options, update
+
+        update(self.client, self.object_id, typed_options(options), rerun=False)
+
+    @both
+    def rerun(self, **options: Unpack[JobChange]) -> None:
+        """Queue an ended job again with the files that it wrote; of an array, what failed.
+
+        The options are those of ``update``.
+        """
+        from hostd.sdk.job_update import typed_options, update
+
+        update(self.client, self.object_id, typed_options(options), rerun=True)
 
     @both
     def set_priority(self, priority: int) -> None:

@@ -12,6 +12,8 @@ from typing import Literal
 import msgspec
 from msgspec.structs import astuple
 
+from hostd.ids import ImageId
+from hostd.model.jobs import JobProgram, JobTerms
 from hostd.store import jobs
 from hostd.store.change import Domain
 from hostd.store.reading import Reader
@@ -31,6 +33,19 @@ CREATE TABLE job_actions (                  -- in the order of rowid
 CREATE TRIGGER actions_go_with_job AFTER DELETE ON jobs BEGIN
     DELETE FROM job_actions WHERE job_id = old.id;
 END;
+
+CREATE TABLE job_revisions (                -- what jobs were before they were changed
+    job_id    TEXT NOT NULL,
+    until_us  INTEGER NOT NULL,             -- when it was changed
+    user      TEXT NOT NULL,                -- who changed it
+    terms     TEXT NOT NULL,                -- these three as in jobs
+    program   TEXT NOT NULL,
+    layers    TEXT NOT NULL,
+    UNIQUE (job_id, until_us)
+) STRICT;
+CREATE TRIGGER revisions_go_with_job AFTER DELETE ON jobs BEGIN
+    DELETE FROM job_revisions WHERE job_id = old.id;
+END;
 """
 
 ActionCode = Literal["cancelled", "rerun", "left_failed_gpu"]
@@ -47,10 +62,22 @@ class JobAction(msgspec.Struct, frozen=True, array_like=True):
     attempt: int = 0
 
 
+class Revision(msgspec.Struct, frozen=True, kw_only=True):
+    """New options or new files for a job."""
+
+    job_id: str
+    at_us: int
+    user: str
+    terms: JobTerms
+    program: JobProgram
+    layers: tuple[ImageId, ...]
+
+
 class ChangeJobsWithActions(jobs.ChangeJobs, frozen=True, kw_only=True):
     """The leader's decisions, with the actions that have led to them."""
 
     actions: tuple[JobAction, ...] = ()
+    revisions: tuple[Revision, ...] = ()
 
 
 def _change(db: sqlite3.Connection, index: int, command: ChangeJobsWithActions) -> None:
@@ -58,6 +85,20 @@ def _change(db: sqlite3.Connection, index: int, command: ChangeJobsWithActions) 
     db.executemany(
         "INSERT OR IGNORE INTO job_actions SELECT ?1, ?2, ?3, ?4, ?5, ?6 FROM jobs WHERE id = ?1",
         map(astuple, command.actions),
+    )
+    for each in command.revisions:
+        _revise(db, each)
+
+
+def _revise(db: sqlite3.Connection, new: Revision) -> None:
+    db.execute(
+        "INSERT OR IGNORE INTO job_revisions"
+        " SELECT id, ?, ?, terms, program, layers FROM jobs WHERE id = ?",
+        (new.at_us, new.user, new.job_id),
+    )
+    texts = (msgspec.json.encode(each).decode() for each in (new.terms, new.program, new.layers))
+    db.execute(
+        "UPDATE jobs SET terms = ?, program = ?, layers = ? WHERE id = ?", (*texts, new.job_id)
     )
 
 

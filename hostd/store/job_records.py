@@ -13,7 +13,7 @@ from hostd.errors import ConflictError, NotFoundError
 from hostd.ids import ContainerId, HostId, ImageId
 from hostd.model.allocations import AllocationKind, HeldAllocation, gpu_memory_of
 from hostd.model.gangs import Gang
-from hostd.model.jobs import JobOutcome, JobProgram, JobTerms, StopCause
+from hostd.model.jobs import TIME_S, JobOutcome, JobProgram, JobTerms, StopCause
 from hostd.model.workspaces import CONTAINER_PREFIX
 from hostd.store.jobs import JobStatus, TaskStatus
 from hostd.store.reading import Reader
@@ -55,6 +55,13 @@ class JobRow(NamedTuple):
             ends_by_us=since_us + round(self.terms.time_s * 1e6),
         )
 
+    def with_time_limit(self, time_s: float) -> JobRow:
+        """Return the job with another time limit."""
+        terms = msgspec.structs.replace(self.terms, time_s=time_s)
+        return self._replace(
+            terms=terms, program=msgspec.structs.replace(self.program, time_text="")
+        )
+
     def task_id(self, position: int) -> str:
         """The id of one of its tasks: its own, unless it is an array."""
         return f"{self.id}_{position}" if self.terms.array else self.id
@@ -92,6 +99,8 @@ class JobAttemptRow(msgspec.Struct, frozen=True, array_like=True):
     peak_bytes: int = 0
     cpu_s: float = 0.0
     is_settled: bool = False
+    time_s: float | None = None
+    """The present time limit of its job. It is no column, and only ``open_on`` gives it."""
 
     @property
     def kind(self) -> AllocationKind:
@@ -337,7 +346,10 @@ class JobRecords:
 
     async def open_on(self, host_id: str) -> list[JobAttemptRow]:
         """The attempts that a host shall run."""
-        return await self._attempts("NOT is_settled AND host_id = ? AND ended_at_us = 0", host_id)
+        time_s = f"coalesce(json_extract(terms, '$.time_s'), {TIME_S})"
+        columns = f"*, (SELECT {time_s} FROM jobs WHERE id = job_id)"  # noqa: S608
+        where = "NOT is_settled AND host_id = ? AND ended_at_us = 0"
+        return await self._attempts(where, host_id, columns=columns)
 
     async def _jobs(self, where: str, *parameters: object) -> list[JobRow]:
         rows = await self._reader.rows(f"SELECT * FROM jobs WHERE {where}", parameters)  # noqa: S608
@@ -347,8 +359,11 @@ class JobRecords:
         rows = await self._reader.rows(f"SELECT * FROM job_tasks WHERE {where}", parameters)  # noqa: S608
         return [TaskRow(row[0], row[1], TaskStatus(*row[2:-1]), row[-1] or None) for row in rows]
 
-    async def _attempts(self, where: str, *parameters: object) -> list[JobAttemptRow]:
-        rows = await self._reader.rows(f"SELECT * FROM job_attempts WHERE {where}", parameters)  # noqa: S608
+    async def _attempts(
+        self, where: str, *parameters: object, columns: str = "*"
+    ) -> list[JobAttemptRow]:
+        sql = f"SELECT {columns} FROM job_attempts WHERE {where}"  # noqa: S608
+        rows = await self._reader.rows(sql, parameters)
         decode = msgspec.json.decode
         values = [(*r[:5], decode(r[5]), *r[6:8], r[8] and decode(r[8]), *r[9:]) for r in rows]
         return msgspec.convert(values, list[JobAttemptRow], strict=False)

@@ -15,7 +15,9 @@ from hostd.errors import BY_CODE
 ROOT = Path(__file__).resolve().parents[2]
 CONFIGURATION = (ROOT / "docs/configuration.md").read_text()
 ERRORS = (ROOT / "docs/errors.md").read_text()
-CLI = (ROOT / "docs/jobs.md").read_text() + (ROOT / "docs/cli.md").read_text()
+CLI = "".join(
+    (ROOT / f"docs/{page}.md").read_text() for page in ("when-a-run-goes-wrong", "jobs", "cli")
+)
 
 
 def rows(text):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import time
 from collections.abc import Callable, Iterator
 from functools import partial
 from operator import attrgetter
@@ -30,6 +31,7 @@ from hostd.units import (
     SECOND,
     memory_text,
     parse_duration,
+    parse_moment,
     parse_size,
     round_up,
     spell_duration,
@@ -66,10 +68,10 @@ SIZE_FLAGS = {
     "sandbox create --memory": MIB,
 }
 JOB_FLAGS = {
-    **dict.fromkeys(("submit --time", "shell --time", "gpu run --time"), job_options.time_limit_s),
-    **dict.fromkeys(("submit --memory", "shell --memory", "gpu run --memory", "workspace create --memory"), job_options.mebibytes),
-    **{f"{each} --gpu-memory": job_options.gpu_memory for each in ("submit", "shell", "jupyter", "sandbox create", "gpu run", "workspace create")},
-    "submit --grace": job_options.grace_s,
+    **dict.fromkeys(("submit --time", "shell --time", "gpu run --time", "job update --time", "job rerun --time"), job_options.time_limit_s),
+    **dict.fromkeys(("submit --memory", "shell --memory", "gpu run --memory", "workspace create --memory", "job update --memory", "job rerun --memory"), job_options.mebibytes),
+    **{f"{each} --gpu-memory": job_options.gpu_memory for each in ("submit", "shell", "jupyter", "sandbox create", "gpu run", "workspace create", "job update", "job rerun")},
+    **dict.fromkeys(("submit --grace", "job update --grace", "job rerun --grace"), job_options.grace_s),
 }  # fmt: skip
 """These flags are texts to click, because the SDK and script lines share their readers."""
 
@@ -225,3 +227,19 @@ def test_what_is_spelled_is_read_again(seconds: int, mib: int) -> None:
 def test_any_text_is_an_amount_or_none(text: str) -> None:
     for amount in (parse_duration(text), parse_size(text)):
         assert amount is None or round_up(amount) >= 0
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        *((each, "2027-03-10 14:00:00") for each in ("now+90m", "+1h30m", "90m", "now+5400", "14:00", "2pm", "2:00 PM", "today 14:00")),
+        *((each, "2027-03-11 00:00:00") for each in ("midnight", "tomorrow", "12am", "2027-03-11", "03/11/27", "031127", "03/11")),
+        *((each, "2027-03-11 12:00:00") for each in ("noon", "12:00", "2027-03-11T12:00", "tomorrow noon", "03/11/27-12:00:00")),
+        ("now", "2027-03-10 12:30:00"),
+        ("01/02", "2028-01-02 00:00:00"),
+        *((each, None) for each in ("", "5", "soon", "25:00", "13pm", "2027-02-30", "now+", "now+1e20", "12:60")),
+    ],
+)  # fmt: skip
+def test_a_point_in_time_is_read_as_slurm_reads_it(text: str, expected: str | None) -> None:
+    at_s = parse_moment(text, time.mktime((2027, 3, 10, 12, 30, 0, 0, 0, -1)))
+    assert (at_s and time.strftime("%F %T", time.localtime(at_s))) == expected

@@ -10,12 +10,14 @@ from msgspec.structs import replace
 
 from hostd.api.auth.admission import check_may, owner_of
 from hostd.api.auth.border import own_job
-from hostd.api.auth.ownership import check_attachments, check_owner
+from hostd.api.auth.ownership import check_attachments, check_objects, check_owner
+from hostd.api.auth.unix_identity import check_account_owner, has_host_directories
 from hostd.api.route import body_of, reply, route
 from hostd.api.routes.calls import number_of
 from hostd.config import Config
 from hostd.control.notify.notifier import notes_on
 from hostd.control.notify.notify_targets import check_notify
+from hostd.control.work.job_updates import JobUpdates, changes_program
 from hostd.control.work.job_views import Found, JobFilter, JobViews, resolve_job
 from hostd.control.work.jobs import Jobs
 from hostd.control.work.slurm_jobs import SlurmJobs
@@ -28,6 +30,7 @@ from hostd.model.jobs import (
     JobsCancelled,
     JobSelection,
     JobState,
+    JobUpdate,
     NewJob,
 )
 from hostd.store import Store
@@ -159,6 +162,26 @@ async def rerun_job(
     """Run a job again."""
     await jobs.rerun(found := await _own(store, request), owner_of(request))
     return await job_views.details_of(found, forecasts=False)
+
+
+@route("POST /jobs/{id}/update", request=JobUpdate, event="changed job {}")
+async def update_job(
+    store: Store, job_views: JobViews, job_updates: JobUpdates, request: web.Request
+) -> JobDetails:
+    """Change the time limit or other options of a job, and perhaps run it again."""
+    found, wanted = await _own(store, request), await body_of(request, JobUpdate)
+    if changes_program(wanted):
+        await check_may_change_program(request, found)
+    await job_updates.update(found, wanted, owner_of(request))
+    return await job_views.details_of(found, forecasts=False)
+
+
+async def check_may_change_program(request: web.Request, found: Found) -> None:
+    """Refuse to run other code with secrets, volumes or an account that the caller may not use."""
+    program = found.row.program
+    await check_objects(request, program.secrets, program.mounts)
+    if has_host_directories(program.mounts):
+        check_account_owner(request, found.row.owner, found.title)
 
 
 @route("POST /jobs/{id}/priority", request=JobPriority, event="changed the priority of job {}")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 
 from msgspec.structs import replace
@@ -20,6 +20,7 @@ from hostd.errors import (
     NoCapacityError,
     NotFoundError,
     QuotaExceededError,
+    VersionMismatchError,
 )
 from hostd.fs import ImageStore
 from hostd.functions.durable import DurableCalls
@@ -35,10 +36,10 @@ from hostd.peer.copies import Copies
 from hostd.scheduler.bound_to_lab import cloud_mode
 from hostd.scheduler.loop import Allocator
 from hostd.scheduler.request import AllocationRequest
-from hostd.store import Store
+from hostd.store import Store, job_actions
 from hostd.store.job_records import JobRow
 from hostd.store.jobs import AddJob, JobStatus
-from hostd.units import memory_text
+from hostd.units import memory_text, spell_limit
 
 CANCEL_WAIT_S = 1.0
 """For a running job to end, so that the answer mostly tells its last state."""
@@ -81,7 +82,7 @@ class Jobs:
         command = await self._checked(wanted, owner, slurm)
         self._check_count(jobs, owner)
         request = _request(command)
-        self._check_possible(request)
+        self.check_possible(request)
         notes = self.allocator.submission_notes(request)
         if not is_dry:
             layers = await self._layers(wanted, is_as_user=command.terms.is_as_user)
@@ -112,11 +113,9 @@ class Jobs:
         """The command that adds a job, without its image."""
         await self.store.apps.check_environment(wanted.environment)
         tasks = len(parse_array(wanted.array).indexes)
-        texts = [*wanted.command, *wanted.env, *wanted.env.values()]
-        if any("\0" in text for text in texts) or not wanted.command[0]:
-            raise InvalidError("the command is empty, or it or a variable has a NUL character")
-        if sum(map(len, texts)) > PROGRAM_BYTES_MAX:
-            raise InvalidError("the command and variables have more than 1 MB", hint="use a file")
+        check_program(wanted.command, wanted.env)
+        if wanted.begin_at_us:
+            require_0_3(self.store, "--begin")
         if wanted.nodes is None and (wanted.spread or wanted.ends_with != "all"):
             raise InvalidError(
                 "--spread and --ends-with are for a gang",
@@ -125,7 +124,8 @@ class Jobs:
             )
         if wanted.cloud == "only" and (wanted.nodes or 1) > 1:
             raise InvalidError("a gang runs on the lab's hosts", hint="leave out --cloud only")
-        time_s, signal = self._time_limit_s(wanted), parse_signal(wanted.signal)
+        time_s = self.time_limit_s(wanted.time_s, wanted.time_text)
+        signal = parse_signal(wanted.signal)
         if signal is not None and signal.before_s >= time_s:
             raise InvalidError(
                 f"--signal {wanted.signal} would come {signal.before_s:g} s before the time limit,"
@@ -153,6 +153,7 @@ class Jobs:
                 labels=tuple(sorted(wanted.labels.items())),
                 cloud=cloud_mode(wanted.cloud, wanted.mounts),
                 time_s=time_s,
+                begin_at_us=wanted.begin_at_us,
                 retries=wanted.retries,
                 array=wanted.array.replace(" ", ""),
                 work_class=wanted.work_class,
@@ -184,18 +185,19 @@ class Jobs:
             ),
         )
 
-    def _time_limit_s(self, wanted: NewJob) -> float:
+    def time_limit_s(self, time_s: float | None, text: str = "") -> float:
+        """Return the limit that was asked for, or the default; InvalidError above the ceiling."""
         ceiling_h = self.config.limits.job_hours_max
-        if wanted.time_s is None:
+        if time_s is None:
             return min(TIME_S, ceiling_h * 3_600 or TIME_S)
-        if ceiling_h and wanted.time_s > ceiling_h * 3_600:
+        if ceiling_h and time_s > ceiling_h * 3_600:
             raise InvalidError(
-                f"--time {wanted.time_text or f'{wanted.time_s:g}s'} is more than this cluster"
+                f"--time {text or spell_limit(time_s)} is more than this cluster"
                 f" allows, {ceiling_h:g}h",
                 hint="the administrator sets limits.job_hours_max",
                 option="time",
             )
-        return wanted.time_s
+        return time_s
 
     async def _resolved(self, wanted: NewJob) -> str:
         """The dependency with whole ids."""
@@ -249,7 +251,7 @@ class Jobs:
                     hint="an --array counts as one job; hostctl job cancel --mine ends them all",
                 )
 
-    def _check_possible(self, request: AllocationRequest) -> None:
+    def check_possible(self, request: AllocationRequest) -> None:
         """Raise the scheduler's refusal, if any, spelled with the options of ``hostctl submit``."""
         try:
             self.allocator.check_possible(request)
@@ -297,7 +299,7 @@ class Jobs:
         return [job.id for job in chosen]
 
     async def _change_waiting(self, found: Found, verb: str, change: Callable[[Job], None]) -> None:
-        _refuse_call(found, verb)
+        refuse_call(found, verb)
         if found.position is not None:
             raise InvalidError(f"{verb} is for a whole array, not for one task", hint=found.row.id)
         async with self.job_controller.changing(found.row) as (jobs, job, _):
@@ -329,9 +331,16 @@ class Jobs:
         """Move a job among its owner's work."""
         await self._change_waiting(found, "priority", lambda job: job.set_priority(priority))
 
-    async def rerun(self, found: Found, who: str) -> None:
-        """Queue again what has ended of a job or task; one that runs is stopped first."""
-        _refuse_call(found, "rerun")
+    async def rerun(
+        self, found: Found, who: str, revise: Callable[[OpenJobs, Job], None] | None = None
+    ) -> None:
+        """Queue again what has ended of a job or task; one that runs is stopped first.
+
+        Args:
+            revise: changes the job in the same step, or raises why it cannot.
+        """
+        revise = revise or (lambda _jobs, _job: None)
+        refuse_call(found, "rerun")
         position = found.position
         async with self.job_controller.changing(found.row) as (jobs, job, targets):
             running = list(jobs.attempts_of(job, position))
@@ -346,9 +355,12 @@ class Jobs:
             if has_ends:
                 if job.has_ended:
                     self._check_count(jobs, job.owner)
+                revise(jobs, job)
                 jobs.rerun(job, position, targets)
             elif running and not (job.terms.array and position is None):
+                revise(jobs, job)
                 jobs.stop(running[0].row.container_id, "interrupted", f"was restarted{_by(who)}")
+                jobs.changed(job)
             else:
                 what = (
                     "has no task that failed" if job.terms.array and position is None else "waits"
@@ -376,7 +388,26 @@ def _by(who: str) -> str:
     return f" by {who}" if who else ""
 
 
-def _refuse_call(found: Found, verb: str) -> None:
+def check_program(command: Sequence[str], env: Mapping[str, str]) -> None:
+    """Refuse a command and variables that Linux would not execute."""
+    texts = [*command, *env, *env.values()]
+    if any("\0" in text for text in texts) or not command[0]:
+        raise InvalidError("the command is empty, or it or a variable has a NUL character")
+    if sum(map(len, texts)) > PROGRAM_BYTES_MAX:
+        raise InvalidError("the command and variables have more than 1 MB", hint="use a file")
+
+
+def require_0_3(store: Store, what: str) -> None:
+    """Refuse something that hosts of an earlier release would not follow."""
+    if not store.all_hosts_know(job_actions.SCHEMA):
+        raise VersionMismatchError(
+            f"{what} needs hostd 0.3.0 on all hosts",
+            hint="the administrator finishes the upgrade: hostctl upgrade status",
+        )
+
+
+def refuse_call(found: Found, verb: str) -> None:
+    """Refuse what a job that runs as a call cannot do."""
     if found.row.terms.function_id:
         raise ConflictError(
             f"{found.title} was submitted by hostd 0.1.0, which has no {verb}",

@@ -34,6 +34,7 @@ EXAMPLES: dict[str, tuple[str | None, object]] = {
     "label": ("disk=nvme", {"disk": "nvme"}),
     "cloud": ("never", "never"),
     "time": ("1h30m", 5_400),
+    "begin": ("2040-01-31T08:00", "2040-01-31 08:00"),
     "grace": ("0", 0),
     "retries": ("3", 3),
     "array": ("0-9", "0-9"),

@@ -1,0 +1,178 @@
+"""Changes the options of a job after its submission, within the limits that hold for a new one."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass, field
+
+from msgspec.structs import asdict, replace
+
+from hostd.clock import Clock
+from hostd.control.work.job_views import Found
+from hostd.control.work.jobs import Jobs, check_program, refuse_call, require_0_3
+from hostd.errors import ConflictError, InvalidError, NotFoundError
+from hostd.jobs.controller import JobController
+from hostd.jobs.job import Job
+from hostd.jobs.open_jobs import OpenJobs
+from hostd.jobs.waiting import request_of
+from hostd.model.jobs import TIME_S_MAX, JobProgram, JobTerms, JobUpdate
+from hostd.scheduler.bound_to_lab import cloud_mode
+from hostd.store import Store
+from hostd.store.job_actions import Revision
+from hostd.store.job_records import JobRow
+from hostd.units import spell_duration, spell_limit
+
+WHILE_RUNNING = frozenset(("time_s", "more_time_s", "retries"))
+"""The fields of ``JobUpdate`` that do not need a new container."""
+_OF_PROGRAM = frozenset(("command", "env"))
+_OF_SIZE = frozenset(("cpu", "memory_mib", "gpu", "nodes", "hosts", "labels", "cloud"))
+
+
+def _given(wanted: JobUpdate) -> set[str]:
+    return {name for name, value in asdict(wanted).items() if value is not None} - {"rerun"}
+
+
+def changes_program(wanted: JobUpdate) -> bool:
+    """Return whether the job would run other code afterwards."""
+    return not _OF_PROGRAM.isdisjoint(_given(wanted))
+
+
+@dataclass(frozen=True)
+class JobUpdates:
+    """Carries out ``hostctl job update``, and ``job rerun`` with options."""
+
+    store: Store
+    clock: Clock
+    job_controller: JobController
+    jobs: Jobs
+    _lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+    """Held from reading a job until its revision is stored, so that none undoes another."""
+
+    async def update(self, found: Found, wanted: JobUpdate, who: str) -> None:
+        """Change a job. The options belong to a whole array, also if one task is run again.
+
+        Raises:
+            InvalidError: a value is beyond what the administrator allows.
+            NoCapacityError: no host could ever run the job so.
+            ConflictError: the job is not in a state in which this can change.
+        """
+        refuse_call(found, "update")
+        require_0_3(self.store, "changing a job")
+        if not (given := _given(wanted)) and not wanted.rerun:
+            raise InvalidError("the request changes nothing", hint="give time_s, for example")
+        if found.position is not None and not wanted.rerun:
+            raise InvalidError(
+                "all tasks of an array have the same options",
+                hint=f"name the array: {found.row.id}",
+            )
+        async with self._lock:
+            if (row := await self.store.jobs.get(found.row.id)) is None:
+                raise NotFoundError(f"job {found.row.id} has just been deleted")
+            found, revision = found._replace(row=row), self._revision(row, wanted, who)
+            if revision.terms.time_s != row.terms.time_s and not wanted.rerun:
+                await self._check_time_left(found, revision.terms.time_s)
+
+            def revise(jobs: OpenJobs, job: Job) -> None:
+                if job.count("running") and given - WHILE_RUNNING:
+                    raise ConflictError(
+                        f"{found.title} runs, so only its --time and --retries can change",
+                        hint=f"hostctl job cancel {row.id} keeps its files, and"
+                        " hostctl job rerun then takes the new options",
+                    )
+                jobs.revise(job, revision)
+
+            if wanted.rerun:
+                await self.jobs.rerun(found, who, revise)
+                return
+            async with self.job_controller.changing(row) as (jobs, job, _):
+                if job.has_ended or job.status.is_cancelled:
+                    raise ConflictError(
+                        f"{found.title} {'has ended' if job.has_ended else 'is being stopped'}",
+                        hint="hostctl job rerun takes the same options, and keeps its files",
+                    )
+                revise(jobs, job)
+                jobs.changed(job)
+
+    def _revision(self, row: JobRow, wanted: JobUpdate, who: str) -> Revision:
+        given = _given(wanted)
+        if row.program.slurm is not None and given & {"cpu", "gpu", "nodes", *_OF_PROGRAM}:
+            raise InvalidError(
+                f"job {row.id} is a Slurm job, whose script and tasks follow its #SBATCH lines",
+                hint="submit it again; its time, memory and earliest start can change",
+            )
+        if row.terms.is_as_user and "cloud" in given:
+            raise InvalidError(f"job {row.id} came from sbatch, and runs on the lab's hosts")
+        terms = self._terms(row, wanted)
+        if given & _OF_SIZE:
+            self.jobs.check_possible(
+                request_of(row.id, row.name, row.owner, terms, at_us=0, priority=0, copies=1)
+            )
+        return Revision(
+            job_id=row.id,
+            at_us=self.clock.wall_us(),
+            user=who,
+            terms=terms,
+            program=_program(row, wanted, terms),
+            layers=row.layers,
+        )
+
+    def _terms(self, row: JobRow, wanted: JobUpdate) -> JobTerms:
+        old = row.terms
+        same = ("retries", "begin_at_us", "cpu", "memory_mib", "nodes")
+        terms = replace(old, **{name: getattr(wanted, name) for name in _given(wanted) & {*same}})
+        if wanted.time_s is not None or wanted.more_time_s is not None:
+            time_s = (wanted.time_s or old.time_s) + (wanted.more_time_s or 0)
+            if time_s < 0.01:
+                raise InvalidError(f"the time limit of job {row.id} would be no time at all")
+            terms = replace(terms, time_s=self.jobs.time_limit_s(min(time_s, TIME_S_MAX)))
+        if wanted.gpu is not None:
+            terms = replace(terms, gpu=tuple(wanted.gpu))
+        if wanted.hosts is not None:
+            terms = replace(terms, hosts=tuple(wanted.hosts))
+        if wanted.labels is not None:
+            terms = replace(terms, labels=tuple(sorted(wanted.labels.items())))
+        if wanted.cloud is not None:
+            terms = replace(terms, cloud=cloud_mode(wanted.cloud, row.program.mounts))
+        if terms.cloud == "only" and terms.nodes > 1:
+            raise InvalidError("a gang runs on the lab's hosts", hint="give --cloud auto")
+        if terms.nodes == 1 < old.nodes and row.status.started_at_us:
+            raise InvalidError(
+                f"with --nodes 1, job {row.id} would lose the files of its other ranks",
+                hint="fetch them with hostctl job get, and submit a new job",
+            )
+        return terms
+
+    async def _check_time_left(self, found: Found, time_s: float) -> None:
+        """Refuse a limit that would end the job at once, or that comes too late for it."""
+        row, now_us = found.row, self.clock.wall_us()
+        ran_s = [
+            (now_us - each.began_at_us) / 1e6
+            for each in await self.store.jobs.unsettled()
+            if each.job_id == row.id and each.began_at_us and not each.ended_at_us
+        ]
+        if ran_s and max(ran_s) >= time_s:
+            raise InvalidError(
+                f"{found.title} has run for {spell_duration(max(ran_s))}, so --time"
+                f" {spell_limit(time_s)} would end it at once",
+                hint="the limit counts from its start; --time +2h adds two hours",
+                option="time",
+            )
+        if ran_s and min(ran_s) >= row.terms.time_s and not row.terms.array:
+            raise ConflictError(
+                f"{found.title} has reached its time limit already, and is being stopped",
+                hint=f"after its end, hostctl job rerun {row.id} --time {spell_limit(time_s)}"
+                " lets it go on from its files",
+            )
+
+
+def _program(row: JobRow, wanted: JobUpdate, terms: JobTerms) -> JobProgram:
+    old = row.program
+    program = replace(
+        old,
+        command=tuple(wanted.command or old.command),
+        env={**old.env, **(wanted.env or {})},
+        grace_s=old.grace_s if wanted.grace_s is None else wanted.grace_s,
+        time_text=old.time_text if terms.time_s == row.terms.time_s else "",
+    )
+    check_program(program.command, program.env)
+    return program

@@ -1,0 +1,74 @@
+"""A job's options change after its submission, on a real daemon."""
+
+import time
+
+import pytest
+
+import hostd
+from hostd.errors import ConflictError, InvalidError, NoCapacityError
+from tests.cluster.lab import wait_for
+from tests.integration.e2e.test_job_routes_end_to_end import Jobs
+
+SETTINGS = {"limits.job_hours_max": 100}
+
+
+@pytest.fixture(scope="module")
+def shared(daemon):
+    return Jobs(daemon)
+
+
+@pytest.fixture
+def jobs(shared):
+    yield shared
+    for job in shared.post("/jobs/cancel", {"mine": True})["ids"]:
+        shared.ended(job)
+
+
+def handle(jobs, job_id):
+    return hostd.Job.from_id(job_id, client=jobs.daemon.client())
+
+
+def log_of(jobs, job_id):
+    return jobs.daemon.hostctl("-q", "logs", job_id).stdout
+
+
+def test_the_limit_changes_only_within_the_ceiling_and_ahead_of_the_job(jobs):
+    job = handle(jobs, jobs.submit("echo ready; sleep 600", time_s=3_600))
+    wait_for("it runs", lambda: "ready" in log_of(jobs, job.object_id))
+
+    done = jobs.daemon.hostctl("job", "update", job.object_id, "--time", "2d")
+    job.update(time="+12h")
+
+    assert done.stdout.split() == ["updated", job.object_id]
+    assert job.info()["time_s"] == 60 * 3_600
+    with pytest.raises(InvalidError, match="--time 5d is more than this cluster allows, 100h"):
+        job.update(time="5d")
+    with pytest.raises(InvalidError, match="would end it at once"):
+        job.update(time=0.01)
+    with pytest.raises(ConflictError, match="runs, so only its --time and --retries can change"):
+        job.update(memory="1G")
+    assert (job.info()["time_s"], job.state()) == (60 * 3_600, "running")
+
+
+def test_a_job_waits_for_its_begin_and_takes_other_options_meanwhile(jobs):
+    later_us = round((time.time() + 86_400) * 1e6)
+    job = handle(jobs, jobs.submit("exit $STATUS", begin_at_us=later_us, env={"STATUS": "3"}))
+    assert jobs.ended(jobs.submit("true"))["state"] == "succeeded"
+    assert job.state() == "queued"
+    with pytest.raises(NoCapacityError, match="--cpu 1000"):
+        job.update(cpu=1_000)
+
+    job.update(begin="now+1s", cpu=0.2, env={"STATUS": "4"})
+
+    assert [job.wait(55)[key] for key in ("exit_status", "cpu")] == [4, 0.2]
+    with pytest.raises(ConflictError, match="has ended"):
+        job.update(time="1h")
+
+
+def test_a_rerun_takes_other_options_and_keeps_the_files(jobs):
+    job = handle(jobs, jobs.submit("echo 5 >step; exit 1"))
+    job.wait(55)
+
+    job.rerun(memory="200M", command=["sh", "-c", "exit $(cat step)"])
+
+    assert [job.wait(55)[key] for key in ("exit_status", "memory_mib")] == [5, 200]
