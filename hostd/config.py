@@ -76,6 +76,7 @@ dotted name in upper case with ``_``; the flag is ``--`` and the dotted name wit
     preempt_after_s = 600           a job runs so long before it may be preempted
     gpu_idle_s = 1800               a GPU that is held and unused so long is shown and told of
     gpu_reclaim_s = 0               one unused so long goes to who waits for it; 0: never
+    job_stall_s = 300               a job that uses neither processor nor GPU so long is stalled
     job_hours_max = 0.0             the longest --time of a job; 0: any
     jobs_per_user_max = 100000      jobs of one user that wait or run; an array is one
     job_days = 30                   how long ended jobs and their files are kept
@@ -235,6 +236,7 @@ class LimitsConfig:
     preempt_after_s: int = 600
     gpu_idle_s: int = 1_800
     gpu_reclaim_s: int = 0
+    job_stall_s: int = 300
     job_hours_max: float = 0.0
     jobs_per_user_max: int = 100_000
     job_days: int = 30
@@ -523,6 +525,7 @@ _RANGES: Mapping[str, tuple[float, float]] = {
     "limits.preempt_after_s": (0, 365 * 86_400),
     "limits.gpu_idle_s": (1, 365 * 86_400),
     "limits.gpu_reclaim_s": (0, 365 * 86_400),
+    "limits.job_stall_s": (1, 365 * 86_400),
     "limits.job_hours_max": (0, 876_000),
     "limits.jobs_per_user_max": (1, 1_000_000),
     "limits.job_days": (1, 3_650),

@@ -141,6 +141,7 @@ class Host:
         self.reporter.offers = lambda: offered(config.runtime)
         self.reporter.gpu_outages = lambda: self.gpus.outages
         self.reporter.gpu_holds = self.gpu_guard.holds
+        self.reporter.idle_jobs = self.meter.idle_jobs
         self.reporter.saving = self.allocations.saving
 
     def offer(self) -> None:

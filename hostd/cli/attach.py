@@ -74,7 +74,10 @@ def _follow_job(settings: Settings, job: dict[str, Any], tail: int) -> int:
     if not shown.finish(JOB_LOGS_JOIN_S):
         _say(settings, f"the end of its log has not come: hostctl logs {job['id']}")
     is_plain = settings.quiet and job["outcome"] == "failed"
-    return _exit_status(job, is_told=is_plain or job["reason"] in shown.last_note)
+    status = _exit_status(job, is_told=is_plain or job["reason"] in shown.last_note)
+    for hint in dict.fromkeys(filter(None, (each["hint"] for each in job.get("causes", ())))):
+        _say(settings, f"hint: {hint}")
+    return status
 
 
 def _waiting_text(job: dict[str, Any]) -> str:

@@ -61,10 +61,15 @@ def expected_start(job: Item) -> str:
     return f"starts within {last}" if first == "0s" else f"starts in {first} to {last}"
 
 
+def state(job: Item) -> str:
+    """Return its state for people, which is ``stalled`` for a running job that does nothing."""
+    return "stalled" if job.get("stalled_s") else str(job["state"])
+
+
 def tasks(job: Item) -> str:
     """How many tasks of an array are in each state; empty for other jobs."""
     counts = job["tasks"].items() if job["array"] else ()
-    return ", ".join(f"{count:,} {state}" for state, count in counts if count)
+    return ", ".join(f"{count:,} {name}" for name, count in counts if count)
 
 
 def why(job: Item) -> str:
@@ -92,7 +97,7 @@ def _columns(
         ("JOB", lambda job: job["id"][:id_length]),
         ("OWNER", lambda job: clipped(job["owner"] or "-", name_width)),
         ("NAME", lambda job: _squeezed(job["name"], name_width)),
-        ("STATE", lambda job: job["state"]),
+        ("STATE", state),
         ("WHERE", lambda job: clipped(_where(job), name_width)),
         *([("RESOURCES", resources)] if has_resources else []),
         (">RUN", lambda job: span(job["run_s"])),
@@ -146,7 +151,10 @@ def facts(job: Item) -> list[tuple[str, object]]:
     lines = [
         *((key, job[key]) for key in ("id", "name", "owner")),
         ("command", shlex.join(job["command"])),
-        *((key, job[key]) for key in ("state", "reason", "place")),
+        ("state", state(job)),
+        ("reason", job["reason"]),
+        *_causes(job),
+        ("place", job["place"]),
         ("start", "; ".join(filter(None, (expected_start(job), start.get("cause"))))),
         ("exit status", None if job["exit_status"] is None else str(job["exit_status"])),
         ("hosts", ", ".join(job["hosts"])),
@@ -167,6 +175,14 @@ def facts(job: Item) -> list[tuple[str, object]]:
         *(("note", note) for note in job["notes"]),
     ]
     return [(key, value) for key, value in lines if value]
+
+
+def _causes(job: Item) -> Iterator[tuple[str, str]]:
+    for cause in job.get("causes", ()):
+        if cause["tasks"]:
+            which = f"{cause['count']:,} tasks" if cause["count"] > 1 else "1 task"
+            yield "cause", f"{which} ({cause['tasks']}) {cause['reason']}"
+        yield "hint", cause["hint"]
 
 
 def _attempts(job: Item) -> Iterator[tuple[str, str]]:

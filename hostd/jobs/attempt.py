@@ -40,13 +40,16 @@ from hostd.errors import (
 from hostd.ids import ImageId, is_guest
 from hostd.jobs import ends, slurm_spec
 from hostd.jobs.container_spec import container_spec, prepare_root
+from hostd.jobs.error_line import LINES_READ
 from hostd.jobs.saved_state import KeptAttempt, SavedPaths, Stop
 from hostd.jobs.saving import Saver
 from hostd.log import get_logger
+from hostd.model import LogLine
 from hostd.model.jobs import JobOutcome
 from hostd.runtime.allocation import Setup, Workload, finish_in_thread
 from hostd.runtime.attachments import Attached
 from hostd.runtime.container import Container
+from hostd.runtime.logs.logread import Lines
 from hostd.runtime.oci.account_spec import as_account
 from hostd.runtime.patience import boot_id
 from hostd.runtime.spec import ContainerSpec
@@ -64,6 +67,8 @@ log = get_logger(__name__)
 
 POLL_S, WARNED_POLL_S = 0.05, 0.25
 """Between looks at the processes of a job that is being stopped, and of one that had its signal."""
+READ_LOG_TIMEOUT_S = 5.0
+"""A slow disk may cost an end its quotation, but must not keep the allocation."""
 SAVE_TRIES = 3
 SAVE_PAUSE_S = scaled(2.0)
 SPACE_WAIT_S = scaled(150.0)
@@ -130,6 +135,7 @@ class JobAttempt(Attempt, Workload):
         self._lib = Path()
         self._has_written = False
         self._not_executed = ""
+        self._stopped_at_us: int | None = None
 
     # --- orders ----------------------------------------------------------------------------------
 
@@ -142,6 +148,7 @@ class JobAttempt(Attempt, Workload):
             own = program.signal if outcome == "preempted" else None
             name, is_for_script = (own.name, own.is_for_script) if own else ("SIGTERM", False)
             self._stop = Stop(outcome, reason, name, kill_at_s, grace_s, is_for_script)
+            self._stopped_at_us = self._parts.clock.wall_us()
             if self._starting is not None:
                 self._starting.reschedule(0)
         elif kill_at_s < self._stop.kill_at_s:
@@ -153,6 +160,12 @@ class JobAttempt(Attempt, Workload):
     def interrupt(self, cause: str, *, within_s: float | None = None) -> None:
         """End it without using a retry."""
         self.stop("interrupted", f"was interrupted: {cause}", within_s=within_s)
+
+    def set_time_limit(self, time_s: float) -> None:
+        """Move its deadline, if the limit has changed."""
+        if time_s != self._job.terms.time_s:
+            self._job = self._job.with_time_limit(time_s)
+            self._wake.set()
 
     # --- its life --------------------------------------------------------------------------------
 
@@ -323,6 +336,7 @@ class JobAttempt(Attempt, Workload):
             of_other_ranks=self._of_other_ranks,
             memory_limit_mib=self._memory_limit_mib,
             deadline_s=time.monotonic() + self._job.terms.time_s,
+            time_s=self._job.terms.time_s,
         )
         self._keep()
         await container.start()
@@ -366,7 +380,8 @@ class JobAttempt(Attempt, Workload):
             grace = "--grace " if stop.grace_s == self._job.program.grace_s else ""
             text = f"it still ran after {stop.signal} and {grace}{stop.grace_s:g}s"
             self.say(f"the job was killed: {text}")
-        named = ends.name_end(self._job, kept, exited, self._not_executed)
+        output = await self._last_output(kept) if exited.status else []
+        named = ends.name_end(self._job, kept, exited, self._not_executed, output)
         kept.is_ended_by_shortage = named.is_shortage
         end = self._ended(named.outcome, named.reason, is_plain=named.is_plain)
         status = exited.status if named.status is None else named.status
@@ -374,6 +389,8 @@ class JobAttempt(Attempt, Workload):
 
     def _act(self, container: Container, kept: KeptAttempt) -> float:
         """Do what is due; the seconds until the next look."""
+        if kept.move_deadline(self._job.terms.time_s):
+            self._keep()
         now_s, warning = time.monotonic(), self._job.program.signal
         if now_s >= kept.deadline_s:
             self.stop("timed_out", ends.time_limit_reason(self._job))
@@ -382,7 +399,7 @@ class JobAttempt(Attempt, Workload):
         if warning is not None and warning.before_s >= self._job.terms.time_s:
             warning = None  # It would come before the job can handle it.
         due_s = kept.deadline_s - (warning.before_s if warning and not kept.is_warned else 0)
-        is_signalled = kept.is_signalled or kept.is_warned
+        is_signalled = kept.is_signalled or kept.is_warned or kept.was_warned
         if stop is None and now_s < due_s and not is_signalled:
             return due_s - now_s
         before = replace(kept)
@@ -475,6 +492,17 @@ class JobAttempt(Attempt, Workload):
         return f"its last changes of a volume could not be committed; they are in {', '.join(left)}"
 
     # --- its log ---------------------------------------------------------------------------------
+
+    async def _last_output(self, kept: KeptAttempt) -> list[LogLine]:
+        """Read from the log store, which also has the lines that an earlier daemon has taken."""
+        until_us = self._stopped_at_us if kept.is_signalled else None
+        try:
+            async with asyncio.timeout(READ_LOG_TIMEOUT_S):
+                wanted = Lines(count=LINES_READ, until_us=until_us)
+                return await self._parts.logs.last_of([self.id], wanted)
+        except OSError as error:
+            log.warning("a job's output cannot be read", container=self.id, error=repr(error))
+            return []
 
     def line(self, stream: str, text: bytes, at_us: int) -> None:
         """A line of its output."""

@@ -79,7 +79,7 @@ def _gpu_memory(found: re.Match[str], job: JobRow) -> str:
     if gpu_memory_of(job.terms.gpu):
         return "the job shares its GPU: use a smaller batch, more --gpu-memory, or --gpus 1"
     return (
-        "use a smaller batch, or a GPU with more memory (hostctl gpu list, --gpus TYPE);"
+        "use a smaller batch, or a GPU with more memory (hostctl gpu, --gpus TYPE);"
         " --memory does not give GPU memory"
     )
 
@@ -118,7 +118,7 @@ _RULES = (
     _Rule(
         "wrong_cuda_build",
         r"no kernel image is available|driver on your system is too old|driver version is insuff",
-        "the image's CUDA libraries do not fit this GPU or its driver; hostctl gpu list shows both",
+        "the image's CUDA libraries do not fit this GPU or its driver version",
     ),
     _Rule("read_only", r"Read-only file system", _read_only),
     _Rule(

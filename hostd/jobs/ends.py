@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import re
 import signal
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from hostd.errors import OutOfMemoryError
+from hostd.jobs.error_line import error_line, last_message, tells_of_lost_peer
 from hostd.jobs.saved_state import KeptAttempt
+from hostd.model import LogLine
 from hostd.model.jobs import JobOutcome
 from hostd.runtime.spec import ContainerExit
 from hostd.store.job_records import JobRow
@@ -47,10 +50,24 @@ class End(NamedTuple):
     """The host ended it for lack of disk or memory, and the reason says so."""
 
 
-def name_end(job: JobRow, kept: KeptAttempt, exited: ContainerExit, not_executed: str) -> End:
-    """Name the end of an attempt whose processes have ended."""
-    status = exited.status
+def name_end(
+    job: JobRow,
+    kept: KeptAttempt,
+    exited: ContainerExit,
+    not_executed: str,
+    output: Sequence[LogLine] = (),
+) -> End:
+    """Name the end of an attempt whose processes have ended.
+
+    Args:
+        output: its last lines; of one that was stopped, those before the signal.
+    """
+    status, error = exited.status, error_line(output)
     if kept.stop is not None and (kept.is_signalled or kept.is_killed):
+        # A rank that has raised may take longer to exit than the peer that only lost contact.
+        is_for_peer = kept.stop.outcome == "stopped" and tells_of_lost_peer(kept.stop.reason)
+        if is_for_peer and error and not tells_of_lost_peer(error):
+            return End("failed", f"was ended after its own error: {error}")
         return End(kept.stop.outcome, kept.stop.reason)
     if exited.shortage is not None:
         text = f"{exited.describe()}; {exited.shortage.hint}"
@@ -74,5 +91,10 @@ def name_end(job: JobRow, kept: KeptAttempt, exited: ContainerExit, not_executed
     text = f"ended with exit status {status}"
     if status - 128 in set(signal.Signals):
         number = signal.Signals(status - 128)
-        return End("failed", f"{text}: killed by {number.name} ({signal.strsignal(number)})")
+        text += f": killed by {number.name} ({signal.strsignal(number)})"
+        return End("failed", f"{text}, after {error}" if error else text)
+    if status and error:
+        text += f": {error}"
+    elif status and (message := last_message(output)):
+        text += f"; its last message was: {message}"
     return End("failed" if status else "succeeded", text, is_plain=True)

@@ -27,7 +27,8 @@ _LIBRARY = re.compile(r"-packages/|/lib/python|^<")
 _EXCEPTION = re.compile(r"(?:\w+\.)*(?:[A-Z]\w*)?(?:Error|Exception|Interrupt)(?::.*)?")
 _ANY_EXCEPTION = re.compile(r"[A-Za-z_][\w.<>]*(?::.*)?")
 _ERROR = re.compile(
-    r"\b(?:error|fatal|panic)(?:\[\w+\])?:|^error\b|\b(?-i:ERROR|FATAL|CRITICAL)\b|what\(\):"
+    r"\b(?:error|fatal|panic)(?:\[\w+\])?:(?!\s*[\d.]+\b)|^error [a-z]|what\(\):"
+    r"|\b(?-i:ERROR|FATAL|CRITICAL)\b"
     r"|: (?:command )?not found$|no such file or directory|permission denied|no module named"
     r"|read-only file system|no space left on device|out of memory|unbound variable"
     r"|segmentation fault|error while loading|panicked at|syntax error",

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
+from hostd.jobs.error_line import tells_of_lost_peer
 from hostd.model.gangs import GangEnd
 from hostd.store.job_records import JobAttemptRow
 
@@ -39,9 +40,10 @@ def end_of_gang(ranks: Sequence[JobAttemptRow], ends_with: GangEnd) -> JobAttemp
     )
 
 
-def _remoteness(rank: JobAttemptRow, ends_with: GangEnd) -> tuple[int, bool, int]:
+def _remoteness(rank: JobAttemptRow, ends_with: GangEnd) -> tuple[int, bool, bool, int]:
     """Least for the end that has caused the others."""
     is_waiter = rank.outcome == "interrupted" and not rank.began_at_us  # Its peer did not come.
     is_cause = rank.outcome in _CAUSES and not is_waiter
     level = _CAUSES.index(rank.outcome) if is_cause else len(_CAUSES) + (not is_waiter)
-    return level, ends_with == "rank0" and rank.rank > 0 and is_cause, rank.ended_at_us
+    is_helper = ends_with == "rank0" and rank.rank > 0 and is_cause
+    return level, tells_of_lost_peer(rank.reason), is_helper, rank.ended_at_us

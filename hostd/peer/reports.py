@@ -64,6 +64,8 @@ class HostReport(msgspec.Struct, frozen=True, array_like=True):
     """Its settings that let containers have its network or devices."""
     gpu_outages: Mapping[str, GPUOutage] = {}
     gpu_holds: Sequence[GPUHold] = ()
+    idle_jobs: Mapping[str, float] = {}
+    """For how many seconds these containers of jobs have used neither processor nor GPU."""
 
 
 class Reporter:
@@ -83,6 +85,7 @@ class Reporter:
         self.offers: Callable[[], Sequence[str]] = tuple
         self.gpu_outages: Callable[[], Mapping[str, GPUOutage]] = dict
         self.gpu_holds: Callable[[], Sequence[GPUHold]] = tuple
+        self.idle_jobs: Callable[[], Mapping[str, float]] = dict
         self._allocations = allocations
         limits = limits or LimitsConfig()
         self._limits = {
@@ -126,6 +129,7 @@ class Reporter:
             offers=tuple(self.offers()),
             gpu_outages=self.gpu_outages(),
             gpu_holds=self.gpu_holds() if with_allocations else (),
+            idle_jobs=self.idle_jobs() if with_allocations else {},
         )
 
     def offer(self, peers: Peers) -> None:

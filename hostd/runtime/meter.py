@@ -22,6 +22,7 @@ import msgspec
 from hostd.clock import Clock, scaled
 from hostd.errors import Error
 from hostd.log import get_logger
+from hostd.runtime.activity import Activity
 from hostd.runtime.curve import Curve
 from hostd.store.accounting import Reading, RecordReadings
 
@@ -72,6 +73,7 @@ class _Entry:
     gpu_samples: int = 0
     curve: Curve | None = None
     points_recorded: int = 0
+    activity: Activity | None = None
 
 
 class Meter:
@@ -100,6 +102,11 @@ class Meter:
         known = {reading.id: curve for reading, curve in self._ended if curve is not None}
         known |= {key: each.curve for key, each in self._open.items() if each.curve is not None}
         return {key: known[key] for key in container_ids if key in known}
+
+    def idle_jobs(self) -> dict[str, float]:
+        """Return for how many seconds the container of each idle job has been so."""
+        known = ((key, each.activity) for key, each in self._open.items())
+        return {key: activity.idle_s for key, activity in known if activity and activity.idle_s}
 
     def begin(self, allocation: Allocation) -> None:
         """Count an allocation; one that is adopted may come twice."""
@@ -147,6 +154,10 @@ class Meter:
                     gpu_pct=gpu_pct,
                     gpu_memory_bytes=gpu_memory_bytes,
                 )
+                entry.activity = entry.activity or Activity(time.monotonic(), usage.cpu_s)
+                # A GPU of which the driver tells nothing may be busy.
+                is_gpu_busy = bool(held.gpus) and gpu_pct != 0
+                entry.activity.add(time.monotonic(), cpu_s=usage.cpu_s, is_gpu_busy=is_gpu_busy)
             if number % BATCH == 0:
                 await asyncio.sleep(0)
 

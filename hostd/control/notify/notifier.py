@@ -21,6 +21,7 @@ from hostd.control.notify.notify_targets import Target, targets_for
 from hostd.control.notify.webhook import Webhooks
 from hostd.errors import Error
 from hostd.ids import new_id
+from hostd.jobs.causes import cause_of
 from hostd.log import get_logger
 from hostd.model import EventInfo
 from hostd.model.notifications import Undelivered
@@ -138,17 +139,23 @@ class Notifier:
         self, target: Target, due: list[tuple[int, Event]], due_by_us: int
     ) -> tuple[int, str]:
         """The number of the last message that was taken, and why the next one was not."""
-        messages = [(number, message_of(event)) for number, event in due]
         if target.kind != "webhook" and len(due) > SINGLE_MAX:
             lane = due[0][1].owner, target.text
             last, counts = await self.store.notifications.due_counts(*lane, due_by_us)
             messages = [(last, digest_of([event for _, event in due], counts))]
+        else:
+            messages = [(number, message_of(e, await self._hint(e))) for number, e in due]
         taken = 0
         for number, message in messages:
             if failure := await send(self.config, self.webhooks, target, message):
                 return taken, failure
             taken = number
         return taken, ""
+
+    async def _hint(self, event: Event) -> str:
+        """Return what helps against the failure of a job, if that is known."""
+        job = await self.store.jobs.get(event.job_id) if event.event == "failed" else None
+        return "" if job is None else cause_of(event.reason, job).hint
 
     async def _record(self, command: SettleNotifications) -> object:
         while True:  # Until it is recorded it is due: leaving would send it again and again.

@@ -48,14 +48,16 @@ def _line(event: Event) -> str:
     return f"{what} {_verb(event)}" + (reason and f": {reason}")
 
 
-def message_of(event: Event) -> Message:
-    """The message about one event."""
+def message_of(event: Event, hint: str = "") -> Message:
+    """The message about one event, with the hint for a failure."""
     commands = {"job": "job show {}", "function": "explain {}", "backup": "backup list"}
     commands |= {"container": "events", "host": "doctor"}
+    advice = hint and f"\nHint: {hint}"
     return Message(
         f"{_subject(event).title()} {event.name} {_verb(event)}",
-        f"{_line(event)}\nhostctl {commands[_subject(event)].format(event.job_id)}",
-        {**msgspec.structs.asdict(event), "subject": _subject(event)},
+        f"{_line(event)}{advice}\nhostctl {commands[_subject(event)].format(event.job_id)}",
+        {**msgspec.structs.asdict(event), "subject": _subject(event)}
+        | ({"hint": hint} if hint else {}),
     )
 
 

@@ -12,23 +12,25 @@ from msgspec.structs import asdict, replace
 
 from hostd.clock import Clock
 from hostd.config import Config
-from hostd.control.gpus.gpus import holds_by_container
+from hostd.control.gpus.gpus import UNUSED_S_MAX, holds_by_container
 from hostd.errors import ConflictError, NotFoundError
+from hostd.jobs.causes import cause_of, causes_of
 from hostd.jobs.controller import JobController
 from hostd.jobs.job import ENDED, Job
 from hostd.jobs.open_jobs import OpenJobs, Running
 from hostd.jobs.options import index_text, parse_array, signal_text
 from hostd.model.allocations import StartRange
 from hostd.model.hosts import GPUHold
+from hostd.model.job_causes import FailureCause
 from hostd.model.jobs import JobAttemptInfo, JobDetails, JobInfo, JobList, JobState
 from hostd.scheduler.loop import Allocator
 from hostd.scheduler.monitor import HostMonitor
 from hostd.store import Store
 from hostd.store.job_records import JobAttemptRow, JobRow, TaskRow
-from hostd.units import spell_duration
+from hostd.units import spell_duration, spell_moment
 
 NAMESAKES_SHOWN = 20
-HOSTS_NAMED = 3
+HOSTS_NAMED, TASKS_NAMED = 3, 8
 ATTEMPTS_SHOWN = 200
 
 
@@ -133,6 +135,7 @@ class _Present:
             array=terms.array,
             tasks=status.counts,
             dependency=row.dependency,
+            begin_at_us=terms.begin_at_us or None,
         )
         if found.position is not None:
             info = _of_task(info, Job(row, [task] if task else []), found.position)
@@ -159,17 +162,41 @@ class _Present:
         hosts = sorted({self._job_controller.host(each.row.host_id).name for each in running})
         trouble = self._trouble(running)
         remarks = [trouble] if trouble else []
+        is_whole_array = bool(job.terms.array) and found.position is None
+        stalls = {} if trouble else self._stalls(running)
+        stalled_s = min(stalls.values(), default=None)
+        if stalled_s is not None:
+            idle = f"neither processor nor GPU for {spell_duration(stalled_s)}"
+            if any(each.row.position not in stalls for each in running):
+                stalled_s = None
+            some = f"{len(stalls):,} of its tasks ({index_text(sorted(stalls)[:TASKS_NAMED])}"
+            some += ",…)" if len(stalls) > TASKS_NAMED else ")"
+            remarks.append(
+                f"it is stalled in {some}, which used {idle}"
+                if is_whole_array
+                else f"it is stalled: it has used {idle}"
+            )
         holds = (self._holds.get(each.row.container_id, ()) for each in running if each.row.gpus)
         unused_s = max((each.unused_s for own in holds for each in own), default=0)
-        if unused_s and unused_s >= self._config.limits.gpu_idle_s:
+        if unused_s and stalled_s is None and unused_s >= self._config.limits.gpu_idle_s:
             remarks.append(f"it has left a GPU unused for {spell_duration(unused_s)}")
-        is_whole_array = job.terms.array and found.position is None
         if is_whole_array and (waiting := info.tasks.get("queued", 0) + info.tasks.get("held", 0)):
             remarks.append(f"{waiting:,} more tasks wait: {reason}")
         left_s = max(job.terms.time_s - run_s, 0)
         where = [] if trouble else [f"it runs on {_some(hosts)}" if hosts else "it runs"]
         text, remark = "; ".join([*where, *remarks]), "; ".join(remarks)
-        return replace(info, reason=text, remark=remark, run_s=run_s, left_s=left_s, hosts=hosts)
+        info = replace(info, reason=text, remark=remark, stalled_s=stalled_s)
+        return replace(info, run_s=run_s, left_s=left_s, hosts=hosts)
+
+    def _stalls(self, running: Sequence[Running]) -> dict[int, float]:
+        """Return for how long each stalled task has been idle. In a gang, all ranks must be."""
+        idle: dict[int, float] = {}
+        for row in (each.row for each in running):
+            report = self._monitor.reports.get(row.host_id)
+            idle_s = report.idle_jobs.get(row.container_id, 0) if report is not None else 0
+            idle[row.position] = min(idle_s, idle.get(row.position, idle_s))
+        least_s = self._config.limits.job_stall_s
+        return {index: each for index, each in idle.items() if least_s <= each < UNUSED_S_MAX}
 
     @cached_property
     def _holds(self) -> dict[str, list[GPUHold]]:
@@ -197,6 +224,9 @@ class _Present:
         allocator = self._allocator
         if job.status.is_held:
             return None, f"it {job.status.reason}; hostctl job release lets it start", None
+        if (begin_us := job.terms.begin_at_us) > self.now_us:
+            left = spell_duration((begin_us - self.now_us) / 1e6)
+            return None, f"its --begin is {spell_moment(begin_us / 1e6)}, in {left}", None
         is_pending = position is not None and job.task(position).state == "held"
         if not job.status.is_released and (is_pending or not job.count("queued")):
             index = next(job.pending_indexes(), 0) if position is None else position
@@ -342,6 +372,7 @@ class JobViews:
             rdma=row.terms.rdma,
             attempts=shown,
             task_states=_task_states(Job(row, tasks)) if is_whole_array else [],
+            causes=_causes(row, info, tasks),
         )
 
     async def list_jobs(self, wanted: JobFilter, *, ended: bool, limit: int) -> JobList:
@@ -370,6 +401,13 @@ class JobViews:
             total += count
         infos = sorted(self.infos_of(rows), key=lambda info: info.state != "running")
         return JobList(items=await self._with_forecasts(infos), total=max(total, len(infos)))
+
+
+def _causes(row: JobRow, info: JobInfo, tasks: Sequence[TaskRow]) -> list[FailureCause]:
+    """Return why a job has failed; with the ``tasks`` of an array, why some of them have."""
+    if tasks:
+        return causes_of(row, {each.position: each.status for each in tasks})
+    return [cause_of(info.reason, row)] if info.state == "failed" else []
 
 
 def _task_states(job: Job) -> list[tuple[JobState, str]]:

@@ -193,6 +193,14 @@ class JobsAsCalls:
         """Why a job is where it is."""
         job, now_us = await self.job_views.details_of(found), self.clock.wall_us()
         lines = [f"{state}: tasks {indexes}" for state, indexes in job.task_states]
+        for cause in job.causes:
+            if cause.tasks:
+                which = f"{cause.count:,} tasks" if cause.count > 1 else "1 task"
+                lines.append(f"{which} ({cause.tasks}) {cause.reason}")
+            if cause.hint:
+                lines.append(f"hint: {cause.hint}")
+        if job.stalled_s is not None:
+            lines.append(f"hint: hostctl logs {job.id} shows what it did last")
         if (start := job.start) is not None:
             earliest, latest = (
                 span(max((at or 0) - now_us, 0)) for at in (start.earliest_us, start.latest_us)

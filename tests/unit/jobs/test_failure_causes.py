@@ -1,0 +1,181 @@
+"""The error that is quoted from a job's output, its hint, and the causes of arrays and gangs."""
+
+import pytest
+from msgspec.structs import replace
+
+from hostd.jobs.causes import cause_of, causes_of, summary_of
+from hostd.jobs.ends import name_end
+from hostd.jobs.error_line import QUOTE_CHARS_MAX, error_line, last_message
+from hostd.jobs.gang_ends import end_of_gang
+from hostd.jobs.saved_state import KeptAttempt, Stop
+from hostd.model import LogLine
+from hostd.model.jobs import JobProgram, JobTerms
+from hostd.model.objects import HostMount
+from hostd.runtime.activity import Activity
+from hostd.runtime.spec import ContainerExit
+from hostd.store.job_records import JobAttemptRow, JobRow
+from hostd.store.jobs import JobStatus, TaskStatus
+
+PEER = "RuntimeError: [gloo/transport/tcp/pair.cc:553] Connection closed by peer [10.0.0.2]:43702"
+
+
+def log(text):
+    """Lines of standard error; those that begin with > went to standard output."""
+    return [
+        LogLine(
+            at_us=0,
+            container_id="ct-1",
+            stream="stdout" if line.startswith(">") else "stderr",
+            text=line.removeprefix(">"),
+        )
+        for line in text.split("\n")
+    ]
+
+
+def raised(error, prefix="", path="/root/job/train.py"):
+    lines = (
+        "Traceback (most recent call last):",
+        f'  File "{path}", line 7, in <module>',
+        "    main()",
+        '  File "/usr/lib/python3/dist-packages/lib/x.py", line 99, in main',
+        "    raise Error(text)",
+        *error.split("\n"),
+    )
+    return "".join(f"{prefix}{line}\n" for line in lines)
+
+
+def job(**terms):
+    program = JobProgram(directory="/root/job", mounts=(HostMount(host_path="/d", path="/data"),))
+    return JobRow(1, "fc-1", "a", "ada", "main", 0, JobTerms(**terms), program, (), "", JobStatus())
+
+
+TORCHRUN = raised(
+    "torch.distributed.elastic.multiprocessing.errors.ChildFailedError: \n=========\n"
+    "train.py FAILED\nRoot Cause (first observed failure):\n[0]:\n  exitcode  : 1 (pid: 30817)",
+    path="<frozen runpy>",
+)
+OUTPUTS = {
+    "exception": (raised("KeyError: 'lr'"), "train.py:7: KeyError: 'lr'"),
+    "class of any name": (raised("lib.BadShard: 7"), "train.py:7: lib.BadShard: 7"),
+    "chain": (
+        raised("KeyError: 1") + "\nDuring handling of the above exception…\n\n" + raised("OSError: b"),
+        "train.py:7: OSError: b",
+    ),
+    "syntax": ('  File "a.py", line 2\n    def f(:\n   ^\nSyntaxError: bad', "a.py:2: SyntaxError: bad"),
+    "message on two lines": (
+        raised("RuntimeError: Error(s) in loading:\n\tMissing key(s): w"),
+        "train.py:7: RuntimeError: Error(s) in loading: Missing key(s): w",
+    ),
+    "colours": ("\x1b[1;35mValueError\x1b[0m: \x1b[35mbad\x1b[0m", "ValueError: bad"),
+    "summaries at exit": (
+        raised("ValueError: nan") + "wandb: Run summary:\n 3%|# | 3/99 [2.1it/s]\n>done\n",
+        "train.py:7: ValueError: nan",
+    ),
+    "script's own complaint": (raised("OSError: b") + "error: step failed", "train.py:7: OSError: b"),
+    "subprocess": (
+        "cp: cannot stat 'x': No such file or directory\n" + raised("subprocess.CalledProcessError: 1"),
+        "cp: cannot stat 'x': No such file or directory",
+    ),
+    "torchrun": (
+        raised(PEER, "[rank0]: ") + raised("KeyError: 1", "[rank1]: ") + raised("KeyError: 2", "[rank2]: ") + TORCHRUN,
+        "worker 1: train.py:7: KeyError: 1",
+    ),
+    "only a lost peer": (raised(PEER) + TORCHRUN, f"train.py:7: {PEER}"),
+    "argparse": ("usage: a.py [-h]\na.py: error: unrecognized arguments: -x", "a.py: error: unrecognized arguments: -x"),
+    "shell": (">begin\njob.sh: line 3: nvcc: command not found", "job.sh: line 3: nvcc: command not found"),
+    "R": ("Error in library(brms) : there is no package\nExecution halted", "Error in library(brms) : there is no package"),
+    "C++": ("terminate called\n  what():  bad_alloc", "what(): bad_alloc"),
+    "an error that it survived": (raised("OSError: retry") + ">step\n" * 40, ""),
+    "a measured error": (">test error: 0.12", ""),
+}  # fmt: skip
+
+
+@pytest.mark.parametrize(("output", "quoted"), OUTPUTS.values(), ids=OUTPUTS)
+def test_the_error_is_found_in_the_output(output, quoted):
+    assert error_line(log(output)) == quoted
+
+
+def test_a_long_error_is_cut():
+    assert len(error_line(log("ValueError: " + "x" * 60_000))) == QUOTE_CHARS_MAX
+
+
+def test_the_last_message_counts_only_on_standard_error():
+    assert last_message(log(">epoch 1\nno config\nwandb: Synced")) == "no config"
+    assert last_message(log("loading\n>epoch 1")) == ""
+
+
+@pytest.mark.parametrize(
+    ("reason", "code", "advice"),
+    [
+        ("ModuleNotFoundError: No module named 'sklearn'", "missing_module", "--pip scikit-learn"),
+        ("/usr/bin/python3: No module named einops", "missing_module", "--pip einops"),
+        ("No module named 'torch.amp'", "missing_module", "torch has no amp"),
+        ("torch.OutOfMemoryError: CUDA out of memory. Tried", "gpu_out_of_memory", "smaller batch"),
+        ("RuntimeError: Found no NVIDIA driver on your system", "no_gpu", "--gpus 1"),
+        ("OSError: [Errno 30] Read-only file system: '/data/x'", "read_only", "/data is mounted read-only"),
+        ("touch: cannot touch '/data/x': Read-only file system", "read_only", "/data is mounted read-only"),
+        ("[Errno 2] No such file or directory: '/home/ada/x'", "missing_file", "--volume"),
+        ("cat: /data/x: No such file or directory (rank 1)", "missing_file", "/data is mounted"),
+        ("ImportError: libGL.so.1: cannot open shared object file: No such file or directory", "missing_library", "Dockerfile"),
+        ("KeyError: 'HF_TOKEN'", "missing_variable", "--secret"),
+        ("EOFError: EOF when reading a line", "needs_input", "no keyboard"),
+    ],
+)  # fmt: skip
+def test_common_causes_have_a_code_and_a_hint(reason, code, advice):
+    cause = cause_of(f"ended with exit status 1: {reason}", job())
+    assert cause.code == code
+    assert advice in cause.hint
+
+
+def test_a_hint_knows_what_the_job_asked_for():
+    assert "--gpu-memory" in cause_of("CUDA out of memory", job(gpu=("ANY:1@1024",))).hint
+    assert "--gpus" not in cause_of("No CUDA GPUs are available", job(gpu=("ANY:1",))).hint
+    assert cause_of("KeyError: 'lr'", job()).hint == ""
+
+
+def test_tasks_are_grouped_by_their_error_without_its_figures():
+    tasks = {n: TaskStatus("failed", reason=f"lacks shard{n}", exit_status=1) for n in (1, 2, 3, 7)}
+    tasks |= {0: TaskStatus("failed", reason="is other"), 4: TaskStatus("succeeded")}
+    assert summary_of(tasks) == "4 tasks (1-3,7) lacks shard1; task 0 is other"
+    assert [(each.count, each.tasks) for each in causes_of(job(), tasks)] == [
+        (4, "1-3,7"),
+        (1, "0"),
+    ]
+
+
+def test_a_gang_names_the_rank_that_raised_although_its_peer_ended_first():
+    first = JobAttemptRow("ct-0", "fc-1", 0, 1, "ho-1", (), 1, outcome="failed", began_at_us=1)
+    ranks = [
+        replace(first, ended_at_us=5, reason=f"ended: {PEER}"),
+        replace(first, rank=1, ended_at_us=9, reason="ended: KeyError: 1"),
+    ]
+    assert end_of_gang(ranks, "all").reason == "ended: KeyError: 1 (rank 1)"
+
+
+@pytest.mark.parametrize(
+    ("stop", "outcome"), [(f"was ended: rank 0 {PEER}", "failed"), ("was ended: rank 0", "stopped")]
+)
+def test_a_rank_that_hangs_after_its_error_has_failed_if_its_peer_only_lost_it(stop, outcome):
+    kept = KeptAttempt(
+        boot_id="", container=None, held=None, lib="", paths=None, earlier=None,
+        memory_limit_mib=0, deadline_s=0, stop=Stop("stopped", stop, "SIGTERM", 0, 0), is_signalled=True,
+    )  # fmt: skip
+    exited = ContainerExit(exit_code=143, signal=None, oom=False, peak_bytes=0)
+    assert name_end(job(nodes=2), kept, exited, "", log(raised("KeyError: 1"))).outcome == outcome
+
+
+@pytest.mark.parametrize(
+    ("cpu_s_by_sample", "is_gpu_busy", "is_idle"),
+    [
+        ([0], False, True),
+        ([0.1, *[0] * 14], False, True),
+        ([0.1], False, False),
+        ([0], True, False),
+    ],
+)
+def test_heartbeats_are_no_work_but_light_work_and_a_gpu_are(cpu_s_by_sample, is_gpu_busy, is_idle):
+    activity, cpu_s = Activity(0, 0), 0
+    for number in range(1, 151):
+        cpu_s += cpu_s_by_sample[number % len(cpu_s_by_sample)]
+        activity.add(2 * number, cpu_s=cpu_s, is_gpu_busy=is_gpu_busy)
+    assert activity.idle_s == 300 if is_idle else activity.idle_s < 10
