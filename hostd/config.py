@@ -100,6 +100,10 @@ dotted name in upper case with ``_``; the flag is ``--`` and the dotted name wit
     password_file = ""              holds that user's password
     ca_bundle = ""                  CA file to check the server with; "": the system's CAs
 
+    [slurm]
+    partitions = {}                 as in slurm.conf: { short = "Nodes=gpu[1-4] MaxTime=4:00:00" }
+    qos = {}                        the site's names: { low = "Class=scavenger MaxWall=2-0" }
+
     [cloud]
     bundle_dir = ""                 archives of make bundle for instances; "": this host's own
     metadata_url = "http://169.254.169.254"   where spot instances ask for their notice
@@ -275,6 +279,14 @@ class MailConfig:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class SlurmConfig:
+    """Section ``slurm``. ``control/work/slurm_site.py`` reads its texts."""
+
+    partitions: Mapping[str, str] = field(default_factory=dict)
+    qos: Mapping[str, str] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class CloudConfig:
     """Section ``cloud``."""
 
@@ -298,6 +310,7 @@ class Config:
     limits: LimitsConfig = field(default_factory=LimitsConfig)
     web: WebConfig = field(default_factory=WebConfig)
     mail: MailConfig = field(default_factory=MailConfig)
+    slurm: SlurmConfig = field(default_factory=SlurmConfig)
     cloud: CloudConfig = field(default_factory=CloudConfig)
 
     @property
@@ -326,6 +339,7 @@ SECTIONS: Mapping[str, type] = {
     "limits": LimitsConfig,
     "web": WebConfig,
     "mail": MailConfig,
+    "slurm": SlurmConfig,
     "cloud": CloudConfig,
 }
 
