@@ -69,10 +69,14 @@ def _report_usage(error: click.ClickException) -> int:
     if type(error).__name__ == "NoArgsIsHelpError":  # click 8.2 and later: its text is the help
         _say(error.format_message())
         return error.exit_code
-    message = error.format_message().rstrip(".")
-    _say(f"error: {message[:1].lower()}{message[1:]}")
+    message, hint = error.format_message(), ""
     if isinstance(error, click.UsageError) and error.ctx is not None:
-        _say(f"hint: {error.ctx.command_path} --help")
+        from hostd.cli.guesses import usage_advice
+
+        message, hint = usage_advice(error) or (message, f"{error.ctx.command_path} --help")
+    _say(f"error: {message[:1].lower()}{message[1:].rstrip('.')}")
+    if hint:
+        _say(f"hint: {hint}")
     return error.exit_code
 
 

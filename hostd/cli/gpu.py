@@ -92,13 +92,19 @@ MEMORY_GB = {
 def command(context: click.Context) -> None:
     """Show GPUs and who uses them."""
     if context.invoked_subcommand is None:
-        settings = context.obj
-        found, columns = settings.request("GET", "/api/v1/gpus"), COLUMNS
-        if settings.output == "table":
-            found["items"] = [row for each in found["items"] for row in _rows(each)]
-            if any(map(_note, found["items"])):
-                columns = (*COLUMNS, ("NOTE", _note))
-        print_list(settings, found, columns)
+        context.invoke(list_gpus)
+
+
+@command.command("list")
+@click.pass_obj
+def list_gpus(settings: Settings) -> None:
+    """List all GPUs with their holders, as hostctl gpu does."""
+    found, columns = settings.request("GET", "/api/v1/gpus"), COLUMNS
+    if settings.output == "table":
+        found["items"] = [row for each in found["items"] for row in _rows(each)]
+        if any(map(_note, found["items"])):
+            columns = (*COLUMNS, ("NOTE", _note))
+    print_list(settings, found, columns)
 
 
 @command.command("resume")

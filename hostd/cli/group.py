@@ -12,7 +12,7 @@ from typing import Any
 import click
 
 from hostd import __version__
-from hostd.cli import ALIASES, COMMANDS
+from hostd.cli import ALIASES, COMMANDS, SECTIONS
 from hostd.cli.failures import report
 from hostd.cli.interrupt import end_on_signals
 from hostd.cli.settings import Settings, global_options
@@ -21,6 +21,14 @@ CONTEXT = {"help_option_names": ["-h", "--help"], "max_content_width": 100}
 COMPLETE = "_HOSTCTL_COMPLETE"
 """Set by the shell's completion script: click then prints candidates and exits."""
 GLOBAL_OPTIONS_NOTE = "Takes the options of hostctl --help as well."
+OVERVIEW = """Run jobs and Python functions on your lab's GPUs.
+
+\b
+  hostctl status                     free GPUs, the queue and your own work
+  hostctl submit --gpus 1 train.py   queue a job
+  hostctl attach JOB                 follow its output
+  hostctl job get JOB                fetch what it wrote
+"""
 SYNONYMS = {"ls": "list", "rm": "delete", "inspect": "show"}
 
 
@@ -32,6 +40,24 @@ class Command(click.Command):
         attributes.setdefault("epilog", GLOBAL_OPTIONS_NOTE)
         super().__init__(*arguments, **attributes)
         self.params += global_options(hidden=True)
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Parse the words; while a shell asks for completions, first say where those come from."""
+        if ctx.resilient_parsing:
+            from hostd.cli.completers import attach
+
+            attach(ctx)
+        return super().parse_args(ctx, args)
+
+    def invoke(self, ctx: click.Context) -> Any:
+        """Run the command, after a warning if ``--timeout`` seems to stand for ``--time``."""
+        is_given = ctx.get_parameter_source("timeout_s") == click.core.ParameterSource.COMMANDLINE
+        if is_given and ctx.params.get("time", "") is None and not ctx.obj.quiet:
+            print(
+                "warning: --timeout limits the wait for an answer, and --time the work",
+                file=sys.stderr,
+            )
+        return super().invoke(ctx)
 
 
 class CommandGroup(click.Group):
@@ -55,7 +81,16 @@ class CommandGroup(click.Group):
         args: list[str],
     ) -> tuple[str | None, click.Command | None, list[str]]:
         """The command that the first argument names, or a usage error that names the nearest."""
-        _refuse_unknown(self, ctx, args[0])
+        if args[0] == "help":
+            args = [*args[1:], "--help"]
+            if len(args) == 1 and not ctx.resilient_parsing:
+                click.echo(ctx.get_help())
+                ctx.exit()
+        is_known = args[0].startswith("-") or self.get_command(ctx, args[0]) is not None
+        if not (is_known or ctx.resilient_parsing):
+            from hostd.cli.guesses import unknown_command
+
+            raise unknown_command(self, ctx, args)
         return super().resolve_command(ctx, args)
 
 
@@ -63,7 +98,7 @@ class Hostctl(CommandGroup):
     """The root: imports a command's module when that command is used."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        """All names, in the order of the overview."""
+        """All names, in the order of the table."""
         return list(COMMANDS)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
@@ -74,22 +109,27 @@ class Hostctl(CommandGroup):
         command: click.Command = importlib.import_module(f"hostd.cli.{entry[0]}").command
         return command
 
+    def resolve_command(
+        self,
+        ctx: click.Context,
+        args: list[str],
+    ) -> tuple[str | None, click.Command | None, list[str]]:
+        """Take a plural without a verb, such as ``hostctl jobs --mine``, for its ``list``."""
+        name, command, rest = super().resolve_command(ctx, args)
+        is_plural = args[0] in ALIASES and args[0].endswith("s") and not ctx.resilient_parsing
+        if is_plural and isinstance(command, click.Group) and "list" in command.commands:
+            has_verb = any(command.get_command(ctx, each) for each in rest)
+            is_bare = not rest or rest[0].startswith("-")
+            if is_bare and not has_verb and not {"-h", "--help"} & set(rest):
+                rest = ["list", *rest]
+        return name, command, rest
+
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """The overview, from the table alone."""
-        for section in dict.fromkeys(entry[2] for entry in COMMANDS.values()):
+        for section in SECTIONS:
             rows = [(name, text) for name, (_, text, part) in COMMANDS.items() if part == section]
             with formatter.section(section):
                 formatter.write_dl(rows)
-
-
-def _refuse_unknown(group: click.Group, context: click.Context, name: str) -> None:
-    if name.startswith("-") or group.get_command(context, name) is not None:
-        return
-    import difflib  # 10 ms that only a wrong name needs
-
-    near = difflib.get_close_matches(name, group.list_commands(context), n=1)
-    advice = f"; did you mean {near[0]}?" if near else ""
-    raise click.UsageError(f"{name!r} is not a command{advice}", ctx=context)
 
 
 def _print_version(context: click.Context, _: click.Parameter, value: bool) -> None:
@@ -102,7 +142,7 @@ def hostctl() -> Hostctl:
     """The root command."""
     root = Hostctl(
         name="hostctl",
-        help="Run Python functions on your own machines.",
+        help=OVERVIEW,
         epilog="hostctl COMMAND --help says more. Documentation: docs/cli.md.",
     )
     for option in root.params:

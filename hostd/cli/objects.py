@@ -63,7 +63,13 @@ def delete(settings: Settings, kind: str, names: tuple[str, ...], environment: s
         print_record(settings, record, lines)
 
 
-def add_shared_commands(group: CommandGroup, kind: str, *, can_create: bool = True) -> None:
+def add_shared_commands(
+    group: CommandGroup,
+    kind: str,
+    *,
+    can_create: bool = True,
+    after_list: Callable[[Settings], None] | None = None,
+) -> None:
     """Give a group of commands those that all kinds have."""
 
     @group.command("list", help=f"List {kind}s.")
@@ -73,6 +79,8 @@ def add_shared_commands(group: CommandGroup, kind: str, *, can_create: bool = Tr
         path = f"/api/v1/objects?kind={kind}&environment={environment}"
         columns = (*COLUMNS, *OWNER_COLUMNS) if kind in OWNED else COLUMNS
         print_list(settings, settings.request("GET", path), columns)
+        if after_list is not None:
+            after_list(settings)
 
     @group.command("delete", help=f"Delete {kind}s and all they hold.")
     @click.argument("names", nargs=-1, required=True, metavar="NAME...")

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import sys
+from contextlib import suppress
 from urllib.parse import quote
 
 import click
@@ -12,15 +14,41 @@ from hostd.cli.objects import add_shared_commands, environment_option, find
 from hostd.cli.output import print_record
 from hostd.cli.pickles import shown
 from hostd.cli.settings import Settings
+from hostd.errors import Error
+from hostd.sdk.job_routes import list_path
 
 
-@click.group(cls=CommandGroup)
-def command() -> None:
-    """Look at queues and what waits in them."""
+@click.group(cls=CommandGroup, invoke_without_command=True)
+@click.pass_context
+def command(context: click.Context) -> None:
+    """Show the jobs that wait; look at programs' queues of items.
+
+    Alone, it is hostctl job list. Its commands are about hostd.Queue, in which programs pass items.
+    """
+    if context.invoked_subcommand is None:
+        from hostd.cli.job import list_jobs
+
+        context.invoke(list_jobs)
+
+
+def _point_to_jobs(settings: Settings) -> None:
+    """Tell somebody who has looked for the queue of jobs where that is."""
+    if settings.output != "table" or settings.quiet:
+        return
+    count = 0
+    with suppress(Error):  # An older cluster has no jobs.
+        count = settings.request("GET", list_path({"limit": 1}))["total"]
+    jobs = "1 job runs or waits" if count == 1 else f"{count:,} jobs run or wait"
+    sys.stdout.flush()
+    print(
+        f"hint: these are the queues of hostd.Queue; {jobs if count else 'for the queue of jobs'}:"
+        " hostctl job list",
+        file=sys.stderr,
+    )
 
 
 assert isinstance(command, CommandGroup)
-add_shared_commands(command, "queue")
+add_shared_commands(command, "queue", after_list=_point_to_jobs)
 partition_option = click.option("-p", "--partition", default="", help="Of this partition.")
 
 

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from hostd.cli.amounts import Duration
+from hostd.errors import InvalidError
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -150,6 +151,16 @@ def _use_environment(
     if value and not context.resilient_parsing:
         from hostd.sdk.options import check_name
 
+        if "=" in value:
+            flags = [flag for each in context.command.params for flag in each.opts]
+            sets = "--env" in flags and "--env" not in parameter.opts
+            raise InvalidError(
+                f"{', '.join(parameter.opts)} chooses one of hostd's environments, such as dev,"
+                " and sets no variable",
+                hint=f"--env {value.partition('=')[0]:.80}=VALUE sets one"
+                if sets
+                else "variables come from secrets: hostctl secret create NAME KEY=VALUE",
+            )
         check_name("environment name", value)
         os.environ["HOSTD_ENVIRONMENT"] = value
         if os.environ.get("HOSTD_AS_MODAL") == "1":

@@ -2,24 +2,27 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import click
 
 from hostd.cli.group import Command
+from hostd.cli.lab_summary import Lines, summary
 from hostd.cli.output import print_record
 from hostd.cli.settings import Settings
 from hostd.cli.units import age, size
 from hostd.errors import Error, NotFoundError
 
-PROBLEMS_TIMEOUT_S = 3.0
-"""The leader knows them, and a host's status is wanted most when there is none."""
+LEADER_TIMEOUT_S = 3.0
+"""The leader knows the work, and a host's status is wanted most when there is none."""
 
 
 @click.command(cls=Command)
 @click.pass_obj
 def command(settings: Settings) -> None:
-    """Show whether the host is healthy, in one screen."""
+    """Show free GPUs, the queue, your work and the host's health."""
     record = settings.request("GET", "/api/v1/status")
-    lines = [
+    lines: Lines = [
         ("host", record["host_id"]),
         ("version", f"{record['version']} (protocol {record['protocol_version']})"),
         ("up for", age(record["started_at_us"])),
@@ -28,8 +31,12 @@ def command(settings: Settings) -> None:
         ("machine", f"{record['cpu_count']} CPUs, {size(record['memory_bytes'])} memory"),
         ("disk free", f"{size(record['disk_free_bytes'])} at {record['data_dir']}"),
     ]
+    get = partial(settings.client().request, "GET", timeout=LEADER_TIMEOUT_S)
     try:
-        answer = settings.client().request("GET", "/api/v1/problems", timeout=PROBLEMS_TIMEOUT_S)
+        fields, first = summary(get)
+        record.update(fields)
+        lines[:0] = first
+        answer = get("/api/v1/problems")
     except NotFoundError:  # The leader is of hostd 0.1.0.
         pass
     except Error as error:

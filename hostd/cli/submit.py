@@ -11,8 +11,10 @@ import click
 
 from hostd.cli.group import Command
 from hostd.cli.settings import Settings, environment_option
+from hostd.cli.submit_doubts import doubts
+from hostd.cli.submit_words import as_command
 from hostd.cli.units import plain, size
-from hostd.errors import ConnectionError, InvalidError, TimeoutError
+from hostd.errors import ConnectionError, InvalidError, NotFoundError, TimeoutError
 from hostd.sdk.job_arguments import ScriptOptions
 from hostd.sdk.job_draft import JobDraft
 from hostd.sdk.job_options import GRACE_S, OPTIONS
@@ -22,7 +24,12 @@ _SCRIPT, _WRITTEN = "hostd.submit.script", "hostd.submit.written"
 """In the context's ``meta``: the script, and the ``ScriptOptions`` of its lines."""
 _SLURM = "hostd.submit.slurm"
 """There too: what its ``#SBATCH`` lines ask for beyond the options."""
+_COMMAND, _IS_SEPARATED = "hostd.submit.command", "hostd.submit.is_separated"
+"""And the result of ``as_command``, and whether ``--`` stood before the command."""
 LARGEST_SHOWN = 5
+NO_SUCH_PROGRAM = 127
+"""The exit status that the job would have had."""
+ALSO = {"gpus": ("--gpu",)}
 
 
 class _Submit(Command):
@@ -37,7 +44,10 @@ class _Submit(Command):
             raise InvalidError(f"the current directory is gone: {error.strerror}") from None
         given = list(args)
         rest = super().parse_args(ctx, args)
-        script = ctx.meta[_SCRIPT] = find_script(ctx.params["words"])
+        typed = ctx.params["words"]
+        ctx.meta[_IS_SEPARATED] = given[: len(given) - len(typed)][-1:] == ["--"]
+        ctx.meta[_COMMAND] = as_command(typed)
+        script = ctx.meta[_SCRIPT] = find_script(ctx.meta[_COMMAND][0])
         written = ctx.meta[_WRITTEN] = ScriptOptions()
         reads = ctx.params["slurm"]
         lines = []
@@ -95,6 +105,7 @@ def _job_options(command: Any) -> Any:
     for each in reversed(OPTIONS):
         command = click.option(
             f"--{each.flag}",
+            *ALSO.get(each.flag, ()),
             each.key,
             type=each.kind if each.kind in (int, float) else None,
             is_flag=each.kind is bool or None,  # To click, False means that a value is optional.
@@ -111,14 +122,19 @@ def _job_options(command: Any) -> Any:
 @click.option("--dry-run", is_flag=True, help="Show what would be submitted, and stop.")
 @click.option("--wait", is_flag=True, help="Follow it, and end with its exit status.")
 @environment_option
-@click.argument("words", nargs=-1, required=True, type=click.UNPROCESSED, metavar="[--] COMMAND...")
+@click.argument(
+    "words",
+    nargs=-1,
+    required=True,
+    type=click.UNPROCESSED,
+    metavar="[--] COMMAND...",
+)
 @click.pass_obj
-def command(
-    settings: Settings, /, words: tuple[str, ...], wait: bool, dry_run: bool, **flags: Any
-) -> int | None:
+def command(settings: Settings, /, wait: bool, dry_run: bool, **flags: Any) -> int | None:
     """Queue a command as a batch job.
 
     The files of the current directory go with it as they are now, but for those in .hostdignore.
+    The options of submit go before the command; all that follows it is the command's own.
     A script may have options in comments: #HOSTD --cpu 4 --memory 8G
 
     hostctl job list shows the queue, hostctl attach ID follows the job and ends with its exit
@@ -131,18 +147,31 @@ def command(
     given = {
         key: list(value) if isinstance(value, tuple) else value
         for key, value in flags.items()
-        if value is not False  # A switch that is not on the command line leaves the script's.
+        # A switch that is not on the command line leaves the script's.
+        if value is not False and key != "words"
     }
+    executed, variables = meta[_COMMAND]
+    given["env"] = [*given["env"], *variables]
     options, places = meta[_WRITTEN].merged({**given, "slurm": meta.get(_SLURM)})
-    job = JobDraft(words, meta[_SCRIPT], options, places, _warn)
+    job = JobDraft(executed, meta[_SCRIPT], options, places, _warn)
+    job.checks_program = True
+    for doubt in (
+        () if settings.quiet else doubts(job, meta[_SCRIPT], is_separated=meta[_IS_SEPARATED])
+    ):
+        _warn(doubt)
     if not (options["gitignore"] or settings.quiet) and (hint := job.files.git_hint()):
         print(f"hint: {hint}", file=sys.stderr)
     if dry_run:
         _dry_run(settings, job)
         return None
     shown = progress(settings)
-    with shown.shown():
-        record = submit(settings.client(), job, shown, timeout_s=settings.timeout_s)
+    try:
+        with shown.shown():
+            record = submit(settings.client(), job, shown, timeout_s=settings.timeout_s)
+    except NotFoundError as error:
+        if error.fields.get("option") == "command":
+            error.exit_status = NO_SUCH_PROGRAM
+        raise
     _tell(settings, record["notes"])
     if wait:
         from hostd.cli.attach import follow

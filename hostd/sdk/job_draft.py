@@ -49,6 +49,8 @@ class JobDraft:
         if not options["no_files"]:
             self.files.add_directory(gitignore=options["gitignore"])
         self.command = list(words)
+        self.checks_program = False
+        """Whether the cluster shall refuse the job if its image lacks the command's program."""
         if script is not None:
             self._run_script(script)
         elif not options["no_files"]:
@@ -75,7 +77,16 @@ class JobDraft:
         has_link = any(os.path.islink(os.path.join(*parts[: n + 1])) for n in range(len(parts)))
         is_mounted = self.files.is_mounted("/".join([self.directory, *parts]))
         if not (may_be_on_path or has_link or is_mounted):
-            raise InvalidError(f"{path} is not a file in {os.getcwd()}")
+            import difflib
+
+            near = difflib.get_close_matches(path, [*filter(os.path.isfile, os.listdir())], 1, 0.8)
+            near += [
+                remote.removeprefix(f"{self.directory}/")
+                for remote in self.files.sizes
+                if remote.endswith(f"/{os.path.basename(path)}")
+            ]
+            hint = f"did you mean {near[0]}?" if near else None
+            raise InvalidError(f"{path} is not a file in {os.getcwd()}", hint=hint)
 
 
 def _value(option: Option, typed: object, places: Mapping[str, str]) -> Any:

@@ -12,6 +12,7 @@ from hostd.agent.functions.function_spec import HOME, LIB_TARGET
 from hostd.agent.functions.interpreter import NAMES
 from hostd.build.placing import owner_ids
 from hostd.control.apps.registration import Registration
+from hostd.control.work.job_program import check_program
 from hostd.errors import Error
 from hostd.fs import CAS, FileSystem, ImageStore, Node
 from hostd.fs.image import SourceEntry
@@ -42,6 +43,11 @@ class JobLayers:
         await self.fs.prepare_image(image)
         rows = await self.registration.source_rows(job.source)
         return await asyncio.to_thread(self._layer, image, job, rows), image
+
+    async def check_program(self, image: ImageId, job: NewJob) -> None:
+        """Raise NotFoundError if it is certain that a job will not find its command's program."""
+        config = self.images.manifest(image).config
+        await asyncio.to_thread(check_program, self.images.tree(image), config.env, job)
 
     def _layer(self, image: ImageId, job: NewJob, rows: list[SourceEntry]) -> ImageId:
         uid, gid = self._owner_of_files(image)

@@ -1,0 +1,114 @@
+"""Warnings about a job that is valid, but probably not what its owner meant."""
+
+from __future__ import annotations
+
+import os
+import re
+import sys
+from collections.abc import Iterator, Sequence
+
+from hostd.cli.submit_words import stray_operator
+from hostd.sdk.job_draft import JobDraft
+from hostd.sdk.job_options import OPTIONS
+from hostd.sdk.job_script import Script
+from hostd.units import spell_limit
+
+MEMORY_MIB_DOUBTED = 256
+"""A smaller number without a unit was probably meant as gigabytes."""
+MINUTES_DOUBTED = 96
+"""Up to this, a number without a unit may have been meant as hours."""
+_KEYS = {f"--{each.flag}": each.key for each in OPTIONS} | {
+    "--gpu": "gpus",
+    "--gres": "gpus",
+    "--mem": "memory",
+    "--cpus": "cpu",
+    "--wait": "",
+    "--dry-run": "",
+    "--slurm": "",
+}
+_RESOURCES = ("gpus", "gpu_memory", "cpu", "memory", "time", "nodes", "array")
+_IN_EVERY_IMAGE = ("hostd", "pip", "setuptools", "pkg_resources", "wheel", "cloudpickle")
+
+
+def doubts(job: JobDraft, script: Script | None, *, is_separated: bool) -> Iterator[str]:
+    """Yield the warnings; ``is_separated`` says that ``--`` stood before the command."""
+    if not is_separated:
+        yield from _late_options(job, script)
+    if "CUDA_VISIBLE_DEVICES" in job.values["env"] and not _has_gpu(job):
+        yield "CUDA_VISIBLE_DEVICES gives the job no GPU; --gpus 1 does"
+    if operator := stray_operator(job.command):
+        yield f"no shell reads the {operator} in this command; put the whole command in quotes"
+    if len(job.command) == 1 and re.fullmatch(r"i?python[\d.]*|bash|sh|zsh", job.command[0]):
+        yield f"a job has no terminal, so {job.command[0]} ends at once; hostctl shell has one"
+    if not job.options.get("slurm"):
+        yield from _bare_numbers(job)
+        yield from _missing_packages(job, script)
+
+
+def _has_gpu(job: JobDraft) -> bool:
+    return job.options["gpus"] is not None or job.options["gpu_memory"] is not None
+
+
+def _late_options(job: JobDraft, script: Script | None) -> Iterator[str]:
+    """Warn of the options of submit that stand after the script, unless they are its own."""
+    late = []
+    for flag in dict.fromkeys(word.partition("=")[0] for word in job.command[1:]):
+        key = _KEYS.get(flag)
+        if key is None or (key and job.options[key] not in (None, False, [])):
+            continue
+        if script is None:  # Programs have options such as --name and --host of their own.
+            is_own = key not in _RESOURCES and not _names_script(job.command)
+        else:
+            is_own = flag in script.text
+        # A script that takes --gpus itself still gets none.
+        if not _has_gpu(job) if key == "gpus" else not is_own:
+            late.append(flag)
+    if late:
+        verbs = ("stands", "goes") if len(late) == 1 else ("stand", "go")
+        gpu = ", and the job has no GPU" if "gpus" in map(_KEYS.get, late) else ""
+        yield (
+            f"{', '.join(late)} {verbs[0]} after the command and {verbs[1]} to it{gpu}; the options"
+            " of submit go first (-- before the command says that you mean it so)"
+        )
+
+
+def _names_script(words: Sequence[str]) -> bool:
+    return any(each.endswith(".py") for each in words)
+
+
+def _bare_numbers(job: JobDraft) -> Iterator[str]:
+    memory, time, array = (
+        str(job.options[key] or "").strip() for key in ("memory", "time", "array")
+    )
+    if memory.isdecimal() and int(memory) < MEMORY_MIB_DOUBTED:
+        yield f"--memory {memory} is {memory} MiB; gigabytes are {memory}G"
+    if time.isdecimal() and int(time) <= MINUTES_DOUBTED:
+        yield f"--time {time} is in minutes; write {time}m to say so, or {time}h for hours"
+    elif re.fullmatch(r"[1-9]\d?:\d\d|0[1-9]:\d\d", time):
+        yield f"--time {time} is {spell_limit(job.values['time'])}; hours are {time}:00"
+    if array.isdecimal() and int(array) > 1:
+        yield f"--array {array} is one task with that index; {array} tasks are 0-{int(array) - 1}"
+
+
+def _missing_packages(job: JobDraft, script: Script | None) -> Iterator[str]:
+    """Warn of what a script imports in any case, if the job has nothing but Python."""
+    standard = getattr(sys, "stdlib_module_names", None)  # Python 3.9 does not have the list.
+    adds = ("image", "pip", "requirements", "volume", "host_dir")
+    if script is None or standard is None or not script.path.endswith(".py"):
+        return
+    if any(job.options[key] for key in adds) or "PYTHONPATH" in job.values["env"]:
+        return
+    if re.search(r"sys\.path|\bpip\b", script.text):
+        return
+    code = re.sub(r"(?s)(\"\"\"|''').*?\1", "", script.text)
+    imported = re.findall(r"(?m)^(?:import (\w+)|from (\w+)[\w.]* import )", code)
+    beside = {name.partition(".")[0] for name in os.listdir(os.path.dirname(script.path) or ".")}
+    known = {*standard, *_IN_EVERY_IMAGE, *beside}
+    if missing := [name for name in dict.fromkeys(map("".join, imported)) if name not in known]:
+        files = ("requirements.txt", "uv.lock", "pyproject.toml", "environment.yml")
+        listed = next(filter(os.path.isfile, files), None)
+        advice = f"--requirements {listed}" if listed else "--pip PACKAGE"
+        yield (
+            f"{script.path} imports {', '.join(missing[:5])}, which the default image does not"
+            f" have; add {advice}"
+        )
