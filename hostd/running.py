@@ -246,6 +246,7 @@ def _leader_loops(daemon: Assembly) -> list[Loop]:
         gpu_watch.run,
         work.single_attempts.run,
         control.workspaces.run,
+        control.job_origins.run,
         partial(expire_snapshots, store, clock),
         work.schedules.run,
         control.backups.schedule_backups,

@@ -208,6 +208,7 @@ class Furnished:
             "POST /jobs": {"name": "new", "command": ["true"], "is_held": True, **image},
             "POST /jobs/cancel": {"owner": "ada"},
             "POST /jobs/{id}/update": {"more_time_s": 60},
+            "PUT /tensorboard": {"jobs": [self.ids["jobs"]]},
             "POST /jobs/{id}/priority": {"priority": 1},
             "POST /slurm/jobs/{id}/priority": {"priority": 1},
             "POST /slurm/jobs/{id}/signal": {"signal": 10},

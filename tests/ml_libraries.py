@@ -20,12 +20,21 @@ huggingface_hub.snapshot_download(sys.argv[1], local_dir=sys.argv[2], allow_patt
 
 def ml_libraries() -> Path:
     """A directory with ``lib``, for the PYTHONPATH of this version of Python, and ``model``."""
+    return _libraries("ml-libraries", PACKAGES, MODEL)
 
+
+def trainer_libraries() -> Path:
+    """The same with what Hugging Face's Trainer needs, and distilgpt2."""
+    packages = (PACKAGES[0], "transformers", "accelerate")
+    return _libraries("trainer-libraries", packages, "distilbert/distilgpt2")
+
+
+def _libraries(name: str, packages: tuple[str, ...], model: str) -> Path:
     def make(top: Path) -> None:
         pip = [sys.executable, "-m", "pip", "install", "--quiet", "--target", str(top / "lib")]
-        subprocess.run([*pip, *PACKAGES], check=True, timeout=1_800)
+        subprocess.run([*pip, *packages], check=True, timeout=1_800)
         env = {**os.environ, "PYTHONPATH": str(top / "lib")}
-        download = [sys.executable, "-c", _DOWNLOAD, MODEL, str(top / "model")]
+        download = [sys.executable, "-c", _DOWNLOAD, model, str(top / "model")]
         subprocess.run(download, env=env, check=True, timeout=600)
 
-    return kept("ml-libraries", (PACKAGES, MODEL, sys.version_info[:2]), make)
+    return kept(name, (packages, model, sys.version_info[:2]), make)

@@ -19,6 +19,7 @@ from hostd.log import get_logger
 from hostd.peer.trust import write_secret
 from hostd.store import Store
 from hostd.store.job_logs import ReportJobLogs, SavedLog
+from hostd.store.job_volumes import SCHEMA, MountedVersion
 from hostd.store.jobs import AttemptEnd, ReportJobAttempts
 
 log = get_logger(__name__)
@@ -38,6 +39,8 @@ class _Pending(msgspec.Struct):
     ends: dict[ContainerId, AttemptEnd] = {}
     logs: dict[ContainerId, SavedLog] = {}
     """Each is sent with its attempt's end."""
+    volumes: dict[ContainerId, list[MountedVersion]] = {}
+    """Each list is sent with its attempt's beginning."""
 
 
 class Reports:
@@ -50,12 +53,14 @@ class Reports:
         path: Path,
         stored: Callable[[], None],
         is_committing: Callable[[str], bool] = lambda _: False,
+        versions_of: Callable[[ContainerId], list[MountedVersion]] = lambda _: [],
     ) -> None:
         """``stored`` is called after each command.
 
         The end of an attempt that ``is_committing`` waits: the next one must find its checkpoint.
         """
         self._is_committing = is_committing
+        self._versions_of = versions_of
         self._store = store
         self._clock = clock
         self._path = path
@@ -89,6 +94,8 @@ class Reports:
     def begun(self, container_id: ContainerId, at_us: int) -> None:
         """An attempt's command has started."""
         self._pending.begun[container_id] = at_us
+        if versions := self._versions_of(container_id):
+            self._pending.volumes[container_id] = versions
         asyncio.get_running_loop().call_later(BEGUN_WAIT_S, self._due.set)
 
     def files(self, container_id: ContainerId, layer: ImageId) -> None:
@@ -134,6 +141,9 @@ class Reports:
             files=tuple(sent.files.items()),
             ends=tuple(sent.ends.values()),
         )
+        if sent.volumes and self._store.all_hosts_know(SCHEMA):
+            volumes = tuple(each for own in sent.volumes.values() for each in own)
+            command = msgspec.structs.replace(command, volumes=volumes)
         if logs := tuple(each for key, each in sent.logs.items() if key in sent.ends):
             command = ReportJobLogs(**msgspec.structs.asdict(command), logs=logs)
         try:
@@ -146,6 +156,7 @@ class Reports:
             {key: layer for key, layer in pending.files.items() if sent.files.get(key) != layer},
             {key: end for key, end in pending.ends.items() if key not in sent.ends},
             {key: saved for key, saved in pending.logs.items() if key not in sent.ends},
+            {key: own for key, own in pending.volumes.items() if key not in sent.volumes},
         )
         self._stored()
         return is_all
@@ -164,5 +175,9 @@ class Reports:
 
 def _copy(pending: _Pending) -> _Pending:
     return _Pending(
-        dict(pending.begun), dict(pending.files), dict(pending.ends), dict(pending.logs)
+        dict(pending.begun),
+        dict(pending.files),
+        dict(pending.ends),
+        dict(pending.logs),
+        dict(pending.volumes),
     )

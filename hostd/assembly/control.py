@@ -53,10 +53,15 @@ from hostd.control.usage.metrics import Metrics
 from hostd.control.usage.shares import Shares
 from hostd.control.work.attempt_logs import AttemptLogs
 from hostd.control.work.containers import Containers
+from hostd.control.work.job_curves import JobCurves
+from hostd.control.work.job_diff import JobDiffs
 from hostd.control.work.job_files import JobFiles
 from hostd.control.work.job_layer import JobLayers
+from hostd.control.work.job_origins import JobOrigins
+from hostd.control.work.job_provenance import Provenance
 from hostd.control.work.job_updates import JobUpdates
 from hostd.control.work.job_views import JobViews
+from hostd.control.work.job_workspaces import JobWorkspaces
 from hostd.control.work.jobs import Jobs
 from hostd.control.work.jobs_as_calls import JobsAsCalls
 from hostd.control.work.logs import LogReader
@@ -70,6 +75,7 @@ from hostd.control.work.slurm_views import SlurmViews
 from hostd.control.work.workspaces import WorkspaceControl
 from hostd.fs import StoreKeeper
 from hostd.peer import Upgrades
+from hostd.store.origins import OriginIndex
 
 
 class Control:
@@ -93,6 +99,7 @@ class Control:
         self._wire_images(state, content, work)
         self._wire_jobs(state, content, host, scheduling, work)
         self._wire_containers(state, content, host, scheduling, work)
+        self._wire_job_changes(state, content, work)
         self._wire_apps(state, content, host, work)
         self._wire_cloud(state, scheduling)
         self._wire_storage(state, content, work)
@@ -207,7 +214,6 @@ class Control:
             self.job_layers,
             self.job_views,
         )
-        self.job_updates = JobUpdates(store, clock, work.jobs, self.jobs)
         self.jobs_as_calls = JobsAsCalls(
             store, clock, host.runtime, work.dispatcher, work.jobs, self.job_views
         )
@@ -276,6 +282,19 @@ class Control:
             work.credentials,
             work.guests,
         )
+
+    def _wire_job_changes(self, state: State, content: Content, work: Work) -> None:
+        """Wire what mends a job, and what traces its results."""
+        store, clock, images, fs = state.store, state.clock, content.images, content.fs
+        self.job_workspaces = JobWorkspaces(
+            store, clock, state.sealer, images, fs, content.copies, work.placer, self.workspaces
+        )
+        self.job_updates = JobUpdates(store, clock, work.jobs, self.jobs, self.job_workspaces)
+        self.provenance = Provenance(state.config, store, clock, images, fs, work.jobs, self.jobs)
+        self.job_diffs = JobDiffs(store, images, fs)
+        index = OriginIndex(state.config.data_dir / "origins.db")
+        self.job_origins = JobOrigins(store, images, fs, index)
+        self.job_curves = JobCurves(store, clock, images, fs, self.job_origins)
 
     def _wire_apps(self, state: State, content: Content, host: Host, work: Work) -> None:
         """Wire apps and their calls."""

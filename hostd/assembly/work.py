@@ -297,6 +297,7 @@ class Work:
                 state.data / "job-ends",
                 self.job_wakeups.wake_leader,
                 host.deferred.awaits_leader,
+                host.attachments.versions_of,
             ),
             host_name=state.host_name,
             wait_lib=self.launcher.wait_lib,

@@ -9,7 +9,7 @@ from typing import Any
 
 import click
 
-from hostd.cli import job_view
+from hostd.cli import job_open, job_provenance, job_view
 from hostd.cli.failures import report
 from hostd.cli.group import CommandGroup
 from hostd.cli.job_get import get
@@ -92,7 +92,9 @@ def list_jobs(
 def show_job(settings: Settings, job: str) -> None:
     """Show a job with its options and attempts."""
     record = _ask(settings.request, "GET", job_path(job))
-    print_record(settings, record, job_view.facts(record))
+    provenance = job_provenance.provenance_of(settings, record["id"])
+    lines = [*job_view.facts(record), *job_provenance.provenance_lines(provenance)]
+    print_record(settings, {**record, "provenance": provenance}, lines)
 
 
 @command.command("cancel")
@@ -119,13 +121,15 @@ def cancel(
     if jobs:
         return _change(settings, jobs, "cancel", "cancelled")
     selection = {"mine": mine, "owner": user, "name": name}
-    ids = _ask(settings.change, "POST", f"{JOBS}/cancel", selection)["ids"]
+    done = _ask(settings.change, "POST", f"{JOBS}/cancel", selection)
+    ids, stopping = done["ids"], set(done.get("stopping", ()))
     if not ids and name:
         raise _none_named(name)
     if settings.output != "table":
         print_list(settings, {"items": [{"id": each} for each in ids]}, ())
     else:
-        print("\n".join(f"cancelled  {each}" for each in ids) or "no job is left to cancel")
+        lines = (f"{'stopping ' if each in stopping else 'cancelled'}  {each}" for each in ids)
+        print("\n".join(lines) or "no job is left to cancel")
     return 0
 
 
@@ -193,13 +197,13 @@ def _for_each(
             status = report(error, settings)
             continue
         print_record(settings, record, [(word(record), record["id"])])
-        if word(record) == "stopping" and not settings.quiet:
-            sys.stdout.flush()
-            print(
-                f"note: it still has up to {spell_limit(record['grace_s'])} to end, and then saves"
-                f" its files; hostctl job get {record['id']} --wait waits for them",
-                file=sys.stderr,
+        notes = list(record.get("notes", ()))
+        if word(record) == "stopping":
+            notes.append(
+                f"it still has up to {spell_limit(record['grace_s'])} to end, and then saves"
+                f" its files; hostctl job get {record['id']} --wait waits for them"
             )
+        job_provenance.tell(settings, notes)
     return status
 
 
@@ -222,11 +226,14 @@ def release(settings: Settings, jobs: tuple[str, ...]) -> int:
 def _changes(function: Any) -> Any:
     """Give a command the flags of the options that can change after the submission."""
     function = click.option("--command", metavar="TEXT", help="Run this command instead.")(function)
+    code = "Bring the current directory's files anew."
+    function = click.option("--code", is_flag=True, help=code)(function)
     for each in reversed(job_update.CHANGEABLE):
         function = click.option(
             f"--{each.flag}",
             each.key,
             type=each.kind if each.kind in (int, float) else None,
+            is_flag=each.kind is bool or None,
             multiple=each.kind is list,
             metavar=each.metavar,
             help=job_update.HELP.get(each.key, each.help),
@@ -235,17 +242,22 @@ def _changes(function: Any) -> Any:
 
 
 def _update(settings: Settings, jobs: Sequence[str], flags: dict[str, Any], *, rerun: bool) -> int:
-    typed = {key: value for key, value in flags.items() if value not in (None, ())}
+    from hostd.cli.progress import progress
+
+    typed = {key: v for key, v in flags.items() if not (v is None or v is False or v == ())}
     if not (typed or rerun):
         raise click.UsageError("name what shall change, such as --time 5d")
-    return _for_each(
-        settings,
-        jobs,
-        lambda job: job_update.update(
-            settings.client(), job, typed, rerun=rerun, timeout_s=settings.timeout_s
-        ),
-        lambda _: "queued" if rerun else "updated",
-    )
+
+    def warn(text: str) -> None:
+        if not settings.quiet:
+            print(f"warning: {text}", file=sys.stderr)
+
+    def change(job: str) -> dict[str, Any]:
+        shown = progress(settings)
+        with shown.shown():
+            return job_update.update(settings.client(), job, typed, shown, warn, rerun=rerun)
+
+    return _for_each(settings, jobs, change, lambda _: "queued" if rerun else "updated")
 
 
 @command.command("update")
@@ -264,7 +276,8 @@ def update(settings: Settings, /, jobs: tuple[str, ...], **flags: Any) -> int:
 def rerun(settings: Settings, /, jobs: tuple[str, ...], **flags: Any) -> int:
     """Queue ended jobs again with the files that they wrote; of an array, what did not succeed.
 
-    The options replace those of the job. It keeps its id, its log and its checkpoints.
+    The options replace those of the job, and --code its code. It keeps its id, its log and its
+    checkpoints. It also gets what you have changed in hostctl job open.
     """
     return _update(settings, jobs, flags, rerun=True)
 
@@ -278,4 +291,33 @@ def set_priority(settings: Settings, jobs: tuple[str, ...], priority: int) -> in
     return _change(settings, jobs, "priority", f"priority {priority}", {"priority": priority})
 
 
-command.add_command(get)
+@command.command("keep")
+@click.argument("jobs", nargs=-1, metavar="[JOB]...")
+@click.option("--undo", is_flag=True, help="Let them expire again.")
+@click.pass_obj
+def keep(settings: Settings, jobs: tuple[str, ...], undo: bool) -> int:
+    """Protect jobs, their files and their data from expiry; without JOB, list the kept ones."""
+    if not jobs and undo:
+        raise click.UsageError("name the jobs that shall expire again")
+    if not jobs:
+        found = settings.request("GET", "/api/v1/kept-jobs")
+        if settings.output == "table":
+            job_view.print_queue(found["items"])
+        else:
+            print_list(settings, found, ())
+        return 0
+
+    def change(job: str) -> dict[str, Any]:
+        record = settings.change("POST", f"{job_path(job)}/keep", {"is_kept": not undo})
+        gone = [
+            f"version {each['version']} of volume {each['name']} is gone already"
+            for each in record["volumes"]
+            if each["is_gone"]
+        ]
+        return {**record, "notes": [] if undo else [*gone, *record["unrecorded"]]}
+
+    return _for_each(settings, jobs, change, lambda _: "no longer kept" if undo else "kept")
+
+
+for _each in (get, job_open.command, job_provenance.diff, job_provenance.replay):
+    command.add_command(_each)

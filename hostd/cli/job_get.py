@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import sys
+from typing import TYPE_CHECKING
 
 import click
 
@@ -12,6 +13,10 @@ from hostd.cli.group import Command
 from hostd.cli.output import Columns, print_list
 from hostd.cli.settings import Settings
 from hostd.errors import ConflictError
+from hostd.sdk.job_routes import ENDED
+
+if TYPE_CHECKING:
+    from hostd.sdk.job_files import Listing
 
 SKIPPED_SHOWN = 20
 COLUMNS: Columns = (
@@ -27,20 +32,30 @@ COLUMNS: Columns = (
 @click.option("--to", default=".", metavar="DIR", help="Where to put them; default: here.")
 @click.option("--force", is_flag=True, help="Also replace local files that are newer.")
 @click.option("--list", "only_list", is_flag=True, help="Only list the files.")
+@click.option("--wait", is_flag=True, help="Wait for the job's end, and so for its last files.")
 @click.pass_obj
-def get(settings: Settings, job: str, path: str, to: str, force: bool, only_list: bool) -> None:
+def get(
+    settings: Settings, job: str, path: str, to: str, force: bool, only_list: bool, wait: bool
+) -> None:
     """Download what a job wrote to its working directory and $HOSTD_OUTPUT.
 
     All of it, or the file or directory PATH. Only what is missing or different is fetched; times,
-    modes and links are kept. Of a running job you get what was saved last.
+    modes and links are kept. Of a job that has not ended you get what was saved last, with a
+    warning.
     """
-    from hostd.sdk.job_files import download, list_files
+    from hostd.sdk.job_files import download, listing
+    from hostd.sdk.jobs import Job
 
+    if wait:
+        job = Job(job, client=settings.client()).wait()["id"]
+    found = listing(settings.client(), job, path)
+    if warning := _staleness(job, found):
+        print(f"warning: {units.plain(warning)}", file=sys.stderr)
     if only_list:
-        items = [each._asdict() for each in list_files(settings.client(), job, path)]
+        items = [each._asdict() for each in found.files]
         print_list(settings, {"items": items}, COLUMNS)
         return
-    done = download(settings.client(), job, to, path, force=force)
+    done = download(settings.client(), job, to, found.files, force=force)
     if settings.output == "id":
         print(*done.written, sep="\n", end="\n" if done.written else "")
     elif settings.output != "table":
@@ -57,6 +72,18 @@ def get(settings: Settings, job: str, path: str, to: str, force: bool, only_list
             f"{_files(len(done.skipped))} not written",
             hint="--force replaces newer files; --to names another directory",
         )
+
+
+def _staleness(job: str, found: Listing) -> str:
+    """Say why these are not the job's last files; nothing if they are."""
+    if found.state is None or found.state in ENDED:
+        return ""
+    now = "is still ending" if found.is_stopping else "still runs"
+    now = now if found.state == "running" else "still waits to run"
+    saved = (
+        f"; they were saved at {units.moment(found.saved_at_us)[:19]}" if found.saved_at_us else ""
+    )
+    return f"job {job} {now}, so these are not its last files{saved}; --wait waits for those"
 
 
 def _files(count: int) -> str:

@@ -9,6 +9,7 @@ import click
 from hostd.cli.app import app_or_job_id, stop_app
 from hostd.cli.calls import cancel_call
 from hostd.cli.group import Command
+from hostd.cli.job_refs import find_job
 from hostd.cli.output import print_record
 from hostd.cli.settings import Settings
 
@@ -30,4 +31,6 @@ def command(settings: Settings, ids: tuple[str, ...]) -> None:
             record = cancel_call(settings, ref)
         else:
             record = stop_app(settings, ref)
-        print_record(settings, record, [("stopped", record["id"])])
+        job = find_job(settings, ref) if ref.startswith("fc-") else None
+        is_saving = job is not None and job["state"] == "running"
+        print_record(settings, record, [("stopping" if is_saving else "stopped", record["id"])])

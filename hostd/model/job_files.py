@@ -7,6 +7,7 @@ from typing import Annotated, Literal
 from msgspec import Meta
 
 from hostd.model.base import Record, Reply
+from hostd.model.jobs import JobState
 
 
 class JobFile(Reply, frozen=True, kw_only=True):
@@ -32,6 +33,10 @@ class JobFileList(Reply, frozen=True, kw_only=True):
     """More than the items if the list is cut."""
     saved_at_us: int | None
     """When the job last had new files."""
+    state: JobState | None = None
+    """Of the job or task before the files were read. They are its last only if it has ended."""
+    is_stopping: bool = False
+    """It was told to end, and may be saving its last checkpoint."""
     next_cursor: str | None = None
 
 

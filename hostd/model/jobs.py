@@ -23,6 +23,7 @@ from hostd.model.slurm import SlurmJob, SlurmWishes
 
 GRACE_S, GRACE_S_MAX = 30.0, 3_600.0
 TIME_S, TIME_S_MAX = 86_400.0, 100 * 365 * 86_400.0
+GIT_PATHS_MAX = 100
 Priority = Annotated[int, Meta(ge=-1_000_000, le=1_000_000)]
 Moment = Annotated[int, Meta(ge=0, le=250_000_000_000 * 1_000_000)]
 """Microseconds since the Unix epoch, before the year 10000."""
@@ -50,6 +51,16 @@ JobEvent = Literal["succeeded", "failed", "cancelled", "preempted"]
 """What an owner can be notified of."""
 
 
+class GitState(Record, frozen=True, kw_only=True):
+    """The commit from which a job's files came, as its client has found it."""
+
+    commit: Annotated[str, Meta(pattern=r"^[0-9a-f]{40,64}$")]
+    branch: _Short = ""
+    changed: Annotated[tuple[_Short, ...], Meta(max_length=GIT_PATHS_MAX)] = ()
+    """The first files that differ from the commit, from the job's working directory."""
+    changed_count: Annotated[int, Meta(ge=0)] = 0
+
+
 class NewJob(Record, frozen=True, kw_only=True):
     """Queue a command. Texts are those of the options of ``hostctl submit``."""
 
@@ -62,6 +73,7 @@ class NewJob(Record, frozen=True, kw_only=True):
     """Files that lie over the image; they belong to the image's user."""
     times_ns: dict[str, int] = {}
     """When they were changed, by path."""
+    git: GitState | None = None
     command: Annotated[list[str], Meta(min_length=1, max_length=100_000)]
     directory: AbsolutePath = "/root"
     """Its working directory. What changes there is kept."""
@@ -170,6 +182,9 @@ class JobProgram(Struct, frozen=True, kw_only=True, omit_defaults=True):
     signal: JobSignal | None = None
     notify: tuple[str, ...] = ()
     slurm: SlurmJob | None = None
+    git: GitState | None = None
+    replay_of: str = ""
+    """The job or task that it repeats."""
 
 
 class JobAttemptInfo(Reply, frozen=True, kw_only=True):
@@ -293,6 +308,8 @@ class JobsCancelled(Reply, frozen=True, kw_only=True):
     """The jobs of a selection."""
 
     ids: list[str]
+    stopping: list[str] = []
+    """Those of them that have not ended yet, and may be saving their files."""
 
 
 class JobPriority(Record, frozen=True, kw_only=True):
@@ -325,3 +342,8 @@ class JobUpdate(Record, frozen=True, kw_only=True):
     command: Annotated[list[str], Meta(min_length=1, max_length=100_000)] | None = None
     env: EnvMap | None = None
     """Is added to the job's variables."""
+    image_id: str | None = None
+    source: list[SourceFile] | None = None
+    """The new code, in the place of all that came with the submission from its directory."""
+    times_ns: dict[str, int] | None = None
+    git: GitState | None = None

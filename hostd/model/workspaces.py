@@ -7,7 +7,7 @@ from typing import Annotated, Literal
 from msgspec import Meta
 
 from hostd.model.apps import GPUWish
-from hostd.model.base import Name, Record, Reply
+from hostd.model.base import AbsolutePath, Name, Record, Reply
 from hostd.model.hosts import LabelMap
 from hostd.model.objects import Mount
 
@@ -43,6 +43,8 @@ class WorkspaceRequest(Record, frozen=True, kw_only=True):
     mounts: Annotated[list[Mount], Meta(max_length=100)] = []
     idle_s: Annotated[float, Meta(ge=0, le=366 * 86_400)] = IDLE_DEFAULT_S
     """It stops when nobody has used it for this long; 0 means never."""
+    directory: AbsolutePath | None = None
+    """Where sessions begin, in a workspace with the files of a job. None means in the home."""
 
 
 class WorkspaceMove(Record, frozen=True, kw_only=True):

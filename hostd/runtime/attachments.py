@@ -28,6 +28,7 @@ from hostd.errors import (
     PermissionDeniedError,
 )
 from hostd.fs.ownership import Owner
+from hostd.ids import ContainerId
 from hostd.log import get_logger
 from hostd.model import BucketMount, FunctionDefinition, HostMount, Mount, VolumeMount
 from hostd.model.users import Mounter
@@ -40,6 +41,7 @@ from hostd.runtime.volumes.host_directories import DirectoryUser, allowed_direct
 from hostd.runtime.volumes.late_mounts import wait_mounted
 from hostd.runtime.volumes.token_files import TokenFiles
 from hostd.store import Store
+from hostd.store.job_volumes import MountedVersion
 from hostd.store.objects import missing
 from hostd.store.sealing import PREFIX, Sealer
 
@@ -201,6 +203,14 @@ class Attachments:
             for container_id, held in (self._held | self._closing).items()
             if any(each.mount.volume_id == volume_id for each in held.volumes)
             and not container_id.startswith("tp-")  # A template only waits for containers.
+        ]
+
+    def versions_of(self, container_id: ContainerId) -> list[MountedVersion]:
+        """Return the versions of volumes with which a container has begun."""
+        return [
+            MountedVersion(container_id, each.mount.volume_id, *each.first_version)
+            for each in self._held.get(container_id, _Held()).volumes
+            if each.first_version is not None
         ]
 
     def uppers_of(self, container_id: str) -> list[Path]:

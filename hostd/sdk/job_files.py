@@ -55,6 +55,16 @@ class Downloaded(NamedTuple):
     """Of the written ones."""
 
 
+class Listing(NamedTuple):
+    """A job's files, and whether they are its last."""
+
+    files: list[JobFile]
+    saved_at_us: int | None
+    state: str | None
+    """None: a daemon of 0.2.0 does not say."""
+    is_stopping: bool
+
+
 def _route(job_id: str) -> str:
     return f"/api/v1/jobs/{quote(job_id, safe='')}/files"
 
@@ -69,23 +79,38 @@ def list_files(client: Client, job_id: str, path: str = "") -> list[JobFile]:
     Raises:
         NotFoundError: there is no such job, or nothing at the path.
     """
+    return listing(client, job_id, path).files
+
+
+def listing(client: Client, job_id: str, path: str = "") -> Listing:
+    """Return the same files with the state in which the job was before they were read."""
     route = f"{_route(job_id)}?path={quote(path, errors='replace')}"
-    return [_file(each) for each in ask(client, "GET", route, timeout_s=LIST_TIMEOUT_S)["items"]]
+    found = ask(client, "GET", route, timeout_s=LIST_TIMEOUT_S)
+    files = [_file(each) for each in found["items"]]
+    return Listing(
+        files, found.get("saved_at_us"), found.get("state"), found.get("is_stopping", False)
+    )
 
 
 def download(
-    client: Client, job_id: str, to: str | os.PathLike[str], path: str = "", *, force: bool = False
+    client: Client,
+    job_id: str,
+    to: str | os.PathLike[str],
+    path: str | list[JobFile] = "",
+    *,
+    force: bool = False,
 ) -> Downloaded:
     """Bring what is missing or different in a directory; files keep their paths, times and modes.
 
     Args:
+        path: a file or directory of the job, or the files of a listing.
         force: also replace local files that are newer than the job's.
 
     Raises:
         NotFoundError: there is no such job, or nothing at the path.
         InvalidError: the directory cannot be written.
     """
-    files = list_files(client, job_id, path)
+    files = list_files(client, job_id, path) if isinstance(path, str) else path
     try:
         target = _Target(os.fspath(to), force=force)
         wanted = {each.path: each for each in files if target.wants(each)}

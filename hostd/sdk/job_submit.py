@@ -42,12 +42,16 @@ def submit(
         Error: the cluster refuses it, or its image cannot be built.
     """
     from hostd.sdk.building import build
+    from hostd.sdk.job_git import git_state
     from hostd.sdk.recipe import build_request
     from hostd.sdk.upload import Contents
 
     attached = _attached(client, job)
     request = _request(job, resolved(attached, client, job.options["environment"]))
-    if _post(client, job, "?dry_run=1", request, timeout_s) is not None:
+    if (checked := _post(client, job, "?dry_run=1", request, timeout_s)) is not None:
+        notes: list[str] = []
+        if "begin_at_us" in checked:  # A daemon of 0.2.0, which lacks that, would refuse this.
+            request["git"] = git_state(job.files, notes.append)
         contents = Contents()
         recipe = build_request(job.image, contents, client, job.options["environment"])
         contents.upload(client, observer)
@@ -57,7 +61,7 @@ def submit(
         contents.upload(client, observer)
         request.update(id=new_id("fc"), times_ns=job.files.times_ns)
         if answer := _post(client, job, "", request, timeout_s + len(added) / FILES_PER_S):
-            return answer
+            return {**answer, "notes": [*answer["notes"], *notes]}
     from hostd.sdk.job_as_call import spawn
 
     try:

@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
+import os
 import shlex
 from typing import TYPE_CHECKING, Any, TypedDict
 
 from hostd.errors import InvalidError
 from hostd.sdk.job_options import OPTIONS, time_limit_s
-from hostd.sdk.job_routes import job_path
+from hostd.sdk.job_routes import details, job_path
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
+    from os import PathLike
 
     from hostd.sdk.client import Client
+    from hostd.sdk.job_script import Warn
+    from hostd.sdk.output import Observer
 
 
 class JobChange(TypedDict, total=False):
@@ -31,12 +35,27 @@ class JobChange(TypedDict, total=False):
     labels: Mapping[str, str]
     cloud: str
     env: Mapping[str, str]
+    image: str
+    pip: Sequence[str]
+    requirements: Sequence[PathLike[str] | str]
     command: Sequence[str] | str
+    code: bool
+    """Bring the files of the current directory, in the place of the job's code."""
+    gitignore: bool
 
 
 CHANGEABLE = tuple(each for each in OPTIONS if each.keyword in JobChange.__annotations__)
-HELP = {"time": "Its limit in all: 5d, 1-12:00:00; or +12h more."}
+HELP = {
+    "time": "Its limit in all: 5d, 1-12:00:00; or +12h more.",
+    "image": "Name or id of an image, or a Dockerfile.",
+    "pip": "Add it to the job's image; repeatable.",
+    "gitignore": "With --code: leave out the files that git ignores.",
+}
 """Where an option means more than at a submission."""
+
+
+WAIT_S = 900.0
+"""A workspace may have to be stopped and saved first, or many new files be indexed."""
 
 
 def typed_options(keywords: Mapping[str, Any]) -> dict[str, Any]:
@@ -52,12 +71,18 @@ def typed_options(keywords: Mapping[str, Any]) -> dict[str, Any]:
             options[name].from_keyword(value) if name in options else value
         )
         for name, value in keywords.items()
-        if value is not None
+        if value is not None and value is not False
     }
 
 
 def update(
-    client: Client, ref: str, typed: Mapping[str, Any], *, rerun: bool, timeout_s: float = 30.0
+    client: Client,
+    ref: str,
+    typed: Mapping[str, Any],
+    observer: Observer,
+    warn: Warn,
+    *,
+    rerun: bool,
 ) -> dict[str, Any]:
     """Change a job, and return its JobDetails.
 
@@ -67,9 +92,73 @@ def update(
     from hostd.sdk.asking import ask
 
     if rerun and not typed:  # Daemons of 0.2.0 have this route too.
-        return dict(ask(client, "POST", f"{job_path(ref)}/rerun", timeout_s=timeout_s))
+        return dict(ask(client, "POST", f"{job_path(ref)}/rerun", timeout_s=WAIT_S))
+    if "gitignore" in typed and "code" not in typed:
+        raise InvalidError("--gitignore chooses among the files of --code", hint="add --code")
     body = {**_request(typed), "rerun": rerun}
-    return dict(ask(client, "POST", f"{job_path(ref)}/update", body, timeout_s=timeout_s))
+    if typed.keys() & {"code", "image", "pip", "requirements"}:
+        job = details(client, ref)
+        ref = job["id"]
+        body.update(_code(client, job, typed, observer, warn) if "code" in typed else {})
+        if typed.keys() & {"image", "pip", "requirements"}:
+            body["image_id"] = _image(client, job, typed, observer)
+    # It is sent once: a repeated request would add the time of --time +1h again.
+    return dict(client.request("POST", f"{job_path(ref)}/update", body, timeout=WAIT_S))
+
+
+def _image(
+    client: Client, job: Mapping[str, Any], typed: Mapping[str, Any], observer: Observer
+) -> str:
+    from hostd.sdk.building import build
+    from hostd.sdk.job_image import job_image
+    from hostd.sdk.recipe import build_request
+    from hostd.sdk.upload import Contents
+
+    base = typed.get("image") or job["image_id"]
+    image, contents = (
+        job_image(base, typed.get("requirements", ()), typed.get("pip", ())),
+        Contents(),
+    )
+    recipe = build_request(image, contents, client, job["environment"])
+    contents.upload(client, observer)
+    return build(client, recipe, observer, image)
+
+
+def _code(
+    client: Client, job: Mapping[str, Any], typed: Mapping[str, Any], observer: Observer, warn: Warn
+) -> dict[str, Any]:
+    """Upload the current directory, and return the fields that name it."""
+    from hostd.sdk.job_directory import DIRECTORY, SCRIPT_DIRECTORY, JobFiles
+    from hostd.sdk.job_git import git_state
+    from hostd.sdk.job_script import SUFFIXES, find_script, script_position
+    from hostd.sdk.upload import Contents
+
+    if job["directory"] != DIRECTORY:
+        raise InvalidError(
+            f"job {job['id']} came without the files of a directory, so --code has none to replace",
+            hint="hostctl job open lets you change its files",
+        )
+    files, contents = JobFiles(_mount_paths(client, job["id"]), warn), Contents()
+    files.add_directory(gitignore="gitignore" in typed)
+    command = _words(typed["command"]) if "command" in typed else job["command"]
+    position = script_position(command)
+    path = "" if position is None else command[position]
+    if path.startswith(SCRIPT_DIRECTORY):
+        warn(f"the job keeps its script {os.path.basename(path)}, which is not of its directory")
+    elif not os.path.isabs(path) and (script := find_script(command)) is not None:
+        files.add_script(script, is_program=position == 0)
+    elif path.endswith(SUFFIXES) and not os.path.isabs(path) and (position or "/" in path):
+        raise InvalidError(
+            f"the job runs {path}, which is not a file in {os.getcwd()}",
+            hint="--code takes the current directory, so go to the one from which it was submitted",
+        )
+    source = contents.describe(files.entries())
+    contents.upload(client, observer)
+    return {"source": source, "times_ns": files.times_ns, "git": git_state(files, warn)}
+
+
+def _mount_paths(client: Client, job_id: str) -> list[str]:
+    return list(client.request("GET", f"{job_path(job_id)}/provenance")["mount_paths"])
 
 
 def _request(typed: Mapping[str, Any]) -> dict[str, Any]:

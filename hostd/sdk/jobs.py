@@ -7,8 +7,10 @@ import os
 import time as clock
 import warnings
 from typing import TYPE_CHECKING, Any
+from urllib.parse import urlencode
 
 from hostd.errors import InvalidError, TimeoutError
+from hostd.ids import new_id
 from hostd.sdk.arguments import checked_class
 from hostd.sdk.asking import ask
 from hostd.sdk.client import Client
@@ -197,9 +199,7 @@ class Job:
 
         Only ``time`` and ``retries`` can change while it runs.
         """
-        from hostd.sdk.job_update import typed_options, update
-
-        update(self.client, self.object_id, typed_options(options), rerun=False)
+        self._update(options, rerun=False)
 
     @both
     def rerun(self, **options: Unpack[JobChange]) -> None:
@@ -207,9 +207,7 @@ class Job:
 
         The options are those of ``update``.
         """
-        from hostd.sdk.job_update import typed_options, update
-
-        update(self.client, self.object_id, typed_options(options), rerun=True)
+        self._update(options, rerun=True)
 
     @both
     def set_priority(self, priority: int) -> None:
@@ -227,10 +225,63 @@ class Job:
     def download(
         self, to: PathLike[str] | str = ".", path: str | None = None, *, force: bool = False
     ) -> Downloaded:
-        """Bring those files into a directory, as ``hostctl job get`` does: only what is missing."""
-        from hostd.sdk.job_files import download
+        """Bring those files into a directory, as ``hostctl job get`` does: only what is missing.
 
-        return download(self.client, self.object_id, os.fspath(to), path or "", force=force)
+        Warns if the job is being stopped, and may still save its last checkpoint.
+        """
+        from hostd.sdk.job_files import download, listing
+
+        found = listing(self.client, self.object_id, path or "")
+        if found.is_stopping:
+            _warn(f"job {self.object_id} is still ending, so these are not its last files")
+        return download(self.client, self.object_id, os.fspath(to), found.files, force=force)
+
+    @both
+    def provenance(self) -> dict[str, Any]:
+        """Its git commit, its image, the versions of the volumes that it read, and its changes."""
+        return dict(ask(self.client, "GET", f"{job_path(self.object_id)}/provenance"))
+
+    @both
+    def diff(self, other: Job) -> dict[str, Any]:
+        """All that ``hostctl job diff --json`` prints about the way from this job to the other."""
+        query = urlencode({"to": other.object_id})
+        return dict(
+            ask(self.client, "GET", f"{job_path(self.object_id)}/diff?{query}", timeout_s=600)
+        )
+
+    @both
+    def replay(self) -> Job:
+        """Queue a new job on the same code, image and versions of volumes.
+
+        Raises:
+            NotFoundError: some of that is gone.
+        """
+        new = ask(self.client, "POST", f"{job_path(self.object_id)}/replay", {"id": new_id("fc")})
+        for note in new["notes"]:
+            _warn(note)
+        return Job(new["id"], client=self._client)
+
+    @both
+    def keep(self, is_kept: bool = True) -> None:
+        """Protect it, its files and what it ran on from expiry; ``False`` ends that."""
+        self._change("keep", {"is_kept": is_kept})
+
+    @both_static
+    def origins(path: PathLike[str] | str, *, client: Client | None = None) -> builtins.list[Job]:
+        """The first jobs that have written the content of a local file, as ``hostctl origin``."""
+        from hostd.sdk.job_origin import origins_of
+
+        found = origins_of(client or Client.shared(), os.fspath(path))
+        if not found["is_complete"]:
+            _warn("Job.origins may lack jobs whose files the cluster could not read yet")
+        return [Job(each, client=client) for each in dict.fromkeys(e["id"] for e in found["items"])]
+
+    def _update(self, options: Mapping[str, Any], *, rerun: bool) -> None:
+        from hostd.sdk.job_update import typed_options, update
+        from hostd.sdk.output import default_observer
+
+        typed = typed_options(options)
+        update(self.client, self.object_id, typed, default_observer(), _warn, rerun=rerun)
 
     def _change(self, action: str, body: object = None) -> None:
         ask(self.client, "POST", f"{job_path(self.object_id)}/{action}", body)

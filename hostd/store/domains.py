@@ -31,6 +31,9 @@ from hostd.store import (
     images,
     job_actions,
     job_logs,
+    job_replays,
+    job_volumes,
+    job_workspaces,
     jobs,
     lineage,
     memory_snapshots,
@@ -100,6 +103,9 @@ DOMAINS: tuple[Domain, ...] = (
     attempt_orders.DOMAIN,
     owners.PROTECTION_DOMAIN,
     workspaces.DOMAIN,
+    job_volumes.DOMAIN,
+    job_replays.DOMAIN,
+    job_workspaces.DOMAIN,
     once.domain(lambda db, index, data: apply(db, index, decode(data))),
 )
 

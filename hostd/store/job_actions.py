@@ -62,6 +62,14 @@ class JobAction(msgspec.Struct, frozen=True, array_like=True):
     attempt: int = 0
 
 
+class TaskFiles(msgspec.Struct, frozen=True, array_like=True):
+    """The mended files of one rank of a task."""
+
+    position: int
+    rank: int
+    files: ImageId
+
+
 class Revision(msgspec.Struct, frozen=True, kw_only=True):
     """New options or new files for a job."""
 
@@ -71,6 +79,7 @@ class Revision(msgspec.Struct, frozen=True, kw_only=True):
     terms: JobTerms
     program: JobProgram
     layers: tuple[ImageId, ...]
+    files: tuple[TaskFiles, ...] = ()
 
 
 class ChangeJobsWithActions(jobs.ChangeJobs, frozen=True, kw_only=True):
@@ -100,6 +109,11 @@ def _revise(db: sqlite3.Connection, new: Revision) -> None:
     db.execute(
         "UPDATE jobs SET terms = ?, program = ?, layers = ? WHERE id = ?", (*texts, new.job_id)
     )
+    for each in new.files:
+        sql = "UPDATE job_tasks SET files = ?4 WHERE job_id = ?1 AND position = ?2 AND ?3 = 0"
+        if each.rank:
+            sql = "INSERT OR REPLACE INTO job_rank_files VALUES (?, ?, ?, ?)"
+        db.execute(sql, (new.job_id, *astuple(each)))
 
 
 DOMAIN = Domain(tables=TABLES, commands={ChangeJobsWithActions: _change}, since=SCHEMA)
@@ -132,3 +146,18 @@ class JobActions:
             (msgspec.json.encode(list(job_ids)).decode(),),
         )
         return [JobAction(*row) for row in rows]
+
+    async def revisions(self, job_id: str) -> list[Revision]:
+        """Return what a job was before each change, with that change's time and user."""
+        sql = "SELECT * FROM job_revisions WHERE job_id = ? ORDER BY rowid"
+        return [
+            Revision(
+                job_id=job_id,
+                at_us=at_us,
+                user=user,
+                terms=msgspec.json.decode(terms, type=JobTerms),
+                program=msgspec.json.decode(program, type=JobProgram),
+                layers=tuple(msgspec.json.decode(layers)),
+            )
+            for _, at_us, user, terms, program, layers in await self._reader.rows(sql, (job_id,))
+        ]

@@ -258,8 +258,8 @@ class JobRecords:
         return sorted(itertools.chain(*found), key=lambda row: -row.number)[:limit]
 
     async def has_ended_before(self, at_us: int) -> bool:
-        """Whether any job has."""
-        sql = "SELECT 1 FROM jobs WHERE ended_at_us BETWEEN 1 AND ? LIMIT 1"
+        """Whether any job has that is not kept."""
+        sql = "SELECT 1 FROM jobs WHERE ended_at_us BETWEEN 1 AND ? AND id NOT IN kept_jobs LIMIT 1"
         return bool(await self._reader.rows(sql, (at_us,)))
 
     async def tasks(self, job_ids: Collection[str]) -> list[TaskRow]:

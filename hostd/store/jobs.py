@@ -18,6 +18,7 @@ from hostd.ids import ContainerId, HostId, ImageId
 from hostd.model.gangs import Gang
 from hostd.model.jobs import JobEvent, JobOutcome, JobProgram, JobState, JobTerms, StopCause
 from hostd.store.change import Change, Domain, Reject
+from hostd.store.job_volumes import MountedVersion, record_versions
 
 CAME_BACK = "the host came back with this attempt still there, which was ended then"
 """The reason of an end that is added to that of an attempt which the leader has given up."""
@@ -212,10 +213,12 @@ class ReportJobAttempts(Change, frozen=True, kw_only=True):
     files: tuple[tuple[ContainerId, ImageId], ...] = ()
     """The layer with all that the task has written, in this attempt and those before."""
     ends: tuple[AttemptEnd, ...] = ()
+    volumes: tuple[MountedVersion, ...] = ()
+    """Needs schema 4."""
 
 
 class ExpireJobs(Change, frozen=True, kw_only=True):
-    """Delete some of the jobs that ended before a time; the proposer learns how many."""
+    """Delete some old jobs that are not kept; the proposer learns how many."""
 
     before_us: int
     kept: tuple[str, ...] = ()
@@ -299,6 +302,7 @@ def _end(db: sqlite3.Connection, ends: tuple[AttemptEnd, ...]) -> None:
 
 def _report(db: sqlite3.Connection, _index: int, command: ReportJobAttempts) -> None:
     db.executemany(f"UPDATE job_attempts SET began_at_us = ?2 WHERE {_OPEN}", command.begun)  # noqa: S608
+    record_versions(db, command.volumes)
     db.executemany(
         "UPDATE job_tasks SET files = ?2 WHERE (job_id, position) IN"  # noqa: S608
         f" (SELECT job_id, position FROM job_attempts WHERE {_OPEN} AND rank = 0)",
@@ -323,7 +327,7 @@ def _report(db: sqlite3.Connection, _index: int, command: ReportJobAttempts) -> 
 
 def _expire(db: sqlite3.Connection, _index: int, command: ExpireJobs) -> int:
     ids = db.execute(
-        "SELECT id FROM jobs WHERE ended_at_us BETWEEN 1 AND ?"
+        "SELECT id FROM jobs WHERE ended_at_us BETWEEN 1 AND ? AND id NOT IN kept_jobs"
         " AND id NOT IN (SELECT value FROM json_each(?)) ORDER BY ended_at_us, number LIMIT ?",
         (command.before_us, _json(command.kept), command.limit),
     ).fetchall()

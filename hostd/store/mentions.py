@@ -17,8 +17,9 @@ from typing import Any, Final
 from hostd.ids import Digest, ImageId
 from hostd.store.reading import Reader
 
-_APART: Final = ("layers", "uploads", "traces", "log", "answers", "backups")
-"""Caches; and the log, kept answers and reports of backups, which name what is long gone."""
+_APART: Final = ("layers", "uploads", "traces", "log", "answers", "backups", "job_volumes")
+"""Caches; and the log, kept answers, reports of backups and the versions that jobs have read, which
+name what is long gone."""
 WHEEL_KEYS: Final = "wheel-"
 """Begins the keys of ``layers`` that are entries of the wheel store; they count for some days."""
 _NAME = re.compile(r"(?:blake3|sha256):[0-9a-f]{64}|im-[0-9a-z]{26}")
@@ -51,6 +52,8 @@ class Mentions:
         for table in await self._tables():
             if table not in _APART:
                 names.update(await self._names_in(table))
+        kept = "SELECT DISTINCT image_id FROM job_volumes WHERE is_kept AND NOT is_empty"
+        names.update(row[0] for row in await self._reader.rows(kept))
         uploads = await self._reader.rows("SELECT sha256, digest, at_us FROM uploads")
         names.update(
             digest

@@ -61,7 +61,10 @@ from hostd.store.hosts import Hosts
 from hostd.store.images import Images
 from hostd.store.job_actions import JobActions
 from hostd.store.job_logs import JobLogs
+from hostd.store.job_outputs import JobOutputs
 from hostd.store.job_records import JobRecords
+from hostd.store.job_volumes import JobVolumes
+from hostd.store.job_workspaces import JobWorkspaces
 from hostd.store.memory_snapshots import MemorySnapshots
 from hostd.store.mentions import Mentions
 from hostd.store.notifications import Notifications
@@ -161,6 +164,9 @@ class Store:
         self.unix_accounts = UnixAccounts(reader)
         self.job_actions = JobActions(reader)
         self.job_logs = JobLogs(reader)
+        self.job_volumes = JobVolumes(reader)
+        self.job_outputs = JobOutputs(reader)
+        self.job_workspaces = JobWorkspaces(reader)
         self.certificates = Certificates(reader)
         self.proxy_tokens = ProxyTokens(reader)
         self.memory_snapshots = MemorySnapshots(reader)

@@ -12,7 +12,7 @@ from hostd.jobs.open_jobs import HostState, OpenJobs
 from hostd.jobs.options import parse_array
 from hostd.model.jobs import JobProgram, JobTerms
 from hostd.runtime.patience import Patience
-from hostd.store import domains, job_actions, jobs
+from hostd.store import domains, job_actions, jobs, schema
 from hostd.store.job_records import JobRecords
 from tests.fakes.unlike_hosts import UnlikeHosts
 
@@ -35,7 +35,7 @@ class JobLab:
         self.hosts = UnlikeHosts(*hosts)
         self.clock, self.allocator = self.hosts.clock, self.hosts.allocator
         self.db = sqlite3.connect(":memory:")
-        self.db.executescript(jobs.TABLES + job_actions.TABLES)
+        self.db.executescript(schema.MIGRATIONS[0] + schema.MIGRATIONS[1] + schema.ADDED_TABLES)
         self.records = JobRecords(self)
         self.actions = job_actions.JobActions(self)
         self.has_old_host = False

@@ -16,7 +16,8 @@ ROOT = Path(__file__).resolve().parents[2]
 CONFIGURATION = (ROOT / "docs/configuration.md").read_text()
 ERRORS = (ROOT / "docs/errors.md").read_text()
 CLI = "".join(
-    (ROOT / f"docs/{page}.md").read_text() for page in ("when-a-run-goes-wrong", "jobs", "cli")
+    (ROOT / f"docs/{page}.md").read_text()
+    for page in ("when-a-run-goes-wrong", "tracing-results", "jobs", "cli")
 )
 
 

@@ -37,13 +37,18 @@ async def list_job_files(
     path = request.query.get("path", "")
     limit = number_of(request, "limit", LIMIT_MAX, LIMIT_MAX)
     job, index = await resolve_job(store, ref)
+    task = None if index is None else await store.jobs.task(job.id, index)
+    state = job.status.state if task is None or task.status.state == "held" else task.status.state
     found = await job_files.entries(job, index, path)
     if not found and path.strip("./"):
         raise no_such_file(job, path)
     items = await asyncio.to_thread(lambda: [each.shown() for each in found[:limit]])
     attempts = await store.jobs.attempts(job.id, index)
     saved_at_us = max((each.saved_at_us for each in attempts), default=0) or None
-    return JobFileList(items=items, total=len(found), saved_at_us=saved_at_us)
+    is_stopping = any(each.stop and not each.ended_at_us for each in attempts)
+    return JobFileList(
+        items=items, total=len(found), saved_at_us=saved_at_us, state=state, is_stopping=is_stopping
+    )
 
 
 @route(

@@ -8,7 +8,7 @@ from typing import get_args
 from aiohttp import web
 from msgspec.structs import replace
 
-from hostd.api.auth.admission import check_may, owner_of
+from hostd.api.auth.admission import Who, check_may, owner_of
 from hostd.api.auth.border import own_job
 from hostd.api.auth.ownership import check_attachments, check_objects, check_owner
 from hostd.api.auth.unix_identity import check_account_owner, has_host_directories
@@ -19,6 +19,7 @@ from hostd.control.notify.notifier import notes_on
 from hostd.control.notify.notify_targets import check_notify
 from hostd.control.work.job_updates import JobUpdates, changes_program
 from hostd.control.work.job_views import Found, JobFilter, JobViews, resolve_job
+from hostd.control.work.job_workspaces import JobWorkspaces
 from hostd.control.work.jobs import Jobs
 from hostd.control.work.slurm_jobs import SlurmJobs
 from hostd.errors import InvalidError, PermissionDeniedError
@@ -33,6 +34,7 @@ from hostd.model.jobs import (
     JobUpdate,
     NewJob,
 )
+from hostd.model.workspaces import WorkspaceInfo
 from hostd.store import Store
 
 LIMIT_DEFAULT, LIMIT_MAX = 100, 10_000
@@ -157,11 +159,21 @@ async def release_job(
 
 @route("POST /jobs/{id}/rerun", containers=own_job, event="reran job {}")
 async def rerun_job(
-    store: Store, job_views: JobViews, jobs: Jobs, request: web.Request
+    store: Store, job_views: JobViews, job_updates: JobUpdates, request: web.Request
 ) -> JobDetails:
-    """Run a job again."""
-    await jobs.rerun(found := await _own(store, request), owner_of(request))
-    return await job_views.details_of(found, forecasts=False)
+    """Run a job again, with what was changed in its workspace if it has one."""
+    found = await _own(store, request)
+    notes = await job_updates.update(found, JobUpdate(rerun=True), owner_of(request))
+    return replace(await job_views.details_of(found, forecasts=False), notes=notes)
+
+
+@route("POST /jobs/{id}/open", event="opened job {} in a workspace")
+async def open_job(
+    store: Store, job_workspaces: JobWorkspaces, request: web.Request, who: Who
+) -> WorkspaceInfo:
+    """Create a workspace with the image, files and mounts of an ended job, without starting it."""
+    await check_may_change_program(request, found := await _own(store, request))
+    return await job_workspaces.open(found, who)
 
 
 @route("POST /jobs/{id}/update", request=JobUpdate, event="changed job {}")
@@ -172,8 +184,8 @@ async def update_job(
     found, wanted = await _own(store, request), await body_of(request, JobUpdate)
     if changes_program(wanted):
         await check_may_change_program(request, found)
-    await job_updates.update(found, wanted, owner_of(request))
-    return await job_views.details_of(found, forecasts=False)
+    notes = await job_updates.update(found, wanted, owner_of(request))
+    return replace(await job_views.details_of(found, forecasts=False), notes=notes)
 
 
 async def check_may_change_program(request: web.Request, found: Found) -> None:
@@ -204,4 +216,4 @@ async def cancel_jobs(jobs: Jobs, request: web.Request, chosen: JobSelection) ->
     ids = await jobs.cancel_all(
         wanted, who, lambda job: check_owner(request, job.owner, f"job {job.name} ({job.id})")
     )
-    return JobsCancelled(ids=ids)
+    return JobsCancelled(ids=ids, stopping=jobs.still_open(ids))

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import dataclasses
 import time
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
@@ -24,11 +24,20 @@ from hostd.model import BucketMount, VolumeMount
 from hostd.peer.guest_store import REQUEST, Answer, Request, Subject
 from hostd.runtime.curve import Curve
 from hostd.runtime.volumes import token_files
-from hostd.store import CommitVolume, EndSandbox, EndSandboxes, RecordImage, RecordSandbox, domains
+from hostd.store import (
+    CommitVolume,
+    EndSandbox,
+    EndSandboxes,
+    RecordImage,
+    RecordSandbox,
+    domains,
+    job_volumes,
+)
 from hostd.store.accounting import RecordReadings
 from hostd.store.attempt_orders import NoteIsolation, Order
 from hostd.store.change import Change
 from hostd.store.guests import Grant
+from hostd.store.job_volumes import MountedVersion
 from hostd.store.jobs import ReportJobAttempts
 
 if TYPE_CHECKING:
@@ -138,6 +147,7 @@ class _Guest:
     async def report_attempts(self, command: ReportJobAttempts) -> Change:
         named = {key for key, _ in (*command.begun, *command.files)}
         named.update(each.container_id for each in command.ends)
+        named.update(each.container_id for each in command.volumes)
         rows = {each.container_id: each for each in await self._store.jobs.attempts_among(named)}
         for row in rows.values():
             if row.host_id != self._id:
@@ -159,6 +169,7 @@ class _Guest:
             command,
             begun=tuple((key, within(key, at_us)) for key, at_us in command.begun if key in rows),
             files=files,
+            volumes=await self._own_versions(command.volumes),
             ends=tuple(
                 replace(
                     each,
@@ -169,6 +180,19 @@ class _Guest:
                 if each.container_id in rows
             ),
         )
+
+    async def _own_versions(self, told: Sequence[MountedVersion]) -> tuple[MountedVersion, ...]:
+        """Return those of volumes that the containers were given."""
+        if not (told and self._store.all_hosts_know(job_volumes.SCHEMA)):
+            return ()
+        grants = await self._leader.guests.of(self._id, {each.container_id for each in told})
+        given = {
+            (key, mount.volume_id)
+            for key, grant in grants.items()
+            for mount in grant.mounts
+            if isinstance(mount, VolumeMount)
+        }
+        return tuple(each for each in told if (each.container_id, each.volume_id) in given)
 
     async def record_readings(self, command: RecordReadings) -> Change:
         named = {each.id for each in command.readings} | {key for key, _ in command.curves}

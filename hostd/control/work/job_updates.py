@@ -3,28 +3,35 @@
 from __future__ import annotations
 
 import asyncio
+import os
 from dataclasses import dataclass, field
+from weakref import WeakValueDictionary
 
 from msgspec.structs import asdict, replace
 
 from hostd.clock import Clock
 from hostd.control.work.job_views import Found
+from hostd.control.work.job_workspaces import JobWorkspaces
 from hostd.control.work.jobs import Jobs, check_program, refuse_call, require_0_3
 from hostd.errors import ConflictError, InvalidError, NotFoundError
+from hostd.fs.compare import changed_between
+from hostd.fs.patching import view_of
 from hostd.jobs.controller import JobController
 from hostd.jobs.job import Job
+from hostd.jobs.mending import with_new_code
 from hostd.jobs.open_jobs import OpenJobs
 from hostd.jobs.waiting import request_of
-from hostd.model.jobs import TIME_S_MAX, JobProgram, JobTerms, JobUpdate
+from hostd.model.jobs import TIME_S_MAX, JobProgram, JobTerms, JobUpdate, NewJob
 from hostd.scheduler.bound_to_lab import cloud_mode
 from hostd.store import Store
 from hostd.store.job_actions import Revision
 from hostd.store.job_records import JobRow
 from hostd.units import spell_duration, spell_limit
 
+NAMED_MAX = 5
 WHILE_RUNNING = frozenset(("time_s", "more_time_s", "retries"))
 """The fields of ``JobUpdate`` that do not need a new container."""
-_OF_PROGRAM = frozenset(("command", "env"))
+_OF_PROGRAM = frozenset(("command", "env", "image_id", "source"))
 _OF_SIZE = frozenset(("cpu", "memory_mib", "gpu", "nodes", "hosts", "labels", "cloud"))
 
 
@@ -45,63 +52,151 @@ class JobUpdates:
     clock: Clock
     job_controller: JobController
     jobs: Jobs
-    _lock: asyncio.Lock = field(default_factory=asyncio.Lock)
-    """Held from reading a job until its revision is stored, so that none undoes another."""
+    job_workspaces: JobWorkspaces
+    _locks: WeakValueDictionary[str, asyncio.Lock] = field(default_factory=WeakValueDictionary)
+    """One is held from reading a job until its revision is stored, so that none undoes another."""
 
-    async def update(self, found: Found, wanted: JobUpdate, who: str) -> None:
-        """Change a job. The options belong to a whole array, also if one task is run again.
+    async def update(self, found: Found, wanted: JobUpdate, who: str) -> list[str]:
+        """Change a job, and return notes for the user. All tasks of an array share its options.
+
+        A rerun also takes what was changed in the workspaces of ``job open``.
 
         Raises:
             InvalidError: a value is beyond what the administrator allows.
             NoCapacityError: no host could ever run the job so.
             ConflictError: the job is not in a state in which this can change.
         """
+        opened = await self.job_workspaces.of(found, who) if wanted.rerun else []
+        if wanted.rerun and not (opened or _given(wanted)):
+            await self.jobs.rerun(found, who)
+            return []
         refuse_call(found, "update")
         require_0_3(self.store, "changing a job")
-        if not (given := _given(wanted)) and not wanted.rerun:
+        if not (_given(wanted) or wanted.rerun):
             raise InvalidError("the request changes nothing", hint="give time_s, for example")
         if found.position is not None and not wanted.rerun:
             raise InvalidError(
                 "all tasks of an array have the same options",
                 hint=f"name the array: {found.row.id}",
             )
-        async with self._lock:
+        # The client may run in one of those workspaces, and end with it.
+        return await asyncio.shield(self._alone(found, wanted, who))
+
+    async def _alone(self, found: Found, wanted: JobUpdate, who: str) -> list[str]:
+        async with self._locks.setdefault(found.row.id, asyncio.Lock()):
             if (row := await self.store.jobs.get(found.row.id)) is None:
                 raise NotFoundError(f"job {found.row.id} has just been deleted")
             found, revision = found._replace(row=row), self._revision(row, wanted, who)
+            opened = await self.job_workspaces.of(found, who) if wanted.rerun else []
+            if opened and wanted.source is not None:
+                raise ConflictError(
+                    f"{found.title} has other code in workspace {opened[0][1].name}",
+                    hint="leave out --code, or delete that workspace",
+                )
             if revision.terms.time_s != row.terms.time_s and not wanted.rerun:
                 await self._check_time_left(found, revision.terms.time_s)
+            notes = []
+            for each in opened:
+                revision, note = await self.job_workspaces.mended(row, revision, each)
+                notes.append(note)
+            revision = await self._with_code(row, revision, wanted)
+            if wanted.source is not None:
+                notes += await self._hidden_code(found, revision)
+            await self._store(found, revision, wanted)
+            for each in opened:
+                await self.job_workspaces.close(each)
+            return notes
 
-            def revise(jobs: OpenJobs, job: Job) -> None:
-                if job.count("running") and given - WHILE_RUNNING:
-                    raise ConflictError(
-                        f"{found.title} runs, so only its --time and --retries can change",
-                        hint=f"hostctl job cancel {row.id} keeps its files, and"
-                        " hostctl job rerun then takes the new options",
-                    )
-                jobs.revise(job, revision)
+    async def _store(self, found: Found, revision: Revision, wanted: JobUpdate) -> None:
+        needs_container = _given(wanted) - WHILE_RUNNING or revision.layers != found.row.layers
 
-            if wanted.rerun:
-                await self.jobs.rerun(found, who, revise)
-                return
-            async with self.job_controller.changing(row) as (jobs, job, _):
-                if job.has_ended or job.status.is_cancelled:
-                    raise ConflictError(
-                        f"{found.title} {'has ended' if job.has_ended else 'is being stopped'}",
-                        hint="hostctl job rerun takes the same options, and keeps its files",
-                    )
-                revise(jobs, job)
-                jobs.changed(job)
+        def revise(jobs: OpenJobs, job: Job) -> None:
+            if job.count("running") and needs_container:
+                raise ConflictError(
+                    f"{found._replace(position=None).title} runs, so only its --time and"
+                    " --retries can change",
+                    hint=f"hostctl job cancel {job.id} keeps its files, and"
+                    " hostctl job rerun then takes the changes",
+                )
+            jobs.revise(job, revision)
+
+        if wanted.rerun:
+            await self.jobs.rerun(found, revision.user, revise)
+            return
+        async with self.job_controller.changing(found.row) as (jobs, job, _):
+            if job.has_ended or job.status.is_cancelled:
+                raise ConflictError(
+                    f"{found.title} {'has ended' if job.has_ended else 'is being stopped'}",
+                    hint="hostctl job rerun takes the same options, and keeps its files",
+                )
+            revise(jobs, job)
+            jobs.changed(job)
+
+    async def _with_code(self, row: JobRow, revision: Revision, wanted: JobUpdate) -> Revision:
+        if wanted.image_id is None and wanted.source is None:
+            return revision
+        (code, *_, image), program = revision.layers, revision.program
+        if wanted.image_id is not None:
+            image = await self.jobs.registration.known_image(wanted.image_id)
+        if wanted.source is not None:
+            new = NewJob(
+                name=row.name,
+                image_id=image,
+                command=list(program.command),
+                directory=program.directory,
+                env=program.env,
+                source=wanted.source,
+                times_ns=wanted.times_ns or {},
+            )
+            fresh, _ = await self.jobs.job_layers.job_layers(image, new)
+            await self.jobs.job_layers.fs.have_index(code)
+            images, directory = self.jobs.images, os.fsencode(program.directory)
+            code = await asyncio.to_thread(with_new_code, images, (code, fresh, image), directory)
+            await self.jobs.copies.secure(images=[code])
+            program = replace(program, git=wanted.git)
+        terms = replace(revision.terms, image_id=image)
+        return replace(revision, layers=(code, image), terms=terms, program=program)
+
+    async def _hidden_code(self, found: Found, revision: Revision) -> list[str]:
+        """Name the new files that the job will not see, because it has written its own there."""
+        row, layers = found.row, self.jobs.job_layers
+        tasks = await self.store.jobs.tasks([row.id])
+        written = next(
+            (e.files for e in tasks if e.files and found.position in (None, e.position)), None
+        )
+        if written is None:
+            return []
+        await layers.fs.have_index(written)
+
+        def hidden() -> list[str]:
+            own, top = view_of(layers.images, written).tree, os.fsencode(row.program.directory)
+            return [
+                path[len(top) + 1 :].decode(errors="replace")
+                for path, _, new in changed_between(
+                    layers.images, row.layers[0], revision.layers[0]
+                )
+                if new is not None
+                and (theirs := own.lookup(path)) is not None
+                and (theirs.digest, theirs.inline) != (new.digest, new.inline)
+            ]
+
+        paths = await asyncio.to_thread(hidden)
+        named = ", ".join(paths[:NAMED_MAX]) + (" and more" if paths[NAMED_MAX:] else "")
+        note = f"the job keeps what it has written itself, in the place of your {named}"
+        return [note] if paths else []
 
     def _revision(self, row: JobRow, wanted: JobUpdate, who: str) -> Revision:
         given = _given(wanted)
-        if row.program.slurm is not None and given & {"cpu", "gpu", "nodes", *_OF_PROGRAM}:
+        if row.program.slurm is not None and given & {"cpu", "gpu", "nodes", "command"}:
             raise InvalidError(
-                f"job {row.id} is a Slurm job, whose script and tasks follow its #SBATCH lines",
+                f"job {row.id} is a Slurm job, whose tasks follow its #SBATCH lines",
                 hint="submit it again; its time, memory and earliest start can change",
             )
-        if row.terms.is_as_user and "cloud" in given:
-            raise InvalidError(f"job {row.id} came from sbatch, and runs on the lab's hosts")
+        if row.terms.is_as_user and given & {"cloud", *_OF_PROGRAM}:
+            raise InvalidError(
+                f"job {row.id} came from sbatch, and runs with the files of the lab's hosts",
+                hint="change its files there; its time, memory and earliest start can change here",
+            )
         terms = self._terms(row, wanted)
         if given & _OF_SIZE:
             self.jobs.check_possible(
@@ -125,6 +220,13 @@ class JobUpdates:
             if time_s < 0.01:
                 raise InvalidError(f"the time limit of job {row.id} would be no time at all")
             terms = replace(terms, time_s=self.jobs.time_limit_s(min(time_s, TIME_S_MAX)))
+        signal = row.program.signal
+        if signal is not None and signal.before_s >= terms.time_s != old.time_s:
+            raise InvalidError(
+                f"--time {spell_limit(terms.time_s)} leaves no time before the job's signal, which"
+                f" comes {spell_limit(signal.before_s)} before the limit",
+                option="time",
+            )
         if wanted.gpu is not None:
             terms = replace(terms, gpu=tuple(wanted.gpu))
         if wanted.hosts is not None:

@@ -80,7 +80,7 @@ class Jobs:
                 raise ConflictError(f"another job has the id {wanted.id}")
             return await self.job_views.details_of(Found(known), forecasts=False)
         command = await self._checked(wanted, owner, slurm)
-        self._check_count(jobs, owner)
+        self.check_count(jobs, owner)
         request = _request(command)
         self.check_possible(request)
         notes = self.allocator.submission_notes(request)
@@ -171,6 +171,7 @@ class Jobs:
                 signal=signal,
                 notify=tuple(wanted.notify),
                 slurm=slurm,
+                git=wanted.git if self.store.all_hosts_know(job_actions.SCHEMA) else None,
             ),
             layers=(),
             numbers=tasks if slurm else 1,
@@ -231,7 +232,8 @@ class Jobs:
             dependency._replace(conditions=tuple([await whole(c) for c in dependency.conditions]))
         )
 
-    def _check_count(self, jobs: OpenJobs, owner: str) -> None:
+    def check_count(self, jobs: OpenJobs, owner: str) -> None:
+        """Refuse one more job if its owner has as many as they may; QuotaExceededError."""
         rules, most = self.allocator.rules, self.config.limits.jobs_per_user_max
         caps = [(owner or "this user", jobs.counts[owner], most, "limits.jobs_per_user_max")]
         caps += [
@@ -298,6 +300,11 @@ class Jobs:
                 await self.durable.cancel(CallId(job.id), cause)
         return [job.id for job in chosen]
 
+    def still_open(self, job_ids: Sequence[str]) -> list[str]:
+        """Return those of the jobs that have not ended."""
+        known = self.job_controller.current.jobs if self.job_controller.current else {}
+        return [each for each in job_ids if each in known and not known[each].has_ended]
+
     async def _change_waiting(self, found: Found, verb: str, change: Callable[[Job], None]) -> None:
         refuse_call(found, verb)
         if found.position is not None:
@@ -354,7 +361,7 @@ class Jobs:
                 has_ends = job.task(position).state in ENDED
             if has_ends:
                 if job.has_ended:
-                    self._check_count(jobs, job.owner)
+                    self.check_count(jobs, job.owner)
                 revise(jobs, job)
                 jobs.rerun(job, position, targets)
             elif running and not (job.terms.array and position is None):

@@ -79,6 +79,8 @@ class _Overlay:
     root: RootFS
     committed: Committed
     reader: LayerReader
+    version: tuple[int, ImageId]
+    """Its number and image when it was mounted."""
 
 
 class AttachedVolume:
@@ -107,11 +109,14 @@ class AttachedVolume:
         self._roots_made = 0
         self._live: LiveMount | None = None
         self._is_propagated = False
+        self.first_version: tuple[int, ImageId] | None = None
+        """The number and image with which the container began; None after an adoption."""
         self.due_at = time.monotonic() + COMMIT_EVERY_S
 
     async def open(self) -> BindMount:
         """Mount the newest version; what the container gets bound."""
         self._overlays = [overlay := await self._mounted()]
+        self.first_version = overlay.version
         return BindMount(
             source=await asyncio.to_thread(self._source, overlay),
             target=self.mount.path,
@@ -158,7 +163,7 @@ class AttachedVolume:
     def _overlay(self, root: RootFS, image: ImageId, committed: Committed) -> _Overlay:
         below = partial(self._parts.writer.node_at, image)
         reader = LayerReader(root.upper, self._parts.cas, below, is_owned=root.owner is not None)
-        return _Overlay(root, committed, reader)
+        return _Overlay(root, committed, reader, (committed.seen, image))
 
     @property
     def uppers(self) -> list[Path]:

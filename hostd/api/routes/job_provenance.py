@@ -1,0 +1,185 @@
+"""Routes that trace a result: what a job ran on, which job wrote a file, and a job's curves."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from contextlib import suppress
+from functools import partial
+
+from aiohttp import web
+from blake3 import blake3
+from msgspec.structs import replace
+
+from hostd.api.auth import owner_rules
+from hostd.api.auth.admission import Who, check_may, owner_of
+from hostd.api.auth.ownership import (
+    acts_for,
+    check_attachments,
+    check_owner,
+    check_use,
+    is_exempt,
+    may_use,
+)
+from hostd.api.route import body_of, route, whole_number
+from hostd.api.routes.blobs import READ_BYTES
+from hostd.control.objects.objects import required
+from hostd.control.work.job_curves import JobCurves
+from hostd.control.work.job_diff import JobDiffs
+from hostd.control.work.job_origins import JobOrigins
+from hostd.control.work.job_provenance import Provenance
+from hostd.control.work.job_views import Found, JobViews, resolve_job
+from hostd.errors import InvalidError, NotFoundError
+from hostd.ids import Digest, digest
+from hostd.model import VolumeMount
+from hostd.model.job_provenance import (
+    EventFileList,
+    JobDiff,
+    JobKeeping,
+    JobProvenance,
+    JobReplay,
+    OriginList,
+    TensorBoardJobs,
+)
+from hostd.model.jobs import JobDetails, JobList
+from hostd.store import Store
+
+
+async def _owned(store: Store, request: web.Request, ref: str) -> Found:
+    found = await resolve_job(store, ref)
+    check_owner(request, found.row.owner, found.title)
+    return found
+
+
+@route("GET /jobs/{id}/provenance", role="user", rule=owner_rules.job_owner)
+async def show_provenance(store: Store, provenance: Provenance, ref: str) -> JobProvenance:
+    """Show the commit, the image and the versions of volumes that a job ran on."""
+    return await provenance.of(await resolve_job(store, ref))
+
+
+@route(
+    "GET /jobs/{id}/diff",
+    query=(("to", "the other job"),),
+    role="user",
+    rule=owner_rules.job_owner,
+)
+async def diff_jobs(store: Store, diffs: JobDiffs, request: web.Request, ref: str) -> JobDiff:
+    """Compare two jobs in code, packages, options and data."""
+    first = await resolve_job(store, ref)
+    if not (other := request.query.get("to")):
+        raise InvalidError("the request names only one job", hint="give the other as ?to=ID")
+    second = await _owned(store, request, other)
+    return await diffs.between(first, second, partial(may_use, request), who=owner_of(request))
+
+
+@route("POST /jobs/{id}/keep", request=JobKeeping, event="changed whether job {} is kept")
+async def keep_job(
+    store: Store, provenance: Provenance, request: web.Request, ref: str
+) -> JobProvenance:
+    """Protect a job, its files and what it ran on from expiry, or end that."""
+    found = await _owned(store, request, ref)
+    await provenance.keep(found, is_kept=(await body_of(request, JobKeeping)).is_kept)
+    return await provenance.of(found)
+
+
+@route("GET /kept-jobs")
+async def list_kept_jobs(store: Store, job_views: JobViews) -> JobList:
+    """List the jobs that are protected from expiry."""
+    rows = await store.jobs.by_ids(await store.job_volumes.kept())
+    items = job_views.infos_of(sorted(rows, key=lambda row: -row.number))
+    return JobList(items=items, total=len(items))
+
+
+@route("POST /jobs/{id}/replay", request=JobReplay, status=201, event="replayed job {}")
+async def replay_job(
+    store: Store,
+    job_views: JobViews,
+    provenance: Provenance,
+    request: web.Request,
+    who: Who,
+    ref: str,
+) -> JobDetails:
+    """Run a job again from the start, on the same code, image and versions of volumes."""
+    found = await _owned(store, request, ref)
+    wanted, program = await body_of(request, JobReplay), found.row.program
+    if found.row.terms.work_class == "urgent":
+        check_may(request, "operator")
+    # The replay writes to copies, so it need only be allowed to read the volumes.
+    mounts = [
+        replace(e, read_only=True) if isinstance(e, VolumeMount) else e for e in program.mounts
+    ]
+    await check_attachments(request, program.secrets, mounts)
+    row, notes = await provenance.replay(found, wanted.id, who)
+    return replace(await job_views.details_of(Found(row), forecasts=False), notes=notes)
+
+
+async def _origins(origins: JobOrigins, request: web.Request, name: Digest) -> OriginList:
+    owner = None if is_exempt(request) else owner_of(request)
+    return await origins.find(name, owner, partial(may_use, request))
+
+
+@route("GET /origins", query=(("digest", "blake3: and 64 hexadecimal digits"),), role="user")
+async def find_origins(origins: JobOrigins, request: web.Request) -> OriginList:
+    """Find the jobs that have written a file with this digest."""
+    name = request.query.get("digest", "")
+    if not re.fullmatch(r"blake3:[0-9a-f]{64}", name):
+        raise InvalidError(f"digest is {name[:80]!r}, expected blake3: and 64 hexadecimal digits")
+    return await _origins(origins, request, Digest(name))
+
+
+@route("POST /origins", event="looked for the origin of a file")
+async def find_origins_of_content(origins: JobOrigins, request: web.Request) -> OriginList:
+    """Find the jobs that have written the bytes of the body, which are hashed and not stored."""
+    hasher = blake3()
+    async for chunk in request.content.iter_chunked(READ_BYTES):
+        await asyncio.to_thread(hasher.update, chunk)
+    return await _origins(origins, request, digest(hasher.hexdigest()))
+
+
+@route("PUT /tensorboard", event="chose the jobs of their TensorBoard")
+async def choose_curves(
+    store: Store, curves: JobCurves, request: web.Request, wanted: TensorBoardJobs
+) -> EventFileList:
+    """Choose the jobs that the caller's TensorBoard shows."""
+    jobs = [await _owned(store, request, each) for each in wanted.jobs]
+    return await curves.show(jobs, owner_of(request), partial(may_use, request))
+
+
+@route("GET /tensorboard", role="user")
+async def list_curves(store: Store, curves: JobCurves, request: web.Request) -> EventFileList:
+    """List the event files of the jobs that the caller's TensorBoard shows."""
+    jobs = []
+    for ref in await store.job_workspaces.curves_of(owner_of(request)):
+        with suppress(NotFoundError):  # It has expired.
+            jobs.append(await resolve_job(store, ref))
+    readable = [each for each in jobs if acts_for(request, each.row.owner)]
+    return await curves.files_of(readable, partial(may_use, request))
+
+
+@route(
+    "GET /jobs/{id}/events",
+    media="application/octet-stream",
+    query=(
+        ("path", "as the list of event files has it"),
+        ("rank", "likewise"),
+        ("volume_id", "likewise"),
+        ("offset", "leave out so many bytes"),
+    ),
+    role="user",
+    rule=owner_rules.job_owner,
+)
+async def read_event_file(
+    store: Store, curves: JobCurves, request: web.Request, ref: str
+) -> web.StreamResponse:
+    """Download what is new in a job's file of TensorBoard's events."""
+    query, found = request.query, await resolve_job(store, ref)
+    rank, offset = (whole_number(name, query.get(name, "0")) for name in ("rank", "offset"))
+    if volume_id := query.get("volume_id", ""):
+        check_use(request, await required(store, volume_id, "volume"))
+    node = await curves.file(found, query.get("path", ""), rank, volume_id)
+    response = web.StreamResponse(headers={"Content-Type": "application/octet-stream"})
+    response.content_length = max(node.size - offset, 0)
+    await response.prepare(request)
+    async for chunk in curves.read(node, offset):
+        await response.write(chunk)
+    return response

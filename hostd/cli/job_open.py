@@ -1,0 +1,34 @@
+"""hostctl job open: a workspace in which an ended job can be mended."""
+
+from __future__ import annotations
+
+import click
+
+from hostd.cli.group import Command
+from hostd.cli.output import print_record
+from hostd.cli.settings import Settings
+from hostd.sdk.job_routes import job_path
+
+
+@click.command("open", cls=Command)
+@click.argument("job")
+@click.pass_obj
+def command(settings: Settings, job: str) -> None:
+    """Make a workspace with an ended job's image, files and mounts.
+
+    Mend the code or a checkpoint there, or install what is missing. hostctl job rerun then lets the
+    job run on with those changes.
+    """
+    from hostd.cli.workspace import WAIT_S, ask
+
+    made = settings.client().request("POST", f"{job_path(job)}/open", timeout=WAIT_S)
+    record = ask(settings, made["id"], "start")
+    name = record["name"]
+    lines = [
+        ("workspace", name),
+        ("files", record["request"]["directory"]),
+        ("enter it", f"hostctl ssh {name}, or hostctl workspace open {name}"),
+        ("run on", f"hostctl job rerun {job}"),
+        ("give up", f"hostctl workspace delete {name}"),
+    ]
+    print_record(settings, record, lines)

@@ -1,0 +1,148 @@
+"""hostctl job diff, replay and keep, and the lines that say what a job ran on."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+from typing import Any
+from urllib.parse import urlencode
+
+import click
+
+from hostd.cli.group import Command
+from hostd.cli.output import Item, print_record
+from hostd.cli.settings import Settings
+from hostd.cli.units import moment, plain
+from hostd.errors import NotFoundError, PermissionDeniedError
+from hostd.ids import new_id
+from hostd.sdk.job_routes import job_path
+
+NAMED_MAX, VERSIONS_SHOWN = 5, 12
+COMPARE_TIMEOUT_S = 600.0
+"""Two images or two versions of a large volume may have to be read whole."""
+
+
+def provenance_of(settings: Settings, job_id: str) -> Any:
+    """Return a JobProvenance record; None for another user's job, or from an older daemon."""
+    try:
+        return settings.request("GET", f"{job_path(job_id)}/provenance")
+    except (NotFoundError, PermissionDeniedError):
+        return None
+
+
+def provenance_lines(record: Item | None) -> list[tuple[str, object]]:
+    """Return the lines of ``job show`` and ``origin`` about what a job ran on."""
+    if record is None:
+        return []
+    lines: list[tuple[str, object]] = []
+    if record["replay_of"]:
+        lines.append(("replay of", record["replay_of"]))
+    if record["git"] is not None:
+        lines.append(("git", _git(record["git"])))
+    lines += [("volume", _read(each)) for each in record["volumes"][:VERSIONS_SHOWN]]
+    if (more := len(record["volumes"]) - VERSIONS_SHOWN) > 0:
+        lines.append(("volume", f"and {more:,} more versions; --json has all"))
+    lines += [("unrecorded", each) for each in record["unrecorded"]]
+    for each in record["changes"]:
+        by = f" by {each['user']}" if each["user"] else ""
+        lines.append(("changed", f"{moment(each['at_us'])[:16]}{by}: {'; '.join(each['what'])}"))
+    if record["is_kept"]:
+        lines.append(("expires", "never: it is kept"))
+    elif record["expires_at_us"]:
+        lines.append(("expires", f"{moment(record['expires_at_us'])[:10]}, unless you keep it"))
+    return lines
+
+
+def _git(git: Item) -> str:
+    text = git["commit"] + (f" on {git['branch']}" if git["branch"] else "")
+    if not (count := git["changed_count"]):
+        return f"{text}, unchanged"
+    more = f" and {count - NAMED_MAX:,} more" if count > NAMED_MAX else ""
+    return f"{text}, with changes to {', '.join(git['changed'][:NAMED_MAX])}{more}"
+
+
+def _read(read: Item) -> str:
+    version = f"version {read['version']}" if read["version"] else "empty"
+    numbers = read["attempts"]
+    when = (
+        ""
+        if numbers == [1]
+        else f" in attempt{'s' * (len(numbers) > 1)} {', '.join(map(str, numbers))}"
+    )
+    marks = [text for key, text in (("is_written", "written to"), ("is_gone", "gone")) if read[key]]
+    return ", ".join([f"{read['name']} at {read['path']}", version + when, *marks])
+
+
+def tell(settings: Settings, notes: Sequence[str]) -> None:
+    """Print the cluster's notes after what is on standard output so far."""
+    sys.stdout.flush()
+    for note in () if settings.quiet else notes:
+        print(f"note: {plain(note)}", file=sys.stderr)
+
+
+@click.command("diff", cls=Command)
+@click.argument("first", metavar="JOB")
+@click.argument("second", metavar="JOB")
+@click.pass_obj
+def diff(settings: Settings, first: str, second: str) -> None:
+    """Show how two jobs differ in options, packages, data and code."""
+    path = f"{job_path(first)}/diff?{urlencode({'to': second}, errors='replace')}"
+    found = settings.client().request("GET", path, timeout=COMPARE_TIMEOUT_S)
+    if settings.output != "table":
+        print_record(settings, {"id": found["second"], **found}, ())
+        return
+    sections = {
+        "options": _values(found["options"]),
+        "packages": _values(found["packages"]),
+        "data": _values(found["volumes"]) + _files(found["data"]),
+        "code": _files(found["code"]),
+    }
+    print(f"from {found['first']} to {found['second']}")
+    for title, lines in sections.items():
+        print(f"{title}:" if lines else f"{title}: no difference")
+        for line in lines:
+            print(f"  {plain(line)}")
+    tell(settings, found["notes"])
+
+
+def _values(differences: Sequence[Item]) -> list[str]:
+    width = max((len(each["name"]) for each in differences), default=0)
+
+    def shown(value: str | None) -> str:
+        return "(none)" if value is None else value or "(empty)"
+
+    return [
+        f"{e['name']:{width}}  {shown(e['first'])} -> {shown(e['second'])}" for e in differences
+    ]
+
+
+def _files(differences: Sequence[Item]) -> list[str]:
+    lines = []
+    for each in differences:
+        lines.append(f"{each['change']:7}  {each['path']}")
+        lines += [f"  {line.expandtabs()}" for line in each["patch"].split("\n") if line]
+    return lines
+
+
+@click.command("replay", cls=Command)
+@click.argument("job")
+@click.option("--wait", is_flag=True, help="Follow it, and end with its exit status.")
+@click.pass_obj
+def replay(settings: Settings, job: str, wait: bool) -> int | None:
+    """Run a job again from the start, on the same code, image and data.
+
+    The replay is a new job, whose id is printed. It gets copies of the volumes as the job found
+    them, so it changes none of today's data. If something is gone, it is named and nothing runs.
+    """
+    record = settings.change("POST", f"{job_path(job)}/replay", {"id": new_id("fc")})
+    tell(settings, record["notes"])
+    if wait:
+        from hostd.cli.attach import follow
+
+        tell(settings, [f"the replay is job {record['id']} ({record['name']})"])
+        return follow(settings, record["id"], tail=1_000_000)
+    if settings.output == "table":
+        print(record["id"])
+    else:
+        print_record(settings, record, ())
+    return None

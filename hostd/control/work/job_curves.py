@@ -1,0 +1,127 @@
+"""Finds the event files that jobs have written, for the TensorBoard in their owner's workspace."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import stat
+from collections import Counter
+from collections.abc import AsyncIterator, Callable, Sequence
+from dataclasses import dataclass
+
+from hostd.clock import Clock
+from hostd.control.work.job_origins import JobOrigins, shown_path
+from hostd.control.work.job_views import Found
+from hostd.control.work.jobs import require_0_3
+from hostd.errors import NotFoundError
+from hostd.fs import FileSystem, ImageStore, Node
+from hostd.fs.patching import view_of
+from hostd.fs.pieces import pieces_of
+from hostd.model.job_provenance import EventFile, EventFileList
+from hostd.store import ObjectRow, Store
+from hostd.store.job_workspaces import ShowCurves
+from hostd.store.origins import WrittenFile
+
+MARK = "tfevents"
+"""TensorBoard reads the files that have this in their name."""
+READ_BYTES = 1 << 20
+HINT = (
+    "let it write them to its working directory, $HOSTD_OUTPUT or a volume, as with"
+    ' SummaryWriter("runs") or report_to="tensorboard"'
+)
+
+
+@dataclass(frozen=True)
+class JobCurves:
+    """Carries out the cluster's part of ``hostctl tensorboard``."""
+
+    store: Store
+    clock: Clock
+    images: ImageStore
+    fs: FileSystem
+    origins: JobOrigins
+
+    async def show(
+        self, jobs: Sequence[Found], who: str, may_use: Callable[[ObjectRow], bool]
+    ) -> EventFileList:
+        """Let a person's TensorBoard show these jobs.
+
+        Raises:
+            NotFoundError: all have ended, and none has left an event file.
+        """
+        require_0_3(self.store, "TensorBoard")
+        found = await self.files_of(jobs, may_use)
+        if not found.items and all(each.row.status.ended_at_us for each in jobs):
+            raise NotFoundError("; ".join(found.notes[:3]), hint=HINT)
+        ids = tuple(dict.fromkeys(each.id for each in jobs))
+        await self.store.propose(ShowCurves(at_us=self.clock.wall_us(), owner=who, jobs=ids))
+        return found
+
+    async def files_of(
+        self, jobs: Sequence[Found], may_use: Callable[[ObjectRow], bool]
+    ) -> EventFileList:
+        """List the event files as they were last saved. Runs are named after their jobs."""
+        names = Counter({each.row.id: each.row.name for each in jobs}.values())
+        items: dict[str, EventFile] = {}
+        notes = []
+        for found in jobs:
+            row = found.row
+            files = await self.origins.named_like(row.id, found.position, MARK)
+            volumes = {e.volume_id: await self.store.objects.find(e.volume_id) for e in files}
+            readable = {"", *(key for key, e in volumes.items() if e is not None and may_use(e))}
+            label = row.name if names[row.name] == 1 else f"{row.name}-{row.id[-6:]}"
+            files = [each for each in files if each.volume_id in readable]
+            for each in files:
+                shown = _event_file(found, label, each)
+                items[shown.name] = shown
+            if not files:
+                yet = "" if row.status.ended_at_us else " yet"
+                notes.append(f"{found.title} has saved no event files of TensorBoard{yet}")
+        return EventFileList(items=list(items.values()), notes=notes)
+
+    async def file(self, found: Found, path: str, rank: int, volume_id: str) -> Node:
+        """Return an event file of a task, or of a volume's newest version; NotFoundError."""
+        if volume_id:
+            version = await self.store.volumes.latest(volume_id)
+            image = version and version.image_id
+        else:
+            layers = await self.store.jobs.files_by_rank(found.row.id, found.position or 0)
+            image = layers.get(rank)
+        node = None
+        if image and MARK in os.path.basename(path):
+            await self.fs.have_index(image)
+            tree = (await asyncio.to_thread(view_of, self.images, image)).tree
+            node = await asyncio.to_thread(tree.lookup, path.encode(errors="replace"))
+        if node is None or not stat.S_ISREG(node.mode):
+            raise NotFoundError(f"{found.title} has no event file {path!r:.200}")
+        return node
+
+    async def read(self, node: Node, offset: int) -> AsyncIterator[bytes]:
+        """Yield a file from an offset on. Of one that grows, only the last pieces are fetched."""
+        for piece in pieces_of(node):
+            start, offset = min(offset, piece.size), max(offset - piece.size, 0)
+            if piece.digest is None:
+                yield piece.data[start:]
+            elif start < piece.size:
+                await self.fs.have_blob(piece.digest)
+                descriptor = await asyncio.to_thread(self.images.cas.open, piece.digest)
+                try:
+                    for at in range(start, piece.size, READ_BYTES):
+                        yield await asyncio.to_thread(os.pread, descriptor, READ_BYTES, at)
+                finally:
+                    os.close(descriptor)
+
+
+def _event_file(found: Found, label: str, file: WrittenFile) -> EventFile:
+    row = found.row
+    task = [str(file.position)] if row.terms.array else []
+    rank = [f"rank-{file.rank}"] if file.rank else []
+    return EventFile(
+        id=row.task_id(file.position),
+        name="/".join([label, *task, *rank, shown_path(row, file)]),
+        path=file.path,
+        rank=file.rank,
+        volume_id=file.volume_id,
+        size_bytes=file.size_bytes,
+        digest=f"blake3:{file.digest.hex()}",
+    )

@@ -1,0 +1,210 @@
+"""Finds by content the jobs that have written a file, and keeps the index for that up to date.
+
+Only names and digests are read, never the content of files. The index follows the jobs in the order
+of their ends, so a question costs the same however many have ended. Open jobs, and the newest
+drafts of volumes, change all the time and are indexed only when somebody asks.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import stat
+import time
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+
+from hostd.agent.functions.function_spec import OUTPUT_TARGET
+from hostd.clock import scaled
+from hostd.errors import Error, StorageFullError
+from hostd.fs import FileSystem, ImageStore
+from hostd.fs.compare import changed_between, content_digest
+from hostd.ids import Digest, ImageId, hex_of
+from hostd.log import get_logger
+from hostd.model.job_provenance import Origin, OriginList
+from hostd.store import ObjectRow, Store
+from hostd.store.job_outputs import Cursor
+from hostd.store.job_records import JobRow
+from hostd.store.origins import Files, OriginIndex, Source, WrittenFile
+
+log = get_logger(__name__)
+
+EVERY_S = scaled(2.0)
+"""A volume keeps only its last 100 versions, which the tasks of an array can use up quickly."""
+WHOLE_EVERY_S = 3_600.0
+"""All jobs are gone through again, for expired ones and for layers that could not be read."""
+CATCH_UP_S = 15.0
+"""A question waits so long for the index, and is then answered from what it has."""
+JOBS_AT_ONCE, SOURCES_AT_ONCE = 500, 50
+SHOWN_MAX, LOOKED_AT_MAX = 20, 1_000
+
+
+@dataclass(slots=True)
+class _Progress:
+    cursor: Cursor = (0, 0)
+    generation: int = 0
+    unreadable: set[str] = field(default_factory=set)
+    """The images that no host could give."""
+
+
+@dataclass(frozen=True)
+class JobOrigins:
+    """Answers ``hostctl origin``. It is used while this host leads."""
+
+    store: Store
+    images: ImageStore
+    fs: FileSystem
+    index: OriginIndex
+    _progress: _Progress = field(default_factory=_Progress)
+
+    async def find(
+        self, digest: Digest, owner: str | None, may_use: Callable[[ObjectRow], bool]
+    ) -> OriginList:
+        """Return the writers of a content among what the caller could read anyway.
+
+        Args:
+            owner: the caller, who may read their own jobs and ownerless ones; None for all jobs.
+            may_use: whether the caller may read a volume, and so learn who wrote into it.
+        """
+        is_complete, key = await self._catch_up_for_a_while(), bytes.fromhex(hex_of(digest))
+        found: list[WrittenFile] = []
+        for each in [None] if owner is None else dict.fromkeys((owner, "")):
+            found += await self.index.find(key, owner=each, limit=2 * SHOWN_MAX)
+        shared = [] if owner is None else await self.index.find_in_volumes(key, limit=LOOKED_AT_MAX)
+        volumes = {
+            volume_id: await self.store.objects.find(volume_id)
+            for volume_id in {each.volume_id for each in (*found, *shared)} - {""}
+        }
+        readable = [e for e in shared if (row := volumes[e.volume_id]) is not None and may_use(row)]
+        found = list(dict.fromkeys(found + readable[: 2 * SHOWN_MAX]))
+        jobs = {job.id: job for job in await self.store.jobs.by_ids({e.job_id for e in found})}
+        found = sorted((e for e in found if e.job_id in jobs), key=lambda e: jobs[e.job_id].number)
+        items = [
+            await self._origin(jobs[each.job_id], each, volumes.get(each.volume_id))
+            for each in found[:SHOWN_MAX]
+        ]
+        return OriginList(
+            digest=digest, items=items, has_more=len(found) > SHOWN_MAX, is_complete=is_complete
+        )
+
+    async def _origin(self, job: JobRow, file: WrittenFile, volume: ObjectRow | None) -> Origin:
+        task = await self.store.jobs.task(job.id, file.position) if job.terms.array else None
+        return Origin(
+            id=job.task_id(file.position),
+            name=job.name,
+            owner=job.owner,
+            state=(task or job).status.state,
+            submitted_at_us=job.submitted_at_us,
+            path=shown_path(job, file),
+            volume=volume.name if volume is not None else file.volume_id,
+            rank=file.rank if job.terms.nodes > 1 else None,
+        )
+
+    async def named_like(self, job_id: str, position: int | None, text: str) -> list[WrittenFile]:
+        """Return what a job or task has written so far under a name that has a text."""
+        outputs = self.store.job_outputs
+        drafts = [e for e in await outputs.in_volumes(with_drafts=True) if e.job_id == job_id]
+        await self._add([*await outputs.of_job(job_id), *drafts])
+        found = await self.index.named_like(job_id, position, text)
+        latest = {each[:5]: each for each in found if text in os.path.basename(each.path)}
+        return list(latest.values())
+
+    async def run(self) -> None:
+        """Index what has ended, until cancelled."""
+        try:
+            await self._follow()
+        finally:
+            await asyncio.to_thread(self.index.close)
+
+    async def _follow(self) -> None:
+        whole_at_s, applied, told = 0.0, -1, ""
+        while True:
+            try:
+                if time.monotonic() >= whole_at_s:
+                    self._progress.cursor = 0, 0
+                    self._progress.unreadable.clear()
+                    await self._catch_up(with_open=False)
+                    await self._drop_expired()
+                    whole_at_s = time.monotonic() + WHOLE_EVERY_S
+                elif applied != (applied := self.store.statistics().applied):
+                    await self._catch_up(with_open=False)
+            except Error as error:
+                if told != (told := str(error)):
+                    log.warning("the files of jobs are not indexed now", why=told)
+            await asyncio.sleep(EVERY_S)
+
+    async def _catch_up_for_a_while(self) -> bool:
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(CATCH_UP_S):
+                await self._catch_up(with_open=True)
+                return not self._progress.unreadable
+        return False
+
+    async def _catch_up(self, *, with_open: bool) -> None:
+        """Several tasks may do this at once: indexing a source twice does no harm."""
+        outputs, progress = self.store.job_outputs, self._progress
+        if progress.generation != self.index.generation:
+            progress.generation, progress.cursor = self.index.generation, (0, 0)
+        await self._add(await outputs.in_volumes(with_drafts=with_open))
+        if with_open:  # First, so that a job that ends meanwhile is seen at least once.
+            await self._add(await outputs.of_open())
+        while True:
+            after = progress.cursor
+            sources, cursor = await outputs.of_ended(after, JOBS_AT_ONCE)
+            if cursor == after:
+                return
+            await self._add(sources)
+            if progress.cursor == after:
+                progress.cursor = cursor
+
+    async def _add(self, sources: Sequence[Source]) -> None:
+        unknown = await self.index.unknown(sources) if sources else []
+        unknown = [each for each in unknown if each.image not in self._progress.unreadable]
+        for start in range(0, len(unknown), SOURCES_AT_ONCE):
+            read = []
+            for source in unknown[start : start + SOURCES_AT_ONCE]:
+                try:
+                    read.append((source, await self._read(source)))
+                except StorageFullError:
+                    raise
+                except Error as error:
+                    self._progress.unreadable.add(source.image)
+                    log.info("a job's files are not indexed", job=source.job_id, why=str(error))
+            await self.index.put(read)
+
+    async def _read(self, source: Source) -> Files:
+        old, new = None, ImageId(source.image)
+        if source.volume_id:
+            if (before := await self.store.job_outputs.before(source)) is None:
+                return []  # Its own changes can no longer be told from those of others.
+            old = before[1]
+        for image in filter(None, (old, new)):
+            await self.fs.have_index(image)
+
+        def read() -> Files:
+            return [
+                (_text(path), bytes.fromhex(hex_of(content_digest(node))), node.size)
+                for path, _, node in changed_between(self.images, old, new)
+                if node is not None and stat.S_ISREG(node.mode) and node.size
+            ]
+
+        return await asyncio.to_thread(read)
+
+    async def _drop_expired(self) -> None:
+        after = ""
+        while ids := await self.index.job_ids(after, JOBS_AT_ONCE):
+            if gone := set(ids) - (await self.store.jobs.owners_of(ids)).keys():
+                await self.index.drop(gone)
+            after = ids[-1]
+
+
+def _text(path: bytes) -> str:
+    return path.decode(errors="backslashreplace")
+
+
+def shown_path(job: JobRow, file: WrittenFile) -> str:
+    """Return a file's path below its volume, the working directory or ``$HOSTD_OUTPUT``."""
+    tops = () if file.volume_id else (OUTPUT_TARGET, job.program.directory)
+    top = next((each for each in tops if file.path.startswith(f"{each}/")), "")
+    return file.path[len(top) + 1 :]

@@ -1,0 +1,242 @@
+"""``hostctl job open``: a workspace with a task's files, whose changes go back to the job.
+
+The workspace begins with one layer that has the job's code and the task's files. At a rerun it is
+stopped, and what differs from that layer is put into the job's own layers.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from msgspec.structs import replace
+
+from hostd.agent.functions.function_spec import OUTPUT_TARGET
+from hostd.clock import Clock
+from hostd.control.work.job_views import Found
+from hostd.control.work.jobs import refuse_call, require_0_3
+from hostd.control.work.placer import Placer
+from hostd.control.work.workspaces import WorkspaceControl
+from hostd.errors import ConflictError, InvalidError
+from hostd.fs import FileSystem, ImageStore, Node, Tree
+from hostd.fs.changes import stacked
+from hostd.fs.compare import changed_files
+from hostd.fs.patching import whole_tree
+from hostd.fs.tree import directory
+from hostd.fs.volumes import changes_between
+from hostd.ids import ImageId, new_id
+from hostd.jobs.job import ENDED, Job
+from hostd.jobs.mending import OUTPUT_IN_WORKSPACE, Places, for_workspace, sort_changes
+from hostd.model import HostMount, Identity, ImageConfig
+from hostd.model.jobs import GIT_PATHS_MAX, GitState
+from hostd.model.workspaces import WorkspaceInfo, WorkspaceRequest
+from hostd.peer.copies import Copies
+from hostd.store import Sealer, Store
+from hostd.store.job_actions import Revision, TaskFiles
+from hostd.store.job_records import JobRow
+from hostd.store.job_workspaces import OpenedTask, OpenJob
+from hostd.store.workspaces import WorkspaceRow
+
+Opened = tuple[OpenedTask, WorkspaceRow]
+
+
+@dataclass(frozen=True)
+class JobWorkspaces:
+    """Opens ended tasks in workspaces, and takes their changes back."""
+
+    store: Store
+    clock: Clock
+    sealer: Sealer
+    images: ImageStore
+    fs: FileSystem
+    copies: Copies
+    placer: Placer
+    workspaces: WorkspaceControl
+
+    async def open(self, found: Found, who: Identity) -> WorkspaceInfo:
+        """Create the workspace of an ended task without starting it, or return the one it has."""
+        require_0_3(self.store, "opening a job")
+        position, attempts = await self._ended_task(found)
+        row = found.row
+        for _, workspace in await self.of(found, who.name):
+            return await self.workspaces.info_of(workspace.id)
+        request = self._request(found, position, attempts)
+        self.placer.check_workspace(who.name, request)
+        layer = await self._tree(row.layers[0])
+        ranks = await self.store.jobs.files_by_rank(row.id, position)
+        for files in reversed(ranks.values()):  # Those of rank 0 lie on top.
+            layer = await self._stacked(await self._tree(files), layer, row.layers[-1:])
+        layer = for_workspace(layer, os.fsencode(self._config(row, ranks).env["HOSTD_OUTPUT"]))
+        command = OpenJob(
+            at_us=self.clock.wall_us(),
+            id=new_id("ws"),
+            owner=who.name,
+            user_id=who.user_id,
+            request=request,
+            job_id=row.id,
+            position=position,
+            attempts=attempts,
+            files=await self._saved(layer, ImageConfig()),
+        )
+        await self.store.propose(command)
+        return await self.workspaces.info_of(command.id)
+
+    async def _ended_task(self, found: Found) -> tuple[int, int]:
+        """Return the index of the task that is meant, and how many attempts it has had."""
+        refuse_call(found, "open")
+        row = found.row
+        if row.terms.is_as_user:
+            raise ConflictError(
+                f"{found.title} came from sbatch, so its files are in {row.program.directory}",
+                hint="mend them there; hostctl job rerun then starts it again",
+            )
+        job = Job(row, await self.store.jobs.tasks([row.id]))
+        if row.terms.array and found.position is None:
+            failed = (index for index, task in job.tasks.items() if task.state == "failed")
+            raise InvalidError(
+                f"{found.title} is an array, and each of its tasks has files of its own",
+                hint=f"name one: {row.task_id(next(failed, job.array.indexes[0]))}",
+            )
+        task = job.task(position := found.position or 0)
+        if task.state not in ENDED:
+            enter = f"hostctl ssh {found.id} enters it as it runs; " * (task.state == "running")
+            raise ConflictError(
+                f"{found.title} has not ended, so its files may still change",
+                hint=f"{enter}after hostctl job cancel {found.id} it can be opened",
+            )
+        return position, task.attempts
+
+    def _request(self, found: Found, position: int, attempts: int) -> WorkspaceRequest:
+        row = found.row
+        env = {
+            **row.program.env,
+            "HOSTD_OUTPUT": OUTPUT_IN_WORKSPACE,
+            "HOSTD_JOB_ID": row.id,
+            "HOSTD_JOB_NAME": row.name,
+            "HOSTD_ATTEMPT": str(attempts + 1),
+            **({"HOSTD_ARRAY_INDEX": str(position)} if row.terms.array else {}),
+        }
+        stem = re.sub(r"[^a-z0-9]+", "-", row.name.lower()).strip("-")[:22].rstrip("-") or "job"
+        needs_its_hosts = any(isinstance(each, HostMount) for each in row.program.mounts)
+        return WorkspaceRequest(
+            name=f"{stem}-{row.id[-6:]}" + (f"-{position}" if row.terms.array else ""),
+            image_id=row.layers[-1],
+            environment=row.environment,
+            hosts=list(row.terms.hosts) if needs_its_hosts else [],
+            labels=dict(row.terms.labels) if needs_its_hosts else {},
+            secrets=[*row.program.secrets, self.sealer.seal_text(env)],
+            mounts=list(row.program.mounts),
+            directory=row.program.directory,
+        )
+
+    async def of(self, found: Found, who: str) -> list[Opened]:
+        """Return the workspaces in which a job or task is open.
+
+        Raises:
+            ConflictError: one is somebody else's, or the task has run since it was opened.
+        """
+        opened = []
+        for link in await self.store.job_workspaces.of(found.row.id, found.position):
+            workspace = await self.store.workspaces.get(link.workspace_id)
+            task = await self.store.jobs.task(link.job_id, link.position)
+            if workspace is None:
+                continue
+            if workspace.owner != who:
+                raise ConflictError(
+                    f"{workspace.owner} has {found.title} open in workspace {workspace.name}",
+                    hint=f"{workspace.owner} can rerun the job, or delete that workspace",
+                )
+            if link.attempts != (task.status.attempts if task is not None else 0):
+                raise ConflictError(
+                    f"{found.title} has run again since workspace {workspace.name} got its files",
+                    hint=f"copy what you need, then hostctl workspace delete {workspace.name}",
+                )
+            opened.append((link, workspace))
+        return opened
+
+    async def mended(self, row: JobRow, revision: Revision, opened: Opened) -> tuple[Revision, str]:
+        """Stop a workspace, and return a revision that has its changes, with a sentence on them."""
+        link, workspace = opened
+        await self.workspaces.stop(workspace, "its job runs on")
+        workspace = await self.store.workspaces.get(workspace.id) or workspace
+        if not workspace.is_saved_whole or workspace.saved.root is None:
+            raise ConflictError(
+                f"the last changes in workspace {workspace.name} are not saved in the cluster yet",
+                hint="try again in a minute; hostctl workspace list says why it has stopped",
+            )
+        before, after = await self._tree(link.files), await self._tree(workspace.saved.root)
+        changes = await asyncio.to_thread(changes_between, before, after) or directory()
+        ranks = await self.store.jobs.files_by_rank(row.id, link.position)
+        trees = {rank: await self._tree(layer) for rank, layer in ranks.items()}
+        code, written = await self._tree(revision.layers[0]), directory()
+        for tree in reversed(trees.values()):
+            written = await self._stacked(tree, written, revision.layers)
+        config = self._config(row, ranks)
+        top = Tree(before).lookup(os.fsencode(config.workdir)) or directory()
+        output = os.fsencode(config.env["HOSTD_OUTPUT"])
+        places = Places(os.fsencode(config.workdir), output, top.uid, top.gid)
+        mend = await asyncio.to_thread(sort_changes, changes, code, written, places)
+        if mend.code is not None:
+            new = await self._stacked(mend.code, code, revision.layers[-1:])
+            git = _with_changes(revision.program.git, code, new, places.directory)
+            revision = replace(
+                revision,
+                layers=(await self._saved(new, ImageConfig()), *revision.layers[1:]),
+                program=replace(revision.program, git=git),
+            )
+        for rank, tree in (trees or {0: directory()}).items() if mend.files is not None else ():
+            assert mend.files is not None
+            layer = await self._saved(
+                await self._stacked(mend.files, tree, revision.layers), config
+            )
+            files = (*revision.files, TaskFiles(link.position, rank, layer))
+            revision = replace(revision, files=files)
+        parts = [what for what, part in zip(("code", "saved files"), mend, strict=True) if part]
+        taken = f"its changes to the job's {' and '.join(parts)} are taken over"
+        return revision, (
+            f"workspace {workspace.name} is deleted, and {taken if parts else 'had no changes'};"
+            f" hostctl workspace restore {workspace.name} brings it back for a day"
+        )
+
+    async def close(self, opened: Opened) -> None:
+        """Delete a workspace whose changes the job has."""
+        await self.workspaces.mark(opened[1], is_deleted=True)
+
+    def _config(self, row: JobRow, ranks: Mapping[int, ImageId]) -> ImageConfig:
+        """Return the configuration of a task's files, which names their two directories."""
+        if ranks:
+            return self.images.manifest(next(iter(ranks.values()))).config
+        return ImageConfig(workdir=row.program.directory, env={"HOSTD_OUTPUT": OUTPUT_TARGET})
+
+    async def _tree(self, layer: ImageId) -> Node:
+        """Return the root of a layer, with every file as one blob."""
+        await self.fs.have_index(layer)
+        if self.images.manifest(layer).patches:
+            await self.fs.have_pieces(layer)
+        return (await asyncio.to_thread(whole_tree, self.images, layer, sync=True)).root
+
+    async def _stacked(self, changes: Node, layer: Node, below: tuple[ImageId, ...]) -> Node:
+        for image in below:
+            await self.fs.have_index(image)
+        return await asyncio.to_thread(
+            lambda: stacked(changes, layer, [self.images.open_index(each) for each in below])
+        )
+
+    async def _saved(self, root: Node, config: ImageConfig) -> ImageId:
+        layer = await asyncio.to_thread(self.images.save, Tree(root), config)
+        await self.copies.secure(images=[layer])
+        return layer
+
+
+def _with_changes(git: GitState | None, old: Node, new: Node, top: bytes) -> GitState | None:
+    """Count the mended files among those that differ from the commit."""
+    if git is None:
+        return None
+    changes = changed_files(Tree(old).lookup(top), Tree(new).lookup(top))
+    paths = (each.path[1:].decode(errors="backslashreplace") for each in changes)
+    more = [path for path in paths if path not in git.changed]
+    changed = (*git.changed, *more)[:GIT_PATHS_MAX]
+    return replace(git, changed=changed, changed_count=git.changed_count + len(more))

@@ -1,0 +1,157 @@
+"""The versions of volumes that jobs have read, and the jobs that are protected from expiry.
+
+A row here does not keep a version's content unless its job is kept (see ``mentions.py``).
+Otherwise nobody could free the space of a volume until all jobs that read it had expired.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Collection, Iterable
+from typing import NamedTuple
+
+import msgspec
+
+from hostd.errors import NotFoundError
+from hostd.ids import ContainerId, ImageId
+from hostd.store.change import Change, Domain, Reject
+from hostd.store.reading import Reader
+
+SCHEMA = 4
+TABLES = """
+CREATE TABLE job_volumes (
+    container_id  TEXT NOT NULL,      -- job_attempts.container_id
+    volume_id     TEXT NOT NULL,
+    job_id        TEXT NOT NULL,
+    image_id      TEXT NOT NULL,      -- the files with which the attempt began
+    is_empty      INTEGER NOT NULL,   -- 1: the volume had no version yet
+    name          TEXT NOT NULL,      -- the volume's at that time; of a replay's copy, its model's
+    version       INTEGER NOT NULL,   -- likewise
+    is_written    INTEGER NOT NULL,   -- 1: the attempt has committed a change
+    is_kept       INTEGER NOT NULL,   -- 1: the image is protected, since it was there at keep
+    PRIMARY KEY (container_id, volume_id)
+) STRICT;
+CREATE INDEX job_volumes_by_job ON job_volumes (job_id);
+CREATE INDEX job_volumes_kept ON job_volumes (image_id) WHERE is_kept;
+CREATE TRIGGER job_writes_volume AFTER INSERT ON volume_versions WHEN new.writer != '' BEGIN
+    UPDATE job_volumes SET is_written = 1
+    WHERE container_id = new.writer AND volume_id = new.volume_id AND NOT is_written;
+END;
+
+CREATE TABLE replay_volumes (         -- the copies of versions that replays have mounted
+    volume_id  TEXT PRIMARY KEY,      -- the copy
+    job_id     TEXT NOT NULL,         -- the replay
+    name       TEXT NOT NULL,         -- of the volume that was copied
+    version    INTEGER NOT NULL
+) STRICT;
+CREATE INDEX replay_volumes_by_job ON replay_volumes (job_id);
+
+CREATE TABLE kept_jobs (
+    job_id  TEXT PRIMARY KEY
+) STRICT;
+
+CREATE TRIGGER volumes_go_with_job AFTER DELETE ON jobs BEGIN
+    DELETE FROM job_volumes WHERE job_id = old.id;
+    DELETE FROM objects
+    WHERE id IN (SELECT volume_id FROM replay_volumes WHERE job_id = old.id) AND expires_at_us > 0;
+    DELETE FROM replay_volumes WHERE job_id = old.id;
+END;
+"""
+IS_STORED = """(
+    is_empty
+    OR EXISTS (SELECT 1 FROM volume_versions v
+               WHERE (v.volume_id, v.image_id) = (job_volumes.volume_id, job_volumes.image_id))
+    OR EXISTS (SELECT 1 FROM job_volumes k WHERE k.is_kept
+               AND (k.volume_id, k.image_id) = (job_volumes.volume_id, job_volumes.image_id))
+)"""
+"""SQL for whether the content of a row of ``job_volumes`` is still there."""
+
+
+class MountedVersion(msgspec.Struct, frozen=True, array_like=True):
+    """The version of a volume that a host has given an attempt at its start."""
+
+    container_id: ContainerId
+    volume_id: str
+    version: int
+    image_id: ImageId
+
+
+class KeepJob(Change, frozen=True, kw_only=True):
+    """Protect a job from expiry, with the versions that it has read or will read; or end that."""
+
+    id: str
+    is_kept: bool
+
+
+def record_versions(db: sqlite3.Connection, versions: Iterable[MountedVersion]) -> None:
+    """Store what a host has reported. Attempts of other work than jobs are passed over."""
+    for each in versions:
+        db.execute(
+            "INSERT OR IGNORE INTO job_volumes SELECT ?1, ?2, job.id, ?4, ?3 = 0,"
+            " coalesce(copy.name, (SELECT name FROM objects WHERE id = ?2), ?2),"
+            " coalesce(copy.version, ?3),"
+            " EXISTS (SELECT 1 FROM volume_versions WHERE volume_id = ?2 AND writer = ?1), 0"
+            " FROM job_attempts a JOIN jobs job ON job.id = a.job_id"
+            " LEFT JOIN replay_volumes copy ON copy.volume_id = ?2 AND ?3 = (copy.version > 0)"
+            " WHERE a.container_id = ?1",
+            msgspec.structs.astuple(each),
+        )
+        _protect(db, "container_id = ? AND job_id IN kept_jobs", each.container_id)
+
+
+def _protect(db: sqlite3.Connection, where: str, key: str) -> None:
+    db.execute(f"UPDATE job_volumes SET is_kept = 1 WHERE {where} AND {IS_STORED}", (key,))  # noqa: S608 - constants
+
+
+def _keep(db: sqlite3.Connection, _index: int, command: KeepJob) -> None:
+    if db.execute("SELECT 1 FROM jobs WHERE id = ?", (command.id,)).fetchone() is None:
+        raise Reject(NotFoundError(f"job {command.id} has just been deleted"))
+    if command.is_kept:
+        db.execute("INSERT OR IGNORE INTO kept_jobs VALUES (?)", (command.id,))
+        _protect(db, "job_id = ?", command.id)
+    else:
+        db.execute("DELETE FROM kept_jobs WHERE job_id = ?", (command.id,))
+        db.execute("UPDATE job_volumes SET is_kept = 0 WHERE job_id = ?", (command.id,))
+
+
+DOMAIN = Domain(tables=TABLES, commands={KeepJob: _keep}, since=SCHEMA)
+
+
+class ReadRow(NamedTuple):
+    """A row of ``job_volumes``, with its attempt's task and number."""
+
+    position: int
+    attempt: int
+    volume_id: str
+    image_id: ImageId
+    name: str
+    version: int
+    is_written: bool
+    is_stored: bool
+
+
+class JobVolumes:
+    """Finds what jobs have read."""
+
+    def __init__(self, reader: Reader) -> None:
+        self._reader = reader
+
+    async def read_by(self, job_id: str, position: int | None) -> list[ReadRow]:
+        """Return the versions of a job or of one task, in the order in which attempts began."""
+        rows = await self._reader.rows(
+            "SELECT position, number, volume_id, image_id, name, version, is_written,"  # noqa: S608
+            f" {IS_STORED} FROM job_volumes JOIN job_attempts a USING (container_id)"
+            " WHERE job_volumes.job_id = ?1 AND position = coalesce(?2, position)"
+            " ORDER BY a.rowid, volume_id",
+            (job_id, position),
+        )
+        return [ReadRow._make((*row[:-2], *map(bool, row[-2:]))) for row in rows]
+
+    async def kept(self, among: Collection[str] | None = None) -> list[str]:
+        """Return the ids of the kept jobs, oldest first."""
+        if among is None:
+            rows = await self._reader.rows("SELECT job_id FROM kept_jobs ORDER BY 1")
+        else:
+            sql = "SELECT job_id FROM kept_jobs WHERE job_id IN (SELECT value FROM json_each(?))"
+            rows = await self._reader.rows(sql, (msgspec.json.encode(list(among)).decode(),))
+        return [row[0] for row in rows]
