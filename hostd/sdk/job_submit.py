@@ -60,7 +60,8 @@ def submit(
         request["source"] = contents.describe({each.remote: each for each in added}.values())
         contents.upload(client, observer)
         request.update(id=new_id("fc"), times_ns=job.files.times_ns)
-        if answer := _post(client, job, "", request, timeout_s + len(added) / FILES_PER_S):
+        query = "?check_program=1" if job.checks_program else ""
+        if answer := _post(client, job, query, request, timeout_s + len(added) / FILES_PER_S):
             return {**answer, "notes": [*answer["notes"], *notes]}
     from hostd.sdk.job_as_call import spawn
 

@@ -44,7 +44,10 @@ WAIT_S_MAX = 55
 @route(
     "POST /jobs",
     reply=JobDetails,
-    query=(("dry_run", "1: only check it; its image and files need not be there"),),
+    query=(
+        ("dry_run", "1: only check it; its image and files need not be there"),
+        ("check_program", "1: refuse it if its image and files lack the command's program"),
+    ),
     event="submitted {}",
 )
 async def submit_job(
@@ -63,7 +66,8 @@ async def submit_job(
     await check_attachments(request, wanted.secrets, wanted.mounts)
     is_dry = request.query.get("dry_run") == "1"
     if wanted.slurm is None:
-        job = await jobs.submit(wanted, owner_of(request), is_dry=is_dry)
+        checks = request.query.get("check_program") == "1"
+        job = await jobs.submit(wanted, owner_of(request), is_dry=is_dry, checks_program=checks)
     else:
         job = await slurm_jobs.submit(wanted, owner_of(request), None, is_dry=is_dry)
     return reply(job, status=200 if is_dry else 201)

@@ -65,7 +65,13 @@ class Jobs:
     job_views: JobViews
 
     async def submit(
-        self, wanted: NewJob, owner: str, *, is_dry: bool, slurm: SlurmJob | None = None
+        self,
+        wanted: NewJob,
+        owner: str,
+        *,
+        is_dry: bool,
+        slurm: SlurmJob | None = None,
+        checks_program: bool = False,
     ) -> JobDetails:
         """Queue a job; a repeated request gets the job that it made.
 
@@ -86,6 +92,8 @@ class Jobs:
         notes = self.allocator.submission_notes(request)
         if not is_dry:
             layers = await self._layers(wanted, is_as_user=command.terms.is_as_user)
+            if checks_program:
+                await self.job_layers.check_program(layers[-1], wanted)
             command = replace(
                 command, layers=layers, terms=replace(command.terms, image_id=layers[-1])
             )
@@ -128,8 +136,8 @@ class Jobs:
         signal = parse_signal(wanted.signal)
         if signal is not None and signal.before_s >= time_s:
             raise InvalidError(
-                f"--signal {wanted.signal} would come {signal.before_s:g} s before the time limit,"
-                f" which is only {time_s:g} s",
+                f"--signal {wanted.signal} would come {spell_limit(signal.before_s)} before the"
+                f" time limit, which is only {spell_limit(time_s)}",
                 hint="name fewer seconds after the @, or a longer --time",
                 option="signal",
             )
@@ -192,9 +200,9 @@ class Jobs:
         if time_s is None:
             return min(TIME_S, ceiling_h * 3_600 or TIME_S)
         if ceiling_h and time_s > ceiling_h * 3_600:
+            most = f"{ceiling_h:g}h" if ceiling_h % 24 else spell_limit(ceiling_h * 3_600)
             raise InvalidError(
-                f"--time {text or spell_limit(time_s)} is more than this cluster"
-                f" allows, {ceiling_h:g}h",
+                f"--time {text or spell_limit(time_s)} is more than this cluster allows, {most}",
                 hint="the administrator sets limits.job_hours_max",
                 option="time",
             )

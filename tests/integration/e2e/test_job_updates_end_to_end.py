@@ -6,6 +6,7 @@ import pytest
 
 import hostd
 from hostd.errors import ConflictError, InvalidError, NoCapacityError
+from hostd.units import spell_limit
 from tests.cluster.lab import wait_for
 from tests.integration.e2e.test_job_routes_end_to_end import Jobs
 
@@ -72,3 +73,26 @@ def test_a_rerun_takes_other_options_and_keeps_the_files(jobs):
     job.rerun(memory="200M", command=["sh", "-c", "exit $(cat step)"])
 
     assert [job.wait(55)[key] for key in ("exit_status", "memory_mib")] == [5, 200]
+
+
+def test_a_running_job_ends_at_its_new_limit(jobs):
+    job = handle(jobs, jobs.submit("echo ready; sleep 600", time_s=3_600))
+    wait_for("it runs", lambda: "ready" in log_of(jobs, job.object_id))
+
+    job.update(time=(limit_s := round(job.info()["run_s"]) + 3))
+
+    ended = job.wait(55)
+    assert (ended["outcome"], ended["run_s"] >= limit_s) == ("timed_out", True)
+    assert f"--time {spell_limit(limit_s)}" in ended["reason"]
+
+
+def test_a_job_that_had_its_signal_gets_it_again_before_a_later_limit(jobs):
+    script = "n=0; trap 'n=$((n+1)); echo warned' USR1; until [ $n = 2 ]; do sleep 0.1; done; true"
+    job = handle(jobs, jobs.submit(script, time_s=3_600, signal="USR1@3599"))
+    wait_for("the signal of the first limit", lambda: "warned" in log_of(jobs, job.object_id))
+    with pytest.raises(InvalidError, match="leaves no time before the job's signal"):
+        job.update(time="30m")
+
+    job.update(time="+1s")
+
+    assert job.wait(55)["state"] == "succeeded"
