@@ -188,8 +188,9 @@ class NoCapacityError(ResourceExhaustedError):
         Args:
             spelled: the requested amount as the user would write it, such as ``--cpu 64``.
             fields: ``resource`` and ``requested``; ``requester``, the work that asks for it;
-                ``available``, the most that there is; and whether the request ``needs_gpus``
-                or ``is_spread`` over hosts.
+                ``available``, the most that there is, and
+                perhaps ``available_text``, the same with its unit; and whether the request
+                ``needs_gpus`` or ``is_spread`` over hosts.
         """
         asks = f"which {fields['requester']} asks for"
         if fields["resource"] == "nodes":
@@ -199,7 +200,8 @@ class NoCapacityError(ResourceExhaustedError):
             text = f"no host has {spelled}, {asks} (there is {fields['available'] or 'no GPU'})"
         else:
             which = "no host with such GPUs" if fields["needs_gpus"] else "no host"
-            text = f"{which} has {spelled}, {asks} (the largest has {fields['available']:.10g})"
+            most = fields.get("available_text") or f"{fields['available']:.10g}"
+            text = f"{which} has {spelled}, {asks} (the largest has {most})"
         return cls(text, hint=hint, **fields)
 
     def respelled(self, **spellings: Callable[[Any], str]) -> NoCapacityError:

@@ -182,3 +182,13 @@ def spell_limit(seconds: float) -> str:
 def memory_text(mib: int) -> str:
     """Spell an amount of memory as flags take it and as Slurm prints it: ``100M``, ``16G``."""
     return f"{mib // 1_024}G" if mib and not mib % 1_024 else f"{mib}M"
+
+
+def spell_memory(mib: int) -> str:
+    """Spell an amount of memory for a sentence: ``512 MiB``, ``16 GiB``, ``21.2 GiB``.
+
+    It is rounded down, so that the amount which is named as available can be asked for.
+    """
+    if mib < 1_024:
+        return f"{mib} MiB"
+    return f"{mib * 10 // 1_024 / 10:.10g} GiB"

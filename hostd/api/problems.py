@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable
 import msgspec
 from aiohttp import ClientConnectionResetError, web
 
+from hostd.api.invalid_values import invalid_request
 from hostd.errors import (
     ConnectionError,
     Error,
@@ -43,9 +44,7 @@ def problem_of(error: BaseException) -> Error:
     if isinstance(error, Error):
         return error
     if isinstance(error, msgspec.ValidationError | msgspec.DecodeError):
-        return InvalidError(
-            f"request: {error}", hint="GET /api/v1/openapi.json describes every request"
-        )
+        return invalid_request(error)
     if isinstance(error, web.HTTPRequestEntityTooLarge):
         return PayloadTooLargeError("the request body is larger than this route accepts")
     if isinstance(error, OverflowError):

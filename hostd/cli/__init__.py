@@ -35,6 +35,7 @@ COMMANDS: dict[str, tuple[str, str, str]] = {
         "Look at the queue of batch jobs; cancel them, fetch their files.",
         "Jobs and GPUs",
     ),
+    "origin": ("origin", "Find the job that wrote a file, by the file's content.", "Jobs and GPUs"),
     "call": ("call", "Call a deployed function with JSON arguments.", "Functions and apps"),
     "attach": ("attach", "Follow a job or a spawned call to its end.", "Jobs and GPUs"),
     "build": ("build", "Build an image from a Python file or a Dockerfile.", "Data and images"),
@@ -158,8 +159,18 @@ ALIASES = {
 }
 
 
+def _restart_in_utf8() -> None:
+    """Under a locale that knows only ASCII, all other names and arguments would be unreadable."""
+    import os
+
+    if started := getattr(sys, "orig_argv", None):  # Python 3.9 does not tell.
+        os.execv(sys.executable, [sys.executable, "-Xutf8", *started[1:]])  # noqa: S606
+
+
 def main() -> int:
     """Entry point of ``hostctl``."""
+    if sys.getfilesystemencoding() == "ascii" and not sys.flags.utf8_mode:
+        _restart_in_utf8()
     gc.disable()  # Imports make no garbage, and looking for it takes a twentieth of a command.
     from hostd.cli.group import run_command_line
 

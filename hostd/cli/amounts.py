@@ -43,7 +43,11 @@ class Duration(click.ParamType):  # type: ignore[type-arg]  # Older clicks are n
         if self.is_positive and not amount:
             self.fail("it must be more than 0", param, ctx)
         if amount < self.least:
-            self.fail(f"{value!r:.80} is less than {self.least * self.unit:g}s", param, ctx)
+            self.fail(
+                f"{value!r:.80} is less than {units.spell_limit(self.least * self.unit)}",
+                param,
+                ctx,
+            )
         if amount > self.most:
             longest = units.spell_duration(self.most * self.unit)
             self.fail(f"{value!r:.80} is more than {longest}", param, ctx)

@@ -44,11 +44,13 @@ VERSIONS: Columns = (
 
 def app_id(settings: Settings, ref: str, environment: str | None = None) -> str:
     """The id of an app that is named by id, prefix of an id, or name; a job's name will do."""
-    found = app_or_job_id(settings, ref, environment)
+    found = app_or_job_id(settings, ref, environment, is_about_apps=True)
     return f"ap-{found[3:]}" if found.startswith("fc-") else found
 
 
-def app_or_job_id(settings: Settings, ref: str, environment: str | None = None) -> str:
+def app_or_job_id(
+    settings: Settings, ref: str, environment: str | None = None, *, is_about_apps: bool = False
+) -> str:
     """The id that a name means: of an app that runs, else of a job, else of an app that ran."""
     from hostd.cli.job_refs import find_job
 
@@ -65,8 +67,11 @@ def app_or_job_id(settings: Settings, ref: str, environment: str | None = None) 
         if job and environment in (None, job["environment"]) and not (busy and job["ended_at_us"]):
             return str(job["id"])
     if not apps:
-        hint = "hostctl app list shows all, and hostctl job list --all the jobs"
-        raise NotFoundError(f"app {ref} is not known", hint=hint)
+        if is_about_apps:
+            hint = "hostctl app list shows all, and hostctl job list --all the jobs"
+            raise NotFoundError(f"app {ref} is not known", hint=hint)
+        hint = "hostctl job list --all shows the jobs, and hostctl app list the apps"
+        raise NotFoundError(f"no job or app has the name {ref}", hint=hint)
     newest = max(apps, key=_preference)
     if newest.get("kind") != "deployed" and any(app.get("kind") == "detached" for app in busy):
         if len(busy) > 1:
@@ -109,8 +114,10 @@ def command() -> None:
 @command.command("list")
 @click.pass_obj
 def list_apps(settings: Settings) -> None:
-    """List apps."""
-    print_list(settings, settings.request("GET", "/api/v1/apps"), COLUMNS)
+    """List apps; jobs are in hostctl job list."""
+    # Scripts of earlier releases find jobs among the apps, so the formats for programs keep them.
+    query = "?jobs=0" if settings.output == "table" else ""
+    print_list(settings, settings.request("GET", f"/api/v1/apps{query}"), COLUMNS)
 
 
 @command.command("show")

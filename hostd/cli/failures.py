@@ -14,7 +14,7 @@ import click
 from hostd.cli.interrupt import Terminated
 from hostd.cli.settings import Settings
 from hostd.cli.user_code import UserCodeError
-from hostd.errors import Error
+from hostd.errors import Error, InvalidError
 
 CTRL_C = 130
 SIGTERM = 143
@@ -32,7 +32,8 @@ def report(error: BaseException, settings: Settings) -> int:
         # Nobody reads any more: whatever is still buffered must not raise again at exit.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         return BROKEN_PIPE
-    if settings.debug and not isinstance(error, UserCodeError):
+    is_mistake = isinstance(error, Error) and error.fields.get("is_about_debug")
+    if settings.debug and not (is_mistake or isinstance(error, UserCodeError)):
         sys.excepthook(type(error), error, error.__traceback__)
     if isinstance(error, (KeyboardInterrupt, click.Abort)):
         return CTRL_C
@@ -60,6 +61,10 @@ def _report_message(error: BaseException, settings: Settings) -> int:
         if error.hint and not settings.quiet:
             _say(f"hint: {error.hint}")
         return error.exit_status
+    if isinstance(error, UnicodeEncodeError) and error.encoding == "utf-8":
+        _say(f"error: {error.object!r:.200} is not UTF-8 text")
+        _say("hint: check that your terminal and LANG use the same encoding")
+        return InvalidError.exit_status
     _say(f"error: hostctl has a bug: {type(error).__name__}: {error}")
     _say("hint: run it again with --debug and report the traceback")
     return 1

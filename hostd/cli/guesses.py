@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import difflib
 import os
+import re
 from collections.abc import Sequence
 
 import click
@@ -27,7 +28,8 @@ COMMANDS = _table(
         "submit": "sbatch qsub bsub batch train start launch enqueue add create new",
         "job list": "list ls squeue qstat bjobs sacct history q",
         "job cancel": "kill scancel qdel bkill abort terminate rm delete remove down",
-        "job show": "describe inspect details info scontrol seff",
+        "job show": "describe inspect details scontrol seff",
+        "status": "info overview health",
         "job get": "download output outputs results artifacts files checkpoints",
         "job rerun": "restart retry resubmit requeue resume",
         "job hold": "pause suspend",
@@ -112,8 +114,10 @@ def unknown_command(group: click.Group, context: click.Context, words: Sequence[
     if is_root and (name.startswith(("python", "./", "torchrun")) or _is_file(name)):
         return InvalidError(text, hint=f"to run it as a job: hostctl submit {' '.join(words)}")
     if meant := _elsewhere(group, context, name):
+        place = "" if is_root else f" of {context.command_path}"
         return InvalidError(
-            f"{text}; did you mean hostctl {meant}?", hint=f"hostctl {meant} --help"
+            f"{text}{place}; did you mean hostctl {meant}?",
+            hint=f"hostctl {meant} --help",
         )
     names = group.list_commands(context)
     near = [each for each in VERBS.get(name, ()) if each in names and not is_root]
@@ -197,4 +201,7 @@ def _for_value(error: click.BadParameter, context: click.Context) -> tuple[str, 
         return "-o and --output choose the form of hostctl's own output, not a file", OUTPUT_HINT
     if flag == "--output" and context.info_name == "get":
         return "-o and --output choose the form of hostctl's own output", "--to DIR names a place"
+    if found := re.fullmatch(r"(.+) is not a valid (float|integer)(?: range)?\.?", error.message):
+        number = "a number" if found[2] == "float" else "a whole number"
+        return f"{flag} is {found[1]}, expected {number}", f"{context.command_path} --help"
     return None

@@ -23,6 +23,7 @@ COLUMNS: Columns = (
     (">FILES", lambda item: f"{item['entries']:,}"),
     (">SIZE", lambda item: size(item["size_bytes"])),
     (">AGE", lambda item: age(item["created_at_us"])),
+    ("MADE OF", lambda item: item.get("title") or "-"),
 )
 BUILDS: Columns = (
     ("BUILD", lambda item: item["id"]),
@@ -77,6 +78,7 @@ def show_image(settings: Settings, image: str) -> None:
     lines = [
         ("id", record["id"]),
         ("names", ", ".join(record["names"]) or "-"),
+        ("made of", record.get("title") or "-"),
         ("files", f"{record['entries']:,}"),
         ("size", size(record["size_bytes"])),
         ("created", moment(record["created_at_us"])),
@@ -88,6 +90,23 @@ def show_image(settings: Settings, image: str) -> None:
     lines += [("env", f"{name}={value}") for name, value in sorted(config["env"].items())]
     lines += [("step", step) for step in record["history"]]
     print_record(settings, record, lines)
+
+
+@command.command("name")
+@click.argument("image")
+@click.argument("name")
+@click.pass_obj
+def name_image(settings: Settings, image: str, name: str) -> None:
+    """Give an image a name for --image; one with a name does not expire."""
+    from hostd.cli.build import build_image
+    from hostd.cli.progress import progress
+    from hostd.sdk.image import Image
+
+    known = Image.from_id(settings.request("GET", image_path(image))["id"])
+    shown = progress(settings)
+    with shown.shown():
+        named = build_image(settings, shown, known, name=name)
+    print_record(settings, {"id": named, "name": name}, [("named", f"{name} ({named})")])
 
 
 @command.command("delete")

@@ -28,17 +28,20 @@ def span(seconds: float | None) -> str:
 
 
 def resources(job: Item) -> str:
-    """What each of its tasks holds: ``2gpu,8cpu,16G``; of a gang ``4nodes,2gpu,8cpu``."""
-    parts = [f"{job['nodes']}nodes"] if (job.get("nodes") or 1) > 1 else []
+    """What each of its tasks holds: ``2gpu,8cpu,16G``; of a gang ``8gpu(4nodes,2gpu,8cpu)``."""
+    nodes = job.get("nodes") or 1
+    parts = [f"{nodes}nodes"] if nodes > 1 else []
+    total = 0
     if job["gpu"]:
         whole, _, shared = job["gpu"][0].partition("@")
         kind, _, count = whole.rpartition(":")
         size = f"@{_size(int(shared))}" if shared else ""
         parts.append(f"{count}gpu{size}" if kind == "ANY" else f"{count}x{kind}{size}")
+        total = nodes * int(count)
     parts.append(f"{job['cpu']:g}cpu")
     if mib := job["memory_mib"]:
         parts.append(_size(mib))
-    return ",".join(parts)
+    return f"{total}gpu({','.join(parts)})" if total and nodes > 1 else ",".join(parts)
 
 
 def _size(mib: int) -> str:

@@ -47,7 +47,11 @@ def load(ref: str, *, as_module: bool = False) -> tuple[ModuleType, str]:
         return _import(place, None), name
     if not os.path.isfile(place):
         what = "is a directory" if os.path.isdir(place) else "is not there"
-        raise InvalidError(f"file {place} {what}", hint="name it as FILE.py or FILE.py::FUNCTION")
+        raise InvalidError(
+            f"file {place} {what}",
+            hint="name it as FILE.py or FILE.py::FUNCTION;"
+            " hostctl submit --wait COMMAND runs a command",
+        )
     if not place.endswith(".py"):
         raise InvalidError(f"file {place} is not a Python file: its name does not end with .py")
     root, module_name = _module_of(os.path.abspath(place))
@@ -126,7 +130,9 @@ def apps_of(module: ModuleType) -> list[App]:
     apps = {id(value): value for value in vars(module).values() if isinstance(value, App)}
     if not apps:
         raise InvalidError(
-            f"{_file(module)} has no app", hint='app = hostd.App("name") at its top level'
+            f"{_file(module)} has no app",
+            hint='app = hostd.App("name") at its top level makes one;'
+            f" hostctl submit --wait {_file(module)} runs a plain script as a job",
         )
     return list(apps.values())
 

@@ -19,6 +19,7 @@ from hostd.sdk.sandbox_network import warn_of_address
 from hostd.units import MIB
 
 BASE = "/api/v1/sandboxes"
+TIME_DEFAULT_S = 300.0
 START_TIMEOUT_S = 300.0
 """A large image that lies on another host takes a while."""
 COLUMNS: Columns = (
@@ -63,11 +64,12 @@ def command() -> None:
 @click.option("--app", default="default", help="Names are unique within an app.")
 @click.option("--name", help="A name to find it by.")
 @click.option("--tag", "tags", multiple=True, metavar="NAME=VALUE", help="Tag it.")
-@click.option("--timeout-s", type=Duration(), default=300, help="Time until it ends (5m).")
+@click.option("--time", metavar="TIME", help="End it after this long: 1h30m, 02:00:00 (5m).")
+@click.option("--timeout-s", type=Duration(), help="The same; a number alone is seconds.")
 @click.option("--idle-timeout", type=Duration(), help="End it after being idle for so long.")
 @click.option("--cpu", type=float, help="Cores it may use.")
 @click.option("--memory", type=Size(MIB), help="Memory it may use: 16G; MiB without a unit.")
-@click.option("--gpu", metavar="KIND[:COUNT]", help="GPUs of its own: any, H100:2.")
+@click.option("--gpus", "--gpu", metavar="N|TYPE[:N]", help="GPUs for it alone: 2, A100, H100:2.")
 @click.option("--gpu-memory", metavar="SIZE", help="Share a GPU, and take so much of it: 10G.")
 @click.option("--checkpoints", is_flag=True, help="Allow hostctl sandbox checkpoint.")
 @click.option("--env", "env", multiple=True, metavar="NAME=VALUE", help="Set a variable.")
@@ -92,9 +94,15 @@ def command() -> None:
 @click.pass_obj
 def create(settings: Settings, /, **options: Any) -> None:
     """Start a sandbox; without COMMAND it waits for exec until its time is over."""
+    from hostd.sdk import job_options
     from hostd.sdk.context import environment_of
     from hostd.sdk.options import check_networks, gpu_wishes, shared_gpus
 
+    if options["time"] is not None and options["timeout_s"] is not None:
+        raise click.UsageError("give --time or --timeout-s, not both")
+    timeout_s = TIME_DEFAULT_S if options["timeout_s"] is None else options["timeout_s"]
+    if options["time"] is not None:
+        timeout_s = job_options.time_limit_s(options["time"])
     words = options["words"]
     request: dict[str, object] = {
         "image_id": _image(settings, options["image"]),
@@ -103,12 +111,14 @@ def create(settings: Settings, /, **options: Any) -> None:
         "environment": environment_of(None),
         "tags": _pairs("--tag", options["tags"]),
         "env": _pairs("--env", options["env"]),
-        "timeout_s": options["timeout_s"],
+        "timeout_s": timeout_s,
         "block_network": options["block_network"],
         "ports": list(options["ports"]),
         "isolation": options["isolation"],
         "gpu": shared_gpus(
-            gpu_wishes("--gpu", options["gpu"] or []), options["gpu_memory"], "--gpu-memory"
+            gpu_wishes("--gpus", job_options.gpus(options["gpus"]) or []),
+            options["gpu_memory"],
+            "--gpu-memory",
         ),
         "memory_snapshots": options["checkpoints"],
     }

@@ -95,6 +95,7 @@ def _refuse_shell_words(words: Sequence[str]) -> None:
         raise InvalidError(
             f"{first:.80} is not a command (-v is short for --debug)",
             hint="--volume NAME:PATH mounts a volume, and --host-dir DIR:PATH a host's directory",
+            is_about_debug=True,  # Its user has not asked for a traceback.
         )
     if ".py::" in first:
         raise InvalidError(

@@ -296,8 +296,8 @@ class Lookup:
                 if pool.name == ref:
                     return explain.function(pool, self.host())
         raise NotFoundError(
-            f"{ref} is no call, container, function or app that is known here",
-            hint="hostctl calls list, ps -a and app list show what there is",
+            f"{ref} is no job, call, container, function or app that is known here",
+            hint="hostctl job list --all, calls list, ps -a and app list show what there is",
         )
 
     def _explain_app(self, ref: str) -> Explanation:

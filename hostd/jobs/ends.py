@@ -14,7 +14,7 @@ from hostd.model import LogLine
 from hostd.model.jobs import JobOutcome
 from hostd.runtime.spec import ContainerExit
 from hostd.store.job_records import JobRow
-from hostd.units import spell_limit
+from hostd.units import memory_text, spell_limit, spell_memory
 
 _NOT_EXECUTED = re.compile(rb"ERROR \(catatonit:\d+\): failed to exec pid1: (.+)")
 
@@ -74,13 +74,14 @@ def name_end(
         is_memory = isinstance(exited.shortage, OutOfMemoryError)
         return End("out_of_memory" if is_memory else "failed", text, is_shortage=True)
     if exited.oom:
-        text = f"ran out of memory at a peak of {exited.peak_bytes / 2**20:.0f} MiB"
+        text = f"ran out of memory at a peak of {spell_memory(round(exited.peak_bytes / 2**20))}"
         if exited.is_host_oom and kept.memory_limit_mib:
             text += ": its host had no more, and it was the most over its --memory there"
         elif job.terms.memory_mib:
-            text += f", with --memory {job.terms.memory_mib}M; submit it with more"
+            text += f", with --memory {memory_text(job.terms.memory_mib)}; submit it with more"
         elif kept.memory_limit_mib:
-            text += f", with its host's default of {kept.memory_limit_mib}M; --memory gives more"
+            default = memory_text(kept.memory_limit_mib)
+            text += f", with its host's default of {default}; --memory gives more"
         else:
             text += ": its host had no more; --memory reserves some"
         return End("out_of_memory", text)

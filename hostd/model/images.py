@@ -283,3 +283,5 @@ class ImageInfo(Reply, frozen=True, kw_only=True):
     created_at_us: int
     config: ImageConfig
     history: list[str]
+    title: str = ""
+    """What it was made of, for people: ``debian_slim + torch, numpy``."""

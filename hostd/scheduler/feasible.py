@@ -12,6 +12,7 @@ from hostd.scheduler.gpus import choose_first, described, in_words, is_kind
 from hostd.scheduler.ledger import Host
 from hostd.scheduler.request import ALL_POOLS, SLOTS, AllocationRequest, Constraints, Shape
 from hostd.scheduler.resources import NOTHING, Resources
+from hostd.units import spell_memory
 
 
 def matches(constraints: Constraints, host: Host) -> bool:
@@ -135,7 +136,10 @@ def _too_small(
         there = "; ".join(dict.fromkeys(described(host.gpus) for host in hosts if host.gpus))
         if there and gpu_memory_of(demand.gpu):
             sizes = {gpu.model: gpu.memory_mib for host in hosts for gpu in host.gpus}
-            there = ", ".join(f"{mib or 'no'} MiB of {model}" for model, mib in sizes.items())
+            there = ", ".join(
+                f"{spell_memory(mib) if mib else 'nothing'} of {model}"
+                for model, mib in sizes.items()
+            )
             return NoCapacityError(
                 f"no host has {in_words(demand.gpu)}, which {requester} asks for"
                 f" ({there} can be shared)",
@@ -165,6 +169,7 @@ def _too_small(
             resource="memory",
             requested=demand.memory_mib,
             available=most,
+            available_text=spell_memory(most),
             hint="ask for less memory",
         )
     most = sum(_how_many(request.shape, host) for host in hosts)

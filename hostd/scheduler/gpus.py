@@ -19,6 +19,7 @@ from hostd.model import GPU
 from hostd.model.allocations import gpu_memory_of
 from hostd.scheduler.gpu_topology import closest
 from hostd.scheduler.resources import Parts
+from hostd.units import spell_memory
 
 _SAME = {"A10G": "A10"}
 """A cloud's name of a model, and its own."""
@@ -97,7 +98,7 @@ def in_words(wishes: Sequence[str]) -> str:
     for wish in wishes:
         kind, count, mib = wish.partition(":")[0], count_of(wish), gpu_memory_of([wish])
         model = "" if kind == "ANY" else f" {kind}"
-        part = f"{mib} MiB of {'' if count == 1 else 'each of '}" if mib else ""
+        part = f"{spell_memory(mib)} of {'' if count == 1 else 'each of '}" if mib else ""
         words.append(f"{part}{count}{model} GPU{'' if count == 1 else 's'}")
     return " or ".join(words)
 

@@ -14,6 +14,7 @@ from hostd.scheduler.rank import Candidate
 from hostd.scheduler.request import SLOTS, AllocationRequest, Shape, title
 from hostd.scheduler.reservation import Reservation
 from hostd.scheduler.resources import CONTAINERS, CPU, MEMORY, NOTHING, Kind, Resources
+from hostd.units import spell_memory
 
 CLOSED_NAMED_MAX = 3
 
@@ -161,7 +162,7 @@ def _needs(request: AllocationRequest, host: Host | None = None) -> str:
     parts = [
         in_words(demand.gpu),
         _cores(demand.cpu) if demand.cpu else "",
-        f"{demand.memory_mib} MiB of memory" if demand.memory_mib else "",
+        f"{spell_memory(demand.memory_mib)} of memory" if demand.memory_mib else "",
     ]
     each = " and ".join(filter(None, parts)) or place
     return f"{request.count} times {each}" if request.count > 1 else each
@@ -182,14 +183,14 @@ def _lack(request: AllocationRequest, reason: Reason) -> Sentence:
         fitting = [gpu for gpu in capacity.gpus if any(is_kind(gpu.model, each) for each in kinds)]
         text = f"{sum(gpu in free.gpus for gpu in fitting)} of {len(fitting)} GPUs"
         if gpu_memory_of(demand.gpu) and (parts := [n for gpu, n in free.parts if gpu in fitting]):
-            text += f" and at most {max(parts)} MiB of a shared one"
+            text += f" and at most {spell_memory(max(parts))} of a shared one"
         short.append(text)
         if count := sum(gpu.id in host.withheld for gpu in fitting):
             out = f", and {count} out of use (hostctl gpu says why)"
     if demand.cpu > free.cpu and demand.cpu:
         short.append(f"{max(free.cpu, 0):g} of {_cores(capacity.cpu)}")
     if demand.memory_mib > free.memory_mib and demand.memory_mib:
-        short.append(f"{max(free.memory_mib, 0)} of {capacity.memory_mib} MiB")
+        short.append(" of ".join(map(spell_memory, (max(free.memory_mib, 0), capacity.memory_mib))))
     if getattr(free, slot) < 1:
         most = getattr(capacity, slot)
         what = slot.replace("_", " ")

@@ -85,7 +85,7 @@ class JobDraft:
                 for remote in self.files.sizes
                 if remote.endswith(f"/{os.path.basename(path)}")
             ]
-            hint = f"did you mean {near[0]}?" if near else None
+            hint = f"did you mean {near[-1]}?" if near else None
             raise InvalidError(f"{path} is not a file in {os.getcwd()}", hint=hint)
 
 

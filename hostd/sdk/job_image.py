@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Sequence
 
 from hostd.errors import InvalidError
@@ -30,7 +31,18 @@ def job_image(
         image = _with_requirements(image, path)
     if not all(map(str.strip, packages)):
         raise InvalidError("--pip is empty, expected a package")
+    for package in packages:
+        _refuse_list(package)
     return Image(image.pip_install(*packages).steps, attached, force_all=image.force_all)
+
+
+def _refuse_list(package: str) -> None:
+    """Refuse what pip would refuse only during the build, and in its own terms."""
+    if re.fullmatch(r"(?:.*/)?(?:.*requirements.*\.txt|pyproject\.toml|.+\.ya?ml)", package):
+        raise InvalidError(f"--pip {package} names a file", hint=f"--requirements {package}")
+    if re.fullmatch(r"[A-Za-z][\w.=-]*(?:[ ,]+[A-Za-z][\w.=-]*)+", package):
+        flags = " ".join(f"--pip {each}" for each in re.split(r"[ ,]+", package))
+        raise InvalidError(f"--pip {package!r:.80} names several packages", hint=flags)
 
 
 def _with_requirements(image: Image, path: str) -> Image:

@@ -57,7 +57,7 @@ def test_parts_limits_and_failures_outlast_the_daemons(tmp_path, monkeypatch):
                 "both", lambda: [e["memory_mib"] for e in gpu()["holders"]] == [40_960, 30_720]
             )
             third = submit("true", "10G")
-            wait_for("it waits", lambda: "at most 9216 MiB" in third.info()["reason"])
+            wait_for("it waits", lambda: "at most 9 GiB" in third.info()["reason"])
             sandbox.exec("sh", "-c", f"{take(31_000, 5)}; sleep 600; :")
             assert third.wait(120)["state"] == "succeeded"
             assert "outside hostd" not in leader.hostctl("events").stdout

@@ -35,15 +35,16 @@ def _is_files(request: web.Request) -> bool:
 
 
 @route("GET /images")
-async def list_images(store: Store) -> list[ImageInfo]:
+async def list_images(store: Store, image_store: ImageStore) -> list[ImageInfo]:
     """List images."""
-    return [image_info(row) for row in await store.images.all()]
+    rows = await store.images.all()
+    return await asyncio.to_thread(lambda: [image_info(row, image_store) for row in rows])
 
 
 @route("GET /images/{ref}")
-async def show_image(store: Store, ref: str) -> ImageInfo:
+async def show_image(store: Store, image_store: ImageStore, ref: str) -> ImageInfo:
     """Show an image by id or name."""
-    return image_info(await image_row(store, ref))
+    return await asyncio.to_thread(image_info, await image_row(store, ref), image_store)
 
 
 @route("DELETE /images/{ref}", event="deleted image {}")

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import dataclass
+from functools import partial
 
 from hostd.clock import Clock
 from hostd.control.images.image_expiry import ImageExpiry
+from hostd.control.images.image_titles import small_text, title_of
 from hostd.control.objects.repeats import repeatable
 from hostd.errors import ConflictError, NotFoundError
 from hostd.fs import FileSystem, ImageStore
@@ -15,8 +17,9 @@ from hostd.model import ImageInfo
 from hostd.store import DeleteImage, ImageRow, Store
 
 
-def image_info(row: ImageRow) -> ImageInfo:
-    """An image as the API shows it."""
+def image_info(row: ImageRow, images: ImageStore | None = None) -> ImageInfo:
+    """An image as the API shows it. With ``images`` it blocks, to read its requirements files."""
+    read = partial(small_text, images, row.id) if images is not None else None
     return ImageInfo(
         id=row.id,
         names=list(row.names),
@@ -25,6 +28,7 @@ def image_info(row: ImageRow) -> ImageInfo:
         created_at_us=row.created_at_us,
         config=row.config,
         history=list(row.history),
+        title=title_of(row.history, read),
     )
 
 

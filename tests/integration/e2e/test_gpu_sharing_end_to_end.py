@@ -109,7 +109,7 @@ def test_all_kinds_share_one_gpu_and_what_takes_too_much_is_ended_and_told(lab, 
     assert modest.state() == "running"
     assert "10.0 of 10 GiB, shared" in lab.hostctl("gpu")
     assert "1gpu@10G" in lab.hostctl("job", "list")
-    assert "80896 MiB of NVIDIA H100" in lab.hostctl(
+    assert "79 GiB of NVIDIA H100" in lab.hostctl(
         "submit", "--no-files", "--gpu-memory", "80G", "true", status=8
     )
 

@@ -61,3 +61,20 @@ def test_a_job_is_stalled_until_it_works_again(hostctl):
         until(lambda: "stalled" not in hostctl("job", "list"))
     finally:
         hostctl("job", "cancel", job)
+
+
+def test_tab_and_status_know_a_waiting_job(daemon, hostctl, monkeypatch):
+    job = hostctl("submit", "--no-files", "--hold", "--name", "tabbed", "true")
+    try:
+        assert hostctl("status").startswith("GPUs ")
+        assert "job tabbed: held" in hostctl("status")
+        assert "tabbed" in hostctl("queue")
+        assert "tabbed" not in hostctl("app", "list")
+        for line, offer in (("logs tab", "plain,tabbed"), ("submit tr", "file,tr")):
+            with monkeypatch.context() as shell:
+                shell.setenv("_HOSTCTL_COMPLETE", "bash_complete")
+                shell.setenv("COMP_WORDS", f"hostctl {line}")
+                shell.setenv("COMP_CWORD", "2")
+                assert hostctl() == offer
+    finally:
+        hostctl("job", "cancel", job)

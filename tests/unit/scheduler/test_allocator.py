@@ -54,7 +54,9 @@ async def test_a_waiter_is_told_its_place_and_starts_when_the_holder_leaves(allo
 
 async def test_a_wait_that_runs_out_says_why(allocator):
     async with allocator.allocate(sandbox("a", memory_mib=8_000), timeout_s=30):
-        with pytest.raises(ResourceExhaustedError, match="0.01 s; it was 1st.*0 of 8000 MiB free"):
+        with pytest.raises(
+            ResourceExhaustedError, match="0.01 s; it was 1st.*0 MiB of 7.8 GiB free"
+        ):
             await hold(allocator, sandbox("b", memory_mib=1), timeout_s=0.01)
 
 

@@ -246,7 +246,7 @@ def test_a_full_disk_is_waited_for_by_jobs_and_taken_last_by_others():
 @pytest.mark.parametrize(
     ("fields", "said"),
     [
-        ({"cpu": 16, "memory_mib": 32_000}, "memory=32000 MiB.*the largest has 8000"),
+        ({"cpu": 16, "memory_mib": 32_000}, "memory=32000 MiB.*the largest has 7.8 GiB"),
         ({"cpu": 17}, "cpu=17.*the largest has 16"),
         ({"gpu": ["A100:1"], "cpu": 9}, "no host with such GPUs has cpu=9"),
         ({"gpu": ["A100:1"], "count": 2}, "no room for 2 such containers"),

@@ -106,7 +106,7 @@ def test_what_only_a_pool_can_run_is_refused_only_if_it_may_not_go_there(lab):
         check(lab.request("r", gpu=["L4:1"], cloud=NO_CLOUD))
     with pytest.raises(NoCapacityError, match="no host has gpu=L4:4"):
         check(lab.request("r", gpu=["L4:4"]))
-    with pytest.raises(NoCapacityError, match="the largest has 13639"):
+    with pytest.raises(NoCapacityError, match="the largest has 13.3 GiB"):
         check(lab.request("r", memory_mib=16_000))
     lab.allocator.set_cloud(Cloud())
     with pytest.raises(NoCapacityError, match="only in the cloud, but there is no pool"):

@@ -50,16 +50,16 @@ def test_whole_and_shared_never_mix_and_small_work_does_not_starve_the_whole():
     lab.submit("second", gpu=gib(1))
     assert lab.waiting == ["whole", "second"]
     lab.end("first")
-    assert lab.reason("second").startswith("it needs 1024 MiB of 1 GPU; a has 0 of 1 GPUs free")
+    assert lab.reason("second").startswith("it needs 1 GiB of 1 GPU; a has 0 of 1 GPUs free")
     lab.end("whole")
     lab.submit("all", gpu=gib(40))
-    assert "at most 39936 MiB of a shared one free" in lab.reason("all")
+    assert "at most 39 GiB of a shared one free" in lab.reason("all")
 
 
 def test_what_cannot_be_shared_is_refused():
     lab = UnlikeHosts(sharing("new", A100), host("old", H100))
     for wish in (gib(41), gib(1, "H100")):
-        with pytest.raises(NoCapacityError, match=f"40960 MiB of {A100}, no MiB of {H100} can be"):
+        with pytest.raises(NoCapacityError, match=f"40 GiB of {A100}, nothing of {H100} can be"):
             lab.allocator.check_possible(lab.request("x", gpu=wish))
     lab.submit("parts", gpu=gib(30), copies=2)
     assert lab.hosts_of("parts") == ["new"]
