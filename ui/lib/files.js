@@ -1,6 +1,7 @@
 // Folders and files of whatever has them, with a look at small ones. All content is shown as text, or as a picture.
 import { html, useEffect, useState } from "../vendor/preact.js";
 import { problemOf } from "./api.js";
+import { tableOf } from "./csv.js";
 import { bytes } from "./fmt.js";
 import { useResource } from "./live.js";
 import { Ago, Loaded } from "./page.js";
@@ -9,6 +10,9 @@ import { Table } from "./table.js";
 
 const PREVIEW_MAX = 256 * 1024;
 const PICTURE_MAX = 8 * 2 ** 20;
+const ROWS_MAX = 101;
+/** What may separate the cells of a table, by the file's ending. */
+const MARKS = new Map([["csv", [";", ",", "\t", "|"]], ["tsv", ["\t"]]]);
 /** Types that cannot hold scripts. */
 const PICTURES = /** @type {Record<string, string>} */ ({ png: "image/png", jpg: "image/jpeg", jpeg: "image/jpeg", gif: "image/gif", webp: "image/webp" });
 
@@ -75,8 +79,8 @@ async function look(name, path, signal) {
   if (media) return isWhole ? { note, picture: await asAddress(new Blob([data], { type: media })) } : { problem: "This picture is too large to be shown here." };
   if (data.subarray(0, 8_000).includes(0)) return { note, text: hex(data.subarray(0, 4_096)) };
   const text = new TextDecoder().decode(data);
-  const mark = /** @type {Record<string, string>} */ ({ csv: ",", tsv: "\t" })[ending(name)];
-  return mark ? { note, table: text.split("\n", 101).filter(Boolean).map((line) => cells(line, mark)) } : { note, text };
+  const marks = MARKS.get(ending(name));
+  return marks ? { note, table: tableOf(text, marks, ROWS_MAX) } : { note, text };
 }
 
 /** @param {Response} response @param {number} most */
@@ -100,18 +104,6 @@ const asAddress = (blob) => new Promise((done, fail) => {
   reader.onerror = () => fail(reader.error);
   reader.readAsDataURL(blob);
 });
-
-/** One line of a CSV file; quotes may hold the mark. @param {string} line @param {string} mark */
-export function cells(line, mark) {
-  const found = [""];
-  let quoted = false;
-  for (const each of line.replace(/\r$/, "")) {
-    if (each === '"') quoted = !quoted;
-    else if (each === mark && !quoted) found.push("");
-    else found[found.length - 1] += each;
-  }
-  return found;
-}
 
 /** As hexdump -C shows it. @param {Uint8Array} data */
 function hex(data) {

@@ -4,6 +4,7 @@ import { Action } from "./action.js";
 import { bytes, count, duration } from "./fmt.js";
 import { notYours, whose } from "./owners.js";
 import { go } from "./router.js";
+import { toast } from "./toast.js";
 
 /** Whether a call, or the app of one, is a job: its function's id has the same digits. @param {string} id @param {string} [functionId] */
 export const isJob = (id, functionId = "") => id.split("_")[0].slice(2) === functionId.slice(2);
@@ -17,14 +18,21 @@ export const useJobPage = (id) => useEffect(() => void (id && go(`/jobs/${id}`, 
 /** As it would be typed. @param {string[]} words */
 export const commandLine = (words) => words.map((word) => (/^[\w@%+=:,./-]+$/.test(word) ? word : `'${word.replaceAll("'", `'\\''`)}'`)).join(" ");
 
-/** "2 GPUs", "1 × H100 or 2 × A100"; empty: none. @param {any} job */
+/** Its state for people: one that runs and does nothing is stalled. @param {any} job */
+export const stateOfJob = (job) => (job.stalled_s ? "stalled" : job.state);
+
+/** Shows what the answer to a change has to say. @param {any} job */
+export const tellNotes = (job) => job.notes?.forEach((/** @type {string} */ note) => toast(note));
+
+/** "2 GPUs", "1 × H100 or 2 × A100", of all nodes of a gang together; empty: none. @param {any} job */
 export const gpusOf = (job) => job.gpu.map((/** @type {string} */ wish) => {
   const [kind, number = "1", mib] = wish.split(/[:@]/);
-  return (mib ? `${bytes(Number(mib) * 2 ** 20)} of ` : "") + (kind.toUpperCase() === "ANY" ? count(Number(number), "GPU") : `${number} × ${kind}`);
+  const all = Number(number) * (job.nodes ?? 1);
+  return (mib ? `${bytes(Number(mib) * 2 ** 20)} of ` : "") + (kind.toUpperCase() === "ANY" ? count(all, "GPU") : `${all} × ${kind}`);
 }).join(" or ");
 
 /** @param {any} job */
-export const coresOf = (job) => [`${job.cpu} ${job.cpu === 1 ? "core" : "cores"}`, job.memory_mib && bytes(job.memory_mib * 2 ** 20)].filter(Boolean).join(", ") + (job.nodes > 1 ? ` on each of ${job.nodes} nodes` : "");
+export const coresOf = (job) => [job.nodes > 1 && gpusOf({ gpu: job.gpu }), `${job.cpu} ${job.cpu === 1 ? "core" : "cores"}`, job.memory_mib && bytes(job.memory_mib * 2 ** 20)].filter(Boolean).join(", ") + (job.nodes > 1 ? ` on each of ${job.nodes} nodes` : "");
 
 /** Whole seconds, and without a last unit that is zero. @param {number} seconds */
 export const span = (seconds) => (seconds < 60 ? `${Math.max(0, Math.round(seconds))} s` : duration(Math.round(seconds) * 1e6).replace(/ 0 \w+$/, ""));
@@ -49,7 +57,7 @@ export function JobActions({ job }) {
   const action = (/** @type {string} */ verb) => ({ key: verb, path: `/jobs/${job.id}/${verb}`, command: `hostctl job ${verb} ${job.id}`, disabled: notYours(job.owner) });
   const has = (/** @type {string} */ state) => !isTask && (job.state === state || job.tasks[state] > 0);
   if (job.ended_at_us) {
-    return job.array && job.state === "succeeded" ? null : html`<${Action} text="Rerun" ...${action("rerun")} what=${`Run ${thing} again?`} done=${`${job.name} is queued`}
+    return job.array && job.state === "succeeded" ? null : html`<${Action} text="Rerun" ...${action("rerun")} what=${`Run ${thing} again?`} done=${`${job.name} is queued`} after=${tellNotes}
       consequence=${job.array && !isTask ? "The tasks that did not succeed run again, with the files that they have written." : "It keeps its id, and begins with the files that it has written."} />`;
   }
   return html`${has("held") ? html`<${Action} text="Release" ...${action("release")} what=${`Release ${thing}?`} done=${`${job.name} is queued`} consequence="It starts when its turn comes." />`
@@ -58,6 +66,6 @@ export function JobActions({ job }) {
       command=${`hostctl job priority ${job.id} ${priority}`} consequence="Higher goes first among its owner's jobs. It never passes those of another user.">
       <label>Priority <input type="number" required min="-1000000" max="1000000" value=${priority} onInput=${(/** @type {any} */ e) => setPriority(e.target.value)} /></label>
     <//>` : null}
-    <${Action} text="Cancel" danger ...${action("cancel")} what=${`Cancel ${thing}?`} done=${`${job.name} is cancelled`}
+    <${Action} text="Cancel" danger ...${action("cancel")} what=${`Cancel ${thing}?`} after=${(/** @type {any} */ now) => toast(`${job.name} is ${now.state === "running" ? "being stopped" : "cancelled"}`)}
       consequence=${job.state === "running" ? "What runs gets a signal and its grace to end. The files that it has written are kept." : "It leaves the queue."} />`;
 }

@@ -15,7 +15,7 @@ const actions = () => [...document.querySelectorAll(".page-head .actions button:
 
 /** @returns {Promise<Target[]>} */
 async function targets() {
-  const lists = await Promise.all(["/jobs?all=1&limit=200", "/apps", "/containers", "/images", "/calls?limit=200", "/sandboxes", "/objects?kind=volume", "/hosts"].map((path) => request("GET", path).then((reply) => reply.items, () => [])));
+  const lists = await Promise.all(["/jobs?all=1&limit=200", "/apps?jobs=0", "/containers", "/images", "/calls?limit=200", "/sandboxes", "/objects?kind=volume", "/hosts"].map((path) => request("GET", path).then((reply) => reply.items, () => [])));
   const [jobs, apps, containers, images, calls, sandboxes, volumes, hosts] = lists;
   const ofJobs = new Set(jobs.map((/** @type {any} */ each) => each.id));
   return [
@@ -26,7 +26,7 @@ async function targets() {
     ...volumes.map((/** @type {any} */ each) => ({ text: `${each.name}  ${each.id}`, kind: "volume", to: `/volumes/${each.id}` })),
     ...sandboxes.map((/** @type {any} */ each) => ({ text: `${each.name ?? ""}  ${each.id}`, kind: "sandbox", to: `/sandboxes/${each.id}` })),
     ...containers.map((/** @type {any} */ each) => ({ text: `${each.app}.${each.function}  ${each.id}`, kind: "container", to: `/containers/${each.id}` })),
-    ...images.map((/** @type {any} */ each) => ({ text: `${each.names.join(", ")}  ${each.id}`, kind: "image", to: `/images/${each.id}` })),
+    ...images.map((/** @type {any} */ each) => ({ text: `${each.names.join(", ") || each.title}  ${each.id}`, kind: "image", to: `/images/${each.id}` })),
     ...calls.filter((/** @type {any} */ each) => !ofJobs.has(each.id)).map((/** @type {any} */ each) => ({ text: `${each.function}  ${each.id}`, kind: "call", to: `/calls/${each.id}` })),
   ];
 }

@@ -22,10 +22,10 @@ const COLUMNS = [
 ];
 
 export default function Apps() {
-  const apps = useResource("/apps", "work", "state");
+  const apps = useResource("/apps?jobs=0", "work", "state");
   const all = query("all") === "1";
   const box = html`<label class="check"><input type="checkbox" checked=${all} onChange=${() => setQuery({ all: all ? null : "1" })} />also stopped ones</label>`;
-  const empty = html`<${Empty} title="No app runs" command="hostctl deploy app.py">An app is there while its script runs, or until you stop it when it is deployed.
+  const empty = html`<${Empty} title="No app runs" command="hostctl deploy app.py">An app is there while its script runs, or until you stop it when it is deployed. Jobs are in the <a style=${{ textDecoration: "underline" }} href="/queue">queue</a>.
     ${apps.data?.items.length ? html` <button class="quiet" onClick=${() => setQuery({ all: "1" })}>Show stopped ones</button>` : null}<//>`;
   const failing = new Set(useProblems().map((each) => each.app_id));
   const rows = (/** @type {any} */ data) => data.items.filter((/** @type {any} */ app) => all || app.state !== "stopped").map((/** @type {any} */ app) => (failing.has(app.id) ? { ...app, is_failing: true } : app));

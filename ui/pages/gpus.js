@@ -6,7 +6,7 @@ import { ofOwner, OwnerFilter } from "../lib/owners.js";
 import { Empty, Loaded, Meter, Page, useSight } from "../lib/page.js";
 
 /** Build steps and shells have no page of their own. @param {any} gpu */
-const holderPage = ({ job_id, kind, container_id: id }) => (job_id ? `/jobs/${job_id}` : kind === "build" ? "/images" : kind === "shell" ? "" : `/${id.startsWith("sb-") ? "sandboxes" : "containers"}/${id}`);
+const holderPage = ({ job_id, kind, container_id: id }) => (job_id ? `/jobs/${job_id}` : kind === "build" ? "/images" : kind === "workspace" ? "/workspaces" : kind === "shell" ? "" : `/${id.startsWith("sb-") ? "sandboxes" : "containers"}/${id}`);
 
 /** Work could start on it now. @param {any} gpu */
 export const isFree = (gpu) => !gpu.container_id && !gpu.closed && !gpu.outage;

@@ -5,8 +5,9 @@ import { Ago, Empty, Page } from "../lib/page.js";
 import { List } from "../lib/table.js";
 
 const COLUMNS = [
-  { name: "Image", by: (/** @type {any} */ image) => image.names.join(" ") || image.id, of: (/** @type {any} */ image) => html`<a href=${`/images/${image.id}`}>${image.names.join(", ") || html`<span class="mono">${image.id.slice(0, 16)}</span>`}</a>` },
-  { name: "Made by", grow: true, by: (/** @type {any} */ image) => image.history.at(-1) ?? "", of: (/** @type {any} */ image) => html`<code title=${image.history.at(-1)}>${stepText(image.history.at(-1) ?? "–")}</code>` },
+  { name: "Image", by: (/** @type {any} */ image) => image.names.join(" ") || image.title, of: (/** @type {any} */ image) => html`<a href=${`/images/${image.id}`}>${image.names.join(", ") || image.title || image.id}</a>` },
+  { name: "Id", wide: true, of: (/** @type {any} */ image) => html`<code title=${image.id}>${image.id.slice(0, 12)}</code>` },
+  { name: "Last step", wide: true, grow: true, by: (/** @type {any} */ image) => image.history.at(-1) ?? "", of: (/** @type {any} */ image) => html`<code title=${image.history.at(-1)}>${stepText(image.history.at(-1) ?? "–")}</code>` },
   { name: "Files", wide: true, right: true, by: (/** @type {any} */ image) => image.entries, of: (/** @type {any} */ image) => digits(image.entries) },
   { name: "Size", right: true, by: (/** @type {any} */ image) => image.size_bytes, of: (/** @type {any} */ image) => bytes(image.size_bytes) },
   { name: "Made", wide: true, right: true, by: (/** @type {any} */ image) => image.created_at_us, of: (/** @type {any} */ image) => html`<${Ago} at=${image.created_at_us} />` },

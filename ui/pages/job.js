@@ -3,7 +3,8 @@ import { html, useRef } from "../vendor/preact.js";
 import { Chart } from "../lib/chart.js";
 import { Preview } from "../lib/files.js";
 import { bytes, count, digits, moment } from "../lib/fmt.js";
-import { commandLine, coresOf, gpusOf, JobActions, span, startOf, tasksOf } from "../lib/jobs.js";
+import { ChangeJob } from "../lib/job_change.js";
+import { commandLine, coresOf, gpusOf, JobActions, span, startOf, stateOfJob, tasksOf } from "../lib/jobs.js";
 import { useResource } from "../lib/live.js";
 import { LogView } from "../lib/logview.js";
 import { notYours } from "../lib/owners.js";
@@ -28,13 +29,13 @@ export default function Job({ id }) {
   if (job) run.current = { number: run.current.number + Number(run.current.hasEnded && !job.ended_at_us), hasEnded: !!job.ended_at_us };
   const commands = /** @type {Record<string, string>} */ ({ log: `hostctl logs -f ${id}`, files: `hostctl job get ${id} --to .` });
   const parts = /** @type {Record<string, any>} */ ({ curves: Curves, attempts: Attempts, tasks: Tasks, files: Files, about: About });
-  return html`<${Page} title=${job ? (index ? `${job.name}, task ${index}` : job.name) : id} badge=${job && html`<${State} state=${job.state} />`} crumbs=${[["Queue", "/queue"], ...(index ? [[job.name, `/jobs/${whole}?tab=tasks`]] : [])]}
-    actions=${job && html`<${JobActions} job=${job} />`} command=${commands[tab] ?? `hostctl job show ${id}`}>
+  return html`<${Page} title=${job ? (index ? `${job.name}, task ${index}` : job.name) : id} badge=${job && html`<${State} state=${stateOfJob(job)} />`} crumbs=${[["Queue", "/queue"], ...(index ? [[job.name, `/jobs/${whole}?tab=tasks`]] : [])]}
+    actions=${job && html`<${ChangeJob} key=${job.id} job=${job} /><${JobActions} job=${job} />`} command=${commands[tab] ?? `hostctl job show ${id}`}>
     <${Loaded} of=${shown}>${() => html`
-      ${job.reason && job.state !== "succeeded" && job.remark !== "" ? html`<div class=${`explain ${job.state}`}><strong class="whole">${job.reason}</strong></div>` : null}
+      <${Why} job=${job} />
       <p class="command" title=${commandLine(job.command).slice(0, 1_000)}><code>${commandLine(job.command).slice(0, 1_000)}</code></p>
       <${Facts} rows=${[
-        ["Owner", job.owner || "everybody"], ["Needs", [gpusOf(job), coresOf(job)].filter(Boolean).join(", ")], ["Place in the queue", job.place],
+        ["Owner", job.owner || "everybody"], ["Needs", [gpusOf(job), coresOf(job)].filter(Boolean).join(job.nodes > 1 ? ": " : ", ")], ["Place in the queue", job.place],
         ["Starts", [startOf(job.start), job.start?.cause].filter(Boolean).join(", ")], ["Runs on", job.hosts.join(", ")], ["Tasks", isArray ? tasksOf(job) : ""],
         ["Time", job.run_s == null ? `at most ${span(job.time_s)}` : `${span(job.run_s)}${job.left_s == null ? "" : `, ${span(job.left_s)} left`}`], ["Ended", job.ended_at_us && html`<${Ago} at=${job.ended_at_us} />`],
       ]} />
@@ -43,12 +44,30 @@ export default function Job({ id }) {
   <//>`;
 }
 
+/** Why it waits, or how it has ended and what may help; of an array, each cause with its tasks. @param {{job: any}} props */
+function Why({ job }) {
+  const hint = (/** @type {any} */ cause) => (cause?.hint ? html`<p class="muted whole">Hint: ${cause.hint}</p>` : null);
+  const groups = job.causes.filter((/** @type {any} */ cause) => cause.tasks);
+  const hasReason = job.reason && job.state !== "succeeded" && job.remark !== "";
+  const isSummed = groups.length && job.state === "failed";
+  return html`${hasReason && !isSummed ? html`<div class=${`explain ${job.state}`}><strong class="whole">${job.reason}</strong>${groups.length ? null : hint(job.causes[0])}</div>` : null}
+    ${groups.length ? html`<div class="explain failed"><strong>${count(job.tasks.failed ?? 0, "task has", "tasks have")} failed</strong>${groups.map((/** @type {any} */ cause) => html`<p class="whole">
+      <a style=${{ textDecoration: "underline" }} href=${`/jobs/${job.id}_${parseInt(cause.tasks)}`}>${count(cause.count, "task")} (${cause.tasks.slice(0, 60)}${cause.tasks.length > 60 ? "…" : ""})</a> ${cause.reason}</p>${hint(cause)}`)}</div>` : null}`;
+}
+
 /** @param {{job: any}} props */
-const About = ({ job }) => html`<${Facts} rows=${[
+function About({ job }) {
+  const image = useResource(job.image_id ? `/images/${job.image_id}` : null).data;
+  const record = useResource(refusal("user") || notYours(job.owner) ? null : `/jobs/${job.id}/provenance`, "state").data;
+  return html`<${Facts} rows=${[
   ["Id", html`<code>${job.id}</code>`], ["Submitted", html`<${Ago} at=${job.submitted_at_us} />`], ["Started", job.started_at_us && html`<${Ago} at=${job.started_at_us} />`], ["Exit status", job.exit_status],
-  ["Image", job.image_id && html`<a href=${`/images/${job.image_id}`}>${job.image_id.slice(0, 16)}</a>`], ["Environment", job.environment], ["Working directory", job.directory], ["Variables", job.env.join(", ")],
+  ["Image", job.image_id && html`<a href=${`/images/${job.image_id}`}>${image?.names[0] || image?.title || job.image_id.slice(0, 16)}</a>`], ["Environment", job.environment], ["Working directory", job.directory], ["Variables", job.env.join(", ")],
   ["Time limit", span(job.time_s)], ["Grace", span(job.grace_s)], ["Signal", job.signal], ["Retries", job.retries], ["Priority", job.priority], ["Class", job.work_class], ["Array", job.array], ["Depends on", job.dependency],
+  ["Git commit", record?.git && `${record.git.commit.slice(0, 12)}${record.git.changed_count ? `, with ${count(record.git.changed_count, "changed file")}` : ""}`],
+  ["Volumes", record?.volumes.map((/** @type {any} */ each) => `${each.name} in version ${each.version}`).join(", ")],
+  ["Changes", record?.changes.flatMap((/** @type {any} */ each) => each.what).join("; ")], ["Kept", record?.is_kept ? "until its owner lets it expire" : ""],
 ]} /><h2>Command</h2><pre class="text whole">${commandLine(job.command)}</pre>`;
+}
 
 /** @param {any} attempt */
 const nameOf = (attempt) => (attempt.index == null ? `attempt ${attempt.number}` : `task ${attempt.index}, attempt ${attempt.number}`) + (attempt.rank == null ? "" : `, rank ${attempt.rank}`);
@@ -91,6 +110,7 @@ function Attempts({ job }) {
     ...(job.array ? [{ name: "Task", by: (/** @type {any} */ each) => each.index, of: (/** @type {any} */ each) => html`<a href=${`/jobs/${whole}_${each.index}`}>task ${each.index}</a>` }] : []),
     { name: "Attempt", right: true, of: (/** @type {any} */ each) => each.number },
     ...(job.nodes ? [{ name: "Rank", right: true, by: (/** @type {any} */ each) => each.rank, of: (/** @type {any} */ each) => each.rank }] : []),
+    ...(job.gpu.length ? [{ name: "GPUs", right: true, of: (/** @type {any} */ each) => html`<span title=${each.gpus.join("\n")}>${each.gpus.length}</span>` }] : []),
     { name: "Outcome", by: (/** @type {any} */ each) => each.outcome, of: (/** @type {any} */ each) => html`<${State} state=${each.waits_until_us ? "unreachable" : each.outcome.replaceAll("_", "-")} />` },
     { name: "Why", grow: true, of: (/** @type {any} */ each) => html`<span title=${each.reason}>${each.reason}</span>` },
     { name: "Host", wide: true, by: (/** @type {any} */ each) => each.host, of: (/** @type {any} */ each) => html`<a href=${`/hosts/${each.host_id}`}>${each.host}</a>` },

@@ -1,6 +1,6 @@
 // Which contents two to six images share, exactly: by file, not by layer.
 import { html } from "../vendor/preact.js";
-import { bytes, digits, stepText } from "../lib/fmt.js";
+import { bytes, digits } from "../lib/fmt.js";
 import { useResource } from "../lib/live.js";
 import { Empty, Loaded, Page } from "../lib/page.js";
 import { Overlap as Drawing } from "../lib/overlap.js";
@@ -10,7 +10,7 @@ import { Table } from "../lib/table.js";
 const MOST = 6;
 
 /** @param {any} image */
-export const nameOf = (image) => image.names[0] ?? (stepText(image.history.at(-1) ?? "").slice(0, 60) || image.id.slice(0, 12));
+export const nameOf = (image) => image.names[0] ?? (image.title.slice(0, 60) || image.id.slice(0, 12));
 
 export default function Overlap() {
   const images = useResource("/images", "state");

@@ -1,4 +1,4 @@
-// What the hosts do, what needs attention, what happened last.
+// Free GPUs, the queue and one's own work; then what the hosts do, and what happened last.
 import { html, useRef } from "../vendor/preact.js";
 import { Chart } from "../lib/chart.js";
 import { bytes, count, digits, duration } from "../lib/fmt.js";
@@ -7,11 +7,11 @@ import { useResource } from "../lib/live.js";
 import { Ago, Empty, Loaded, Meter, Page, State, useSight } from "../lib/page.js";
 import { useProblems } from "../lib/problems.js";
 import { query, setQuery } from "../lib/router.js";
-import { who } from "../lib/session.js";
+import { refusal } from "../lib/session.js";
 import { Table } from "../lib/table.js";
 import { isFree } from "./gpus.js";
 import { stateOf } from "./hosts.js";
-import { WAITING } from "./queue.js";
+import { JOBS, WAITING } from "./queue.js";
 
 const DISK_FULL = 0.85;
 /** So much of what needs attention is seen at once. */
@@ -20,7 +20,7 @@ const FIRST = 5;
 // Each part has its own data: what arrives draws that part alone.
 
 export default function Overview() {
-  return html`<${Page} title="Overview" command="hostctl top" actions=${html`<a class="button" href="/welcome">First steps</a>`}><${Attention} /><${Now} /><${Waiting} /><${History} /><h2>Hosts</h2><${Machines} /><${Calls} /><//>`;
+  return html`<${Page} title="Overview" command="hostctl status" actions=${html`<a class="button" href="/welcome">First steps</a>`}><${Attention} /><${Now} /><${MyWork} /><${Waiting} /><${History} /><h2>Hosts</h2><${Machines} /><${Calls} /><//>`;
 }
 
 /** @param {any[]} items @param {(item: any) => number} value */
@@ -63,8 +63,8 @@ function Attention() {
     ...hosts.filter((/** @type {any} */ { usage }) => usage && usage.disk_free_bytes < (1 - DISK_FULL) * usage.disk_bytes).map((/** @type {any} */ host) => ["wait", `/hosts/${host.id}?tab=store`, host.name, `has ${bytes(host.usage.disk_free_bytes)} of disk left`]),
     // One host alone cannot be safe: that is a first step, no news.
     ...checks.filter((/** @type {any} */ check) => check.status === "fail" || (check.status === "warn" && hosts.length > 1)).map((/** @type {any} */ check) => [check.status === "fail" ? "bad" : "wait", "/admin?tab=members", "The cluster", `${check.id}: ${check.found}`]),
-    // A job that fails is its owner's business.
-    ...failures(calls.filter((/** @type {any} */ call) => !isTold(call) && (!isJob(call.id, call.function_id) || call.owner === who.value?.name))),
+    // A job that fails is its owner's business, and stands under "My work".
+    ...failures(calls.filter((/** @type {any} */ call) => !isTold(call) && !isJob(call.id, call.function_id))),
   ];
   const line = (/** @type {string[]} */ [tone, to, name, text]) => html`<p><span class=${`state ${tone}`} aria-hidden="true">${tone === "bad" ? "✕" : "!"}</span> <a href=${to}>${name}</a> <span>${text}</span></p>`;
   const lines = found.sort(([a], [b]) => (a < b ? -1 : a > b ? 1 : 0)).map(line);
@@ -80,9 +80,23 @@ export function failures(calls) {
   return [...ended.values()].filter(([last]) => last.state === "failed").slice(0, 5).map((its) => {
     const since = its.findIndex((call) => call.state !== "failed");
     const times = since < 0 ? its.length : since;
-    if (isJob(its[0].id, its[0].function_id)) return ["bad", pageOfCall(its[0]), its[0].function, its[0].why];
     return ["bad", `/calls/${its[0].id}`, its[0].function, `failed${times > 1 ? ` ${times} times in a row` : ""}: ${its[0].error?.detail ?? its[0].why}`];
   });
+}
+
+/** So many of one's own jobs are shown: those that run, then those that wait, then those that ended last. */
+const OWN = 5;
+const OWN_COLUMNS = JOBS.filter((column) => column.name !== "Owner");
+
+function MyWork() {
+  const jobs = useResource(`/jobs?mine=1&all=1&limit=${OWN}`, "state", "metrics").data;
+  const workspaces = useResource(refusal("user") ? null : "/workspaces", "state").data?.items ?? [];
+  if (!jobs) return null;
+  return html`<h2>My work</h2>
+    ${workspaces.length ? html`<p>${workspaces.map((/** @type {any} */ each) => html`Workspace <a style=${{ textDecoration: "underline" }} href="/workspaces">${each.name}</a> <${State} state=${each.state} />${" "}`)}</p>` : null}
+    ${jobs.items.length ? html`<div class="queue"><${Table} rows=${jobs.items} columns=${OWN_COLUMNS} name="mine" rowPx=${62} id=${(/** @type {any} */ job) => job.id} /></div>`
+      : html`<p class="muted">You have no jobs. <code>hostctl submit train.py</code> queues one.</p>`}
+    ${jobs.total > jobs.items.length ? html`<p class="muted"><a href="/queue?mine=1&all=1">All my ${count(jobs.total, "job")}</a></p>` : null}`;
 }
 
 /** So many requests are shown, from the head of the queue. */
@@ -91,7 +105,7 @@ const HEAD = 10;
 /** Who waits for a container; nothing is drawn while nobody does. */
 function Waiting() {
   const items = useResource(`/waiting?limit=${HEAD + 1}`, "metrics").data?.items ?? [];
-  return items.length ? html`<h2>Waiting</h2><${Table} rows=${items.slice(0, HEAD)} columns=${WAITING} name="waiting" id=${(/** @type {any} */ each) => each.id} />
+  return items.length ? html`<h2>Waiting in the queue</h2><${Table} rows=${items.slice(0, HEAD)} columns=${WAITING} name="waiting" id=${(/** @type {any} */ each) => each.id} />
     ${items.length > HEAD ? html`<p class="muted">More wait behind these. <a href="/queue">The whole queue</a></p>` : null}` : null;
 }
 
@@ -141,6 +155,8 @@ const COLUMNS = [
 
 function Calls() {
   const calls = useResource("/calls?limit=200", "work");
-  return html`<h2>Latest calls</h2><${Loaded} of=${calls}>${(/** @type {any} */ list) => (list.items.length ? html`<${Table} rows=${list.items.slice(0, 10)} columns=${COLUMNS} name="latest" id=${(/** @type {any} */ each) => each.id} />`
+  const latest = calls.data?.items.filter((/** @type {any} */ call) => !isJob(call.id, call.function_id)).slice(0, 10);
+  if (calls.data?.items.length && !latest.length) return null;
+  return html`<h2>Latest calls</h2><${Loaded} of=${calls}>${() => (latest.length ? html`<${Table} rows=${latest} columns=${COLUMNS} name="latest" id=${(/** @type {any} */ each) => each.id} />`
     : html`<${Empty} title="Nothing has run yet" command="hostctl submit --no-files --wait -- echo hello"><a href="/welcome">First steps</a> show how to begin.<//>`)}<//>`;
 }

@@ -1,7 +1,7 @@
 // The lab's queue: jobs that run, jobs that wait in their order, and the other work that waits.
 import { html } from "../vendor/preact.js";
 import { digits } from "../lib/fmt.js";
-import { commandLine, coresOf, gpusOf, JobActions, span, startOf, tasksOf } from "../lib/jobs.js";
+import { commandLine, coresOf, gpusOf, JobActions, span, startOf, stateOfJob, tasksOf } from "../lib/jobs.js";
 import { useResource } from "../lib/live.js";
 import { isMine, Mine, ofOwner } from "../lib/owners.js";
 import { Ago, Empty, Loaded, Page, State } from "../lib/page.js";
@@ -29,11 +29,12 @@ function time(job) {
   return lines("–", `at most ${span(job.time_s)}`);
 }
 
-const COLUMNS = [
+/** The columns of jobs. */
+export const JOBS = [
   { name: "Job", by: (/** @type {any} */ job) => job.name, of: (/** @type {any} */ job) => lines(html`<a href=${`/jobs/${job.id}`}>${job.name}</a>`, html`<code>${commandLine(job.command).slice(0, 200)}</code>`, `${job.name}\n${commandLine(job.command).slice(0, 1_000)}`) },
   { ...OWNER, wide: false },
-  { name: "State", by: (/** @type {any} */ job) => job.state, of: (/** @type {any} */ job) => lines(html`<${State} state=${job.state} />`, job.place && `place ${digits(job.place)}`) },
-  { name: "Needs", wide: true, by: gpusOf, of: (/** @type {any} */ job) => (job.gpu.length ? lines(gpusOf(job), coresOf(job), gpusOf(job)) : coresOf(job)) },
+  { name: "State", by: stateOfJob, of: (/** @type {any} */ job) => lines(html`<${State} state=${stateOfJob(job)} />`, job.place && `place ${digits(job.place)}`) },
+  { name: "Needs", wide: true, by: gpusOf, of: (/** @type {any} */ job) => (job.gpu.length ? lines(gpusOf(job), coresOf(job), `${gpusOf(job)}; ${coresOf(job)}`) : coresOf(job)) },
   { name: "Why", wide: true, grow: true, of: why },
   { name: "Time", wide: true, right: true, by: (/** @type {any} */ job) => job.run_s ?? 0, of: time },
   { name: "Actions", wide: true, silent: true, right: true, of: (/** @type {any} */ job) => html`<div class="buttons"><${JobActions} job=${job} /></div>` },
@@ -55,7 +56,7 @@ export default function Queue() {
     <${Loaded} of=${jobs}>${(/** @type {any} */ { items, total }) => (!items.length ? empty : html`
       ${total > items.length ? html`<p class="muted" role="status">The first ${digits(items.length)} of ${digits(total)} jobs are shown; search to find others.
         ${limit === SHOWN ? html` <button class="quiet" onClick=${() => setQuery({ more: "1" })}>Show more</button>` : null}</p>` : null}
-      <div class="queue"><${Table} rows=${items} columns=${COLUMNS} name="jobs" rowPx=${62} id=${(/** @type {any} */ job) => job.id} /></div>`)}<//>
+      <div class="queue"><${Table} rows=${items} columns=${JOBS} name="jobs" rowPx=${62} id=${(/** @type {any} */ job) => job.id} /></div>`)}<//>
     <${OtherWork} text=${text.trim().toLowerCase()} />
   <//>`;
 }

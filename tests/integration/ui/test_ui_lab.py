@@ -154,6 +154,23 @@ def test_a_secret_is_shared_by_its_owner_alone(tab, users):
     expect(row).to_contain_text("shared")
 
 
+def test_a_failed_job_says_why_and_is_changed_and_resubmitted(tab, users):
+    script = 'printf \'name;loss\\n"a;""b""\\nc";0,5\\n\' > t.csv; python3 -c "import $0"'
+    job = users.hostctl("bob", "submit", "--no-files", "--cpu=0.01", "sh", "-c", script, "yaml")
+    page = tab(user="bob").open(f"/jobs/{job.strip()}?tab=files")
+    expect(page.locator(".explain")).to_contain_text("No module named 'yaml'")
+    expect(page.locator(".explain")).to_contain_text("--pip pyyaml")
+    page.get_by_role("button", name="t.csv").click()
+    cells = page.get_by_label("Preview of t.csv").locator("th, td")
+    expect(cells).to_have_text(["name", "loss", 'a;"b" c', "0,5"])
+    changes = {"Command": 'sh -c \'test "$A" = "b c"\'', "Time limit": "1.5", "Variables": "A=b c"}
+    act(page, "Change and resubmit", **changes)
+    expect(page.locator("main .state").first).to_contain_text("succeeded")
+    assert users.api("GET", f"jobs/{job.strip()}")["time_s"] == 5_400
+    expect(tab(user="bob").open("/").locator(".queue")).to_contain_text("test")
+    expect(tab().open("/apps").locator("main")).to_contain_text("No app runs")
+
+
 def test_usage_is_the_same_in_the_page_its_csv_and_hostctl(tab, users, jobs):
     page = tab(user="ada").open("/usage")
     expect(page.locator("tbody tr").first).to_contain_text("ada")
