@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import os
 import re
+import stat
 from collections.abc import Iterable
 from pathlib import Path, PurePosixPath
 
@@ -17,14 +18,17 @@ import msgspec
 from hostd.config import DEFAULT_PATH, Config
 from hostd.errors import PermissionDeniedError
 from hostd.model import HostMount
+from hostd.model.slurm import UnixUser
 from hostd.model.users import ROOT_NAMES, Mounter
 from hostd.runtime.oci import rootfs
-from hostd.runtime.spec import BindMount
+from hostd.runtime.spec import BindMount, DeviceNode
 from hostd.runtime.volumes.host_directories import allowed_directories, entry_for
 from hostd.slurm import IN_JOB
 from hostd.slurm.stubs import SYSTEM_DIRECTORIES
 
 EMPTY_DIRECTORY, EMPTY_FILE = f"{IN_JOB}/empty", f"{IN_JOB}/nothing"
+LOGIN_DEVICES = ("/dev/fuse", "/dev/net/tun", "/dev/kvm")
+"""What containers and virtual machines of users without privileges need."""
 _KERNELS = ("/proc", "/sys")
 
 
@@ -106,6 +110,19 @@ def bind_view(view: View, root: Path, root_fd: int) -> list[BindMount]:
             BindMount(source=source, target=path, read_only=not is_writable, follows=is_writable)
         )
     return mounts
+
+
+def login_devices(user: UnixUser, paths: Iterable[str] = LOGIN_DEVICES) -> list[DeviceNode]:
+    """Return those devices that the user may read and write on this host."""
+    nodes = []
+    for path in filter(os.path.exists, paths):
+        found = Path(path).stat()
+        is_member = found.st_gid in (user.gid, *user.groups)
+        access = found.st_mode >> (6 if found.st_uid == user.uid else 3 if is_member else 0)
+        if stat.S_ISCHR(found.st_mode) and access & 0o6 == 0o6:
+            number = found.st_rdev
+            nodes.append(DeviceNode(path=path, major=os.major(number), minor=os.minor(number)))
+    return nodes
 
 
 def _mount_points() -> list[str]:

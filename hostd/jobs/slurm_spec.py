@@ -12,6 +12,7 @@ import hashlib
 import json
 import math
 import os
+import shlex
 import stat
 from collections import Counter
 from collections.abc import Collection, Mapping
@@ -21,7 +22,7 @@ from hostd.agent.functions.function_spec import LIB_TARGET, OUTPUT_TARGET
 from hostd.config import Config
 from hostd.errors import ContainerStartError
 from hostd.ids import HostId
-from hostd.jobs.host_system import bind_view, view_of
+from hostd.jobs.host_system import bind_view, login_devices, view_of
 from hostd.jobs.options import parse_array
 from hostd.model.gangs import rank_name
 from hostd.model.jobs import JobOutcome
@@ -38,6 +39,7 @@ from hostd.runtime import syscalls
 from hostd.runtime.accounts import name_of_uid
 from hostd.runtime.host_access import rdma_devices_of_logins
 from hostd.runtime.oci import rootfs
+from hostd.runtime.oci.bundle import DEFAULT_PATH
 from hostd.runtime.spec import BindMount, ContainerSpec
 from hostd.slurm import IN_JOB, JOB_DIRECTORY, JOB_VARIABLES, layout, notation, stubs
 from hostd.store.hosts import HostRow
@@ -45,6 +47,7 @@ from hostd.store.job_records import JobAttemptRow, JobRow
 
 ORDERS = f"{IN_JOB}/orders"
 LOOPBACK = "127.0.0.1"
+PROFILE = "/etc/profile"
 _START = (
     f"import sys; sys.path.insert(0, {LIB_TARGET!r});"
     " from hostd.slurm.supervisor import main; sys.exit(main())"
@@ -108,6 +111,7 @@ def supervised(
             _check_user(slurm.user, job.owner)
             spec = _as_user(spec, job, slurm.user, root_fd, config, job.owner if has_owners else "")
             spec = _with_names(spec, root_fd, nodes, nodes[attempt.rank][0])
+        spec = _with_profile(spec, root_fd)
         address = nodes[attempt.rank][1]
         record = {
             **_description(job, slurm, attempt, nodes),
@@ -140,6 +144,8 @@ def _as_user(
     mounts.append(BindMount(source=config.run_dir / door, target=f"{IN_JOB}/{door}"))
     for path in ("/tmp", "/var/tmp"):
         rootfs.make_directory(root_fd, path, 0o1777)
+    rootfs.make_directory(root_fd, "/run/user")  # XDG_RUNTIME_DIR, which Podman and enroot need.
+    rootfs.make_directory(root_fd, f"/run/user/{user.uid}", 0o700, owner=user.uid)
     rootfs.make_directory(root_fd, os.path.dirname(OUTPUT_TARGET))
     rootfs.make_directory(root_fd, OUTPUT_TARGET, owner=user.uid)
     return dataclasses.replace(
@@ -151,22 +157,50 @@ def _as_user(
         groups=user.groups,
         mounts=[*mounts, *(each for each in spec.mounts if each.target == LIB_TARGET)],
         network="host",
-        devices=[*spec.devices, *rdma_devices_of_logins(config.runtime)],
+        devices=[*spec.devices, *rdma_devices_of_logins(config.runtime), *login_devices(user)],
+        profile="login",
         follows=True,
         has_host_system=True,
     )
 
 
 def _with_names(spec: ContainerSpec, root_fd: int, nodes: list[Node], own: str) -> ContainerSpec:
-    """The nodes' names come first: Debian gives a host's own name an address of the loopback."""
+    """Name the nodes in ``/etc/hosts``, where Debian gives a host's own name a loopback address."""
     lines = "".join(f"{address} {name}\n" for name, address in nodes)
     with contextlib.suppress(OSError):
         known = Path("/etc/hosts").read_text(errors="replace")
-        text = known + "\n" + lines if nodes[0][1] == LOOPBACK else lines + known
+        if nodes[0][1] == LOOPBACK:
+            text = known + "\n" + lines
+        else:  # getaddrinfo prefers the loopback, wherever its line stands.
+            text = lines + without_names(known, {name for name, _ in nodes})
         rootfs.place(root_fd, f"{IN_JOB}/hosts", text.encode())
         hosts = BindMount(source=spec.rootfs / f"{IN_JOB}/hosts"[1:], target="/etc/hosts")
         spec = dataclasses.replace(spec, mounts=[*spec.mounts, hosts])
     return dataclasses.replace(spec, hostname=own[:64])
+
+
+def _with_profile(spec: ContainerSpec, root_fd: int) -> ContainerSpec:
+    """Let login shells find the commands: ``/etc/profile`` replaces the PATH that they are given."""
+    if spec.has_host_system:
+        known, path = "", f"$PATH:{JOB_DIRECTORY}/bin"
+        with contextlib.suppress(OSError):
+            known = Path(PROFILE).read_bytes().decode(errors="surrogateescape")
+    else:  # The image's own programs would be lost too.
+        known = rootfs.read_text(root_fd, PROFILE)
+        path = f"{JOB_DIRECTORY}/bin:{shlex.quote(spec.env.get('PATH', DEFAULT_PATH))}:$PATH"
+    if not known:
+        return spec
+    text = f"{known}\nPATH={path}\n".encode(errors="surrogateescape")
+    rootfs.place(root_fd, f"{IN_JOB}/profile", text)
+    profile = BindMount(source=spec.rootfs / f"{IN_JOB}/profile"[1:], target=PROFILE)
+    return dataclasses.replace(spec, mounts=[*spec.mounts, profile])
+
+
+def without_names(hosts: str, names: Collection[str]) -> str:
+    """Return the text of a hosts file without these names, and without its comments."""
+    entries = (line.partition("#")[0].split() for line in hosts.splitlines())
+    kept = ([word for word in entry if word not in names] for entry in entries)
+    return "".join(" ".join(entry) + "\n" for entry in kept if len(entry) > 1)
 
 
 def _description(

@@ -542,6 +542,7 @@ class Runtime:
                 parent=partial(self.shim.spawn, HELD_CONTAINERS + spec.id)
                 if spec.is_held
                 else None,
+                has_own_keyring=spec.profile == "login",
             )
             if spec.is_held:
                 self._hold(spec.id, pid, output)

@@ -16,7 +16,7 @@ from typing import Literal, Protocol
 from hostd.errors import Error
 from hostd.runtime.spawn import Process, Stdio
 
-Profile = Literal["function", "build", "shell", "template"]
+Profile = Literal["function", "build", "shell", "template", "login"]
 Isolation = Literal["oci", "gvisor"]
 NetworkMode = Literal["bridge", "none", "host"]
 
@@ -104,6 +104,7 @@ class ContainerSpec:
             has a user namespace, and its root is nobody on this host; the rootfs must show files
             with these owners (``fs``). 0: its ids are the host's.
         profile: chooses capabilities, the seccomp list and whether setuid works (``build``).
+            ``login`` leaves a Unix user of the host the system calls that a login there has.
         tty: rows and columns of a terminal; output then comes through ``Container.terminal``.
         init: run catatonit as PID 1, which collects zombies and forwards signals.
         stdin: what the program reads; None: nothing.

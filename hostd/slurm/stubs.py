@@ -14,6 +14,7 @@ from hostd.slurm import COMMANDS, IN_JOB, JOB_DIRECTORY
 MARK = "Written by hostctl slurm install"
 SYSTEM_DIRECTORIES = (
     *("/usr", "/etc", "/opt", "/bin", "/sbin", "/lib", "/lib32", "/lib64", "/libx32"),
+    *("/var/lib/apptainer", "/var/apptainer", "/var/lib/singularity", "/var/singularity"),
     *("/nix", "/snap", "/var/lib/sss/mc", "/var/lib/sss/pipes", "/run/nscd"),
     *("/run/nslcd", "/run/samba/winbindd", "/run/systemd/userdb"),
     *("/run/systemd/resolve", "/run/resolvconf", "/run/NetworkManager/resolv.conf"),

@@ -118,6 +118,8 @@ class HostLimits:
     """Of a container that names none."""
     memlock_max: int = UNLIMITED
     """Bytes of locked memory that this process can allow."""
+    core_max: int = 0
+    """Bytes of a core dump that this process can allow."""
 
     @classmethod
     def read(cls, *, swap_accounting: bool, pure_v2: bool, pids_max: int = 0) -> HostLimits:
@@ -140,6 +142,7 @@ class HostLimits:
             pure_v2=pure_v2,
             pids_max=pids_max or default_pids_max(os.cpu_count() or 1, kernel_max),
             memlock_max=_memlock_max(),
+            core_max=resource.getrlimit(resource.RLIMIT_CORE)[1] & UNLIMITED,
         )
 
 
@@ -173,6 +176,9 @@ class Placement:
 
 def make_config(spec: ContainerSpec, placement: Placement, limits: HostLimits) -> dict[str, Any]:
     """The whole ``config.json`` of one container."""
+    # The kernel lets a user namespace mount proc and sysfs only where no part of them is covered.
+    # File permissions protect those parts from every user but root, as they do on the host.
+    is_covered = spec.profile != "login" or placement.user.uid == 0
     return {
         "ociVersion": "1.0.2",
         "process": make_process(spec, placement.user, limits),
@@ -192,8 +198,8 @@ def make_config(spec: ContainerSpec, placement: Placement, limits: HostLimits) -
             **_id_mappings(spec, placement.user),
             **({"rootfsPropagation": "rslave"} if spec.follows else {}),
             "seccomp": oci_profile(spec.profile),
-            "maskedPaths": [*MASKED_PATHS, *limits.thermal_paths],
-            "readonlyPaths": list(READONLY_PATHS),
+            "maskedPaths": [*MASKED_PATHS, *limits.thermal_paths] if is_covered else [],
+            "readonlyPaths": list(READONLY_PATHS) if is_covered else [],
         },
     }
 
@@ -241,7 +247,7 @@ def process_object(
             "effective": capabilities if user.uid == 0 else [],
             "permitted": capabilities if user.uid == 0 else [],
         },
-        "rlimits": _rlimits(limits, has_devices=has_devices),
+        "rlimits": _rlimits(limits, profile, has_devices=has_devices),
         "noNewPrivileges": profile != "build",
         "oomScoreAdj": OOM_SCORE,
     }
@@ -393,12 +399,12 @@ def _resources(spec: ContainerSpec, limits: HostLimits) -> dict[str, Any]:
     return resources
 
 
-def _rlimits(limits: HostLimits, *, has_devices: bool) -> list[dict[str, Any]]:
+def _rlimits(limits: HostLimits, profile: Profile, *, has_devices: bool) -> list[dict[str, Any]]:
     hard = min(limits.nofile_hard, NOFILE_HARD)
     # NCCL and RDMA pin their buffers.
     memlock = {"type": "RLIMIT_MEMLOCK", "soft": limits.memlock_max, "hard": limits.memlock_max}
     return [
         {"type": "RLIMIT_NOFILE", "soft": min(hard, NOFILE_SOFT), "hard": hard},
-        {"type": "RLIMIT_CORE", "soft": 0, "hard": 0},
+        {"type": "RLIMIT_CORE", "soft": 0, "hard": limits.core_max if profile == "login" else 0},
         *([memlock] if has_devices else []),
     ]

@@ -204,8 +204,12 @@ class OCIRuntime:
         stdio: Stdio,
         console: Path | None,
         parent: Parent | None = None,
+        has_own_keyring: bool = False,
     ) -> int:
         """Create a container that waits for ``start``.
+
+        Args:
+            has_own_keyring: for one that can read ``/proc/keys``, which would list the daemon's.
 
         Returns:
             The host pid of its PID 1, which is a child of this process now, or of ``parent``.
@@ -215,7 +219,7 @@ class OCIRuntime:
             sweep.
         """
         args = ["create", "--bundle", str(bundle), "--pid-file", str(bundle / "pid")]
-        if self.program.name in ("runc", "crun"):
+        if self.program.name in ("runc", "crun") and not has_own_keyring:
             # Keys count against root's quota; containers may not use them anyway (seccomp).
             args.append("--no-new-keyring")
         if console is not None:

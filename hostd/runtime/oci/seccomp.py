@@ -14,6 +14,9 @@ mounts of either kind, ``unshare``/``setns`` and namespaces through ``clone``, `
 perf events, userfaultfd, io_uring, key rings, ``open_by_handle_at``, modules, kexec, reboot, swap,
 accounting, quotas, setting clocks, raw ports, ``fanotify_init``, ``lookup_dcookie``, AF_PACKET,
 AF_VSOCK, AF_ALG and all other address families that are not named below.
+
+The profile ``login`` is the exception. Its user may log in on the host and make every call there,
+so a list would protect nothing, and would only break Apptainer, profilers and 32-bit programs.
 """
 
 from __future__ import annotations
@@ -34,6 +37,13 @@ ARCHITECTURES: Mapping[str, str] = {
     "ppc64le": "SCMP_ARCH_PPC64LE",
     "s390x": "SCMP_ARCH_S390X",
 }
+COMPATIBLE_ARCHITECTURES: Mapping[str, tuple[str, ...]] = {
+    "SCMP_ARCH_X86_64": ("SCMP_ARCH_X86", "SCMP_ARCH_X32"),
+    "SCMP_ARCH_AARCH64": ("SCMP_ARCH_ARM",),
+}
+KEYRING_CALLS = ("add_key", "keyctl", "request_key")
+"""A command that the OCI runtime starts in a container has the daemon's session keyring, which a
+login does not. These calls give ENOSYS, by which programs know a kernel without keyrings."""
 
 FILES = """
     access chdir chmod chown close close_range copy_file_range creat dup dup2 dup3 faccessat
@@ -153,6 +163,13 @@ def oci_profile(profile: Profile, machine: str | None = None) -> Mapping[str, An
         machine: as ``platform.machine()`` says it; None: this one.
     """
     architecture = ARCHITECTURES.get(machine or platform.machine())
+    if profile == "login":
+        others = COMPATIBLE_ARCHITECTURES.get(architecture or "", ())
+        return {
+            "defaultAction": _ALLOW,
+            "architectures": [architecture, *others] if architecture else [],
+            "syscalls": [_refusal(KEYRING_CALLS, number=errno.ENOSYS)],
+        }
     return {
         "defaultAction": _ERRNO,
         "defaultErrnoRet": errno.ENOSYS,
