@@ -180,7 +180,7 @@ def _with_names(spec: ContainerSpec, root_fd: int, nodes: list[Node], own: str) 
 
 
 def _with_profile(spec: ContainerSpec, root_fd: int) -> ContainerSpec:
-    """Let login shells find the commands: ``/etc/profile`` replaces the PATH that they are given."""
+    """Let login shells find the commands: ``/etc/profile`` replaces their PATH."""
     if spec.has_host_system:
         known, path = "", f"$PATH:{JOB_DIRECTORY}/bin"
         with contextlib.suppress(OSError):
@@ -241,10 +241,11 @@ def _variables(
         "JOB_USER": job.owner,
         "CLUSTER_NAME": "hostd",
         "JOB_PARTITION": wishes.partition or DEFAULT_PARTITION,
-        "JOB_QOS": job.terms.work_class,
+        "JOB_QOS": wishes.qos or job.terms.work_class,
         **({"JOB_ACCOUNT": wishes.account} if wishes.account else {}),
         **({"JOB_UID": slurm.user.uid, "JOB_GID": slurm.user.gid} if slurm.user else {}),
         **({"RESTART_COUNT": attempt.number - 1} if attempt.number > 1 else {}),
+        "TMPDIR": "/tmp",  # Each node of a job has its own.
         "CPUS_ON_NODE": cpus,
         "JOB_CPUS_PER_NODE": notation.counts_text([cpus] * count),
         "TASKS_PER_NODE": notation.counts_text(tasks),

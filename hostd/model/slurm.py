@@ -34,6 +34,8 @@ class SlurmWishes(Record, frozen=True, kw_only=True, omit_defaults=True):
     name: _Text = ""
     """Any text, unlike the job's own name."""
     partition: _Text = ""
+    qos: _Text = ""
+    """A name of the site's; empty: the job's class."""
     account: _Text = ""
     constraint: _Text = ""
     nodelist: _Hosts = []
@@ -165,10 +167,21 @@ class SlurmNode(Reply, frozen=True, kw_only=True):
     gpus_held: dict[str, int]
 
 
+class SlurmPartition(Reply, frozen=True, kw_only=True):
+    """Some hosts under a name. Partitions may overlap. A time of 0 is no limit or default."""
+
+    name: str
+    nodes: list[str] = []
+    is_default: bool = False
+    limit_s: int = 0
+    default_s: int = 0
+
+
 class SlurmCluster(Reply, frozen=True, kw_only=True):
     """What sinfo, scontrol and sacctmgr show."""
 
     nodes: list[SlurmNode]
+    partitions: list[SlurmPartition] = []
     limit_s: int
     """The longest time limit; 0: any."""
     accounts: dict[str, str]

@@ -10,7 +10,7 @@ import sys
 
 COMMANDS = (
     *("sbatch", "srun", "salloc", "squeue", "scancel"),
-    *("sacct", "sinfo", "scontrol", "sacctmgr", "sshare"),
+    *("sacct", "sinfo", "scontrol", "sacctmgr", "sshare", "seff"),
 )
 VERSION = "22.05.8"
 """Of the Slurm whose output the commands have."""
@@ -47,6 +47,12 @@ class CommandError(Exception):
             print(f"{command}: hint: {self.hint}", file=sys.stderr)
 
 
+def warn(command: str, texts: list[str]) -> None:
+    """Print warnings on standard error."""
+    for text in texts:
+        print(f"{command}: warning: {text}", file=sys.stderr)
+
+
 def main(command: str, run_dir: str) -> int:
     """Run one of ``COMMANDS`` against the daemon with this run directory; its exit status.
 
@@ -56,7 +62,7 @@ def main(command: str, run_dir: str) -> int:
 
     for stream in (sys.stdout, sys.stderr):
         if stream is not None:
-            stream.reconfigure(errors="surrogateescape")  # type: ignore[union-attr]
+            stream.reconfigure(encoding="utf-8", errors="surrogateescape")  # type: ignore[union-attr]
     module = __import__(f"hostd.slurm.{command}", fromlist=["run"])
     try:
         try:

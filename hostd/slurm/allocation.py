@@ -5,8 +5,10 @@ from __future__ import annotations
 import contextlib
 import signal
 import sys
+import time
 
 from hostd.slurm import CommandError, link, submission
+from hostd.slurm.job_options import CLASSES
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -21,11 +23,13 @@ class Allocation:
     """Making one waits in the queue; an interrupted wait cancels the job."""
 
     def __init__(self, command: str, client: Client, options: Options, words: list[str]) -> None:
-        draft = submission.draft(command, options, words, {})
+        draft = submission.draft(command, options, words, {"is_detached": "no-shell" in options})
         draft["slurm"] |= {"is_batch": False, "requeues": False}
-        if "qos" not in options:  # Nobody could start it again.
+        if options.get("qos") not in CLASSES:  # Nobody could start it again.
             draft["work_class"] = "nonpreemptible"
         self._client, self._command, self._is_quiet = client, command, "quiet" in options
+        self._limit_s = options.number("immediate", 0) if options.get("immediate") else 1
+        self._is_immediate = "immediate" in options
         for each in _ENDING:
             signal.signal(each, signal.default_int_handler)
         self.id = submission.submit(command, client, draft, options)
@@ -51,6 +55,11 @@ class Allocation:
         job = self._client.get(f"/jobs/{self.id}", {"wait": ["start"], "wait_s": [QUIET_WAIT_S]})
         if waits := not (job["nodes"] or job["has_ended"] or job["is_placed"]):
             self.say(f"job {self.id} queued and waiting for resources")
+        deadline_s = time.monotonic() + self._limit_s - int(QUIET_WAIT_S)
+        while self._is_immediate and not (job["is_placed"] or job["has_ended"]):
+            if time.monotonic() >= deadline_s:
+                raise CommandError("Unable to allocate resources: Requested nodes are busy")
+            job = self._client.get(f"/jobs/{self.id}", {"wait": ["start"], "wait_s": ["1"]})
         job = job if job["nodes"] else submission.wait(self._client, self.id, "start")
         if job["has_ended"]:
             raise CommandError(f"Unable to allocate resources: job {self.id} {job['why']}")

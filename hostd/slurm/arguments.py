@@ -9,6 +9,8 @@ from __future__ import annotations
 from hostd.slurm import VERSION, CommandError
 
 USAGE_STATUS = 255
+IGNORED, REFUSED = "is ignored: ", "is refused: "
+"""A help text that begins with one of these goes on with the reason."""
 _COMMON = "help - | show this\nusage - | show this\nversion V | print the version"
 
 
@@ -21,6 +23,7 @@ class Table:
         self._rows = [line.partition(" | ") for line in f"{text.strip()}\n{_COMMON}".split("\n")]
         fields = [(*spec.split(), "")[:3] for spec, _, _ in self._rows]
         self._values = {name: value for name, _, value in fields}
+        self._texts = {spec.partition(" ")[0]: text for spec, _, text in self._rows}
         self._letters = {letter: name for name, letter, _ in fields if letter != "-"}
 
     def read(
@@ -46,7 +49,15 @@ class Table:
                 others.append(word)
                 if stops:
                     break
+        for name, _ in found:
+            if self._texts[name].startswith(REFUSED):
+                raise CommandError(f"--{name} {self._texts[name]}", status=self._status)
         return found, others + left[::-1]
+
+    def warnings(self, options: Options) -> list[str]:
+        """Return a sentence for each option that is ignored, unless it asks for nothing."""
+        asked = (name for name, value in options.items() if value not in ("none", "no", "off"))
+        return [f"--{e} {self._texts[e]}" for e in asked if self._texts[e].startswith(IGNORED)]
 
     def parse(self, words: list[str], *, stops: bool = False) -> tuple[Options, list[str]]:
         """``read`` for a command line: it also answers ``--help`` and ``--version``."""

@@ -20,7 +20,9 @@ wrap - COMMAND | in place of a script
 parsable - | print only the id
 wait W | end when the job does, with its exit status
 test-only - | check the job, and submit nothing
-get-user-env - [MODE] | has no effect: the job has your variables
+get-user-env - [MODE] | add the variables of a login shell, as --export without ALL does
+export-file - FILE | more variables, each ended by a NUL character
+ignore-pbs - | do not warn of #PBS and #BSUB lines
 """,
     status=USAGE_STATUS,
 )

@@ -33,7 +33,7 @@ class Client:
     """Asks the routes below ``/api/v1/slurm``; every failure is a CommandError."""
 
     def __init__(self, path: str) -> None:
-        self._path = path
+        self._path, self._token = path, ""
         self.patience_s = PATIENCE_S
 
     def get(self, path: str, query: Mapping[str, list[str]] | None = None) -> Record:
@@ -46,9 +46,13 @@ class Client:
         return self._ask("POST", path, dumps(body or {}).encode(), may_repeat=may_repeat)
 
     def _ask(self, method: str, path: str, body: bytes, *, may_repeat: bool) -> Record:
-        if os.path.isdir(JOB_DIRECTORY) and not os.path.isdir(os.path.dirname(self._path)):
-            raise CommandError("a job of hostctl submit --slurm cannot ask the queue")
         head = f"{method} /api/v1/slurm{path} HTTP/1.0\r\nHost: localhost\r\n"
+        if os.path.isdir(JOB_DIRECTORY) and not os.path.isdir(os.path.dirname(self._path)):
+            # A job of hostctl submit --slurm has no Unix user, and asks as a container.
+            if not (os.environ.get("HOSTD_SOCKET") and os.environ.get("HOSTD_TOKEN")):
+                raise CommandError("this job needs HOSTD_SOCKET and HOSTD_TOKEN to ask the queue")
+            self._path, self._token = os.environ["HOSTD_SOCKET"], os.environ["HOSTD_TOKEN"]
+        head += f"Authorization: Bearer {self._token}\r\n" if self._token else ""
         head += f"Content-Type: application/json\r\nContent-Length: {len(body)}\r\n\r\n"
         deadline_s = time.monotonic() + self.patience_s
         while True:

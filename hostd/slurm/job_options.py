@@ -1,13 +1,16 @@
-"""The options that sbatch, srun and salloc share, and the job that they ask for. Pure."""
+"""The options that sbatch, srun and salloc share, and the job that they ask for."""
 
 from __future__ import annotations
 
 import re
+import time
 
 from hostd.slurm import CommandError
 from hostd.slurm.arguments import USAGE_STATUS, Options
 from hostd.slurm.notation import hosts_of, mebibytes_of, minutes_of
+from hostd.slurm.other_options import OF_ALL
 from hostd.slurm.quick_json import dumps
+from hostd.units import MOMENT_EXAMPLES, parse_moment
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -15,9 +18,10 @@ if TYPE_CHECKING:
 
 SHARED = """
 job-name J NAME | of the job
-partition p NAMES | hosts with the label partition=NAME; "all" has every host
+partition p NAMES | as sinfo lists them
 account A GROUP | your group, as hostctl share list shows it
-qos q CLASS | normal, nonpreemptible, scavenger or urgent
+qos q NAME | normal, nonpreemptible, scavenger, urgent, or one of your site
+begin b TIME | not before then: now+1hour, 18:00, 2027-01-31T08:00
 time t TIME | the limit: MIN, MIN:SEC, H:MIN:SEC, DAYS-H[:MIN[:SEC]], or 1h30m
 nodes N N | hosts; of MIN-MAX the first
 ntasks n N | tasks that srun starts
@@ -34,6 +38,11 @@ gres - gpu[:TYPE][:N] | GPUs on each node
 gpus G N | GPUs in all; TYPE:N names a model
 gpus-per-node - N | GPUs on each node
 gpus-per-task - N | GPUs for each task
+gpus-per-socket - N | GPUs for each of --sockets-per-node
+gpu-bind - TYPE | which GPUs a task sees: none, single:N, per_task:N, map_gpu:LIST, mask_gpu:LIST
+distribution m TYPE | the order of tasks on the nodes: block, cyclic or plane=N
+overcommit O | more tasks than cores
+nodefile F FILE | only the hosts that this file lists
 constraint C FEATURES | labels or GPU models, with & and |
 nodelist w HOSTS | only these hosts
 exclude x HOSTS | not these hosts
@@ -52,14 +61,16 @@ quiet Q | print errors only
 verbose v | has no effect
 wckey - KEY | has no effect
 clusters M NAMES | has no effect: there is one cluster
+wait-all-nodes - 0|1 | has no effect: the nodes of a job start together
 """
-FILES = """output o FILE | for standard output, with %j %A %a %x %u %N %n %t %s
+SHARED += OF_ALL
+FILES = """output o FILE | for standard output, with %j %A %a %x %u %N %n %t %s %J %b %r
 error e FILE | for standard error; default: the same
 input i FILE | for standard input
 open-mode - append|truncate | of those files
-cpu-bind - TYPE | has no effect: a job has a weight on all cores
 """
 CLASSES = ("normal", "nonpreemptible", "scavenger", "urgent")
+_GPU_GRES = r"(?i)(gres[:/])?gpu(:|$)"
 NO_LIMIT_S = 100 * 365 * 86_400
 MEMORY_MIB_MIN = 16
 _MAIL_EVENTS = {
@@ -72,6 +83,8 @@ _ONE_OF = (
     ("requeue", "no-requeue"),
 )
 _VARIABLES = ("cpus-per-task", "cpus-per-gpu", "gpus", "gpus-per-node", "gpus-per-task")
+_FOR_STEPS = ("gpu-bind", "distribution", "overcommit")
+"""The job hands them on to srun in variables."""
 
 
 def invalid(name: str, hint: str = "") -> CommandError:
@@ -97,9 +110,10 @@ def gpus_of(options: Options, name: str) -> tuple[str, int]:
         return "", 0
     text = options[name]
     if name == "gres":
-        if not re.fullmatch(r"none|(gres[:/])?gpu(:[^,]+)?", text, re.IGNORECASE):
+        gpus = [each for each in text.lower().split(",") if re.match(_GPU_GRES, each)]
+        if len(gpus) > 1 or re.search(r"(?i)\b(shard|mps)\b", text):
             raise CommandError(f"--gres={text} is not supported by hostd", hint="gpu[:TYPE][:N] is")
-        text = "0" if text.lower() == "none" else text.lower().partition("gpu")[2][1:] or "1"
+        text = (gpus[0].partition("gpu")[2][1:] or "1") if gpus else "0"
     found = re.fullmatch(r"(?:([\w.-]+):)?([0-9]{1,4})|([\w.-]+)", text, re.ASCII)
     if found is None or (found[3] and name != "gres"):
         raise invalid(name, "write [TYPE:]N, such as 2 or a100:2")
@@ -131,7 +145,8 @@ class Size:
                 raise invalid("ntasks-per-gpu", "it needs --gpus or --gres")
             self.tasks = self.tasks or per_gpu * self.gpus * self.nodes
         self.cpus = max(
-            self._tasks_here * (options.number("cpus-per-task") or 1),
+            (1 if "overcommit" in options else self._tasks_here)
+            * (options.number("cpus-per-task") or 1),
             self.gpus * options.number("cpus-per-gpu"),
             options.number("mincpus"),
         )
@@ -157,6 +172,8 @@ class Size:
             self.tasks = total // per_task
         wishes = [gpus_of(options, "gres"), gpus_of(options, "gpus-per-node")]
         wishes += [(kind, total // self.nodes), (task_kind, per_task * self._tasks_here)]
+        socket_kind, per_socket = gpus_of(options, "gpus-per-socket")
+        wishes += [(socket_kind, per_socket * (options.number("sockets-per-node") or 1))]
         return max(kind for kind, _ in wishes), max(count for _, count in wishes)
 
 
@@ -175,10 +192,7 @@ def job_of(options: Options, name: str, launch: Record) -> tuple[Record, list[st
     minutes = minutes_of(options.get("time", "0"))
     if minutes is None:
         raise invalid("time")
-    if (qos := options.get("qos") or "normal") not in CLASSES:
-        raise invalid("qos", f"the classes are {', '.join(CLASSES)}")
-    if options.get("kill-on-invalid-dep", "yes") != "yes":
-        raise invalid("kill-on-invalid-dep", "hostd always cancels such a job")
+    qos = options.get("qos") or "normal"
     for option, count, most in (
         ("cpus-per-task", size.cpus, 1_024),
         ("gpus", size.gpus, 99),
@@ -193,11 +207,13 @@ def job_of(options: Options, name: str, launch: Record) -> tuple[Record, list[st
         if option not in ("wrap", "export") and text.encode(errors="replace").decode() != text:
             raise invalid(option, "it is not UTF-8")
     notify, warnings = _notify(options)
-    given = (*_VARIABLES, "ntasks-per-node", "ntasks-per-gpu")
+    warnings += _partly_ignored(options)
+    given = (*_VARIABLES, *_FOR_STEPS, "ntasks-per-node", "ntasks-per-gpu")
     variables = {_variable(each): options[each] for each in given if each in options}
     wishes = {
         **{key: options.get(key, "") for key in ("partition", "account", "constraint", "comment")},
-        **{key: hosts_of(options.get(key, "")) for key in ("nodelist", "exclude")},
+        **chosen_hosts(options),
+        **({} if qos in CLASSES else {"qos": qos}),
         "name": name,
         "tasks": size.tasks,
         "cpus_per_task": options.number("cpus-per-task"),
@@ -217,12 +233,56 @@ def job_of(options: Options, name: str, launch: Record) -> tuple[Record, list[st
         "time_text": options.get("time", "")[:64] if minutes else "",
         **{key: options.get(key, "") for key in ("signal", "array", "dependency")},
         "priority": -min(nice, 1_000_000),
-        "work_class": qos,
+        "work_class": qos if qos in CLASSES else "normal",
+        **({"begin_at_us": begin_us(options["begin"], "--begin")} if "begin" in options else {}),
         "notify": notify,
         "is_held": "hold" in options,
         "slurm": wishes,
     }
     return job, warnings
+
+
+def begin_us(text: str, name: str) -> int:
+    """Return the earliest start that an option or field of this name gives."""
+    if (at_s := parse_moment(text, time.time())) is None:
+        hint = f"write a time such as {MOMENT_EXAMPLES}"
+        raise CommandError(f"Invalid {name} specification", hint=hint, status=USAGE_STATUS)
+    return int(at_s * 10**6)
+
+
+def chosen_hosts(options: Options) -> dict[str, list[str]]:
+    """Return ``nodelist`` and ``exclude``. A value with a slash names a file, which is read."""
+    found: dict[str, list[str]] = {"nodelist": [], "exclude": []}
+    for name, key in (("nodelist", "nodelist"), ("nodefile", "nodelist"), ("exclude", "exclude")):
+        text = options.get(name, "")
+        if "/" in text or (text and name == "nodefile"):
+            try:
+                with open(text, errors="replace") as file:
+                    text = re.sub("#.*", "", file.read(2**20))
+            except OSError as error:
+                raise invalid(name, f"{text} cannot be read: {error.strerror}") from None
+        found[key] += dict.fromkeys(hosts_of(text))
+    return found
+
+
+def _partly_ignored(options: Options) -> list[str]:
+    others = [e for e in options.listed("gres") if e != "none" and not re.match(_GPU_GRES, e)]
+    found = [f"--gres={each} is ignored: hostd counts GPUs only" for each in others]
+    if options.get("kill-on-invalid-dep", "yes") != "yes":
+        found.append("--kill-on-invalid-dep is ignored: hostd always cancels such a job")
+    return found + step_warnings(options)
+
+
+def step_warnings(options: Options) -> list[str]:
+    """Return a sentence for each value of an option for steps that is ignored."""
+    found = []
+    if "closest" in options.get("gpu-bind", ""):
+        found.append("--gpu-bind=closest is ignored: all GPUs count as equally close")
+    if options.get("distribution", "").startswith("arbitrary"):
+        raise invalid("distribution", "hostd has block, cyclic and plane=N")
+    if ":" in options.get("distribution", ""):
+        found.append("--distribution is ignored after its colon: tasks are bound to no cores")
+    return found
 
 
 def appends(options: Options) -> bool | None:

@@ -5,6 +5,8 @@ A *step* is what one srun starts. A *part* is its share of one node.
 
 from __future__ import annotations
 
+import re
+
 from hostd.slurm import CommandError
 from hostd.slurm.notation import counts_text, hosts_text
 
@@ -53,7 +55,40 @@ def place(job: Record, wish: Record, taken: list[Record]) -> list[Record] | None
                 break
         else:
             return None
+    _deal(parts, wish.get("order", ""))
     return parts
+
+
+def _deal(parts: list[Record], distribution: str) -> None:
+    """Number the tasks in turns among the nodes, for ``cyclic`` and ``plane=N``."""
+    found = re.match(r"cyclic|plane=([1-9][0-9]{0,5})", distribution)
+    if found is None:
+        return
+    size = int(found[1] or 1)
+    places = [(n // size, at, n) for at, e in enumerate(parts) for n in range(len(e["tasks"]))]
+    for task, (_, at, local) in enumerate(sorted(places)):
+        parts[at]["tasks"][local] = task
+
+
+def bound_gpus(binding: str, gpus: list[int], local: int, per_task: int) -> list[int]:
+    """Return the GPUs of its part that a task sees; ``binding`` is the value of ``--gpu-bind``."""
+    kind, _, text = binding.removeprefix("verbose,").partition(":")
+    if not gpus or kind == "none":
+        return gpus
+    try:
+        if kind == "single":
+            return [gpus[local // int(text) % len(gpus)]]
+        if kind in ("map_gpu", "mask_gpu"):
+            pairs = (each.partition("*") for each in text.split(","))
+            values = [value for value, _, times in pairs for _ in range(min(int(times or 1), 999))]
+            own = values[local % len(values)]
+            mask = int(own, 16) if kind == "mask_gpu" else 1 << min(int(own), 999)
+            return [gpu for at, gpu in enumerate(gpus) if mask >> at & 1] or [gpus[len(gpus)]]
+        per_task = int(text) if kind == "per_task" else per_task
+    except (ValueError, ZeroDivisionError, IndexError):
+        raise CommandError(f"--gpu-bind={binding} does not fit {len(gpus)} GPUs") from None
+    first = local * per_task % len(gpus)
+    return gpus[first : first + per_task] if per_task else gpus
 
 
 def _counts(job: Record, wish: Record, allowed: int) -> list[int]:
@@ -98,7 +133,7 @@ def task_variables(job: Record, wish: Record, step: int, parts: list[Record]) ->
         **dict.fromkeys(("SLURM_TASKS_PER_NODE", "SLURM_STEP_TASKS_PER_NODE"), counts_text(counts)),
         **({"SLURM_CPUS_PER_TASK": wish["cpus_per_task"]} if wish["cpus_per_task"] else {}),
         "SLURM_STEP_NODELIST": hosts_text(names),
-        "SLURM_LAUNCH_NODE_IPADDR": job["nodes"][0][1],
+        **dict.fromkeys(("SLURM_LAUNCH_NODE_IPADDR", "SLURM_SRUN_COMM_HOST"), job["nodes"][0][1]),
     }
     found: list[list[Record]] = []
     for at, part in enumerate(parts):
@@ -107,7 +142,7 @@ def task_variables(job: Record, wish: Record, step: int, parts: list[Record]) ->
         for local, task in enumerate(part["tasks"]):
             own = {"SLURM_PROCID": task, "SLURM_LOCALID": local, "SLURM_NODEID": at}
             own |= {"SLURMD_NODENAME": names[at], "SLURM_GTIDS": _listed(part["tasks"])}
-            if gpus := part["gpus"][local * each : (local + 1) * each if each else None]:
+            if gpus := bound_gpus(wish.get("gpu_bind", ""), part["gpus"], local, each):
                 own |= dict.fromkeys(("CUDA_VISIBLE_DEVICES", "SLURM_STEP_GPUS"), _listed(gpus))
             found[-1].append({key: str(value) for key, value in {**shared, **own}.items()})
     return found

@@ -138,6 +138,8 @@ def file_name(pattern: str, variables: dict[str, str]) -> str:
         "%": "%",
         "A": variables.get("SLURM_ARRAY_JOB_ID", job),
         "a": variables.get("SLURM_ARRAY_TASK_ID", NO_INDEX),
+        "b": variables.get("SLURM_ARRAY_TASK_ID", NO_INDEX)[-1:],
+        "r": variables.get("SLURM_RESTART_COUNT", "0"),
         "J": job if step is None else f"{job}.{step}",
         "j": job,
         "N": variables.get("SLURMD_NODENAME", "%N").partition(".")[0],
@@ -150,7 +152,7 @@ def file_name(pattern: str, variables: dict[str, str]) -> str:
 
     def filled(found: re.Match[str]) -> str:
         value = values[found[2]]
-        return value.zfill(min(int(found[1] or 0), 10)) if found[2] in "AaJjnst" else value
+        return value.zfill(min(int(found[1] or 0), 10)) if found[2] in "AabJjnrst" else value
 
     return re.sub(f"%([0-9]{{0,3}})([{''.join(values)}])", filled, pattern)
 

@@ -9,9 +9,14 @@ def own_environment() -> dict[str, str]:
     """As it was given: in the locale C, Python has added LC_CTYPE to ``os.environ``."""
     try:
         with open("/proc/self/environ", "rb") as file:
-            pairs = [os.fsdecode(each).partition("=") for each in file.read().split(b"\0")]
+            return variables_of(file.read())
     except OSError:
         return dict(os.environ)
+
+
+def variables_of(data: bytes) -> dict[str, str]:
+    """Read ``NAME=VALUE`` pairs that NUL characters separate."""
+    pairs = [os.fsdecode(each).partition("=") for each in data.split(b"\0")]
     return {name: value for name, is_pair, value in pairs if name and is_pair}
 
 

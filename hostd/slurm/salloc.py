@@ -6,17 +6,23 @@ import os
 import signal
 import subprocess
 
-from hostd.slurm import CommandError, submission
+from hostd.slurm import CommandError, submission, warn
 from hostd.slurm.allocation import Allocation
 from hostd.slurm.arguments import USAGE_STATUS, Table
 from hostd.slurm.job_options import SHARED, merged
+from hostd.slurm.other_options import OF_SALLOC
 from hostd.slurm.process import own_environment
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from hostd.slurm.client import Client
 
-TABLE = Table("salloc", "[OPTIONS] [COMMAND]", SHARED, status=USAGE_STATUS)
+_OWN = """no-shell - | end at once, and leave the job to srun --jobid
+immediate I [SECONDS] | give up unless it starts within this time
+no-bell - | has no effect
+get-user-env - [MODE] | has no effect: the command has your variables
+"""
+TABLE = Table("salloc", "[OPTIONS] [COMMAND]", SHARED + _OWN + OF_SALLOC, status=USAGE_STATUS)
 _OF_NODE = ("CUDA_VISIBLE_DEVICES", "SLURMD_NODENAME")
 
 
@@ -24,8 +30,11 @@ def run(words: list[str], client: Client) -> int:
     """See ``main``."""
     given, command = TABLE.parse(words, stops=True)
     options = merged(submission.from_variables("SALLOC"), given.pairs)
+    warn("salloc", TABLE.warnings(options))
     held = Allocation("salloc", client, options, command or ["interactive"])
     held.say(f"Granted job allocation {held.id}")
+    if "no-shell" in options:
+        return 0
     command, status = command or [os.environ.get("SHELL") or "/bin/sh"], 1
     variables = {key: value for key, value in held.variables.items() if key not in _OF_NODE}
     try:

@@ -5,14 +5,16 @@ from __future__ import annotations
 import os
 import sys
 
-from hostd.slurm import CommandError, submission
+from hostd.slurm import CommandError, submission, warn
 from hostd.slurm.batch_script import TABLE, directives
+from hostd.slurm.job_list import own_name
 from hostd.slurm.job_options import appends, merged
+from hostd.slurm.process import variables_of
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from hostd.slurm.arguments import Options
-    from hostd.slurm.client import Client
+    from hostd.slurm.client import Client, Record
 
 SCRIPT_BYTES_MAX = 4 * 2**20
 
@@ -23,7 +25,13 @@ def run(words: list[str], client: Client) -> int:
     script, shown = _script(given, others)
     written = [] if "wrap" in given else directives(script, shown[0])
     options = merged(written, submission.from_variables("SBATCH"), given.pairs)
-    launch = {"script": script, "arguments": others[1:], "appends": appends(options)}
+    warn("sbatch", TABLE.warnings(options))
+    if not (written or "ignore-pbs" in options) and ("\n#PBS" in script or "\n#BSUB" in script):
+        warn("sbatch", ["#PBS and #BSUB lines are ignored: write them as #SBATCH lines"])
+    launch: Record = {"script": script, "arguments": others[1:], "appends": appends(options)}
+    is_whole = "ALL" in map(str.upper, options.listed("export") or ["ALL"])
+    launch["logs_in"] = "get-user-env" in options or not is_whole
+    launch["exported"] = _exported_file(options)
     if others:
         shown[0] = os.path.abspath(shown[0])
     job = submission.draft("sbatch", options, shown, launch)
@@ -46,7 +54,19 @@ def run(words: list[str], client: Client) -> int:
 def _path(directory: str, name: str) -> str:
     """Without links above it, so that hostd can tell whether the job has the place."""
     parent, last = os.path.split(os.path.join(directory, "/dev/null" if name == "none" else name))
+    if "%u" in parent and "%%" not in parent:  # As in /scratch/%u, which is checked below.
+        parent = parent.replace("%u", own_name())
     return os.path.join(os.path.realpath(parent), last)
+
+
+def _exported_file(options: Options) -> dict[str, str]:
+    if (name := options.get("export-file")) is None:
+        return {}
+    try:
+        with open(int(name) if name.isdecimal() else name, "rb") as file:
+            return variables_of(file.read(SCRIPT_BYTES_MAX))
+    except OSError as error:
+        raise CommandError(f"--export-file={name} cannot be read: {error.strerror}") from None
 
 
 def _check_writable(option: str, path: str) -> None:

@@ -1,23 +1,27 @@
-"""scontrol: show jobs, hosts and settings; hold, release and requeue jobs."""
+"""scontrol: show jobs, hosts and settings; hold, release, requeue and update jobs."""
 
 from __future__ import annotations
 
 import os
+import re
 import signal
 import time
 
 from hostd.slurm import VERSION, CommandError, job_list
 from hostd.slurm.arguments import Options, Table
 from hostd.slurm.job_list import RECENT_S
+from hostd.slurm.job_options import NO_LIMIT_S, begin_us
 from hostd.slurm.notation import (
     NO_INDEX,
     duration_text,
     file_name,
     hosts_of,
     hosts_text,
+    mebibytes_of,
+    minutes_of,
     moment_text,
 )
-from hostd.slurm.sinfo import DEFAULT_PARTITION, gres_text, partitions_of
+from hostd.slurm.sinfo import gres_text, partitions_of
 from hostd.units import memory_text
 
 TYPE_CHECKING = False
@@ -29,7 +33,8 @@ TABLE = Table(
     """[OPTIONS] COMMAND
 
   show job [ID] | node [HOSTS] | partition [NAME] | config | hostnames [LIST] | hostlist NAMES
-  hold IDS | release IDS | requeue IDS | update JobId=ID Nice=N | ping""",
+  hold IDS | release IDS | requeue IDS | ping
+  update JobId=ID [TimeLimit=[+|-]TIME] [StartTime=TIME] [MinMemoryNode=SIZE] [Nice=N]""",
     """
 oneliner o | a line for each record
 details d | has no effect
@@ -40,6 +45,7 @@ clusters M NAMES | has no effect: there is one cluster
 )
 CHANGES = {"hold": "hold", "uhold": "hold", "release": "release", "requeue": "requeue"}
 TASKS_MAX = 100_000
+_UPDATES = ("timelimit", "starttime", "eligibletime", "minmemorynode")
 
 
 def run(words: list[str], client: Client) -> int:
@@ -73,7 +79,9 @@ def _change(client: Client, action: str, ids: list[str], body: Record) -> int:
     status = 0
     for each in job_list.references(ids):
         try:
-            client.post(f"/jobs/{each}/{action}", body, may_repeat=action != "requeue")
+            client.post(
+                f"/jobs/{each}/{action}", body, may_repeat=action not in ("requeue", "update")
+            )
         except CommandError as error:
             if not error.code:
                 raise
@@ -83,13 +91,36 @@ def _change(client: Client, action: str, ids: list[str], body: Record) -> int:
 
 
 def _update(client: Client, words: list[str]) -> int:
-    given = Options([(w.partition("=")[0].lower(), w.partition("=")[2]) for w in words])
-    if others := [word for word in words if word.lower().split("=")[0] not in ("jobid", "nice")]:
-        raise _unsupported(f"update {others[0].partition('=')[0]}")
-    if len(given) < 2:
-        raise CommandError("update needs JobId=ID and Nice=N")
-    body = {"priority": -given.number("nice", -1_000_000)}
-    return _change(client, "priority", [given["jobid"]], body)
+    pairs = (re.sub(r"^(\w+)([+-])=", r"\1=\2", word).partition("=") for word in words)
+    given = Options([(key.lower(), value) for key, is_pair, value in pairs if is_pair])
+    if len(given) != len(words) and [e.lower() for e in words if "=" not in e] != ["job"]:
+        raise CommandError("update takes FIELD=VALUE, each field once")
+    job = given.pop("jobid", "") or given.pop("job", "")
+    if others := [key for key in given if key not in (*_UPDATES, "nice")]:
+        raise _unsupported(f"update {others[0]}")
+    if not (job and given):
+        raise CommandError("update needs JobId=ID and a field", hint="scontrol --help lists them")
+    body = {k: v for key, text in given.items() for k, v in _updated(key, text).items()}
+    priority = {"priority": -given.number("nice", -1_000_000)}
+    status = _change(client, "update", [job], body) if body else 0
+    return status or (_change(client, "priority", [job], priority) if "nice" in given else 0)
+
+
+def _updated(key: str, text: str) -> Record:
+    """Return the fields of the API's JobUpdate for one of Slurm's."""
+    if key in ("starttime", "eligibletime"):
+        return {"begin_at_us": begin_us(text, "StartTime")}
+    if key == "minmemorynode":
+        if not (mebibytes := mebibytes_of(text)):
+            raise CommandError(f"Invalid MinMemoryNode value: {text}", hint="write a size: 16G")
+        return {"memory_mib": mebibytes}
+    if key == "timelimit":
+        sign = {"+": 1, "-": -1}.get(text[:1], 0)
+        if (minutes := minutes_of(text[1:] if sign else text)) is None:
+            raise CommandError(f"Invalid TimeLimit value: {text}", hint="write 2-00:00:00 or +30")
+        seconds = min(minutes * 60, NO_LIMIT_S)
+        return {"more_time_s": sign * seconds} if sign else {"time_s": seconds or NO_LIMIT_S}
+    return {}
 
 
 def _show(client: Client, kind: str, given: str, *, is_one_line: bool) -> None:
@@ -110,12 +141,16 @@ def _show(client: Client, kind: str, given: str, *, is_one_line: bool) -> None:
             raise CommandError("slurm_load_jobs error: Invalid job id specified", is_bare=True)
         records = [_job(row) for row in rows] or [["No jobs in the system"]]
     elif kind in ("node", "nodes", "nodename"):
-        nodes = {node["name"]: node for node in client.get("/cluster")["nodes"]}
+        cluster = client.get("/cluster")
+        nodes = {node["name"]: {**node, "partitions": []} for node in cluster["nodes"]}
+        for name, partition in partitions_of(cluster).items():
+            for node in partition["nodes"]:
+                nodes[node["name"]]["partitions"].append(name)
         records = [_node(nodes[name]) for name in _known("Node", hosts_of(given), list(nodes))]
     elif kind in ("partition", "partitions", "partitionname", "part"):
-        partitions = partitions_of(cluster := client.get("/cluster"))
+        partitions = partitions_of(client.get("/cluster"))
         names = _known("Partition", [given] if given else [], list(partitions))
-        records = [_partition(name, partitions[name], cluster["limit_s"]) for name in names]
+        records = [_partition(name, partitions[name]) for name in names]
     else:
         raise _unsupported(f"show {kind}")
     for lines in records:
@@ -192,7 +227,6 @@ def _job(row: Record) -> list[str]:
 def _node(node: Record) -> list[str]:
     features = ",".join(node["features"]) or "(null)"
     state = {"draining": "MIXED+DRAIN", "drained": "IDLE+DRAIN"}.get(node["state"], node["state"])
-    partitions = dict.fromkeys(filter(None, (DEFAULT_PARTITION, node["partition"])))
     gpus, held = (sum(node[key].values()) for key in ("gpus", "gpus_held"))
     return [
         f"NodeName={node['name']}",
@@ -203,21 +237,22 @@ def _node(node: Record) -> list[str]:
         f"NodeAddr={node['address'] or node['name']} NodeHostName={node['name']}",
         f"RealMemory={node['memory_mib']} AllocMem={node['memory_mib_held']}",
         f"State={str(state).upper()}",
-        f"Partitions={','.join(partitions)}",
+        f"Partitions={','.join(node['partitions'])}",
         f"CfgTRES=cpu={node['cpus']},mem={node['memory_mib']}M" + f",gres/gpu={gpus}" * bool(gpus),
         f"AllocTRES=cpu={node['cpus_held']}" + f",gres/gpu={held}" * bool(held),
         *([f"Reason={node['reason']}"] if node["reason"] else []),
     ]
 
 
-def _partition(name: str, nodes: list[Record], limit_s: int) -> list[str]:
+def _partition(name: str, partition: Record) -> list[str]:
+    nodes, limit_s, default_s = (partition[key] for key in ("nodes", "limit_s", "default_s"))
     cpus, memory = (sum(node[key] for node in nodes) for key in ("cpus", "memory_mib"))
     gpus = sum(count for node in nodes for count in node["gpus"].values())
     return [
         f"PartitionName={name}",
         "AllowGroups=ALL AllowAccounts=ALL AllowQos=ALL",
-        f"AllocNodes=ALL Default={'YES' if name == DEFAULT_PARTITION else 'NO'} QoS=N/A",
-        "DefaultTime=NONE",
+        f"AllocNodes=ALL Default={'YES' if partition['is_default'] else 'NO'} QoS=N/A",
+        f"DefaultTime={duration_text(default_s) if default_s else 'NONE'}",
         f"MaxNodes=UNLIMITED MaxTime={_limit(limit_s)} MinNodes=0 MaxCPUsPerNode=UNLIMITED",
         f"Nodes={hosts_text([node['name'] for node in nodes])}",
         f"State=UP TotalCPUs={cpus} TotalNodes={len(nodes)}",

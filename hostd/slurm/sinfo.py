@@ -74,11 +74,15 @@ def _fixed(text: str) -> Callable[[Record], str]:
 
 
 def _starred(row: Record) -> str:
-    return f"{row['partition']}{'*' * (row['partition'] == DEFAULT_PARTITION)}"
+    return f"{row['partition']}{'*' * row['is_default']}"
 
 
 def _limit(row: Record) -> str:
     return duration_text(row["limit_s"], is_short=True) if row["limit_s"] else "infinite"
+
+
+def _default_time(row: Record) -> str:
+    return duration_text(row["default_s"], is_short=True) if row["default_s"] else "n/a"
 
 
 _OF_ALL: Fields = (
@@ -109,7 +113,7 @@ FIELDS: Fields = (
     ("f", "features", "AVAIL_FEATURES", lambda row: ",".join(row["features"]) or "(null)"),
     ("E", "reason", "REASON", lambda row: row["reason"] or "none"),
     ("a", "available", "AVAIL", _fixed("up")),
-    ("L", "defaulttime", "DEFAULTTIME", _fixed("n/a")),
+    ("L", "defaulttime", "DEFAULTTIME", _default_time),
     ("s", "size", "JOB_SIZE", _fixed("1-infinite")),
     ("r", "root", "ROOT", _fixed("no")),
     ("h", "oversubscribe", "OVERSUBSCRIBE", _fixed("NO")),
@@ -122,12 +126,18 @@ FIELDS: Fields = (
 )
 
 
-def partitions_of(cluster: Record) -> dict[str, list[Record]]:
-    """The hosts of each; the default comes first."""
-    found = {DEFAULT_PARTITION: cluster["nodes"]}
-    for node in cluster["nodes"]:
-        if node["partition"] not in ("", DEFAULT_PARTITION):
-            found.setdefault(node["partition"], []).append(node)
+def partitions_of(cluster: Record) -> dict[str, Record]:
+    """Return the partitions with the records of their hosts; the default comes first."""
+    nodes = {node["name"]: node for node in cluster["nodes"]}
+    whole = {"name": DEFAULT_PARTITION, "nodes": nodes, "is_default": True, "default_s": 0}
+    found = {}
+    for each in cluster.get("partitions") or [whole]:  # A leader of 0.2.0 lists none.
+        limit_s = min(filter(None, (each.get("limit_s"), cluster["limit_s"])), default=0)
+        found[each["name"]] = {
+            **each,
+            "limit_s": limit_s,
+            "nodes": [nodes[e] for e in each["nodes"]],
+        }
     return found
 
 
@@ -142,12 +152,12 @@ def run(words: list[str], client: Client) -> int:
     hosts, cluster = hosts_of(options.get("nodes", "")), client.get("/cluster")
     keys = [value for _, name, _, value in FIELDS[len(_OF_ALL) :] if name in layout.names]
     rows: dict[tuple[object, ...], Record] = {}
-    for partition, nodes in partitions_of(cluster).items():
+    for partition, described in partitions_of(cluster).items():
         if partition not in (options.listed("partition") or [partition]):
             continue
-        for node in nodes:
+        for node in described["nodes"]:
             if node["state"] in states and node["name"] in (hosts or [node["name"]]):
-                row = {**node, "partition": partition, "limit_s": cluster["limit_s"], "nodes": []}
+                row = {**described, **node, "partition": partition, "nodes": []}
                 own = (node["name"], partition) if "Node" in options else ()
                 line = rows.setdefault((*own, *(key(row) for key in keys)), row)
                 line["nodes"] += [] if node in line["nodes"] else [node]

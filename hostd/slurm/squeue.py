@@ -6,11 +6,12 @@ import os
 import re
 import time
 
-from hostd.slurm import CommandError, job_list
+from hostd.slurm import VERSION, CommandError, job_list
 from hostd.slurm.arguments import Table
 from hostd.slurm.columns import Format, show
 from hostd.slurm.job_list import OPEN, RECENT_S, STATES, run_s
 from hostd.slurm.notation import duration_text, hosts_of, hosts_text, moment_text
+from hostd.slurm.quick_json import dumps
 from hostd.units import memory_text
 
 TYPE_CHECKING = False
@@ -39,6 +40,7 @@ Format O FIELDS | such as jobid,name:30,state
 long l | with whole states and time limits
 start - | those that wait, with their expected start
 sort S LETTERS | of --format, each with - for descending
+json - | as JSON, with the fields that Slurm has for them
 noheader h | without the heading
 all a | has no effect: no partition is hidden
 clusters M NAMES | has no effect: there is one cluster
@@ -47,6 +49,14 @@ clusters M NAMES | has no effect: there is one cluster
 DEFAULT = "%.18i %.9P %.8j %.8u %.2t %.10M %.6D %R"
 LONG = "%.18i %.9P %.8j %.8u %.8T %.10M %.9l %.6D %R"
 START = "%.18i %.9P %.8j %.8u %.2t %.19S %.6D %20Y %R"
+_JSON_NAMES = {
+    **{"job_id": "id", "array_job_id": "array_id", "job_state": "state", "state_reason": "reason"},
+    **{"user_name": "user", "user_id": "uid", "group_id": "gid", "features": "constraint"},
+    **{"submit_time": "submitted_s", "start_time": "started_s", "exit_code": "exit_status"},
+    **{"memory_per_node": "memory_mib", "restart_cnt": "restarts", "requeue": "requeues"},
+    **{"standard_input": "stdin", "standard_output": "stdout", "standard_error": "stderr"},
+    **{"current_working_directory": "directory", "batch_flag": "is_batch"},
+}
 
 
 def _where_or_why(row: Record) -> str:
@@ -121,10 +131,35 @@ def run(words: list[str], client: Client) -> int:
     default = START if "start" in options else LONG if "long" in options else default
     layout = Format(FIELDS, options, default)
     rows = _sorted(_chosen(client, options, others), options.get("sort", "P,t,-Q,i"))
+    if "json" in options:
+        meta = {"Slurm": {"release": VERSION}}
+        print(dumps({"meta": meta, "errors": [], "jobs": [_as_json(row) for row in rows]}))
+        return 0
     if "long" in options and "noheader" not in options:
         print(time.ctime())
     show(layout.lines(rows, has_heading="noheader" not in options))
     return 0
+
+
+def _as_json(row: Record) -> Record:
+    same = ("name", "account", "partition", "qos", "comment", "command", "dependency", "priority")
+    limit_s, started_s = row["limit_s"], row["started_s"]
+    return {
+        **{
+            key: row[key] for key in (*same, "nice", "cpus", "tasks", "node_count", "cpus_per_task")
+        },
+        **{theirs: row[ours] for theirs, ours in _JSON_NAMES.items()},
+        "array_task_id": int(row["indexes"]) if row["indexes"] and not row["is_range"] else None,
+        "array_task_string": job_list.indexes_text(row) if row["is_range"] else "",
+        "nodes": hosts_text(row["nodes"]),
+        "batch_host": (row["nodes"] or [""])[0],
+        "time_limit": -(-limit_s // 60) or None,
+        "end_time": row["ended_s"] or (started_s and limit_s and started_s + limit_s),
+        "tres_per_node": job_list.gres_text(row),
+        "tres_req_str": job_list.resources_text(row),
+        "tres_alloc_str": job_list.resources_text(row) if row["nodes"] else "",
+        "cluster": "hostd",
+    }
 
 
 def _chosen(client: Client, options: Options, others: list[str]) -> list[Record]:

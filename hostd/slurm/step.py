@@ -15,6 +15,7 @@ from hostd.slurm import CommandError, link, submission
 from hostd.slurm.job_options import appends
 from hostd.slurm.notation import file_name, numbers_text
 from hostd.slurm.process import open_output, own_umask, write_all
+from hostd.slurm.step_programs import commands_of
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -25,6 +26,8 @@ if TYPE_CHECKING:
 
 LINE_BYTES_MAX = 65_536
 SECOND_INTERRUPT_S = 1.0
+KILL_WAIT_S = 30.0
+NEVER = float("inf")
 WAKE_S = 0.2
 """Handlers run only when the main thread wakes, and a signal may go to another thread."""
 PASSED_ON = (
@@ -38,7 +41,9 @@ _LOST = -1_000
 class Step:
     """``reserved`` is the first supervisor's answer to ``reserve``."""
 
-    def __init__(self, job: Record, reserved: Record, options: Options) -> None:
+    def __init__(self, job: Record, reserved: Record, options: Options, *, limit_s: int) -> None:
+        """``limit_s``: the time limit of the step; 0: only that of its job."""
+        self._limit_s, self._wait_s = limit_s, options.number("wait", 0)
         self._job, self._reserved, self._options = job, reserved, options
         self._count = sum(map(len, reserved["tasks"]))
         self._links: list[link.Link] = []
@@ -59,6 +64,7 @@ class Step:
             **{"directory": submission.directory_of(options), "size": size},
             **{"files": self._files(environ), "appends": self._appends(environ)},
         }
+        request["commands"] = commands_of(options, command, self._count)
         self._links = [link.connect(self._job, rank) for rank in reserved["ranks"]]
         for number in (*PASSED_ON, *([signal.SIGWINCH] if size else [])):
             signal.signal(number, lambda got, _: self._events.put(("signal", got, 0)))
@@ -99,12 +105,23 @@ class Step:
         codes: dict[int, int] = {}
         interrupted_s = -SECOND_INTERRUPT_S
         kills = self._options.get("kill-on-bad-exit", "0") != "0"
+        stop_s = time.monotonic() + self._limit_s if self._limit_s else NEVER
+        kill_s = NEVER
         while len(codes) < self._count:
+            if (now_s := time.monotonic()) >= stop_s:
+                print("srun: error: *** STEP CANCELLED DUE TO TIME LIMIT ***", file=sys.stderr)
+                self._tell({"signal": signal.SIGTERM})
+                stop_s, kill_s = NEVER, min(kill_s, now_s + KILL_WAIT_S)
+            if now_s >= kill_s:
+                self._tell({"signal": signal.SIGKILL})
+                kill_s = NEVER
             try:
                 kind, number, code = self._events.get(timeout=WAKE_S)
             except Empty:
                 continue
             if kind == "end":
+                if self._wait_s and not codes:
+                    kill_s = min(kill_s, time.monotonic() + self._wait_s)
                 codes.setdefault(number, code)
                 if codes[number] == _LOST or (codes[number] and kills):
                     self._tell({"signal": signal.SIGKILL})

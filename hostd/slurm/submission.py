@@ -6,7 +6,7 @@ import os
 import sys
 import time
 
-from hostd.slurm import JOB_VARIABLES, CommandError
+from hostd.slurm import JOB_VARIABLES, CommandError, warn
 from hostd.slurm.job_options import exported, job_of
 from hostd.slurm.process import own_environment, own_umask
 
@@ -21,6 +21,8 @@ _INPUTS = {
     **{"ACCOUNT": "account", "PARTITION": "partition", "QOS": "qos", "TIMELIMIT": "time"},
     **{"CONSTRAINT": "constraint", "EXPORT": "export", "GRES": "gres", "JOB_NAME": "job-name"},
     **{"MEM_PER_NODE": "mem", "MEM_PER_CPU": "mem-per-cpu", "GPUS": "gpus", "SIGNAL": "signal"},
+    **{"GPUS_PER_NODE": "gpus-per-node", "GPUS_PER_TASK": "gpus-per-task"},
+    **{"MEM_PER_GPU": "mem-per-gpu", "CPUS_PER_GPU": "cpus-per-gpu"},
 }
 
 
@@ -53,8 +55,7 @@ def draft(command: str, options: Options, words: list[str], launch: Record) -> R
     }
     shown = [word.encode(errors="replace").decode() for word in words]
     job, warnings = job_of(options, os.path.basename(shown[0]), launch)
-    for warning in warnings:
-        print(f"{command}: warning: {warning}", file=sys.stderr)
+    warn(command, warnings)
     directory = directory_of(options)
     return {**job, "id": _new_id(), "image_id": "", "command": shown, "directory": directory}
 

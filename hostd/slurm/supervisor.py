@@ -19,7 +19,13 @@ import time
 from hostd.slurm import IN_JOB, JOB_DIRECTORY, CommandError, layout, stubs
 from hostd.slurm.link import Link, listen
 from hostd.slurm.notation import file_name, moment_text
-from hostd.slurm.process import open_output, own_environment, signal_families, write_all
+from hostd.slurm.process import (
+    open_output,
+    own_environment,
+    signal_families,
+    variables_of,
+    write_all,
+)
 from hostd.slurm.tasks import READ_BYTES, Tasks, in_thread
 
 TYPE_CHECKING = False
@@ -32,6 +38,7 @@ HOLDER_PATIENCE_S = 120.0
 """For the srun or salloc that has asked for the job: it may have been killed while it waited."""
 SCRIPT = f"{JOB_DIRECTORY}/slurm_script"
 GREETINGS_MAX = 64
+LOGIN_TIMEOUT_S = 120.0
 LOOK_S = 0.05
 _OF_NODE = ("HOSTD_", "NVIDIA_VISIBLE_DEVICES", "NODE_RANK", "PET_NODE_RANK", "NCCL_HOSTID")
 
@@ -46,6 +53,7 @@ class Supervisor:
         self._variables = {**launch.get("variables", {}), **job["variables"]}
         self._variables["SLURM_SUBMIT_DIR"] = launch.get("submit_dir", job["directory"])
         self._variables["SLURM_SUBMIT_HOST"] = launch.get("submit_host", "")
+        self._variables["SLURM_JOB_START_TIME"] = str(int(time.time()))
         if launch.get("appends") or (launch.get("appends") is None and job["is_restart"]):
             self._variables["SLURM_OPEN_MODE"] = "a"  # A later attempt keeps the earlier output.
         self._changed = threading.Condition()
@@ -109,11 +117,28 @@ class Supervisor:
             environ["TMPDIR"] = "/tmp"
         return environ
 
+    def _login_variables(self, given: dict[str, str]) -> dict[str, str]:
+        """Return what the user's login shell sets, such as the ``module`` command."""
+        shell = given.get("SHELL") or "/bin/bash"
+        try:
+            done = subprocess.run(
+                [f"-{os.path.basename(shell)}", "-c", r"printf '\0'; exec /usr/bin/env -0"],
+                executable=shell, env=given, stdin=subprocess.DEVNULL, capture_output=True,
+                timeout=LOGIN_TIMEOUT_S, check=False,
+            )  # fmt: skip
+        except (OSError, subprocess.TimeoutExpired) as error:
+            self.say(f"the job starts without the variables of a login shell: {error}")
+            return {}
+        return variables_of(done.stdout.partition(b"\0")[2])  # Profiles may print before that.
+
     def _start_script(self) -> None:
         job, launch = self._job, self._launch
         own = {"SLURM_PROCID": "0", "SLURM_LOCALID": "0", "SLURM_NODEID": "0", "SLURM_GTIDS": "0"}
         own |= {"ENVIRONMENT": "BATCH", "HOSTNAME": job["nodes"][0][0]}
-        environ = self._environment({**launch.get("environ", self._own), **self._variables, **own})
+        given = {**launch.get("environ", self._own), **launch.get("exported", {})}
+        if launch.get("logs_in"):
+            given = {**self._login_variables(given), **given}
+        environ = self._environment({**given, **self._variables, **own})
         os.chdir(job["directory"])
         stdin, stdout, stderr = (file_name(each, environ) for each in job["files"])
         output = self._output(stdout, 1) if stdout else 1
@@ -209,6 +234,8 @@ class Supervisor:
         """The job lasts as long as this link, and ends with the status that comes last."""
         self._is_held, status = True, 1
         link.send({"variables": self._variables})
+        if self._launch.get("is_detached"):  # salloc --no-shell: only a stop ends the job.
+            return
         try:
             status = link.receive()[0]["status"]
         finally:

@@ -62,7 +62,7 @@ class Tasks:
             try:
                 outputs = self._spawn(task, {**self._environ, **own})
             except OSError as error:
-                is_command = error.filename == self._request["command"][0]
+                is_command = error.filename == self._command(task)[0]
                 what = "execve(): " if is_command else ""
                 text = f"slurmstepd: error: {what}{error.filename}: {error.strerror}\n"
                 self._link.send({"task": task, "stream": 2}, os.fsencode(text))
@@ -70,9 +70,13 @@ class Tasks:
             else:
                 self._threads.append(in_thread(self._follow, task, outputs))
 
+    def _command(self, task: int) -> list[str]:
+        commands = self._request.get("commands")
+        return list(commands[task] if commands else self._request["command"])
+
     def _spawn(self, task: int, environ: dict[str, str]) -> dict[int, int]:
         """The descriptors that its output comes from, with their streams."""
-        request, command = self._request, self._request["command"]
+        request, command = self._request, self._command(task)
         with contextlib.ExitStack() as theirs, contextlib.ExitStack() as ours:
             inputs, outputs, fds = [], {}, []
             if request["size"] and task == 0:

@@ -67,7 +67,7 @@ def test_directives_end_at_the_first_command_and_the_command_line_wins():
     ("line", "named"),
     [
         *((each, each.partition("=")[0]) for each in (
-            "--begin=noon", "--reservation=r", "--gres=shard:1", "--mem=lots", "--time=soon", "--qos=high",
+            "--begin=soon", "--bb=x", "--gres=shard:1", "--mem=lots", "--time=soon", "--uid=0",
             "--ntasks=0", "--nodes=x", "--gpus=a100", "--mem-per-gpu=1G", "--hold=1", "--cpu", "-B", "--nice=x",
             "--gpus=500", "--cpus-per-task=5000", "--job-name=\udcff",
         )),
@@ -176,7 +176,7 @@ def test_submit_takes_sbatch_lines_and_refuses_places_of_the_hosts():
         "--cpu=1", "--nodes=2", "--class=normal", "--time=1-0", "--gpus=2", "--env=SEED=1",
     ]  # fmt: skip
     assert (wishes["partition"], wishes["stdout"]) == ("gpu", "%j.log")
-    for line in ("--chdir=/home", "--output=/home/log", "--begin=noon"):
+    for line in ("--chdir=/home", "--output=/home/log", "--begin=soon"):
         with pytest.raises(InvalidError, match=f"job.sh.*{line.partition('=')[0]}"):
             read(line)
 
@@ -213,3 +213,28 @@ def test_the_commands_import_little():
         "pathlib",
         "hostd.sdk",
     }.intersection(loaded)
+
+
+@pytest.mark.parametrize(
+    ("binding", "seen"),
+    [
+        ("", [[0], [1], [2]]),
+        ("none", [[0, 1, 2]] * 3),
+        ("verbose,single:2", [[0], [0], [1]]),
+        ("map_gpu:2,0*2", [[2], [0], [0]]),
+        ("mask_gpu:0x3,0x4", [[0, 1], [2], [0, 1]]),
+    ],
+)
+def test_gpu_bind_chooses_the_gpus_of_each_task(binding, seen):
+    assert [layout.bound_gpus(binding, [0, 1, 2], local, 1) for local in range(3)] == seen
+
+
+def test_a_cyclic_distribution_deals_the_tasks_in_turns():
+    assert [part["tasks"] for part in place(order="cyclic")] == [[0, 2], [1, 3]]
+
+
+def test_an_option_that_only_tunes_gives_a_warning():
+    options = merged(TABLE.read(["--tmp=1G", "--cpu-bind=none", "--gres=gpu:2,VRAM:48G"])[0])
+    record, warnings = job_of(options, "job.sh", {})
+    named = [each.split()[0] for each in (*TABLE.warnings(options), *warnings)]
+    assert (record["gpu"], named) == (["ANY:2"], ["--tmp", "--gres=VRAM:48G"])

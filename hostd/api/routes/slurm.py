@@ -4,23 +4,38 @@ from __future__ import annotations
 
 from aiohttp import web
 
-from hostd.api.auth.admission import Who, identity_of
+from hostd.api.auth.admission import Owner, Who, caller_of, identity_of
 from hostd.api.route import body_of, reply, route, whole_number
 from hostd.clock import Clock
 from hostd.config import Config
+from hostd.control.work.job_updates import JobUpdates
 from hostd.control.work.job_views import Found
 from hostd.control.work.jobs import Jobs
 from hostd.control.work.slurm_hosts import SlurmHosts
 from hostd.control.work.slurm_jobs import SlurmJobs, find
 from hostd.control.work.slurm_views import SlurmViews
 from hostd.errors import InvalidError, PermissionDeniedError
-from hostd.model import Identity, may
-from hostd.model.jobs import JobPriority, NewJob
+from hostd.ids import ContainerId
+from hostd.model import may
+from hostd.model.jobs import JobPriority, JobUpdate, NewJob
 from hostd.model.slurm import SlurmCluster, SlurmProgress, SlurmSignal, SlurmSubmitted, SlurmTask
 from hostd.store import Store
 
 WAIT_S_MAX = 30
+_OF_SCONTROL = ("time_s", "more_time_s", "begin_at_us", "memory_mib")
 _NOT_AS_USER = ("image_id", "source", "env", "secrets", "mounts", "hosts", "rdma")
+
+
+async def itself(store: Store, request: web.Request, caller: ContainerId) -> None:
+    """Let a job of ``hostctl submit --slurm`` ask about itself, and about no other job."""
+    attempt, ref = await store.jobs.attempt(caller), request.match_info.get("id")
+    named = {
+        (await find(store, e)).row.id for e in ([ref] if ref else request.query.getall("id", []))
+    }
+    if attempt is None or named != {attempt.job_id}:
+        raise PermissionDeniedError(
+            "a job in an image may ask only about itself", hint="name $SLURM_JOB_ID"
+        )
 
 
 @route(
@@ -61,6 +76,7 @@ async def submit_slurm_job(
         ("since", "also those that have ended since this Unix time"),
         ("forecast", "1: with their expected starts"),
     ),
+    containers=itself,
 )
 async def list_slurm_jobs(
     clock: Clock, slurm_views: SlurmViews, request: web.Request
@@ -103,59 +119,69 @@ async def show_slurm_cluster(
     """Show the hosts, for sinfo."""
     return SlurmCluster(
         nodes=slurm_hosts.list_nodes(),
+        partitions=slurm_hosts.list_partitions(),
         limit_s=round(config.limits.job_hours_max * 3_600),
         accounts=await store.shares.groups(),
         is_operator=may(who.role, "operator"),
     )
 
 
-async def _own(store: Store, who: Identity, ref: str) -> Found:
+async def _own(store: Store, request: web.Request, ref: str) -> Found:
     """Also where all is shared: any Unix user of a host may ask."""
     found = await find(store, ref)
+    if caller_of(request) is not None:  # The route's guard has checked it.
+        return found
+    who = identity_of(request)
     if found.row.owner != who.name and not may(who.role, "operator"):
         raise PermissionDeniedError("Access/permission denied")
     return found
 
 
-@route("POST /slurm/jobs/{id}/cancel", event="cancelled job {}")
+@route("POST /slurm/jobs/{id}/cancel", containers=itself, event="cancelled job {}")
 async def cancel_slurm_job(
-    store: Store, slurm_jobs: SlurmJobs, who: Who, ref: str
+    store: Store, slurm_jobs: SlurmJobs, request: web.Request, who: Owner, ref: str
 ) -> SlurmSubmitted:
     """Cancel a job, for scancel."""
-    await slurm_jobs.cancel(await _own(store, who, ref), who.name)
+    await slurm_jobs.cancel(await _own(store, request, ref), who)
     return SlurmSubmitted(id=ref)
 
 
-@route("POST /slurm/jobs/{id}/signal", request=SlurmSignal, event="signalled job {}")
+@route(
+    "POST /slurm/jobs/{id}/signal", request=SlurmSignal, containers=itself, event="signalled job {}"
+)
 async def signal_slurm_job(
-    store: Store, slurm_jobs: SlurmJobs, request: web.Request, who: Who, ref: str
+    store: Store, slurm_jobs: SlurmJobs, request: web.Request, ref: str
 ) -> SlurmSubmitted:
     """Signal a job, for scancel."""
-    found, wanted = await _own(store, who, ref), await body_of(request, SlurmSignal)
+    found, wanted = await _own(store, request, ref), await body_of(request, SlurmSignal)
     await slurm_jobs.signal(found, wanted)
     return SlurmSubmitted(id=ref)
 
 
-@route("POST /slurm/jobs/{id}/requeue", event="requeued job {}")
+@route("POST /slurm/jobs/{id}/requeue", containers=itself, event="requeued job {}")
 async def requeue_slurm_job(
-    store: Store, slurm_jobs: SlurmJobs, who: Who, ref: str
+    store: Store, slurm_jobs: SlurmJobs, request: web.Request, who: Owner, ref: str
 ) -> SlurmSubmitted:
     """Start a job again, for scontrol."""
-    await slurm_jobs.requeue(await _own(store, who, ref), who.name)
+    await slurm_jobs.requeue(await _own(store, request, ref), who)
     return SlurmSubmitted(id=ref)
 
 
 @route("POST /slurm/jobs/{id}/hold", event="held job {}")
-async def hold_slurm_job(store: Store, jobs: Jobs, who: Who, ref: str) -> SlurmSubmitted:
+async def hold_slurm_job(
+    store: Store, jobs: Jobs, request: web.Request, who: Owner, ref: str
+) -> SlurmSubmitted:
     """Keep a job from starting, for scontrol."""
-    await jobs.hold(await _own(store, who, ref), who.name)
+    await jobs.hold(await _own(store, request, ref), who)
     return SlurmSubmitted(id=ref)
 
 
 @route("POST /slurm/jobs/{id}/release", event="released job {}")
-async def release_slurm_job(store: Store, jobs: Jobs, who: Who, ref: str) -> SlurmSubmitted:
+async def release_slurm_job(
+    store: Store, jobs: Jobs, request: web.Request, ref: str
+) -> SlurmSubmitted:
     """Let a held job start, for scontrol."""
-    await jobs.release(await _own(store, who, ref))
+    await jobs.release(await _own(store, request, ref))
     return SlurmSubmitted(id=ref)
 
 
@@ -163,9 +189,21 @@ async def release_slurm_job(store: Store, jobs: Jobs, who: Who, ref: str) -> Slu
     "POST /slurm/jobs/{id}/priority", request=JobPriority, event="changed the priority of job {}"
 )
 async def set_slurm_priority(
-    store: Store, jobs: Jobs, request: web.Request, who: Who, ref: str
+    store: Store, jobs: Jobs, request: web.Request, ref: str
 ) -> SlurmSubmitted:
     """Change a job's priority, for scontrol."""
-    found, wanted = await _own(store, who, ref), await body_of(request, JobPriority)
+    found, wanted = await _own(store, request, ref), await body_of(request, JobPriority)
     await jobs.set_priority(found, wanted.priority)
+    return SlurmSubmitted(id=ref)
+
+
+@route("POST /slurm/jobs/{id}/update", request=JobUpdate, event="changed job {}")
+async def update_slurm_job(
+    store: Store, job_updates: JobUpdates, request: web.Request, who: Owner, ref: str
+) -> SlurmSubmitted:
+    """Change a job's time limit, earliest start or memory, for scontrol."""
+    found, wanted = await _own(store, request, ref), await body_of(request, JobUpdate)
+    if wanted != JobUpdate(**{name: getattr(wanted, name) for name in _OF_SCONTROL}):
+        raise InvalidError(f"this route changes only {', '.join(_OF_SCONTROL)}")
+    await job_updates.update(found, wanted, who)
     return SlurmSubmitted(id=ref)

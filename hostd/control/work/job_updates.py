@@ -13,6 +13,7 @@ from hostd.clock import Clock
 from hostd.control.work.job_views import Found
 from hostd.control.work.job_workspaces import JobWorkspaces
 from hostd.control.work.jobs import Jobs, check_program, refuse_call, require_0_3
+from hostd.control.work.slurm_site import site_of
 from hostd.errors import ConflictError, InvalidError, NotFoundError
 from hostd.fs.compare import changed_between
 from hostd.fs.patching import view_of
@@ -220,6 +221,9 @@ class JobUpdates:
             if time_s < 0.01:
                 raise InvalidError(f"the time limit of job {row.id} would be no time at all")
             terms = replace(terms, time_s=self.jobs.time_limit_s(min(time_s, TIME_S_MAX)))
+            if (slurm := row.program.slurm) is not None:
+                site = site_of(self.jobs.config.slurm)
+                site.check_time(slurm.wishes, terms.work_class, terms.time_s)
         signal = row.program.signal
         if signal is not None and signal.before_s >= terms.time_s != old.time_s:
             raise InvalidError(

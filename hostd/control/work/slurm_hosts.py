@@ -13,12 +13,13 @@ import msgspec
 
 from hostd.agent.agent import Agent
 from hostd.config import Config
+from hostd.control.work.slurm_site import site_of
 from hostd.errors import ConflictError, Error
 from hostd.ids import HostId, is_guest
 from hostd.jobs.host_system import View, view_of
 from hostd.jobs.slurm_spec import Node, nodes_of, order
 from hostd.model import GPU
-from hostd.model.slurm import PARTITION_LABEL, SlurmNode, SlurmSignal
+from hostd.model.slurm import PARTITION_LABEL, SlurmNode, SlurmPartition, SlurmSignal
 from hostd.peer import Cluster, Peers
 from hostd.runtime.allocation import Allocations
 from hostd.scheduler.ledger import Account, Host
@@ -62,6 +63,15 @@ class SlurmHosts:
     cluster: Cluster
     allocator: Allocator
     agent: Agent
+
+    def __post_init__(self) -> None:
+        """Refuse malformed settings when the daemon starts, and not at the first job."""
+        site_of(self.config.slurm)
+
+    def list_partitions(self) -> list[SlurmPartition]:
+        """Return those of the settings and those of the hosts' labels; the default comes first."""
+        labels = {node.name: node.partition for node in self.list_nodes()}
+        return site_of(self.config.slurm).partitions_of(labels)
 
     async def views(self, hosts: Sequence[Host], owner: str) -> list[View | None]:
         """What a user's jobs have on each host; None: it does not answer."""

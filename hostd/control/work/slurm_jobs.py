@@ -16,15 +16,15 @@ from hostd.control.work import jobs
 from hostd.control.work.job_views import Found
 from hostd.control.work.jobs import Jobs
 from hostd.control.work.slurm_hosts import SlurmHosts, known_nodes
+from hostd.control.work.slurm_site import site_of
 from hostd.errors import ConflictError, InvalidError, NoCapacityError, NotFoundError
 from hostd.jobs.controller import JobController
 from hostd.jobs.host_system import View
 from hostd.jobs.options import parse_array, parse_signal, signal_text
 from hostd.model.jobs import TIME_S_MAX, JobDetails, NewJob
 from hostd.model.slurm import (
-    DEFAULT_PARTITION,
-    PARTITION_LABEL,
     SlurmJob,
+    SlurmPartition,
     SlurmSignal,
     SlurmWishes,
     UnixUser,
@@ -78,16 +78,20 @@ class SlurmJobs:
         wishes = wanted.slurm
         assert wishes is not None, wanted.name
         await self.job_controller.ready()
-        wanted = await self._placed(wanted, wishes, owner, user)
-        ceiling_s = self.config.limits.job_hours_max * 3_600
-        time_s, signal = wanted.time_s or ceiling_s or TIME_S_MAX, parse_signal(wanted.signal)
+        notes: list[str] = []
+        wanted = self._with_class(wanted, wishes, notes, is_as_user=user is not None)
+        partitions = self._partitions(wishes, notes)
+        time_s = self._time_s(wanted, wishes, partitions[0])
+        partitions = [each for each in partitions if time_s <= (each.limit_s or time_s)]
+        wishes = replace(wishes, partition=wishes.partition or partitions[0].name)
+        wanted = await self._placed(wanted, wishes, partitions, owner, user, notes)
+        signal = parse_signal(wanted.signal)
         if signal is not None and signal.before_s >= time_s:  # Slurm takes it; submitit sends it.
             signal = replace(signal, before_s=time_s // 2)
-        notes = []
         try:
             check_notify(self.config, wanted.notify)
         except InvalidError as error:
-            notes, wanted = [f"--mail-user: {error.text}"], replace(wanted, notify=[])
+            notes, wanted = [*notes, f"--mail-user: {error.text}"], replace(wanted, notify=[])
         wanted = replace(
             wanted,
             time_s=time_s,
@@ -97,7 +101,7 @@ class SlurmJobs:
         )
         if user is not None:
             wanted = replace(wanted, network="host", cloud="never", spread=bool(wanted.nodes))
-        wishes = replace(wishes, account=self._account(wishes.account, owner))
+        wishes = replace(wishes, account=await self._account(wishes.account, owner, notes))
         slurm = SlurmJob(wishes=wishes, key=secrets.token_hex(32), user=user)
         try:
             job = await self.jobs.submit(wanted, owner, is_dry=is_dry, slurm=slurm)
@@ -113,15 +117,61 @@ class SlurmJobs:
             raise NoCapacityError(text, hint=error.hint, **error.fields) from None
         return replace(job, notes=[*notes, *job.notes])
 
-    def _account(self, wanted: str, owner: str) -> str:
+    def _with_class(
+        self, wanted: NewJob, wishes: SlurmWishes, notes: list[str], *, is_as_user: bool
+    ) -> NewJob:
+        """Return the job in the class that its QOS name stands for."""
+        known = site_of(self.config.slurm).qos
+        if wishes.qos in known:
+            is_given = not is_as_user and wanted.work_class != "normal"  # By submit --class.
+            own = None if is_given else known[wishes.qos].work_class
+            return replace(wanted, work_class=own or wanted.work_class)
+        if wishes.qos and known:
+            raise InvalidError(
+                f"{REFUSED}: Invalid qos specification: --qos={wishes.qos}",
+                hint=f"this site has {', '.join(known)}",
+            )
+        if wishes.qos:
+            notes.append(f"warning: --qos={wishes.qos} is ignored: slurm.qos defines no names")
+        return wanted
+
+    def _partitions(self, wishes: SlurmWishes, notes: list[str]) -> list[SlurmPartition]:
+        """Return those that the job names, or the default. A site without any takes all names."""
+        known = {each.name: each for each in self.slurm_hosts.list_partitions()}
+        names = [name for name in wishes.partition.split(",") if name]
+        if unknown := [name for name in names if name not in known]:
+            if len(known) > 1 or self.config.slurm.partitions:
+                raise InvalidError(
+                    f"invalid partition specified: {unknown[0]}\n"
+                    f"{REFUSED}: Invalid partition name specified",
+                    hint=f"this site has {', '.join(known)}",
+                )
+            notes.append(f"warning: --partition={unknown[0]} is ignored: this site defines none")
+        return [known[name] for name in names if name in known] or list(known.values())[:1]
+
+    def _time_s(self, wanted: NewJob, wishes: SlurmWishes, first: SlurmPartition) -> float:
+        """Return the job's time limit: its own, its partition's default, or the longest allowed."""
+        site = site_of(self.config.slurm)
+        if wanted.time_s:
+            site.check_time(wishes, wanted.work_class, wanted.time_s)
+            return wanted.time_s
+        limits = site.limits_of(wishes, wanted.work_class).values()
+        ceiling_s = self.config.limits.job_hours_max * 3_600
+        return min(filter(None, (first.default_s, ceiling_s, *limits, TIME_S_MAX)))
+
+    async def _account(self, wanted: str, owner: str, notes: list[str]) -> str:
         party = self.allocator.rules.top(owner)
         group = party.name if party.kind == "group" else ""
         if wanted and wanted.lower() != group.lower():
+            groups = await self.store.shares.groups()
+            if wanted.lower() not in map(str.lower, groups.values()):
+                notes.append(f"warning: --account={wanted} is only a name: there is no such group")
+                return wanted
             raise InvalidError(
                 f"{REFUSED}: Invalid account: --account={wanted}, and {owner} is in"
                 f" {f'the group {group}' if group else 'no group'}",
-                hint=f"leave it out; or an operator makes the group (hostctl share set @{wanted}"
-                f" --weight 1) and runs: hostctl share set {owner} --group {wanted}",
+                hint=f"leave it out; or an operator runs: hostctl share set {owner}"
+                f" --group {wanted}",
             )
         return group
 
@@ -137,29 +187,24 @@ class SlurmJobs:
         return "".join(parts)
 
     async def _placed(
-        self, wanted: NewJob, wishes: SlurmWishes, owner: str, user: UnixUser | None
+        self,
+        wanted: NewJob,
+        wishes: SlurmWishes,
+        partitions: list[SlurmPartition],
+        owner: str,
+        user: UnixUser | None,
+        notes: list[str],
     ) -> NewJob:
         """With the hosts that its options and its directory leave it, unless that is all."""
         everywhere = [account.host for account in self.slurm_hosts.lab_accounts()]
         names = {key: name for key, (name, _) in known_nodes(self.cluster).items()}
-        partitions = set(filter(None, wishes.partition.split(",")))
-        known = {DEFAULT_PARTITION, *(host.labels.get(PARTITION_LABEL) for host in everywhere)}
-        if unknown := partitions - known:
-            raise InvalidError(
-                f"invalid partition specified: {min(unknown)}\n"
-                f"{REFUSED}: Invalid partition name specified",
-                hint=f"sinfo lists them: hosts with the label {PARTITION_LABEL}=NAME are one",
-            )
-        for option, listed in (("--nodelist", wishes.nodelist), ("--exclude", wishes.exclude)):
-            if absent := set(listed) - set(names.values()):
-                raise InvalidError(
-                    f"{REFUSED}: Invalid node name specified: {option}={min(absent)}"
-                )
+        if absent := set(wishes.nodelist) - set(names.values()):
+            raise InvalidError(f"{REFUSED}: Invalid node name specified: --nodelist={min(absent)}")
+        if absent := set(wishes.exclude) - set(names.values()):
+            notes.append(f"warning: --exclude names {min(absent)}, which is no host of this site")
+        members = {name for each in partitions for name in each.nodes}
         conditions: dict[str, Callable[[Host], bool]] = {
-            "--partition": lambda host: (
-                not partitions
-                or bool(partitions & {DEFAULT_PARTITION, host.labels.get(PARTITION_LABEL)})
-            ),
+            "--partition": lambda host: names[host.id] in members,
             "--nodelist": lambda host: names[host.id] in (wishes.nodelist or names.values()),
             "--exclude": lambda host: names[host.id] not in wishes.exclude,
             "--constraint": lambda host: _has_features(host, wishes.constraint),

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
+from hostd import ids
 from hostd.compat.v0_2 import job_reasons
 from hostd.control.work import jobs
 from hostd.control.work.job_views import Found, JobFilter, JobViews
@@ -199,7 +200,7 @@ class _Listing:
             gid=user.gid if user else None,
             account=wishes.account,
             partition=wishes.partition or DEFAULT_PARTITION,
-            qos=terms.work_class,
+            qos=wishes.qos or terms.work_class,
             constraint=wishes.constraint,
             comment=wishes.comment,
             dependency="" if row.status.is_released else f"{dependency}(unfulfilled)",
@@ -264,6 +265,8 @@ def _wait(job: Job, task: TaskStatus, info: JobInfo | None) -> str:
         return "JobHeldUser"
     if task.state == "held" and not job.status.is_released:
         return "Dependency"
+    if job.terms.begin_at_us > ids.now_us():
+        return "BeginTime"
     if job.terms.array and job.count("running") >= job.array.at_once:
         return "JobArrayTaskLimit"
     place = info.place if info else None

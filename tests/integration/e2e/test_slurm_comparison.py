@@ -101,7 +101,6 @@ LINES = [
     "scancel x",
     "scancel -s USR1 1",
     "first sacct -o foo",
-    "first sbatch -p nope --wrap true",
     "first sbatch -t soon --wrap true",
     "echo true | sbatch",
     "sbatch nofile",

@@ -99,9 +99,9 @@ def test_the_directory_of_one_user_is_covered_for_the_others(site):
 
 def test_what_cannot_be_honoured_is_refused_by_name(site):
     refusals = {
-        "--begin=noon": "'--begin' is not supported",
-        "-p gpu": "invalid partition specified: gpu",
-        "-A vision": "--account=vision",
+        "--bb=capacity=1G": "--bb is refused",
+        "--image=ubuntu": "'--image' is not supported",
+        "-w nosuch": "--nodelist=nosuch",
         "-D /var -o /dev/null": "do not have the directory /var",
         f"-o {site.other}/data/log": "cannot write --output=",
         "-d afterok:999999": "--dependency names 999999",

@@ -1,0 +1,82 @@
+"""What public scripts ask of Slurm beyond the usual options, on a site with partitions."""
+
+import json
+
+import pytest
+
+from tests.slurm_site import ADA, BOB, one_host
+
+pytestmark = pytest.mark.long
+SETTINGS = {
+    "slurm.partitions": '{ short = "MaxTime=30 DefaultTime=10 Default=YES", long = "Nodes=ALL" }',
+    "slurm.qos": '{ low = "Class=scavenger MaxWall=2:00:00" }',
+}
+
+
+@pytest.fixture(scope="module")
+def site():
+    with one_host(**SETTINGS) as made:
+        yield made
+
+
+def test_a_job_makes_namespaces_and_gains_nothing_by_them(site):
+    assert site.run("srun unshare -Urmpf --mount-proc sh -c 'echo $$'") == "1"
+    probe = "mount -o remount,bind,rw /etc || echo locked; cat /etc/shadow || echo closed"
+    assert site.run(f"srun unshare -Urm sh -c '{probe}'").split() == ["locked", "closed"]
+
+
+def test_partitions_overlap_and_limit_the_time(site):
+    assert site.run("sinfo -ho '%P %l %D'").splitlines() == ["short* 30:00 1", "long infinite 1"]
+    job = site.submit("-H", "true")
+    assert site.run(f"squeue -hj {job} -o '%P %l'") == "short 10:00"
+    site.run(f"scontrol update JobId={job} TimeLimit+=5")
+    assert site.run(f"squeue -hj {job} -o %l") == "15:00"
+    for line, text in {
+        f"scontrol update JobId={job} TimeLimit=31": "partition short allows 00:30:00",
+        "sbatch -t 31 --wrap true": "partition short allows 00:30:00",
+        "sbatch -p long -q low -t 121 --wrap true": "QOS low allows 02:00:00",
+        "sbatch -p nope --wrap true": "invalid partition specified: nope",
+        "sbatch -q nope --wrap true": "this site has low",
+    }.items():
+        assert text in site.attempt(line).stderr
+    assert "denied" in site.attempt(f"scontrol update JobId={job} TimeLimit=1", uid=BOB).stderr
+
+
+def test_a_job_waits_for_its_begin_and_is_measured(site):
+    line = "bash -lc 'srun touch $SLURM_TMPDIR/x' && ls $SLURM_TMPDIR/x"
+    job = site.submit("-p long -q low --begin=now+1hour --mem=1G --export=NONE", line)
+    (listed,) = json.loads(site.run(f"squeue --json -j {job}"))["jobs"]
+    assert (listed["state_reason"], listed["qos"], listed["time_limit"]) == (
+        "BeginTime",
+        "low",
+        120,
+    )
+    site.run(f"scontrol update JobId={job} StartTime=now")
+    site.reaches(job, "COMPLETED")
+    assert site.output(job) == "/tmp/x\n"
+    assert "% of 1.00 GB" in site.run(f"seff {job}")
+
+
+def test_steps_run_in_an_allocation_without_a_shell(site):
+    job = site.attempt("salloc --no-shell -n2").stderr.split()[-1]
+    (site.home / "programs").write_text("0 echo first\n* echo other %t\n")
+    (site.home / "prolog").write_text("#!/bin/sh\necho export SEED=7\n")
+    (site.home / "prolog").chmod(0o755)
+    srun = f"srun --jobid {job}"
+    assert site.run(f"{srun} --multi-prog programs | sort") == "first\nother 1"
+    done = site.attempt(f"{srun} -n1 --hint=nomultithread --task-prolog=./prolog printenv SEED")
+    assert (done.stdout, "warning: --hint is ignored" in done.stderr) == ("7\n", True)
+    assert site.attempt(f"{srun} --wait=1 sh -c 'sleep ${{SLURM_PROCID}}000'").returncode == 137
+    site.run(f"scancel {job}")
+    site.reaches(job, f"CANCELLED by {ADA}")
+
+
+def test_a_script_in_an_image_requeues_itself_and_no_other_job(site, tmp_path):
+    other = site.submit("-H", "true")
+    (tmp_path / "job.sh").write_text(f"""#!/bin/bash -l
+[ -n "$SLURM_RESTART_COUNT" ] || {{ scontrol requeue $SLURM_JOB_ID && sleep 600; }}
+echo start $SLURM_RESTART_COUNT; scontrol requeue {other} 2>&1; true
+""")
+    done = site.daemon.hostctl("submit", "--wait", "--slurm", "job.sh", cwd=tmp_path, timeout_s=300)
+    assert "start 1" in done.stdout, done
+    assert "may ask only about itself" in done.stdout
