@@ -11,6 +11,7 @@ from hostd.sdk.job_script import Script
 from hostd.slurm import CommandError
 from hostd.slurm.arguments import Options
 from hostd.slurm.batch_script import TABLE, directives
+from hostd.slurm.container import chosen, image_name
 from hostd.slurm.job_options import appends, exported, job_of, merged
 
 _FILES = {"input": "stdin", "output": "stdout", "error": "stderr"}
@@ -38,13 +39,15 @@ def from_sbatch(
     except CommandError as error:
         raise InvalidError(f"{script.path}: {error.text}", hint=error.hint or None) from None
     _refuse_places(options, script.path)
+    others = sorted(set(chosen(options)) - {"container-image"})
+    warnings += [f"--{name} is ignored: --host-dir and --volume bring data" for name in others]
     for text in (*TABLE.warnings(options), *warnings):
         warn(text)
     values = {
         **{key: job[key] for key in ("cpu", "nodes", "signal", "array", "dependency", "priority")},
         "name": "job-name" in options and job["name"],
         "begin": options.get("begin"),
-        "image": options.get("container-image", "").replace("#", "/"),
+        "image": image_name(options.get("container-image", "")),
         "class": job["work_class"],
         "memory": job["memory_mib"],
         "time": job["time_s"] and job["time_text"],

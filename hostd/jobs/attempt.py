@@ -118,6 +118,7 @@ class JobAttempt(Attempt, Workload):
         )
         self.log.begin_after(row.started_at_us)
         self.output = self
+        self.allocation.on_root_added = self._keep_root
         self.logged_until_us = self.log.inherited_until_us
         self._jobs = jobs
         self._job = job
@@ -214,6 +215,11 @@ class JobAttempt(Attempt, Workload):
         elif not is_plain:
             self.say(f"the job {reason}")
         return super()._ended(outcome, reason)
+
+    def _keep_root(self, root: RootFS) -> None:
+        if self._kept is not None and root.name not in self._kept.roots:
+            self._kept.roots += (root.name,)
+            self._keep()
 
     def _keep(self) -> None:
         """Write down what the next daemon must know."""
@@ -348,6 +354,8 @@ class JobAttempt(Attempt, Workload):
         """Go on with what an earlier daemon left; its end, if that is known or it cannot go on."""
         kept, allocation = self._kept, self.allocation
         assert kept is not None, self.id
+        for root in filter(None, map(self._parts.allocations.fs.adopt_rootfs, kept.roots)):
+            allocation.add_root(root)
         if kept.began_at_us and not self._row.began_at_us:
             self._parts.reports.begun(self.id, kept.began_at_us)
         if not self._parts.allocations.runtime.has(self.id):

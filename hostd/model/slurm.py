@@ -190,6 +190,21 @@ class SlurmCluster(Reply, frozen=True, kw_only=True):
     """Who asks."""
 
 
+class SlurmImageWanted(Record, frozen=True, kw_only=True):
+    """For ``--container-image``."""
+
+    name: _Text
+
+
+class SlurmImage(Reply, frozen=True, kw_only=True):
+    """An image that a job's hosts have mounted in it. No id: the whole job runs in that image."""
+
+    id: str = ""
+    env: dict[str, str] = {}
+    workdir: str = "/"
+    entrypoint: tuple[str, ...] = ()
+
+
 class SlurmSignal(Record, frozen=True, kw_only=True):
     """For ``scancel --signal``."""
 

@@ -62,6 +62,7 @@ SERVICES: Mapping[str, Caller] = {
     "meter.curves": _LAB,
     "relay.connect": _LAB,
     "site.neighbours": _LAB,
+    "slurm.image": _LAB,
     "slurm.signal": _LAB,
     "slurm.view": _LAB,
     "store.frames": _LAB,

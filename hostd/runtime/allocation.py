@@ -157,7 +157,8 @@ class Allocations:
     def uppers_of(self, allocation: Allocation) -> list[Path]:
         """The writable layers of a container's root and volumes."""
         volumes = self.attachments.uppers_of(allocation.id) if self.attachments else ()
-        return [*([allocation.root.upper] if allocation.root is not None else []), *volumes]
+        roots = filter(None, (allocation.root, *allocation.other_roots))
+        return [*(each.upper for each in roots), *volumes]
 
     def hold(self, held: HeldAllocation) -> Allocation:
         """Enter an allocation in the table; ``Allocation.close`` must follow."""
@@ -222,6 +223,10 @@ class Allocation:
         self.container: Container | None = None
         self.stack = contextlib.AsyncExitStack()
         """What ``close`` undoes."""
+        self.other_roots: list[RootFS] = []
+        """Images that are mounted in its container besides its root."""
+        self.adding_root = asyncio.Lock()
+        self.on_root_added: Callable[[RootFS], None] = lambda _: None
         self.gpu_holds: Sequence[GPUHold] = ()
         """What it does with its GPUs; see ``gpu_guard``."""
         self.disk_mib = 0
@@ -378,6 +383,12 @@ class Allocation:
         """Take over the images that were mounted in a container besides its root."""
         for root in filter(None, map(self._host.fs.adopt_rootfs, names)):
             self.stack.push_async_callback(self._host.fs.unmount_rootfs, root)
+
+    def add_root(self, root: RootFS) -> None:
+        """Own an image that has been mounted in the running container, until ``close``."""
+        self.other_roots.append(root)
+        self.stack.push_async_callback(self._host.fs.unmount_rootfs, root)
+        self.on_root_added(root)
 
     async def discard(self, kept: KeptContainer) -> None:
         """Take over whatever is left of an earlier daemon's container, for ``close`` to remove."""

@@ -17,6 +17,8 @@ VERSION = "22.05.8"
 IN_JOB = "/run/hostd"
 """What a job has in place of its host's run directory."""
 JOB_DIRECTORY = f"{IN_JOB}/job"
+IMAGES = f"{IN_JOB}/images"
+"""Has the images of ``--container-image``, by their ids."""
 SOCKET = "slurm/slurm.sock"
 """In the run directory."""
 JOB_VARIABLES = (

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from hostd.slurm import CommandError
+from hostd.slurm import CommandError, container
 from hostd.slurm.arguments import USAGE_STATUS, Table
 from hostd.slurm.job_options import FILES, SHARED
 
@@ -13,6 +13,7 @@ TABLE = Table(
     "[OPTIONS] [SCRIPT [ARGUMENTS]]",
     SHARED
     + FILES
+    + container.OPTIONS
     + """array a INDEXES | a task for each: 0-99%8
 requeue - | start it again after a preemption or the loss of its host (default)
 no-requeue - | do not

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import sys
 
-from hostd.slurm import CommandError, submission, warn
+from hostd.slurm import CommandError, container, submission, warn
 from hostd.slurm.batch_script import TABLE, directives
 from hostd.slurm.job_list import own_name
 from hostd.slurm.job_options import appends, merged
@@ -31,6 +31,7 @@ def run(words: list[str], client: Client) -> int:
     launch: Record = {"script": script, "arguments": others[1:], "appends": appends(options)}
     is_whole = "ALL" in map(str.upper, options.listed("export") or ["ALL"])
     launch["logs_in"] = "get-user-env" in options or not is_whole
+    launch["container"] = container.chosen(options)
     launch["exported"] = _exported_file(options)
     if others:
         shown[0] = os.path.abspath(shown[0])

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import sys
 
-from hostd.slurm import JOB_DIRECTORY, CommandError, job_list, link, submission, warn
+from hostd.slurm import JOB_DIRECTORY, CommandError, container, job_list, link, submission, warn
 from hostd.slurm.allocation import Allocation
 from hostd.slurm.arguments import USAGE_STATUS, Table
 from hostd.slurm.job_options import (
@@ -36,6 +36,7 @@ TABLE = Table(
     SHARED
     + FILES
     + OF_SRUN
+    + container.OPTIONS
     + """jobid - ID | in this job of yours
 label l | begin each line with its task's number
 pty - | give task 0 a terminal
@@ -90,11 +91,13 @@ def run(words: list[str], client: Client) -> int:
         ]
         warn("srun", unused + step_warnings(given))
         inherited = [(name, os.environ[k]) for k, name in _STEP_INPUTS.items() if k in os.environ]
-        return _step(_running(client, job_id), job_id, merged(inherited, given.pairs), command)
+        return _step(
+            client, _running(client, job_id), job_id, merged(inherited, given.pairs), command
+        )
     options = merged(submission.from_variables("SLURM"), given.pairs)
     held, status = Allocation("srun", client, options, command), 1
     try:
-        status = _step({**held.job, "is_new": True}, held.id, options, command)
+        status = _step(client, {**held.job, "is_new": True}, held.id, options, command)
     finally:
         held.end(status)
     return status
@@ -117,7 +120,7 @@ def _running(client: Client, job_id: str) -> Record:
     return job
 
 
-def _step(job: Record, job_id: str, options: Options, command: list[str]) -> int:
+def _step(client: Client, job: Record, job_id: str, options: Options, command: list[str]) -> int:
     per_node = max(gpus_of(options, name)[1] for name in ("gres", "gpus-per-node"))
     wish: Record = {
         **{"tasks": options.number("ntasks"), "tasks_per_node": options.number("ntasks-per-node")},
@@ -134,6 +137,7 @@ def _step(job: Record, job_id: str, options: Options, command: list[str]) -> int
     }
     if job.get("is_new"):  # They have chosen the job's hosts.
         wish |= {"nodelist": [], "exclude": []}
+    wish["container"] = container.chosen(options)
     wish["exclude"] += [name for name, _ in job["nodes"][: options.number("relative", 0)]]
     minutes = 0 if job.get("is_new") else minutes_of(options.get("time", "0"))
     if minutes is None:
@@ -157,6 +161,7 @@ def _step(job: Record, job_id: str, options: Options, command: list[str]) -> int
         _check_without_mpi(command[0], options["mpi"])
     for task in tasks if "preserve-env" in options else ():
         task.update({k: os.environ[k] for k in ("SLURM_NTASKS", "SLURM_NNODES") if k in os.environ})
+    answer["container"] = container.describe(client, job_id, answer.get("container", {}))
     _run_here(options.get("prolog", "none"), command)
     status = Step(job, answer, options, limit_s=minutes * 60).run(command, environ)
     _run_here(options.get("epilog", "none"), command)

@@ -64,6 +64,7 @@ class Step:
             **{"directory": submission.directory_of(options), "size": size},
             **{"files": self._files(environ), "appends": self._appends(environ)},
         }
+        request["container"] = reserved["container"]
         request["commands"] = commands_of(options, command, self._count)
         self._links = [link.connect(self._job, rank) for rank in reserved["ranks"]]
         for number in (*PASSED_ON, *([signal.SIGWINCH] if size else [])):

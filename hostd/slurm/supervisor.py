@@ -16,7 +16,8 @@ import sys
 import threading
 import time
 
-from hostd.slurm import IN_JOB, JOB_DIRECTORY, CommandError, layout, stubs
+from hostd.slurm import IN_JOB, JOB_DIRECTORY, SOCKET, CommandError, container, layout, stubs
+from hostd.slurm.client import Client
 from hostd.slurm.link import Link, listen
 from hostd.slurm.notation import file_name, moment_text
 from hostd.slurm.process import (
@@ -59,6 +60,7 @@ class Supervisor:
         self._changed = threading.Condition()
         self._steps: dict[int, list[Record]] = {}
         self._next_step = 0
+        self._named_images: dict[str, str] = {}
         self._tasks: set[Tasks] = set()
         self._script: subprocess.Popen[bytes] | None = None
         self._errors = 2
@@ -149,6 +151,10 @@ class Supervisor:
             command = [SCRIPT, *launch["arguments"]]
             with open(os.open(command[0], os.O_WRONLY | os.O_CREAT, 0o700), "wb") as file:
                 file.write(launch["script"].encode(errors="surrogateescape"))
+        if options := launch.get("container"):
+            os.environ["HOME"] = environ.get("HOME", "")
+            client, job_id = Client(f"{IN_JOB}/{SOCKET}"), self._variables["SLURM_JOB_ID"]
+            command = container.inside(container.describe(client, job_id, options, SCRIPT), command)
         with open(stdin or os.devnull, "rb") as source:
             self._script = subprocess.Popen(
                 command, stdin=source, stdout=output, stderr=self._errors, env=environ,
@@ -262,13 +268,23 @@ class Supervisor:
                 self._steps[step] = parts
             tasks = layout.task_variables(self._job, wish, step, parts)
             ranks = [part["rank"] for part in parts]
-            link.send({"step": step, "ranks": ranks, "tasks": tasks, "variables": self._variables})
+            answer = {"step": step, "ranks": ranks, "tasks": tasks, "variables": self._variables}
+            link.send({**answer, "container": self._with_image(wish.get("container", {}))})
         except CommandError as error:
             link.send({"error": error.text})
         watcher.join()
         with self._changed:
             self._steps.pop(step, None)
             self._changed.notify_all()
+
+    def _with_image(self, options: dict[str, str]) -> dict[str, str]:
+        """Return a step's options with the image that an earlier step has given their name."""
+        if not (name := options.get("container-name", "").partition(":")[0]):
+            return options
+        if not (image := self._named_images.get(name) or options.get("container-image")):
+            raise CommandError(f"no earlier step has made --container-name={name}")
+        self._named_images[name] = image
+        return {**options, "container-image": image}
 
     def _room(self, link: Link, wish: Record, has_gone: threading.Event) -> list[Record]:
         has_waited = False

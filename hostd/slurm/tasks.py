@@ -18,6 +18,7 @@ import subprocess
 import termios
 import threading
 
+from hostd.slurm.container import inside
 from hostd.slurm.notation import file_name
 from hostd.slurm.process import open_output, signal_families, write_all
 
@@ -77,6 +78,7 @@ class Tasks:
     def _spawn(self, task: int, environ: dict[str, str]) -> dict[int, int]:
         """The descriptors that its output comes from, with their streams."""
         request, command = self._request, self._command(task)
+        command = inside(request.get("container"), command)
         with contextlib.ExitStack() as theirs, contextlib.ExitStack() as ours:
             inputs, outputs, fds = [], {}, []
             if request["size"] and task == 0:

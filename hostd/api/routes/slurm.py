@@ -18,7 +18,15 @@ from hostd.errors import InvalidError, PermissionDeniedError
 from hostd.ids import ContainerId
 from hostd.model import may
 from hostd.model.jobs import JobPriority, JobUpdate, NewJob
-from hostd.model.slurm import SlurmCluster, SlurmProgress, SlurmSignal, SlurmSubmitted, SlurmTask
+from hostd.model.slurm import (
+    SlurmCluster,
+    SlurmImage,
+    SlurmImageWanted,
+    SlurmProgress,
+    SlurmSignal,
+    SlurmSubmitted,
+    SlurmTask,
+)
 from hostd.store import Store
 
 WAIT_S_MAX = 30
@@ -207,3 +215,17 @@ async def update_slurm_job(
         raise InvalidError(f"this route changes only {', '.join(_OF_SCONTROL)}")
     await job_updates.update(found, wanted, who)
     return SlurmSubmitted(id=ref)
+
+
+@route(
+    "POST /slurm/jobs/{id}/image",
+    request=SlurmImageWanted,
+    containers=itself,
+    event="mounted an image in job {}",
+)
+async def show_slurm_image(
+    store: Store, slurm_jobs: SlurmJobs, request: web.Request, ref: str
+) -> SlurmImage:
+    """Mount an image in a running job, for --container-image."""
+    found, wanted = await _own(store, request, ref), await body_of(request, SlurmImageWanted)
+    return await slurm_jobs.show_image(found, wanted.name)

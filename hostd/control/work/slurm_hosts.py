@@ -15,11 +15,12 @@ from hostd.agent.agent import Agent
 from hostd.config import Config
 from hostd.control.work.slurm_site import site_of
 from hostd.errors import ConflictError, Error
-from hostd.ids import HostId, is_guest
+from hostd.ids import HostId, ImageId, is_guest
 from hostd.jobs.host_system import View, view_of
 from hostd.jobs.slurm_spec import Node, nodes_of, order
+from hostd.jobs.step_images import show_image
 from hostd.model import GPU
-from hostd.model.slurm import PARTITION_LABEL, SlurmNode, SlurmPartition, SlurmSignal
+from hostd.model.slurm import PARTITION_LABEL, SlurmNode, SlurmPartition, SlurmSignal, UnixUser
 from hostd.peer import Cluster, Peers
 from hostd.runtime.allocation import Allocations
 from hostd.scheduler.ledger import Account, Host
@@ -27,7 +28,9 @@ from hostd.scheduler.loop import Allocator
 from hostd.store import Store
 from hostd.store.job_records import JobAttemptRow
 
-VIEW, SIGNAL = "slurm.view", "slurm.signal"
+VIEW, SIGNAL, IMAGE = "slurm.view", "slurm.signal", "slurm.image"
+IMAGE_TIMEOUT_S = 55.0
+"""Less than the commands wait for an answer."""
 VIEW_TIMEOUT_S = 2.0
 SIGNAL_TRIES, SIGNAL_PAUSE_S = 100, 0.1
 """A job that counts as running may still be starting."""
@@ -43,6 +46,13 @@ class _Signal(msgspec.Struct, frozen=True):
     wanted: SlurmSignal
 
 
+class _Image(msgspec.Struct, frozen=True):
+    container_id: str
+    image: ImageId
+    user: UnixUser
+    name: str
+
+
 class _Sent(msgspec.Struct, frozen=True):
     pass
 
@@ -51,6 +61,7 @@ def offer_slurm(config: Config, allocations: Allocations, peers: Peers) -> None:
     """Answer the leader."""
     peers.answer(VIEW, _Owner, lambda _, owner: asyncio.to_thread(view_of, config, owner.name))
     peers.answer(SIGNAL, _Signal, lambda _, request: _signal(allocations, request))
+    peers.answer(IMAGE, _Image, lambda _, request: _image(allocations, request))
 
 
 @dataclass(frozen=True)
@@ -100,6 +111,16 @@ class SlurmHosts:
             timeout_s = 2 * SIGNAL_TRIES * SIGNAL_PAUSE_S
             await peers.request(attempt.host_id, SIGNAL, request, _Sent, timeout_s=timeout_s)
 
+    async def show_image(
+        self, attempt: JobAttemptRow, image: ImageId, user: UnixUser, name: str
+    ) -> None:
+        """Have an attempt's host mount an image in it."""
+        request, peers = _Image(attempt.container_id, image, user, name), self.cluster.peers
+        if attempt.host_id == self.host_id or peers is None:
+            await _image(self.agent.allocations, request)
+        else:
+            await peers.request(attempt.host_id, IMAGE, request, _Sent, timeout_s=IMAGE_TIMEOUT_S)
+
     def lab_accounts(self) -> list[Account]:
         """Of the hosts that are no cloud instances."""
         accounts = self.allocator.ledger.accounts.items()
@@ -118,6 +139,16 @@ async def _signal(allocations: Allocations, request: _Signal) -> _Sent:
     for _ in range(SIGNAL_TRIES):
         root = found.root if (found := allocations.live.get(request.container_id)) else None
         if root is not None and order(root.path, request.wanted.signal, request.wanted.to):
+            return _Sent()
+        await asyncio.sleep(SIGNAL_PAUSE_S)
+    raise ConflictError("Job is not running")
+
+
+async def _image(allocations: Allocations, request: _Image) -> _Sent:
+    for _ in range(SIGNAL_TRIES):
+        found = allocations.live.get(request.container_id)
+        if found is not None and found.container is not None and found.container.is_running:
+            await show_image(allocations, found, request.image, request.user, request.name)
             return _Sent()
         await asyncio.sleep(SIGNAL_PAUSE_S)
     raise ConflictError("Job is not running")

@@ -23,6 +23,7 @@ from hostd.jobs.host_system import View
 from hostd.jobs.options import parse_array, parse_signal, signal_text
 from hostd.model.jobs import TIME_S_MAX, JobDetails, NewJob
 from hostd.model.slurm import (
+    SlurmImage,
     SlurmJob,
     SlurmPartition,
     SlurmSignal,
@@ -276,6 +277,37 @@ class SlurmJobs:
             if not await jobs.has_ended(self.store, found):
                 raise ConflictError("Job is pending execution")
             await self.jobs.rerun(found, who)
+
+    async def show_image(self, found: Found, name: str) -> SlurmImage:
+        """Mount an image on all nodes of a running job, for ``--container-image``."""
+        registration, slurm = self.jobs.registration, found.row.program.slurm
+        try:
+            image = await registration.known_image(name)
+        except NotFoundError as error:
+            raise NotFoundError(
+                f"--container-image: {error.text}",
+                hint="hostctl image list shows all; hostctl image pull and import bring one",
+            ) from None
+        if slurm is None or slurm.user is None:
+            if image != found.row.terms.image_id:
+                raise ConflictError(
+                    "--container-image: all steps of this job run in the job's own image",
+                    hint="name that image with hostctl submit --image",
+                )
+            return SlurmImage()
+        await registration.fs.prepare_image(image)
+        open_jobs = await self.job_controller.catch_up()
+        job, position = open_jobs.jobs.get(found.row.id), found.position
+        if job is not None and position is None and job.terms.array:
+            position = job.array.indexes[-1]  # The last task has the array's number.
+        if job is None or not (running := list(open_jobs.attempts_of(job, position))):
+            raise ConflictError("Job is not running")
+        for each in running:
+            await self.slurm_hosts.show_image(each.row, image, slurm.user, found.row.owner)
+        config = self.jobs.images.manifest(image).config
+        return SlurmImage(
+            id=image, env=config.env, workdir=config.workdir, entrypoint=config.entrypoint
+        )
 
     async def signal(self, found: Found, wanted: SlurmSignal) -> None:
         """To all that runs of a job or task."""

@@ -1,9 +1,11 @@
 """What public scripts ask of Slurm beyond the usual options, on a site with partitions."""
 
 import json
+import signal
 
 import pytest
 
+from tests.cluster.lab import wait_for
 from tests.slurm_site import ADA, BOB, one_host
 
 pytestmark = pytest.mark.long
@@ -80,3 +82,30 @@ echo start $SLURM_RESTART_COUNT; scontrol requeue {other} 2>&1; true
     done = site.daemon.hostctl("submit", "--wait", "--slurm", "job.sh", cwd=tmp_path, timeout_s=300)
     assert "start 1" in done.stdout, done
     assert "may ask only about itself" in done.stdout
+
+
+def test_a_step_and_a_script_run_in_an_image_of_the_lab(site, tmp_path):
+    (tmp_path / "Dockerfile").write_text(
+        "FROM debian_slim\nENV MARK=image\nRUN echo built > /opt/mark\n"
+    )
+    site.daemon.hostctl("build", "--name", "trainer", str(tmp_path), check=True, timeout_s=300)
+    srun = f"srun --container-name=one --container-mounts={site.home}:/work"
+    script = f"""{srun} --container-image=trainer sh -c 'cat /opt/mark; echo $MARK > /opt/new; id -u'
+    echo up; until [ -e go ]; do sleep 0.1; done
+    {srun} --container-remap-root sh -c 'cat /opt/new; id -u; touch /work/made'"""
+    job = site.submit("", script)
+    site.prints(job, "up")
+    began_us = site.daemon.client().request("GET", "/api/v1/status")["started_at_us"]
+    site.daemon.process.send_signal(signal.SIGHUP)
+    wait_for(
+        "the next daemon",
+        lambda: site.daemon.client().request("GET", "/api/v1/status")["started_at_us"] != began_us,
+        deadline_s=180,
+    )
+    (site.home / "go").touch()
+    wait_for("its end", lambda: site.state(job) != "RUNNING")
+    assert site.output(job).split() == ["built", str(ADA), "up", "image", "0"]
+    assert (site.home / "made").stat().st_uid == ADA
+    whole = site.submit("-W --container-image=/images/trainer.sqsh", "cat /opt/mark")
+    assert site.output(whole) == "built\n"
+    assert "image list" in site.attempt("srun --container-image=nosuch true").stderr
