@@ -212,6 +212,8 @@ class Furnished:
             "POST /jobs/{id}/priority": {"priority": 1},
             "POST /slurm/jobs/{id}/priority": {"priority": 1},
             "POST /slurm/jobs/{id}/signal": {"signal": 10},
+            "POST /slurm/jobs/{id}/update": {"more_time_s": 60},
+            "POST /slurm/jobs/{id}/image": {"name": "none"},
             "POST /jobs/{id}/files/batch": {"paths": []},
             "POST /calls/{id}/artifacts/links": {"path": "f"},
             "POST /call/{environment}/{app}/{function}": {"wait_s": 0},

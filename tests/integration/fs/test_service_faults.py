@@ -155,7 +155,7 @@ async def test_blob_touched_under_a_warm_image_is_found_before_the_next_root(
             content = path.read_bytes()
             path.unlink()
             if damage == "replaced":
-                path.write_bytes(b"\0" + content[1:])
+                path.write_bytes(bytes([content[0] ^ 1]) + content[1:])
         with pytest.raises((BlobCorruptError, BlobMissingError)):
             await fs.mount_rootfs("after", [image])
         fs._fetcher.sources = (DirectorySource(other),)

@@ -12,7 +12,7 @@ from hostd.cloud.bootstrap.boot import Notice
 from hostd.cloud.bootstrap.spot import EC2_NOTICE_S, GCE_NOTICE_S
 from hostd.ids import GUEST_PREFIX, new_id
 
-PREEMPTED = SimpleNamespace(stop="preempted", stop_reason="")
+PREEMPTED = SimpleNamespace(stop="preempted", stop_reason="", time_s=None)
 
 
 class Attempt(list):

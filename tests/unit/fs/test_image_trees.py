@@ -19,7 +19,8 @@ from hostd.ids import Digest, ImageId
 
 IMAGE = ImageId("im-" + "0" * 26)
 OTHER = ImageId("im-" + "1" * 26)
-CONTENT = os.urandom(300_000)
+CONTENT = b"\1" + os.urandom(299_999)
+"""Tests damage the first byte by making it zero, so that one must not be left to chance."""
 
 
 class Fixture:
