@@ -21,9 +21,11 @@ PROFILE = "/etc/profile.d/hostd-workspace.sh"
 SKELETON = (".bashrc", ".profile")
 
 
-def home_of(owner: str) -> str:
-    """Return the path of a person's home in their workspaces."""
-    return "/root" if owner in ROOT_NAMES else "/home/" + re.sub(r"[^\w.@-]", "_", owner)
+def home_of(owner: str, request: WorkspaceRequest) -> str:
+    """Return the path of a person's home in a workspace. A job has its own files in /root."""
+    if owner in ROOT_NAMES:
+        return "/root" if request.directory is None else "/home/root"
+    return "/home/" + re.sub(r"[^\w.@-]", "_", owner)
 
 
 def has_home_of_host(request: WorkspaceRequest, home: str) -> bool:

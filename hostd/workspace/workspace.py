@@ -139,7 +139,8 @@ class Workspace(InteractiveAttempt, Workload):
         """Return a container whose init only waits, and in which the owner is root."""
         request, parts = self._order.request, self._parts
         config = self._kind.images.manifest(ImageId(request.image_id)).config
-        home, owner = furnishing.home_of(self.allocation.held.owner), root.owner or Owner(0, 0)
+        home = furnishing.home_of(self.allocation.held.owner, request)
+        owner = root.owner or Owner(0, 0)
         env = furnishing.variables({**config.env, **attached.env}, request, self._order.token)
         shell = await finish_in_thread(
             partial(furnishing.furnish_root, root.path, owner, home=home, path=env["PATH"])
@@ -161,7 +162,7 @@ class Workspace(InteractiveAttempt, Workload):
             args=(INIT_TARGET, "-P"),
             env=with_thread_counts({**env, "HOME": home, "SHELL": shell}, request.cpu),
             mounts=[*mounts, *attached.mounts],
-            cwd=home,
+            cwd=request.directory or home,
             init_cwd="/",
             cpu=request.cpu,
             memory_limit_bytes=request.memory_mib and request.memory_mib * MIB,

@@ -102,7 +102,7 @@ class WorkspaceControl:
             container_id=row.container_id,
             host_id=row.host_id,
             host=self.attempts.host(row.host_id).name if row.host_id else "",
-            home=home_of(row.owner),
+            home=home_of(row.owner, row.request),
             request=row.request,
             saved_at_us=row.saved.at_us,
             created_at_us=row.created_at_us,

@@ -1,0 +1,109 @@
+"""An ended job is mended in a workspace, and runs on with those changes."""
+
+import json
+
+import pytest
+
+import hostd
+from hostd.errors import ConflictError, InvalidError
+from tests.cluster.lab import wait_for
+
+
+class Project:
+    """A directory from which jobs are submitted."""
+
+    def __init__(self, daemon, directory):
+        self.daemon, self.directory = daemon, directory
+
+    def run(self, *words):
+        done = self.daemon.hostctl(*words, cwd=self.directory, timeout_s=900)
+        assert done.returncode == 0, done.stderr
+        return done
+
+    def job(self, job_id):
+        return hostd.Job.from_id(job_id, self.daemon.client())
+
+    def submit(self, *words):
+        return self.job(self.run("-q", "submit", *words).stdout.strip())
+
+    def failed(self, script, *options):
+        (self.directory / "job.sh").write_text(script)
+        job = self.submit("--cpu", "0.1", *options, "job.sh")
+        assert job.wait(120)["state"] == "failed"
+        return job
+
+    def open(self, job_id):
+        return json.loads(self.run("--json", "job", "open", job_id).stdout)
+
+    def inside(self, workspace, script):
+        return self.run("exec", workspace["container_id"], "--", "sh", "-ec", script).stdout
+
+    def workspaces(self):
+        return [
+            each["name"]
+            for each in json.loads(self.run("--json", "workspace", "list").stdout)["items"]
+        ]
+
+
+@pytest.fixture
+def project(daemon, tmp_path):
+    return Project(daemon, tmp_path)
+
+
+def printed(job):
+    assert job.wait(120)["state"] == "succeeded", job.logs.tail()
+    return job.logs.tail(1)[-1].message.strip()
+
+
+def test_code_checkpoints_and_packages_are_mended_and_only_the_code_reaches_a_replay(project):
+    script = (
+        "mkdir -p saves; echo 1 >saves/1; echo half >saves/2; echo a >$HOSTD_OUTPUT/a; exit 3\n"
+    )
+    job = project.failed(script, "--env", "RATE=0.1")
+    workspace = project.open(job.object_id)
+    assert project.open(job.object_id)["id"] == workspace["id"]
+    assert (
+        project.inside(workspace, "echo $PWD $RATE $(cat saves/2 $HOSTD_OUTPUT/a)")
+        == "/root/job 0.1 half a\n"
+    )
+
+    project.inside(
+        workspace,
+        "rm saves/2; echo 3 >saves/3; echo b >$HOSTD_OUTPUT/a;"
+        " echo 'echo installed' >/usr/local/bin/tool; chmod +x /usr/local/bin/tool;"
+        " echo 'echo $(tool) $(ls saves; cat $HOSTD_OUTPUT/a) 2>&1' >helper.sh;"
+        " echo '. ./helper.sh 2>/dev/null' >job.sh",
+    )
+    done = project.run("job", "rerun", job.object_id, "--time", "2h")
+
+    assert "its changes to the job's code and saved files are taken over" in done.stderr
+    assert printed(job) == "installed 1 3 b"
+    assert [each.path for each in job.files()] == ["a", "saves", "saves/1", "saves/3"]
+    assert workspace["name"] not in project.workspaces()
+    assert printed(job.replay()) == "installed"
+
+
+def test_a_rerun_from_inside_the_workspace_outlives_it_and_mends_one_task(project):
+    script = '[ -e ok ] && echo "$(cat ok)" && exit; echo no >ok; exit 1\n'
+    job = project.failed(script, "--array", "0-1")
+    with pytest.raises(InvalidError, match="each of its tasks has files of its own"):
+        project.daemon.client().request("POST", f"/api/v1/jobs/{job.object_id}/open")
+    workspace = project.open(f"{job.object_id}_1")
+
+    rerun = 'echo "task $HOSTD_ARRAY_INDEX" >ok; hostctl job rerun $HOSTD_JOB_ID'
+    project.daemon.hostctl("exec", workspace["container_id"], "--", "sh", "-c", rerun)
+
+    wait_for("the workspace is deleted", lambda: workspace["name"] not in project.workspaces())
+    assert [printed(project.job(f"{job.object_id}_{n}")) for n in (0, 1)] == ["no", "task 1"]
+
+
+def test_a_look_changes_nothing_and_a_job_that_has_not_ended_is_refused(project):
+    job = project.failed("echo 1 >step; exit 1\n")
+    project.inside(project.open(job.object_id), "cat step")
+
+    assert "had no changes" in project.run("job", "rerun", job.object_id).stderr
+
+    held = project.submit("--hold", "true")
+    with pytest.raises(ConflictError, match="has not ended"):
+        project.daemon.client().request("POST", f"/api/v1/jobs/{held.object_id}/open")
+    held.cancel()
