@@ -15,6 +15,7 @@ import { applyTheme, Top } from "./lib/top.js";
 export const PLACES = /** @type {[string, string, string][]} */ ([
   ["Overview", "/", "o"],
   ["Queue", "/queue", "j"],
+  ["Workspaces", "/workspaces", "k"],
   ["Apps", "/apps", "a"],
   ["Calls", "/calls", "c"],
   ["Containers", "/containers", "t"],
@@ -41,6 +42,8 @@ const ROUTES = /** @type {[string, Load][]} */ ([
   ["/queue", () => import("./pages/queue.js")],
   ["/jobs", () => import("./pages/queue.js")],
   ["/jobs/:id", () => import("./pages/job.js")],
+  ["/workspaces", () => import("./pages/workspaces.js")],
+  ["/workspaces/:id", () => import("./pages/workspace.js")],
   ["/usage", () => import("./pages/usage.js")],
   ["/apps", () => import("./pages/apps.js")],
   ["/apps/:id", () => import("./pages/app.js")],

@@ -64,6 +64,7 @@ class Assets:
         self.version = digest.hexdigest()[:12]
         page = contents.pop("index.html").replace(b"/ui/VERSION/", f"/ui/{self.version}/".encode())
         self.page = _asset("index.html", page)
+        self.workspace_page = _asset("index.html", page.replace(b"/app.js", b"/workspace.js"))
         self.files = {name: _asset(name, content) for name, content in contents.items()}
 
 
@@ -86,7 +87,7 @@ def assets() -> Assets:
     raise NotFoundError("this installation has no web UI", hint="install hostd from its wheel")
 
 
-def _send(request: web.Request, asset: Asset, cached: str) -> web.Response:
+def _send(request: web.BaseRequest, asset: Asset, cached: str) -> web.Response:
     headers = {**HEADERS, "Cache-Control": cached, "Vary": "Accept-Encoding"}
     body = asset.content
     if asset.compressed and "gzip" in request.headers.get("Accept-Encoding", ""):
@@ -101,13 +102,27 @@ def _send(request: web.Request, asset: Asset, cached: str) -> web.Response:
 
 async def show_asset(request: web.Request) -> web.Response:
     """GET /ui/{version}/{path}: a file of the UI; another version's path finds today's file."""
-    found = assets().files.get(request.match_info["path"])
+    return asset_response(request, request.match_info["version"], request.match_info["path"])
+
+
+def asset_response(request: web.BaseRequest, version: str, path: str) -> web.Response:
+    """Return a file of the UI.
+
+    Raises:
+        NotFoundError: it has no such file.
+    """
+    found = assets().files.get(path)
     if found is None:
-        raise NotFoundError(f"the web UI has no file {request.match_info['path']}")
-    is_current = request.match_info["version"] == assets().version
+        raise NotFoundError(f"the web UI has no file {path}")
+    is_current = version == assets().version
     return _send(
         request, found, "public, max-age=31536000, immutable" if is_current else "no-store"
     )
+
+
+def workspace_page(request: web.BaseRequest) -> web.Response:
+    """Return the page that the site of a workspace shows before and beside its tools."""
+    return _send(request, assets().workspace_page, "no-store")
 
 
 async def show_page(request: web.Request) -> web.Response:

@@ -10,10 +10,12 @@ from hostd.agent.entry.ssh_kit import SshKit
 from hostd.agent.functions.credentials import ContainerCredentials
 from hostd.agent.functions.launcher import Launcher
 from hostd.api.auth.parts import AuthParts
+from hostd.api.auth.workspace_passes import WorkspacePasses
 from hostd.api.binding import Parts, part_of
 from hostd.api.entrance import Entrance
 from hostd.api.forwarding import Forwarder
 from hostd.api.gateway.web_server import WebServer
+from hostd.api.gateway.workspace_gate import WorkspaceGate
 from hostd.api.reader_address import ReaderAddresses
 from hostd.api.routes.artifacts import CallFiles
 from hostd.api.routes.sandbox_start import StartAnswers
@@ -77,6 +79,14 @@ def api_parts(daemon: Assembly) -> Parts:
             work.agent,
             control.sandbox_starter,
             control.sandbox_control,
+        ),
+        WorkspaceGate(
+            state.config,
+            state.host_id,
+            WorkspacePasses(state.identities, state.sealer),
+            host.runtime,
+            work.agent,
+            forwarder,
         ),
         FailedSignIns(state.clock, lambda event: state.history.record_event(event)),
         CallFiles(state.store, content.cas, content.fs, control.job_files, control.calls),
@@ -147,5 +157,6 @@ def servers(daemon: Assembly) -> tuple[APIServer, WebServer]:
         state.tls,
         state.certificates,
         part_of(parts, Forwarder),
+        part_of(parts, WorkspaceGate),
     )
     return APIServer(state.config, state.tls, application(parts)), endpoints

@@ -49,7 +49,7 @@ COMMANDS: dict[str, tuple[str, str, str]] = {
         "Keep a container of your own to edit and debug in.",
         "Interactive work",
     ),
-    "jupyter": ("jupyter", "Open JupyterLab in a sandbox.", "Interactive work"),
+    "jupyter": ("jupyter", "Open your own JupyterLab in a sandbox.", "Interactive work"),
     "exec": ("execute", "Run a command in a running container.", "Interactive work"),
     "ssh": ("ssh", "Enter a workspace or a running job by SSH.", "Interactive work"),
     "forward": (

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import sys
 from typing import TYPE_CHECKING, Any
 
@@ -10,17 +11,18 @@ import click
 from hostd.cli.amounts import Duration, Size
 from hostd.cli.group import Command
 from hostd.cli.output import print_record
+from hostd.cli.port_forward import LOOPBACK
 from hostd.cli.settings import Settings, environment_option, is_terminal
 from hostd.cli.units import duration
-from hostd.errors import NotFoundError, SandboxTerminatedError
+from hostd.errors import AlreadyExistsError, InvalidError, SandboxTerminatedError
 from hostd.units import HOUR, MIB
 
 if TYPE_CHECKING:
     from hostd.sdk.image import Image
     from hostd.sdk.sandbox import Sandbox
-    from hostd.sdk.sandbox_network import Tunnel
 
 APP = "jupyter"
+VOLUME = "notebooks"
 PORT = 8888
 NOTEBOOKS = "/notebooks"
 START_S = 120
@@ -28,11 +30,11 @@ LIFE_H_MAX = 7 * 24
 
 
 @click.command(cls=Command)
-@click.argument("volume", default="notebooks")
+@click.argument("volume", required=False)
 @click.option("--image", help="Id or name of an image; JupyterLab is added (Debian with Python).")
 @click.option("--cpu", type=float, help="Cores it may use.")
 @click.option("--memory", type=Size(MIB), help="Memory it may use: 16G; MiB without a unit.")
-@click.option("--gpu", metavar="KIND[:COUNT]", help="GPUs of its own: any, H100:2.")
+@click.option("--gpus", "--gpu", metavar="N|TYPE[:N]", help="GPUs for it alone: 2, A100, H100:2.")
 @click.option("--gpu-memory", metavar="SIZE", help="Share a GPU, and take so much of it: 10G.")
 @click.option(
     "--idle",
@@ -40,50 +42,101 @@ LIFE_H_MAX = 7 * 24
     default=1.0,
     help="End after so long without use (1h); hours without a unit.",
 )
+@click.option("--time", metavar="TIME", help="End after so long in any case: 8h, 02:00:00 (24h).")
 @click.option(
     "--hours",
     type=Duration(HOUR, least=0.01, most=LIFE_H_MAX),
-    default=24.0,
-    help="End after so long in any case (24h); hours without a unit.",
+    help="The same; a number alone is hours.",
 )
 @click.option("--print", "only_print", is_flag=True, help="Print the address, start no browser.")
 @environment_option
 @click.pass_obj
-def command(settings: Settings, /, volume: str, only_print: bool, **options: Any) -> None:
-    """Open JupyterLab in a sandbox. Its notebooks are in VOLUME and stay when it ends.
+def command(settings: Settings, /, volume: str | None, only_print: bool, **options: Any) -> None:
+    """Open your own JupyterLab in a sandbox. Its notebooks are in VOLUME and stay when it ends.
 
-    Where it runs already, its address is told again.
+    VOLUME is notebooks, or notebooks-YOU if a colleague has that name. The address is on this
+    machine: a process in the background carries it to the sandbox until that ends. Where JupyterLab
+    runs already, its address is told again.
     """
-    from hostd.sdk.sandbox import Sandbox
+    import hashlib
 
-    try:
-        sandbox = Sandbox.from_name(APP, volume, client=settings.client())
-    except NotFoundError:
-        sandbox = _started(settings, volume, **options)
+    from hostd.cli.lasting_forward import lasting_port
+    from hostd.sdk import job_options
+
+    time_text, hours = options.pop("time"), options.pop("hours")
+    if time_text is not None and hours is not None:
+        raise InvalidError("--time and --hours say the same", hint="give only one of them")
+    options["timeout"] = job_options.time_limit_s(time_text) if hours is None else hours * HOUR
+    options["gpu"] = job_options.gpus(options.pop("gpus"))
+    user = settings.request("GET", "/api/v1/session")["name"]
+    volume = volume or _own_volume(settings, user)
+    sandbox = _own_sandbox(settings, user, volume, options)
     token = sandbox.exec("printenv", "JUPYTER_TOKEN").stdout.read().strip()
-    tunnel = sandbox.tunnels()[PORT]
-    _wait_until_it_answers(sandbox, tunnel)
-    url = f"{tunnel.url}/lab?token={token}"
+    port = lasting_port(sandbox.object_id, PORT)
+    _wait_until_it_answers(sandbox, port)
+    # Browsers send a name's cookies to all of its ports, so they get a name that nobody else knows.
+    # Other programs may be unable to resolve that one.
+    name = f"jupyter.{hashlib.sha256(token.encode()).hexdigest()[:16]}.localhost"
+    url, browser_url = (f"http://{each}:{port}/lab?token={token}" for each in (LOOPBACK, name))
     lines = [
-        ("open", url),
+        ("open", browser_url),
+        ("notebooks", f"in volume {volume}"),
         ("ends", f"after {duration(options['idle'] * 3.6e9)} without use"),
         ("end it", f"hostctl sandbox stop {sandbox.object_id}"),
     ]
-    print_record(settings, {"id": sandbox.object_id, "url": url}, lines)
+    print_record(settings, {"id": sandbox.object_id, "url": url, "browser_url": browser_url}, lines)
     if not only_print and settings.output == "table" and is_terminal(sys.stdout):
-        import webbrowser
+        from hostd.cli.browser import open_privately
 
-        webbrowser.open(url)
+        open_privately(browser_url).join()
+
+
+def _personal(name: str, user: str) -> str:
+    """Return the name that a user's volume or sandbox has when the plain one is a colleague's."""
+    import hashlib
+    import re
+
+    if re.fullmatch(r"[A-Za-z0-9_.-]{1,64}", f"{name}-{user}"):
+        return f"{name}-{user}"
+    return f"{name[:48]}-{hashlib.sha256(f'{name} {user}'.encode()).hexdigest()[:12]}"
+
+
+def _listed(settings: Settings, query: str) -> dict[str, dict[str, Any]]:
+    """Return the volumes or sandboxes of this environment by their names."""
+    from hostd.sdk.context import environment_of
+
+    found = settings.request("GET", f"/api/v1/{query}&environment={environment_of(None)}")
+    return {each["name"]: each for each in found["items"]}
+
+
+def _own_volume(settings: Settings, user: str) -> str:
+    volumes, personal = _listed(settings, "objects?kind=volume"), _personal(VOLUME, user)
+    owner = volumes.get(VOLUME, {}).get("owner", "")
+    return VOLUME if owner == user or not (owner or personal in volumes) else personal
+
+
+def _own_sandbox(settings: Settings, user: str, volume: str, options: dict[str, Any]) -> Sandbox:
+    """Return the user's JupyterLab for a volume, after starting it if necessary."""
+    from hostd.sdk.sandbox import Sandbox
+
+    running, personal = _listed(settings, f"sandboxes?app={APP}"), _personal(volume, user)
+    for name in (personal, volume):
+        if name in running and running[name]["owner"] in (user, ""):
+            return Sandbox.from_id(running[name]["id"], client=settings.client())
+    if volume not in running:
+        with contextlib.suppress(AlreadyExistsError):  # A colleague was faster.
+            return _started(settings, volume, name=volume, **options)
+    return _started(settings, volume, name=personal, **options)
 
 
 def _started(
     settings: Settings,
     volume: str,
     *,
+    name: str,
     image: str | None,
     environment: str | None,
     idle: float,
-    hours: float,
     **limits: Any,
 ) -> Sandbox:
     import secrets
@@ -98,12 +151,10 @@ def _started(
     return Sandbox.create(
         *_server(idle * 3600),
         app=APP,
-        name=volume,
+        name=name,
         image=_image(settings, image),
         env={"JUPYTER_TOKEN": secrets.token_urlsafe(24)},
-        timeout=hours * 3600,
         volumes={NOTEBOOKS: kept},
-        unencrypted_ports=[PORT],
         client=client,
         **limits,
     )
@@ -140,7 +191,7 @@ def _image(settings: Settings, ref: str | None) -> Image:
     return Image.from_id(built)
 
 
-def _wait_until_it_answers(sandbox: Sandbox, tunnel: Tunnel) -> None:
+def _wait_until_it_answers(sandbox: Sandbox, port: int) -> None:
     """Ask the server until it is there.
 
     Raises:
@@ -151,7 +202,7 @@ def _wait_until_it_answers(sandbox: Sandbox, tunnel: Tunnel) -> None:
 
     give_up = time.monotonic() + START_S
     while True:
-        server = http.client.HTTPConnection(*tunnel.tcp_socket, timeout=5)
+        server = http.client.HTTPConnection(LOOPBACK, port, timeout=5)
         try:
             server.request("GET", "/api")
             server.getresponse().read()
@@ -161,8 +212,8 @@ def _wait_until_it_answers(sandbox: Sandbox, tunnel: Tunnel) -> None:
                 continue
             said = "" if sandbox.poll() is None else sandbox.stderr.read()[-2_000:]
             raise SandboxTerminatedError(
-                f"JupyterLab does not answer at {tunnel.url}: {said or error}",
-                hint="is the address reached from here? hostctl sandbox list shows what runs",
+                f"JupyterLab does not answer in {sandbox.object_id}: {said or error}",
+                hint="hostctl sandbox list shows what runs",
             ) from None
         else:
             return

@@ -60,10 +60,23 @@ def forwarded_port(
     states = client.lines("GET", path, timeout=SILENT_S)
     if not next(states, {}).get("is_running"):
         raise ConflictError(f"container {container_id} does not run")
-    with _listen(port, local_port) as listener:
+    with carried_port(client, path, local_port, usual=port) as listening:
+        yield ForwardedPort(listening, states)
+
+
+@contextmanager
+def carried_port(
+    client: Client, path: str, local_port: int | None, *, usual: int = 0
+) -> Iterator[int]:
+    """Yield a local port, and carry each connection to it over the WebSocket of a route.
+
+    Raises:
+        ConflictError: ``local_port`` is taken. If it is None, ``usual`` or any free port is used.
+    """
+    with _listen(usual, local_port) as listener:
         threading.Thread(target=_accept, args=(listener, client, path), daemon=True).start()
         try:
-            yield ForwardedPort(listener.getsockname()[1], states)
+            yield listener.getsockname()[1]
         finally:
             with suppress(OSError):  # On Linux, closing alone does not wake the accepting thread.
                 listener.shutdown(socket.SHUT_RDWR)

@@ -9,6 +9,7 @@ from urllib.parse import quote
 
 import click
 
+from hostd.cli import workspace_open
 from hostd.cli.amounts import Duration
 from hostd.cli.group import CommandGroup
 from hostd.cli.output import Columns, Item, print_list, print_record
@@ -56,6 +57,9 @@ def _advise(settings: Settings, text: str) -> None:
 @click.group(cls=CommandGroup)
 def command() -> None:
     """Keep a container of your own to edit and debug in."""
+
+
+command.add_command(workspace_open.command)
 
 
 @command.command("create")

@@ -8,10 +8,11 @@ import { toast } from "./toast.js";
 /**
  * @typedef {{
  *   text: string, what?: string, consequence?: any, command?: string, done?: string, typed?: string,
- *   method?: string, path: string, body?: () => unknown, after?: (reply: any) => void, danger?: boolean, needs?: string, children?: any, disabled?: string,
+ *   method?: string, path?: string, run?: () => Promise<unknown>, body?: () => unknown, after?: (reply: any) => void, danger?: boolean, needs?: string, children?: any, disabled?: string,
  * }} ActionProps
  * text: of the button; what: title of the dialog (none: no question is asked); typed: must be typed to confirm;
- * needs: the least role that may do it (user); command: the hostctl command that does the same; disabled: why it cannot be done now
+ * needs: the least role that may do it (user); command: the hostctl command that does the same; disabled: why it cannot be done now;
+ * run: makes the requests itself, in place of method, path and body
  */
 
 /** @param {ActionProps} props */
@@ -24,9 +25,9 @@ export function Action(props) {
 }
 
 /** @param {ActionProps} props @param {(error: any) => void} refused */
-async function perform({ method = "POST", path, body, done, after }, refused = (error) => toast(error.message, { hint: error.hint, tone: "bad" })) {
+async function perform({ method = "POST", path = "", body, run, done, after }, refused = (error) => toast(error.message, { hint: error.hint, tone: "bad" })) {
   try {
-    const reply = await request(method, path, body?.());
+    const reply = await (run ? run() : request(method, path, body?.()));
     if (done) toast(done);
     after?.(reply);
     changed(["state", "work"]);

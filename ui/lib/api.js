@@ -18,16 +18,17 @@ const TIMEOUT_MS = 30_000;
  * @param {string} method
  * @param {string} path below /api/v1
  * @param {unknown} [body] sent as JSON
+ * @param {number} [timeoutMs] for routes that wait for something
  * @returns {Promise<any>} the decoded reply
  */
-export async function request(method, path, body) {
+export async function request(method, path, body, timeoutMs = TIMEOUT_MS) {
   let response;
   try {
     response = await fetch("/api/v1" + path, {
       method,
       headers: body === undefined ? {} : { "Content-Type": "application/json" },
       body: body === undefined ? undefined : JSON.stringify(body),
-      signal: AbortSignal.timeout(TIMEOUT_MS),
+      signal: AbortSignal.timeout(timeoutMs),
     });
   } catch (error) {
     throw new APIError({ code: "unreachable", detail: "the host does not answer", hint: "is its daemon running?", status: 0 });

@@ -4,6 +4,7 @@ import { html } from "../vendor/preact.js";
 const STROKES = /** @type {Record<string, string>} */ ({
   overview: "M2.5 2.5h4.5v5h-4.5zM9 2.5h4.5v3H9zM9 7.5h4.5v6H9zM2.5 9.5h4.5v4h-4.5z",
   queue: "M2.5 4h.01M2.5 8h.01M2.5 12h.01M5.5 4h8M5.5 8h8M5.5 12h5",
+  workspaces: "M3 3.5h10v7H3zM1.5 13h13",
   usage: "M2.5 13.5h11M4.5 11V8M8 11V3M11.5 11V6",
   apps: "M8 1.8 13.6 5v6L8 14.2 2.4 11V5zM2.4 5 8 8.2 13.6 5M8 8.2v6",
   calls: "M2.5 4h5M5.5 8h6M9.5 12h4",

@@ -43,6 +43,7 @@ from hostd.api.gateway.web_exchange import (
     small_request,
 )
 from hostd.api.gateway.web_relay import relayed_from
+from hostd.api.gateway.workspace_gate import WorkspaceGate
 from hostd.clock import Clock
 from hostd.config import Config
 from hostd.control.access.identities import Identities
@@ -111,6 +112,7 @@ class WebServer:
         tls: PeopleTLS,
         certificates: DomainCertificates,
         forwarder: Forwarder,
+        workspaces: WorkspaceGate,
     ) -> None:
         self._socket = config.web_socket
         self._clock = clock
@@ -122,6 +124,7 @@ class WebServer:
         self._tls = tls
         self._certificates = certificates
         self._forwarder = forwarder
+        self._workspaces = workspaces
         self._config = config.web
         self._client = WebClient(launcher.web, dispatcher)
         self._parked: dict[str, Parked] = {}
@@ -179,6 +182,8 @@ class WebServer:
 
     async def _serve(self, request: web.BaseRequest) -> web.StreamResponse:
         """Answer one request; an error before the app's own answer becomes a problem document."""
+        if self._workspaces.takes(request):
+            return await self._workspaces.answer(request)
         try:
             if request.body_exists and _is_small(request):
                 await request.read()  # In a stranger's time, and before anything is spent on it.

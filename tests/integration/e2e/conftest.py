@@ -37,6 +37,13 @@ def daemon(request):
 
 
 @pytest.fixture
+def forwards(tmp_path, monkeypatch):
+    """The directory that has a file for each port that hostctl carries in the background."""
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
+    return tmp_path / "hostd/forwards"
+
+
+@pytest.fixture
 def program(tmp_path):
     """Write a user's file and return its path."""
 

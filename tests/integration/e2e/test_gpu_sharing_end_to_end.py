@@ -168,7 +168,7 @@ def test_all_ranks_count_for_a_cap_and_in_the_usage(lab):
     lab.until("both ranks are counted", lambda: held_s() - before >= 2 * 5)
 
 
-def test_a_notebook_gets_its_gpu_or_a_part_of_one(lab, tmp_path):
+def test_a_notebook_gets_its_gpu_or_a_part_of_one(lab, tmp_path, forwards):
     (tmp_path / "lab.py").write_text(JUPYTER)
     lab.hostctl("build", f"{tmp_path / 'lab.py'}::lab", "--name", "lab")
     for name, wish in (("whole", "--gpu=any"), ("part", "--gpu-memory=1G")):
@@ -177,6 +177,7 @@ def test_a_notebook_gets_its_gpu_or_a_part_of_one(lab, tmp_path):
         assert hold["memory_mib"] == (1024 if name == "part" else 0)
         lab.hostctl("sandbox", "stop", box["id"])
         lab.until("it is free", lambda: not any(gpu["holders"] for gpu in lab.gpus()))
+        lab.until("its port is closed", lambda: not list(forwards.iterdir()))
 
 
 def test_the_owner_of_an_unused_shell_reads_it_there_and_is_notified(lab):

@@ -7,6 +7,8 @@ import urllib.request
 
 import pytest
 
+from tests.cluster.lab import wait_for
+
 HELLO = """
 import sys
 import hostd
@@ -71,7 +73,7 @@ def lab(): ...
 """What pip and hostctl take for JupyterLab, without its 90 packages."""
 
 
-def test_jupyter_runs_in_a_sandbox_and_is_found_again(daemon, program):
+def test_jupyter_runs_in_a_sandbox_and_is_found_again(daemon, program, forwards):
     built = daemon.hostctl("build", f"{program(JUPYTER, 'lab.py')}::lab", "--name", "lab")
     assert built.returncode == 0, built.stderr
     first = daemon.hostctl("jupyter", "papers", "--image", "lab", "--json")
@@ -84,6 +86,7 @@ def test_jupyter_runs_in_a_sandbox_and_is_found_again(daemon, program):
     again = daemon.hostctl("jupyter", "papers", "--json")
     assert json.loads(again.stdout) == record
     assert daemon.hostctl("sandbox", "stop", record["id"]).returncode == 0
+    wait_for("the port is closed", lambda: not list(forwards.iterdir()))
 
 
 @pytest.mark.parametrize(

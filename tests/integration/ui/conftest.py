@@ -82,6 +82,8 @@ def host(tmp_path_factory, _own_network):
         ):
             done = process.hostctl(*command)
             assert done.returncode == 0 or "exists" in done.stderr, done.stderr
+        image = process.client().request("GET", "/api/v1/sandboxes")["items"][0]["image_id"]
+        process.client().request("POST", "/api/v1/workspaces", {"name": "desk", "image_id": image})
         yield process
 
 

@@ -64,6 +64,8 @@ def pages(host):
         "tree": f"/images/{image}?tab=tree&path=/usr",
         "reads": f"/images/{image}?tab=reads",
         "overlap": f"/images/overlap?images={image},{other_image}",
+        "workspaces": "/workspaces",
+        "workspace": "/workspaces/desk",
     }
 
 

@@ -1,0 +1,56 @@
+"""The page Workspaces in a lab that has no wildcard name."""
+
+import pytest
+from playwright.sync_api import expect
+
+import hostd
+from hostd.cli.workspace import DEVELOPER_PACKAGES
+from hostd.sdk.recipe import build_request
+from hostd.sdk.upload import Contents
+from tests.browser import act
+
+
+def test_a_workspace_is_created_used_stopped_deleted_and_restored(tab, host):
+    one = tab()
+    page = one.open("/workspaces")
+    base = host.client().request("GET", "/api/v1/workspaces/desk")["request"]["image_id"]
+    builds = []
+
+    def build(route):  # The real build needs Debian's archive.
+        builds.append(route.request.post_data_json["recipe"])
+        route.fulfill(body=f'{{"kind": "step"}}\n{{"kind": "done", "image_id": "{base}"}}\n')
+
+    page.route("**/api/v1/builds", build)
+    act(page, "New workspace", Name="thesis", Memory="0.5")
+    of_hostctl = hostd.Image.debian_slim().apt_install(*DEVELOPER_PACKAGES)
+    assert builds == [build_request(of_hostctl, Contents(), host.client())["recipe"]]
+    row = page.get_by_role("row").filter(has_text="thesis")
+    expect(row).to_contain_text("running")
+    assert host.client().request("GET", "/api/v1/workspaces/thesis")["request"]["memory_mib"] == 512
+
+    row.get_by_role("button", name="JupyterLab").click()
+    expect(page.locator("dialog")).to_contain_text("hostctl workspace open thesis jupyter")
+    page.get_by_role("button", name="Done").click()
+    row.get_by_role("button", name="Terminal").click()
+    expect(page.locator(".xterm-rows")).to_contain_text("#")
+    page.keyboard.type("echo in $HOSTD_WORKSPACE\n")
+    expect(page.locator(".xterm-rows")).to_contain_text("in thesis")
+    act(page, "Stop")
+    expect(page.locator(".empty")).to_contain_text("The workspace is stopped")
+    act(page, "Delete", typed="thesis")
+    row.get_by_role("button", name="Restore").click()
+    expect(row).to_contain_text("stopped")
+
+
+@pytest.mark.long
+def test_a_name_that_is_taken_is_refused_in_the_form(tab, host):
+    one = tab()
+    build = {"recipe": {"steps": [{"op": "from", "image": "debian_slim"}]}, "name": "plain"}
+    assert list(host.client().lines("POST", "/api/v1/builds", build))[-1]["kind"] == "done"
+    page = one.open("/workspaces")
+    page.get_by_role("button", name="New workspace").click()
+    page.get_by_label("Name").fill("desk")
+    page.get_by_label("Image").select_option("plain")
+    page.locator("dialog").get_by_role("button", name="New workspace").click()
+    expect(page.get_by_role("alert")).to_contain_text("already")
+    one.wrong.clear()  # The browser notes the refusal.
