@@ -22,6 +22,7 @@ import msgspec
 from aiohttp import WSCloseCode, WSMessage, WSMsgType, web
 
 from hostd.agent.entry.session import NOTICE, STARTED, Session
+from hostd.api.auth.open_access import IS_ENDED
 from hostd.api.forwarding import RELAYED
 from hostd.api.problems import problem_of
 from hostd.api.remote_shell import CHANNELS, STDIN
@@ -99,7 +100,7 @@ class Client:
         )
         self.is_over = False
         """The connection has ended before the command did."""
-        self._is_relayed = RELAYED in request.headers
+        self._request = request
         self._is_interrupted = False
         self._offer: dict[str, str] | None = None
         self._socket = socket
@@ -110,8 +111,10 @@ class Client:
 
     @property
     def has_left(self) -> bool:
-        """Whether the client has gone, and not a host that passed its connection on."""
-        is_cut = self._is_relayed and self._socket.close_code != WSCloseCode.OK
+        """Whether the client has gone or lost its access, and not a host that relayed it."""
+        if self._request.get(IS_ENDED):
+            return True
+        is_cut = RELAYED in self._request.headers and self._socket.close_code != WSCloseCode.OK
         return self._is_interrupted or ((self.is_over or self._socket.closed) and not is_cut)
 
     def offer(self, shell_id: str, key: str) -> None:

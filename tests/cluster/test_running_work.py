@@ -308,7 +308,8 @@ def test_a_host_that_has_rebooted_needs_no_patience(lab, tmp_path):
     main = "import sys, hostd.daemon; sys.exit(hostd.daemon.main())"
     host.program = [sys.executable, "-c", f"{other_boot}; {main}"]
     try:
-        assert moves_before_its_patience_ends(work, asked, host.start) == "its host was rebooted"
+        reason = moves_before_its_patience_ends(work, asked, host.start)
+        assert reason == "was lost: its host was rebooted"
     finally:
         host.program = program
     work.finish(asked)

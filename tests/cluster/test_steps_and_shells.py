@@ -237,6 +237,10 @@ def test_a_container_on_another_host_ends_when_its_client_goes(lab, tmp_path, ki
 def test_a_step_begins_again_and_a_shell_is_resumed_when_their_daemon_is_killed(lab, tmp_path):
     """Last: the host comes back without its GPUs."""
     leader, other = lab.hosts
+    # The fake driver has a mount namespace of its own, whose mounts the next daemon would not see.
+    other.stop()
+    other.start()
+    wait_for("the cluster", lambda: lab.is_whole(leader) and lab.is_whole(other))
     seconds = f"8{os.getpid()}"
     step = f"RUN if {WHERE} | grep -q {other.run_dir.name}; then sleep {seconds}; fi"
     with (
