@@ -138,20 +138,22 @@ def _code(
             f"job {job['id']} came without the files of a directory, so --code has none to replace",
             hint="hostctl job open lets you change its files",
         )
-    files, contents = JobFiles(_mount_paths(client, job["id"]), warn), Contents()
-    files.add_directory(gitignore="gitignore" in typed)
     command = _words(typed["command"]) if "command" in typed else job["command"]
     position = script_position(command)
     path = "" if position is None else command[position]
-    if path.startswith(SCRIPT_DIRECTORY):
-        warn(f"the job keeps its script {os.path.basename(path)}, which is not of its directory")
-    elif not os.path.isabs(path) and (script := find_script(command)) is not None:
-        files.add_script(script, is_program=position == 0)
-    elif path.endswith(SUFFIXES) and not os.path.isabs(path) and (position or "/" in path):
+    script = None if os.path.isabs(path) else find_script(command)
+    is_needed = path.endswith(SUFFIXES) and not os.path.isabs(path) and (position or "/" in path)
+    if script is None and is_needed:  # Before a wrong directory is read.
         raise InvalidError(
             f"the job runs {path}, which is not a file in {os.getcwd()}",
             hint="--code takes the current directory, so go to the one from which it was submitted",
         )
+    if path.startswith(SCRIPT_DIRECTORY):
+        warn(f"the job keeps its script {os.path.basename(path)}, which is not of its directory")
+    files, contents = JobFiles(_mount_paths(client, job["id"]), warn), Contents()
+    files.add_directory(gitignore="gitignore" in typed)
+    if script is not None:
+        files.add_script(script, is_program=position == 0)
     source = contents.describe(files.entries())
     contents.upload(client, observer)
     return {"source": source, "times_ns": files.times_ns, "git": git_state(files, warn)}

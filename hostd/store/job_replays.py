@@ -26,7 +26,7 @@ class VolumeCopy(msgspec.Struct, frozen=True, kw_only=True):
 
     id: str
     name: str | None
-    """None: it is not listed, and goes with the replay."""
+    """None: it is ephemeral, and goes with the replay."""
     of_id: str
     of_name: str
     of_version: int
