@@ -5,6 +5,7 @@ from __future__ import annotations
 import click
 
 from hostd.cli.group import Command
+from hostd.cli.job_provenance import tell
 from hostd.cli.output import print_record
 from hostd.cli.settings import Settings
 from hostd.sdk.job_routes import job_path
@@ -20,7 +21,9 @@ def command(settings: Settings, job: str) -> None:
     job run on with those changes.
     """
     from hostd.cli.workspace import WAIT_S, ask
+    from hostd.sdk.job_update import wait_while_stopping
 
+    wait_while_stopping(settings.client(), job, lambda note: tell(settings, [note]))
     made = settings.client().request("POST", f"{job_path(job)}/open", timeout=WAIT_S)
     record = ask(settings, made["id"], "start")
     name = record["name"]

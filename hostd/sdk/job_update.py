@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import os
 import shlex
+import time
 from typing import TYPE_CHECKING, Any, TypedDict
 
-from hostd.errors import InvalidError
+from hostd.errors import InvalidError, TimeoutError
 from hostd.sdk.job_options import OPTIONS, time_limit_s
 from hostd.sdk.job_routes import details, job_path
 
@@ -75,6 +76,21 @@ def typed_options(keywords: Mapping[str, Any]) -> dict[str, Any]:
     }
 
 
+def wait_while_stopping(client: Client, ref: str, warn: Warn) -> None:
+    """Wait for a job that was told to end and still saves its files, for at most ``WAIT_S``."""
+    until_s, is_first = time.monotonic() + WAIT_S, True
+    while client.request("GET", f"{job_path(ref)}/files?limit=1").get("is_stopping"):
+        if is_first:
+            warn(f"job {ref} is still ending, so this waits until it has saved its files")
+        if time.monotonic() > until_s:
+            raise TimeoutError(
+                f"job {ref} is still ending after {WAIT_S / 60:g} minutes",
+                hint=f"hostctl attach {ref} waits for its end; then try again",
+            )
+        is_first = False
+        time.sleep(1)
+
+
 def update(
     client: Client,
     ref: str,
@@ -102,6 +118,8 @@ def update(
         body.update(_code(client, job, typed, observer, warn) if "code" in typed else {})
         if typed.keys() & {"image", "pip", "requirements"}:
             body["image_id"] = _image(client, job, typed, observer)
+    if rerun:
+        wait_while_stopping(client, ref, warn)
     # It is sent once: a repeated request would add the time of --time +1h again.
     return dict(client.request("POST", f"{job_path(ref)}/update", body, timeout=WAIT_S))
 
@@ -169,8 +187,8 @@ def _request(typed: Mapping[str, Any]) -> dict[str, Any]:
 
     values = {each.key: each.read(typed[each.key]) for each in CHANGEABLE if each.key in typed}
     body = {each.field: values[each.key] for each in CHANGEABLE if each.field and each.key in typed}
-    if (time := typed.get("time", "").strip()).startswith("+"):
-        body.update(time_s=None, more_time_s=time_limit_s(time[1:]))
+    if (limit := typed.get("time", "").strip()).startswith("+"):
+        body.update(time_s=None, more_time_s=time_limit_s(limit[1:]))
     if "gpus" in typed or "gpu_memory" in typed:
         if values.get("gpu_memory") and "gpus" in typed and not values["gpus"]:
             raise InvalidError("--gpu-memory cannot be given with --gpus 0")

@@ -191,7 +191,25 @@ class Provenance:
         await self.job_controller.catch_up()
         added = await self.store.jobs.get(new)
         assert added is not None, new
-        return added, _notes(row, reads, command.copies)
+        notes = _notes(row, reads, command.copies)
+        if await self._began_otherwise(found):
+            notes.append(
+                "earlier attempts had other code, packages, variables or another command; the"
+                " replay has those of the last one from the start, so its results may differ"
+            )
+        return added, notes
+
+    async def _began_otherwise(self, found: Found) -> bool:
+        """Return whether an attempt ran before the job got the program that it has now."""
+        row = found.row
+        attempts = await self.store.jobs.attempts(row.id, found.position)
+        first_us = min((each.began_at_us for each in attempts if each.began_at_us), default=0)
+        return any(
+            0 < first_us < each.at_us
+            and (each.layers, each.program.command, each.program.env)
+            != (row.layers, row.program.command, row.program.env)
+            for each in await self.store.job_actions.revisions(row.id)
+        )
 
     def _copy(self, read: ReadRow, job_id: str, *, is_written: bool) -> VolumeCopy:
         manifest = self.images.manifest(read.image_id) if read.version else None

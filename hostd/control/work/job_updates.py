@@ -97,6 +97,10 @@ class JobUpdates:
             if revision.terms.time_s != row.terms.time_s and not wanted.rerun:
                 await self._check_time_left(found, revision.terms.time_s)
             notes = []
+            if (new_s := revision.terms.time_s) != (old_s := row.terms.time_s):
+                # A bare number means minutes, and "--time 5" must not shorten a run in silence.
+                new, old = spell_limit(new_s), spell_limit(old_s)
+                notes.append(f"its time limit is {new}, and was {old}")
             for each in opened:
                 revision, note = await self.job_workspaces.mended(row, revision, each)
                 notes.append(note)

@@ -20,7 +20,7 @@ from hostd.control.work.job_views import Found
 from hostd.control.work.jobs import refuse_call, require_0_3
 from hostd.control.work.placer import Placer
 from hostd.control.work.workspaces import WorkspaceControl
-from hostd.errors import ConflictError, InvalidError
+from hostd.errors import ConflictError, InvalidError, NotFoundError
 from hostd.fs import FileSystem, ImageStore, Node, Tree
 from hostd.fs.changes import stacked
 from hostd.fs.compare import changed_files
@@ -30,7 +30,7 @@ from hostd.fs.volumes import changes_between
 from hostd.ids import ImageId, new_id
 from hostd.jobs.job import ENDED, Job
 from hostd.jobs.mending import OUTPUT_IN_WORKSPACE, Places, for_workspace, sort_changes
-from hostd.model import HostMount, Identity, ImageConfig
+from hostd.model import HostMount, Identity, ImageConfig, VolumeMount
 from hostd.model.jobs import GIT_PATHS_MAX, GitState
 from hostd.model.workspaces import WorkspaceInfo, WorkspaceRequest
 from hostd.peer.copies import Copies
@@ -63,6 +63,13 @@ class JobWorkspaces:
         row = found.row
         for _, workspace in await self.of(found, who.name):
             return await self.workspaces.info_of(workspace.id)
+        for mount in (each for each in row.program.mounts if isinstance(each, VolumeMount)):
+            if not await self.store.objects.find(mount.volume_id):
+                raise NotFoundError(
+                    f"the volume that {found.title} had at {mount.path} has been deleted",
+                    hint=f"hostctl volume undelete {mount.volume_id} brings it back for a day;"
+                    f" hostctl job get {found.id} fetches the job's own files",
+                )
         request = self._request(found, position, attempts)
         self.placer.check_workspace(who.name, request)
         layer = await self._tree(row.layers[0])

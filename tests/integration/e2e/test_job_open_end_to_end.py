@@ -1,6 +1,8 @@
 """An ended job is mended in a workspace, and runs on with those changes."""
 
 import json
+import subprocess
+import sys
 
 import pytest
 
@@ -80,7 +82,9 @@ def test_code_checkpoints_and_packages_are_mended_and_only_the_code_reaches_a_re
     assert printed(job) == "installed 1 3 b"
     assert [each.path for each in job.files()] == ["a", "saves", "saves/1", "saves/3"]
     assert workspace["name"] not in project.workspaces()
-    assert printed(job.replay()) == "installed"
+    with pytest.warns(UserWarning, match="earlier attempts had other code"):
+        replay = job.replay()
+    assert printed(replay) == "installed"
 
 
 def test_a_rerun_from_inside_the_workspace_outlives_it_and_mends_one_task(project):
@@ -107,3 +111,38 @@ def test_a_look_changes_nothing_and_a_job_that_has_not_ended_is_refused(project)
     with pytest.raises(ConflictError, match="has not ended"):
         project.daemon.client().request("POST", f"/api/v1/jobs/{held.object_id}/open")
     held.cancel()
+
+
+@pytest.mark.parametrize("words", [("open",), ("rerun", "--command", "cat last")])
+def test_open_and_rerun_wait_for_a_cancelled_job_that_still_saves(project, words):
+    on_term = "until [ -e /tmp/go ]; do sleep 0.1; done; echo saved >last; exit"
+    script = f"trap '{on_term}' TERM; echo ready; sleep 600 & wait"
+    job = project.submit("--cpu", "0.1", "--grace", "10m", "sh", "-c", script)
+    wait_for("it runs", lambda: any(each.text == "ready" for each in job.logs.tail()))
+    job.cancel()
+
+    command = [sys.executable, "-m", "hostd.cli", "--json", "job", *words, job.object_id]
+    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
+    with subprocess.Popen(command, env=project.daemon.environ, **pipes) as process:
+        said = process.stderr.readline()
+        project.run("exec", job.object_id, "--", "touch", "/tmp/go")
+        answer, errors = process.communicate(timeout=120)
+
+    assert ("is still ending" in said, process.returncode) == (True, 0), said + errors
+    if words == ("open",):
+        assert project.inside(json.loads(answer), "cat last") == "saved\n"
+        project.run("-y", "workspace", "delete", json.loads(answer)["name"])
+    else:
+        assert printed(job) == "saved"
+
+
+def test_a_job_whose_volume_is_deleted_gets_no_workspace(project):
+    project.run("volume", "create", "short-lived")
+    job = project.failed("exit 1\n", "--volume", "short-lived:/data:ro")
+    project.run("-y", "volume", "delete", "short-lived")
+    before = project.workspaces()
+
+    done = project.daemon.hostctl("job", "open", job.object_id)
+
+    assert "had at /data has been deleted" in done.stderr
+    assert project.workspaces() == before

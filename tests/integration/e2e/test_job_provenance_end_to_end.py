@@ -227,6 +227,7 @@ def test_a_rerun_with_new_code_keeps_the_checkpoint(lab, tmp_path):
     assert [each["what"] for each in job.provenance()["changes"]] == [
         ["--memory from none to 100M", "the code"]
     ]
+    assert "earlier attempts had other code" in ada.run("job", "replay", job.object_id).stderr
 
 
 def test_a_job_that_still_saves_is_not_called_cancelled_and_get_says_so(lab):

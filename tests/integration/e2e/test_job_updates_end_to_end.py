@@ -41,6 +41,7 @@ def test_the_limit_changes_only_within_the_ceiling_and_ahead_of_the_job(jobs):
     job.update(time="+12h")
 
     assert done.stdout.split() == ["updated", job.object_id]
+    assert "its time limit is 2d, and was 1h" in done.stderr
     assert job.info()["time_s"] == 60 * 3_600
     with pytest.raises(InvalidError, match="--time 5d is more than this cluster allows, 100h"):
         job.update(time="5d")
