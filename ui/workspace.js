@@ -6,7 +6,7 @@ import "./lib/in_use.js";
 import { plain } from "./lib/logview.js";
 import { Failure } from "./lib/page.js";
 import { Terminal } from "./lib/terminal.js";
-import { LASTING_SHELL, TOOLS, WAIT_MS } from "./lib/workspace_tools.js";
+import { ALL_TOOLS, LASTING_SHELL, TOOLS, WAIT_MS } from "./lib/workspace_tools.js";
 
 const ASK_EVERY_MS = 700;
 const LINES_SHOWN = 14;
@@ -25,7 +25,7 @@ const lines = (log) => log.trim() && html`<pre class="text">${log.trim().split("
 /** Exchange the code of a link for the cookie. A used link still leads a browser in that has the cookie. */
 async function enter() {
   const code = location.hash.slice(1);
-  const tool = TOOLS.find(([id]) => id === new URLSearchParams(location.search).get("tool"));
+  const tool = ALL_TOOLS.find(([id]) => id === new URLSearchParams(location.search).get("tool"));
   const answer = await fetch("/api/v1/session", { method: "POST", headers: { "Hostd-Link": code } });
   if (!answer.ok && !(await fetch("/api/v1/workspace")).ok) throw new APIError(await problemOf(answer));
   location.replace(tool ? `/${tool[0]}/` : "/");
@@ -49,7 +49,7 @@ async function startServer(id, name) {
 async function start() {
   if (location.pathname === "/enter") return enter();
   const workspace = await request("GET", "/workspace");
-  const tool = TOOLS.find(([id]) => id === location.pathname.split("/")[1]);
+  const tool = ALL_TOOLS.find(([id]) => id === location.pathname.split("/")[1]);
   if (!tool) {
     return show(`Workspace ${workspace.name}`, html`<div class="tiles">
       ${TOOLS.map(([id, name, purpose]) => html`<a class="tile" href=${`/${id}/`} target="_blank"><strong>${name}</strong><span>${purpose}</span></a>`)}

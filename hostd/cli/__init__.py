@@ -36,6 +36,7 @@ COMMANDS: dict[str, tuple[str, str, str]] = {
         "Jobs and GPUs",
     ),
     "origin": ("origin", "Find the job that wrote a file, by the file's content.", "Jobs and GPUs"),
+    "tensorboard": ("tensorboard", "Open TensorBoard with the curves of jobs.", "Jobs and GPUs"),
     "call": ("call", "Call a deployed function with JSON arguments.", "Functions and apps"),
     "attach": ("attach", "Follow a job or a spawned call to its end.", "Jobs and GPUs"),
     "build": ("build", "Build an image from a Python file or a Dockerfile.", "Data and images"),

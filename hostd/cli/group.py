@@ -126,6 +126,7 @@ class Hostctl(CommandGroup):
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """The overview, from the table alone."""
+        formatter.width += 1  # click leaves two columns free, and the longest row needs one.
         for section in SECTIONS:
             rows = [(name, text) for name, (_, text, part) in COMMANDS.items() if part == section]
             with formatter.section(section):

@@ -15,7 +15,7 @@ LocalName = Annotated[str, Meta(pattern=r"^[a-z0-9-]{1,63}\.[0-9a-f]{16,63}\.loc
 class BrowserLinkRequest(Record, frozen=True, kw_only=True):
     """Make a link that lets one browser into a workspace."""
 
-    tool: Literal["jupyter", "code", "terminal"] | None = None
+    tool: Literal["jupyter", "code", "terminal", "tensorboard"] | None = None
     """None leads to a page that offers all of them."""
     local_name: LocalName | None = None
     """The name under which the client carries connections. None means the lab's own address."""

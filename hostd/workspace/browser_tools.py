@@ -18,7 +18,7 @@ from hostd.runtime import Container, syscalls
 from hostd.runtime.oci import rootfs
 from hostd.workspace import tool_program
 
-SERVERS = {"jupyter": "JupyterLab", "code": "VS Code"}
+SERVERS = {"jupyter": "JupyterLab", "code": "VS Code", "tensorboard": "TensorBoard"}
 """The tools that have a server in the workspace, by the first part of their path."""
 ANSWER_TIMEOUT_S = 25.0
 OUTPUT_BYTES_MAX = 64 * 1024

@@ -1,4 +1,4 @@
-"""Installs and runs JupyterLab or VS Code in a workspace. It needs only the standard library.
+"""Installs and runs JupyterLab, VS Code or TensorBoard in a workspace, with the standard library.
 
     python3 -I - TOOL        with this file on standard input
 
@@ -109,6 +109,16 @@ def _prepare_code(env: dict[str, str], conda_step: str) -> list[str]:
     ]
 
 
+def _prepare_tensorboard(env: dict[str, str]) -> list[str]:
+    """Install TensorBoard, and return the command that serves it with the curves of jobs."""
+    probe = [sys.executable, "-c", "import tensorboard.default"]
+    if subprocess.run(probe, capture_output=True, check=False).returncode:
+        _say("Installing TensorBoard with pip. This happens once in a workspace.")
+        # Up to version 2.20 it imports pkg_resources, which later setuptools lack.
+        _install([sys.executable, "-m", "pip", "install", "tensorboard", "setuptools<81"], env)
+    return [sys.executable, "-m", "hostd.sdk.tensorboard_server", socket_of("tensorboard")]
+
+
 def _connect(tool: str) -> socket.socket:
     connection = socket.socket(socket.AF_UNIX)
     try:
@@ -135,7 +145,10 @@ def _has_busy_kernel() -> bool:
 
 def _supervise(tool: str, env: dict[str, str], conda_step: str) -> None:
     """Install the tool and run its server to its end. A busy kernel keeps the workspace in use."""
-    command = _prepare_jupyter(env) if tool == "jupyter" else _prepare_code(env, conda_step)
+    if tool == "code":
+        command = _prepare_code(env, conda_step)
+    else:
+        command = _prepare_jupyter(env) if tool == "jupyter" else _prepare_tensorboard(env)
     Path(socket_of(tool)).unlink(missing_ok=True)
     _say("Starting the server.")
     server = subprocess.Popen(command)

@@ -16,8 +16,8 @@ export const DEFAULT_RECIPE = {
 };
 
 /** Build the default image, and return its id. */
-async function defaultImage() {
-  const body = JSON.stringify({ recipe: DEFAULT_RECIPE });
+export async function defaultImage(recipe = DEFAULT_RECIPE) {
+  const body = JSON.stringify({ recipe });
   const answer = await fetch("/api/v1/builds", { method: "POST", headers: { "Content-Type": "application/json" }, body, signal: AbortSignal.timeout(WAIT_MS) });
   if (!answer.ok) throw new APIError(await problemOf(answer));
   const last = JSON.parse((await answer.text()).trim().split("\n").at(-1) || "{}");

@@ -7,6 +7,9 @@ export const TOOLS = /** @type {[string, string, string][]} */ ([
   ["terminal", "Terminal", "A shell that goes on when you close the tab"],
 ]);
 
+/** Also the tools that are opened from elsewhere: TensorBoard from the page of a job. */
+export const ALL_TOOLS = /** @type {[string, string, string][]} */ ([...TOOLS, ["tensorboard", "TensorBoard", "The curves of jobs"]]);
+
 /** The command of a terminal. In tmux it outlasts the tab, and the next tab finds it again. */
 export const LASTING_SHELL = {
   args: ["/bin/sh", "-c", "command -v tmux >/dev/null && exec tmux new-session -A -s browser; command -v bash >/dev/null && exec bash -l; exec sh -l"],

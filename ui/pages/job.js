@@ -12,6 +12,7 @@ import { Ago, Empty, Facts, Loaded, Page, State, Tabs } from "../lib/page.js";
 import { query, setQuery } from "../lib/router.js";
 import { refusal } from "../lib/session.js";
 import { List, Table } from "../lib/table.js";
+import { TensorBoard } from "../lib/tensorboard.js";
 
 const FILES_MAX = 2_000;
 const TASK_LINKS_MAX = 200;
@@ -30,7 +31,7 @@ export default function Job({ id }) {
   const commands = /** @type {Record<string, string>} */ ({ log: `hostctl logs -f ${id}`, files: `hostctl job get ${id} --to .` });
   const parts = /** @type {Record<string, any>} */ ({ curves: Curves, attempts: Attempts, tasks: Tasks, files: Files, about: About });
   return html`<${Page} title=${job ? (index ? `${job.name}, task ${index}` : job.name) : id} badge=${job && html`<${State} state=${stateOfJob(job)} />`} crumbs=${[["Queue", "/queue"], ...(index ? [[job.name, `/jobs/${whole}?tab=tasks`]] : [])]}
-    actions=${job && html`<${ChangeJob} key=${job.id} job=${job} /><${JobActions} job=${job} />`} command=${commands[tab] ?? `hostctl job show ${id}`}>
+    actions=${job && html`<${TensorBoard} job=${job} /><${ChangeJob} key=${job.id} job=${job} /><${JobActions} job=${job} />`} command=${commands[tab] ?? `hostctl job show ${id}`}>
     <${Loaded} of=${shown}>${() => html`
       <${Why} job=${job} />
       <p class="command" title=${commandLine(job.command).slice(0, 1_000)}><code>${commandLine(job.command).slice(0, 1_000)}</code></p>

@@ -53,7 +53,7 @@ async def pass_to_tool(
     if kept := ";".join(each for each in cookies if each.partition("=")[0].strip() != COOKIE):
         headers["cookie"] = kept.strip()
     headers["host"] = request.host
-    # JupyterLab is told its prefix; code-server works below any, and must not see it.
+    # The others are told their prefix; code-server works below any, and must not see it.
     path = request.raw_path.removeprefix("/code") if tool == "code" else request.raw_path
     url = f"http://localhost{path}"
     with tool_socket(container, tool) as socket:
@@ -67,7 +67,9 @@ async def pass_to_tool(
 
 def _is_application(path: str) -> bool:
     """Return whether a path is a tool's own page, and not a file of the user."""
-    return path == "/code/" or path.split("/")[1:3] in (["jupyter", "lab"], ["jupyter", "doc"])
+    if path in ("/code/", "/tensorboard/"):
+        return True
+    return path.split("/")[1:3] in (["jupyter", "lab"], ["jupyter", "doc"])
 
 
 async def _page(session: aiohttp.ClientSession, url: str, headers: dict[str, str]) -> web.Response:

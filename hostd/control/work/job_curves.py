@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import os
 import stat
-from collections import Counter
 from collections.abc import AsyncIterator, Callable, Sequence
 from dataclasses import dataclass
 
@@ -17,6 +16,7 @@ from hostd.errors import NotFoundError
 from hostd.fs import FileSystem, ImageStore, Node
 from hostd.fs.patching import view_of
 from hostd.fs.pieces import pieces_of
+from hostd.model import VolumeMount
 from hostd.model.job_provenance import EventFile, EventFileList
 from hostd.store import ObjectRow, Store
 from hostd.store.job_workspaces import ShowCurves
@@ -29,6 +29,7 @@ HINT = (
     "let it write them to its working directory, $HOSTD_OUTPUT or a volume, as with"
     ' SummaryWriter("runs") or report_to="tensorboard"'
 )
+SLURM_HINT = "hostctl submit --slurm takes the same script, and saves its files"
 
 
 @dataclass(frozen=True)
@@ -47,12 +48,13 @@ class JobCurves:
         """Let a person's TensorBoard show these jobs.
 
         Raises:
-            NotFoundError: all have ended, and none has left an event file.
+            NotFoundError: none has left an event file, and none can still save one.
         """
         require_0_3(self.store, "TensorBoard")
         found = await self.files_of(jobs, may_use)
-        if not found.items and all(each.row.status.ended_at_us for each in jobs):
-            raise NotFoundError("; ".join(found.notes[:3]), hint=HINT)
+        of_hostd = [each.row for each in jobs if not each.row.terms.is_as_user]
+        if not found.items and all(row.status.ended_at_us for row in of_hostd):
+            raise NotFoundError("; ".join(found.notes[:3]), hint=HINT if of_hostd else SLURM_HINT)
         ids = tuple(dict.fromkeys(each.id for each in jobs))
         await self.store.propose(ShowCurves(at_us=self.clock.wall_us(), owner=who, jobs=ids))
         return found
@@ -60,8 +62,7 @@ class JobCurves:
     async def files_of(
         self, jobs: Sequence[Found], may_use: Callable[[ObjectRow], bool]
     ) -> EventFileList:
-        """List the event files as they were last saved. Runs are named after their jobs."""
-        names = Counter({each.row.id: each.row.name for each in jobs}.values())
+        """List the event files as they were last saved."""
         items: dict[str, EventFile] = {}
         notes = []
         for found in jobs:
@@ -69,14 +70,12 @@ class JobCurves:
             files = await self.origins.named_like(row.id, found.position, MARK)
             volumes = {e.volume_id: await self.store.objects.find(e.volume_id) for e in files}
             readable = {"", *(key for key, e in volumes.items() if e is not None and may_use(e))}
-            label = row.name if names[row.name] == 1 else f"{row.name}-{row.id[-6:]}"
             files = [each for each in files if each.volume_id in readable]
             for each in files:
-                shown = _event_file(found, label, each)
+                shown = _event_file(found, each)
                 items[shown.name] = shown
             if not files:
-                yet = "" if row.status.ended_at_us else " yet"
-                notes.append(f"{found.title} has saved no event files of TensorBoard{yet}")
+                notes.append(_without_files(found))
         return EventFileList(items=list(items.values()), notes=notes)
 
     async def file(self, found: Found, path: str, rank: int, volume_id: str) -> Node:
@@ -112,8 +111,23 @@ class JobCurves:
                     os.close(descriptor)
 
 
-def _event_file(found: Found, label: str, file: WrittenFile) -> EventFile:
+def _without_files(found: Found) -> str:
     row = found.row
+    if row.terms.is_as_user:
+        return (
+            f"{found.title} came from sbatch, so hostd does not have its files:"
+            f" run tensorboard --logdir {row.program.directory} where you submitted it"
+        )
+    yet = "" if row.status.ended_at_us else " yet"
+    unseen = [each.path for each in row.program.mounts if not isinstance(each, VolumeMount)]
+    but = f" (hostd does not look into {', '.join(unseen)})" if unseen else ""
+    return f"{found.title} has saved no event files of TensorBoard{yet}{but}"
+
+
+def _event_file(found: Found, file: WrittenFile) -> EventFile:
+    row = found.row
+    # Without the id, TensorBoard would join a job's curve to that of an earlier one of its name.
+    label = f"{row.name}-{row.id[-6:]}"
     task = [str(file.position)] if row.terms.array else []
     rank = [f"rank-{file.rank}"] if file.rank else []
     return EventFile(
