@@ -63,9 +63,9 @@ def clock_time(at_us: int) -> str:
     return datetime.fromtimestamp(at_us / 1e6, UTC).strftime("%Y-%m-%d %H:%M:%S UTC")
 
 
-def attempt_line(attempt: AttemptInfo, *, is_map: bool) -> str:
-    """One attempt: where, when, and how it ended."""
-    of_input = f" of input {attempt.input}" if is_map else ""
+def attempt_line(attempt: AttemptInfo, *, is_map: bool, part: str = "") -> str:
+    """One attempt: where, when, and how it ended. ``part`` names a job's task or rank."""
+    of_input = f" of input {attempt.input}" if is_map else part and f" of {part}"
     begun = f"attempt {attempt.number}{of_input} on host {attempt.host}"
     since = clock_time(attempt.started_at_us)
     if attempt.ended_at_us is None:

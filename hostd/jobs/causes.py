@@ -14,6 +14,7 @@ from hostd.jobs.error_line import tells_of_lost_peer
 from hostd.jobs.options import index_text
 from hostd.model.allocations import gpu_memory_of
 from hostd.model.job_causes import FailureCause
+from hostd.slurm.notation import file_name
 from hostd.store.job_records import JobRow
 from hostd.store.jobs import TaskStatus
 
@@ -33,6 +34,11 @@ PACKAGES = {
     "pkg_resources": "setuptools",
 }
 """Well-known modules whose package has another name."""
+_PROGRAMS = ("ffmpeg", "ffprobe", "git", "gcc", "g++", "nvcc", "ninja", "java", "curl", "wget")
+"""Libraries often start these, and Python reports a missing program as a missing file."""
+_MISSING_PROGRAM = (
+    "the image does not have this program: add it with --pip, --requirements or --image"
+)
 
 
 def _missing_module(found: re.Match[str], job: JobRow) -> str:
@@ -56,6 +62,8 @@ def _missing_file(found: re.Match[str], job: JobRow) -> str:
     for mount in job.program.mounts:
         if f"{path}/".startswith(f"{mount.path}/"):
             return f"{mount.path} is mounted, but does not have this file"
+    if path in _PROGRAMS:
+        return _MISSING_PROGRAM
     is_outside = path.startswith(("/", "..", "~")) and not path.startswith(job.program.directory)
     if is_outside:
         return (
@@ -127,9 +135,23 @@ _RULES = (
         "the image lacks a system library: install it in a Dockerfile, and name that with --image",
     ),
     _Rule(
-        "missing_command",
-        r"exit status 127\b|: command not found",
-        "the image does not have this program: add it with --pip, --requirements or --image",
+        "missing_environment",
+        r"\b(?:conda|mamba|module): (?:command )?not found|(?:bin/activate|conda\.sh): No such",
+        "a job does not have the environments of your machine: leave that line out, and submit"
+        " with --requirements FILE, which also takes environment.yml",
+    ),
+    _Rule("missing_command", r"exit status 127\b|: command not found", _MISSING_PROGRAM),
+    _Rule(
+        "wrong_version",
+        r"cannot import name '|undefined symbol: |numpy\.dtype size changed"
+        r"|module '[\w.]+' has no attribute",
+        "the job may have other versions of its packages than your machine: pin them with"
+        " --requirements FILE",
+    ),
+    _Rule(
+        "missing_directory",
+        r"Parent directory .* does not exist|Cannot save file into a non-existent directory",
+        "the job must make this directory before it writes into it",
     ),
     _Rule("missing_file", r"No such file or directory|FileNotFoundError", _missing_file),
     _Rule(
@@ -175,18 +197,36 @@ def cause_of(reason: str, job: JobRow) -> FailureCause:
     if tells_of_lost_peer(reason) and job.terms.nodes > 1:
         hint = f"it lost contact with another rank; hostctl logs {job.id} has the output of all"
         return FailureCause(code="lost_peer", reason=reason, hint=hint)
-    return FailureCause(code="other", reason=reason)
+    return FailureCause(code="other", reason=reason, hint=_output_hint(job))
+
+
+def _output_hint(job: JobRow) -> str:
+    """Name the output of an sbatch job. It is not quoted, because everybody sees a job's reason."""
+    slurm = job.program.slurm
+    if slurm is None or slurm.user is None or not slurm.wishes.is_batch:
+        return ""
+    pattern = slurm.wishes.stderr or slurm.wishes.stdout
+    if job.terms.array or "%N" in pattern:
+        return f"its errors are in the file that scontrol show job {job.number} names as StdErr"
+    variables = {
+        "SLURM_JOB_ID": str(job.number),
+        "SLURM_JOB_NAME": slurm.wishes.name,
+        "SLURM_JOB_USER": job.owner,
+    }
+    return f"its errors are in {file_name(pattern, variables)}"
 
 
 def _groups(tasks: Mapping[int, TaskStatus]) -> list[tuple[str, list[int]]]:
     """Return the first reason and the indexes of each group of failed tasks, the largest first.
 
-    Reasons that differ only in the figures of their quotation have the same cause.
+    Reasons that differ only in their figures, or in the name of a file, have the same cause.
     """
     groups: dict[tuple[int | None, str], tuple[str, list[int]]] = {}
     for index in sorted(index for index, task in tasks.items() if task.state == "failed"):
         task = tasks[index]
-        key = task.exit_status, re.sub(r"\d[\d.]*(?: [KMG]iB)?", "0", task.reason)
+        text = re.sub(r"""(?<=/)[^/\s'":]+(?=['":]|$)""", "", task.reason)
+        text = re.sub(r"(?<=No such file or directory: ')[^/']+'", "", text)
+        key = task.exit_status, re.sub(r"\d[\d.]*(?: [KMG]iB)?", "0", text)
         groups.setdefault(key, (task.reason, []))[1].append(index)
     return sorted(groups.values(), key=lambda group: -len(group[1]))
 

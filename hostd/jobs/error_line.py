@@ -22,7 +22,9 @@ OUTPUT_AFTER_MAX = 30
 _CONTROL = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]|[\x00-\x08\x0b-\x1f\x7f-\x9f]")
 _WORKER = re.compile(r"(?:\[(?:rank|default)(\d+)\]: ?)+|(\d+): ")
 """The prefix that torch.distributed, ``torchrun --tee`` or ``srun --label`` gives to each line."""
-_FRAME = re.compile(r'\s+(?:\| +)*File "([^"]+)", line (\d+)')
+_GROUP_MARGIN = re.compile(r" {2,}\| ")
+"""Python indents the tracebacks in an exception group, as asyncio's TaskGroup raises it."""
+_FRAME = re.compile(r'\s+File "([^"]+)", line (\d+)')
 _LIBRARY = re.compile(r"-packages/|/lib/python|^<")
 _EXCEPTION = re.compile(r"(?:\w+\.)*(?:[A-Z]\w*)?(?:Error|Exception|Interrupt)(?::.*)?")
 _ANY_EXCEPTION = re.compile(r"[A-Za-z_][\w.<>]*(?::.*)?")
@@ -42,6 +44,7 @@ _NOISE = re.compile(
 )
 _LAUNCHER = re.compile(
     r"ChildFailedError|CalledProcessError|Process(?:Raised|Exited)Exception|SignalException"
+    r"|ExceptionGroup: "
 )
 _LOST_PEER = re.compile(
     r"Connection (?:reset|closed) by (?:remote )?peer|ncclRemoteError|remote process exited"
@@ -85,11 +88,11 @@ def error_line(lines: Sequence[LogLine]) -> str:
 
 
 def last_message(lines: Sequence[LogLine]) -> str:
-    """Return the last line, if it went to standard error, as that of ``sys.exit("why")`` does."""
+    """Return the last line that is no warning or progress bar. It often says why a program ends."""
     for line in reversed(lines):
         text = _text(line)
         if text and line.stream != "system" and not _NOISE.match(text):
-            return _shortened(text) if line.stream == "stderr" else ""
+            return _shortened(text)
     return ""
 
 
@@ -127,7 +130,9 @@ def _text(line: LogLine) -> str:
 def _split(text: str) -> tuple[str, str]:
     """Return the number of the worker that has written a line, if any, and the rest of it."""
     found = _WORKER.match(text)
-    return (found[1] or found[2], text[found.end() :]) if found else ("", text)
+    worker, rest = (found[1] or found[2], text[found.end() :]) if found else ("", text)
+    margin = _GROUP_MARGIN.match(rest)
+    return worker, rest[margin.end() :] if margin else rest
 
 
 def _shortened(text: str) -> str:

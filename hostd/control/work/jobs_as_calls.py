@@ -211,12 +211,13 @@ class JobsAsCalls:
                     f"it may start in {when}" + (f", {start.cause}" if start.cause else "")
                 )
         attempts = [_attempt(each) for each in job.attempts]
-        notable = [each for each in attempts if not job.array or each.outcome != "succeeded"]
+        notable = [each for each in job.attempts if not job.array or each.outcome != "succeeded"]
+        lines += [attempt_line(_attempt(e), is_map=False, part=_part(e)) for e in notable[:20]]
         phases_us = await self._phases_us(job)
         return Explanation(
             id=job.id,
             sentence=f"{job.id} {job.name} {_sentence(job, now_us)}",
-            lines=[*lines, *(attempt_line(each, is_map=bool(job.array)) for each in notable[:20])],
+            lines=lines,
             phases_us=phases_us,
             wall_us=sum(phases_us.values()),
             attempts=attempts,
@@ -375,6 +376,12 @@ class JobsAsCalls:
                 given=frozenset(each.volume_id for each in mounts if isinstance(each, VolumeMount)),
             )
             known[caller] = definition, row.owner
+
+
+def _part(attempt: JobAttemptInfo) -> str:
+    """Name the task and the rank of an attempt, if its job has several."""
+    numbers = {"task": attempt.index, "rank": attempt.rank}
+    return ", ".join(f"{word} {n}" for word, n in numbers.items() if isinstance(n, int))
 
 
 def _attempt(each: JobAttemptInfo) -> AttemptInfo:

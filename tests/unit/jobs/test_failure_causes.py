@@ -81,6 +81,11 @@ OUTPUTS = {
         "worker 1: train.py:7: KeyError: 1",
     ),
     "only a lost peer": (raised(PEER) + TORCHRUN, f"train.py:7: {PEER}"),
+    "exception group": (
+        raised("ExceptionGroup: unhandled errors in a TaskGroup (1 sub-exception)", "  | ", "main.py")
+        + "  +-+---------------- 1 ----------------\n" + raised("KeyError: 1", "    | ") + "    +---------",
+        "train.py:7: KeyError: 1",
+    ),
     "argparse": ("usage: a.py [-h]\na.py: error: unrecognized arguments: -x", "a.py: error: unrecognized arguments: -x"),
     "shell": (">begin\njob.sh: line 3: nvcc: command not found", "job.sh: line 3: nvcc: command not found"),
     "R": ("Error in library(brms) : there is no package\nExecution halted", "Error in library(brms) : there is no package"),
@@ -99,9 +104,9 @@ def test_a_long_error_is_cut():
     assert len(error_line(log("ValueError: " + "x" * 60_000))) == QUOTE_CHARS_MAX
 
 
-def test_the_last_message_counts_only_on_standard_error():
+def test_the_last_message_is_no_summary_or_progress_bar():
     assert last_message(log(">epoch 1\nno config\nwandb: Synced")) == "no config"
-    assert last_message(log("loading\n>epoch 1")) == ""
+    assert last_message(log("loading\n>no data, giving up\n 3%|# | 3/99")) == "no data, giving up"
 
 
 @pytest.mark.parametrize(
@@ -117,6 +122,11 @@ def test_the_last_message_counts_only_on_standard_error():
         ("[Errno 2] No such file or directory: '/home/ada/x'", "missing_file", "--volume"),
         ("cat: /data/x: No such file or directory (rank 1)", "missing_file", "/data is mounted"),
         ("ImportError: libGL.so.1: cannot open shared object file: No such file or directory", "missing_library", "Dockerfile"),
+        ("job.sh: line 2: conda: command not found", "missing_environment", "environment.yml"),
+        ("job.sh: line 2: /home/ada/v/bin/activate: No such file or directory", "missing_environment", "--requirements"),
+        ("FileNotFoundError: [Errno 2] No such file or directory: 'ffmpeg'", "missing_file", "this program"),
+        ("ImportError: cannot import name 'AdamW' from 'transformers'", "wrong_version", "pin them"),
+        ("RuntimeError: Parent directory out does not exist.", "missing_directory", "make this"),
         ("KeyError: 'HF_TOKEN'", "missing_variable", "--secret"),
         ("EOFError: EOF when reading a line", "needs_input", "no keyboard"),
     ],
@@ -141,6 +151,13 @@ def test_tasks_are_grouped_by_their_error_without_its_figures():
         (4, "1-3,7"),
         (1, "0"),
     ]
+
+
+def test_missing_files_of_one_directory_are_one_cause_and_missing_modules_are_not():
+    reasons = [f"No such file or directory: '{e}'" for e in ("/d/de", "/d/fr", "/e/a", "a.txt", "b.txt")]
+    reasons += ["No module named 'a'", "No module named 'b'"]
+    tasks = {n: TaskStatus("failed", reason=text) for n, text in enumerate(reasons)}
+    assert [each.tasks for each in causes_of(job(), tasks)] == ["0-1", "3-4", "2", "5", "6"]
 
 
 def test_a_gang_names_the_rank_that_raised_although_its_peer_ended_first():
