@@ -54,8 +54,8 @@ COMMANDS = _table(
 VERBS = {
     word: meanings.split()
     for words, meanings in {
-        "ps all queue": "list",
-        "status describe info details view": "show",
+        "ps all queue free available": "list",
+        "status describe info details view": "show list",
         "get": "show list",
         "stop kill abort terminate cancel": "cancel stop",
         "rm del delete remove destroy": "delete remove revoke cancel stop",
@@ -142,12 +142,12 @@ def _elsewhere(group: click.Group, context: click.Context, name: str) -> str:
         jobs = group.get_command(context, "job")
         assert isinstance(jobs, click.Group)
         return f"job {name}" if name in jobs.list_commands(context) else COMMANDS.get(name, "")
+    if context.info_name == "queue" and name in ("show", "status", "jobs"):
+        return "job list"
     if any(each in group.list_commands(context) for each in VERBS.get(name, ())):
         return ""
     meant = {"why": "explain", "run": "submit"}.get(name) or COMMANDS.get(name, name)
     is_of_jobs = meant == "submit" and context.info_name in ("job", "jobs", "queue")
-    if context.info_name == "queue" and name in ("show", "status", "jobs"):
-        return "job list"
     return meant if meant in TAKE_ANY_ID or is_of_jobs else ""
 
 
@@ -162,11 +162,34 @@ def usage_advice(error: click.UsageError) -> tuple[str, str] | None:
         return _for_option(error.option_name, flags, context)
     if is_submit and isinstance(error, click.MissingParameter):
         return "there is no command to run", f"{path} [OPTIONS] SCRIPT, as in --gpus 1 train.py"
+    arguments = [each for each in context.command.params if isinstance(each, click.Argument)]
+    if isinstance(error, click.MissingParameter) and error.param in arguments[1:]:
+        return error.format_message(), _usage(context)
     if isinstance(error, click.BadParameter) and error.param is not None:
         return _for_value(error, context)
-    if context.info_name == "shell" and "extra argument" in error.message:
-        return error.message, f"to run a command there: {path} -c 'COMMAND'"
+    if found := re.search(r"extra arguments? \((\S+).*\)", error.message):
+        return error.message, _for_extra_word(found[1][:80], context)
     return None
+
+
+def _usage(context: click.Context) -> str:
+    pieces = " ".join(context.command.collect_usage_pieces(context))
+    return f"write {context.command_path} {pieces}; --help says more"
+
+
+def _for_extra_word(word: str, context: click.Context) -> str:
+    path = context.command_path
+    if context.info_name == "shell":
+        return f"to run a command there: {path} -c 'COMMAND'"
+    if path == "hostctl status":
+        return f"for one job: hostctl job show {word}"
+    if path == "hostctl volume list":
+        return f"for the files of a volume: hostctl volume ls {word}"
+    if path == "hostctl job list":
+        from hostd.cli.job import STATES
+
+        return f"{path} {'--state' if word in STATES else '--name'} {word}"
+    return _usage(context)
 
 
 def _for_option(given: str, flags: list[str], context: click.Context) -> tuple[str, str]:
@@ -204,4 +227,17 @@ def _for_value(error: click.BadParameter, context: click.Context) -> tuple[str, 
     if found := re.fullmatch(r"(.+) is not a valid (float|integer)(?: range)?\.?", error.message):
         number = "a number" if found[2] == "float" else "a whole number"
         return f"{flag} is {found[1]}, expected {number}", f"{context.command_path} --help"
+    if found := re.fullmatch(r"(\S+) is not in the range (.+?)\.?", error.message):
+        text = f"{flag} is {found[1]}, expected {_range_in_words(found[2])}"
+        return text, f"{context.command_path} --help"
     return None
+
+
+def _range_in_words(formula: str) -> str:
+    """Spell a range of click, such as ``1<=x<=9`` or ``x>0``."""
+    if found := re.fullmatch(r"(.+)<=x<=(.+)", formula):
+        return f"{found[1]} to {found[2]}"
+    words = {"<=": "at most", "<": "less than", ">=": "at least", ">": "more than"}
+    lower, _, upper = formula.partition("x")
+    bounds = [re.sub(r"(.+)<(=?)", r">\2\1", lower), upper]
+    return " and ".join(re.sub("[<>]=?", lambda e: f"{words[e[0]]} ", b) for b in bounds if b)

@@ -39,7 +39,14 @@ def container_id(settings: Settings, ref: str) -> str:
         return ref
     running = [each for each in job["attempts"] if each["outcome"] == "running"]
     if not running:
-        raise ConflictError(f"job {job['id']} does not run: it is {job['state']}")
+        has_ended = job["ended_at_us"] is not None
+        verb = "has" if job["state"] in ("failed", "succeeded") else "is"
+        raise ConflictError(
+            f"job {job['id']} does not run: it {verb} {job['state']}",
+            hint=f"hostctl job open {job['id']} gives a workspace with its files"
+            if has_ended
+            else f"hostctl explain {job['id']} says why",
+        )
     if (tasks := len({each["index"] for each in running})) > 1:
         raise ConflictError(
             f"{tasks} tasks of job {job['id']} run",

@@ -56,6 +56,8 @@ def command(
     is_array = job is not None and is_whole_array(job)
     if rank is not None and job is None:
         raise InvalidError(f"--rank is for a job, which {plain(id)} is not")
+    if job is not None and job["state"] in ("queued", "held") and not settings.quiet:
+        print(f"note: job {job['name']} is {job['state']}: {plain(job['reason'])}", file=sys.stderr)
     lines = read_lines(settings.client(), ref, tail=tail, follow=follow, text=grep, rank=rank)
     for line in lines:
         if settings.output == "table":

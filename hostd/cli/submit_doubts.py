@@ -40,6 +40,8 @@ def doubts(job: JobDraft, script: Script | None, *, is_separated: bool) -> Itera
         yield f"no shell reads the {operator} in this command; put the whole command in quotes"
     if len(job.command) == 1 and re.fullmatch(r"i?python[\d.]*|bash|sh|zsh", job.command[0]):
         yield f"a job has no terminal, so {job.command[0]} ends at once; hostctl shell has one"
+    yield from _odd_variables(job)
+    yield from _odd_shell_line(job)
     if not job.options.get("slurm"):
         yield from _bare_numbers(job)
         yield from _missing_packages(job, script)
@@ -70,6 +72,26 @@ def _late_options(job: JobDraft, script: Script | None) -> Iterator[str]:
             f"{', '.join(late)} {verbs[0]} after the command and {verbs[1]} to it{gpu}; the options"
             " of submit go first (-- before the command says that you mean it so)"
         )
+
+
+def _odd_variables(job: JobDraft) -> Iterator[str]:
+    for name, value in job.values["env"].items():
+        if _KEYS.get(f"--{name}") in _RESOURCES:
+            yield f"{name}={value:.40} only sets a variable; the option is --{name} {value:.40}"
+        elif re.fullmatch(r"[^,=]*(?:,[A-Z][A-Z0-9_]*=[^,=]+)+", value):
+            yield f"all that follows {name}= is its value; each variable needs an --env of its own"
+
+
+def _odd_shell_line(job: JobDraft) -> Iterator[str]:
+    """Warn of a line for ``sh -c`` that lacks its quotes, or the script with which it begins."""
+    shell, flag, line, *more = (*job.command, "", "")[: max(len(job.command), 3)]
+    if shell not in ("sh", "bash") or flag != "-c":
+        return
+    if more and re.fullmatch(r"[\w./-]+", line):
+        yield f"{shell} -c runs only the word {line:.80}; put the whole command in quotes"
+    found = re.match(r"(?:python[\d.]*(?: -u)?|bash|sh) +(\w[\w./-]*\.(?:py|sh))\s", line)
+    if found and not job.options["no_files"] and not os.path.lexists(found[1]):
+        yield f"{found[1]} is not a file in {os.getcwd()}"
 
 
 def _names_script(words: Sequence[str]) -> bool:

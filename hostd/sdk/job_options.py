@@ -249,7 +249,10 @@ def variables(pairs: Sequence[str]) -> dict[str, str]:
     for pair in pairs:
         key, equals, value = pair.partition("=")
         if not equals and key not in os.environ:
-            raise InvalidError(f"--env {key}: it is not set here", hint=f"--env {key}=VALUE")
+            hint = f"--env {key}=VALUE"
+            if os.path.isfile(key):
+                hint = f"hostctl secret create NAME --from-dotenv {key}, and then --secret NAME"
+            raise InvalidError(f"--env {key}: it is not set here", hint=hint)
         found[key] = value if equals else os.environ[key]
         if not is_utf8(found[key]):
             raise InvalidError(f"--env {key}: its value is not UTF-8")

@@ -232,8 +232,8 @@ def check_name(what: str, name: str) -> str:
     """
     if not is_name(name):
         raise InvalidError(
-            f"{what} {name!r:.80} is not a name: letters, digits, _ - and . only, "
-            f"at most {NAME_LENGTH_MAX}, the first no - or dot"
+            f"{what} {name!r:.80} is not a name: use up to {NAME_LENGTH_MAX} ASCII letters, digits,"
+            " _ - and dots, and do not begin with - or a dot"
         )
     return name
 

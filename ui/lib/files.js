@@ -77,10 +77,20 @@ async function look(name, path, signal) {
   const { data, isWhole } = await beginning(response, media ? PICTURE_MAX : PREVIEW_MAX);
   const note = isWhole ? bytes(data.length) : `the first ${bytes(data.length)}`;
   if (media) return isWhole ? { note, picture: await asAddress(new Blob([data], { type: media })) } : { problem: "This picture is too large to be shown here." };
-  if (data.subarray(0, 8_000).includes(0)) return { note, text: hex(data.subarray(0, 4_096)) };
-  const text = new TextDecoder().decode(data);
   const marks = MARKS.get(ending(name));
-  return marks ? { note, table: tableOf(text, marks, ROWS_MAX) } : { note, text };
+  const isWide = marks && data[0] === 0xff && data[1] === 0xfe;
+  if (!isWide && data.subarray(0, 8_000).includes(0)) return { note, text: hex(data.subarray(0, 4_096)) };
+  if (!marks) return { note, text: new TextDecoder().decode(data) };
+  return { note, table: tableOf(isWide ? new TextDecoder("utf-16le").decode(data) : spreadsheetText(data), marks, ROWS_MAX) };
+}
+
+/** Spreadsheets on Windows save their own code page unless they are told otherwise. @param {Uint8Array} data */
+function spreadsheetText(data) {
+  try {
+    return new TextDecoder("utf-8", { fatal: true }).decode(data, { stream: true }); // The last character may be cut.
+  } catch {
+    return new TextDecoder("windows-1252").decode(data);
+  }
 }
 
 /** @param {Response} response @param {number} most */

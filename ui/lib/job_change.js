@@ -53,6 +53,17 @@ function updateOf(job, edits) {
   return Object.assign({ rerun: !!job.ended_at_us }, ...Object.keys(edits).map((key) => parts[key]()));
 }
 
+/** Returns the hostctl command that makes the same change. @param {any} job @param {Record<string, string>} edits */
+function commandOf(job, edits) {
+  const { command, gpus, kind, cpu, memory, nodes, hours, retries, env } = { ...fieldsOf(job), ...edits };
+  const gpu = ["--gpus", kind.trim() && Number(gpus) ? `${kind.trim()}:${gpus}` : gpus];
+  const flags = /** @type {Record<string, string[]>} */ ({
+    command: ["--command", command], gpus: gpu, kind: "gpus" in edits ? [] : gpu, cpu: ["--cpu", cpu], memory: memory ? ["--memory", `${memory}G`] : [], nodes: ["--nodes", nodes],
+    hours: ["--time", `${hours}h`], retries: ["--retries", retries], env: env.split("\n").filter((line) => line.trim()).flatMap((line) => ["--env", line.trim()]),
+  });
+  return commandLine(["hostctl", "job", job.ended_at_us ? "rerun" : "update", job.id, ...Object.keys(edits).flatMap((key) => flags[key])]);
+}
+
 /** @param {{job: any}} props job: its details */
 export function ChangeJob({ job }) {
   const [edits, setEdits] = useState(/** @type {Record<string, string>} */ ({}));
@@ -66,7 +77,7 @@ export function ChangeJob({ job }) {
     : `It keeps its id, and begins with the files that it has written.${job.array ? " All tasks of the array get these options." : ""}`;
   return html`<${Action} text=${hasEnded ? "Change and resubmit" : "Change"} what=${`Change ${whose(job.owner, `job ${job.name}`)}`} consequence=${consequence} disabled=${notYours(job.owner)}
     path=${`/jobs/${job.id}/update`} body=${() => updateOf(job, edits)} done=${`${job.name} is ${hasEnded ? "queued" : "changed"}`} after=${(/** @type {any} */ reply) => (setEdits({}), tellNotes(reply))}
-    command=${`hostctl job ${hasEnded ? "rerun" : "update"} ${job.id} --time ${shown.hours}h`}>
+    command=${commandOf(job, edits)}>
     ${runs ? null : html`<label>Command <textarea class="mono" required rows="2" spellcheck=${false} ...${bound("command")}></textarea></label>`}
     <div style=${{ display: "grid", gridTemplateColumns: "1fr 1fr", columnGap: "14px" }}>
       ${runs ? null : html`${number(job.nodes ? "GPUs of each node" : "GPUs", "gpus", { max: 99, step: 1 })}<label>GPU type <input placeholder="any" ...${bound("kind")} /></label>

@@ -30,7 +30,7 @@ function Grid({ gpus }) {
   const free = gpus.filter(isFree).length;
   const idle = gpus.filter(isIdle).length;
   const out = gpus.filter((gpu) => gpu.outage).length;
-  return html`<p>${count(free, "GPU is", "GPUs are")} free of ${gpus.length}.${idle ? ` ${count(idle, "is", "are")} taken, but computing nothing.` : ""}${out ? ` ${count(out, "is", "are")} out of use.` : ""}</p>
+  return html`<p>${count(free, "GPU is", "GPUs are")} free of ${gpus.length}.${idle ? ` Taken, but computing nothing: ${idle}.` : ""}${out ? ` Out of use: ${out}.` : ""}</p>
     <div class="toolbar"><${OwnerFilter} /></div>${hosts.size ? null : html`<${Empty} title="Nothing fits this filter" />`}
     ${[...hosts].map(([host, its]) => html`<${Machine} key=${host} host=${host} gpus=${its} />`)}`;
 }

@@ -5,6 +5,7 @@ from __future__ import annotations
 import difflib
 import os
 import posixpath
+import re
 from collections.abc import Mapping
 
 from hostd.errors import Error, NotFoundError
@@ -75,6 +76,10 @@ def _hint(tree: Tree, job: NewJob, folders: list[str]) -> str:
         return "hostctl submit --slurm SCRIPT runs a script that was written for Slurm"
     if program in ("sudo", "nohup", "screen", "tmux"):
         return f"leave out {program}: a job runs as its image's user, and goes on without you"
+    if program == "time":
+        return "leave out time: hostctl job show tells how long a job has run"
+    if re.fullmatch(r"(?i)hours?|h|min(?:utes?)?|days?|[MG]i?B?", program):
+        return "write an option's unit without a space before it: --time 2h, --memory 16G"
     for meant in (f"{program}.py", f"{program}.sh", f"./{program}"):
         if posixpath.normpath(posixpath.join(job.directory, meant)) in own:
             return f"did you mean {meant}?"

@@ -155,14 +155,14 @@ def test_a_secret_is_shared_by_its_owner_alone(tab, users):
 
 
 def test_a_failed_job_says_why_and_is_changed_and_resubmitted(tab, users):
-    script = 'printf \'name;loss\\n"a;""b""\\nc";0,5\\n\' > t.csv; python3 -c "import $0"'
+    script = 'printf \'name;L\\344nge\\n"a;""b""\\nc";0,5\\n\' > t.csv; python3 -c "import $0"'
     job = users.hostctl("bob", "submit", "--no-files", "--cpu=0.01", "sh", "-c", script, "yaml")
     page = tab(user="bob").open(f"/jobs/{job.strip()}?tab=files")
     expect(page.locator(".explain")).to_contain_text("No module named 'yaml'")
     expect(page.locator(".explain")).to_contain_text("--pip pyyaml")
     page.get_by_role("button", name="t.csv").click()
     cells = page.get_by_label("Preview of t.csv").locator("th, td")
-    expect(cells).to_have_text(["name", "loss", 'a;"b" c', "0,5"])
+    expect(cells).to_have_text(["name", "Länge", 'a;"b" c', "0,5"])
     changes = {"Command": 'sh -c \'test "$A" = "b c"\'', "Time limit": "1.5", "Variables": "A=b c"}
     act(page, "Change and resubmit", **changes)
     expect(page.locator("main .state").first).to_contain_text("succeeded")

@@ -48,13 +48,18 @@ REFUSED = {
     "submit fit.py": "did you mean src/fit.py", "submit cd src": "in quotes", "submit conda activate x": "--requirements",
     "submit train.py::main": "hostctl run", "submit 'python gone.py --lr 1'": "gone.py is not a file",
     "submit --pip requirements.txt x": "--requirements", "submit --pip a,b x": "--pip a --pip b",
+    "submit --env train.py x": "--from-dotenv", "status train": "job show train", "job list held": "--state held",
+    "job list train": "--name train", "volume list data": "volume ls data", "gpu status": "did you mean list",
+    "queue status": "hostctl job list", "volume put data.csv": "put [OPTIONS] NAME LOCAL",
+    "forward x 99999": "expected 1 to 65535", "logs x --rank -1": "expected at least 0",
 }  # fmt: skip
 WARNED = {
     "train.py --gpus 1": "has no GPU", "python train.py --time=3d": "--time stands after",
     "torchrun train.py --memory 1G": "--memory stands after", "CUDA_VISIBLE_DEVICES=0 train.py": "--gpus 1",
     "--time 2 train.py": "2h for hours", "--time 12:00 train.py": "12:00:00", "--memory 16 train.py": "16G",
     "--array 10 train.py": "0-9", "--timeout 2h train.py": "--time the work", "bash": "hostctl shell",
-    "train.py '>' log": "in quotes",
+    "train.py '>' log": "in quotes", "bash -c python train.py": "only the word python", "gpus=1 train.py": "--gpus 1",
+    "--env A=1,B=2 train.py": "an --env of its own", "'python gone.py > log'": "gone.py is not a file",
     **({"t.py": "imports torch"} if sys.version_info >= (3, 10) else {}),
 }  # fmt: skip
 
@@ -74,7 +79,15 @@ def test_a_doubtful_job_gets_a_warning(hostctl, words, advice):
 
 @pytest.mark.parametrize(
     "words",
-    ["--gpu 1 train.py --gpus 1", "-- train.py --gpus 1", "train.py --name a", "curl --host a"],
+    [
+        "--gpu 1 train.py --gpus 1",
+        "-- train.py --gpus 1",
+        "train.py --name a",
+        "curl --host a",
+        "--env A=0,1 train.py",
+        "'python train.py > log'",
+        "sh -c 'echo $0' a",
+    ],
 )
 def test_a_commands_own_options_get_no_warning(hostctl, words):
     assert "warning" not in hostctl(f"submit --dry-run {words}")[2]

@@ -154,7 +154,9 @@ def test_tasks_are_grouped_by_their_error_without_its_figures():
 
 
 def test_missing_files_of_one_directory_are_one_cause_and_missing_modules_are_not():
-    reasons = [f"No such file or directory: '{e}'" for e in ("/d/de", "/d/fr", "/e/a", "a.txt", "b.txt")]
+    reasons = [
+        f"No such file or directory: '{e}'" for e in ("/d/de", "/d/fr", "/e/a", "a.txt", "b.txt")
+    ]
     reasons += ["No module named 'a'", "No module named 'b'"]
     tasks = {n: TaskStatus("failed", reason=text) for n, text in enumerate(reasons)}
     assert [each.tasks for each in causes_of(job(), tasks)] == ["0-1", "3-4", "2", "5", "6"]
