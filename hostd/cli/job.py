@@ -231,6 +231,7 @@ def _changes(function: Any) -> Any:
     for each in reversed(job_update.CHANGEABLE):
         function = click.option(
             f"--{each.flag}",
+            *(["--gpu"] if each.flag == "gpus" else []),
             each.key,
             type=each.kind if each.kind in (int, float) else None,
             is_flag=each.kind is bool or None,

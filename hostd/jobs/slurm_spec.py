@@ -214,6 +214,7 @@ def _description(
         "files": [wishes.stdin, wishes.stdout, wishes.stderr],
         "copies_output": slurm.user is None,
         "is_batch": wishes.is_batch,
+        "time_s": int(job.terms.time_s),
         "is_restart": attempt.number > 1,
         "variables": _variables(job, slurm, attempt, [name for name, _ in nodes]),
         "key": key_of(slurm, attempt),

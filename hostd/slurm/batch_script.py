@@ -6,7 +6,7 @@ import re
 
 from hostd.slurm import CommandError, container
 from hostd.slurm.arguments import USAGE_STATUS, Table
-from hostd.slurm.job_options import FILES, SHARED
+from hostd.slurm.job_options import FILES, SHARED, heterogeneous
 
 TABLE = Table(
     "sbatch",
@@ -15,7 +15,7 @@ TABLE = Table(
     + FILES
     + container.OPTIONS
     + """array a INDEXES | a task for each: 0-99%8
-requeue - | start it again after a preemption or the loss of its host (default)
+requeue - [MODE] | start it again after a preemption or the loss of its host (default)
 no-requeue - | do not
 wrap - COMMAND | in place of a script
 parsable - | print only the id
@@ -55,6 +55,8 @@ def _options(text: str) -> list[tuple[str, str]]:
             raise CommandError("a quotation has no end", status=USAGE_STATUS)
         words.append(re.sub(_QUOTED, lambda found: found[1] or found[2] or found[3] or "", word))
     found, others = TABLE.read(words)
+    if others[:1] in (["hetjob"], ["packjob"]):
+        raise heterogeneous()
     if others:
         text = f"Invalid directive found in batch script: {others[0]}"
         raise CommandError(text, status=USAGE_STATUS)

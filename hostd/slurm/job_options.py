@@ -38,12 +38,13 @@ gres - gpu[:TYPE][:N] | GPUs on each node
 gpus G N | GPUs in all; TYPE:N names a model
 gpus-per-node - N | GPUs on each node
 gpus-per-task - N | GPUs for each task
+tres-per-task - LIST | cores and GPUs for each task: cpu=4,gres/gpu=1
 gpus-per-socket - N | GPUs for each of --sockets-per-node
 gpu-bind - TYPE | which GPUs a task sees: none, single:N, per_task:N, map_gpu:LIST, mask_gpu:LIST
 distribution m TYPE | the order of tasks on the nodes: block, cyclic or plane=N
 overcommit O | more tasks than cores
 nodefile F FILE | only the hosts that this file lists
-constraint C FEATURES | labels or GPU models, with & and |
+constraint C FEATURES | labels or GPU models, with &, | and parentheses
 nodelist w HOSTS | only these hosts
 exclude x HOSTS | not these hosts
 exclusive - [user] | all cores of its hosts
@@ -53,6 +54,7 @@ hold H | wait until scontrol release
 nice - [N] | later among your own jobs
 signal - SIG[@SECONDS] | before the time limit, and at a preemption; B:SIG to the script
 chdir D DIR | its working directory
+workdir - DIR | the same
 export - ALL|NONE|NAME[=VALUE],... | which variables it gets
 mail-type - TYPES | END, FAIL, REQUEUE or ALL
 mail-user - ADDRESS | whom to tell; default: as hostctl notify set says
@@ -64,13 +66,15 @@ clusters M NAMES | has no effect: there is one cluster
 wait-all-nodes - 0|1 | has no effect: the nodes of a job start together
 """
 SHARED += OF_ALL
-FILES = """output o FILE | for standard output, with %j %A %a %x %u %N %n %t %s %J %b %r
+FILES = """output o FILE | for standard output, with %j %A %a %x %u %N %n %t %s %J %b %r %S
 error e FILE | for standard error; default: the same
 input i FILE | for standard input
 open-mode - append|truncate | of those files
 """
 CLASSES = ("normal", "nonpreemptible", "scavenger", "urgent")
 _GPU_GRES = r"(?i)(gres[:/])?gpu(:|$)"
+_TRES = r"(?i)(?:cpu[=:](\d+)|(?:gres[:/])?gpu(?::([a-z][\w.-]*))?(?:[=:](\d+))?)"
+_OTHER_NAMES = {"tasks-per-node": "ntasks-per-node", "workdir": "chdir"}
 NO_LIMIT_S = 100 * 365 * 86_400
 MEMORY_MIB_MIN = 16
 _MAIL_EVENTS = {
@@ -92,16 +96,37 @@ def invalid(name: str, hint: str = "") -> CommandError:
     return CommandError(f"Invalid --{name} specification", hint=hint, status=USAGE_STATUS)
 
 
+def heterogeneous() -> CommandError:
+    """Return the refusal of a job or step that has several components."""
+    return CommandError(
+        "heterogeneous jobs are not supported by hostd: all nodes of a job are alike",
+        hint="start each component with an srun of its own, in the background",
+        status=USAGE_STATUS,
+    )
+
+
+def _spelled_out(pairs: list[tuple[str, str]]) -> list[tuple[str, str]]:
+    """Return the options by their usual names, with those that ``--tres-per-task`` stands for."""
+    found = [(_OTHER_NAMES.get(name, name), value) for name, value in pairs]
+    for entry in Options(pairs).listed("tres-per-task"):
+        if tres := re.fullmatch(_TRES, entry):
+            gpus = f"{tres[2]}:{tres[3] or 1}" if tres[2] else tres[3] or "1"
+            found.append(("cpus-per-task", tres[1]) if tres[1] else ("gpus-per-task", gpus))
+        elif re.match(r"(?i)cpu|(gres[:/])?(gpu|shard|mps)", entry):
+            raise invalid("tres-per-task", "write cpu=N and gres/gpu[:TYPE]=N")
+    return found
+
+
 def merged(*sources: list[tuple[str, str]]) -> Options:
     """The options of script, variables and command line; a later source also replaces rivals."""
     pairs: list[tuple[str, str]] = []
-    for source in sources:
+    for source in map(_spelled_out, sources):
         named = {name for name, _ in source}
         if len(named.intersection(_ONE_OF[0])) > 1:
             raise CommandError("--mem, --mem-per-cpu, and --mem-per-gpu are mutually exclusive.")
         replaced = named.union(*(group for group in _ONE_OF if named.intersection(group)))
         pairs = [pair for pair in pairs if pair[0] not in replaced] + source
-    return Options([("ntasks-per-node" if k == "tasks-per-node" else k, v) for k, v in pairs])
+    return Options(pairs)
 
 
 def gpus_of(options: Options, name: str) -> tuple[str, int]:
@@ -231,7 +256,8 @@ def job_of(options: Options, name: str, launch: Record) -> tuple[Record, list[st
         "nodes": size.nodes if size.nodes > 1 else None,
         "time_s": min(minutes * 60, NO_LIMIT_S) or None,
         "time_text": options.get("time", "")[:64] if minutes else "",
-        **{key: options.get(key, "") for key in ("signal", "array", "dependency")},
+        **{key: options.get(key, "") for key in ("array", "dependency")},
+        "signal": _signal(options.get("signal", "")),
         "priority": -min(nice, 1_000_000),
         "work_class": qos if qos in CLASSES else "normal",
         **({"begin_at_us": begin_us(options["begin"], "--begin")} if "begin" in options else {}),
@@ -240,6 +266,12 @@ def job_of(options: Options, name: str, launch: Record) -> tuple[Record, list[st
         "slurm": wishes,
     }
     return job, warnings
+
+
+def _signal(text: str) -> str:
+    """Return ``--signal`` without its flag R, which concerns Slurm's reservations."""
+    found = re.fullmatch(r"(?i)([RB]+):(.*)", text)
+    return text if found is None else ("B:" if "B" in found[1].upper() else "") + found[2]
 
 
 def begin_us(text: str, name: str) -> int:
@@ -275,7 +307,8 @@ def _partly_ignored(options: Options) -> list[str]:
 
 def step_warnings(options: Options) -> list[str]:
     """Return a sentence for each value of an option for steps that is ignored."""
-    found = []
+    others = [each for each in options.listed("tres-per-task") if not re.fullmatch(_TRES, each)]
+    found = [f"--tres-per-task={each} is ignored: hostd counts cores and GPUs" for each in others]
     if "closest" in options.get("gpu-bind", ""):
         found.append("--gpu-bind=closest is ignored: all GPUs count as equally close")
     if options.get("distribution", "").startswith("arbitrary"):

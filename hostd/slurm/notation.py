@@ -144,6 +144,7 @@ def file_name(pattern: str, variables: dict[str, str]) -> str:
         "j": job,
         "N": variables.get("SLURMD_NODENAME", "%N").partition(".")[0],
         "n": variables.get("SLURM_NODEID", "0"),
+        "S": job,  # Slurm has a second id for each job, and hostd's numbers stand for both.
         "s": step or "batch",
         "t": variables.get("SLURM_PROCID", "0"),
         "u": variables.get("SLURM_JOB_USER", ""),

@@ -27,9 +27,12 @@ OF_ALL = _rows(
         " ntasks-per-socket - N; tres-bind - TYPE; gres-flags - FLAGS",
         "hostd chooses among all hosts that fit": "contiguous -; spread-job -; switches - N;"
         " use-min-nodes -; prefer - FEATURES; batch - FEATURES; cluster-constraint - FEATURES;"
-        " network - TYPE; segment - N; oversubscribe s; mcs-label - LABEL",
+        " network - TYPE; segment - N; oversubscribe s; mcs-label - LABEL;"
+        " consolidate-segments -; spread-segments -; share -",
         "the job waits for its turn in hostd's queue": "reservation - NAMES; priority - N;"
-        " deadline - TIME; time-min - TIME; licenses L NAMES",
+        " deadline - TIME; time-min - TIME; licenses L NAMES; resources - NAMES",
+        "a job keeps the memory that it has asked for": "mem-update - MARGIN@DELAY",
+        "it tunes a part of Slurm that hostd does not have": "stepmgr -; resv-ports - [N]",
         "hostd leaves the hosts as they are": "cpu-freq - RATE; gpu-freq - RATE; power - FLAGS;"
         " reboot -; delay-boot - MINUTES",
         "$SLURM_TMPDIR has the free space of its host's disk": "tmp - SIZE",
@@ -44,7 +47,9 @@ OF_ALL = _rows(
     {
         "there are no burst buffers; copy the data to $SLURM_TMPDIR": "bb - SPEC; bbf - FILE",
         "a job runs as the user who submits it": "uid - USER; gid - GROUP",
-        "start the bundle in the script, with apptainer or crun": "container - BUNDLE",
+        "start the bundle in the script, with apptainer or crun": "container - BUNDLE;"
+        " container-id - NAME; runtime - NAME",
+        "there is no Shifter; --container-image runs the job in an image": "image - NAME",
     },
 )
 OF_SRUN = _rows(
@@ -54,12 +59,15 @@ OF_SRUN = _rows(
         "each node reads the program from its own path": "bcast - [PATH]; bcast-exclude - PATHS;"
         " compress - [TYPE]; send-libs - [yes|no]",
         "it tunes a part of Slurm that hostd does not have": "msg-timeout - SECONDS; threads T N;"
-        " slurmd-debug - LEVEL; resv-ports - [N]",
+        " slurmd-debug - LEVEL; treewidth - N",
     },
 ) + _rows(
     REFUSED,
     {
         "all nodes of a job are alike": "het-group - GROUPS",
+        "end the line with &, and let the script wait": "async -; parsable -",
+        "let the task's command wait for what it has started": "wait-for-children -",
+        "let the task's command ignore them, as with trap": "ignore-signals - SIGNALS",
         "all work passes through the queue": "no-allocate Z",
     },
 )

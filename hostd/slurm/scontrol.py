@@ -7,7 +7,7 @@ import re
 import signal
 import time
 
-from hostd.slurm import VERSION, CommandError, job_list
+from hostd.slurm import SCRIPT, VERSION, CommandError, job_list, warn
 from hostd.slurm.arguments import Options, Table
 from hostd.slurm.job_list import RECENT_S
 from hostd.slurm.job_options import NO_LIMIT_S, begin_us
@@ -33,7 +33,7 @@ TABLE = Table(
     """[OPTIONS] COMMAND
 
   show job [ID] | node [HOSTS] | partition [NAME] | config | hostnames [LIST] | hostlist NAMES
-  hold IDS | release IDS | requeue IDS | ping
+  hold IDS | release IDS | requeue IDS | ping | write batch_script ID [FILE]
   update JobId=ID [TimeLimit=[+|-]TIME] [StartTime=TIME] [MinMemoryNode=SIZE] [Nice=N]""",
     """
 oneliner o | a line for each record
@@ -46,6 +46,8 @@ clusters M NAMES | has no effect: there is one cluster
 CHANGES = {"hold": "hold", "uhold": "hold", "release": "release", "requeue": "requeue"}
 TASKS_MAX = 100_000
 _UPDATES = ("timelimit", "starttime", "eligibletime", "minmemorynode")
+_LABELS = ("jobname", "name", "comment")
+"""Scripts set these in passing, and must not fail for it."""
 
 
 def run(words: list[str], client: Client) -> int:
@@ -56,7 +58,9 @@ def run(words: list[str], client: Client) -> int:
         return _change(client, CHANGES[verb], [each.rpartition("=")[2] for each in rest], {})
     if verb == "update":
         return _update(client, rest)
-    if verb == "ping":
+    if verb == "write" and rest[:1] == ["batch_script"] and rest[1:]:
+        _write_script(rest[1], rest[2] if rest[2:] else f"slurm-{rest[1]}.sh")
+    elif verb == "ping":
         client.get("/cluster")
         print(f"Slurmctld(primary) at {os.uname().nodename} is UP")
     elif verb == "show" and rest:
@@ -90,16 +94,32 @@ def _change(client: Client, action: str, ids: list[str], body: Record) -> int:
     return status
 
 
+def _write_script(job_id: str, path: str) -> None:
+    """Copy the script of the job in which the command runs. The API gives no script away."""
+    if job_id != os.environ.get("SLURM_JOB_ID") or not os.path.exists(SCRIPT):
+        raise CommandError("write batch_script works only in that job itself, on its first node")
+    try:
+        with open(SCRIPT, "rb") as source, open(os.dup(1) if path == "-" else path, "wb") as copy:
+            copy.write(source.read())
+    except OSError as error:
+        raise CommandError(f"{path} cannot be written: {error.strerror}") from None
+    if path != "-":
+        print(f"batch script for job {job_id} written to {path}")
+
+
 def _update(client: Client, words: list[str]) -> int:
+    if words[1:] and words[0].lower() in ("job", "jobid") and "=" not in words[1]:
+        words = [f"jobid={words[1]}", *words[2:]]
     pairs = (re.sub(r"^(\w+)([+-])=", r"\1=\2", word).partition("=") for word in words)
     given = Options([(key.lower(), value) for key, is_pair, value in pairs if is_pair])
     if len(given) != len(words) and [e.lower() for e in words if "=" not in e] != ["job"]:
         raise CommandError("update takes FIELD=VALUE, each field once")
     job = given.pop("jobid", "") or given.pop("job", "")
-    if others := [key for key in given if key not in (*_UPDATES, "nice")]:
+    if others := [key for key in given if key not in (*_UPDATES, *_LABELS, "nice")]:
         raise _unsupported(f"update {others[0]}")
     if not (job and given):
         raise CommandError("update needs JobId=ID and a field", hint="scontrol --help lists them")
+    warn("scontrol", [f"update {e} is ignored: a job keeps its {e}" for e in _LABELS if e in given])
     body = {k: v for key, text in given.items() for k, v in _updated(key, text).items()}
     priority = {"priority": -given.number("nice", -1_000_000)}
     status = _change(client, "update", [job], body) if body else 0

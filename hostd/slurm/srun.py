@@ -14,6 +14,7 @@ from hostd.slurm.job_options import (
     chosen_hosts,
     exported,
     gpus_of,
+    heterogeneous,
     invalid,
     merged,
     nodes_of,
@@ -58,6 +59,7 @@ quit-on-interrupt - | the same
 external-launcher - | as --overlap, for mpirun
 unbuffered u | has no effect: output is never held back
 exact - | has no effect: a step takes only what it asks for
+whole - | has no effect: a step is bound to no cores
 """,
     status=USAGE_STATUS,
 )
@@ -78,6 +80,8 @@ def run(words: list[str], client: Client) -> int:
         return 0
     if not command:
         raise CommandError("No command given to execute.")
+    if any(word == ":" and after.startswith("-") for word, after in zip(command, command[1:])):
+        raise heterogeneous()
     warn("srun", TABLE.warnings(given))
     job_id = given.get("jobid") or os.environ.get("SLURM_JOB_ID") or os.environ.get("SLURM_JOBID")
     if "test-only" in given:

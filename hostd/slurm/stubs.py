@@ -15,6 +15,8 @@ MARK = "Written by hostctl slurm install"
 SYSTEM_DIRECTORIES = (
     *("/usr", "/etc", "/opt", "/bin", "/sbin", "/lib", "/lib32", "/lib64", "/libx32"),
     *("/var/lib/apptainer", "/var/apptainer", "/var/lib/singularity", "/var/singularity"),
+    *("/var/lib/texmf", "/var/lib/ghostscript", "/var/cache/fontconfig", "/var/lib/dpkg"),
+    *("/var/lib/rpm", "/var/lib/alternatives", "/var/lib/ca-certificates"),
     *("/nix", "/snap", "/var/lib/sss/mc", "/var/lib/sss/pipes", "/run/nscd"),
     *("/run/nslcd", "/run/samba/winbindd", "/run/systemd/userdb"),
     *("/run/systemd/resolve", "/run/resolvconf", "/run/NetworkManager/resolv.conf"),

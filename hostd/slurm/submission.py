@@ -24,11 +24,18 @@ _INPUTS = {
     **{"GPUS_PER_NODE": "gpus-per-node", "GPUS_PER_TASK": "gpus-per-task"},
     **{"MEM_PER_GPU": "mem-per-gpu", "CPUS_PER_GPU": "cpus-per-gpu"},
 }
+_SBATCH_INPUTS = {
+    **{"OUTPUT": "output", "ERROR": "error", "INPUT": "input", "OPEN_MODE": "open-mode"},
+    **{"ARRAY_INX": "array", "EXCLUSIVE": "exclusive", "WAIT": "wait", "GPU_BIND": "gpu-bind"},
+    **{"REQUEUE": "requeue", "NO_REQUEUE": "no-requeue", "DISTRIBUTION": "distribution"},
+    **{"TRES_PER_TASK": "tres-per-task", "GET_USER_ENV": "get-user-env"},
+}
 
 
 def from_variables(prefix: str) -> list[tuple[str, str]]:
     """The options that variables such as ``SBATCH_ACCOUNT`` give."""
-    found = ((option, os.environ.get(f"{prefix}_{name}")) for name, option in _INPUTS.items())
+    inputs = {**_INPUTS, **_SBATCH_INPUTS} if prefix == "SBATCH" else _INPUTS
+    found = ((option, os.environ.get(f"{prefix}_{name}")) for name, option in inputs.items())
     return [(option, value) for option, value in found if value]
 
 

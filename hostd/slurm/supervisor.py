@@ -16,7 +16,16 @@ import sys
 import threading
 import time
 
-from hostd.slurm import IN_JOB, JOB_DIRECTORY, SOCKET, CommandError, container, layout, stubs
+from hostd.slurm import (
+    IN_JOB,
+    JOB_DIRECTORY,
+    SCRIPT,
+    SOCKET,
+    CommandError,
+    container,
+    layout,
+    stubs,
+)
 from hostd.slurm.client import Client
 from hostd.slurm.link import Link, listen
 from hostd.slurm.notation import file_name, moment_text
@@ -37,7 +46,6 @@ if TYPE_CHECKING:
 
 HOLDER_PATIENCE_S = 120.0
 """For the srun or salloc that has asked for the job: it may have been killed while it waited."""
-SCRIPT = f"{JOB_DIRECTORY}/slurm_script"
 GREETINGS_MAX = 64
 LOGIN_TIMEOUT_S = 120.0
 LOOK_S = 0.05
@@ -54,7 +62,8 @@ class Supervisor:
         self._variables = {**launch.get("variables", {}), **job["variables"]}
         self._variables["SLURM_SUBMIT_DIR"] = launch.get("submit_dir", job["directory"])
         self._variables["SLURM_SUBMIT_HOST"] = launch.get("submit_host", "")
-        self._variables["SLURM_JOB_START_TIME"] = str(int(time.time()))
+        self._variables["SLURM_JOB_START_TIME"] = str(now_s := int(time.time()))
+        self._variables["SLURM_JOB_END_TIME"] = str(now_s + job["time_s"])
         if launch.get("appends") or (launch.get("appends") is None and job["is_restart"]):
             self._variables["SLURM_OPEN_MODE"] = "a"  # A later attempt keeps the earlier output.
         self._changed = threading.Condition()

@@ -6,12 +6,14 @@ import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from types import SimpleNamespace
 
 import msgspec
 import pytest
 
 from hostd.cli.submit_slurm import from_sbatch
 from hostd.config import Config, RuntimeConfig
+from hostd.control.work.slurm_features import has_features, usable_constraint
 from hostd.errors import InvalidError
 from hostd.jobs.host_system import view_of
 from hostd.model import slurm as model
@@ -40,6 +42,11 @@ def job(line, script=""):
         ("-N 2-4 -n5 --gpus=4 --mem-per-gpu=10", (2, 3, 20, ["ANY:2"], 5)),
         ("-n8 --tasks-per-node=4 --gpus-per-task=1", (2, 4, None, ["ANY:4"], 8)),
         ("--gres=gpu --cpus-per-gpu=6 --ntasks-per-gpu=2 --mem=13M", (None, 6, 16, ["ANY:1"], 2)),
+        ("-n2 --tres-per-task=cpu=3,gres/gpu:a100=2", (None, 6, None, ["A100:4"], 2)),
+        (
+            "--tres-per-task=gres/gpu:1,license/x=1 --stepmgr --requeue=expedite",
+            (None, 1, None, ["ANY:1"], 0),
+        ),
         ("--gres=gpu:rtx_4090 --mem=0 --cpus-per-t=3", (None, 3, None, ["RTX-4090:1"], 0)),
     ],
 )
@@ -56,6 +63,22 @@ def test_a_time_is_rounded_up_to_minutes(text, minutes):
     assert job(f"-t {text}").time_s == (minutes * 60 or None)
 
 
+def test_a_signals_flag_for_reservations_is_dropped():
+    assert [job(f"--signal={e}:USR1@60").signal for e in ("R", "RB")] == ["USR1@60", "B:USR1@60"]
+
+
+@pytest.mark.parametrize(
+    ("constraint", "fits"),
+    [("ib", True), ("ib&ssd", False), ("[ssd|ib]", True), ("(ssd|ib)&rome*2", True), ("ib&(ssd|(x&rome))", False), ("gpu", False)],
+)  # fmt: skip
+def test_a_constraint_has_groups(constraint, fits):
+    host = SimpleNamespace(labels={"ib": "true", "cpu": "rome"}, capacity=SimpleNamespace(gpus=()))
+    assert has_features(host, constraint) == fits
+    assert usable_constraint(constraint, [host], 1, []) == constraint
+    with pytest.raises(InvalidError, match="Invalid feature specification"):
+        has_features(host, f"({constraint}")
+
+
 def test_directives_end_at_the_first_command_and_the_command_line_wins():
     script = "#!/bin/sh\n\n#SBATCH -J 'a # b' --mem=1G # -t 1\n##SBATCH -H\n#SBATCH --comment=$HOME\nls\n#SBATCH -H"
     made = job("--mem-per-cpu=100", script)
@@ -69,7 +92,7 @@ def test_directives_end_at_the_first_command_and_the_command_line_wins():
         *((each, each.partition("=")[0]) for each in (
             "--begin=soon", "--bb=x", "--gres=shard:1", "--mem=lots", "--time=soon", "--uid=0",
             "--ntasks=0", "--nodes=x", "--gpus=a100", "--mem-per-gpu=1G", "--hold=1", "--cpu", "-B", "--nice=x",
-            "--gpus=500", "--cpus-per-task=5000", "--job-name=\udcff",
+            "--gpus=500", "--tres-per-task=cpu=x", "--image=x", "--cpus-per-task=5000", "--job-name=\udcff",
         )),
         ("-N2 --gpus=3", "--gpus"),
         ("--mem=1 --mem-per-cpu=1", "--mem-per-cpu"),

@@ -15,6 +15,7 @@ from hostd.control.notify.notify_targets import check_notify
 from hostd.control.work import jobs
 from hostd.control.work.job_views import Found
 from hostd.control.work.jobs import Jobs
+from hostd.control.work.slurm_features import has_features, usable_constraint
 from hostd.control.work.slurm_hosts import SlurmHosts, known_nodes
 from hostd.control.work.slurm_site import site_of
 from hostd.errors import ConflictError, InvalidError, NoCapacityError, NotFoundError
@@ -31,7 +32,7 @@ from hostd.model.slurm import (
     UnixUser,
 )
 from hostd.peer import Cluster
-from hostd.scheduler.gpus import choose_first, is_kind
+from hostd.scheduler.gpus import choose_first
 from hostd.scheduler.ledger import Host
 from hostd.scheduler.loop import Allocator
 from hostd.store import Store
@@ -203,12 +204,13 @@ class SlurmJobs:
             raise InvalidError(f"{REFUSED}: Invalid node name specified: --nodelist={min(absent)}")
         if absent := set(wishes.exclude) - set(names.values()):
             notes.append(f"warning: --exclude names {min(absent)}, which is no host of this site")
+        constraint = usable_constraint(wishes.constraint, everywhere, wanted.nodes or 1, notes)
         members = {name for each in partitions for name in each.nodes}
         conditions: dict[str, Callable[[Host], bool]] = {
             "--partition": lambda host: names[host.id] in members,
             "--nodelist": lambda host: names[host.id] in (wishes.nodelist or names.values()),
             "--exclude": lambda host: names[host.id] not in wishes.exclude,
-            "--constraint": lambda host: _has_features(host, wishes.constraint),
+            "--constraint": lambda host: has_features(host, constraint),
         }
         hosts = everywhere
         for option, holds in conditions.items():
@@ -321,19 +323,3 @@ class SlurmJobs:
             raise ConflictError("Job is pending execution")
         for attempt in running:
             await self.slurm_hosts.send_signal(attempt, wanted)
-
-
-def _has_features(host: Host, constraint: str) -> bool:
-    """A feature is a label, its value, a key whose value is ``true``, or a kind of GPU."""
-    if re.search(r"[\[\]()*]", constraint):
-        raise InvalidError(
-            f"--constraint={constraint} is not supported by hostd", hint="& and | are"
-        )
-    own = {text for k, v in host.labels.items() for text in (f"{k}={v}", k if v == "true" else v)}
-
-    def has(feature: str) -> bool:
-        kind = feature.upper().replace("_", "-")
-        return feature in own or any(is_kind(gpu.model, kind) for gpu in host.capacity.gpus)
-
-    choices = (re.split("[&,]", each) for each in constraint.split("|"))
-    return not constraint or any(all(map(has, features)) for features in choices)

@@ -59,6 +59,29 @@ def test_a_job_waits_for_its_begin_and_is_measured(site):
     assert "% of 1.00 GB" in site.run(f"seff {job}")
 
 
+def test_a_script_looks_after_its_own_job(site):
+    script = """set -e; scontrol write batch_script $SLURM_JOB_ID - | head -1
+    scontrol update job $SLURM_JOB_ID JobName=new TimeLimit=6 2>/dev/null
+    srun --whole squeue -hj $SLURM_JOB_ID -o %l; echo $((SLURM_JOB_END_TIME - SLURM_JOB_START_TIME))"""
+    job = site.submit("-W -t 5", script)
+    assert site.output(job).split()[1:] == ["6:00", "300"]
+    assert site.output(job).startswith("#!/bin/")
+
+
+def test_features_of_another_site_give_a_warning_and_components_an_error(site):
+    done = site.attempt("srun -C '[v100|a100]' true")
+    assert (done.returncode, "is ignored: this site labels no hosts" in done.stderr) == (0, True)
+    assert "heterogeneous" in site.attempt("srun -n1 true : -n1 true").stderr
+
+
+def test_a_failed_job_names_its_output_and_does_not_quote_it(site):
+    line = "SBATCH_OUTPUT=%x.log sbatch -W -J private --wrap 'echo error: $USER-data; exit 1'"
+    assert site.attempt(line).returncode == 1
+    said = site.daemon.hostctl("explain", "private", check=True).stdout
+    assert f"its errors are in {site.home}/private.log" in said
+    assert "-data" not in said
+
+
 def test_steps_run_in_an_allocation_without_a_shell(site):
     job = site.attempt("salloc --no-shell -n2").stderr.split()[-1]
     (site.home / "programs").write_text("0 echo first\n* echo other %t\n")
