@@ -187,7 +187,7 @@ def command(settings: Settings, /, wait: bool, dry_run: bool, **flags: Any) -> i
 
 def _tell(settings: Settings, notes: list[str]) -> None:
     for note in () if settings.quiet else notes:
-        print(f"note: {plain(note)}", file=sys.stderr)
+        print(plain(note if note.startswith("warning: ") else f"note: {note}"), file=sys.stderr)
 
 
 def _dry_run(settings: Settings, job: JobDraft) -> None:
