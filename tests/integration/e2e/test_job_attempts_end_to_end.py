@@ -199,7 +199,7 @@ def test_a_job_that_ends_while_no_daemon_runs_keeps_its_status_output_and_files(
     ends.send_signal(signal.SIGUSR1)
     wait_for("its end", lambda: not ends.is_running())
     daemon.start()
-    assert ending.end() == ("failed", 9, "ended with exit status 9")
+    assert ending.end() == ("failed", 9, "ended with exit status 9; its last message was: last")
     assert (ending.log(), ending.files()) == (["ready", "last"], {"late"})
     assert process_of(running) == stays
     stays.send_signal(signal.SIGUSR1)
