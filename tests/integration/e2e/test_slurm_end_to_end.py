@@ -100,7 +100,8 @@ def test_the_directory_of_one_user_is_covered_for_the_others(site):
 def test_what_cannot_be_honoured_is_refused_by_name(site):
     refusals = {
         "--bb=capacity=1G": "--bb is refused",
-        "--image=ubuntu": "'--image' is not supported",
+        "--image=none": "--image is refused",
+        "--plugin=x": "'--plugin' is not supported",
         "-w nosuch": "--nodelist=nosuch",
         "-D /var -o /dev/null": "do not have the directory /var",
         f"-o {site.other}/data/log": "cannot write --output=",
