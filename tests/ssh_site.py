@@ -11,6 +11,8 @@ import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
+from hostd.runtime.oci.bundle import INIT_TARGET
+from tests.cluster.lab import wait_for
 from tests.small_rootfs import put_program
 
 TOOLS = ("bash", "rsync", "git", "git-receive-pack", "git-upload-pack", "ssh-add")
@@ -45,7 +47,9 @@ def image_without_shell(directory: Path) -> Path:
 class Laptop:
     """Runs hostctl and OpenSSH's programs as somebody who has followed ``hostctl ssh --config``."""
 
-    def __init__(self, directory: Path, environ: Mapping[str, str], prefix: Sequence[str] = ()):
+    def __init__(
+        self, directory: Path, environ: Mapping[str, str], prefix: Sequence[str] = ()
+    ) -> None:
         self.directory = directory
         self.config = directory / "ssh_config"
         self.ssh = ["ssh", "-F", str(self.config)]
@@ -70,6 +74,17 @@ class Laptop:
 
     def hostctl(self, *words: str) -> str:
         return self.output(sys.executable, "-m", "hostd.cli", *words)
+
+    def submit(
+        self, name: str, dockerfile: Path, *options: str, command: Sequence[str] = ("sleep", "3000")
+    ) -> str:
+        """Return the id of a new job when its container runs."""
+        submit = ("-q", "submit", "--no-files", "--cpu", "0.1", "--grace", "0", "--name", name)
+        hostctl = (sys.executable, "-m", "hostd.cli", *submit, "--image", "Dockerfile", *options)
+        job = self.output("env", "-C", str(dockerfile.parent), *hostctl, *command).strip()
+        version = (sys.executable, "-m", "hostd.cli", "exec", job, "--", INIT_TARGET, "-V")
+        wait_for("it runs", lambda: self.run(*version).returncode == 0)
+        return job
 
     def start(self, *command: str) -> subprocess.Popen[bytes]:
         """Start a program with pipes; the caller ends it."""

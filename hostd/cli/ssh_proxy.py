@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 import threading
 from contextlib import closing, suppress
 from typing import TYPE_CHECKING
@@ -15,6 +16,8 @@ if TYPE_CHECKING:
     from hostd.sdk.websocket import WebSocket
 
 CHUNK_BYTES = 256 * 1024
+PIPE_BYTES = 2**20
+_F_SETPIPE_SZ = 1031
 
 
 def carry_standard_streams(client: Client, container_id: str) -> None:
@@ -31,6 +34,7 @@ def carry_standard_streams(client: Client, container_id: str) -> None:
             raise
         text = "the leader or the container's host runs a release of hostd without SSH"
         raise VersionMismatchError(text, hint="hostctl exec works meanwhile") from None
+    _enlarge_pipes()
     with closing(remote):
         threading.Thread(target=_send, args=(remote,), daemon=True).start()
         try:
@@ -40,6 +44,16 @@ def carry_standard_streams(client: Client, container_id: str) -> None:
                 "the connection to hostd has ended",
                 hint="a daemon was restarted, the network failed, or your access has ended",
             ) from error
+
+
+def _enlarge_pipes() -> None:
+    """Let a copy travel in large messages, which cost every daemon on the way less."""
+    if sys.platform == "linux":
+        import fcntl
+
+        for descriptor in (0, 1):
+            with suppress(OSError):  # It is no pipe, or the user has too many large ones.
+                fcntl.fcntl(descriptor, _F_SETPIPE_SZ, PIPE_BYTES)
 
 
 def _send(remote: WebSocket) -> None:

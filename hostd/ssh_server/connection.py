@@ -9,6 +9,8 @@ from __future__ import annotations
 import asyncio
 import socket
 
+import uvloop
+
 from hostd.ssh_server.library import asyncssh
 from hostd.ssh_server.session import run_session
 
@@ -70,7 +72,7 @@ class Server:
 
     def serve(self, connection: socket.socket) -> None:
         """Speak SSH on a socket until the client leaves."""
-        asyncio.run(self._serve(connection))
+        uvloop.run(self._serve(connection))
 
     async def _serve(self, connection: socket.socket) -> None:
         client = await asyncssh.run_server(connection, options=self._options)

@@ -22,6 +22,7 @@ ANSWER_TIMEOUT_S = 60.0
 """For the server to start, and to greet. A container at its limit of cores can be this slow."""
 LINGER_S = 600.0
 """The server's first process stays this long after the last new connection, to answer quickly."""
+BUFFER_BYTES = 2**20
 ERROR_BYTES_MAX = 16 * 1024
 REASON_BYTES_MAX = 300
 HINT = "it needs 60 MB of the container's memory and two of its processes; hostctl exec needs less"
@@ -92,6 +93,8 @@ class SshServers:
             container.when_ended(lambda: self._servers.pop(container).close())
         ours, theirs = socket.socketpair()
         try:
+            for end in (ours, theirs):
+                end.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, BUFFER_BYTES)
             with theirs:
                 async with server.starting:
                     if not server.send(theirs):

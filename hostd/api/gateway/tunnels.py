@@ -19,8 +19,9 @@ from hostd.errors import ConflictError, InvalidError
 from hostd.ids import HostId, is_guest
 from hostd.model import Tunnel, TunnelKind
 from hostd.runtime import Container
-from hostd.runtime.network.tunnels import CHUNK_BYTES, CONNECT_TIMEOUT_S, Tunnels
+from hostd.runtime.network.tunnels import CONNECT_TIMEOUT_S, Tunnels
 
+CHUNK_BYTES = 256 * 1024
 ALIVE_EVERY_S = 20.0
 """A NAT router forgets connections that are silent for minutes."""
 

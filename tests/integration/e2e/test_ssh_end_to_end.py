@@ -18,21 +18,12 @@ HOST = "tools.hostd"
 ECHO = "busybox nc -ll -p {} -e cat"
 
 
-def submit(laptop, name, dockerfile, *options, command=("sleep", "900")):
-    words = ["-q", "submit", "--no-files", "--cpu", "0.1", "--grace", "0", "--name", name]
-    script = f'cd {dockerfile.parent} && exec "$@"'
-    hostctl = (sys.executable, "-m", "hostd.cli", *words, "--image", "Dockerfile", *options)
-    job = laptop.output("sh", "-c", script, "-", *hostctl, *command).strip()
-    wait_for("it runs", lambda: laptop.run(*laptop.ssh, f"{job}.hostd", "true").returncode != 255)
-    return job
-
-
 @pytest.fixture(scope="module")
 def laptop(daemon, tmp_path_factory):
     made = ssh_site.Laptop(tmp_path_factory.mktemp("laptop"), daemon.environ)
     lines = "ENV HOME=/tmp LC_ALL=POSIX\n"
     dockerfile = ssh_site.image_files(made.directory / "tools", tools=ssh_site.TOOLS, lines=lines)
-    submit(made, "tools", dockerfile)
+    made.submit("tools", dockerfile)
     yield made
     daemon.client().request("POST", "/api/v1/jobs/cancel", {"mine": True})
 
@@ -181,13 +172,13 @@ def test_a_server_that_was_killed_starts_again_and_its_files_cannot_be_changed(l
 
 def test_an_image_without_a_c_library_or_an_entry_for_its_user_is_entered(laptop):
     lines = "USER 4321:4321\nENV LD_PRELOAD=/bin/busybox PYTHONHOME=/nowhere\n"
-    submit(laptop, "bare", ssh_site.image_files(laptop.directory / "bare", lines=lines))
+    laptop.submit("bare", ssh_site.image_files(laptop.directory / "bare", lines=lines))
     said = laptop.output(*laptop.ssh, "-tt", "bare.hostd", "id -u; echo $LD_PRELOAD; tty")
     assert said.split() == ["4321", "/bin/busybox", "/dev/pts/0"]
 
 
 def test_an_image_without_a_shell_says_so_and_still_has_scp(laptop, tmp_path):
-    submit(laptop, "empty", ssh_site.image_without_shell(tmp_path), command=("/sleep", "900"))
+    laptop.submit("empty", ssh_site.image_without_shell(tmp_path), command=("/sleep", "900"))
     done = laptop.run(*laptop.ssh, "empty.hostd", "true")
     assert done.returncode == 127
     assert b"this image has no shell" in done.stderr
