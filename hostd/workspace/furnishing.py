@@ -40,6 +40,7 @@ def variables(given: dict[str, str], request: WorkspaceRequest, token: str) -> d
     path = given.get("PATH", DEFAULT_PATH)
     return {
         "LANG": "C.UTF-8",
+        "HOSTD_ATTEMPT": "1",  # A job's script that resumes by it runs here as on a first start.
         **given,
         "PATH": f"{path}:{LIB_TARGET}/{FOR_HOSTCTL}/bin",
         "PYTHONPATH": ":".join(filter(None, python_paths)),

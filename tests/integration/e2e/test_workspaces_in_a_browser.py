@@ -34,6 +34,11 @@ INSTALL_MS = 900_000
 GPU_KERNEL = "Python 3 (borrows a GPU)"
 
 
+@pytest.fixture(autouse=True)
+def _leaves_nothing():
+    """The daemon restarts within the test; the fixture lab ends it, and what it started."""
+
+
 @pytest.fixture(scope="module")
 def lab(tmp_path_factory):
     # The daemon takes 127.1 for a host name, and speaks TLS there as it does beyond the loopback.
@@ -100,7 +105,7 @@ def wait_for_kernel(page):
     expect(page.locator("#jp-bottom-panel")).to_contain_text(f"{GPU_KERNEL} | Idle")
 
 
-def begin_notebook(page, name):
+def begin_notebook(page, who, name):
     """Start a notebook with the kernel that borrows a GPU, and return the GPU that a cell sees."""
     card = page.locator(f'.jp-LauncherCard[data-category="Notebook"][title="{GPU_KERNEL}"]')
     card.click(timeout=INSTALL_MS)
@@ -108,13 +113,13 @@ def begin_notebook(page, name):
     output = run_cell(page, f"import os; owner = '{name}'; os.environ['NVIDIA_VISIBLE_DEVICES']")
     expect(output).to_contain_text("GPU-")
     page.keyboard.press("Control+s")
+    page.get_by_role("button", name="Rename and Save").click()
+    wait_for("the notebook is saved", lambda: f"owner = '{name}'" in inside(who, "cat ~/*.ipynb"))
     return re.search(r"GPU-[\w-]+", output.inner_text())[0]
 
 
 def edit_notes(page, who, name):
     page.locator(".monaco-workbench").wait_for(timeout=INSTALL_MS)
-    page.locator(".monaco-dialog-box").wait_for()
-    picture(page, "dialog")
     page.get_by_role("button", name="Yes, I trust the authors").click()
     page.get_by_role("treeitem", name="notes.txt").click()
     page.locator(".monaco-editor[data-uri$='notes.txt'] .view-lines").click()
@@ -142,7 +147,7 @@ def test_two_people_run_notebooks_on_gpus_edit_files_and_come_back(lab):
         bob = new_tab(bob_ui, "button", "JupyterLab")
         expect(bob.locator("pre")).to_contain_text("Collecting")
         picture(bob, "installing")
-        gpus = {begin_notebook(ada, "ada"), begin_notebook(bob, "bob")}
+        gpus = {begin_notebook(ada, lab.ada, "ada"), begin_notebook(bob, lab.bob, "bob")}
         assert gpus == {gpu_uuid(0), gpu_uuid(1)}
         assert bob.url.startswith("https://dev-ws")
         picture(ada, "notebook")
