@@ -422,7 +422,8 @@ class ImageStore:
         room = TREE_ENTRIES_MAX
         for other in reversed(list(trees)):
             manifest = self._manifests.get(other)
-            room -= manifest.entries if manifest is not None else room
+            # Without its manifest a tree's size is unknown, so it goes, with all older ones.
+            room = room - manifest.entries if manifest is not None else -1
             if room < 0 and other != name:
                 del trees[other]
 

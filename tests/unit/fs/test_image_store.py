@@ -17,7 +17,7 @@ from hostd.errors import (
 )
 from hostd.fs.cas import CAS
 from hostd.fs.chunks import BIG_BLOB_MIN, CHUNK_BYTES
-from hostd.fs.image import READERS_MAX, SOURCE_MTIME_NS, BigFile, ImageStore
+from hostd.fs.image import MANIFESTS_MAX, READERS_MAX, SOURCE_MTIME_NS, BigFile, ImageStore
 from hostd.fs.index import IndexReader
 from hostd.fs.tree import Tree, differences, directory, small_file, symlink
 from hostd.ids import Digest, ImageId, digest
@@ -282,3 +282,14 @@ def test_source_files_that_cannot_be_are_refused(images: ImageStore, files):
 def test_source_files_without_their_blob_are_refused(images: ImageStore):
     with pytest.raises(BlobMissingError):
         images.source_index([("/a", digest("ab" * 32), 0o644, "file", None)])
+
+
+def test_trees_of_many_small_images_do_not_stay_in_memory(images):
+    trees = [
+        Tree(directory(children={b"a": small_file(b"%d" % n)})) for n in range(MANIFESTS_MAX + 1)
+    ]
+
+    names = [images.save(tree, CONFIG, sync=False) for tree in trees]
+
+    assert images.tree(names[-1]) is trees[-1]
+    assert images.tree(names[0]) is not trees[0]
