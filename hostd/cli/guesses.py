@@ -146,6 +146,8 @@ def _elsewhere(group: click.Group, context: click.Context, name: str) -> str:
         return "job list"
     if any(each in group.list_commands(context) for each in VERBS.get(name, ())):
         return ""
+    if name in ("origin", "tensorboard", "shell", "jupyter"):
+        return name
     meant = {"why": "explain", "run": "submit"}.get(name) or COMMANDS.get(name, name)
     is_of_jobs = meant == "submit" and context.info_name in ("job", "jobs", "queue")
     return meant if meant in TAKE_ANY_ID or is_of_jobs else ""

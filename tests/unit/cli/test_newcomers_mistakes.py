@@ -50,6 +50,7 @@ REFUSED = {
     "submit --pip requirements.txt x": "--requirements", "submit --pip a,b x": "--pip a --pip b",
     "submit --env train.py x": "--from-dotenv", "status train": "job show train", "job list held": "--state held",
     "job list train": "--name train", "volume list data": "volume ls data", "gpu status": "did you mean list",
+    "job origin a.pt": "mean hostctl origin", "job tensorboard x": "mean hostctl tensorboard",
     "queue status": "hostctl job list", "volume put data.csv": "put [OPTIONS] NAME LOCAL",
     "forward x 99999": "expected 1 to 65535", "logs x --rank -1": "expected at least 0",
 }  # fmt: skip
