@@ -11,7 +11,7 @@ from msgspec.structs import asdict, replace
 
 from hostd.clock import Clock
 from hostd.control.work.job_views import Found
-from hostd.control.work.job_workspaces import JobWorkspaces
+from hostd.control.work.job_workspaces import JobWorkspaces, check_volumes_exist
 from hostd.control.work.jobs import Jobs, check_program, refuse_call, require_0_3
 from hostd.control.work.slurm_site import site_of
 from hostd.errors import ConflictError, InvalidError, NotFoundError
@@ -67,6 +67,8 @@ class JobUpdates:
             NoCapacityError: no host could ever run the job so.
             ConflictError: the job is not in a state in which this can change.
         """
+        if wanted.rerun:
+            await check_volumes_exist(self.store, found)
         opened = await self.job_workspaces.of(found, who) if wanted.rerun else []
         if wanted.rerun and not (opened or _given(wanted)):
             await self.jobs.rerun(found, who)

@@ -43,6 +43,17 @@ from hostd.store.workspaces import WorkspaceRow
 Opened = tuple[OpenedTask, WorkspaceRow]
 
 
+async def check_volumes_exist(store: Store, found: Found) -> None:
+    """Refuse at once what could not start, because a volume of the job is gone."""
+    for mount in (each for each in found.row.program.mounts if isinstance(each, VolumeMount)):
+        if not await store.objects.find(mount.volume_id):
+            raise NotFoundError(
+                f"the volume that {found.title} had at {mount.path} has been deleted",
+                hint=f"hostctl volume undelete {mount.volume_id} brings it back for a day;"
+                f" hostctl job get {found.id} fetches the job's own files",
+            )
+
+
 @dataclass(frozen=True)
 class JobWorkspaces:
     """Opens ended tasks in workspaces, and takes their changes back."""
@@ -63,13 +74,7 @@ class JobWorkspaces:
         row = found.row
         for _, workspace in await self.of(found, who.name):
             return await self.workspaces.info_of(workspace.id)
-        for mount in (each for each in row.program.mounts if isinstance(each, VolumeMount)):
-            if not await self.store.objects.find(mount.volume_id):
-                raise NotFoundError(
-                    f"the volume that {found.title} had at {mount.path} has been deleted",
-                    hint=f"hostctl volume undelete {mount.volume_id} brings it back for a day;"
-                    f" hostctl job get {found.id} fetches the job's own files",
-                )
+        await check_volumes_exist(self.store, found)
         request = self._request(found, position, attempts)
         self.placer.check_workspace(who.name, request)
         layer = await self._tree(row.layers[0])

@@ -136,13 +136,14 @@ def test_open_and_rerun_wait_for_a_cancelled_job_that_still_saves(project, words
         assert printed(job) == "saved"
 
 
-def test_a_job_whose_volume_is_deleted_gets_no_workspace(project):
+def test_a_job_whose_volume_is_deleted_is_neither_opened_nor_queued(project):
     project.run("volume", "create", "short-lived")
     job = project.failed("exit 1\n", "--volume", "short-lived:/data:ro")
     project.run("-y", "volume", "delete", "short-lived")
     before = project.workspaces()
 
-    done = project.daemon.hostctl("job", "open", job.object_id)
+    for verb in ("open", "rerun"):
+        done = project.daemon.hostctl("job", verb, job.object_id)
+        assert "had at /data has been deleted" in done.stderr
 
-    assert "had at /data has been deleted" in done.stderr
-    assert project.workspaces() == before
+    assert (project.workspaces(), job.state()) == (before, "failed")
