@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import stat
 from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
 from typing import Final, cast
 
 import msgspec
@@ -21,12 +22,28 @@ class View:
     def __init__(self, index: IndexReader, patches: Sequence[Node]) -> None:
         """``patches`` come oldest first."""
         self.index = index
-        self.saw_hard_link = False
-        """A file that was asked for has several names."""
-        self.tree = Tree(_directory(self, patches[::-1], index.root_nid))
+        self._shared = _Shared(index)
+        self.tree = Tree(_directory(self._shared, patches[::-1], index.root_nid))
+
+    @property
+    def saw_hard_link(self) -> bool:
+        """Whether a file that was asked for has several names."""
+        return self._shared.saw_hard_link
 
 
-def _directory(view: View, layers: Sequence[Node], nid: int | None) -> Node:
+@dataclass(slots=True)
+class _Shared:
+    """What the directories of a view have in common.
+
+    They must not refer to the view itself: that cycle would keep the index's file descriptor open
+    until the garbage collector runs, and a walk over many images would use up all descriptors.
+    """
+
+    index: IndexReader
+    saw_hard_link: bool = False
+
+
+def _directory(view: _Shared, layers: Sequence[Node], nid: int | None) -> Node:
     """``layers`` are the same directory in the patches, newest first; ``nid`` in the index."""
     top = layers[0] if layers else view.index.node(cast(int, nid))
     children = cast(dict[bytes, Node], _Children(view, layers, nid))
@@ -34,7 +51,7 @@ def _directory(view: View, layers: Sequence[Node], nid: int | None) -> Node:
 
 
 class _Children(Mapping[bytes, Node]):
-    def __init__(self, view: View, layers: Sequence[Node], nid: int | None) -> None:
+    def __init__(self, view: _Shared, layers: Sequence[Node], nid: int | None) -> None:
         self._view = view
         self._layers = layers
         self._nid = nid

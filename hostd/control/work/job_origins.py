@@ -129,7 +129,7 @@ class JobOrigins:
                     whole_at_s = time.monotonic() + WHOLE_EVERY_S
                 elif applied != (applied := self.store.statistics().applied):
                     await self._catch_up(with_open=False)
-            except Error as error:
+            except (Error, OSError) as error:
                 if told != (told := str(error)):
                     log.warning("the files of jobs are not indexed now", why=told)
             await asyncio.sleep(EVERY_S)

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import gc
 import random
 import stat
+import weakref
 
 import msgspec
 import pytest
@@ -12,10 +14,12 @@ from hostd.errors import BlobCorruptError, InvalidError
 from hostd.fs import CAS, ImageStore, Node, Tree, directory, merge_layer, patching
 from hostd.fs.batch import Batch
 from hostd.fs.census import Census
+from hostd.fs.index import IndexReader
 from hostd.fs.patches import Patch
 from hostd.fs.patching import change_of, save_patched, save_with_pieces, view_of, whole_tree
 from hostd.fs.pieces import stored_file
 from hostd.fs.tree import blob_file, differences, place, small_file, whiteout
+from hostd.fs.view import View
 from hostd.fs.volume_space import measure
 from hostd.model import ImageConfig
 
@@ -162,3 +166,17 @@ def test_what_no_index_can_hold_is_refused_in_a_patch(images):
         wrong = [rows[0], [*rows[1][:column], value, *rows[1][column + 1 :]]]
         with pytest.raises(BlobCorruptError):
             images.patches.layer(Patch(None, msgspec.msgpack.encode(wrong), 1, 0))
+
+
+def test_a_view_lets_go_of_its_index_without_the_garbage_collector(images):
+    tree = Tree(directory(children={b"d": directory(children={b"a": small_file(b"1")})}))
+    view = View(IndexReader(images.index_path(images.save(tree, ImageConfig()))), ())
+    assert view.tree.lookup(b"/d/a").inline == b"1"
+    index = weakref.ref(view.index)
+
+    gc.disable()
+    try:
+        del view
+        assert index() is None
+    finally:
+        gc.enable()
