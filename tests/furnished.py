@@ -196,6 +196,7 @@ class Furnished:
             "PATCH /hosts/{id}": {"labels": {"a": "b"}},
             "PATCH /cluster/policy": {"preemption": False},
             "POST /blobs/missing": {"digests": []},
+            "POST /volumes/{id}/files/batch": {"paths": []},
             "POST /builds": {"recipe": {"steps": [{"op": "from", "image": self.ids["images"]}]}},
             "POST /apps": app,
             "PUT /apps/{id}": app,

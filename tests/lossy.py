@@ -24,6 +24,9 @@ class LossyProxy(socketserver.ThreadingUnixStreamServer):
         self.wanted: tuple[bytes, Callable[[], object]] | None = None
         self.lost: list[bytes] = []
         """The first line of each answer that was lost."""
+        self.passed_bytes = 0
+        self.cuts: list[int] = []
+        """The proxy hangs up once at each of these values of ``passed_bytes``, which ascend."""
 
     @contextmanager
     def lose(self, request: str, then: Callable[[], object] = bool) -> Iterator[None]:
@@ -45,6 +48,10 @@ class _Connection(socketserver.BaseRequestHandler):
             host.connect(str(proxy.target))
             while ready := select.select([client, host], [], [], 120)[0]:
                 if not (data := ready[0].recv(1 << 20)):
+                    return
+                proxy.passed_bytes += len(data)
+                if proxy.cuts and proxy.passed_bytes >= proxy.cuts[0]:
+                    del proxy.cuts[0]
                     return
                 line = data.partition(b"\r\n")[0]
                 if ready[0] is client:

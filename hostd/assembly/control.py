@@ -42,6 +42,7 @@ from hostd.control.objects.dicts import Dicts
 from hostd.control.objects.objects import Objects
 from hostd.control.objects.queues import Queues
 from hostd.control.objects.secrets import Secrets
+from hostd.control.objects.unfinished_uploads import UnfinishedUploads
 from hostd.control.objects.values import Uploads
 from hostd.control.objects.volume_users import VolumeUsers
 from hostd.control.objects.volumes import Volumes
@@ -113,7 +114,10 @@ class Control:
     ) -> None:
         """Wire dicts, queues, secrets and volumes."""
         store, clock, cluster = state.store, state.clock, state.cluster
-        self.uploads = Uploads(store, clock, cluster, content.cas, content.fs, content.copies)
+        unfinished = UnfinishedUploads(content.cas)
+        self.uploads = Uploads(
+            store, clock, cluster, content.cas, content.fs, content.copies, unfinished
+        )
         self.volume_users = VolumeUsers(
             store, cluster, host.attachments, scheduling.allocator, work.dispatcher
         )

@@ -50,6 +50,8 @@ def command(
     Functions find it with volumes={"/root/.cache/huggingface/hub": hostd.Volume.model_cache()}.
     hf auth login or HF_TOKEN opens private repositories, HF_ENDPOINT names a mirror.
     """
+    from hostd.sdk.volume_upload import BatchUpload
+
     found = SOURCE.fullmatch(source)
     if found is None:
         raise InvalidError(f"{source!r:.80} names no repository", hint="hf:ORG/NAME[@REVISION]")
@@ -68,7 +70,8 @@ def command(
         for file in files:
             if (target := f"{snapshot}/{file.path}") not in present:
                 shown.say(f"fetching {plain(file.path)}")
-                with repository.downloaded(file) as local, volume.batch_upload(force=True) as batch:
+                batch = BatchUpload(volume, force=True, observer=shown)
+                with repository.downloaded(file) as local, batch:
                     batch.put_file(str(local), target, mode=0o644)
     if revision != commit:
         with volume.batch_upload(force=True) as batch:

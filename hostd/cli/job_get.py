@@ -43,6 +43,7 @@ def get(
     modes and links are kept. Of a job that has not ended you get what was saved last, with a
     warning.
     """
+    from hostd.cli.progress import progress
     from hostd.sdk.job_files import download, listing
     from hostd.sdk.jobs import Job
 
@@ -55,7 +56,8 @@ def get(
         items = [each._asdict() for each in found.files]
         print_list(settings, {"items": items}, COLUMNS)
         return
-    done = download(settings.client(), job, to, found.files, force=force)
+    with (shown := progress(settings)).shown():
+        done = download(settings.client(), job, to, found.files, force=force, observer=shown)
     if settings.output == "id":
         print(*done.written, sep="\n", end="\n" if done.written else "")
     elif settings.output != "table":

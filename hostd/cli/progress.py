@@ -13,11 +13,14 @@ from collections import Counter, deque
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from itertools import groupby
-from typing import Any, Optional, TextIO
+from typing import TYPE_CHECKING, Any, Optional, TextIO
 
 from hostd.cli.settings import Settings
 from hostd.cli.units import age, duration, plain
 from hostd.cli.waiting import QueueWatcher
+
+if TYPE_CHECKING:
+    from hostd.sdk.transfer import Transfer
 
 STARTING = ("pulling", "creating", "starting", "warming")
 BUILD_LINES_SHOWN = 4
@@ -52,7 +55,7 @@ class Progress:
         self.running_steps: dict[tuple[str, int], RunningStep] = {}
         """Instructions that are being executed, by stage and number: several when a Dockerfile has
         stages that do not need each other."""
-        self.uploads: Optional[tuple[int, int]] = None
+        self.transfer: Optional[Transfer] = None
         self._containers: dict[str, str] = {}
         self._started: set[str] = set()
 
@@ -125,11 +128,11 @@ class Progress:
 
     # --- the app -------------------------------------------------------------------------------
 
-    def uploading(self, done: int, total: int) -> None:
-        """Say when everything is there."""
-        self.uploads = (done, total) if done < total else None
-        if done == total:
-            self.say(f"uploaded {total} file{'s' if total != 1 else ''}")
+    def transferring(self, transfer: Transfer) -> None:
+        """Say when an upload is done. The commands that download say more than that themselves."""
+        self.transfer = None if transfer.is_done else transfer
+        if transfer.is_done and transfer.verb == "upload":
+            self.say(f"uploaded {transfer.files} file{'s' if transfer.files != 1 else ''}")
 
     def running(self, app_id: str, name: str) -> None:
         """Remember the app, and say why it waits whenever it does."""
@@ -226,8 +229,9 @@ class LiveProgress(Progress):
             lines.append(f"{spin} {clipped(step.label, width - 14)} {took}")
             shown = list(step.output)[-max(1, BUILD_LINES_SHOWN // len(steps)) :]
             lines += [f"\033[2m   {line}\033[0m" for line in shown]
-        if self.uploads is not None:
-            lines.append(f"{spin} uploading files {bar(*self.uploads, width)}")
+        if (transfer := self.transfer) is not None:
+            cells = _cells(transfer.done_bytes, transfer.total_bytes, width - 15)
+            lines.append(f"{spin} {transfer.verb}ing {cells} {transfer.describe()}")
         lines += [f"{spin} {line}" for line in self._calls.lines(width)]
         counts = self.containers()
         if counts["starting"] and not steps:
@@ -295,9 +299,13 @@ def progress(settings: Settings) -> Progress:
 
 def bar(done: int, total: int, width: int) -> str:
     """A bar with its figures: ``━━━━━━━━────────  8/16``."""
+    return f"{_cells(done, total, width)} {done}/{total}"
+
+
+def _cells(done: int, total: int, width: int) -> str:
     cells = max(8, min(40, width - 50))
-    full = cells * done // total if total else 0
-    return f"{'━' * full}{'─' * (cells - full)} {done}/{total}"
+    full = cells * min(done, total) // total if total else 0
+    return "━" * full + "─" * (cells - full)
 
 
 def clipped(text: str, width: int) -> str:

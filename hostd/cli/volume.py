@@ -13,12 +13,13 @@ from hostd.cli.group import CommandGroup
 from hostd.cli.objects import add_shared_commands, environment_option
 from hostd.cli.output import Columns, print_list, print_record
 from hostd.cli.settings import Settings, is_terminal
-from hostd.cli.units import age, moment, size
+from hostd.cli.units import age, moment, plain, size
 from hostd.units import BYTE
 
 if TYPE_CHECKING:
     from hostd.sdk.volumes import Volume
 
+SKIPPED_SHOWN = 20
 FILES: Columns = (
     ("PATH", lambda item: item["path"] + ("/" if item["type"] == "directory" else "")),
     (">SIZE", lambda item: "-" if item["type"] == "directory" else size(item["size_bytes"])),
@@ -90,8 +91,12 @@ def put(
     settings: Settings, name: str, local: str, remote: str, force: bool, environment: str
 ) -> None:
     """Upload a file or directory; content that the hosts have is not sent."""
+    from hostd.cli.progress import progress
+    from hostd.sdk.volume_upload import BatchUpload
+
+    volume, shown = _volume(settings, name, environment), progress(settings)
     try:
-        with _volume(settings, name, environment).batch_upload(force=force) as batch:
+        with shown.shown(), BatchUpload(volume, force=force, observer=shown) as batch:
             if os.path.isdir(local):
                 base = os.path.basename(os.path.abspath(local))
                 batch.put_directory(local, remote + base if remote.endswith("/") else remote)
@@ -113,32 +118,28 @@ def put(
 def get(
     settings: Settings, name: str, remote: str, local: str, force: bool, environment: str
 ) -> None:
-    """Download a file or directory; to - for standard output."""
-    from hostd.errors import AlreadyExistsError, NotFoundError
+    """Download a file or directory; to - for standard output.
+
+    Files that are here with the same size and time are left out, so the same command goes on with
+    a download that broke off.
+    """
+    from hostd.cli.progress import progress
+    from hostd.errors import NotFoundError
+    from hostd.sdk.volume_download import download
 
     volume = _volume(settings, name, environment)
-    try:
-        entries = volume.listdir(remote, recursive=True)
-    except FileNotFoundError as error:
-        raise NotFoundError(str(error)) from None
-    top = remote.strip("/")
-    is_file = len(entries) == 1 and entries[0].path == top and entries[0].type != "directory"
     if local == "-":
-        for piece in volume.read_file(remote):
-            sys.stdout.buffer.write(piece)
+        try:
+            sys.stdout.buffer.writelines(volume.read_file(remote))
+        except FileNotFoundError as error:
+            raise NotFoundError(str(error)) from None
         return
-    if os.path.isdir(local):
-        local = os.path.join(local, os.path.basename(top)) if top else local
-    for entry in entries:
-        target = local if is_file else os.path.join(local, os.path.relpath(entry.path, top or "."))
-        if entry.type == "directory":
-            os.makedirs(target, exist_ok=True)
-        elif entry.type == "file":
-            if os.path.lexists(target) and not force:
-                raise AlreadyExistsError(f"{target} is here already", hint="--force replaces it")
-            os.makedirs(os.path.dirname(os.path.abspath(target)), exist_ok=True)
-            with open(target, "wb") as file:
-                volume.read_file_into_fileobj(entry.path, file)
+    with (shown := progress(settings)).shown():
+        done = download(volume, remote, local, force=force, observer=shown)
+    for path, why in list(done.skipped.items())[:SKIPPED_SHOWN]:
+        print(plain(f"warning: {path} is left out: {why}"), file=sys.stderr)
+    if len(done.skipped) > SKIPPED_SHOWN:
+        print(f"warning: {len(done.skipped):,} names are left out in all", file=sys.stderr)
 
 
 @command.command("rm")

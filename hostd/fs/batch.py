@@ -108,6 +108,14 @@ class Batch:
                 self._pending[name] = self._written(data)
         return name
 
+    def add_bytes(self, data: bytes | memoryview) -> Digest:
+        """Return the digest of content that nobody changes, and store it at ``commit``."""
+        name = digest(blake3(data).hexdigest())
+        if name not in self._pending and not self._cas.is_verified(name):
+            with storage_errors():
+                self._pending[name] = self._written(data)
+        return name
+
     def add_copy(self, fd: int) -> tuple[Digest, int]:
         """Store what an open file holds now, while others may write to it; its digest and size."""
         name = digest(hash_fd(fd, os.fstat(fd)))
@@ -201,7 +209,7 @@ class Batch:
                 raise changed(source)
             return _Pending(path, _facts(os.fstat(copy)), is_copy=True)
 
-    def _written(self, data: bytes) -> _Pending:
+    def _written(self, data: bytes | memoryview) -> _Pending:
         self._cas.check_room(len(data))
         with self._unfinished() as (path, copy):
             done = os.write(copy, data)

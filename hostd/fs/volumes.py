@@ -82,6 +82,8 @@ class FileFacts(msgspec.Struct, frozen=True, kw_only=True):
     size_bytes: int
     mtime_ns: int
     mode: int
+    target: str = ""
+    """Of a link."""
 
 
 _TYPES: Final = {stat.S_IFREG: "file", stat.S_IFDIR: "directory", stat.S_IFLNK: "symlink"}
@@ -133,6 +135,15 @@ def listing(tree: Tree, path: str, *, recursive: bool) -> Iterator[FileFacts]:
             stack.extend((name, child) for name, child in reversed(below) if child.is_dir)
 
 
+def regular_files(tree: Tree, paths: Iterable[str]) -> Iterator[tuple[FileFacts, Node]]:
+    """Yield those of these paths that are regular files, as ``listing`` names them."""
+    for path in dict.fromkeys(paths):
+        inside = _given(path)
+        node = tree.lookup(inside)
+        if node is not None and stat.S_ISREG(node.mode):
+            yield _described(inside, node), node
+
+
 def _described(path: bytes, node: Node) -> FileFacts:
     return FileFacts(
         path=os.fsdecode(path),
@@ -140,6 +151,7 @@ def _described(path: bytes, node: Node) -> FileFacts:
         size_bytes=0 if node.is_dir else node.size,
         mtime_ns=node.mtime_ns,
         mode=stat.S_IMODE(node.mode),
+        target=node.target.decode(errors="backslashreplace"),
     )
 
 

@@ -35,6 +35,18 @@ class MissingReply(Reply, frozen=True, kw_only=True):
     missing: list[str]
 
 
+class GroupReply(Reply, frozen=True, kw_only=True):
+    """The files of one request are stored."""
+
+    files: int
+
+
+class UnfinishedUpload(Reply, frozen=True, kw_only=True):
+    """How much of a file the leader has from an upload that broke off."""
+
+    size_bytes: int
+
+
 class BlobReply(Reply, frozen=True, kw_only=True):
     """A blob that is stored now."""
 

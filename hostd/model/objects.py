@@ -289,6 +289,8 @@ class VolumeFile(Reply, frozen=True, kw_only=True):
     size_bytes: int
     mtime_ns: int
     mode: int
+    target: str = ""
+    """Of a link."""
 
 
 class VolumeVersion(Reply, frozen=True, kw_only=True):

@@ -56,18 +56,24 @@ def ask(
     return repeat(client, lambda: client.request(method, path, body, timeout=timeout, key=key))
 
 
-def repeat(client: Client, act: Callable[[], T]) -> T:
+def repeat(client: Client, act: Callable[[], T], *, progress: Callable[[], int] = int) -> T:
     """Do something that may be repeated until a host answers.
+
+    Args:
+        progress: returns a count. After a try that has raised it, the patience begins anew.
 
     Raises:
         Error: what the host says; ConnectionError when none was ever there, or for too long.
     """
     lost = None  # Counted from then: a build or a wait may have taken long before it.
     failures = 0
+    furthest = progress()
     while True:
         try:
             return act()
         except (ConnectionError, DaemonStoppedError):
+            if (reached := progress()) > furthest:
+                furthest, lost = reached, None
             lost = lost or time.monotonic()
             again_s = AGAIN_S if client.was_answered else 0.0
             if client.is_of_container:

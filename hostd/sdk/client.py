@@ -214,10 +214,12 @@ class Client:
                 yield piece
             response.read()  # Nothing is left; the connection learns that it is free.
 
-    def upload(self, path: str, pieces: Iterator[bytes], size: int | None = None) -> Any:
-        """POST raw bytes, of so many if that is known, which is quicker; the decoded answer."""
+    def upload(
+        self, path: str, pieces: Iterator[bytes], size: int | None = None, *, method: str = "POST"
+    ) -> Any:
+        """Send raw bytes, of so many if that is known, which is quicker; the decoded answer."""
         headers = _BYTES if size is None else {**_BYTES, "Content-Length": str(size)}
-        connection, response = self._send("POST", path, pieces, headers, UPLOAD_TIMEOUT_S)
+        connection, response = self._send(method, path, pieces, headers, UPLOAD_TIMEOUT_S)
         with _Exchange(self, connection, UPLOAD_TIMEOUT_S):
             return json.loads(response.read())
 
@@ -493,7 +495,7 @@ def exactly(file: IO[bytes], size: int) -> Iterator[bytes]:
     while size > 0:
         chunk = file.read(min(size, UPLOAD_CHUNK_BYTES))
         if not chunk:
-            raise InvalidError(f"file {file.name} became shorter while it was uploaded")
+            raise InvalidError(f"file {file.name} changed while it was uploaded: it is shorter")
         size -= len(chunk)
         yield chunk
 

@@ -14,18 +14,20 @@ if TYPE_CHECKING:
     from types import TracebackType
     from typing import Any, Protocol, TextIO
 
+    from hostd.sdk.transfer import Transfer
+
     class Observer(Protocol):
         """Told of progress. Nothing may be raised, and nothing may wait for long.
 
-        ``logs`` and ``container`` are called by the stream's reader thread, ``uploading`` and the
-        others by the thread that runs the app.
+        ``logs`` and ``container`` are called by the stream's reader thread, ``transferring`` and
+        the others by the thread that runs the app.
         """
 
         def building(self, event: dict[str, Any], image: int, images: int) -> None:
             """A BuildEvent (``hostd/model``) of image number ``image`` of ``images``, from 1."""
 
-        def uploading(self, done: int, total: int) -> None:
-            """So many files of those that the host lacked are there."""
+        def transferring(self, transfer: Transfer) -> None:
+            """An upload or a download begins, or is done. It counts on meanwhile."""
 
         def running(self, app_id: str, name: str) -> None:
             """The app runs and can be called."""
@@ -52,10 +54,10 @@ class PlainOutput:
             note = {"step": "=> ", "cached": "=> (cached) "}.get(event["kind"], "   ")
             _write(sys.stderr, f"{note}{event.get('text', '')}\n")
 
-    def uploading(self, done: int, total: int) -> None:
-        """Show the last one, when verbose."""
-        if self.is_verbose and done == total:
-            _write(sys.stderr, f"uploaded {total} files\n")
+    def transferring(self, transfer: Transfer) -> None:
+        """Show its end, when verbose."""
+        if self.is_verbose and transfer.is_done:
+            _write(sys.stderr, f"{transfer.verb}ed {transfer.files} files\n")
 
     def running(self, app_id: str, name: str) -> None:
         """Show the id, when verbose."""

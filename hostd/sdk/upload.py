@@ -7,8 +7,8 @@ import os
 import time
 from typing import TYPE_CHECKING, Union
 
-from hostd.errors import BlobCorruptError, InvalidError
-from hostd.sdk.asking import ask, repeat
+from hostd.errors import InvalidError
+from hostd.sdk.asking import ask
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -20,8 +20,6 @@ if TYPE_CHECKING:
 READ_BYTES = 1 << 20
 ASK_MAX = 50_000
 """Digests in one question for missing ones; the API takes 100,000."""
-UPLOADS_AT_ONCE = 4
-"""Enough to hide the round trips of small files; more only share the same wire."""
 _hashes: dict[tuple[str, int, int, int], str] = {}
 """Digests of files by path, inode, size and time: notebooks run an app again and again."""
 HASHES_MAX = 200_000
@@ -34,6 +32,7 @@ class Contents:
 
     def __init__(self) -> None:
         self._sources: dict[str, Union[str, bytes]] = {}
+        self._sizes: dict[str, int] = {}
         self.files: list[str] = []
         """All local files that were described."""
 
@@ -44,13 +43,13 @@ class Contents:
     def add_bytes(self, data: bytes) -> str:
         """Note a piece of content made here; its digest."""
         digest = f"sha256:{hashlib.sha256(data).hexdigest()}"
-        self._sources[digest] = data
+        self._sources[digest], self._sizes[digest] = data, len(data)
         return digest
 
     def add_file(self, path: str) -> str:
         """Note a local file; its digest."""
-        digest, _ = file_digest(path)
-        self._sources[digest] = path
+        digest, size = file_digest(path)
+        self._sources[digest], self._sizes[digest] = path, size
         return digest
 
     def upload(self, client: Client, observer: Observer) -> None:
@@ -66,28 +65,12 @@ class Contents:
             reply = ask(client, "POST", "/api/v1/blobs/missing", {"digests": asked})
             missing += dict.fromkeys(reply["missing"])
         if missing:
-            self._put_all(client, observer, missing)
+            from hostd.sdk.upload_streams import send_all  # 9 ms that only an upload needs
+
+            sources = [(name, self._sources[name], self._sizes[name]) for name in missing]
+            send_all(client, sources, observer)
         self._sources.clear()
-
-    def _put_all(self, client: Client, observer: Observer, missing: list[str]) -> None:
-        from concurrent.futures import ThreadPoolExecutor  # 9 ms that only an upload needs
-
-        observer.uploading(0, len(missing))
-
-        def put(digest: str) -> None:
-            source = self._sources[digest]
-            try:
-                repeat(client, lambda: client.put_blob(digest, source))
-            except (OSError, BlobCorruptError) as error:
-                if isinstance(source, bytes) or isinstance(error, ConnectionError):
-                    raise
-                raise InvalidError(
-                    f"file {source} changed while it was uploaded: {error}"
-                ) from error
-
-        with ThreadPoolExecutor(min(UPLOADS_AT_ONCE, len(missing))) as pool:
-            for done, _ in enumerate(pool.map(put, missing), 1):
-                observer.uploading(done, len(missing))
+        self._sizes.clear()
 
     def _record(self, entry: Entry) -> dict[str, object]:
         record: dict[str, object] = {"path": entry.remote, "kind": entry.kind, "mode": entry.mode}
@@ -96,7 +79,7 @@ class Contents:
             record.update(digest=self.add_bytes(entry.data), size_bytes=len(entry.data))
         elif entry.kind == "file":
             digest, size = file_digest(entry.local)
-            self._sources[digest] = entry.local
+            self._sources[digest], self._sizes[digest] = entry.local, size
             self.files.append(entry.local)
             record.update(digest=digest, size_bytes=size)
         elif entry.kind == "symlink":

@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 
     from typing_extensions import Self
 
+    from hostd.sdk.output import Observer
     from hostd.sdk.volumes import Volume
 
 GROUP_FILES = 50_000
@@ -31,7 +32,8 @@ GROUP_FILES = 50_000
 class BatchUpload:
     """What ``Volume.batch_upload()`` gives: for a ``with`` or ``async with`` block."""
 
-    def __init__(self, volume: Volume, *, force: bool) -> None:
+    def __init__(self, volume: Volume, *, force: bool, observer: Observer | None = None) -> None:
+        self._observer = observer or default_observer()
         self._volume = volume
         self._force = force
         self._contents = Contents()
@@ -111,7 +113,7 @@ class BatchUpload:
     ) -> None:
         if kind is not None or not self._files:
             return
-        self._contents.upload(self._volume._client, default_observer())
+        self._contents.upload(self._volume._client, self._observer)
         files = list(self._files.values())
         for begin in range(0, len(files), GROUP_FILES):
             self._volume.put(files[begin : begin + GROUP_FILES], force=self._force)

@@ -263,6 +263,12 @@ async def object_user(store: Store, request: web.Request) -> None:
             check_write(request, row)
 
 
+async def object_reader(store: Store, request: web.Request) -> None:
+    """Refuse another user's private object."""
+    if (row := await store.objects.find(request.match_info["id"])) is not None:
+        check_use(request, row)
+
+
 async def deleted_volume_owner(store: Store, clock: Clock, request: web.Request) -> None:
     """Allow only the owner of the deleted volume."""
     volume_id = request.match_info["id"]

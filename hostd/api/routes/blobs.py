@@ -4,16 +4,19 @@ from __future__ import annotations
 
 import asyncio
 import os
+from collections.abc import AsyncIterator
 
 from aiohttp import web
 
+from hostd.api.auth.admission import Owner
 from hostd.api.auth.border import unguarded
-from hostd.api.route import route
+from hostd.api.route import route, whole_number
 from hostd.control.objects.values import Uploads
 from hostd.errors import InvalidError
 from hostd.fs import CAS, FileSystem
 from hostd.ids import Digest, is_digest
 from hostd.model import BlobReply, MissingReply, MissingRequest
+from hostd.model.files import GroupReply, UnfinishedUpload
 
 READ_BYTES = 1 << 20
 
@@ -25,14 +28,45 @@ async def list_missing(uploads: Uploads, wanted: MissingRequest) -> MissingReply
     return MissingReply(missing=[name for name in wanted.digests if name not in have])
 
 
-@route("PUT /blobs/{digest}", containers=unguarded)
-async def put_blob(uploads: Uploads, request: web.Request, name: str) -> BlobReply:
+@route("POST /blobs", containers=unguarded)
+async def put_blobs(uploads: Uploads, request: web.Request) -> GroupReply:
+    """Upload many files of up to 1 MiB each.
+
+    Each is a line of JSON with its ``digest`` (SHA-256) and ``size_bytes``, and then its bytes.
+    """
+    return GroupReply(files=await uploads.store_group(_large_chunks(request)))
+
+
+@route("GET /blobs/{digest}/unfinished", role="user", containers=unguarded)
+async def get_unfinished_upload(uploads: Uploads, owner: Owner, name: str) -> UnfinishedUpload:
+    """Show where your upload that broke off can go on."""
+    return UnfinishedUpload(size_bytes=uploads.unfinished.size_of(owner, name))
+
+
+@route(
+    "PUT /blobs/{digest}",
+    query=(("offset", "the body begins at this byte; what arrives is kept for an hour"),),
+    containers=unguarded,
+)
+async def put_blob(uploads: Uploads, owner: Owner, request: web.Request, name: str) -> BlobReply:
     """Upload content by its SHA-256.
 
     The body is streamed into the store, and kept only if it hashes to its name.
     """
-    chunks = request.content.iter_chunked(READ_BYTES)
-    return await uploads.store_upload(name, chunks)
+    given = request.query.get("offset")
+    offset = None if given is None else whole_number("offset", given)
+    return await uploads.store_upload(owner, name, _large_chunks(request), offset)
+
+
+async def _large_chunks(request: web.Request) -> AsyncIterator[bytes]:
+    """Yield the body in pieces that are worth handing to a thread."""
+    pieces, size = [], 0
+    async for piece in request.content.iter_any():
+        pieces.append(piece)
+        if (size := size + len(piece)) >= READ_BYTES:
+            yield b"".join(pieces)
+            pieces, size = [], 0
+    yield b"".join(pieces)
 
 
 @route("GET /blobs/{digest}", media="application/octet-stream", containers=unguarded)

@@ -3,26 +3,23 @@
 from __future__ import annotations
 
 import asyncio
-import os
-from collections.abc import Sequence
 from urllib.parse import quote
 
 from aiohttp import web
 
 from hostd.api.auth import owner_rules
 from hostd.api.auth.border import own_job
-from hostd.api.route import line_of, route
-from hostd.api.routes.blobs import READ_BYTES, send_blob
+from hostd.api.file_stream import OFFSET_QUERY, StoredFile, send_files
+from hostd.api.route import route
+from hostd.api.routes.blobs import send_blob
 from hostd.api.routes.calls import number_of
-from hostd.control.work.job_files import Entry, JobFiles, no_such_file
+from hostd.control.work.job_files import JobFiles, no_such_file
 from hostd.control.work.job_views import resolve_job
 from hostd.fs import CAS, FileSystem, Node
 from hostd.model.job_files import JobFileList, JobFileSelection
 from hostd.store import Store
 
 LIMIT_MAX = 10**9
-GROUP_FILES = 64
-"""Small files that are fetched and read together."""
 
 
 @route(
@@ -85,6 +82,7 @@ async def send_file(
 @route(
     "POST /jobs/{id}/files/batch",
     media="application/octet-stream",
+    query=OFFSET_QUERY,
     containers=own_job,
     rule=owner_rules.job_owner,
     event="downloaded files of job {}",
@@ -102,35 +100,8 @@ async def read_job_files(
 
     Files that do not exist are left out.
     """
-    wanted = set((body).paths)
+    wanted = set(body.paths)
     job, index = await resolve_job(store, ref)
     found = await job_files.entries(job, index)
-    files = [each for each in found if each.is_file and each.path in wanted]
-    small = [each for each in files if each.node.size <= READ_BYTES]
-    response = web.StreamResponse(headers={"Content-Type": "application/octet-stream"})
-    await response.prepare(request)
-    for start in range(0, len(small), GROUP_FILES):
-        group = small[start : start + GROUP_FILES]
-        blobs = {blob for each in group if (blob := each.node.digest)}
-        await asyncio.gather(*(fs.have_blob(b) for b in blobs if not cas.has(b)))
-        await response.write(await asyncio.to_thread(_packed, cas, group))
-    for each in files:
-        if each.node.digest is not None and each.node.size > READ_BYTES:
-            await fs.have_blob(each.node.digest)
-            descriptor = await asyncio.to_thread(cas.open, each.node.digest)
-            try:
-                await response.write(line_of(each.shown()))
-                while chunk := await asyncio.to_thread(os.read, descriptor, READ_BYTES):
-                    await response.write(chunk)
-            finally:
-                os.close(descriptor)
-    await response.write_eof()
-    return response
-
-
-def _packed(cas: CAS, files: Sequence[Entry]) -> bytes:
-    parts: list[bytes] = []
-    for each in files:
-        blob = each.node.digest
-        parts += line_of(each.shown()), cas.read(blob) if blob else each.node.inline or b""
-    return b"".join(parts)
+    files = [StoredFile(e.shown(), e.node) for e in found if e.is_file and e.path in wanted]
+    return await send_files(cas, fs, request, files)

@@ -12,6 +12,7 @@ from aiohttp import web
 from hostd.api.auth import owner_rules
 from hostd.api.auth.admission import RequestId, caller_of
 from hostd.api.auth.border import own_object, unguarded
+from hostd.api.file_stream import OFFSET_QUERY, READ_BYTES, StoredFile, send_files
 from hostd.api.route import route, whole_number
 from hostd.control.objects.objects import required
 from hostd.control.objects.volumes import Volumes
@@ -19,7 +20,7 @@ from hostd.errors import InvalidError
 from hostd.fs import CAS, FileSystem, Tree
 from hostd.fs.pieces import pieces_of
 from hostd.fs.tree import Piece
-from hostd.fs.volumes import find, listing
+from hostd.fs.volumes import find, listing, regular_files
 from hostd.ids import ContainerId
 from hostd.model import (
     VolumeCopy,
@@ -30,11 +31,11 @@ from hostd.model import (
     VolumeUpload,
     VolumeVersion,
 )
+from hostd.model.job_files import JobFileSelection
 from hostd.runtime.attachments import Attachments
 from hostd.runtime.volumes.volumes import VolumeWriter
 from hostd.store import Store
 
-READ_BYTES = 1 << 20
 AT = (("path", "in the volume"), ("version", "of this version; none: the newest"))
 
 
@@ -64,6 +65,35 @@ async def list_volume_files(
     path, recursive = request.query.get("path", "/"), "recursive" in request.query
     found = await asyncio.to_thread(lambda: list(listing(tree, path, recursive=recursive)))
     return [msgspec.convert(each, VolumeFile, from_attributes=True) for each in found]
+
+
+@route(
+    "POST /volumes/{id}/files/batch",
+    media="application/octet-stream",
+    query=(AT[1], *OFFSET_QUERY),
+    role="viewer",
+    containers=own_object,
+    rule=owner_rules.object_reader,
+    event="downloaded files of {}",
+)
+async def read_volume_files(
+    store: Store,
+    cas: CAS,
+    fs: FileSystem,
+    volume_writer: VolumeWriter,
+    volumes: Volumes,
+    request: web.Request,
+    wanted: JobFileSelection,
+) -> web.StreamResponse:
+    """Download files of a volume: of each its record as a line of JSON, then its bytes.
+
+    Files that do not exist are left out.
+    """
+    tree = await _tree(store, volume_writer, volumes, request)
+    files = await asyncio.to_thread(
+        lambda: [StoredFile(*each) for each in regular_files(tree, wanted.paths)]
+    )
+    return await send_files(cas, fs, request, files)
 
 
 @route(

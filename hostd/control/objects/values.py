@@ -3,18 +3,22 @@
 from __future__ import annotations
 
 import asyncio
-import hashlib
 import re
 from collections.abc import AsyncIterable, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from functools import partial
 
 from hostd.clock import Clock
-from hostd.errors import BlobCorruptError, InvalidError, NotFoundError
+from hostd.control.objects.unfinished_uploads import UnfinishedUploads
+from hostd.control.objects.upload_groups import UploadGroup
+from hostd.errors import InvalidError, NotFoundError
 from hostd.fs import CAS, FileSystem
+from hostd.fs.batch import Batch
 from hostd.ids import Digest
 from hostd.model import BlobReply, Value
 from hostd.peer import Cluster
 from hostd.peer.copies import Copies
+from hostd.runtime.allocation import finish_in_thread
 from hostd.store import RecordUploads, Store, Upload
 
 _SHA256 = re.compile(r"sha256:[0-9a-f]{64}")
@@ -30,27 +34,37 @@ class Uploads:
     cas: CAS
     fs: FileSystem
     copies: Copies
+    unfinished: UnfinishedUploads
+    _feeding: asyncio.Lock = field(default_factory=asyncio.Lock)
+    """Threads that make many short system calls at once spend their time passing the GIL."""
 
-    async def store_upload(self, name: str, chunks: AsyncIterable[bytes]) -> BlobReply:
+    async def store_upload(
+        self, owner: str, name: str, chunks: AsyncIterable[bytes], offset: int | None
+    ) -> BlobReply:
         """Stream an upload into the content store; it is kept only when it hashes to its name."""
         if _SHA256.fullmatch(name) is None:
             raise InvalidError(
                 f"upload name {name[:80]!r} is not sha256: and 64 hexadecimal digits"
             )
-        sha256 = hashlib.sha256()
-        size = 0
-        with self.cas.writer() as writer:
-            async for chunk in chunks:
-                sha256.update(chunk)
-                size += len(chunk)
-                await asyncio.to_thread(writer.write, chunk)
-            if f"sha256:{sha256.hexdigest()}" != name:
-                raise BlobCorruptError(f"upload {name} is {size} bytes that hash to something else")
-            digest = await asyncio.to_thread(writer.commit)
-        await self.copies.secure(blobs=[digest])
-        upload = Upload(name, digest, size)
-        await self.store.propose(RecordUploads(uploads=(upload,), at_us=self.clock.wall_us()))
+        digest, size = await self.unfinished.receive(owner, name, chunks, offset)
+        await self._record((Upload(name, digest, size),))
         return BlobReply(digest=digest, size_bytes=size)
+
+    async def store_group(self, chunks: AsyncIterable[bytes]) -> int:
+        """Store the small files of one request together, all or none, and return their number."""
+        with Batch(self.cas, move=False) as batch:
+            group = UploadGroup(batch)
+            async for chunk in chunks:
+                async with self._feeding:
+                    await finish_in_thread(partial(group.feed, chunk))
+            uploads = await finish_in_thread(group.commit)
+        if uploads:
+            await self._record(uploads)
+        return len(uploads)
+
+    async def _record(self, uploads: tuple[Upload, ...]) -> None:
+        await self.copies.secure(blobs=[each.digest for each in uploads])
+        await self.store.propose(RecordUploads(uploads=uploads, at_us=self.clock.wall_us()))
 
     async def digests_of(self, names: Iterable[str]) -> dict[str, Digest]:
         """What the store has under names like ``sha256:…`` and ``blake3:…``; the rest is left out.

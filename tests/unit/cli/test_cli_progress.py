@@ -2,12 +2,14 @@
 
 import io
 import re
+from types import SimpleNamespace
 
 import pytest
 
 from hostd.cli.live import LiveRegion, clip
 from hostd.cli.progress import LiveProgress, Progress, bar
 from hostd.cli.settings import Settings
+from hostd.sdk.transfer import Transfer
 
 BUILD = [
     {"kind": "cached", "step": 1, "steps": 3, "text": "FROM debian_slim"},
@@ -81,8 +83,9 @@ def test_first_start_of_a_function_is_said_once(capsys):
 
 def test_uploads_are_said_when_they_are_done(capsys):
     progress = Progress(Settings())
-    for done in range(4):
-        progress.uploading(done, 3)
+    transfer = Transfer("upload", 3, 100)
+    for transfer.is_done in (False, True):
+        progress.transferring(transfer)
     assert capsys.readouterr().err == "uploaded 3 files\n"
 
 
@@ -97,9 +100,21 @@ def test_live_lines_show_what_is_going_on():
     progress.container(container("ct-1", "pulling"))
     progress.container(container("ct-2", "busy"))
     assert progress.compose(80)[0].endswith("containers: 1 starting, 1 ready")
-    progress.uploading(1, 4)
-    assert "━" in progress.compose(80)[0]
-    assert "1/4" in progress.compose(80)[0]
+
+
+def test_a_transfer_shows_its_bytes_its_recent_rate_and_the_time_left(monkeypatch):
+    clock = SimpleNamespace(monotonic=lambda: 0.0)
+    monkeypatch.setattr("hostd.sdk.transfer.time", clock)
+    progress, transfer = LiveProgress(Settings()), Transfer("download", 1, 1_000 << 20)
+    progress.transferring(transfer)
+    transfer.add(400 << 20, has_moved=False)  # An earlier try has brought these.
+    assert progress.compose(80)[0].endswith("━━━━━───────── 400 MiB of 0.977 GiB")
+    for now_s, mebibytes in ((20.0, 80), (40.0, 20)):
+        clock.monotonic = lambda now_s=now_s: now_s
+        transfer.add(mebibytes << 20)
+        (line,) = progress.compose(80)
+    assert line.endswith("500 MiB of 0.977 GiB, 1 MiB/s, 8m20s left")
+    assert len(line) <= 80
 
 
 @pytest.mark.parametrize(("done", "total", "full"), [(0, 0, 0), (0, 8, 0), (4, 8, 15), (8, 8, 30)])

@@ -1,0 +1,120 @@
+"""Uploads of large files that broke off, kept so that their clients can go on with them."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+from collections.abc import AsyncIterable
+from functools import partial
+
+from hostd.errors import BlobCorruptError, ConflictError, Error
+from hostd.fs import CAS
+from hostd.ids import Digest
+from hostd.runtime.allocation import finish_in_thread
+
+KEPT_S = 3_600.0
+KEPT_MAX = 64
+"""Beyond this many, the upload that broke off first is dropped."""
+KEPT_FROM_BYTES = 8 << 20
+"""Less than this is quickly sent again."""
+
+
+class _Upload:
+    """The part of one file that has arrived."""
+
+    def __init__(self, cas: CAS) -> None:
+        self.writer = cas.writer()
+        self.sha256 = hashlib.sha256()
+        self.writing = asyncio.Lock()
+        self.sender: object = None
+        """The latest request. An earlier one may linger on a link that is gone."""
+        self.expiry: asyncio.TimerHandle | None = None
+
+    def append(self, data: bytes) -> None:
+        self.writer.write(data)
+        self.sha256.update(data)
+
+
+class UnfinishedUploads:
+    """Receives single files. Nobody can go on with another person's upload, or spoil it."""
+
+    def __init__(self, cas: CAS) -> None:
+        self._cas = cas
+        self._uploads: dict[tuple[str, str], _Upload] = {}
+
+    def size_of(self, owner: str, name: str) -> int:
+        """Return how many bytes of a file have arrived."""
+        upload = self._uploads.get((owner, name))
+        return 0 if upload is None else upload.writer.size
+
+    async def receive(
+        self, owner: str, name: str, chunks: AsyncIterable[bytes], offset: int | None
+    ) -> tuple[Digest, int]:
+        """Store a file, and return its blob and its size.
+
+        Args:
+            name: its ``sha256:`` digest.
+            chunks: its content from ``offset`` on.
+            offset: None if the client cannot resume, so that nothing is kept for it.
+
+        Raises:
+            BlobCorruptError: the content does not hash to its name.
+            ConflictError: the bytes before the offset are not here, or a later request took over.
+        """
+        key, sender = (owner, name), object()
+        if offset is None:
+            upload = _Upload(self._cas)
+        elif offset > self.size_of(owner, name):
+            raise ConflictError(f"the first {offset:,} bytes of upload {name} are not here")
+        else:
+            upload = self._uploads.pop(key) if key in self._uploads else _Upload(self._cas)
+            self._uploads[key] = upload
+        upload.sender = sender
+        if upload.expiry is not None:
+            upload.expiry.cancel()
+        is_over = True
+        try:
+            return await self._fill(upload, sender, name, chunks, offset or 0)
+        except BaseException as error:
+            is_refused = isinstance(error, Error)
+            is_over = is_refused or upload.writer.size < KEPT_FROM_BYTES
+            raise
+        finally:
+            if upload.sender is sender:
+                upload.sender = None
+                if is_over or upload not in self._uploads.values():
+                    self._drop(upload)
+                else:
+                    self._keep(upload)
+
+    async def _fill(
+        self, upload: _Upload, sender: object, name: str, chunks: AsyncIterable[bytes], at: int
+    ) -> tuple[Digest, int]:
+        def check_turn() -> None:
+            if upload.sender is not sender:
+                raise ConflictError(f"a later request has taken over upload {name}")
+
+        async for chunk in chunks:
+            async with upload.writing:
+                check_turn()
+                known = upload.writer.size - at  # The earlier request may have got further.
+                await finish_in_thread(partial(upload.append, chunk[known:]))
+            at += len(chunk)
+        async with upload.writing:
+            check_turn()
+            if f"sha256:{upload.sha256.hexdigest()}" != name:
+                raise BlobCorruptError(f"upload {name} is {at} bytes that hash to something else")
+            self._forget(upload)
+            return await finish_in_thread(upload.writer.commit), upload.writer.size
+
+    def _keep(self, upload: _Upload) -> None:
+        upload.expiry = asyncio.get_running_loop().call_later(KEPT_S, self._drop, upload)
+        for each in [each for each in self._uploads.values() if each.sender is None][:-KEPT_MAX]:
+            self._drop(each)
+
+    def _forget(self, upload: _Upload) -> None:
+        self._uploads = {key: each for key, each in self._uploads.items() if each is not upload}
+
+    def _drop(self, upload: _Upload) -> None:
+        self._forget(upload)
+        upload.writer.abort()

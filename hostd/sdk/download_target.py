@@ -1,0 +1,252 @@
+"""The local directory that a download writes to.
+
+A file appears whole or not at all, so a download that was interrupted can be repeated. The
+beginning of a large file waits under a hidden name for that. Nothing is written outside the
+directory, except through the user's own links where those are followed.
+"""
+
+from __future__ import annotations
+
+import errno
+import glob
+import hashlib
+import os
+import stat
+from contextlib import contextmanager, suppress
+from itertools import dropwhile
+from typing import TYPE_CHECKING, NamedTuple
+
+from hostd.errors import InvalidError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+    from typing import Literal
+
+LARGE_BYTES = 16 << 20
+EXISTS = "it is here already"
+_SECOND_NS = 10**9
+_FORBIDDEN = frozenset('\0\\:*?"<>|' if os.name == "nt" else "\0")
+
+
+class RemoteFile(NamedTuple):
+    """A file, directory or link of the cluster, with the path that it gets in the directory."""
+
+    path: str
+    type: str
+    size_bytes: int
+    mtime_ns: int
+    mode: int
+    target: str
+
+
+class Downloaded(NamedTuple):
+    """What became of files and links, by their paths."""
+
+    written: list[str]
+    unchanged: list[str]
+    """They were there already."""
+    skipped: dict[str, str]
+    """With the reason."""
+    size_bytes: int
+    """Of the written ones."""
+
+
+@contextmanager
+def local_errors(directory: str) -> Iterator[None]:
+    """Turn the errors of the local file system into InvalidError."""
+    try:
+        yield
+    except OSError as error:
+        if not error.strerror:  # The connection's.
+            raise
+        raise InvalidError(
+            f"{error.filename or directory} cannot be written: {error.strerror}",
+            hint="the same command goes on where this one stopped",
+        ) from None
+
+
+class Target:
+    """The local directory."""
+
+    def __init__(
+        self, root: str, *, replaces: Literal["all", "older", "none"], follows_links: bool = False
+    ) -> None:
+        """Make the directory.
+
+        Args:
+            replaces: which of the local files that differ are replaced.
+            follows_links: write through local links to directories. Then no link is made that
+                leads out of the directory, since a later download would write through that one.
+        """
+        os.makedirs(root, exist_ok=True)
+        self._root = root
+        self._prefix = os.path.join(root, "")
+        self._partial_name = f".hostd-{os.getpid()}.part"
+        self._replaces = replaces
+        self._follows_links = follows_links
+        self._directories: list[RemoteFile] = []
+        self._links: list[RemoteFile] = []
+        self._obstacles = {"": ""}
+        """By directory: why nothing can be put there; empty: it is ready."""
+        self._made: set[str] = set()
+        self._changed: set[str] = set()
+        self.written: list[str] = []
+        self.unchanged: list[str] = []
+        self.skipped: dict[str, str] = {}
+        self.size_bytes = 0
+
+    def _local(self, path: str) -> str:
+        return self._prefix + path.replace("/", os.sep)
+
+    def _prepare(self, directory: str) -> str:
+        """Make a directory; what is in its way, if anything is."""
+        if directory not in self._obstacles:
+            obstacle = self._prepare(directory.rpartition("/")[0])
+            local = self._local(directory)
+            if not obstacle and not os.path.lexists(local):
+                os.mkdir(local)
+                self._made.add(directory)
+                self._changed.update((directory, directory.rpartition("/")[0]))
+            elif not obstacle and not self._is_directory(local):
+                obstacle = f"the local {directory} is a link or a file, not a directory"
+            self._obstacles[directory] = obstacle
+        return self._obstacles[directory]
+
+    def _is_directory(self, local: str) -> bool:
+        return os.path.isdir(local) and (self._follows_links or not os.path.islink(local))
+
+    def wants(self, each: RemoteFile) -> bool:
+        """Whether a file is to be written. A directory is made at once, a link by ``finish``."""
+        if not all(map(_is_plain, each.path.split("/"))):
+            self.skipped[each.path] = "its name cannot be used on this machine"
+            return False
+        is_directory = each.type == "directory"
+        directory = each.path if is_directory else each.path.rpartition("/")[0]
+        why = self._prepare(directory)
+        if is_directory:
+            self._directories.append(each)
+            return False
+        if each.type != "file" and not each.target:
+            why = "it is no regular file"
+        may_exist = not why and directory not in self._made
+        if may_exist and os.path.lexists(local := self._local(each.path)):
+            there = os.lstat(local)
+            if _is_same(each, local, there):
+                self.unchanged.append(each.path)
+                return False
+            if stat.S_ISDIR(there.st_mode):
+                why = "a local directory has its name"
+            elif self._replaces == "none":
+                why = EXISTS
+            elif self._replaces == "older" and there.st_mtime_ns > each.mtime_ns:
+                why = "the local file is newer"
+        if why:
+            self.skipped[each.path] = why
+        elif each.type == "symlink":
+            self._links.append(each)
+        return not why and each.type == "file"
+
+    def kept_bytes(self, each: RemoteFile) -> int:
+        """Return how much of a file is left from a download that broke off."""
+        try:
+            return min(os.lstat(self._kept(each)).st_size, each.size_bytes)
+        except FileNotFoundError:
+            return 0
+
+    def write(self, each: RemoteFile, pieces: Iterable[bytes], offset: int = 0) -> None:
+        """Put a file in its place. Its first ``offset`` bytes are those of ``kept_bytes``."""
+        partial, is_large = self._partial(each), each.size_bytes > LARGE_BYTES
+        if offset:
+            os.rename(self._kept(each), partial)  # Another process cannot take it, too.
+        if is_large:
+            self._drop_kept(each)
+        try:
+            with open(partial, "r+b" if offset else "xb") as file:
+                if offset:
+                    file.seek(offset)
+                file.writelines(pieces)
+            os.chmod(partial, each.mode & 0o777)
+            os.utime(partial, ns=(each.mtime_ns, each.mtime_ns))
+            self._place(partial, each)
+        except BaseException as error:
+            is_disk_full = getattr(error, "errno", None) in (errno.ENOSPC, errno.EDQUOT)
+            with suppress(OSError):
+                if is_large and not is_disk_full:
+                    os.rename(partial, self._kept(each))
+                else:
+                    os.unlink(partial)
+            raise
+        self.size_bytes += each.size_bytes
+
+    def _kept(self, each: RemoteFile) -> str:
+        """Return where the beginning of this very version of a large file waits."""
+        return f"{self._kept_prefix(each)}{each.size_bytes}-{each.mtime_ns}.part"
+
+    def _kept_prefix(self, each: RemoteFile) -> str:
+        directory, name = os.path.split(self._local(each.path))
+        mark = hashlib.sha256(os.fsencode(name)).hexdigest()[:16]
+        return os.path.join(directory, f".hostd-{mark}-")
+
+    def _drop_kept(self, each: RemoteFile) -> None:
+        for path in glob.glob(f"{glob.escape(self._kept_prefix(each))}*.part"):
+            with suppress(FileNotFoundError):
+                os.unlink(path)
+
+    def finish(self) -> Downloaded:
+        """Make the links, date the directories, and return what became of all files."""
+        for each in self._links:
+            if self._follows_links and not self._stays_inside(each):
+                self.skipped[each.path] = f"it is a link that leads elsewhere, to {each.target}"
+            else:
+                self._link(each)
+        self._date(self._directories)
+        return Downloaded(self.written, self.unchanged, self.skipped, self.size_bytes)
+
+    def _stays_inside(self, link: RemoteFile) -> bool:
+        names = list(dropwhile(lambda name: name == "..", link.target.split("/")))
+        parent = os.path.realpath(os.path.dirname(self._local(link.path)))
+        end = os.path.join(os.path.realpath(os.path.join(parent, link.target)), "")
+        # After a name, ".." would depend on links that may be made later.
+        return ".." not in names and end.startswith(os.path.join(os.path.realpath(self._root), ""))
+
+    def _link(self, each: RemoteFile) -> None:
+        """Put a link in its place."""
+        partial = self._partial(each)
+        try:
+            os.symlink(each.target, partial)
+        except OSError as error:
+            self.skipped[each.path] = f"no link can be made here: {error.strerror}"
+            return
+        if os.utime in os.supports_follow_symlinks:
+            os.utime(partial, ns=(each.mtime_ns, each.mtime_ns), follow_symlinks=False)
+        self._place(partial, each)
+
+    def _partial(self, each: RemoteFile) -> str:
+        return self._local(each.path[: each.path.rfind("/") + 1] + self._partial_name)
+
+    def _place(self, partial: str, each: RemoteFile) -> None:
+        os.replace(partial, self._local(each.path))
+        self.written.append(each.path)
+        self._changed.add(each.path.rpartition("/")[0])
+
+    def _date(self, directories: list[RemoteFile]) -> None:
+        """Give the directories that were changed their times, and new ones their modes."""
+        for each in directories:
+            if each.path in self._made:
+                os.chmod(self._local(each.path), each.mode & 0o777 | 0o700)
+            if each.path in self._changed:
+                with suppress(PermissionError):  # Somebody else's.
+                    os.utime(self._local(each.path), ns=(each.mtime_ns, each.mtime_ns))
+
+
+def _is_plain(name: str) -> bool:
+    return name not in ("", ".", "..") and _FORBIDDEN.isdisjoint(name)
+
+
+def _is_same(each: RemoteFile, local: str, there: os.stat_result) -> bool:
+    if each.type == "symlink":
+        return stat.S_ISLNK(there.st_mode) and os.readlink(local) == each.target
+    # File systems round times: NTFS to 100 ns, others to whole seconds or to two.
+    slack_ns = 1_000 if there.st_mtime_ns % _SECOND_NS else 2 * _SECOND_NS
+    is_as_old = abs(there.st_mtime_ns - each.mtime_ns) < slack_ns
+    return stat.S_ISREG(there.st_mode) and there.st_size == each.size_bytes and is_as_old

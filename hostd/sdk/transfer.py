@@ -1,0 +1,49 @@
+"""How far an upload or a download has come."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections import deque
+
+from hostd.sdk.units import size
+from hostd.units import spell_duration
+
+RATE_WINDOW_S = 10.0
+
+
+class Transfer:
+    """Counts the bytes of one transfer. Several threads may add to it while another one reads."""
+
+    def __init__(self, verb: str, files: int, total_bytes: int) -> None:
+        self.verb = verb
+        """``upload`` or ``download``."""
+        self.files = files
+        self.total_bytes = total_bytes
+        self.done_bytes = 0
+        self.moved_bytes = 0
+        """Those that have travelled: without what an earlier try had brought, and with repeats."""
+        self.is_done = False
+        self._lock = threading.Lock()
+        self._samples = deque([(time.monotonic(), 0)])
+
+    def add(self, count: int, *, has_moved: bool = True) -> None:
+        """Count bytes as done; a negative count takes back those of a try that failed."""
+        with self._lock:
+            self.done_bytes += count
+            self.moved_bytes += count if has_moved else 0
+
+    def describe(self) -> str:
+        """Return the bytes, the recent rate and the time that is left, for a progress line."""
+        now_s, samples = time.monotonic(), self._samples
+        samples.append((now_s, self.moved_bytes))
+        while len(samples) > 2 and samples[1][0] < now_s - RATE_WINDOW_S:
+            samples.popleft()
+        text = f"{size(self.done_bytes)} of {size(self.total_bytes)}"
+        then_s, then_bytes = samples[0]
+        if self.moved_bytes == then_bytes or now_s == then_s:
+            return text
+        rate = (self.moved_bytes - then_bytes) / (now_s - then_s)
+        left_s = round(max(self.total_bytes - self.done_bytes, 0) / rate)
+        left_s = max(left_s, 1) if left_s < 600 else round(left_s / 60) * 60
+        return f"{text}, {size(rate)}/s, {spell_duration(left_s)} left"

@@ -1,0 +1,273 @@
+"""Files travel to and from volumes in streams, and go on where a transfer broke off."""
+
+import hashlib
+import json
+import os
+import subprocess
+import sys
+from contextlib import suppress
+
+import pytest
+
+import hostd
+from hostd.errors import BlobCorruptError, ConflictError, InvalidError, PermissionDeniedError
+from hostd.ids import new_id
+from hostd.sdk.output import PlainOutput
+from hostd.sdk.volume_download import download
+from tests.cluster.lab import wait_for
+from tests.daemon_process import DaemonProcess, free_port
+from tests.lossy import lossy_proxy
+from tests.releases import unpack_release
+from tests.unix_accounts import person
+
+SETTINGS = {"api.listen": f"127.0.0.1:{free_port()}"}
+MIB = 1 << 20
+FILES = {
+    **{f"class{n % 3}/{n}.jpg": os.urandom(3_000) for n in range(40)},
+    "empty": b"", "twin/a": b"same", "twin/b": b"same", "line\nbreak ü": b"\n", "large": os.urandom(3 * MIB),
+}  # fmt: skip
+
+
+@pytest.fixture
+def name(daemon):
+    made = new_id("vo")
+    hostd.Volume.objects.create(made)
+    yield made
+    hostd.Volume.objects.delete(made)
+
+
+def write(directory, files):
+    for path, content in files.items():
+        (directory / path).parent.mkdir(parents=True, exist_ok=True)
+        (directory / path).write_bytes(content)
+    return directory
+
+
+def read(directory):
+    files = (each for each in directory.rglob("*") if each.is_file())
+    return {str(each.relative_to(directory)): each.read_bytes() for each in files}
+
+
+def volume(daemon, *words, **options):
+    done = daemon.hostctl("volume", *map(str, words), **options)
+    assert done.returncode == 0, done.stderr
+    return done.stderr
+
+
+def sha256(content):
+    return f"sha256:{hashlib.sha256(content).hexdigest()}"
+
+
+def missing(client, *contents):
+    wanted = {"digests": [sha256(each) for each in contents]}
+    return len(client.request("POST", "/api/v1/blobs/missing", wanted)["missing"])
+
+
+def test_a_directory_comes_back_whole_and_a_second_get_fetches_what_is_missing(
+    daemon, name, tmp_path
+):
+    (write(tmp_path / "data", FILES) / "empty").chmod(0o755)
+    volume(daemon, "put", name, tmp_path / "data")
+    back = tmp_path / "back"
+    back.mkdir()
+    volume(daemon, "get", name, "data", back)
+    assert read(back / "data") == FILES
+    assert (back / "data/empty").stat().st_mode & 0o777 == 0o755
+    kept = (back / "data/large").stat().st_ino
+    (back / "data/twin/a").unlink()
+    volume(daemon, "get", name, "data", back)
+    assert (read(back / "data"), (back / "data/large").stat().st_ino) == (FILES, kept)
+    (back / "data/twin/b").write_text("mine")
+    refused = daemon.hostctl("volume", "get", name, "data", str(back))
+    assert (refused.returncode != 0, (back / "data/twin/b").read_text()) == (True, "mine")
+    assert f"{back}/data/twin/b is here already" in refused.stderr
+    volume(daemon, "get", name, "data", back, "--force")
+    assert read(back / "data") == FILES
+
+
+def test_one_file_and_a_directory_with_one_file_go_where_cp_would_put_them(daemon, name, tmp_path):
+    volume(daemon, "put", name, write(tmp_path / "only", {"file": b"text"}))
+    back = tmp_path / "back"
+    back.mkdir()
+    for remote, local in (
+        ("only/file", "."),
+        ("/only/file", "new/name"),
+        ("only", "d"),
+        ("/", "e"),
+    ):
+        volume(daemon, "get", name, remote, local, cwd=back)
+    assert read(back) == dict.fromkeys(("file", "new/name", "d/file", "e/only/file"), b"text")
+    os.mkfifo(tmp_path / "pipe")
+    with subprocess.Popen(["cat", tmp_path / "pipe"], stdout=subprocess.PIPE) as reader:
+        volume(daemon, "get", name, "only/file", tmp_path / "pipe", "--force")
+        assert reader.communicate(timeout=30)[0] == b"text"
+    assert "has no 'absent'" in daemon.hostctl("volume", "get", name, "absent").stderr
+
+
+def test_links_come_along_unless_they_lead_out_of_the_directory(daemon, name, tmp_path):
+    volume(daemon, "put", name, write(tmp_path / "blobs", {"weights": b"w"}))
+    links = {"s/model": "../blobs/weights", "up": "..", "etc": "/etc", "round": "s/../.."}
+    records = [{"path": path, "kind": "symlink", "target": to} for path, to in links.items()]
+    hostd.Volume.from_name(name).put(records, force=False)
+    back, scratch = tmp_path / "back", tmp_path / "scratch"
+    said = volume(daemon, "get", name, "/", back)
+    assert (back / "s/model").read_bytes() == b"w"
+    assert sorted(os.listdir(back)) == ["blobs", "s"]
+    assert all(f"{each} is left out" in said for each in ("up", "etc", "round"))
+    (back / "blobs").rename(scratch)
+    (scratch / "weights").unlink()
+    (back / "blobs").symlink_to(scratch)  # The user's own link is followed.
+    volume(daemon, "get", name, "/", back)
+    assert read(scratch) == {"weights": b"w"}
+
+
+def test_a_link_that_breaks_twice_costs_a_large_file_only_a_little(daemon, name, tmp_path):
+    files = {"model.pt": os.urandom(48 * MIB)}
+    with lossy_proxy(daemon.socket) as proxy:
+        for words in (
+            ("put", name, write(tmp_path / "d", files)),
+            ("get", name, "d", tmp_path / "b"),
+        ):
+            proxy.passed_bytes, proxy.cuts = 0, [20 * MIB, 40 * MIB]
+            volume(daemon, *words, env={"HOSTD_SOCKET": str(proxy.path)})
+            assert (proxy.cuts, proxy.passed_bytes < 60 * MIB) == ([], True)
+    assert read(tmp_path / "b") == files
+
+
+def test_groups_are_sent_again_after_a_break(daemon, name, tmp_path):
+    files = {str(n): os.urandom(100_000) for n in range(30)}
+    with lossy_proxy(daemon.socket) as proxy:
+        for words in (
+            ("put", name, write(tmp_path / "d", files)),
+            ("get", name, "d", tmp_path / "b"),
+        ):
+            proxy.passed_bytes, proxy.cuts = 0, [2 * MIB]
+            volume(daemon, *words, env={"HOSTD_SOCKET": str(proxy.path)})
+            assert proxy.cuts == []
+    assert read(tmp_path / "b") == files
+
+
+class Interrupting(PlainOutput):
+    """Presses Ctrl-C when half of a transfer is done."""
+
+    def transferring(self, transfer):
+        add = transfer.add
+
+        def interrupt(count, **options):
+            add(count, **options)
+            if count > 0 and transfer.done_bytes > transfer.total_bytes / 2:
+                raise KeyboardInterrupt
+
+        transfer.add = interrupt
+
+
+@pytest.mark.parametrize("has_changed", [False, True])
+def test_a_download_goes_on_after_ctrl_c_unless_the_file_has_changed(
+    daemon, name, tmp_path, has_changed
+):
+    files, back = {"model.pt": os.urandom(20 * MIB)}, tmp_path / "back"
+    volume(daemon, "put", name, write(tmp_path / "d", files) / "model.pt")
+    with pytest.raises(KeyboardInterrupt):
+        download(hostd.Volume.from_name(name), "/", str(back), force=False, observer=Interrupting())
+    assert [each.endswith(".part") for each in os.listdir(back)] == [True]
+    if has_changed:
+        files = {"model.pt": os.urandom(20 * MIB)}
+        volume(daemon, "put", name, write(tmp_path / "d", files) / "model.pt", "--force")
+    with lossy_proxy(daemon.socket) as proxy:
+        volume(daemon, "get", name, "/", back, env={"HOSTD_SOCKET": str(proxy.path)})
+    assert (read(back), proxy.passed_bytes > 12 * MIB) == (files, has_changed)
+
+
+def test_only_its_owner_can_go_on_with_an_upload_that_broke_off(daemon):
+    content = os.urandom(20 * MIB)
+    route = f"/api/v1/blobs/{sha256(content)}"
+
+    def broken():
+        yield content[: 12 * MIB]
+        wait_for("its arrival", lambda: kept(ada) > 10 * MIB)
+        raise KeyboardInterrupt
+
+    def kept(who):
+        return who.client.request("GET", f"{route}/unfinished")["size_bytes"]
+
+    def send(who, data, offset):
+        return who.client.upload(f"{route}?offset={offset}", iter([data]), len(data), method="PUT")
+
+    with person(daemon, new_id("ada")[:20]) as ada, person(daemon, new_id("bob")[:20]) as bob:
+        with suppress(KeyboardInterrupt):
+            ada.client.upload(f"{route}?offset=0", broken(), len(content), method="PUT")
+        assert (kept(bob), missing(ada.client, content)) == (0, 1)
+        with pytest.raises(ConflictError, match="are not here"):
+            send(bob, b"x", 10 * MIB)
+        with pytest.raises(BlobCorruptError):
+            send(bob, b"x", 0)
+        assert send(ada, content[9 * MIB :], 9 * MIB)["size_bytes"] == len(content)
+        assert (kept(ada), missing(ada.client, content)) == (0, 0)
+
+
+def packed(content, **changed):
+    line = {"digest": sha256(content), "size_bytes": len(content), **changed}
+    return json.dumps(line).encode() + b"\n" + content
+
+
+@pytest.mark.parametrize(
+    ("bad", "error", "text"),
+    [
+        (packed(b"a", digest=sha256(b"b")), BlobCorruptError, "hash to something else"),
+        (packed(b"abc")[:-1], InvalidError, "ends in the middle"),
+        (packed(b"", size_bytes=-1), InvalidError, "its size"),
+        (packed(b"", size_bytes=MIB + 1), InvalidError, "its size"),
+        (b"\xff\n", InvalidError, "file 2 of the upload"),
+        (b"x" * 2_000, InvalidError, "does not end"),
+    ],
+    ids=range(6),
+)
+def test_nothing_of_a_bad_group_is_stored(daemon, bad, error, text):
+    good, client = os.urandom(2_000), daemon.client()
+    with pytest.raises(error, match=text):
+        client.upload("/api/v1/blobs", iter([packed(good), bad]))
+    assert missing(client, good) == 1
+    assert [each for each in (daemon.data_dir / "cas/tmp").rglob("*") if each.is_file()
+            if each.read_bytes() == good] == []  # fmt: skip
+
+
+def test_readers_of_a_volume_may_stream_it_and_nobody_else(daemon, tmp_path):
+    names = new_id("ada")[:20], new_id("bob")[:20]
+    with person(daemon, names[0]) as ada, person(daemon, names[1], "viewer") as bob:
+        daemon.client().request("PATCH", "/api/v1/cluster/policy", {"ownership": True})
+        for words in (
+            ("create", names[0], "--private"),
+            ("put", names[0], write(tmp_path / "d", FILES)),
+        ):
+            volume(daemon, *words, env=ada.env)
+        found = hostd.Volume.from_name(names[0]).object_id
+        with pytest.raises(PermissionDeniedError):
+            bob.client.request(
+                "POST", f"/api/v1/volumes/{found}/files/batch", {"paths": ["d/empty"]}
+            )
+        volume(daemon, "share", names[0], "--read-only", env=ada.env)
+        volume(daemon, "get", names[0], "d", tmp_path / "back", env=bob.env)
+    assert read(tmp_path / "back") == FILES
+
+
+@pytest.mark.long
+def test_client_and_daemon_work_with_those_of_0_2_0(daemon, name, tmp_path):
+    source = unpack_release("0.2.0", tmp_path / "source")
+    python = ["env", "-C", str(source), f"PYTHONPATH={source}", sys.executable]
+    files = {**FILES, "model.pt": os.urandom(20 * MIB)}
+    del files["line\nbreak ü"]
+    write(tmp_path / "d", files)
+    for words in (("put", name, tmp_path / "d"), ("get", name, "d", tmp_path / "by-old")):
+        subprocess.run(
+            [*python, "-m", "hostd.cli", "volume", *words], env=daemon.environ, check=True
+        )
+    old = DaemonProcess(tmp_path / "data")
+    old.program = [*python, "-m", "hostd.daemon"]
+    with old:
+        for words in (
+            ("create", name),
+            ("put", name, tmp_path / "d"),
+            ("get", name, "d", tmp_path / "b"),
+        ):
+            volume(old, *words)
+    assert read(tmp_path / "by-old") == read(tmp_path / "b") == files
