@@ -34,7 +34,8 @@ class JobOutputs:
 
     async def of_ended(self, after: Cursor, limit: int) -> tuple[list[Source], Cursor]:
         """Return the layers of the next jobs to have ended, and the cursor behind these."""
-        where = "ended_at_us > 0 AND (ended_at_us, number) > (?1, ?2)"
+        # With "ended_at_us > 0", SQLite would walk the index from its beginning.
+        where = "ended_at_us >= max(?1, 1) AND (ended_at_us, number) > (?1, ?2)"
         ends = await self._reader.rows(
             f"SELECT ended_at_us, number FROM jobs WHERE {where} ORDER BY 1, 2 LIMIT ?3",  # noqa: S608
             (*after, limit),
