@@ -39,7 +39,8 @@ def test_a_workspace_is_created_used_stopped_deleted_and_restored(tab, host):
     expect(page.locator(".empty")).to_contain_text("The workspace is stopped")
     act(page, "Delete", typed="thesis")
     row.get_by_role("button", name="Restore").click()
-    expect(row).to_contain_text("stopped")
+    # For a moment it may be in both lists, which are fetched one after the other.
+    expect(row.filter(has_text="stopped")).to_be_visible()
 
 
 @pytest.mark.long
