@@ -94,7 +94,7 @@ class Batch:
             data = _read_exactly(fd, size, path)
             name = digest(blake3(data).hexdigest())
         else:
-            name = digest(hash_fd(fd, status))
+            name = digest(hash_fd(fd, status, may_shrink=not self._move))
         if name in self._pending or self._cas.is_verified(name):
             return name
         if self._move:
@@ -118,7 +118,7 @@ class Batch:
 
     def add_copy(self, fd: int) -> tuple[Digest, int]:
         """Store what an open file holds now, while others may write to it; its digest and size."""
-        name = digest(hash_fd(fd, os.fstat(fd)))
+        name = digest(hash_fd(fd, os.fstat(fd), may_shrink=True))
         if self._cas.is_verified(name):
             return name, self._cas.size(name)
         self._cas.check_room(os.fstat(fd).st_blocks * 512)

@@ -68,11 +68,16 @@ class CASStatistics:
     """Blobs known to be whole."""
 
 
-def hash_fd(fd: int, status: os.stat_result) -> str:
-    """The BLAKE3, in hexadecimal, of an open regular file with this status."""
+def hash_fd(fd: int, status: os.stat_result, *, may_shrink: bool = False) -> str:
+    """The BLAKE3, in hexadecimal, of an open regular file with this status.
+
+    Args:
+        may_shrink: others can write to the file. It is not mapped then, since reading a mapping
+            beyond the end of its file kills the process with SIGBUS.
+    """
     is_big = status.st_size >= MMAP_MIN
     hasher = blake3(max_threads=blake3.AUTO if is_big else 1)
-    if is_big and status.st_blocks * 512 >= status.st_size:
+    if is_big and not may_shrink and status.st_blocks * 512 >= status.st_size:
         return hasher.update_mmap(f"/proc/self/fd/{fd}").hexdigest()
     # A file with holes is read: mapping them would fill a tmpfs with zeros (seen on 6.18).
     length, offset = MMAP_MIN if is_big else PIECE_BYTES, 0

@@ -340,9 +340,9 @@ def test_sandboxes_that_lost_their_daemon_and_its_shim_have_ended_and_leave_noth
     commands = [str(each.info["cmdline"]) for each in psutil.process_iter(["cmdline"])]
     for sandbox in lost:
         found = hostd.Sandbox.from_id(sandbox.object_id, client=client)
-        assert found.poll() == 137
         with pytest.raises(hostd.exception.SandboxTerminatedError, match="hostd was restarted"):
             found.wait()
+        assert found.poll() == 137
         assert not [text for text in commands if sandbox.object_id in text]
         assert sandbox.object_id not in Path("/proc/mounts").read_text()
     # Its name is free again.

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import errno
 import os
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -166,3 +168,27 @@ def test_moved_files_lose_their_attributes(cas: CAS, tmp_path: Path):
 def test_a_failed_sync_is_an_error():
     with pytest.raises(OSError, match="Bad file descriptor"):
         syncfs(-1)
+
+
+REWRITTEN_MEANWHILE = """
+import os, sys, threading
+from pathlib import Path
+from hostd.fs.batch import Batch
+from hostd.fs.cas import CAS
+
+cas, content = CAS(Path(sys.argv[1], "cas")), os.urandom(64 << 20)
+with open(Path(sys.argv[1], "checkpoint"), "w+b", buffering=0) as file:
+    for delay_s in (0.001, 0.002, 0.004, 0.008, 0.016):
+        os.pwrite(file.fileno(), content, 0)
+        (cut := threading.Timer(delay_s, file.truncate, [0])).start()
+        with Batch(cas, move=False, sync=False) as batch:
+            name, size = batch.add_copy(file.fileno())
+            batch.commit()
+        cut.join()
+        assert len(cas.read(name)) == size
+"""
+
+
+def test_a_file_that_is_cut_while_it_is_hashed_does_not_kill_the_process(tmp_path):
+    """A job that begins its next checkpoint does this, and a mapped file would give SIGBUS."""
+    subprocess.run([sys.executable, "-c", REWRITTEN_MEANWHILE, tmp_path], check=True, timeout=120)
