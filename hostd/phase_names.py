@@ -16,7 +16,7 @@ PHASE_NAMES = {
     "import": "importing your module",
     "enter": "running enter hooks",
     "input_load": "opening the arguments",
-    "run": "running your function",
+    "run": "running your code",
     "output_store": "packing the result",
     "deliver": "bringing the result back",
 }

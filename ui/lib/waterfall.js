@@ -10,7 +10,7 @@ const PHASES = /** @type {Record<string, [string, string]>} */ ({
   image_index: ["start", "opening the image's index"], mount: ["start", "mounting the image"], overlay: ["start", "making a private root"],
   runc_create: ["start", "creating the container"], boot: ["start", "starting Python"], connect: ["start", "connecting to the host"],
   fetch_code: ["code", "getting your code"], import: ["code", "importing your module"], enter: ["code", "running enter hooks"],
-  input_load: ["run", "opening the arguments"], run: ["run", "running your function"], output_store: ["run", "packing the result"],
+  input_load: ["run", "opening the arguments"], run: ["run", "running your code"], output_store: ["run", "packing the result"],
   deliver: ["wait", "bringing the result back"],
 });
 

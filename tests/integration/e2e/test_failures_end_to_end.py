@@ -115,7 +115,7 @@ def test_a_call_without_an_answer_has_a_waterfall_and_a_log(daemon, shaky, funct
     call = ended_call(daemon, function)
     assert call["phases_us"][phase] > 0
     assert said in log_of(daemon, call["container_id"])
-    words = {"run": "running your function", "enter": "running enter hooks"}[phase]
+    words = {"run": "running your code", "enter": "running enter hooks"}[phase]
     assert words in daemon.hostctl("explain", call["id"]).stdout
 
 
