@@ -16,7 +16,7 @@ from pathlib import Path
 
 from benchmarks.measure import ratio, report, timed, touch_memory
 from hostd.ids import new_id
-from hostd.sdk.upload import SETTLED_NS
+from hostd.sdk.digests import SETTLED_NS
 from tests.daemon_process import CACHE, DaemonProcess, shared_data_dir
 
 FILE_BYTES, DIRECTORIES = 20_000, 200

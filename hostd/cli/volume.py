@@ -96,7 +96,8 @@ def put(
 
     volume, shown = _volume(settings, name, environment), progress(settings)
     try:
-        with shown.shown(), BatchUpload(volume, force=force, observer=shown) as batch:
+        batch = BatchUpload(volume, force=force, observer=shown)
+        with shown.shown(), batch, batch._contents.remembering(local):
             if os.path.isdir(local):
                 base = os.path.basename(os.path.abspath(local))
                 batch.put_directory(local, remote + base if remote.endswith("/") else remote)

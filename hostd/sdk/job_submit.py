@@ -57,7 +57,8 @@ def submit(
         contents.upload(client, observer)
         request["image_id"] = build(client, recipe, observer, job.image)
         added = [entry for each in (*job.image.attached, job.files) for entry in each.entries()]
-        request["source"] = contents.describe({each.remote: each for each in added}.values())
+        with contents.remembering("."):
+            request["source"] = contents.describe({each.remote: each for each in added}.values())
         contents.upload(client, observer)
         request.update(id=new_id("fc"), times_ns=job.files.times_ns)
         query = "?check_program=1" if job.checks_program else ""

@@ -172,7 +172,8 @@ def _code(
     files.add_directory(gitignore="gitignore" in typed)
     if script is not None:
         files.add_script(script, is_program=position == 0)
-    source = contents.describe(files.entries())
+    with contents.remembering("."):
+        source = contents.describe(files.entries())
     contents.upload(client, observer)
     return {"source": source, "times_ns": files.times_ns, "git": git_state(files, warn)}
 

@@ -3,28 +3,21 @@
 from __future__ import annotations
 
 import hashlib
-import os
-import time
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Union
 
-from hostd.errors import InvalidError
 from hostd.sdk.asking import ask
+from hostd.sdk.digests import IN_MEMORY, saved_digests
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Iterator
 
     from hostd.sdk.client import Client
     from hostd.sdk.output import Observer
     from hostd.sdk.source import Entry
 
-READ_BYTES = 1 << 20
 ASK_MAX = 50_000
 """Digests in one question for missing ones; the API takes 100,000."""
-_hashes: dict[tuple[str, int, int, int], str] = {}
-"""Digests of files by path, inode, size and time: notebooks run an app again and again."""
-HASHES_MAX = 200_000
-SETTLED_NS = 2_000_000_000
-"""The coarsest time stamps of common file systems are 2 s apart."""
 
 
 class Contents:
@@ -33,8 +26,18 @@ class Contents:
     def __init__(self) -> None:
         self._sources: dict[str, Union[str, bytes]] = {}
         self._sizes: dict[str, int] = {}
+        self._digests = IN_MEMORY
         self.files: list[str] = []
         """All local files that were described."""
+
+    @contextmanager
+    def remembering(self, place: str) -> Iterator[None]:
+        """Keep the digests of the block's files, which lie at this path, for later commands."""
+        try:
+            with saved_digests(place) as self._digests:
+                yield
+        finally:
+            self._digests = IN_MEMORY
 
     def describe(self, entries: Iterable[Entry]) -> list[dict[str, object]]:
         """The entries as SourceFile records; their content is noted for upload."""
@@ -48,7 +51,7 @@ class Contents:
 
     def add_file(self, path: str) -> str:
         """Note a local file; its digest."""
-        digest, size = file_digest(path)
+        digest, size = self._digests.of(path)
         self._sources[digest], self._sizes[digest] = path, size
         return digest
 
@@ -78,38 +81,10 @@ class Contents:
             self.files += [entry.local] if entry.local else []
             record.update(digest=self.add_bytes(entry.data), size_bytes=len(entry.data))
         elif entry.kind == "file":
-            digest, size = file_digest(entry.local)
+            digest, size = self._digests.of(entry.local)
             self._sources[digest], self._sizes[digest] = entry.local, size
             self.files.append(entry.local)
             record.update(digest=digest, size_bytes=size)
         elif entry.kind == "symlink":
             record["target"] = entry.target
         return record
-
-
-def file_digest(path: str) -> tuple[str, int]:
-    """The ``sha256:`` digest of a file and its size; remembered while the file is unchanged.
-
-    Raises:
-        InvalidError: it cannot be read.
-    """
-    try:
-        with open(path, "rb", buffering=0) as file:
-            status = os.fstat(file.fileno())
-            key = (path, status.st_ino, status.st_size, status.st_mtime_ns)
-            known = _hashes.get(key)
-            if known is not None:
-                return known, status.st_size
-            sha256 = hashlib.sha256()
-            size = 0
-            while chunk := file.read(READ_BYTES):
-                sha256.update(chunk)
-                size += len(chunk)
-    except OSError as error:
-        raise InvalidError(f"file {path}: {error.strerror}") from error
-    digest = f"sha256:{sha256.hexdigest()}"
-    # A file that was written just now may change again without a new time stamp.
-    is_settled = time.time_ns() - status.st_mtime_ns > SETTLED_NS
-    if is_settled and size == status.st_size and len(_hashes) < HASHES_MAX:
-        _hashes[key] = digest
-    return digest, size

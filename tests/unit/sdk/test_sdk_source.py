@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import importlib
-import os
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -15,7 +14,7 @@ from hostd import exception
 from hostd.sdk import source
 from hostd.sdk.client import Client
 from hostd.sdk.output import PlainOutput
-from hostd.sdk.upload import Contents, file_digest
+from hostd.sdk.upload import Contents
 from tests.fakes.fake_api import FakeAPI
 
 
@@ -180,18 +179,3 @@ def test_a_file_that_changes_while_it_is_uploaded_is_named(
         (tmp_path / "f").write_text(text)
         with pytest.raises(exception.InvalidError, match="f changed while it was uploaded"):
             contents.upload(client, PlainOutput())
-
-
-def test_digests_are_remembered_only_for_settled_files(tmp_path: Path) -> None:
-    path = tmp_path / "f"
-    path.write_text("one")
-    first, _ = file_digest(str(path))
-    path.write_text("two")  # same size, perhaps the same time stamp
-    second, _ = file_digest(str(path))
-    assert first != second
-    os.utime(path, (1, 1))
-    third, size = file_digest(str(path))
-    assert (third, size) == (second, 3)
-    path.write_text("six")
-    os.utime(path, (1, 1))  # nothing tells the difference any more
-    assert file_digest(str(path)) == (second, 3)

@@ -1,0 +1,121 @@
+"""The SHA-256 of local files, remembered while they are unchanged.
+
+A process remembers them in memory, since notebooks run an app again and again. Those of a large
+project or data set are also saved in the user's cache directory, for the next command.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import os
+import time
+from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING
+
+from hostd.errors import InvalidError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+READ_BYTES = 1 << 20
+SETTLED_NS = 2_000_000_000
+"""The coarsest time stamps of common file systems are 2 s apart."""
+IN_MEMORY_MAX = 200_000
+SAVED_FROM_BYTES, FILE_COST_BYTES = 32 << 20, 32 << 10
+"""Less than this is hashed in a moment. Opening a file costs as much as hashing so many bytes."""
+PLACES_MAX = 50
+"""The digests of the directories that were sent least recently are deleted."""
+
+
+class Digests:
+    """Hashes files, unless it knows them with the same inode, size and times."""
+
+    def __init__(self, known: dict[str, str] | None = None) -> None:
+        self._limit = IN_MEMORY_MAX if known is None else float("inf")
+        self.known = known or {}
+        self.used: dict[str, str] = {} if known is not None else self.known
+        self.hashed_bytes = 0
+
+    def of(self, path: str) -> tuple[str, int]:
+        """Return the ``sha256:`` digest of a file and its size.
+
+        Raises:
+            InvalidError: it cannot be read.
+        """
+        try:
+            status = os.stat(path)
+            if (known := self.known.get(key := _key(path, status))) is not None:
+                self.used[key] = known
+                return known, status.st_size
+            started_ns, sha256, size = time.time_ns(), hashlib.sha256(), 0
+            with open(path, "rb", buffering=0) as file:
+                while chunk := file.read(READ_BYTES):
+                    sha256.update(chunk)
+                    size += len(chunk)
+        except OSError as error:
+            raise InvalidError(f"file {path}: {error.strerror}") from error
+        digest = f"sha256:{sha256.hexdigest()}"
+        # A file that was written just now may change again without a new time stamp.
+        is_settled = started_ns - max(status.st_mtime_ns, status.st_ctime_ns) > SETTLED_NS
+        if is_settled and size == status.st_size and len(self.used) < self._limit:
+            self.used[key] = digest
+            self.hashed_bytes += size + FILE_COST_BYTES
+        return digest, size
+
+
+IN_MEMORY = Digests()
+
+
+def _key(path: str, status: os.stat_result) -> str:
+    return f"{status.st_ino} {status.st_size} {status.st_mtime_ns} {status.st_ctime_ns} {path}"
+
+
+@contextmanager
+def saved_digests(place: str) -> Iterator[Digests]:
+    """Yield the digests of a directory or file. A cache that cannot be used only costs time."""
+    cache = os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache")
+    name = hashlib.sha256(os.fsencode(os.path.realpath(place))).hexdigest()[:32]
+    path = os.path.join(cache, "hostd", "digests", name)
+    digests, is_whole = Digests(_load(path)), False
+    try:
+        yield digests
+        is_whole = True
+    finally:
+        with suppress(OSError):
+            if digests.hashed_bytes >= SAVED_FROM_BYTES:
+                # After Ctrl-C, the files that were not reached are probably still there.
+                _save(path, digests.used if is_whole else {**digests.known, **digests.used})
+            elif digests.known:
+                os.utime(path)
+
+
+def _load(path: str) -> dict[str, str]:
+    """Return what a file has after its first line, which is the SHA-256 of that rest."""
+    try:
+        with open(path, "rb") as file:
+            check, text = file.readline(), file.read()
+    except OSError:
+        return {}
+    return dict(json.loads(text)) if check == _check_of(text) else {}
+
+
+def _check_of(text: bytes) -> bytes:
+    return hashlib.sha256(text).hexdigest().encode() + b"\n"
+
+
+def _save(path: str, digests: dict[str, str]) -> None:
+    directory, partial = os.path.dirname(path), f"{path}.{os.getpid()}"
+    os.makedirs(directory, mode=0o700, exist_ok=True)
+    text = json.dumps(digests).encode()
+    try:
+        with open(partial, "wb") as file:
+            file.writelines((_check_of(text), text))
+        os.replace(partial, path)
+    finally:
+        with suppress(FileNotFoundError):
+            os.unlink(partial)
+    with os.scandir(directory) as found:
+        by_age = sorted(found, key=lambda each: each.stat().st_mtime_ns)
+    for each in by_age[:-PLACES_MAX]:
+        os.unlink(each.path)
