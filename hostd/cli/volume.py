@@ -64,6 +64,10 @@ def _volume(settings: Settings, name: str, environment: str) -> Volume:
     return Volume.from_name(name, environment_name=environment, client=settings.client())
 
 
+def _warn(text: str) -> None:
+    print(f"warning: {text}", file=sys.stderr)
+
+
 @command.command("ls")
 @click.argument("name")
 @click.argument("path", default="/")
@@ -96,7 +100,7 @@ def put(
 
     volume, shown = _volume(settings, name, environment), progress(settings)
     try:
-        batch = BatchUpload(volume, force=force, observer=shown)
+        batch = BatchUpload(volume, force=force, observer=shown, warn=_warn)
         with shown.shown(), batch, batch._contents.remembering(local):
             if os.path.isdir(local):
                 base = os.path.basename(os.path.abspath(local))
@@ -138,9 +142,9 @@ def get(
     with (shown := progress(settings)).shown():
         done = download(volume, remote, local, force=force, observer=shown)
     for path, why in list(done.skipped.items())[:SKIPPED_SHOWN]:
-        print(plain(f"warning: {path} is left out: {why}"), file=sys.stderr)
+        _warn(plain(f"{path} is left out: {why}"))
     if len(done.skipped) > SKIPPED_SHOWN:
-        print(f"warning: {len(done.skipped):,} names are left out in all", file=sys.stderr)
+        _warn(f"{len(done.skipped):,} names are left out in all")
 
 
 @command.command("rm")

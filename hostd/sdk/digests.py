@@ -18,6 +18,8 @@ from hostd.errors import InvalidError
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+    from hostd.sdk.transfer import Transfer
+
 READ_BYTES = 1 << 20
 SETTLED_NS = 2_000_000_000
 """The coarsest time stamps of common file systems are 2 s apart."""
@@ -37,8 +39,8 @@ class Digests:
         self.used: dict[str, str] = {} if known is not None else self.known
         self.hashed_bytes = 0
 
-    def of(self, path: str) -> tuple[str, int]:
-        """Return the ``sha256:`` digest of a file and its size.
+    def of(self, path: str, reading: Transfer | None = None) -> tuple[str, int]:
+        """Return the ``sha256:`` digest of a file and its size, and count that in ``reading``.
 
         Raises:
             InvalidError: it cannot be read.
@@ -47,12 +49,16 @@ class Digests:
             status = os.stat(path)
             if (known := self.known.get(key := _key(path, status))) is not None:
                 self.used[key] = known
+                if reading is not None:
+                    reading.add(status.st_size, has_moved=False)
                 return known, status.st_size
             started_ns, sha256, size = time.time_ns(), hashlib.sha256(), 0
             with open(path, "rb", buffering=0) as file:
                 while chunk := file.read(READ_BYTES):
                     sha256.update(chunk)
                     size += len(chunk)
+                    if reading is not None:
+                        reading.add(len(chunk))
         except OSError as error:
             raise InvalidError(f"file {path}: {error.strerror}") from error
         digest = f"sha256:{sha256.hexdigest()}"

@@ -17,7 +17,7 @@ class Transfer:
 
     def __init__(self, verb: str, files: int, total_bytes: int) -> None:
         self.verb = verb
-        """``upload`` or ``download``."""
+        """``upload``, ``download``, or ``read`` for the hashing before an upload."""
         self.files = files
         self.total_bytes = total_bytes
         self.done_bytes = 0

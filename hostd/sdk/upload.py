@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from hostd.sdk.client import Client
     from hostd.sdk.output import Observer
     from hostd.sdk.source import Entry
+    from hostd.sdk.transfer import Transfer
 
 ASK_MAX = 50_000
 """Digests in one question for missing ones; the API takes 100,000."""
@@ -39,9 +40,11 @@ class Contents:
         finally:
             self._digests = IN_MEMORY
 
-    def describe(self, entries: Iterable[Entry]) -> list[dict[str, object]]:
+    def describe(
+        self, entries: Iterable[Entry], reading: Transfer | None = None
+    ) -> list[dict[str, object]]:
         """The entries as SourceFile records; their content is noted for upload."""
-        return [self._record(entry) for entry in entries]
+        return [self._record(entry, reading) for entry in entries]
 
     def add_bytes(self, data: bytes) -> str:
         """Note a piece of content made here; its digest."""
@@ -75,13 +78,13 @@ class Contents:
         self._sources.clear()
         self._sizes.clear()
 
-    def _record(self, entry: Entry) -> dict[str, object]:
+    def _record(self, entry: Entry, reading: Transfer | None) -> dict[str, object]:
         record: dict[str, object] = {"path": entry.remote, "kind": entry.kind, "mode": entry.mode}
         if entry.data is not None:
             self.files += [entry.local] if entry.local else []
             record.update(digest=self.add_bytes(entry.data), size_bytes=len(entry.data))
         elif entry.kind == "file":
-            digest, size = self._digests.of(entry.local)
+            digest, size = self._digests.of(entry.local, reading)
             self._sources[digest], self._sizes[digest] = entry.local, size
             self.files.append(entry.local)
             record.update(digest=digest, size_bytes=size)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import posixpath
 import stat
+import warnings
 from typing import TYPE_CHECKING, Union
 
 from hostd.errors import InvalidError
@@ -13,9 +14,12 @@ from hostd.sdk.interrupting import in_thread
 from hostd.sdk.options import check_path, whole_number
 from hostd.sdk.output import default_observer
 from hostd.sdk.source import Entry
+from hostd.sdk.transfer import Transfer
+from hostd.sdk.units import plain
 from hostd.sdk.upload import Contents
 
 if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
     from types import TracebackType
     from typing import BinaryIO
 
@@ -32,7 +36,15 @@ GROUP_FILES = 50_000
 class BatchUpload:
     """What ``Volume.batch_upload()`` gives: for a ``with`` or ``async with`` block."""
 
-    def __init__(self, volume: Volume, *, force: bool, observer: Observer | None = None) -> None:
+    def __init__(
+        self,
+        volume: Volume,
+        *,
+        force: bool,
+        observer: Observer | None = None,
+        warn: Callable[[str], object] = warnings.warn,
+    ) -> None:
+        self._warn = warn
         self._observer = observer or default_observer()
         self._volume = volume
         self._force = force
@@ -92,13 +104,40 @@ class BatchUpload:
         remote = check_path("remote_path", remote_path)
         if not os.path.isdir(top):
             raise FileNotFoundError(f"{top} is no directory")
-        for parent, directories, names in os.walk(top):
+        found = list(self._files_below(top, remote, recursive=recursive))
+        reading = Transfer("read", len(found), sum(size for _, size in found))
+        self._observer.transferring(reading)
+        for record in self._contents.describe((entry for entry, _ in found), reading):
+            self._files[str(record["path"])] = record
+        reading.is_done = True
+        self._observer.transferring(reading)
+
+    def _files_below(
+        self, top: str, remote: str, *, recursive: bool
+    ) -> Iterator[tuple[Entry, int]]:
+        """Yield each file with its size. Links to files count as files."""
+
+        def warn(error: OSError) -> None:
+            self._warn(f"{plain(error.filename)} is left out: {error.strerror}")
+
+        for parent, directories, names in os.walk(top, onerror=warn):
             directories.sort()
-            relative = os.path.relpath(parent, top)
+            inside = posixpath.join(remote, *os.path.relpath(parent, top).split(os.sep), "_")
+            local_prefix, remote_prefix = os.path.join(parent, ""), _clean(inside)[:-1]
+            for local in (local_prefix + name for name in directories if recursive):
+                if os.path.islink(local):
+                    self._warn(f"{plain(local)} is left out: it is a link to a directory")
             for name in sorted(names):
-                local = os.path.join(parent, name)
-                if os.path.isfile(local):
-                    self.put_file(local, posixpath.join(remote, *relative.split(os.sep), name))
+                try:
+                    status = os.stat(local := local_prefix + name)
+                except OSError as error:
+                    warn(error)
+                    continue
+                if stat.S_ISREG(status.st_mode):
+                    path = check_path("remote_path", remote_prefix + name)
+                    yield Entry(path, local, mode=stat.S_IMODE(status.st_mode)), status.st_size
+                else:
+                    self._warn(f"{plain(local)} is left out: it is a socket, a pipe or a device")
             if not recursive:
                 return
 

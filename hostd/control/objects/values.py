@@ -22,6 +22,8 @@ from hostd.runtime.allocation import finish_in_thread
 from hostd.store import RecordUploads, Store, Upload
 
 _SHA256 = re.compile(r"sha256:[0-9a-f]{64}")
+LOOKS_ON_LOOP = 100
+"""For more blobs than this, a thread looks whether they are here."""
 
 
 @dataclass(frozen=True)
@@ -74,10 +76,17 @@ class Uploads:
         wanted = set(names)
         found = {name: Digest(name) for name in wanted if name.startswith("blake3:")}
         found.update(await self.store.images.uploads(wanted - found.keys()))
-        if self.cluster.peers is not None:
-            absent = {blob for blob in found.values() if not self.cas.has(blob)}
+        absent = await self._absent(set(found.values()))
+        if absent and self.cluster.peers is not None:
             await asyncio.gather(*map(self.fs.have_blob, absent), return_exceptions=True)
-        return {name: blob for name, blob in found.items() if self.cas.has(blob)}
+            absent = await self._absent(absent)
+        return {name: blob for name, blob in found.items() if blob not in absent}
+
+    async def _absent(self, blobs: set[Digest]) -> set[Digest]:
+        def look() -> set[Digest]:
+            return {blob for blob in blobs if not self.cas.has(blob)}
+
+        return look() if len(blobs) <= LOOKS_ON_LOOP else await asyncio.to_thread(look)
 
     async def stored_values(self, values: Sequence[Value]) -> list[Value]:
         """The values with the names that blobs have here.

@@ -85,6 +85,18 @@ def test_a_directory_comes_back_whole_and_a_second_get_fetches_what_is_missing(
     assert read(back / "data") == FILES
 
 
+def test_put_names_what_it_leaves_out(daemon, name, tmp_path):
+    top = write(tmp_path / "d", {"sub/file": b"text"})
+    os.mkfifo(top / "pipe")
+    for link, target in (("dangling", "absent"), ("folder", "sub"), ("copy", "sub/file")):
+        (top / link).symlink_to(target)
+    said = volume(daemon, "put", name, top, "/to/here")
+    left_out = [line.split()[1] for line in said.splitlines() if line.startswith("warning:")]
+    assert sorted(left_out) == [f"{top}/{each}" for each in ("dangling", "folder", "pipe")]
+    files = hostd.Volume.from_name(name).listdir("/to/here", recursive=True)
+    assert [each.path for each in files] == ["to/here/copy", "to/here/sub", "to/here/sub/file"]
+
+
 def test_one_file_and_a_directory_with_one_file_go_where_cp_would_put_them(daemon, name, tmp_path):
     volume(daemon, "put", name, write(tmp_path / "only", {"file": b"text"}))
     back = tmp_path / "back"
