@@ -27,8 +27,8 @@ sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 from hostd.clock import SystemClock
 from hostd.config import RuntimeConfig
 from hostd.runtime import ContainerSpec, Runtime, syscalls
+from hostd.runtime.cgroup import CgroupTree
 from hostd.runtime.oci.bundle import HostLimits, Placement, make_config
-from hostd.runtime.oci.cgroup import CgroupTree
 from hostd.runtime.oci.oci import find_program
 from hostd.runtime.oci.rootfs import User
 from hostd.runtime.sweep import unmount_below

@@ -14,8 +14,8 @@ from functools import partial
 from benchmarks.cold_start import wait_quiet
 from benchmarks.forked_functions import app, forked, ordinary, plain_import_s, staying
 from benchmarks.measure import daemon, ratio, report, summary, timed
+from hostd.runtime.cgroup import CgroupTree
 from hostd.runtime.naming import Names
-from hostd.runtime.oci.cgroup import CgroupTree
 from tests.daemon_process import DaemonProcess
 
 

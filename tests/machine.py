@@ -15,7 +15,7 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
-from hostd.runtime.oci.cgroup import CgroupTree
+from hostd.runtime.cgroup import CgroupTree
 from tests import debian
 from tests.daemon_process import ROOT
 from tests.kept import kept

@@ -26,9 +26,9 @@ from hostd.errors import ConflictError, ContainerStartError, Error
 from hostd.log import get_logger
 from hostd.model import ContainerProcess
 from hostd.runtime import sweep
+from hostd.runtime.cgroup import Cgroup
 from hostd.runtime.logs.output import ContainerOutput
 from hostd.runtime.oci.bundle import HostLimits, process_object
-from hostd.runtime.oci.cgroup import Cgroup
 from hostd.runtime.oci.oci import OCIRuntime, Parent
 from hostd.runtime.oci.pty import console_socket
 from hostd.runtime.oci.rootfs import User, check_cwd

@@ -40,6 +40,7 @@ from hostd.errors import (
 from hostd.log import get_logger
 from hostd.runtime import small_files, sweep, syscalls
 from hostd.runtime.adoption import KeptContainer, is_alive, made_before, namespace_of
+from hostd.runtime.cgroup import CgroupTree, leave_visible_root
 from hostd.runtime.container import Container, Host, Made
 from hostd.runtime.logs.output import ContainerOutput
 from hostd.runtime.naming import Names
@@ -52,7 +53,6 @@ from hostd.runtime.network.site_network import SiteNetwork
 from hostd.runtime.oci import linker_cache, rootfs
 from hostd.runtime.oci.account_spec import why_not_confined, with_linked_sources
 from hostd.runtime.oci.bundle import INIT_TARGET, HostLimits, Placement, make_config, mount_targets
-from hostd.runtime.oci.cgroup import CgroupTree, leave_visible_root
 from hostd.runtime.oci.crun import PROC_REMOUNT
 from hostd.runtime.oci.oci import (
     OCIRuntime,

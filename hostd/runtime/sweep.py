@@ -17,8 +17,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from hostd.runtime import small_files, syscalls
+from hostd.runtime.cgroup import Cgroup, CgroupTree
 from hostd.runtime.naming import Names
-from hostd.runtime.oci.cgroup import Cgroup, CgroupTree
 
 KILL_TIMEOUT_S = 10.0
 """For killed processes to go; only one that hangs in the kernel needs longer than milliseconds."""

@@ -31,13 +31,13 @@ from hostd.fs.probe import WRITABLE_LAYERS_FIX, probe
 from hostd.log import get_logger
 from hostd.model import DoctorCheck
 from hostd.runtime import syscalls
+from hostd.runtime.cgroup import CgroupTree
 from hostd.runtime.doctor.firewall_checks import check_firewall, check_host_firewalls
 from hostd.runtime.doctor.selftest import run_container, try_links
 from hostd.runtime.gpu.gpus import check_gpus
 from hostd.runtime.network.resolver import read_resolver
 from hostd.runtime.network.site_network import check_site_network
 from hostd.runtime.oci.account_spec import why_not_confined
-from hostd.runtime.oci.cgroup import CgroupTree
 from hostd.runtime.oci.oci import find_program, find_programs, is_fixed_runc, version_numbers
 from hostd.runtime.volumes.host_directories import allowed_directories
 from hostd.runtime.volumes.late_mounts import missing_mounts

@@ -25,7 +25,7 @@ from pathlib import Path
 from hostd.errors import ConfigError, ContainerStartError
 from hostd.log import get_logger
 from hostd.runtime import small_files, syscalls
-from hostd.runtime.oci.cgroup import CgroupTree
+from hostd.runtime.cgroup import CgroupTree
 from hostd.runtime.oci.crun import CrunShortcuts
 from hostd.runtime.spawn import Process, Stdio, end_group, spawn
 from hostd.runtime.streams import wait_readable

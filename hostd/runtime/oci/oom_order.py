@@ -13,8 +13,8 @@ import os
 from collections.abc import Iterable
 from pathlib import Path
 
+from hostd.runtime.cgroup import Cgroup
 from hostd.runtime.oci.bundle import OOM_SCORE
-from hostd.runtime.oci.cgroup import Cgroup
 
 ADJUSTMENT_MIN, ADJUSTMENT_MAX = -800, 1_000
 """The daemon and its file server have -900."""

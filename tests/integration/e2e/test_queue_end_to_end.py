@@ -4,12 +4,14 @@ import os
 import subprocess
 import sys
 import time
+from contextlib import ExitStack
 
 import pytest
 from playwright.sync_api import expect
 
 from tests.browser import Tab, open_browser
 from tests.daemon_process import free_port
+from tests.quiet_network import QuietNetwork
 
 SETTINGS = {"api.listen": f"127.0.0.1:{free_port()}"}
 CORES = os.cpu_count()
@@ -84,7 +86,10 @@ def test_a_large_job_is_not_overtaken_and_everybody_sees_why(daemon, jobs, progr
         try:
             said = next(line for line in run.stderr if "waits" in line)
             assert said.startswith("late.f waits at place 3 of the queue: it needs 1 core;")
-            with open_browser() as browser:
+            with QuietNetwork() as network, ExitStack() as stack:
+                network.reach(int(jobs.get("status")["listen"].rpartition(":")[2]))
+                with network.entered():
+                    browser = stack.enter_context(open_browser())
                 tab = Tab(browser, daemon)
                 row = tab.open("/").get_by_role("row").filter(has_text="job small")
                 expect(row).to_contain_text('reserved for root\'s job "large"')

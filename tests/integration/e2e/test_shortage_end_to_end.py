@@ -13,8 +13,8 @@ import pytest
 
 import hostd
 from hostd.errors import OutOfMemoryError, StorageFullError
+from hostd.runtime.cgroup import CgroupTree
 from hostd.runtime.naming import Names
-from hostd.runtime.oci.cgroup import CgroupTree
 from tests.cluster.jobs import WAITS, pids_of
 from tests.daemon_process import DaemonProcess, shared_data_dir
 from tests.fakes.webhook import webhook

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from hostd.runtime.oci.cgroup import Cgroup, CgroupTree, Hierarchy
+from hostd.runtime.cgroup import Cgroup, CgroupTree, Hierarchy
 from hostd.runtime.spec import Usage
 
 V2 = "30 23 0:26 / {top} rw,nosuid - cgroup2 cgroup2 rw,nsdelegate\n"
