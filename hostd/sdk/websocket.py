@@ -69,22 +69,25 @@ class WebSocket:
         """
         size = sum(map(len, parts))
         head = _frame_head(kind, size)
+        sent: list[int] = []
         with self._send_lock:
             if self.is_closed:
                 raise ConnectionError("the connection is closed")
             try:
                 if size <= JOIN_BYTES_MAX:
-                    self._write(b"".join((head, *parts)))
+                    self._write(b"".join((head, *parts)), sent)
                 else:
-                    self._write(head)
+                    self._write(head, sent)
                     for part in parts:
-                        self._write(part)
+                        self._write(part, sent)
             except OSError as error:
                 self.abort()
                 raise ConnectionError(f"the connection broke while sending: {error}") from error
             except BaseException:
-                # Ctrl-C may have hit in the middle of a frame: nothing can follow it.
-                self.abort()
+                # Nothing can follow a frame that Ctrl-C has cut. After a whole frame, the
+                # connection stays open for the message that cancels the call.
+                if sum(sent) != len(head) + size:
+                    self.abort()
                 raise
 
     def receive(self) -> tuple[int, memoryview] | None:
@@ -241,12 +244,15 @@ class WebSocket:
 
     # --- writing ------------------------------------------------------------------------------
 
-    def _write(self, data: Part) -> None:
+    def _write(self, data: Part, sent: list[int]) -> None:
+        """Send all of the data, and append the number of bytes of each system call to ``sent``."""
         view = memoryview(data)
         while len(view):
             # SO_SNDTIMEO: BlockingIOError when nothing at all was taken for so long.
-            sent = self._socket.send(view)
-            view = view[sent:]
+            # Python would raise a KeyboardInterrupt between the call and an assignment of its
+            # result. With map, no Python code runs before the result is in the list.
+            sent.extend(map(self._socket.send, (view,)))
+            view = view[sent[-1] :]
 
 
 def connect(sock: socket.socket, host: str, path: str, headers: dict[str, str]) -> WebSocket:

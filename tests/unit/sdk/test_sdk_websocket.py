@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import base64
+import fcntl
 import hashlib
+import os
 import re
+import signal
 import socket
 import struct
 import threading
 from collections.abc import Iterator
+from contextlib import contextmanager
 
 import pytest
 from hypothesis import given, settings
@@ -17,6 +21,8 @@ from hypothesis import strategies as st
 from hostd.errors import ConnectionError, PayloadTooLargeError
 from hostd.sdk import websocket
 from hostd.sdk.websocket import BINARY, CLOSE, CONTINUATION, PING, PONG, TEXT, WebSocket, connect
+
+F_SETOWN_EX, F_OWNER_TID = 15, 0
 
 
 @pytest.fixture
@@ -232,3 +238,40 @@ def test_bytes_after_the_handshake_are_the_first_message() -> None:
 def test_other_servers_are_refused(answer: str, error: str) -> None:
     with pytest.raises(ConnectionError, match=error):
         handshake(answer)
+
+
+@contextmanager
+def interrupted_when_readable(sock: socket.socket) -> Iterator[None]:
+    """Let the kernel send a signal, which acts as Ctrl-C, as soon as bytes arrive at a socket."""
+
+    def interrupt(*_: object) -> None:
+        signal.signal(signal.SIGIO, signal.SIG_IGN)
+        raise KeyboardInterrupt
+
+    flags = fcntl.fcntl(sock, fcntl.F_GETFL)
+    before = signal.signal(signal.SIGIO, interrupt)
+    # The signal goes to this very thread, so it arrives when the system call returns.
+    fcntl.fcntl(sock, F_SETOWN_EX, struct.pack("ii", F_OWNER_TID, threading.get_native_id()))
+    fcntl.fcntl(sock, fcntl.F_SETFL, flags | os.O_ASYNC)
+    try:
+        with pytest.raises(KeyboardInterrupt):
+            yield
+    finally:
+        fcntl.fcntl(sock, fcntl.F_SETFL, flags)
+        signal.signal(signal.SIGIO, before)
+
+
+def test_ctrl_c_right_after_a_whole_frame_leaves_the_connection_open(pair):
+    client, there = pair
+    with interrupted_when_readable(there):
+        client.send([b"call"])
+    client.send([b"cancel"])
+    assert [read_frame(there), read_frame(there)] == [(BINARY, b"call"), (BINARY, b"cancel")]
+
+
+def test_ctrl_c_inside_a_frame_ends_the_connection(pair):
+    client, there = pair
+    with interrupted_when_readable(there):
+        client.send([bytes(websocket.JOIN_BYTES_MAX + 1)])
+    with pytest.raises(ConnectionError, match="is closed"):
+        client.send([b"cancel"])
