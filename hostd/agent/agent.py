@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import TypeVar
 
 from hostd.agent.attempt import Attempt, HostParts, Kind
-from hostd.agent.entry.interactive import InteractiveAttempt
+from hostd.agent.entry.interactive import RESTARTED, TERMINATED, InteractiveAttempt
 from hostd.agent.saved_state import SavedContainer
 from hostd.agent.wakeups import Wakeups
 from hostd.errors import ConflictError, Error, TimeoutError
@@ -82,6 +82,9 @@ class Agent:
         self._awaited: dict[str, list[asyncio.Future[Attempt]]] = {}
         self._taken: set[str] = set(parts.reports.ended)
         """Attempts that this daemon has had, until it reads that they have ended."""
+        self._discarded: set[str] = set()
+        """Containers of an earlier daemon that could not be adopted. Starts are reported in
+        batches, so the state may not know that they have run."""
         self._is_current = False
         """The state here has caught up since the daemon's start."""
         self._is_draining = False
@@ -199,6 +202,7 @@ class Agent:
             await allocation.discard(saved.container)
         self._parts.backlogs.open(container_id).close()
         self._parts.saved.remove(container_id)
+        self._discarded.add(container_id)
 
     async def _reconcile(self) -> None:
         store = self._store
@@ -218,6 +222,8 @@ class Agent:
         for name, kind in self._kinds.items():
             if its := [row for row in new if row.kind == name]:
                 for attempt in await kind.attempts(its):
+                    if attempt.id in self._discarded and isinstance(attempt, InteractiveAttempt):
+                        attempt.end(TERMINATED, RESTARTED, "lost")
                     self._obey(attempt, rows[attempt.id])
                     self.begin(attempt)
 
