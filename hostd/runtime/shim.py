@@ -33,6 +33,8 @@ _WITHOUT_MOUNT = ("unshare", "-m", "--propagation=slave", "sh", "-c", 'umount -l
 """For a shim that may be too old to hide a mount itself: the mount and the program follow."""
 HELD_CONTAINERS = "container/"
 """With its id, the name of a container that has ``ContainerSpec.is_held``."""
+HELD_FOR_HOST = "host/"
+"""Begins the name of what belongs to no container, and is taken over by the part that held it."""
 
 
 class Held(NamedTuple):
