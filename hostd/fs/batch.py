@@ -6,18 +6,23 @@ Without ``sync`` the bytes are on disk after the next ``CAS.sync``, as with ``CA
 
 With ``move`` the files themselves become blobs. They must not be needed any more and nobody may
 write to them (a build step's upper directory after its container is gone). A file that changed
-between its hash and its place is noticed and refused.
+between its hash and its place is noticed and refused. ``add_link`` does the same with a file that
+keeps its name (``linking.py``).
 """
 
 from __future__ import annotations
 
 import errno
 import os
-from collections.abc import Iterator
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager, suppress
+from functools import partial
 from types import TracebackType
 from typing import Final, Self
 
+import msgspec
 from blake3 import blake3
 
 from hostd import libc
@@ -33,18 +38,20 @@ FILES_MAX: Final = 8
 """Up to so many files are synced one by one: syncfs waits for whatever others wrote, too."""
 DIRECTORIES_MAX: Final = FILES_MAX
 """The same for directories that got names."""
+SPARE_BYTES_MAX: Final = 16 << 10
+"""A linked file that takes so much more space than its size has blocks allocated beyond its end."""
 _O_TMP: Final = os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
 
 
-class _Pending:
+class _Pending(msgspec.Struct, gc=False):
     """A file that is hashed and waits for its place."""
 
-    __slots__ = ("facts", "is_copy", "path")
-
-    def __init__(self, path: bytes, facts: tuple[int, int, int], *, is_copy: bool) -> None:
-        self.path = path
-        self.facts = facts
-        self.is_copy = is_copy
+    path: bytes
+    facts: tuple[int, int, int]
+    is_copy: bool
+    is_link: bool = False
+    needs_cleaning: bool = False
+    """Of a link: it has more to lose than its mode and its time."""
 
 
 class Batch:
@@ -59,6 +66,10 @@ class Batch:
         self._sync = sync
         self._pending: dict[Digest, _Pending] = {}
         self._placed: list[Digest] = []
+        self._linked_bytes = 0
+        self._is_syncing = False
+        self._disk: ThreadPoolExecutor | None = None
+        self._writes: list[Future[None]] = []
         self.bytes_seen = 0
 
     def __enter__(self) -> Self:
@@ -75,6 +86,8 @@ class Batch:
                 with suppress(FileNotFoundError):
                     os.unlink(pending.path)
         self._pending.clear()
+        if self._disk is not None:
+            self._disk.shutdown(wait=False)
 
     def add(
         self, fd: int, status: os.stat_result, path: bytes, *, has_xattrs: bool = True
@@ -132,11 +145,45 @@ class Batch:
                 self._pending[name] = _Pending(path, _facts(status), is_copy=True)
         return name, status.st_size
 
+    def write_back(self, fd: int, status: os.stat_result) -> None:
+        """Begin to put a large file on disk, so that the disk works while the caller hashes it."""
+        if status.st_size > SMALL_MAX and len(self._writes) < FILES_MAX and not self._is_syncing:
+            self._in_background(partial(_sync_and_close, os.dup(fd)))
+
+    def add_link(
+        self, name: Digest, status: os.stat_result, path: bytes, *, has_xattrs: bool
+    ) -> None:
+        """Make a file the blob of this name at ``commit``, unless the store has that content.
+
+        The file keeps its path, and loses its attributes. Nobody may write to it any more.
+
+        Args:
+            name: the hash of the file.
+            status: from before it was hashed.
+            path: on the store's mount.
+        """
+        if name in self._pending or self._cas.is_verified(name):
+            return
+        self._linked_bytes += status.st_size
+        needs_cleaning = (
+            has_xattrs or _has_spare_blocks(status) or bool(status.st_uid or status.st_gid)
+        )
+        self._pending[name] = _Pending(
+            path, _facts(status), is_copy=False, is_link=True, needs_cleaning=needs_cleaning
+        )
+        if len(self._pending) > FILES_MAX and not self._is_syncing:
+            self._is_syncing = True
+            self._in_background(self._cas.sync)
+
+    def _in_background(self, sync: Callable[[], None]) -> None:
+        self._disk = self._disk or ThreadPoolExecutor(1, "hostd-write-back")
+        self._writes.append(self._disk.submit(sync))
+
     def commit(self) -> None:
         """Put every blob in its place; on disk when this returns (with ``sync``).
 
         Raises:
-            StorageFullError: no space is left.
+            StorageFullError: no space is left, or linked files would keep the disk's reserve.
             ConflictError: a file changed after it was hashed.
         """
         if not self._pending:
@@ -144,6 +191,8 @@ class Batch:
         with storage_errors():
             if self._move and not self._can_move():
                 self._copy_all()
+            if self._linked_bytes:
+                self._prepare_links()
             if self._sync:
                 self._sync_bytes()
             stamps = [self._place(name) for name in list(self._pending)]
@@ -151,9 +200,38 @@ class Batch:
                 self._sync_names({self._cas.directory_of(name) for name in self._placed})
         self._cas.record(stamps, persist=self._sync)
 
+    def _prepare_links(self) -> None:
+        """Give the files that will be linked the attributes of blobs, while the disk writes."""
+        self._cas.check_room(0, so_far=self._linked_bytes)
+        # Eviction spares blobs that have come in lately. Some file systems keep only seconds.
+        now_ns = time.time_ns() // 10**9 * 10**9
+        for pending in self._pending.values():
+            if pending.is_link:
+                inode, size, _ = pending.facts
+                if pending.needs_cleaning:
+                    _clean(pending.path)
+                os.chmod(pending.path, BLOB_MODE)
+                os.utime(pending.path, ns=(now_ns, now_ns))
+                pending.facts = inode, size, now_ns
+        for write in self._writes:
+            write.result()  # The kernel reports a failed write only once.
+
+    def _link(self, name: Digest, source: bytes) -> os.stat_result:
+        """As ``CAS.adopt``, but the file keeps its name."""
+        target = f"{self._cas.directory_of(name)}/{name[9:]}"
+        try:
+            os.link(source, target, follow_symlinks=False)
+        except FileExistsError:  # It has no valid stamp, or it has just come.
+            if not os.path.samefile(source, target):
+                os.link(source, temporary := self._cas.scratch_name(), follow_symlinks=False)
+                return self._cas.adopt(name, temporary)
+        status = os.stat(target)
+        self._cas.count_written(1, status.st_size)
+        return status
+
     def _place(self, name: Digest) -> tuple[bytes, bytes]:
         pending = self._pending[name]
-        status = self._cas.adopt(name, pending.path)
+        status = (self._link if pending.is_link else self._cas.adopt)(name, pending.path)
         del self._pending[name]
         if (status.st_ino, status.st_size, status.st_mtime_ns) != pending.facts:
             self._cas.quarantine(name)
@@ -259,6 +337,13 @@ def _copy_range(source: int, target: int, start: int, end: int) -> None:
         start += done
 
 
+def _sync_and_close(fd: int) -> None:
+    try:
+        os.fdatasync(fd)
+    finally:
+        os.close(fd)
+
+
 def _facts(status: os.stat_result) -> tuple[int, int, int]:
     return status.st_ino, status.st_size, status.st_mtime_ns
 
@@ -272,6 +357,22 @@ def _make_plain(fd: int, status: os.stat_result, *, has_xattrs: bool) -> None:
     for name in os.listxattr(fd) if has_xattrs else ():
         with suppress(OSError):
             os.removexattr(fd, name)
+
+
+def _has_spare_blocks(status: os.stat_result) -> bool:
+    return status.st_blocks * 512 > status.st_size + SPARE_BYTES_MAX
+
+
+def _clean(path: bytes) -> None:
+    """Make a file plain, and free the blocks that were allocated beyond its end."""
+    fd = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC)
+    try:
+        status = os.fstat(fd)
+        _make_plain(fd, status, has_xattrs=True)
+        if _has_spare_blocks(status):
+            os.truncate(path, status.st_size)
+    finally:
+        os.close(fd)
 
 
 def _read_exactly(fd: int, size: int, path: bytes) -> bytes:

@@ -80,8 +80,8 @@ class Evictor:
 
     async def make_room(self, budget_bytes: int) -> Evicted:
         """Delete what is safe elsewhere until the store fits its budget; 0 is no limit."""
-        used = await asyncio.to_thread(self.used_bytes)
-        if not budget_bytes or used <= budget_bytes:
+        used = await asyncio.to_thread(self.used_bytes) if budget_bytes else 0
+        if used <= budget_bytes:
             return Evicted(blobs=0, bytes=0, over_bytes=0)
         target = int(budget_bytes * LOW_MARK)
         candidates = await asyncio.to_thread(lambda: list(self._oldest_first()))

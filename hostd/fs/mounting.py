@@ -56,6 +56,8 @@ _FSCONFIG_CMD_CREATE = 6
 _MOVE_MOUNT_F_EMPTY_PATH = 4
 _CLOEXEC = 1
 _AT_FDCWD = -100
+_OVERLAY_MAGIC, _STATFS_LONGS = 0x794C_7630, 32
+"""The first field of a ``struct statfs``, and more than the length of that."""
 
 # linux/loop.h
 _LOOP_CTL_GET_FREE = 0x4C82
@@ -330,6 +332,19 @@ def mount_overlay(target: Path, layers: OverlayLayers, *, metacopy: bool = False
         flags = 0
         options.append(f"upperdir={_escape(layers.upper)},workdir={_escape(layers.work)},volatile")
     mount("overlay", target, "overlay", flags=flags, options=",".join(options))
+
+
+def seal_overlay(target: Path) -> None:
+    """Make an overlay read-only in every mount of it, and for every descriptor into it.
+
+    Raises:
+        OSError: EBUSY if one of its files is open for writing; EINVAL if it is not mounted there.
+    """
+    status = (ctypes.c_long * _STATFS_LONGS)()
+    libc.checked(libc.c.statfs(os.fsencode(target), status))
+    if status[0] != _OVERLAY_MAGIC:  # It might be the host's own disk.
+        raise OSError(errno.EINVAL, "no overlay is mounted there", str(target))
+    mount("none", target, "none", flags=MS_REMOUNT | MS_RDONLY, options="")
 
 
 def _escape(path: Path) -> str:

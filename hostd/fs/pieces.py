@@ -38,10 +38,17 @@ def stored_file(node: Node, fd: int, batch: Batch, cas: CAS, before: Node | None
     Args:
         before: what was stored at its path; when the file has only grown, that is used again.
     """
-    if before is not None and (grown := _store_growth(cas, fd, before)) is not None:
-        return node.replace(digest=grown[0], size=grown[1], pieces=grown[2])
+    if (grown := grown_file(node, fd, cas, before)) is not None:
+        return grown
     name, size = batch.add_copy(fd)
     return node.replace(digest=name, size=size)
+
+
+def grown_file(node: Node, fd: int, cas: CAS, before: Node | None) -> Node | None:
+    """As ``stored_file``, but return None for a file that has to be stored whole."""
+    if before is None or (grown := _store_growth(cas, fd, before)) is None:
+        return None
+    return node.replace(digest=grown[0], size=grown[1], pieces=grown[2])
 
 
 def _store_growth(cas: CAS, fd: int, before: Node) -> tuple[Digest, int, tuple[Piece, ...]] | None:

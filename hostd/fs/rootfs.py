@@ -52,6 +52,7 @@ from hostd.fs.garbage import Needed
 from hostd.fs.image import ImageStore
 from hostd.fs.index import Attributes
 from hostd.fs.layers import SERVER_TIMEOUT_S, ImageLayers, Layer
+from hostd.fs.linking import separate, unlink_blobs
 from hostd.fs.mounting import OverlayLayers
 from hostd.fs.ownership import Owner
 from hostd.fs.probe import WRITABLE_LAYERS_FIX, Findings, FSMode, probe
@@ -319,7 +320,7 @@ class FileSystem:
             if path.name not in spare:
                 path.rename(trash / new_id("tr"))
         for path in trash.iterdir():
-            self._janitor.submit(shutil.rmtree, path, ignore_errors=True)
+            self._janitor.submit(_remove_layer, path, self._cas)
 
     def _sweep(
         self,
@@ -683,7 +684,9 @@ class FileSystem:
         mounting.unmount_or_detach(root.path)
         with contextlib.suppress(FileNotFoundError):
             root.path.rmdir()
-        if not keep_upper:
+        if keep_upper:
+            separate(root.upper, self._cas)
+        else:
             self._discard(root.upper.parent)
 
     def _discard(self, path: Path) -> None:
@@ -691,13 +694,13 @@ class FileSystem:
         trash = path.parent.with_name(TRASH) / new_id("tr")
         with contextlib.suppress(FileNotFoundError):
             path.rename(trash)
-            self._janitor.submit(_remove_layer, trash)
+            self._janitor.submit(_remove_layer, trash, self._cas)
 
     async def _in_thread(self, call: Callable[[], T]) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._threads, call)
 
 
-def _remove_layer(path: Path) -> None:
+def _remove_layer(path: Path, cas: CAS) -> None:
     """Remove a writable layer; one that was not written to takes a tenth of the system calls."""
     try:
         os.rmdir(f"{path}/upper")
@@ -705,4 +708,6 @@ def _remove_layer(path: Path) -> None:
         for made in ("work/work/incompat/volatile", "work/work/incompat", "work/work", "work", ""):
             os.rmdir(f"{path}/{made}")
     except OSError:
+        with contextlib.suppress(OSError):
+            unlink_blobs(path / "upper", cas)
         shutil.rmtree(path, ignore_errors=True)

@@ -13,6 +13,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
+from hostd.fs.linking import linked_inodes
 from hostd.fs.tree import Node
 
 BLOCK_BYTES: Final = 4096
@@ -21,13 +22,15 @@ _dropped: dict[Path, set[bytes]] = {}
 """By layer, until it is on the disk: that may have no room for a note before files have gone."""
 
 
-def _files(top: bytes) -> Iterator[tuple[int, bytes]]:
-    """The space and absolute path of each regular file; no link is followed."""
+def _files(upper: Path) -> Iterator[tuple[int, bytes]]:
+    """The space and absolute path of each regular file that is no blob; no link is followed."""
+    top, linked = os.fsencode(upper), linked_inodes(upper)
     for directory, _, names, fd in os.fwalk(top):
         for name in names:
             with contextlib.suppress(OSError):
                 status = os.stat(name, dir_fd=fd, follow_symlinks=False)
-                if stat.S_ISREG(status.st_mode):
+                is_blob = status.st_nlink > 1 and status.st_ino in linked
+                if stat.S_ISREG(status.st_mode) and not is_blob:
                     path = directory.removeprefix(top) + b"/" + name
                     yield max(status.st_blocks * 512, status.st_size and BLOCK_BYTES), path
 
@@ -35,9 +38,10 @@ def _files(top: bytes) -> Iterator[tuple[int, bytes]]:
 def shed(
     layers: Sequence[tuple[Path, Sequence[str]]], lacking_bytes: int, *, for_inodes: bool = False
 ) -> list[str]:
-    """Drop files until so much is freed and the others can be copied; those that would be saved.
+    """Drop files until so much is freed and as much again as is left; those that would be saved.
 
-    The largest go first, but before them all that are not saved anyway. Blocking.
+    What is left stays in the store, and must not keep the disk full. The largest go first, but
+    before them all that are not saved anyway. Blocking.
 
     Args:
         layers: each with the directories of it that are saved. Nothing may run in them.
@@ -47,7 +51,7 @@ def shed(
     for upper, saved in layers:
         tops = tuple(os.fsencode(each).rstrip(b"/") + b"/" for each in saved)
         with contextlib.suppress(OSError):  # It has gone.
-            found += [(p.startswith(tops), n, p, upper) for n, p in _files(os.fsencode(upper))]
+            found += [(p.startswith(tops), n, p, upper) for n, p in _files(upper)]
     found.sort(key=lambda each: (each[0], each[1] if for_inodes else -each[1]))
     if for_inodes:
         found = [(is_saved, BLOCK_BYTES, path, upper) for is_saved, _, path, upper in found]

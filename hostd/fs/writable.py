@@ -13,9 +13,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
-import fcntl
 import os
-import signal
 import stat
 from collections.abc import Callable
 from pathlib import Path
@@ -26,8 +24,8 @@ from hostd.fs.cas import CAS
 from hostd.fs.erofs_format import INLINE_MAX
 from hostd.fs.ingest import UpperWalk, file_xattrs
 from hostd.fs.layer_watch import LayerWatch, Named, name_in
+from hostd.fs.linking import Linker, has_writer
 from hostd.fs.ownership import restore_owners
-from hostd.fs.pieces import stored_file
 from hostd.fs.shedding import spare_dropped
 from hostd.fs.tree import Node, Tree, whiteout
 from hostd.fs.volumes import SETTLED_NS, changes_between
@@ -51,13 +49,20 @@ class LayerReader:
         below: Callable[[bytes], Node | None],
         *,
         is_owned: bool = False,
+        root: Path | None = None,
     ) -> None:
-        """``below`` gives what lies at a path under the layer; ``is_owned`` as ``apply_upper``."""
+        """Prepare to read.
+
+        Args:
+            below: gives what lies at a path under the layer.
+            is_owned: as for ``apply_upper``.
+            root: where the overlay is mounted. Without it the last reading copies, too.
+        """
+        self.linker = Linker(root or upper, upper, cas)
         self._is_owned = is_owned
         self.names_read = 0
         """By the last reading."""
         self.upper = os.fsencode(upper)
-        self.cas = cas
         self.below = below
         self.known: dict[_Key, Node] = {}
         self.watch: LayerWatch | None = None
@@ -85,10 +90,9 @@ class LayerReader:
             return self._read(told, None, now_ns)
 
     def _read(self, told: Node, named: Named | None, now_ns: int) -> Node:
-        with Batch(self.cas, move=False) as batch:
+        with self.linker.reading() as batch:
             walk = _LiveWalk(self, batch, Tree(told), named, now_ns)
             walk.start(self.upper)
-            batch.commit()
         if self._is_owned:
             restore_owners(walk.root, self.below)
         self.names_read, self.busy = walk.names, walk.busy
@@ -99,7 +103,8 @@ class LayerReader:
         self._untold = None if self.watch is None else {}
 
     def finish(self) -> None:
-        """Read everything anew from now on, and let go of the watch."""
+        """Read everything anew from now on, link instead of copying, and let go of the watch."""
+        self.linker.finish()
         if self.watch is not None:
             self.watch.close()
         self.watch, self.known, self._untold, self._is_last = None, {}, None, True
@@ -118,7 +123,7 @@ class _HardLink(Exception):
 
 
 class _LiveWalk(UpperWalk):
-    """Reads files that others may be writing: it stores a copy, hashed after it was made."""
+    """Reads files that others may be writing: until the end it stores copies of them."""
 
     def __init__(
         self, reader: LayerReader, batch: Batch, told: Tree, named: Named | None, now_ns: int
@@ -180,7 +185,7 @@ class _LiveWalk(UpperWalk):
             if status.st_nlink > 1 and not self._is_whole and path not in reader.busy:
                 raise _HardLink
             reader.watch.skip_opening(path)
-            if status.st_nlink > 1 or _has_writer(fd):
+            if status.st_nlink > 1 or has_writer(fd):
                 self.busy.add(path)
             status = os.fstat(fd)
         key = (status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns)
@@ -200,7 +205,9 @@ class _LiveWalk(UpperWalk):
             node = node.replace(inline=data, size=len(data))
         else:
             before = self._told.lookup(path) or reader.below(path)
-            node = stored_file(node, fd, self.batch, reader.cas, before)
+            node = reader.linker.stored(
+                node, fd, path, self.batch, before=before, has_xattrs=bool(names)
+            )
         if status.st_ctime_ns < self._now_ns - SETTLED_NS:
             reader.known[key] = node
         return node
@@ -215,17 +222,6 @@ def _kind(fd: int, name: bytes) -> int:
         kind = stat.S_IFMT(os.stat(name, dir_fd=fd, follow_symlinks=False).st_mode)
         return kind if kind in (stat.S_IFREG, stat.S_IFDIR) else 0
     return 0
-
-
-def _has_writer(fd: int) -> bool:
-    """A read lease is granted only for a file that nobody has open for writing (fcntl(2))."""
-    try:
-        fcntl.fcntl(fd, fcntl.F_SETSIG, signal.SIGURG)  # As in ``eviction.is_open``.
-        fcntl.fcntl(fd, fcntl.F_SETLEASE, fcntl.F_RDLCK)
-        fcntl.fcntl(fd, fcntl.F_SETLEASE, fcntl.F_UNLCK)
-    except OSError:
-        return True
-    return False
 
 
 def changes_of(told: Node | None, update: Node) -> Node | None:

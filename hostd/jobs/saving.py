@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from hostd.fs import ImageStore, RootFS
 from hostd.fs.changes import ChangeReader
 from hostd.fs.layer_saver import LayerSaver
+from hostd.fs.linking import Linker
 from hostd.ids import ImageId
 from hostd.jobs.saved_state import KeptAttempt
 from hostd.model import ImageConfig
@@ -33,7 +34,11 @@ class Saver(LayerSaver):
         super().__init__(
             images,
             ChangeReader(
-                root.path, root.upper, kept=(paths.directory, paths.output), dropped=paths.dropped
+                root.path,
+                root.upper,
+                kept=(paths.directory, paths.output),
+                dropped=paths.dropped,
+                linker=Linker(root.path, root.upper, images.cas),
             ),
             ImageConfig(workdir=paths.directory, env={"HOSTD_OUTPUT": paths.output}),
             layers=[*kept.of_other_ranks, *layers],

@@ -18,6 +18,7 @@ from typing import Final
 
 from hostd import libc
 from hostd.errors import StorageFullError
+from hostd.fs.linking import linked_inodes
 from hostd.fs.rootfs import TRASH
 from hostd.fs.shedding import BLOCK_BYTES, shed
 from hostd.log import get_logger
@@ -113,7 +114,7 @@ class DiskGuard:
             return
         least = BLOCK_BYTES if lacks_inodes else 0
         uses = [await self._use(each, least) for each in list(self._allocations.unclosed.values())]
-        trash = await asyncio.to_thread(disk_use.used_bytes, self._data_dir / TRASH, least)
+        trash = await asyncio.to_thread(_trash_bytes, self._data_dir / TRASH, least)
         leaving = {each.allocation.id: each.root_bytes for each in uses if _leaves(each.allocation)}
         leaving |= {TRASH: trash} if trash else {}
         now_s = time.monotonic()
@@ -137,14 +138,14 @@ class DiskGuard:
         volumes, log_bytes = self._volumes_of(allocation), self._log_bytes(allocation.id)
 
         def measure() -> _Use:
-            own = disk_use.used_bytes(root.upper, least) if root is not None else 0
+            own = disk_use.layer_bytes(root.upper, least) if root is not None else 0
             if container is not None and container.is_running:
                 with contextlib.suppress(OSError):
                     own += disk_use.deleted_bytes(container.cgroup.members())
             return _Use(
                 allocation,
                 own,
-                own + log_bytes + sum(disk_use.used_bytes(each, least) for each in volumes),
+                own + log_bytes + sum(disk_use.layer_bytes(each, least) for each in volumes),
             )
 
         return await asyncio.to_thread(measure)
@@ -174,6 +175,12 @@ class DiskGuard:
                 allocation.dropped = f"what was not saved yet of {names}{more} was dropped"
             if (root := allocation.root) is not None:
                 await asyncio.to_thread(_let_go, root.path.parent, [upper for upper, _ in layers])
+
+
+def _trash_bytes(trash: Path, least: int) -> int:
+    """Return the space that comes back when the layers of ended containers have been deleted."""
+    linked = {inode for layer in trash.glob("*") for inode in linked_inodes(layer / "upper")}
+    return disk_use.used_bytes(trash, least, linked)
 
 
 def _let_go(roots: Path, uppers: Sequence[Path]) -> None:

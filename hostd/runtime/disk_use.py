@@ -11,8 +11,10 @@ import asyncio
 import contextlib
 import glob
 import os
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from pathlib import Path
+
+from hostd.fs.linking import linked_inodes
 
 LOOK_S = 1.0
 REST_FACTOR = 20
@@ -21,7 +23,7 @@ BLOCK_BYTES = 512
 """The unit of ``st_blocks`` (stat(2))."""
 
 
-def used_bytes(top: Path, each_bytes_min: int = 0) -> int:
+def used_bytes(top: Path, each_bytes_min: int = 0, linked: Collection[int] = ()) -> int:
     """Disk space below a directory that changes meanwhile, hard links counted once; blocking."""
     blocks: dict[int, int] = {}
     waiting = [str(top)]
@@ -29,10 +31,17 @@ def used_bytes(top: Path, each_bytes_min: int = 0) -> int:
         with contextlib.suppress(OSError), os.scandir(waiting.pop()) as entries:
             for entry in entries:
                 with contextlib.suppress(FileNotFoundError):
-                    blocks[entry.inode()] = entry.stat(follow_symlinks=False).st_blocks
+                    status = entry.stat(follow_symlinks=False)
+                    if status.st_nlink == 1 or entry.inode() not in linked:
+                        blocks[entry.inode()] = status.st_blocks
                 if entry.is_dir(follow_symlinks=False):
                     waiting.append(entry.path)
     return sum(max(each * BLOCK_BYTES, each_bytes_min) for each in blocks.values())
+
+
+def layer_bytes(upper: Path, each_bytes_min: int = 0) -> int:
+    """As ``used_bytes`` for a writable layer, without the files that the store has taken over."""
+    return used_bytes(upper, each_bytes_min, linked_inodes(upper))
 
 
 def deleted_bytes(pids: Iterable[int]) -> int:

@@ -22,7 +22,7 @@ from hostd.fs.image import ImageStore
 from hostd.ids import Digest, HostId, ImageId
 from hostd.model.disk import DiskItem, DiskUsage
 from hostd.peer import Cluster
-from hostd.runtime.disk_use import BLOCK_BYTES, used_bytes
+from hostd.runtime.disk_use import BLOCK_BYTES, layer_bytes, used_bytes
 from hostd.store import Store
 
 _IN_USE = "unnamed images in use", "hostctl image prune, after their apps and jobs"
@@ -153,7 +153,7 @@ def _add_directories(
 ) -> None:
     for label, upper in writers:
         if upper.is_relative_to(data_dir):
-            sizes[label] += used_bytes(upper)
+            sizes[label] += layer_bytes(upper)
     for name, (kind, freed_by) in _DIRECTORIES.items():
         sizes[_Label(kind, freed_by=freed_by)] = used_bytes(data_dir / name)
     sizes[_Label("incomplete and damaged content", freed_by="within 7 days")] = sum(

@@ -162,7 +162,9 @@ class AttachedVolume:
 
     def _overlay(self, root: RootFS, image: ImageId, committed: Committed) -> _Overlay:
         below = partial(self._parts.writer.node_at, image)
-        reader = LayerReader(root.upper, self._parts.cas, below, is_owned=root.owner is not None)
+        reader = LayerReader(
+            root.upper, self._parts.cas, below, is_owned=root.owner is not None, root=root.path
+        )
         return _Overlay(root, committed, reader, (committed.seen, image))
 
     @property

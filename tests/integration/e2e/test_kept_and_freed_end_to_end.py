@@ -2,6 +2,8 @@
 
 import asyncio
 import fcntl
+import hashlib
+import itertools
 import json
 import os
 import shutil
@@ -16,6 +18,7 @@ import psutil
 import pytest
 
 import hostd
+from hostd.runtime.disk_guard import reserve_of
 from hostd.sdk.building import build_whole
 from tests.cluster.lab import give_base_image, wait_for
 from tests.daemon_process import CACHE, DaemonProcess
@@ -125,18 +128,16 @@ def ext4_disk():
             subprocess.run(["umount", "-l", place], check=False)
 
 
-@pytest.mark.long
-def test_the_logs_of_ended_jobs_survive_power_cuts():
+@contextmanager
+def daemon_on_own_disk():
+    """Yield a daemon, and a function that cuts the power of its disk and starts it again."""
     with ext4_disk() as (place, cut_power, boot):
         asyncio.run(give_base_image(linked := place.with_name("linked")))
         subprocess.run(["cp", "-a", f"{linked}/.", place], check=True)
         os.sync()
         with DaemonProcess(place, **{"runtime.outlive_s": 0}) as daemon:
-            logs = {}
-            for _ in range(3):
-                for size in (30, 3_000) * 4:
-                    job = ended_job(daemon, RANDOM_LINES.format(size))
-                    logs[job] = log_of(daemon, job)
+
+            def power_cycle():
                 helpers = psutil.Process(daemon.process.pid).children(recursive=True)
                 cut_power()
                 daemon.kill9()
@@ -145,8 +146,68 @@ def test_the_logs_of_ended_jobs_survive_power_cuts():
                         helper.kill()
                 boot()
                 daemon.start()
-                assert {job: log_of(daemon, job) for job in logs} == logs
-                assert all(lines[-1] == "last line" for lines in logs.values())
+
+            yield daemon, power_cycle
+
+
+@pytest.mark.long
+def test_the_logs_of_ended_jobs_survive_power_cuts():
+    with daemon_on_own_disk() as (daemon, power_cycle):
+        logs = {}
+        for _ in range(3):
+            for size in (30, 3_000) * 4:
+                job = ended_job(daemon, RANDOM_LINES.format(size))
+                logs[job] = log_of(daemon, job)
+            power_cycle()
+            assert {job: log_of(daemon, job) for job in logs} == logs
+            assert all(lines[-1] == "last line" for lines in logs.values())
+
+
+def written_by_job(daemon, directory, sizes):
+    """Run a job that writes files of these sizes and logs their hashes; its id."""
+    script = f"""cd {directory}; for size in {" ".join(map(str, sizes))}; do
+        head -c $size /dev/urandom > $size; chmod 751 $size
+        echo $size $(sha256sum < $size)
+    done"""
+    volume = ("--volume", "kept:/kept")
+    done = daemon.hostctl("-q", "submit", "--no-files", *volume, "sh", "-c", script)
+    job = done.stdout.strip()
+    ended = daemon.client().request("GET", f"/api/v1/jobs/{job}?wait_s=55", timeout=60)
+    assert ended["state"] == "succeeded", ended["reason"]
+    return job
+
+
+def assert_whole(daemon, job, directory, place):
+    """The job's files come back as it wrote them."""
+    words = ("job", "get", job, "--to") if directory == "." else ("volume", "get", "kept", "/")
+    assert daemon.hostctl(*words, str(place)).returncode == 0
+    for name, sha256, _ in map(str.split, lines := log_of(daemon, job)):
+        assert hashlib.sha256((place / name).read_bytes()).hexdigest() == sha256
+        assert (place / name).stat().st_mode & 0o777 == 0o751
+    assert lines
+
+
+@pytest.mark.long
+def test_the_linked_files_of_ended_jobs_survive_power_cuts(tmp_path):
+    few, many = [5_000, 20_000_000], range(30_000, 30_040)  # Synced one by one, and together.
+    with daemon_on_own_disk() as (daemon, power_cycle):
+        assert daemon.hostctl("volume", "create", "kept").returncode == 0
+        for directory, sizes in itertools.product([".", "/kept"], [few, many]):
+            job = written_by_job(daemon, directory, sizes)
+            power_cycle()
+            assert_whole(daemon, job, directory, tmp_path / job)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("directory", [".", "/kept"])
+def test_a_file_is_saved_although_its_copy_would_not_fit_the_disk(directory, tmp_path):
+    with daemon_on_own_disk() as (daemon, _):
+        assert daemon.hostctl("volume", "create", "kept").returncode == 0
+        room = reserve_of(daemon.data_dir, 0) + 150_000_000
+        filled = shutil.disk_usage(daemon.data_dir).free - room
+        subprocess.run(["fallocate", "-l", str(filled), daemon.data_dir / "filler"], check=True)
+        job = written_by_job(daemon, directory, [100_000_000])
+        assert_whole(daemon, job, directory, tmp_path)
 
 
 def built(daemon, *sizes, name=None):

@@ -89,5 +89,6 @@ def test_what_a_job_wrote_beyond_the_quota_is_kept_where_its_reason_says(daemon)
     assert done.returncode != 0
     place = Path(re.search(r"they are in (\S+)", done.stderr)[1])
     assert place.parent == daemon.data_dir / "unsaved"
-    assert (place / "large").stat().st_size == 2_000_000
+    status = (place / "large").stat()
+    assert (status.st_size, status.st_nlink, status.st_mode) == (2_000_000, 1, 0o100644)
     shutil.rmtree(place.parent)

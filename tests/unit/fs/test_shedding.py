@@ -15,7 +15,7 @@ from hostd.fs.volumes import empty_volume
 from tests.unit.fs.test_volume_layers import Writer, names
 
 
-def test_what_is_not_saved_goes_first_then_the_largest_until_the_rest_can_be_copied(tmp_path):
+def test_what_is_not_saved_goes_first_then_the_largest_until_there_is_room_to_spare(tmp_path):
     sizes = {"tmp/a": 8, "work/large": 100, "work/middle": 40, "work/small": 8}
     for name, kib in sizes.items():
         (path := tmp_path / "upper" / name).parent.mkdir(parents=True, exist_ok=True)
