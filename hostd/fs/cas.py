@@ -26,7 +26,7 @@ from __future__ import annotations
 import errno
 import itertools
 import os
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -119,7 +119,7 @@ class CAS:
 
     def has(self, name: Digest) -> bool:
         """Whether the blob is here; says nothing of its bytes."""
-        return os.path.exists(self._file(name))
+        return os.access(self._file(name), os.F_OK)
 
     def size(self, name: Digest) -> int:
         """The blob's size in bytes.
@@ -158,6 +158,21 @@ class CAS:
                 stamp = self._put(name, data, sync=sync)
             self._stamps.record([(_key(name), stamp)], persist=sync)
         return name
+
+    def put_hashed(self, blobs: Mapping[Digest, bytes]) -> None:
+        """Store small blobs that the caller has just hashed; on disk after the next ``sync``.
+
+        Raises:
+            StorageFullError: no space is left. Some of them may have been stored.
+        """
+        stamps = []
+        try:
+            with storage_errors():
+                self.check_room(sum(map(len, blobs.values())))
+                for name, data in blobs.items():
+                    stamps.append((_key(name), self._put(name, data, sync=False)))
+        finally:
+            self._stamps.record(stamps, persist=False)
 
     def _put(self, name: Digest, data: bytes, *, sync: bool) -> bytes:
         """Write what was hashed; the file's stamp."""

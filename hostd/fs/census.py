@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from hostd.fs.patches import hides
 from hostd.fs.pieces import pieces_of
-from hostd.fs.tree import Node, Tree
+from hostd.fs.tree import Node, Tree, split
 from hostd.ids import Digest, ImageId
 
 if TYPE_CHECKING:
@@ -34,8 +34,11 @@ class Census:
         """The caller may have lost blobs."""
         self._open = {}
 
-    def lacking(self, image: ImageId) -> dict[Digest, int]:
+    def lacking(self, image: ImageId, *, below: bytes = b"") -> dict[Digest, int]:
         """The blobs of an image that the caller does not have, with their sizes.
+
+        Args:
+            below: leave out the files that are not in this directory.
 
         Raises:
             NotFoundError, BlobMissingError, BlobCorruptError: its index or a patch is not here.
@@ -58,6 +61,9 @@ class Census:
             files = [each for each in (known[key] if key in known else walk()) if self._lacks(each)]
             if key is not None:
                 known[key] = files
+            if below:
+                inside = b"/".join((b"", *split(below), b""))
+                files = [each for each in files if each[0].startswith(inside)]
             above = layers[number:]
             found |= {d: n for at, d, n in files if not any(hides(each, at) for each in above)}
         return found

@@ -17,13 +17,16 @@ import asyncio
 import builtins
 import contextlib
 import random
+import time
 from collections.abc import (
     AsyncIterator,
     Awaitable,
     Callable,
     Collection,
     Coroutine,
+    Iterable,
     Iterator,
+    Mapping,
     Sequence,
 )
 from concurrent.futures import ThreadPoolExecutor
@@ -44,7 +47,7 @@ from hostd.fs.cas import CAS
 from hostd.fs.chunks import BIG_BLOB_MIN, CHUNK_BYTES, ChunkList, ChunkStore, PartialBlob
 from hostd.fs.readahead import ReadAhead
 from hostd.fs.sources import BATCH_BLOBS_MAX, BATCH_BYTES_MAX, BlobSource, HasCopies, may_return
-from hostd.ids import Digest, ImageId, image_id
+from hostd.ids import Digest, ImageId, digest, image_id
 from hostd.log import get_logger
 
 log = get_logger(__name__)
@@ -73,6 +76,8 @@ _WHOLE = -1
 
 T = TypeVar("T")
 _Key = Digest | tuple[Digest, int]
+Progress = Callable[[int, int], None]
+"""Is told how many more bytes, and how many more whole blobs, have arrived."""
 _Ask = Callable[[BlobSource], Awaitable[None]]
 
 
@@ -106,6 +111,8 @@ class Fetcher:
         self._sources = tuple(sources)
         self.expects_sources = False
         """They are about to be replaced by more: until then, readers wait for what nobody has."""
+        self.on_miss: Callable[[Digest], None] = lambda _d: None
+        """Is told of each small blob that a reader waits for."""
         self._failed_at_s: dict[str, float] = {}
         self._timeout_s = timeout_s
         self._running: dict[_Key, asyncio.Future[Outcome]] = {}
@@ -165,6 +172,7 @@ class Fetcher:
 
     async def fetch_late(self, d: Digest) -> None:
         """The same, for a reader who waits: the blob is in the layer that the kernel tries next."""
+        self.on_miss(d)
         await self._for_reader(lambda: self.fetch(d))
         await self._in_thread(lambda: self._cas.link_late(d))
 
@@ -197,15 +205,34 @@ class Fetcher:
             blobs: names and sizes. What cannot be had is left to whoever reads it. Big blobs are
                 left out: they are served while they arrive.
         """
-        slots = asyncio.Semaphore(BATCHES_PARALLEL)
+        await _in_parallel(self._bring_batch, _batches(blobs), BATCHES_PARALLEL)
+
+    async def fetch_all(
+        self, sizes: Mapping[Digest, int], arrived: Progress = lambda _bytes, _blobs: None
+    ) -> None:
+        """Make sure that the CAS has all of these blobs. Small ones come first, in batches.
+
+        Raises:
+            BlobMissingError, BlobCorruptError, TimeoutError, StorageFullError: as ``fetch``, for
+                the first blob that cannot be had. What has arrived stays.
+        """
 
         async def bring(batch: Sequence[Digest]) -> None:
-            async with slots:
-                await self._bring_batch(batch)
+            for d in await self._bring_batch(batch):
+                await self.fetch(d)
+            arrived(sum(sizes[d] for d in batch), len(batch))
 
-        async with asyncio.TaskGroup() as tasks:
-            for batch in _batches(blobs):
-                tasks.create_task(bring(batch))
+        batches = await self._in_thread(lambda: list(_batches(sizes.items())))
+        random.shuffle(batches)  # Hosts that begin together then have something for each other.
+        await _in_parallel(bring, batches, BATCHES_PARALLEL)
+        for d in [d for d, size in sizes.items() if size >= BIG_BLOB_MIN]:
+            chunks = self._chunks.find(d)
+            if chunks is None or self._cas.has(d):
+                await self.fetch(d)
+                arrived(sizes[d], 1)
+            else:
+                await self._fetch_all_chunks(d, chunks, arrived)
+                arrived(0, 1)
 
     async def fetch_manifest(self, image: ImageId) -> bytes:
         """The manifest of an image that this host lacks.
@@ -297,13 +324,17 @@ class Fetcher:
             await self._ask_all(_of_every_copy(ask, d, 0), _nowhere(d))
         self._count["fetched"] += 1
 
-    async def _bring_batch(self, digests: Sequence[Digest]) -> None:
-        """Fetch blobs together; who waits for one that did not come begins a fetch of its own."""
+    async def _bring_batch(self, digests: Sequence[Digest]) -> list[Digest]:
+        """Fetch blobs together, and return those that did not come with the batch.
+
+        Who waits for one of those begins a fetch of its own.
+        """
+        absent = [d for d in digests if not self._cas.has(d)]
+        loop = asyncio.get_running_loop()
         waiting: dict[_Key, asyncio.Future[Outcome]] = {
-            d: asyncio.get_running_loop().create_future()
-            for d in digests
-            if d not in self._running and not self._cas.has(d)
+            d: loop.create_future() for d in absent if d not in self._running
         }
+        came: set[Digest] = set()
         self._running.update(waiting)
 
         def settle(d: _Key, outcome: Outcome) -> None:
@@ -316,12 +347,14 @@ class Fetcher:
                     if waiting:
                         wanted = [d for d in digests if d in waiting]
                         for stored in await self._ask_batch(source, wanted):
+                            came.add(stored)
                             settle(stored, None)
         except (Error, OSError) as error:
             log.warning("batch of blobs is incomplete", why=str(error), missing=len(waiting))
         finally:
             for d in list(waiting):
                 settle(d, _Abandoned())
+        return [d for d in absent if d not in came]
 
     async def _ask_batch(self, source: BlobSource, digests: Sequence[Digest]) -> Collection[Digest]:
         """Those that the source delivered whole."""
@@ -338,17 +371,15 @@ class Fetcher:
     def _store_all(
         self, source: BlobSource, blobs: Sequence[tuple[Digest, bytes]], wanted: set[Digest]
     ) -> Collection[Digest]:
-        stored = set()
+        whole = {}
         for d, data in blobs:
             if d in wanted:
-                try:
-                    with self._cas.writer(expected=d, sync=False) as writer:
-                        writer.write(data)
-                        writer.commit()
-                    stored.add(d)
-                except BlobCorruptError as error:
-                    self._blame(source, error.text)
-        return stored
+                if (name := digest(blake3(data).hexdigest())) == d:
+                    whole[d] = data
+                else:
+                    self._blame(source, f"content of {len(data)} bytes is {name}, expected {d}")
+        self._cas.put_hashed(whole)
+        return whole.keys()
 
     # --- chunks ----------------------------------------------------------------------------------
 
@@ -423,21 +454,17 @@ class Fetcher:
         self._count["fetched"] += 1
         log.info("big blob is complete", blob=partial.name, size_bytes=partial.chunks.size)
 
-    async def _fetch_all_chunks(self, d: Digest, chunks: ChunkList) -> None:
-        slots = asyncio.Semaphore(CHUNKS_PARALLEL)
+    async def _fetch_all_chunks(
+        self, d: Digest, chunks: ChunkList, arrived: Progress = lambda _bytes, _blobs: None
+    ) -> None:
         # Each host in another order: those that begin together soon have something for each other.
         numbers = random.sample(range(len(chunks)), len(chunks))
 
         async def bring(number: int) -> None:
-            async with slots:
-                await self._bring_chunk(d, number)
+            await self._bring_chunk(d, number)
+            arrived(chunks.length(number), 0)
 
-        try:
-            async with asyncio.TaskGroup() as tasks:
-                for number in numbers:
-                    tasks.create_task(bring(number))
-        except BaseExceptionGroup as group:
-            raise group.exceptions[0] from None
+        await _in_parallel(bring, numbers, CHUNKS_PARALLEL)
         if (partial := self._partials.get(d)) is not None:
             await self._finish(partial)
 
@@ -445,13 +472,13 @@ class Fetcher:
 
     def _ordered(self) -> list[BlobSource]:
         """As they were given, but those that failed lately come last."""
-        now_s = asyncio.get_running_loop().time()
+        now_s = time.monotonic()
         never_s = now_s - DEMERIT_S
         return sorted(self._sources, key=lambda s: self._failed_at_s.get(s.name, never_s) > never_s)
 
     def _blame(self, source: BlobSource, why: str) -> None:
         log.warning("source failed", source=source.name, why=why)
-        self._failed_at_s[source.name] = asyncio.get_event_loop().time()
+        self._failed_at_s[source.name] = time.monotonic()
 
     async def _ask_all(self, ask: _Ask, missing: BlobError) -> None:
         """Ask one source after the other; each has its part of the time."""
@@ -492,7 +519,26 @@ def _of_every_copy(ask: _Ask, d: Digest, offset: int) -> _Ask:
     return ask_again
 
 
-def _batches(blobs: Sequence[tuple[Digest, int]]) -> Iterator[list[Digest]]:
+async def _in_parallel(
+    work: Callable[[T], Awaitable[object]], items: Iterable[T], count: int
+) -> None:
+    """Work on the items in their order, so many at a time. The first error ends all of it."""
+    rest = iter(items)
+
+    async def take_turns() -> None:
+        for item in rest:
+            await work(item)
+            await asyncio.sleep(0)  # Work that finds everything here never waits.
+
+    try:
+        async with asyncio.TaskGroup() as tasks:
+            for _ in range(count):
+                tasks.create_task(take_turns())
+    except BaseExceptionGroup as group:
+        raise group.exceptions[0] from None
+
+
+def _batches(blobs: Iterable[tuple[Digest, int]]) -> Iterator[list[Digest]]:
     """In order, each within the limits of a batch; single blobs may be larger."""
     batch: list[Digest] = []
     room = BATCH_BYTES_MAX

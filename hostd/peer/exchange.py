@@ -26,6 +26,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass
+from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
 import msgspec
@@ -34,7 +35,7 @@ from hostd import libc
 from hostd.errors import BlobMissingError, ConnectionError, Error, NotFoundError
 from hostd.fs.chunks import BIG_BLOB_MIN, CHUNK_BYTES
 from hostd.fs.sources import BATCH_BLOBS_MAX, Bytes, Sink
-from hostd.ids import Digest, HostId, ImageId, is_guest
+from hostd.ids import Digest, HostId, ImageId, hex_of, is_guest
 from hostd.log import get_logger
 from hostd.peer.bulk import Part
 from hostd.peer.channel import Channel, Priority
@@ -139,8 +140,8 @@ class BlobServer:
         return file, rest if part.length is None else min(rest, part.length)
 
     def _open(self, part: Part) -> int:
-        whole = self._cas.path(part.digest)
-        paths = [whole]
+        whole = f"{self._cas.directory_of(part.digest)}/{hex_of(part.digest)[2:]}"
+        paths: list[str | Path] = [whole]
         arriving = self._fetcher.arriving(part.digest)
         if arriving is not None and part.length and arriving.has(part.offset, part.length):
             paths = [whole, arriving.path, whole]  # It moves when it is complete.
@@ -323,13 +324,18 @@ class PeerSource:
         await self._learn(digests)
         parts: dict[HostId, list[Digest]] = {}
         shares: dict[HostId, int] = {}
+        choices: dict[object, list[HostId]] = {}  # Most blobs of a batch have the same holders.
         for d in digests:
-            holders = [each for each in self._holders(d) if self._peers.bulk.can_dial(each)]
-            if holders:
-                near = [each for each in holders if is_guest(each) == is_guest(holders[0])]
+            if (known := self._known.get(d)) is None:
+                continue
+            alike = d if d in self._damaged else tuple(known.hosts.items())
+            if (near := choices.get(alike)) is None:
+                holders = [each for each in self._holders(d) if self._peers.bulk.can_dial(each)]
+                near = choices[alike] = [e for e in holders if is_guest(e) == is_guest(holders[0])]
+            if near:
                 best = min(near, key=lambda each: self._load(each) + shares.get(each, 0))
                 parts.setdefault(best, []).append(d)
-                shares[best] = shares.get(best, 0) + self._known[d].size
+                shares[best] = shares.get(best, 0) + known.size
         async with asyncio.TaskGroup() as tasks:
             for host_id, part in parts.items():
                 tasks.create_task(self._fetch_part(host_id, part, shares[host_id], deliver))
