@@ -21,6 +21,8 @@ from hostd.fs import (
     ImageStore,
     StoreKeeper,
 )
+from hostd.fs.prefetch import Prefetcher
+from hostd.fs.read_around import ReadAround
 from hostd.ids import ImageId, is_guest
 from hostd.peer import Peers
 from hostd.peer.copies import Copies
@@ -30,6 +32,7 @@ from hostd.peer.joining import PKI
 from hostd.peer.site import Sites, join_site
 from hostd.peer.trust import Trust
 from hostd.runtime.disk_guard import reserve_of
+from hostd.scheduler.staging import offer_staging
 
 if TYPE_CHECKING:
     from hostd.cloud.buckets.blob_bucket import BlobBucket
@@ -99,6 +102,12 @@ class Content:
         )
         await self.fs.start(keep=keep, spare=spare)
         state.stack.push_async_callback(self.fs.close)
+        self.prefetcher = Prefetcher(
+            self.images, self.fetcher, budget_bytes=config.fs.cas_bytes_max
+        )
+        self.fetcher.on_miss = ReadAround(
+            self.images, self.fetcher, self.prefetcher, self.fs
+        ).note_miss
         peer = state.config.peer
         self.copies = Copies(
             state.cluster,
@@ -116,6 +125,7 @@ class Content:
         blobs = BlobServer(self.cas, self.images, self.fetcher, keeper)
         cluster.offer(partial(join_blobs, config, self.fetcher, blobs, self._buckets()))
         cluster.offer(self.copies.offer)
+        cluster.offer(partial(offer_staging, self.prefetcher.stage))
         cluster.offer(partial(self._join_site, machine_end))
 
     async def secure(self, image: ImageId) -> None:

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from hostd.assembly.host import Host
 from hostd.assembly.state import State
+from hostd.ids import ImageId
 from hostd.scheduler.loop import Allocator
 from hostd.scheduler.monitor import HostMonitor
+from hostd.scheduler.staging import Stager
 
 
 class Scheduling:
@@ -13,7 +15,11 @@ class Scheduling:
 
     def __init__(self, state: State, host: Host) -> None:
         config, clock = state.config, state.clock
-        self.allocator = Allocator(clock, preempt_after_s=config.limits.preempt_after_s)
+        self.allocator = Allocator(
+            clock,
+            preempt_after_s=config.limits.preempt_after_s,
+            data_wait_s=config.limits.data_wait_s,
+        )
         self.allocator.is_upgraded = lambda: state.store.all_hosts_know(3)
         self.monitor = HostMonitor(
             self.allocator,
@@ -22,4 +28,10 @@ class Scheduling:
             report_here=host.reporter.report,
             limits=config.limits,
         )
+
+        async def newest(volume_id: str) -> ImageId | None:
+            row = await state.store.volumes.latest(volume_id)
+            return None if row is None else row.image_id
+
+        self.stager = Stager(self.allocator, state.cluster, clock, newest)
         state.cluster.hosts_changed = self.monitor.update

@@ -18,7 +18,9 @@ from msgspec.structs import replace
 
 from hostd.jobs.causes import summary_of
 from hostd.jobs.options import Array, parse_array
-from hostd.model.jobs import JobState
+from hostd.model.jobs import JobProgram, JobState
+from hostd.model.objects import VolumeMount
+from hostd.scheduler.request import VolumeUse
 from hostd.store.job_records import JobAttemptRow, JobRow, TaskRow
 from hostd.store.jobs import JobStatus, TaskStatus
 
@@ -30,18 +32,25 @@ STEADY_US = 600 * 1_000_000
 _PENDING = TaskStatus(state="held")
 
 
+def volumes_of(program: JobProgram) -> tuple[VolumeUse, ...]:
+    """Return the volumes that a job mounts."""
+    mounts = (each for each in program.mounts if isinstance(each, VolumeMount))
+    return tuple(VolumeUse(intern(each.volume_id), each.sub_path) for each in mounts)
+
+
 class Job:
     """A job in the leader's memory. ``changed`` has the tasks that the store must still hear of."""
 
     __slots__ = (
         "_counts", "_cursor", "_ready", "changed", "dependency", "id", "name", "number", "owner",
-        "status", "submitted_at_us", "tasks", "terms",
+        "status", "submitted_at_us", "tasks", "terms", "volumes",
     )  # fmt: skip
 
     def __init__(self, row: JobRow, tasks: Iterable[TaskRow] = ()) -> None:
         self.number, self.id, self.name = row.number, row.id, row.name
         self.owner, self.submitted_at_us = intern(row.owner), row.submitted_at_us
         self.terms, self.dependency, self.status = row.terms, row.dependency, row.status
+        self.volumes = volumes_of(row.program)
         self.tasks: dict[int, TaskStatus] = {}
         self.changed: list[int] = []
         self._counts: dict[JobState, int] = {}

@@ -20,7 +20,7 @@ from hostd.ids import ContainerId, HostId, new_id
 from hostd.jobs.decisions import Decisions
 from hostd.jobs.dependencies import Dependencies
 from hostd.jobs.gang_ends import end_of_gang, ends_gang
-from hostd.jobs.job import Job
+from hostd.jobs.job import Job, volumes_of
 from hostd.jobs.options import parse_dependency
 from hostd.jobs.waiting import WaitingJobs, request_for
 from hostd.model.jobs import JobEvent, StopCause
@@ -231,7 +231,7 @@ class OpenJobs:
         if job.terms.begin_at_us != revision.terms.begin_at_us:  # Waiting for it earns no age.
             since_us = min(job.queued_at_us, revision.at_us)
             job.status = replace(job.status, queued_at_us=since_us)
-        job.terms = revision.terms
+        job.terms, job.volumes = revision.terms, volumes_of(revision.program)
         self._defer(job)
         self.decisions.revisions.append(revision)
         for each in self.attempts_of(job):

@@ -8,6 +8,7 @@ from __future__ import annotations
 import heapq
 from bisect import bisect_left
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from itertools import islice
 from operator import itemgetter
 
@@ -58,7 +59,8 @@ def request_of(
 def request_for(job: Job, copies: int = 1) -> AllocationRequest:
     """``request_of`` a job in memory."""
     order = {"at_us": job.queued_at_us, "priority": job.status.priority}
-    return request_of(job.id, job.name, job.owner, job.terms, copies=copies, **order)
+    request = request_of(job.id, job.name, job.owner, job.terms, copies=copies, **order)
+    return replace(request, volumes=job.volumes) if job.volumes else request
 
 
 def _line_key(job: Job) -> tuple[object, ...]:

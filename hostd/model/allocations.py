@@ -61,8 +61,8 @@ class WaitingRequest(Reply, frozen=True, kw_only=True):
     reason: str
     """In plain words."""
     cause: str = ""
-    """The code of the reason: ``rule``, ``host``, ``room``, ``reserved``, ``reclaim`` or
-    ``starts``. It is empty until the scheduler has considered the request."""
+    """The code of the reason: ``rule``, ``host``, ``room``, ``reserved``, ``reclaim``,
+    ``starts`` or ``data``. It is empty until the scheduler has considered the request."""
     obstacle: str = ""
     """The reason without the part that says what the request needs."""
     is_further: bool = False

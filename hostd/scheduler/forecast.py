@@ -9,12 +9,14 @@ from __future__ import annotations
 import itertools
 import math
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
+from hostd.ids import HostId
 from hostd.model.allocations import StartRange
 from hostd.scheduler.fair_share import Standings
 from hostd.scheduler.ledger import Allocation, Host, Ledger
+from hostd.scheduler.locality import Locality
 from hostd.scheduler.plan import History, Plan, plan
 from hostd.scheduler.queue import Queue
 from hostd.scheduler.reasons import Cause
@@ -41,6 +43,7 @@ class Snapshot:
     now_us: int
     booting: Sequence[tuple[int, Host]] = ()
     """Cloud instances, and when each is expected to be ready."""
+    volumes: Locality = field(default_factory=dict)
 
 
 class Forecast(NamedTuple):
@@ -49,6 +52,8 @@ class Forecast(NamedTuple):
     expected_us: float
     """On the wall clock; infinite: nothing can be told."""
     range: StartRange
+    hosts: tuple[HostId, ...] = ()
+    """Where it starts; empty: that is not known."""
 
 
 class Future:
@@ -56,9 +61,11 @@ class Future:
 
     def __init__(self, snapshot: Snapshot) -> None:
         self.found: dict[str, Forecast] = {}
-        self._queue, self._history, self._rules = snapshot.queue, snapshot.history, snapshot.rules
+        self._queue, self._history = snapshot.queue, snapshot.history
+        self._rules = replace(snapshot.rules, data_wait_s=0)  # Transfers are taken to be in time.
         self._begin_us = self._now_us = snapshot.now_us
         self._ledger = Ledger()
+        self._ledger.volumes.update(snapshot.volumes)
         for host in snapshot.hosts:
             self._ledger.set_host(replace(host, capacity=host.capacity._replace(starts=1 << 30)))
         self._booting = list(snapshot.booting)
@@ -139,6 +146,9 @@ class Future:
                 self._enter(Allocation.of(f"#{next(self._numbers)}", request, placement, now_us))
             if request.id in self._waiting:
                 self._note(request.id, now_us, self._after)
+            if (found := self.found.get(request.id)) is not None:
+                hosts = dict.fromkeys((*found.hosts, *(each.host_id for each in start.placements)))
+                self.found[request.id] = found._replace(hosts=tuple(hosts))
         for request_id, copies in self._plan.heirs().items():
             if (heir := queue.get(request_id)) is not None:
                 queue.put(heir.as_heir(copies))

@@ -7,6 +7,7 @@ import time
 from collections.abc import Callable, Collection
 
 from hostd.clock import Clock
+from hostd.ids import HostId
 from hostd.model.allocations import StartRange
 from hostd.scheduler.forecast import Forecast, Future, Snapshot
 
@@ -39,6 +40,22 @@ class Forecaster:
         """A range for each of these waiting requests."""
         if not request_ids:
             return {}
+        await self._renew(request_ids)
+        now_us = self._clock.wall_us()
+        new = StartRange(earliest_us=now_us, latest_us=None, cause="it has just been queued")
+        return {
+            key: _not_before(self._found[key].range, now_us) if key in self._found else new
+            for key in request_ids
+        }
+
+    async def hosts(self, request_ids: Collection[str]) -> dict[str, tuple[HostId, ...]]:
+        """Return where these waiting requests are expected to start, the earliest first."""
+        if request_ids:
+            await self._renew(request_ids)
+        wanted = set(request_ids)
+        return {key: each.hosts for key, each in self._found.items() if key in wanted}
+
+    async def _renew(self, request_ids: Collection[str]) -> None:
         self._collect()
         rested_s = (self._clock.monotonic_us() - self._begun_us) / 1e6
         is_quick = self._took_s < QUICK_S
@@ -50,12 +67,6 @@ class Forecaster:
         if self._making is not None and (is_quick or not is_known or rested_s > OLD_S):
             await asyncio.wait([self._making], timeout=WAIT_S)
             self._collect()
-        now_us = self._clock.wall_us()
-        new = StartRange(earliest_us=now_us, latest_us=None, cause="it has just been queued")
-        return {
-            key: _not_before(self._found[key].range, now_us) if key in self._found else new
-            for key in request_ids
-        }
 
     def _collect(self) -> None:
         if (making := self._making) is not None and making.done():

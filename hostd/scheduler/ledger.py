@@ -11,7 +11,8 @@ from hostd.ids import HostId
 from hostd.model.allocations import HeldAllocation
 from hostd.scheduler.fair_share import cost
 from hostd.scheduler.gpus import is_kind, size_of
-from hostd.scheduler.request import LAB, SLOTS, AllocationRequest, Shape
+from hostd.scheduler.locality import Whereabouts
+from hostd.scheduler.request import LAB, SLOTS, AllocationRequest, Shape, VolumeUse
 from hostd.scheduler.resources import (
     CPU_DIGITS,
     NOTHING,
@@ -244,6 +245,8 @@ class Ledger:
         self.stopping: set[str] = set()
         """The containers that have been told to end, but for those of functions."""
         self.unused: set[str] = set()
+        self.volumes: dict[VolumeUse, Whereabouts] = {}
+        """Where the volumes of waiting jobs are; empty on a single host."""
         self.lab = NOTHING
         """All hosts together, also those that are away."""
         self.all_gpus: Kind = frozenset()

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import OrderedDict
-from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
 from itertools import islice
@@ -20,7 +20,8 @@ from hostd.clock import Clock, scaled
 from hostd.errors import ConnectionError, ResourceExhaustedError, VersionMismatchError
 from hostd.ids import HostId, is_guest
 from hostd.model.allocations import HeldAllocation, StartRange, WaitingRequest, gpu_memory_of
-from hostd.scheduler import feasible, gpu_names, reasons
+from hostd.model.staging import Presence
+from hostd.scheduler import feasible, gpu_names, locality, reasons
 from hostd.scheduler.burst import CloudDemand, CloudPlan
 from hostd.scheduler.cloud_demand import DemandWatch
 from hostd.scheduler.fair_share import Standings, Usage
@@ -33,7 +34,7 @@ from hostd.scheduler.pools import Cloud
 from hostd.scheduler.queue import Queue
 from hostd.scheduler.reasons import Cause
 from hostd.scheduler.reclaim import Reclaimable
-from hostd.scheduler.request import ALL_POOLS, AllocationRequest, Tier
+from hostd.scheduler.request import ALL_POOLS, AllocationRequest, Tier, VolumeUse
 from hostd.scheduler.rules import Rules, check_caps
 from hostd.scheduler.timers import GuardedTimers, LoopTimers, Timer, Timers
 
@@ -72,9 +73,14 @@ class Allocator:
     """Gives out parts of hosts to all kinds of work."""
 
     def __init__(
-        self, clock: Clock, timers: Timers | None = None, *, preempt_after_s: float = 600
+        self,
+        clock: Clock,
+        timers: Timers | None = None,
+        *,
+        preempt_after_s: float = 600,
+        data_wait_s: float = 600,
     ) -> None:
-        self.rules = Rules(preempt_after_s=preempt_after_s)
+        self.rules = Rules(preempt_after_s=preempt_after_s, data_wait_s=data_wait_s)
         """Changed through ``set_rules``."""
         self.reading_rules = asyncio.Lock()
         """Held by whoever reads the rules in order to set them."""
@@ -82,6 +88,8 @@ class Allocator:
         """Ends a container of a request with ``is_preemptible``, for the request that follows."""
         self.on_unused: Callable[[str, AllocationRequest], None] = lambda _id, _taker: None
         """The same for a container of ``set_unused``."""
+        self.on_volumes: Callable[[Sequence[VolumeUse]], None] = lambda _volumes: None
+        """Is told the volumes of a request before the next pass."""
         self.is_upgraded: Callable[[], bool] = lambda: True
         """No host has version 0.1.0, which cannot read a wish for a part of a GPU."""
         self.gpu_memory_gib: dict[str, float] = {}
@@ -216,7 +224,63 @@ class Allocator:
 
     async def forecast(self, request_ids: Collection[str]) -> dict[str, StartRange]:
         """When those of the requests that wait are expected to start."""
-        return await self._forecaster.ranges([key for key in request_ids if self.queue.get(key)])
+        found = await self._forecaster.ranges([key for key in request_ids if self.queue.get(key)])
+        for key in found.keys() & self.awaiting_data.keys():
+            until_us = self._plan.reasons[key].until_us
+            if (request := self.queue.get(key)) is not None and request.demand.gpu:
+                now_us = self._clock.wall_us()
+                found[key] = StartRange(
+                    earliest_us=now_us,
+                    latest_us=max(until_us, now_us),
+                    cause="when its volumes have arrived",
+                )
+        return found
+
+    async def expected_hosts(self, request_ids: Collection[str]) -> dict[str, Collection[HostId]]:
+        """Return where waiting requests are expected to start, the earliest first.
+
+        Where the forecast cannot tell, a request's reservation does.
+        """
+        found = await self._forecaster.hosts(request_ids)
+        reserved = {
+            each.request.id: each.shares.keys() for each in self._plan.reservations.values()
+        }
+        return {key: hosts or reserved.get(key, ()) for key, hosts in found.items()}
+
+    @property
+    def awaiting_data(self) -> Mapping[str, Sequence[HostId]]:
+        """The requests that wait only for their volumes, with the hosts on which they have room."""
+        held = self._plan.awaiting_data
+        return {key: hosts for key, hosts in held.items() if self.queue.get(key) is not None}
+
+    def note_presence(self, volume: VolumeUse, hosts: Mapping[HostId, Presence]) -> None:
+        """Take what hosts have said about a volume; nothing if it is not followed any more."""
+        if (known := self.ledger.volumes.get(volume)) is None:
+            return
+        if any(
+            key not in known.hosts or known.hosts[key].state != hosts[key].state for key in hosts
+        ):
+            self._changed()
+        known.hosts = known.hosts | dict(hosts)  # A forecast's thread may be reading the old one.
+
+    def data_of_running(self, allocation_id: str) -> str:
+        """Say what happens to the volumes of a container; empty if its host has them."""
+        allocation = self.ledger.allocations.get(allocation_id)
+        if allocation is None or allocation.request is None:
+            return ""
+        return self._data_in_words(allocation.request, [allocation.host_id])
+
+    def _data_in_words(self, request: AllocationRequest, host_ids: Iterable[HostId]) -> str:
+        """Say what happens to a request's volumes, on the first of these hosts that has news."""
+        accounts, known = self.ledger.accounts, self.ledger.volumes
+        texts = (
+            locality.in_words(
+                accounts[key].host.name, locality.presences(request.volumes, key, known)
+            )
+            for key in host_ids
+            if key in accounts
+        )
+        return next(filter(None, texts), "") if request.volumes else ""
 
     def snapshot(self) -> Snapshot:
         """The present state, which later events do not change."""
@@ -232,6 +296,7 @@ class Allocator:
             rules=self.rules,
             now_us=self._clock.wall_us(),
             booting=self.cloud.booting(),
+            volumes=dict(self.ledger.volumes),
         )
 
     def submit(self, request: AllocationRequest, on_start: Callable[[Start], None]) -> None:
@@ -246,6 +311,7 @@ class Allocator:
             request = request.as_heir(min(earlier.heirs, request.copies))
         if earlier != request:
             self.queue.put(request)
+            self.on_volumes(request.volumes)
             self._places, self._forecaster.is_stale = None, True
             if earlier is not None or not self._waits_behind_its_like(request):
                 self._changed()
@@ -383,7 +449,13 @@ class Allocator:
     def _sentence(self, request: AllocationRequest, *, now_us: int) -> reasons.Sentence:
         request = self.queue.get(request.id) or request
         cloud = self.cloud.sentence(request, self.rules, now_us=now_us)
-        return reasons.sentence(request, self._plan.reason(request), now_us=now_us, cloud=cloud)
+        reason, hosts = self._plan.reason(request), self._plan.awaiting_data.get(request.id)
+        data = ""
+        if request.volumes:
+            accounts = self.ledger.accounts.items()
+            allowed = (key for key, e in accounts if feasible.matches(request.constraints, e.host))
+            data = self._data_in_words(request, hosts or allowed)
+        return reasons.sentence(request, reason, now_us=now_us, cloud=cloud, data=data)
 
     # --- allocations -----------------------------------------------------------------------------
 

@@ -3,6 +3,7 @@
 Requests are taken in the order of the queue. Each that its caps and class allow starts if it fits;
 else containers make way, and the room is kept for it; else it waits. The first that waits for each
 kind of GPU gets a reservation, which others may use only if they are expected to end in time.
+A request that fits may still wait for its volumes (``locality.py``).
 """
 
 from __future__ import annotations
@@ -14,11 +15,12 @@ from functools import cached_property
 from itertools import islice
 
 from hostd.ids import HostId
-from hostd.scheduler import feasible, rank
+from hostd.scheduler import feasible, locality, rank
 from hostd.scheduler.burst import Burst, CloudDemand, CloudPlan
 from hostd.scheduler.durations import Durations
 from hostd.scheduler.fair_share import Standings, Usage
 from hostd.scheduler.ledger import Account, Lease, Ledger, Placement
+from hostd.scheduler.locality import Wait
 from hostd.scheduler.preemption import Borrowed, Taker, jobs_that_give_way
 from hostd.scheduler.queue import GANG_SENIOR_US, SENIOR_US, Entry, Queue, Turns
 from hostd.scheduler.rank import Candidate
@@ -40,6 +42,8 @@ HOSTS_COMPARED_MAX = 8
 """On which a container would fit after preemptions; those with the cheapest victims are tried."""
 
 _Price = tuple[Stage, int, float, int, int]
+_Shares = list[tuple[HostId, Resources]]
+"""What each container of a request takes, and where."""
 _Bound = tuple[Reservation, ...]
 """The reservations that a request must leave alone."""
 
@@ -73,6 +77,8 @@ class Plan:
     """By the kinds of GPU that each waits for."""
     reasons: dict[str | tuple[str, Shape] | Shape, Reason] = field(default_factory=dict)
     """By the id of a request, else by its owner and shape, else by its shape."""
+    awaiting_data: dict[str, list[HostId]] = field(default_factory=dict)
+    """The requests that wait only for their volumes, with the hosts on which they have room."""
     cloud: CloudPlan = field(default_factory=CloudPlan)
 
     def reason(self, request: AllocationRequest) -> Reason | None:
@@ -120,8 +126,11 @@ def plan(
             turns.go_on()
             if (remainder := entry.request.after_start()) is not None:
                 turns.add(Entry.of(remainder, entry.number))
+        elif this.is_passed_for_data(entry):
+            turns.go_on()
         elif this.may_backfill(entry):
             turns.go_on(this.shorter_than(entry))
+    this.explain_data(queue)
     if cloud is not None:
         this.plan.cloud = this.burst(cloud)
     return this.plan
@@ -156,6 +165,8 @@ class _Pass:
         self._no_room: set[tuple[Shape, int]] = set()
         self._no_victims: set[tuple[Shape, int, str | None]] = set()
         """What has failed, with the number of reservations that bound it. Room only shrinks."""
+        self._passed_for_data: set[int] = set()
+        """The numbers of the entries that leave their room to others while their volumes travel."""
         self._waiting_for_room = 0
         self._backfills = 0
         self._ended: set[str] = set()
@@ -185,8 +196,8 @@ class _Pass:
         bound = self._bound(entry)
         attempt = shape, sum(1 << each.number for each in bound)
         if attempt not in self._no_room:
-            if self._start(request, shape, bound):
-                return True
+            if (shares := self._place(request, shape, bound)) is not None:
+                return self._start_unless_far(entry, shape, shares)
             self._no_room.add(attempt)
         if self._waiting_for_room < RECLAIMS_MAX and (
             reason := self._make_room(request, attempt, bound)
@@ -323,30 +334,70 @@ class _Pass:
             free = free | {key: free[key].minus(part) for key, part in reservation.shares.items()}
         return [(each, free[each.host.id]) for each in accounts]
 
-    def _start(self, request: AllocationRequest, shape: Shape, bound: _Bound) -> bool:
-        """Place all containers of the request, or none."""
-        free = self._free
-        shares: list[tuple[HostId, Resources]] = []
+    def _place(self, request: AllocationRequest, shape: Shape, bound: _Bound) -> _Shares | None:
+        """Find room for all containers of the request, without taking it."""
+        free, ledger = self._free, self._ledger
+        shares: _Shares = []
+        distances = None
+        if request.volumes:
+            distances = locality.distances(request.volumes, ledger.accounts, ledger.volumes)
         for _ in range(request.count):
             candidates = self._candidates(request, free, bound)
             if request.constraints.is_spread:
                 candidates = _without(candidates, {key for key, _ in shares})
-            chosen = rank.best(shape, request.image, candidates)
+            chosen = rank.best(shape, request.image, candidates, distances)
             if chosen is None:
-                return False
+                return None
             host_id, share = chosen[0].host.id, feasible.share(shape, chosen[1])
             free = free | {host_id: free[host_id].minus(share)}
             shares.append((host_id, share))
-        self._free = free
+        return shares
+
+    def _start_unless_far(self, entry: Entry, shape: Shape, shares: _Shares) -> bool:
+        """Start a copy that has room, or let it wait for its volumes; whether it takes the room."""
+        request = entry.request
+        wait = self._wait_for_data(request, shares) if request.volumes else Wait.NONE
+        if wait is not Wait.NONE:
+            self.plan.awaiting_data.setdefault(request.id, []).extend(key for key, _ in shares)
+        if wait is Wait.LEAVES_ROOM:
+            self._passed_for_data.add(entry.number)
+            return False
         for host_id, share in shares:
+            self._free[host_id] = self._free[host_id].minus(share)
             self._free_soon[host_id] = self._free_soon[host_id].minus(share)
         self._give(request, shape)
+        if wait is Wait.KEEPS_ROOM:
+            return True
         placements = (
             Placement(key, tuple(gpu.id for gpu in part.devices), self._lease(key, part))
             for key, part in shares
         )
         self.plan.starts.append(Start(request, tuple(placements)))
         return True
+
+    def _wait_for_data(self, request: AllocationRequest, shares: _Shares) -> Wait:
+        lab = {each.host.id for each in self._open[request.constraints] if not each.host.site}
+        return locality.wait_of(
+            request,
+            lab.intersection(key for key, _ in shares),
+            lab,
+            self._ledger.volumes,
+            now_us=self._now_us,
+            wait_s=self._rules.data_wait_s,
+        )
+
+    def is_passed_for_data(self, entry: Entry) -> bool:
+        """Whether it leaves its room to those behind it, also to those of its own line."""
+        return entry.number in self._passed_for_data
+
+    def explain_data(self, queue: Queue) -> None:
+        """After all turns: the volumes are the reason, whatever an array's other tasks wait for."""
+        for request_id, hosts in self.plan.awaiting_data.items():
+            request = queue.get(request_id)
+            assert request is not None, request_id
+            until_us = request.submitted_at_us + round(self._rules.data_wait_s * 1e6)
+            host = self._ledger.accounts[hosts[0]].host
+            self.plan.reasons[request_id] = Reason(Cause.DATA, host, until_us=until_us)
 
     def _give(self, request: AllocationRequest, shape: Shape) -> None:
         """Count one copy of a request as its owner's."""

@@ -9,13 +9,17 @@ one without rather to a host that has none free. One that shares goes where it l
 a shared GPU. Of hosts with equally many free GPUs, a container with several gets the one on which
 they are closest to each other.
 
+Volumes cost more than all of that. A container with GPUs goes where the least of its volumes is
+missing, and for one without GPUs that host counts as less loaded.
+
 Cloud instances come after the lab, and the fullest of them first, so that the others empty.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 
+from hostd.ids import HostId
 from hostd.model.allocations import gpu_memory_of
 from hostd.scheduler.gpu_topology import diameter
 from hostd.scheduler.gpus import choose, count_of
@@ -26,6 +30,8 @@ from hostd.scheduler.resources import Resources
 IMAGE_BONUS = 0.5
 """Of a core's load per core: fetching an image takes about as long as waiting for half a core."""
 LEADER_BONUS = 0.25
+VOLUME_BONUS = 1.5
+"""More than the other bonuses and the malus together."""
 GPU_MALUS = 0.5
 """For containers without GPUs where some are free: those need cores and memory, too."""
 
@@ -33,10 +39,18 @@ Candidate = tuple[Account, Resources]
 """A host, and what a request may use of it."""
 
 
-def best(shape: Shape, image: str, candidates: Iterable[Candidate]) -> Candidate | None:
+def best(
+    shape: Shape,
+    image: str,
+    candidates: Iterable[Candidate],
+    distances: Mapping[HostId, int] | None = None,
+) -> Candidate | None:
     """The host for one container that starts at once; None: it fits nowhere.
 
     Of equal hosts the one with the smaller id is taken.
+
+    Args:
+        distances: how much of its volumes each host lacks, if that is known.
     """
     need = shape.need
     fitting = [
@@ -46,12 +60,12 @@ def best(shape: Shape, image: str, candidates: Iterable[Candidate]) -> Candidate
     ]
     if any(each[0].host.is_disk_full for each in fitting):
         others = [each for each in fitting if not each[0].host.is_disk_full]
-        if (found := best(shape, image, others)) is not None:
+        if (found := best(shape, image, others, distances)) is not None:
             return found
     if not (instances := [each for each in fitting if each[0].host.site]):
-        return _least_loaded(shape, image, fitting)
+        return _least_loaded(shape, image, fitting, distances)
     lab = [each for each in fitting if not each[0].host.site]
-    return _least_loaded(shape, image, lab) or _fullest(shape, instances)
+    return _least_loaded(shape, image, lab, distances) or _fullest(shape, instances)
 
 
 def _fullest(shape: Shape, fitting: Sequence[Candidate]) -> Candidate | None:
@@ -97,7 +111,19 @@ def _emptiness(candidate: Candidate) -> tuple[float, int, str]:
     return min(parts), free.slots - whole.slots, account.host.id
 
 
-def _least_loaded(shape: Shape, image: str, fitting: Sequence[Candidate]) -> Candidate | None:
+def _nearest(
+    candidates: list[Candidate], distances: Mapping[HostId, int] | None
+) -> list[Candidate]:
+    """Keep the hosts that lack the least of the volumes."""
+    if not distances:
+        return candidates
+    least = min((distances[each.host.id] for each, _ in candidates), default=0)
+    return [each for each in candidates if distances[each[0].host.id] == least]
+
+
+def _least_loaded(
+    shape: Shape, image: str, fitting: list[Candidate], distances: Mapping[HostId, int] | None
+) -> Candidate | None:
     for wish in shape.gpu:
         if equipped := [
             each
@@ -105,16 +131,19 @@ def _least_loaded(shape: Shape, image: str, fitting: Sequence[Candidate]) -> Can
             if (each[1].gpus or each[1].parts) and choose(wish, each[1].gpus, each[1].parts)
         ]:
             return min(
-                _best_connected(wish, _tightest(wish, equipped)),
+                _best_connected(wish, _tightest(wish, _nearest(equipped, distances))),
                 key=lambda each: (len(each[1].gpus), _cost(each, image), each[0].host.id),
             )
     if shape.gpu:
         return None
-    return min(
-        fitting,
-        key=lambda each: (_cost(each, image) + GPU_MALUS * bool(each[1].gpus), each[0].host.id),
-        default=None,
-    )
+    near = {each.host.id for each, _ in _nearest(fitting, distances)} if distances else set()
+
+    def key(each: Candidate) -> tuple[float, HostId]:
+        host_id = each[0].host.id
+        malus = GPU_MALUS * bool(each[1].gpus) - VOLUME_BONUS * (host_id in near)
+        return _cost(each, image) + malus, host_id
+
+    return min(fitting, key=key, default=None)
 
 
 def _cost(candidate: Candidate, image: str) -> float:

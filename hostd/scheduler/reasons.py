@@ -34,6 +34,8 @@ class Cause(StrEnum):
     """Containers are ending to make way for it."""
     STARTS = "starts"
     """Its host is starting as many containers as it may at a time."""
+    DATA = "data"
+    """It has room, and waits for its volumes to reach that host."""
 
 
 class Reason(NamedTuple):
@@ -50,6 +52,8 @@ class Reason(NamedTuple):
     """That keeps it out, or its own."""
     rule: str = ""
     """In words."""
+    until_us: int = 0
+    """When it stops waiting for its volumes."""
 
 
 def reason_without_room(
@@ -113,13 +117,24 @@ class Sentence(NamedTuple):
 
 
 def sentence(
-    request: AllocationRequest, reason: Reason | None, *, now_us: int, cloud: str = ""
+    request: AllocationRequest,
+    reason: Reason | None,
+    *,
+    now_us: int,
+    cloud: str = "",
+    data: str = "",
 ) -> Sentence:
-    """The reason in plain words; ``now_us`` is the wall clock, ``cloud`` what pools do about it."""
+    """The reason in plain words.
+
+    Args:
+        now_us: the wall clock.
+        cloud: what pools do about it.
+        data: what happens to its volumes.
+    """
     if reason is None:
         return Sentence("waiting for the scheduler's next pass")
     closed = _closed(request, [each for each in reason.closed if not (cloud and each.site)])
-    also = "".join(f"; {each}" for each in (closed, cloud) if each)
+    also = "".join(f"; {each}" for each in (closed, cloud, data) if each)
     where = reason.host.name if reason.host is not None else ""
     match reason.cause:
         case Cause.RULE:
@@ -150,6 +165,13 @@ def sentence(
             return Sentence(
                 f"other containers are starting; {where} starts no more than {most} at a time"
             )
+        case Cause.DATA if data:
+            left = _about(max(reason.until_us - now_us, 0) / 1e6)
+            return Sentence(
+                f"{data}; it takes no GPU until they are there, for at most {left} more"
+            )
+        case Cause.DATA:
+            return Sentence("the hosts are being asked which of them has its volumes")
         case _:
             assert_never(reason.cause)
 

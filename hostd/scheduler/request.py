@@ -91,6 +91,14 @@ class CloudWish(NamedTuple):
 NO_CLOUD: Final = CloudWish("never")
 
 
+class VolumeUse(NamedTuple):
+    """A volume that work mounts."""
+
+    volume_id: str
+    directory: str = ""
+    """Of the volume; empty: all of it."""
+
+
 class Shape(NamedTuple):
     """Requests of one shape fit in the same places, and have the same rights."""
 
@@ -135,6 +143,8 @@ class AllocationRequest:
     """How often it is wanted. A function's copies after the first are FURTHER, unless NESTED."""
     image: str = ""
     """Hosts that have it are preferred."""
+    volumes: tuple[VolumeUse, ...] = ()
+    """Hosts that have them are preferred, and with GPUs it waits for them (``locality.py``)."""
     time_limit_s: float | None = None
     yields_within_s: float | None = None
     """Without a limit: the longest that its container stays when others need the room."""

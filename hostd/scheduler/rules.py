@@ -38,6 +38,8 @@ class Rules:
     preempts: bool = True
     preempt_after_s: float = 600
     """A job that is no scavenger runs so long before it may be preempted."""
+    data_wait_s: float = 600
+    """A job with GPUs waits for its volumes until it has been queued for so long."""
 
     def of(self, party: Party) -> ShareRule:
         """The rule of a user or group."""

@@ -49,7 +49,7 @@ class Lab(UnlikeHosts):
 
         return {
             key: (hours(told.earliest_us), hours(told.latest_us), told.cause)
-            for key, (_, told) in found.items()
+            for key, (_, told, _) in found.items()
         }
 
 
