@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import gc
 import http.client
 import json
 import os
@@ -320,6 +321,9 @@ def _run(config: Config, arguments: dict[str, Any]) -> int:
     command = arguments["command"]
     if command == "agent":
         require_sqlite()
+        # Full collections would walk through all modules again and again during a large upload.
+        gc.freeze()
+        gc.set_threshold(10_000)
         return agent(config)
     if command == "doctor":
         return show_doctor(config, as_json=arguments["json"])

@@ -131,7 +131,7 @@ class Progress:
     def transferring(self, transfer: Transfer) -> None:
         """Say when an upload is done. The commands that download say more than that themselves."""
         self.transfer = None if transfer.is_done else transfer
-        if transfer.is_done and transfer.verb == "upload":
+        if transfer.is_done and transfer.verb == "upload" and transfer.files:
             self.say(f"uploaded {transfer.files} file{'s' if transfer.files != 1 else ''}")
 
     def running(self, app_id: str, name: str) -> None:

@@ -96,21 +96,22 @@ def put(
 ) -> None:
     """Upload a file or directory; content that the hosts have is not sent."""
     from hostd.cli.progress import progress
-    from hostd.sdk.volume_upload import BatchUpload
+    from hostd.errors import AlreadyExistsError
+    from hostd.sdk.volume_upload import BatchUpload, put_directory
 
     volume, shown = _volume(settings, name, environment), progress(settings)
     try:
-        batch = BatchUpload(volume, force=force, observer=shown, warn=_warn)
-        with shown.shown(), batch, batch._contents.remembering(local):
+        with shown.shown():
             if os.path.isdir(local):
-                base = os.path.basename(os.path.abspath(local))
-                batch.put_directory(local, remote + base if remote.endswith("/") else remote)
+                remote += os.path.basename(os.path.abspath(local)) if remote.endswith("/") else ""
+                put_directory(volume, local, remote, force=force, observer=shown, warn=_warn)
             else:
-                batch.put_file(local, remote)
-    except FileExistsError as error:
-        from hostd.errors import AlreadyExistsError
-
-        raise AlreadyExistsError(str(error), hint="--force replaces files") from None
+                batch = BatchUpload(volume, force=force, observer=shown)
+                with batch, batch._contents.remembering(local):
+                    batch.put_file(local, remote)
+    except (FileExistsError, AlreadyExistsError) as error:
+        text = error.text if isinstance(error, AlreadyExistsError) else str(error)
+        raise AlreadyExistsError(text, hint="--force replaces files") from None
 
 
 @command.command("get")

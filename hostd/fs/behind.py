@@ -79,11 +79,20 @@ class WriteBehind:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        with self._stack, storage_errors():
+        with self._stack:
             if error is None:
-                self._finish()
+                self.finish()
 
-    def put(self, data: bytes) -> Digest:
+    def finish(self) -> None:
+        """Wait until all blobs so far are in their places. More may be put afterwards."""
+        with storage_errors():
+            self._finish()
+
+    def close(self) -> None:
+        """End the process and free the memory; for a caller that has no ``with`` block."""
+        self._stack.close()
+
+    def put(self, data: bytes | memoryview) -> Digest:
         """The digest of content that will be stored, of at most ``BLOB_BYTES_MAX``.
 
         Raises:
@@ -110,6 +119,7 @@ class WriteBehind:
             with memoryview(self._memory) as memory:
                 written = write_group(memory, self._group, str(self._cas.objects), self._scratch)
             self._note(self._group, written)
+            self._group, self._end = [], self._begin
         self._wait_for_disk()
 
     def _hand_over(self) -> None:
@@ -153,7 +163,7 @@ class WriteBehind:
                 answer = marshal.loads(self._link.recv(MESSAGE_BYTES_MAX))
             except (EOFError, ConnectionError, TimeoutError):
                 raise Error(
-                    "the process that stores an archive's files has ended, or hangs",
+                    "the process that stores small files has ended, or hangs",
                     hint="try again; dmesg on the host tells of a lack of memory or a bad disk",
                 ) from None
             if isinstance(answer, int):

@@ -28,7 +28,10 @@ def write_group(memory: memoryview, group: Group, objects: str, scratch: str) ->
             at = begin
             while at < end:
                 at += os.write(fd, memory[at:end])
-            os.rename(scratch, f"{objects}/{name[:2]}/{name[2:]}")
+            target = f"{objects}/{name[:2]}/{name[2:]}"
+            if os.access(target, os.F_OK):
+                os.fdatasync(fd)  # The blob that it replaces may have been promised as durable.
+            os.rename(scratch, target)
             status = os.fstat(fd)
         finally:
             os.close(fd)

@@ -13,6 +13,7 @@ mounted through ``flats.py``.
 
 from __future__ import annotations
 
+import functools
 import os
 import re
 import stat
@@ -370,11 +371,12 @@ class ImageStore:
         """
         below = Tree() if base is None else self.tree(base)
         root = directory(implicit=True)
+        resolve = functools.cache(lambda above: below.resolve(above).rstrip(b"/") + b"/")
         for path, digest, mode, kind, target in files:
             if not path.startswith("/"):
                 raise InvalidError(f"path {path!r} of a source file is not absolute")
             above, _, last = os.fsencode(path).rstrip(b"/").rpartition(b"/")
-            at = below.resolve(above or b"/").rstrip(b"/") + b"/" + last
+            at = resolve(above) + last
             node = self._source_node(digest, mode, kind, target)
             place(root, at, node if attributes is None else node.replace(**attributes(path)))
         covered = None if base is None else below.root

@@ -158,6 +158,7 @@ class Tree:
             InvalidError: more than 40 links.
         """
         done: list[bytes] = []
+        nodes: list[Node | None] = [self.root]  # That of each beginning of ``done``.
         left = path.split(b"/")[::-1]
         followed = 0
         while left:
@@ -165,17 +166,18 @@ class Tree:
             if name in (b"", b"."):
                 continue
             if name == b"..":
-                del done[-1:]
+                del done[-1:], nodes[len(done) + 1 :]
                 continue
-            node = self.lookup(b"/".join((*done, name)))
+            node = None if (parent := nodes[-1]) is None else parent.children.get(name)
             if node is None or not stat.S_ISLNK(node.mode):
                 done.append(name)
+                nodes.append(node)
                 continue
             followed += 1
             if followed > SYMLINKS_MAX:
                 raise InvalidError(f"{path!r} goes through more than {SYMLINKS_MAX} symbolic links")
             if node.target.startswith(b"/"):
-                done.clear()
+                del done[:], nodes[1:]
             left.extend(node.target.split(b"/")[::-1])
         return b"/" + b"/".join(done)
 

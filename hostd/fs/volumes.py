@@ -155,8 +155,17 @@ def _described(path: bytes, node: Node) -> FileFacts:
     )
 
 
-def with_files(tree: Tree, files: Iterable[tuple[str, Node]], *, force: bool, now_ns: int) -> Node:
+def with_files(
+    tree: Tree,
+    files: Iterable[tuple[str, Node]],
+    *,
+    force: bool,
+    now_ns: int,
+    skips_equal: bool = False,
+) -> Node:
     """The layer that puts these files into a tree; directories on the way are made.
+
+    With ``skips_equal``, a file that differs from the tree's only in its time is left as it is.
 
     Raises:
         AlreadyExistsError: a file is there already, and ``force`` is not set.
@@ -166,6 +175,8 @@ def with_files(tree: Tree, files: Iterable[tuple[str, Node]], *, force: bool, no
     for path, node in files:
         inside = tree.resolve(_given(path))
         there = tree.lookup(inside)
+        if skips_equal and there is not None and facts_of(there)[1:] == facts_of(node)[1:]:
+            continue
         if there is not None and not (there.is_dir and node.is_dir) and not force:
             raise AlreadyExistsError(
                 f"volume has {path!r} already", hint="force=True (put --force) replaces files"

@@ -10,24 +10,39 @@ import hashlib
 import json
 import os
 import time
-from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING
+from contextlib import contextmanager, nullcontext, suppress
+from typing import TYPE_CHECKING, NamedTuple, Optional
 
 from hostd.errors import InvalidError
+from hostd.sdk.transfer import Transfer
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
+    from contextlib import AbstractContextManager
 
-    from hostd.sdk.transfer import Transfer
+    Reading = Callable[[Transfer], AbstractContextManager[None]]
 
 READ_BYTES = 1 << 20
+SHOWN_FROM_BYTES = 256 << 20
+"""A file of this size takes so long to hash that the user should see the progress."""
 SETTLED_NS = 2_000_000_000
 """The coarsest time stamps of common file systems are 2 s apart."""
 IN_MEMORY_MAX = 200_000
 SAVED_FROM_BYTES, FILE_COST_BYTES = 32 << 20, 32 << 10
 """Less than this is hashed in a moment. Opening a file costs as much as hashing so many bytes."""
-PLACES_MAX = 50
+PLACES_MAX = 200
 """The digests of the directories that were sent least recently are deleted."""
+
+
+class Hashed(NamedTuple):
+    """What is known of a file's content."""
+
+    digest: str
+    size_bytes: int
+    content: Optional[bytes]
+    """A small file that was read just now comes along, so that an upload need not read it again."""
+    was_read: bool
+    """False if the digest was remembered. The host then probably has the content."""
 
 
 class Digests:
@@ -39,8 +54,8 @@ class Digests:
         self.used: dict[str, str] = {} if known is not None else self.known
         self.hashed_bytes = 0
 
-    def of(self, path: str, reading: Transfer | None = None) -> tuple[str, int]:
-        """Return the ``sha256:`` digest of a file and its size, and count that in ``reading``.
+    def of(self, path: str, reading: Reading | None = None) -> Hashed:
+        """Return the ``sha256:`` digest of a file. ``reading`` is told when a large one is hashed.
 
         Raises:
             InvalidError: it cannot be read.
@@ -49,25 +64,36 @@ class Digests:
             status = os.stat(path)
             if (known := self.known.get(key := _key(path, status))) is not None:
                 self.used[key] = known
-                if reading is not None:
-                    reading.add(status.st_size, has_moved=False)
-                return known, status.st_size
-            started_ns, sha256, size = time.time_ns(), hashlib.sha256(), 0
-            with open(path, "rb", buffering=0) as file:
-                while chunk := file.read(READ_BYTES):
-                    sha256.update(chunk)
-                    size += len(chunk)
-                    if reading is not None:
-                        reading.add(len(chunk))
+                return Hashed(known, status.st_size, None, was_read=False)
+            started_ns = time.time_ns()
+            is_shown = reading is not None and status.st_size >= SHOWN_FROM_BYTES
+            found = _hashed(path, status.st_size, reading if is_shown else None)
         except OSError as error:
             raise InvalidError(f"file {path}: {error.strerror}") from error
-        digest = f"sha256:{sha256.hexdigest()}"
         # A file that was written just now may change again without a new time stamp.
         is_settled = started_ns - max(status.st_mtime_ns, status.st_ctime_ns) > SETTLED_NS
-        if is_settled and size == status.st_size and len(self.used) < self._limit:
-            self.used[key] = digest
-            self.hashed_bytes += size + FILE_COST_BYTES
-        return digest, size
+        if is_settled and found.size_bytes == status.st_size and len(self.used) < self._limit:
+            self.used[key] = found.digest
+            self.hashed_bytes += found.size_bytes + FILE_COST_BYTES
+        return found
+
+
+def _hashed(path: str, expected_bytes: int, reading: Reading | None) -> Hashed:
+    fd = os.open(path, os.O_RDONLY | getattr(os, "O_BINARY", 0))
+    try:
+        first = os.read(fd, min(expected_bytes, READ_BYTES) + 1)
+        sha256, size = hashlib.sha256(first), len(first)
+        if size == expected_bytes <= READ_BYTES:
+            return Hashed(f"sha256:{sha256.hexdigest()}", size, first, was_read=True)
+        transfer = Transfer("read", 1, expected_bytes)
+        with nullcontext() if reading is None else reading(transfer):
+            transfer.add(size)
+            while chunk := os.read(fd, READ_BYTES):
+                sha256.update(chunk)
+                transfer.add(len(chunk))
+        return Hashed(f"sha256:{sha256.hexdigest()}", transfer.done_bytes, None, was_read=True)
+    finally:
+        os.close(fd)
 
 
 IN_MEMORY = Digests()
@@ -78,11 +104,14 @@ def _key(path: str, status: os.stat_result) -> str:
 
 
 @contextmanager
-def saved_digests(place: str) -> Iterator[Digests]:
-    """Yield the digests of a directory or file. A cache that cannot be used only costs time."""
+def saved_digests(place: str, part: int = 0) -> Iterator[Digests]:
+    """Yield the digests of a directory or file. A cache that cannot be used only costs time.
+
+    A very large directory is sent in parts, and each part has a cache file of its own.
+    """
     cache = os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache")
     name = hashlib.sha256(os.fsencode(os.path.realpath(place))).hexdigest()[:32]
-    path = os.path.join(cache, "hostd", "digests", name)
+    path = os.path.join(cache, "hostd", "digests", f"{name}.{part}")
     digests, is_whole = Digests(_load(path)), False
     try:
         yield digests

@@ -176,7 +176,7 @@ class JobFiles(LocalCopy):
         folder = folder._replace(rules=rules, git_rules=git_rules)
         for name in sorted(items):
             path = prefix + name
-            if self._is_ignored(path, folder):
+            if self._is_ignored(path, folder, items[name]):
                 continue
             if not is_utf8(name):
                 raise InvalidError(f"the name of {os.fsencode(path)!r} is not UTF-8", hint=_RENAME)
@@ -185,8 +185,8 @@ class JobFiles(LocalCopy):
             else:
                 self._add(path, folder)
 
-    def _is_ignored(self, path: str, folder: _Folder) -> bool:
-        is_directory = os.path.isdir(path)
+    def _is_ignored(self, path: str, folder: _Folder, item: os.DirEntry[str] | None = None) -> bool:
+        is_directory = os.path.isdir(path) if item is None or item.is_symlink() else item.is_dir()
         own = job_ignore.verdict(folder.rules, path, is_directory=is_directory)
         if own is not None:
             return own

@@ -57,9 +57,10 @@ def submit(
         contents.upload(client, observer)
         request["image_id"] = build(client, recipe, observer, job.image)
         added = [entry for each in (*job.image.attached, job.files) for entry in each.entries()]
-        with contents.remembering("."):
-            request["source"] = contents.describe({each.remote: each for each in added}.values())
-        contents.upload(client, observer)
+        size_bytes = sum(job.files.sizes.values())
+        with contents.uploading(client, observer, size_bytes) as upload, contents.remembering("."):
+            entries = {each.remote: each for each in added}.values()
+            request["source"] = contents.describe(entries, upload)
         request.update(id=new_id("fc"), times_ns=job.files.times_ns)
         query = "?check_program=1" if job.checks_program else ""
         if answer := _post(client, job, query, request, timeout_s + len(added) / FILES_PER_S):

@@ -172,9 +172,9 @@ def _code(
     files.add_directory(gitignore="gitignore" in typed)
     if script is not None:
         files.add_script(script, is_program=position == 0)
-    with contents.remembering("."):
-        source = contents.describe(files.entries())
-    contents.upload(client, observer)
+    size_bytes = sum(files.sizes.values())
+    with contents.uploading(client, observer, size_bytes) as upload, contents.remembering("."):
+        source = contents.describe(files.entries(), upload)
     return {"source": source, "times_ns": files.times_ns, "git": git_state(files, warn)}
 
 

@@ -56,7 +56,7 @@ class PlainOutput:
 
     def transferring(self, transfer: Transfer) -> None:
         """Show its end, when verbose."""
-        if self.is_verbose and transfer.is_done and transfer.verb != "read":
+        if self.is_verbose and transfer.is_done and transfer.verb != "read" and transfer.files:
             _write(sys.stderr, f"{transfer.verb}ed {transfer.files} files\n")
 
     def running(self, app_id: str, name: str) -> None:

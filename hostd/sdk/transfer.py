@@ -22,7 +22,7 @@ class Transfer:
         self.total_bytes = total_bytes
         self.done_bytes = 0
         self.moved_bytes = 0
-        """Those that have travelled: without what an earlier try had brought, and with repeats."""
+        """The bytes that this process has sent or received, from which the rate is computed."""
         self.is_done = False
         self._lock = threading.Lock()
         self._samples = deque([(time.monotonic(), 0)])
@@ -32,6 +32,13 @@ class Transfer:
         with self._lock:
             self.done_bytes += count
             self.moved_bytes += count if has_moved else 0
+            self.total_bytes = max(self.total_bytes, self.done_bytes)
+
+    def expect(self, *, files: int = 0, size_bytes: int = 0) -> None:
+        """Correct the totals, for example by content that the other side turns out to have."""
+        with self._lock:
+            self.files += files
+            self.total_bytes = max(self.total_bytes + size_bytes, self.done_bytes)
 
     def describe(self) -> str:
         """Return the bytes, the recent rate and the time that is left, for a progress line."""

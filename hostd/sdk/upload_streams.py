@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import io
 import threading
-from concurrent.futures import ThreadPoolExecutor, as_completed
-from functools import partial
+from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
+from functools import cached_property, partial
 from typing import TYPE_CHECKING, NamedTuple, Union
 
 from hostd.errors import (
@@ -18,23 +18,24 @@ from hostd.errors import (
     TimeoutError,
 )
 from hostd.sdk.asking import repeat
-from hostd.sdk.client import UPLOAD_CHUNK_BYTES, exactly
-from hostd.sdk.transfer import Transfer
+from hostd.sdk.client import exactly
+from hostd.sdk.upload import GROUP_BYTES, GROUP_FILES
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
     from typing import Any, BinaryIO
 
     from hostd.sdk.client import Client
-    from hostd.sdk.output import Observer
+    from hostd.sdk.transfer import Transfer
+    from hostd.sdk.upload import Source as Item
 
 BLOBS = "/api/v1/blobs"
 REQUESTS_AT_ONCE = 4
 """Enough to hide the round trips and the host's waits for its disk."""
 SMALL_BYTES = 1 << 20
 """The largest file that the host takes in a group."""
-GROUP_BYTES, GROUP_FILES = 32 << 20, 2_000
-"""A group is stored as a whole, so this is what an interrupted request loses."""
+SINGLE_FILES_MAX = 8
+"""So few files go one by one: after a group, the host waits for all writes to its disk."""
 RESUMABLE_BYTES = 16 << 20
 
 
@@ -46,33 +47,48 @@ class Source(NamedTuple):
     size_bytes: int
 
 
-def send_all(
-    client: Client, items: Sequence[tuple[str, Union[str, bytes], int]], observer: Observer
-) -> None:
-    """Upload these sources.
+class Sender:
+    """Runs a few requests at once, in threads. Only one thread may call its methods.
 
-    Raises:
-        InvalidError: a file changed or vanished after it was hashed.
+    Its methods raise the first error of any request, such as InvalidError for a file that changed
+    or vanished after it was hashed.
     """
-    sources = [Source(*each) for each in items]
-    transfer = Transfer("upload", len(sources), sum(each.size_bytes for each in sources))
-    observer.transferring(transfer)
-    upload = _Upload(client, transfer)
-    small = [each for each in sources if each.size_bytes <= SMALL_BYTES]
-    single = [each for each in sources if each.size_bytes > SMALL_BYTES]
-    if len(small) <= REQUESTS_AT_ONCE or upload.try_asking("POST", BLOBS) is None:
-        small, single = [], sources
-    steps = [partial(upload.send_group, group) for group in _groups(small)]
-    steps += [partial(upload.send_one, each) for each in single]
-    pool = ThreadPoolExecutor(min(REQUESTS_AT_ONCE, len(steps)))
-    try:
-        for done in as_completed([pool.submit(step) for step in steps]):
-            done.result()
-    finally:
-        upload.is_stopped.set()  # After an error or Ctrl-C, the other requests end at once.
-        pool.shutdown(cancel_futures=True)
-    transfer.is_done = True
-    observer.transferring(transfer)
+
+    def __init__(self, client: Client, transfer: Transfer) -> None:
+        self._requests = _Requests(client, transfer)
+        self._pool = ThreadPoolExecutor(REQUESTS_AT_ONCE)
+        self._under_way: set[Future[None]] = set()
+
+    def send(self, items: Sequence[Item]) -> None:
+        """Begin to upload content that the host lacks."""
+        self._under_way.update(map(self._pool.submit, self._requests.steps_for(items)))
+
+    def send_missing(
+        self, items: Sequence[Item], missing: Callable[[Sequence[Item]], Sequence[Item]]
+    ) -> None:
+        """Begin to ask the host which of these it lacks, and to upload them.
+
+        Waits for earlier requests first, which bounds the content that lies in memory.
+        """
+
+        def ask_and_send() -> None:
+            for step in self._requests.steps_for(missing(items)):
+                step()
+
+        self.wait(left=REQUESTS_AT_ONCE)
+        self._under_way.add(self._pool.submit(ask_and_send))
+
+    def wait(self, left: int = 0) -> None:
+        """Wait until at most so many requests are under way."""
+        while len(self._under_way) > left:
+            done, self._under_way = wait(self._under_way, return_when=FIRST_COMPLETED)
+            for each in done:
+                each.result()
+
+    def close(self) -> None:
+        """End all requests at once."""
+        self._requests.is_stopped.set()
+        self._pool.shutdown(cancel_futures=True)
 
 
 def _groups(sources: Sequence[Source]) -> Iterator[Sequence[Source]]:
@@ -84,13 +100,29 @@ def _groups(sources: Sequence[Source]) -> Iterator[Sequence[Source]]:
             start, size = end, 0
 
 
-class _Upload:
+class _Requests:
     """The requests of one upload. Its methods run in several threads at once."""
 
     def __init__(self, client: Client, transfer: Transfer) -> None:
         self._client = client
         self._transfer = transfer
         self.is_stopped = threading.Event()
+
+    @cached_property
+    def _takes_groups(self) -> bool:
+        return self.try_asking("POST", BLOBS) is not None
+
+    def steps_for(self, items: Sequence[Item]) -> list[Callable[[], None]]:
+        """Return the requests that send this content."""
+        sources = [Source(*each) for each in items]
+        small = [each for each in sources if each.size_bytes <= SMALL_BYTES]
+        single = [each for each in sources if each.size_bytes > SMALL_BYTES]
+        if len(small) <= SINGLE_FILES_MAX or not self._takes_groups:
+            small, single = [], sources
+        return [
+            *(partial(self.send_group, group) for group in _groups(small)),
+            *(partial(self.send_one, each) for each in single),
+        ]
 
     def try_asking(self, method: str, path: str) -> Any:
         """Return the answer of a route, or None if a host on the way runs a release without it."""
@@ -109,9 +141,12 @@ class _Upload:
         def pieces(count: Callable[[int], None]) -> Iterator[bytes]:
             parts, waiting = [], 0
             for line, each in zip(lines, group):
-                with _opened(each) as file:
-                    parts += [line, *exactly(file, each.size_bytes)]
-                if (waiting := waiting + each.size_bytes) >= UPLOAD_CHUNK_BYTES:
+                if isinstance(each.content, bytes):
+                    parts += [line, each.content]
+                else:
+                    with _opened(each) as file:
+                        parts += [line, *exactly(file, each.size_bytes)]
+                if (waiting := waiting + each.size_bytes) >= SMALL_BYTES:
                     yield b"".join(parts)
                     count(waiting)
                     parts, waiting = [], 0

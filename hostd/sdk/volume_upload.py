@@ -6,6 +6,7 @@ import os
 import posixpath
 import stat
 import warnings
+from itertools import count, islice
 from typing import TYPE_CHECKING, Union
 
 from hostd.errors import InvalidError
@@ -14,7 +15,6 @@ from hostd.sdk.interrupting import in_thread
 from hostd.sdk.options import check_path, whole_number
 from hostd.sdk.output import default_observer
 from hostd.sdk.source import Entry
-from hostd.sdk.transfer import Transfer
 from hostd.sdk.units import plain
 from hostd.sdk.upload import Contents
 
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from hostd.sdk.output import Observer
     from hostd.sdk.volumes import Volume
 
-GROUP_FILES = 50_000
+STEP_FILES = 50_000
 """Of one request; more files appear in several steps."""
 
 
@@ -42,14 +42,14 @@ class BatchUpload:
         *,
         force: bool,
         observer: Observer | None = None,
-        warn: Callable[[str], object] = warnings.warn,
     ) -> None:
-        self._warn = warn
         self._observer = observer or default_observer()
         self._volume = volume
         self._force = force
         self._contents = Contents()
-        self._files: dict[str, dict[str, object]] = {}
+        self._files: dict[str, Union[Entry, dict[str, object]]] = {}
+        """The record of each path. A directory's files are hashed only while they are uploaded."""
+        self._unread_bytes = 0
 
     resolve = Refused("VolumeUploadContextManager.resolve")
 
@@ -104,42 +104,9 @@ class BatchUpload:
         remote = check_path("remote_path", remote_path)
         if not os.path.isdir(top):
             raise FileNotFoundError(f"{top} is no directory")
-        found = list(self._files_below(top, remote, recursive=recursive))
-        reading = Transfer("read", len(found), sum(size for _, size in found))
-        self._observer.transferring(reading)
-        for record in self._contents.describe((entry for entry, _ in found), reading):
-            self._files[str(record["path"])] = record
-        reading.is_done = True
-        self._observer.transferring(reading)
-
-    def _files_below(
-        self, top: str, remote: str, *, recursive: bool
-    ) -> Iterator[tuple[Entry, int]]:
-        """Yield each file with its size. Links to files count as files."""
-
-        def warn(error: OSError) -> None:
-            self._warn(f"{plain(error.filename)} is left out: {error.strerror}")
-
-        for parent, directories, names in os.walk(top, onerror=warn):
-            directories.sort()
-            inside = posixpath.join(remote, *os.path.relpath(parent, top).split(os.sep), "_")
-            local_prefix, remote_prefix = os.path.join(parent, ""), _clean(inside)[:-1]
-            for local in (local_prefix + name for name in directories if recursive):
-                if os.path.islink(local):
-                    self._warn(f"{plain(local)} is left out: it is a link to a directory")
-            for name in sorted(names):
-                try:
-                    status = os.stat(local := local_prefix + name)
-                except OSError as error:
-                    warn(error)
-                    continue
-                if stat.S_ISREG(status.st_mode):
-                    path = check_path("remote_path", remote_prefix + name)
-                    yield Entry(path, local, mode=stat.S_IMODE(status.st_mode)), status.st_size
-                else:
-                    self._warn(f"{plain(local)} is left out: it is a socket, a pipe or a device")
-            if not recursive:
-                return
+        for entry, size in _files_below(top, remote, warnings.warn, recursive=recursive):
+            self._files[entry.remote] = entry
+            self._unread_bytes += size
 
     def __enter__(self) -> Self:
         return self
@@ -152,10 +119,13 @@ class BatchUpload:
     ) -> None:
         if kind is not None or not self._files:
             return
-        self._contents.upload(self._volume._client, self._observer)
-        files = list(self._files.values())
-        for begin in range(0, len(files), GROUP_FILES):
-            self._volume.put(files[begin : begin + GROUP_FILES], force=self._force)
+        client, contents = self._volume._client, self._contents
+        with contents.uploading(client, self._observer, self._unread_bytes) as upload:
+            files = [each for each in self._files.values() if not isinstance(each, Entry)]
+            unread = (each for each in self._files.values() if isinstance(each, Entry))
+            files += contents.describe(unread, upload)
+        for begin in range(0, len(files), STEP_FILES):
+            self._volume.put(files[begin : begin + STEP_FILES], force=self._force)
 
     async def __aenter__(self) -> Self:
         return self
@@ -167,6 +137,74 @@ class BatchUpload:
         traceback: TracebackType | None,
     ) -> None:
         await in_thread(lambda: self.__exit__(kind, error, traceback))
+
+
+def put_directory(
+    volume: Volume,
+    top: str,
+    remote: str,
+    *,
+    force: bool,
+    observer: Observer,
+    warn: Callable[[str], object],
+) -> None:
+    """Put a directory of any size into a volume, holding only one step of files in memory.
+
+    Each step is a version. When there are several, files that the volume has with the same content
+    are no conflict, so that the same command can go on after an interruption.
+
+    Raises:
+        AlreadyExistsError: the volume has a file at one of the paths, and ``force`` is not set.
+    """
+    check_path("remote_path", remote)
+    found = _files_below(top, remote, warn, recursive=True)
+    step = list(islice(found, STEP_FILES))
+    has_steps, size_bytes = len(step) == STEP_FILES, sum(size for _, size in step)
+    if has_steps:
+        size_bytes = sum(size for _, size in _files_below(top, remote, str, recursive=True))
+    contents = Contents()
+    with contents.uploading(volume._client, observer, size_bytes) as upload:
+        for number in count():
+            if not step:
+                break
+            with contents.remembering(top, number):
+                files = contents.describe((entry for entry, _ in step), upload)
+            upload.flush()
+            route = volume._path("upload?skip_equal=1" if has_steps else "upload")
+            volume._ask("POST", route, {"files": files, "force": force})
+            files.clear()
+            step.clear()
+            step += islice(found, STEP_FILES)
+
+
+def _files_below(
+    top: str, remote: str, warn: Callable[[str], object], *, recursive: bool
+) -> Iterator[tuple[Entry, int]]:
+    """Yield each file with its size. Links to files count as files."""
+
+    def unreadable(error: OSError) -> None:
+        warn(f"{plain(error.filename)} is left out: {error.strerror}")
+
+    for parent, directories, names in os.walk(top, onerror=unreadable):
+        directories.sort()
+        inside = posixpath.join(remote, *os.path.relpath(parent, top).split(os.sep), "_")
+        local_prefix, remote_prefix = os.path.join(parent, ""), _clean(inside)[:-1]
+        for local in (local_prefix + name for name in directories if recursive):
+            if os.path.islink(local):
+                warn(f"{plain(local)} is left out: it is a link to a directory")
+        for name in sorted(names):
+            try:
+                status = os.stat(local := local_prefix + name)
+            except OSError as error:
+                unreadable(error)
+                continue
+            if stat.S_ISREG(status.st_mode):
+                path = check_path("remote_path", remote_prefix + name)
+                yield Entry(path, local, "file", stat.S_IMODE(status.st_mode)), status.st_size
+            else:
+                warn(f"{plain(local)} is left out: it is a socket, a pipe or a device")
+        if not recursive:
+            return
 
 
 def _clean(path: str) -> str:

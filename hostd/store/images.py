@@ -223,17 +223,22 @@ def _drop_layers(db: sqlite3.Connection, _index: int, command: DropLayers) -> in
 
 
 def _record_uploads(db: sqlite3.Connection, _index: int, command: RecordUploads) -> object:
-    db.executemany(
-        "INSERT INTO uploads (sha256, digest, size_bytes, at_us) VALUES (?, ?, ?, ?)"
+    # One statement for all rows: executemany would wait for the GIL after each of them.
+    rows = [(each.sha256, each.digest, each.size_bytes) for each in command.uploads]
+    db.execute(
+        "INSERT INTO uploads (sha256, digest, size_bytes, at_us)"
+        " SELECT json_extract(value, '$[0]'), json_extract(value, '$[1]'),"
+        " json_extract(value, '$[2]'), ? FROM json_each(?) WHERE true"
         " ON CONFLICT (sha256) DO UPDATE SET digest = excluded.digest,"
         " size_bytes = excluded.size_bytes, at_us = excluded.at_us",
-        [(each.sha256, each.digest, each.size_bytes, command.at_us) for each in command.uploads],
+        (command.at_us, msgspec.json.encode(rows).decode()),
     )
     return None
 
 
 def _forget_uploads(db: sqlite3.Connection, _index: int, command: ForgetUploads) -> object:
-    db.executemany("DELETE FROM uploads WHERE digest = ?", [(each,) for each in command.digests])
+    digests = msgspec.json.encode(command.digests).decode()
+    db.execute("DELETE FROM uploads WHERE digest IN (SELECT value FROM json_each(?))", (digests,))
     return None
 
 
@@ -362,7 +367,9 @@ class Images:
         """The blobs that clients know by these SHA-256; unknown ones are absent from the result."""
         wanted = msgspec.json.encode(list(sha256s)).decode()
         found = await self._reader.rows(
-            "SELECT sha256, digest FROM uploads WHERE sha256 IN (SELECT value FROM json_each(?))",
+            # One row for all: the reading thread would wait for the GIL after each.
+            "SELECT json_group_object(sha256, digest) FROM uploads"
+            " WHERE sha256 IN (SELECT value FROM json_each(?))",
             (wanted,),
         )
-        return {row[0]: Digest(row[1]) for row in found}
+        return msgspec.json.decode(found[0][0], type=dict[str, Digest])

@@ -9,6 +9,7 @@ uploads, which count for some days.
 from __future__ import annotations
 
 import asyncio
+import json
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -54,12 +55,12 @@ class Mentions:
                 names.update(await self._names_in(table))
         kept = "SELECT DISTINCT image_id FROM job_volumes WHERE is_kept AND NOT is_empty"
         names.update(row[0] for row in await self._reader.rows(kept))
-        uploads = await self._reader.rows("SELECT sha256, digest, at_us FROM uploads")
-        names.update(
-            digest
-            for sha256, digest, at_us in uploads
-            if at_us >= uploads_since_us or sha256 in names
+        uploads = await self._reader.rows(
+            "SELECT digest FROM uploads"
+            " WHERE at_us >= ? OR sha256 IN (SELECT value FROM json_each(?))",
+            (uploads_since_us, json.dumps([name for name in names if name.startswith("sha256:")])),
         )
+        await asyncio.to_thread(names.update, (row[0] for row in uploads))
         layers = await self._reader.rows(
             "SELECT DISTINCT image_id FROM layers WHERE key NOT LIKE ? OR at_us >= ?",
             (f"{WHEEL_KEYS}%", wheels_since_us),

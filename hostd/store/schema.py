@@ -62,6 +62,8 @@ ADDED_TABLES = re.sub(
     domains.tables_new_in(3) + domains.tables_new_in(4),
 )
 """Statements that add the tables of schemas 3 and 4 to a file, which may have them already."""
+DROPPED_INDEXES = "DROP INDEX IF EXISTS uploads_by_digest;"
+"""Each uploaded file would cost a random page of this index, and no frequent query reads it."""
 
 
 def etcd_log_of(db: sqlite3.Connection) -> str:
@@ -94,7 +96,7 @@ def migrate(db: sqlite3.Connection, *, identity: str, joins: bool = False) -> No
         )
         db.executescript(statements)
         version += 1
-    db.executescript(f"BEGIN; {ADDED_TABLES} COMMIT;")
+    db.executescript(f"BEGIN; {ADDED_TABLES} {DROPPED_INDEXES} COMMIT;")
     members = Membership() if joins else Membership(voters=(identity,))
     db.execute(
         "INSERT OR IGNORE INTO meta VALUES (1, 0, zeroblob(16), ?, 0, '', ?, 0, 0, 0)",

@@ -154,15 +154,22 @@ async def _opened(cas: CAS, fs: FileSystem, piece: Piece, stack: ExitStack) -> i
 
 @route(
     "POST /volumes/{id}/upload",
+    query=(("skip_equal", "1: a file that the volume has with the same content is no conflict"),),
     containers=own_object,
     rule=owner_rules.object_user,
     event="put files into {}",
 )
 async def upload_volume_files(
-    volumes: Volumes, request_id: RequestId, volume_id: str, wanted: VolumeUpload
+    volumes: Volumes,
+    request: web.Request,
+    request_id: RequestId,
+    volume_id: str,
+    wanted: VolumeUpload,
 ) -> VolumeDone:
     """Put uploaded files into a volume."""
-    return VolumeDone(version=await volumes.upload(request_id, volume_id, wanted))
+    skips_equal = request.query.get("skip_equal") == "1"
+    version = await volumes.upload(request_id, volume_id, wanted, skips_equal=skips_equal)
+    return VolumeDone(version=version)
 
 
 @route(

@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
 import hashlib
+from collections.abc import AsyncIterable
+from functools import partial
 
 import msgspec
 
 from hostd.errors import BlobCorruptError, InvalidError
-from hostd.fs.batch import SMALL_MAX, Batch
+from hostd.fs import CAS
+from hostd.fs.behind import BLOB_BYTES_MAX, WriteBehind
+from hostd.runtime.allocation import finish_in_thread
 from hostd.store import Upload
 
 FILES_MAX = 10_000
@@ -22,11 +27,48 @@ class _Line(msgspec.Struct):
 _decode = msgspec.json.Decoder(_Line).decode
 
 
-class UploadGroup:
-    """Adds the files of one request to a batch as its body arrives. Its methods block."""
+class UploadGroups:
+    """Stores groups. While requests overlap, they take turns with the same writing processes."""
 
-    def __init__(self, batch: Batch) -> None:
-        self._batch = batch
+    def __init__(self, cas: CAS) -> None:
+        self._cas = cas
+        self._idle: list[WriteBehind] = []
+        self._requests = 0
+        self._feeding = asyncio.Lock()
+        """Threads that hash many small files at once spend their time passing the GIL."""
+
+    async def store(self, chunks: AsyncIterable[bytes]) -> tuple[Upload, ...]:
+        """Put the files of one request on the disk. After an error, they are left as garbage."""
+        blobs = self._idle.pop() if self._idle else WriteBehind(self._cas)
+        unwanted = [blobs]
+        self._requests += 1
+        try:
+            group = UploadGroup(self._cas, blobs)
+            async for chunk in chunks:
+                async with self._feeding:
+                    await finish_in_thread(partial(group.feed, chunk))
+            uploads = await finish_in_thread(group.commit)
+            self._idle.append(unwanted.pop())
+            return uploads
+        finally:
+            self._requests -= 1
+            if not self._requests:
+                unwanted, self._idle = unwanted + self._idle, []
+            if unwanted:
+                await finish_in_thread(partial(_close_all, unwanted))
+
+
+def _close_all(writers: list[WriteBehind]) -> None:
+    for each in writers:
+        each.close()
+
+
+class UploadGroup:
+    """Stores the files of one request as its body arrives. Its methods block."""
+
+    def __init__(self, cas: CAS, blobs: WriteBehind) -> None:
+        self._cas = cas
+        self._blobs = blobs
         self._rest = b""
         self._uploads: list[Upload] = []
 
@@ -54,7 +96,9 @@ class UploadGroup:
         """Put all files on the disk, and return their records."""
         if self._rest:
             raise self._malformed("the body ends in the middle")
-        self._batch.commit()
+        self._blobs.finish()
+        if self._uploads:
+            self._cas.sync()
         return tuple(self._uploads)
 
     def _line(self, text: memoryview) -> _Line:
@@ -62,8 +106,8 @@ class UploadGroup:
             line = _decode(text)
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
             raise self._malformed(str(error)) from None
-        if not 0 <= line.size_bytes <= SMALL_MAX:
-            raise self._malformed(f"its size is not between 0 and {SMALL_MAX:,} bytes")
+        if not 0 <= line.size_bytes <= BLOB_BYTES_MAX:
+            raise self._malformed(f"its size is not between 0 and {BLOB_BYTES_MAX:,} bytes")
         if len(self._uploads) == FILES_MAX:
             raise self._malformed(f"one request takes {FILES_MAX:,} files at most")
         return line
@@ -72,7 +116,7 @@ class UploadGroup:
         if f"sha256:{hashlib.sha256(content).hexdigest()}" != name:
             text = f"upload {name[:80]!r} is {len(content)} bytes that hash to something else"
             raise BlobCorruptError(text, digest=name[:80])
-        self._uploads.append(Upload(name, self._batch.add_bytes(content), len(content)))
+        self._uploads.append(Upload(name, self._blobs.put(content), len(content)))
 
     def _malformed(self, why: str) -> InvalidError:
         return InvalidError(

@@ -5,25 +5,23 @@ from __future__ import annotations
 import asyncio
 import re
 from collections.abc import AsyncIterable, Iterable, Sequence
-from dataclasses import dataclass, field
-from functools import partial
+from dataclasses import dataclass
+from functools import cached_property
 
 from hostd.clock import Clock
 from hostd.control.objects.unfinished_uploads import UnfinishedUploads
-from hostd.control.objects.upload_groups import UploadGroup
+from hostd.control.objects.upload_groups import UploadGroups
 from hostd.errors import InvalidError, NotFoundError
 from hostd.fs import CAS, FileSystem
-from hostd.fs.batch import Batch
 from hostd.ids import Digest
 from hostd.model import BlobReply, Value
 from hostd.peer import Cluster
 from hostd.peer.copies import Copies
-from hostd.runtime.allocation import finish_in_thread
 from hostd.store import RecordUploads, Store, Upload
 
 _SHA256 = re.compile(r"sha256:[0-9a-f]{64}")
 LOOKS_ON_LOOP = 100
-"""For more blobs than this, a thread looks whether they are here."""
+"""Checking whether more than this many blobs are here would hold up the event loop."""
 
 
 @dataclass(frozen=True)
@@ -37,8 +35,10 @@ class Uploads:
     fs: FileSystem
     copies: Copies
     unfinished: UnfinishedUploads
-    _feeding: asyncio.Lock = field(default_factory=asyncio.Lock)
-    """Threads that make many short system calls at once spend their time passing the GIL."""
+
+    @cached_property
+    def _groups(self) -> UploadGroups:
+        return UploadGroups(self.cas)
 
     async def store_upload(
         self, owner: str, name: str, chunks: AsyncIterable[bytes], offset: int | None
@@ -54,12 +54,7 @@ class Uploads:
 
     async def store_group(self, chunks: AsyncIterable[bytes]) -> int:
         """Store the small files of one request together, all or none, and return their number."""
-        with Batch(self.cas, move=False) as batch:
-            group = UploadGroup(batch)
-            async for chunk in chunks:
-                async with self._feeding:
-                    await finish_in_thread(partial(group.feed, chunk))
-            uploads = await finish_in_thread(group.commit)
+        uploads = await self._groups.store(chunks)
         if uploads:
             await self._record(uploads)
         return len(uploads)

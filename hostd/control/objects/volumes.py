@@ -80,7 +80,9 @@ class Volumes:
         )
 
     @repeatable
-    async def upload(self, request_id: str, volume_id: str, wanted: VolumeUpload) -> int:
+    async def upload(
+        self, request_id: str, volume_id: str, wanted: VolumeUpload, *, skips_equal: bool = False
+    ) -> int:
         """Put uploaded files into a volume; the number of the new version."""
         blobs = await self.uploads.digests_of(
             [f.digest for f in wanted.files if f.digest is not None]
@@ -88,7 +90,9 @@ class Volumes:
         now_ns = self.clock.wall_us() * 1000
         make = functools.partial(self._nodes, wanted.files, blobs, now_ns)
         files = await asyncio.to_thread(make)
-        edit = functools.partial(with_files, files=files, force=wanted.force, now_ns=now_ns)
+        edit = functools.partial(
+            with_files, files=files, force=wanted.force, skips_equal=skips_equal, now_ns=now_ns
+        )
         return (await self.volume_writer.change(volume_id, edit, request_id=request_id)).version
 
     @repeatable

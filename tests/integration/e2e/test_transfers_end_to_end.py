@@ -6,14 +6,24 @@ import os
 import subprocess
 import sys
 from contextlib import suppress
+from unittest import mock
 
 import pytest
 
 import hostd
-from hostd.errors import BlobCorruptError, ConflictError, InvalidError, PermissionDeniedError
+from hostd.errors import (
+    AlreadyExistsError,
+    BlobCorruptError,
+    ConflictError,
+    InvalidError,
+    PermissionDeniedError,
+)
 from hostd.ids import new_id
+from hostd.sdk import upload, volume_upload
 from hostd.sdk.output import PlainOutput
+from hostd.sdk.source import Entry
 from hostd.sdk.volume_download import download
+from hostd.sdk.volume_upload import put_directory
 from tests.cluster.lab import wait_for
 from tests.daemon_process import DaemonProcess, free_port
 from tests.lossy import lossy_proxy
@@ -283,3 +293,44 @@ def test_client_and_daemon_work_with_those_of_0_2_0(daemon, name, tmp_path):
         ):
             volume(old, *words)
     assert read(tmp_path / "by-old") == read(tmp_path / "b") == files
+
+
+def test_a_large_directory_goes_in_steps_and_the_same_command_finishes_it(
+    daemon, name, tmp_path, monkeypatch
+):
+    monkeypatch.setattr(volume_upload, "STEP_FILES", 25)
+    monkeypatch.setattr(upload, "GROUP_FILES", 10)
+    files = {f"{n:02}": os.urandom(500 * n) for n in range(60)}
+    top, target = str(write(tmp_path / "d", files)), hostd.Volume.from_name(name)
+
+    def put(warn=pytest.fail):
+        put_directory(target, top, "/d", force=False, observer=PlainOutput(), warn=warn)
+
+    os.mkfifo(tmp_path / "d/30-pipe")
+    with pytest.raises(KeyboardInterrupt):
+        put(warn=mock.Mock(side_effect=KeyboardInterrupt))
+    assert len(target.listdir("d")) == 25
+    (tmp_path / "d/30-pipe").unlink()
+    put()
+    volume(daemon, "get", name, "d", tmp_path / "back")
+    assert read(tmp_path / "back") == files
+    (tmp_path / "d/07").write_text("other")
+    with pytest.raises(AlreadyExistsError, match="d/07"):
+        put()
+
+
+def test_files_leave_while_later_ones_are_hashed_and_each_content_leaves_once(
+    daemon, name, tmp_path, monkeypatch
+):
+    monkeypatch.setattr(upload, "GROUP_FILES", 10)
+    known, new = os.urandom(2_000), [os.urandom(2_000) for _ in range(100)]
+    daemon.client().put_blob(sha256(known), known)
+    files = {f"{n:03}": each for n, each in enumerate([known, *new, *new[:5]])}
+    top, contents, observer = write(tmp_path / "d", files), upload.Contents(), mock.Mock()
+    entries = [Entry(path, str(top / path)) for path in files]
+    with contents.uploading(daemon.client(), observer, 2_000 * len(files)) as sending:
+        contents.describe(entries, sending)
+        assert missing(daemon.client(), *new) <= 60  # Only so many may wait in memory.
+    assert missing(daemon.client(), *new) == 0
+    (done,) = observer.transferring.call_args.args
+    assert (done.files, done.done_bytes, done.total_bytes) == (100, 200_000, 200_000)

@@ -57,7 +57,7 @@ def test_a_killed_writer_is_an_error(cas):
             writers(cas)[0].kill()
             put_groups(blobs, 1)
 
-    with pytest.raises(Error, match="stores an archive's files has ended"):
+    with pytest.raises(Error, match="stores small files has ended"):
         store()
 
 

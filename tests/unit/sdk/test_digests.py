@@ -22,7 +22,7 @@ def cache(tmp_path, monkeypatch):
 def is_hashed(path):
     """Whether a new command reads the file. Its digest must be right either way."""
     with digests.saved_digests(str(path.parent)) as known:
-        digest, _ = known.of(str(path))
+        digest = known.of(str(path)).digest
     assert digest == f"sha256:{hashlib.sha256(path.read_bytes()).hexdigest()}"
     return known.hashed_bytes > 0
 
