@@ -18,6 +18,7 @@ from hostd.ids import ContainerId, Digest, ImageId
 from hostd.log import get_logger
 from hostd.peer.trust import write_secret
 from hostd.store import Store
+from hostd.store.job_import_times import ImportTime
 from hostd.store.job_logs import ReportJobLogs, SavedLog
 from hostd.store.job_volumes import SCHEMA, MountedVersion
 from hostd.store.jobs import AttemptEnd, ReportJobAttempts
@@ -41,6 +42,8 @@ class _Pending(msgspec.Struct):
     """Each is sent with its attempt's end."""
     volumes: dict[ContainerId, list[MountedVersion]] = {}
     """Each list is sent with its attempt's beginning."""
+    import_times: dict[ContainerId, ImportTime] = {}
+    """Each is sent with its attempt's end."""
 
 
 class Reports:
@@ -103,6 +106,10 @@ class Reports:
         self._pending.files[container_id] = layer
         self._due.set()
 
+    def imported(self, measured: ImportTime) -> None:
+        """An attempt, whose end follows, has spent most of its time on imports."""
+        self._pending.import_times[measured.container_id] = measured
+
     async def end(self, end: AttemptEnd, saved: SavedLog | None = None) -> None:
         """An attempt has ended; returns when that is in the state or on this host's disk."""
         self._pending.ends[end.container_id] = end
@@ -144,6 +151,9 @@ class Reports:
         if sent.volumes and self._store.all_hosts_know(SCHEMA):
             volumes = tuple(each for own in sent.volumes.values() for each in own)
             command = msgspec.structs.replace(command, volumes=volumes)
+        times = tuple(each for key, each in sent.import_times.items() if key in sent.ends)
+        if times and self._store.all_hosts_know(SCHEMA):
+            command = msgspec.structs.replace(command, import_times=times)
         if logs := tuple(each for key, each in sent.logs.items() if key in sent.ends):
             command = ReportJobLogs(**msgspec.structs.asdict(command), logs=logs)
         try:
@@ -157,6 +167,7 @@ class Reports:
             {key: end for key, end in pending.ends.items() if key not in sent.ends},
             {key: saved for key, saved in pending.logs.items() if key not in sent.ends},
             {key: own for key, own in pending.volumes.items() if key not in sent.volumes},
+            {key: each for key, each in pending.import_times.items() if key not in sent.ends},
         )
         self._stored()
         return is_all
@@ -180,4 +191,5 @@ def _copy(pending: _Pending) -> _Pending:
         dict(pending.ends),
         dict(pending.logs),
         dict(pending.volumes),
+        dict(pending.import_times),
     )

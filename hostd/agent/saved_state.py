@@ -25,7 +25,7 @@ from hostd.model.allocations import AllocationKind, HeldAllocation
 from hostd.runtime.adoption import KeptContainer
 from hostd.runtime.notes import read_note, read_notes, write_note
 from hostd.runtime.patience import boot_id
-from hostd.runtime.shim import HELD_CONTAINERS, Shim
+from hostd.runtime.shim import HELD_CONTAINERS, HELD_FOR_HOST, Shim
 
 log = get_logger(__name__)
 
@@ -42,6 +42,8 @@ class SavedContainer(msgspec.Struct, kw_only=True):
     """The directory that the container has as ``/run/hostd/lib``."""
     roots: tuple[str, ...] = ()
     """The names of the image mounts that it has besides its root."""
+    template: KeptContainer | None = None
+    """Of which it is a copy: it ends with that one's PID 1."""
 
 
 def take_run_dir(run_dir: Path, host_id: str) -> bool:
@@ -115,5 +117,5 @@ class SavedStates:
     def drop_unclaimed(self, container_ids: frozenset[str] = frozenset()) -> None:
         """Let the shim drop what an earlier daemon left of all containers but these."""
         for name in list(self._shim.found):
-            if name.partition("/")[0] not in container_ids:
+            if name.partition("/")[0] not in container_ids and not name.startswith(HELD_FOR_HOST):
                 self._shim.forget(name)

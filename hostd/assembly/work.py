@@ -87,7 +87,8 @@ class Survivors:
         self.attempts = [*attempts, *self.rowless]
         self.saved.drop_unclaimed(frozenset(each.held.id for each in self.attempts))
         containers = [each.container for each in found] + [e.container for e in self.attempts]
-        containers += {each.template.id: each.template for each in found if each.template}.values()
+        copies = (*found, *attempts)
+        containers += {each.template.id: each.template for each in copies if each.template}.values()
         # What an attempt has written is saved also when its container is gone.
         self.live = live = (await runtime.start(containers)).union(e.held.id for e in self.attempts)
         self.functions = [each for each in found if each.id in live]
@@ -172,6 +173,7 @@ class Work:
             survivors=self._survivors.functions,
         )
         self.launcher.libs_in_use = [each.lib for each in self._survivors.attempts if each.lib]
+        self.launcher.templates.expect(self._survivors.attempts)
         self.custody = Custody(
             self.launcher, config.runtime, state.run, state.logs, self._survivors.ended_functions
         )
@@ -247,6 +249,7 @@ class Work:
             store=state.store,
             images=content.images,
             credentials=self.credentials,
+            templates=self.launcher.templates,
             secure=content.secure,
             on_ended=self._scheduling.allocator.release,
         )

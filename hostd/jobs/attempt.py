@@ -26,6 +26,7 @@ from msgspec.structs import replace
 from hostd.agent.attempt import Attempt, HostParts
 from hostd.agent.functions.credentials import ContainerCredentials
 from hostd.agent.functions.function_spec import MIB
+from hostd.agent.functions.templates import Templates
 from hostd.agent.saved_state import SavedContainer
 from hostd.clock import scaled
 from hostd.errors import (
@@ -43,6 +44,9 @@ from hostd.jobs.container_spec import container_spec, prepare_root
 from hostd.jobs.error_line import LINES_READ
 from hostd.jobs.saved_state import KeptAttempt, SavedPaths, Stop
 from hostd.jobs.saving import Saver
+from hostd.jobs.warm import import_time
+from hostd.jobs.warm.python_command import is_python
+from hostd.jobs.warm.start import WarmStart, objection
 from hostd.log import get_logger
 from hostd.model import LogLine
 from hostd.model.jobs import JobOutcome
@@ -57,6 +61,7 @@ from hostd.runtime.volumes.host_directories import DirectoryRefusedError
 from hostd.runtime.volumes.late_mounts import wait_mounted
 from hostd.runtime.volumes.unsaved import keep_unsaved
 from hostd.store import Store
+from hostd.store.job_import_times import ImportTime
 from hostd.store.job_records import JobAttemptRow, JobRow
 from hostd.store.jobs import AttemptEnd
 
@@ -84,6 +89,7 @@ class Jobs:
     store: Store
     images: ImageStore
     credentials: ContainerCredentials
+    templates: Templates
     secure: Callable[[ImageId], Awaitable[None]]
     """Waits until enough hosts have an image."""
     on_ended: Callable[[str], None]
@@ -134,6 +140,7 @@ class JobAttempt(Attempt, Workload):
         self._earlier: ImageId | None = None
         self._of_other_ranks: tuple[ImageId, ...] = ()
         self._lib = Path()
+        self._warm: WarmStart | None = None
         self._has_written = False
         self._not_executed = ""
         self._stopped_at_us: int | None = None
@@ -190,6 +197,7 @@ class JobAttempt(Attempt, Workload):
             self._keep()
             await self.allocation.stop()
             self._release()
+        await self._report_import_time(kept, end)
         await self.allocation.wait_evicted()
         unsaved = await self._save_at_last(saver, root, has_succeeded=end.outcome == "succeeded")
         problems = [unsaved, await self._commit_volumes()]
@@ -252,7 +260,8 @@ class JobAttempt(Attempt, Workload):
                     gang=row.gang,
                     needs=job.terms.needs,
                 )
-                await self.allocation.start(setup, self)
+                if not (job.program.is_warm and await self._start_warm(setup)):
+                    await self.allocation.start(setup, self)
         except (Error, OSError) as error:
             if self._stop is not None:
                 return self._ended(self._stop.outcome, self._stop.reason)
@@ -268,6 +277,14 @@ class JobAttempt(Attempt, Workload):
         finally:
             self._starting = None
         return None
+
+    async def _start_warm(self, setup: Setup) -> bool:
+        """Fork the container from a template. False: the log says why not."""
+        jobs = self._jobs
+        self._warm = WarmStart(self._job, setup, self, self._plain_spec, jobs.images)
+        if not await self._warm.start(self.allocation, jobs.templates):
+            self._warm, self._is_preparing = None, False
+        return self._warm is not None
 
     async def _earlier_files(self) -> list[ImageId]:
         """Of earlier attempts, top first: a rank has its own over those of the others."""
@@ -290,20 +307,23 @@ class JobAttempt(Attempt, Workload):
         """Secrets, volumes and the image's directories are the job's choice."""
         self._is_preparing = True
 
-    async def make_spec(self, root: RootFS, attached: Attached) -> ContainerSpec:
-        """The container that runs the command."""
-        parts = self._parts
+    def _plain_spec(self, root: Path, attached: Attached) -> ContainerSpec:
+        """Return the container without touching its root; a template's is derived from it."""
         spec = container_spec(
             self._job,
             self._row,
             self._jobs.images.manifest(self._job.layers[-1]).config,
-            root=root.path,
+            root=root,
             attached=attached,
             lib=self._lib,
-            api=parts.config.container_socket.parent,
+            api=self._parts.config.container_socket.parent,
             credential=self._jobs.credentials.issue(self.id),
         )
-        spec = dataclasses.replace(spec, memory_limit_bytes=self._memory_limit_mib * MIB or None)
+        return dataclasses.replace(spec, memory_limit_bytes=self._memory_limit_mib * MIB or None)
+
+    async def make_spec(self, root: RootFS, attached: Attached) -> ContainerSpec:
+        """The container that runs the command."""
+        parts, spec = self._parts, self._plain_spec(root.path, attached)
         if attached.account is not None:  # The files that are prepared below must be its own.
             spec = await finish_in_thread(partial(as_account, spec, attached.account))
         if self._job.program.slurm is not None:
@@ -315,9 +335,30 @@ class JobAttempt(Attempt, Workload):
                 has_owners=is_as_user and self._jobs.store.policy.ownership,
             )
             spec = await finish_in_thread(partial(supervised, spec, self._job, self._row))
-        self._paths = await finish_in_thread(lambda: prepare_root(spec))
+        self._paths = await finish_in_thread(lambda: self._prepare_root(spec))
         self._is_preparing = False
         return spec
+
+    def _prepare_root(self, spec: ContainerSpec) -> SavedPaths:
+        paths = prepare_root(spec)
+        if self._times_imports:
+            import_time.prepare(spec)
+        return paths
+
+    @property
+    def _times_imports(self) -> bool:
+        """Whether it is a job for which ``explain`` might suggest ``--warm``."""
+        program = self._job.program
+        can_fork = self._parts.config.runtime.templates and not objection(self._job)
+        is_saved = program.directory == "/"  # The file with the time would be among its results.
+        return can_fork and is_python(program.command[0]) and not (program.is_warm or is_saved)
+
+    async def _report_import_time(self, kept: KeptAttempt, end: AttemptEnd) -> None:
+        spec, run_us = self.allocation.spec, end.ended_at_us - kept.began_at_us
+        if spec is None or not self._times_imports or run_us < import_time.IMPORTS_MIN_US:
+            return
+        if import_us := await finish_in_thread(lambda: import_time.saving_us(spec, run_us)):
+            self._parts.reports.imported(ImportTime(self.id, import_us, run_us))
 
     async def run(self, container: Container) -> None:
         """Let the command run, and the next daemon find it."""
@@ -337,6 +378,7 @@ class JobAttempt(Attempt, Workload):
             container=runtime.keepsake(container),
             held=allocation.held,
             lib=str(self._lib),
+            template=self._warm.template if self._warm else None,
             paths=paths,
             earlier=self._earlier,
             of_other_ranks=self._of_other_ranks,

@@ -10,6 +10,7 @@ from hostd.agent.functions.function_spec import API_TARGET, LIB_TARGET, OUTPUT_T
 from hostd.agent.functions.staging import IMPORT_DIRECTORY
 from hostd.jobs.saved_state import SavedPaths
 from hostd.model import ImageConfig
+from hostd.runner.import_timer import TIME_FILE
 from hostd.runtime import syscalls
 from hostd.runtime.attachments import Attached
 from hostd.runtime.network.gang_variables import gang_defaults, gang_variables
@@ -17,6 +18,17 @@ from hostd.runtime.oci import rootfs
 from hostd.runtime.oci.threads import with_thread_counts
 from hostd.runtime.spec import BindMount, ContainerSpec
 from hostd.store.job_records import JobAttemptRow, JobRow
+
+PATH_FILE = "zz-hostd.pth"
+"""In the image's site-packages: ``import hostd`` works also where a script sets PYTHONPATH."""
+PATH_FILE_TEXT = (
+    f"{LIB_TARGET}\n"
+    f"import os; os.getppid() == 1 and os.access({TIME_FILE!r}, os.W_OK) and exec("
+    "__import__('_frozen_importlib_external').SourceFileLoader("
+    f"'timer', '{LIB_TARGET}/hostd/runner/import_timer.py').get_code('timer'),"
+    " {'__name__': 'hostd_import_timer'})\n"
+).encode()
+"""Its second line lets the interpreter of the job's command time its imports."""
 
 
 def container_spec(

@@ -114,6 +114,8 @@ class NewJob(Record, frozen=True, kw_only=True):
     work_class: WorkClass = "normal"
     notify: Annotated[list[_Short], Meta(max_length=20)] = []
     is_held: bool = False
+    is_warm: bool = False
+    """A Python script is forked from a template that has run its leading imports."""
     slurm: SlurmWishes | None = None
     """The command runs as Slurm runs a batch script, with its variables and srun."""
 
@@ -185,6 +187,7 @@ class JobProgram(Struct, frozen=True, kw_only=True, omit_defaults=True):
     git: GitState | None = None
     replay_of: str = ""
     """The job or task that it repeats."""
+    is_warm: bool = False
 
 
 class JobAttemptInfo(Reply, frozen=True, kw_only=True):
@@ -277,6 +280,7 @@ class JobDetails(JobInfo, frozen=True, kw_only=True):
     ends_with: GangEnd = "all"
     network: GangNetwork = "own"
     rdma: bool = False
+    is_warm: bool = False
     attempts: list[JobAttemptInfo]
     """Oldest first; of a large array those that run or had trouble, and the first others."""
     task_states: list[tuple[JobState, str]] = []

@@ -131,12 +131,16 @@ class Inheritance:
         os.chdir(self._directory)
 
     def resume(self) -> None:
-        """In the runner of a copy: give event loops descriptors, and clients its credential."""
+        """In the runner of a copy: renew descriptors of event loops, credentials and its name."""
         for client in self._clients:
             client._token = os.environ.get("HOSTD_TOKEN")
         for loop in self._loops:
             loop._selector = type(loop._selector)()
             loop._make_self_pipe()
+        if platform := sys.modules.get("platform"):
+            vars(platform)["_uname_cache"] = None  # It has the template's host name.
+        if process := sys.modules.get("multiprocessing.process"):
+            process.current_process().authkey = os.urandom(32)
 
 
 def _objects(module: str, name: str) -> list[Any]:

@@ -19,8 +19,12 @@ _SETNS_AND_UNSHARE = {
     "s390x": (339, 303),
 }
 _PR_SET_SECCOMP, _PR_CAPBSET_DROP = 22, 24
+_PR_SET_MM, _PR_SET_MM_MAP = 35, 14
+_MM_MAP = struct.Struct("12QIi")
+"""``struct prctl_mm_map``."""
 _CAPABILITY_VERSION_3 = 0x2008_0522
 _MAP_SHARED_FIXED_ANONYMOUS, _PROT_READ_WRITE = 0x31, 3
+_MAP_PRIVATE_ANONYMOUS = 0x22
 _OMP_PAUSE_HARD = 2
 
 
@@ -36,7 +40,7 @@ class Kernel:
         self._ctypes = ctypes
         # Not hostd.libc: containers do not have it, and a fork must keep the GIL, as PyDLL does.
         self._libc = ctypes.PyDLL(None, use_errno=True)
-        self._libc.mmap.restype = ctypes.c_long
+        self._libc.mmap.restype = self._libc.sbrk.restype = ctypes.c_long
         self.pid_namespace = os.open("/proc/self/ns/pid", os.O_RDONLY)
 
     def _call(self, name: str, *arguments: object) -> int:
@@ -93,6 +97,19 @@ class Kernel:
         content = self._ctypes.string_at(start, size)
         self._call("mmap", start, size, _PROT_READ_WRITE, _MAP_SHARED_FIXED_ANONYMOUS, -1, 0)
         self._ctypes.memmove(start, content, size)
+
+    def show_as(self, command: bytes, variables: bytes) -> None:
+        """Set what ``/proc/self/cmdline`` and ``environ`` show, for ``ps`` and ``nvidia-smi``."""
+        with open("/proc/self/stat", "rb") as file:
+            fields = [b"", b"", b"", *file.read().rpartition(b")")[2].split()]
+        text = command + variables
+        start = self._call("mmap", 0, len(text), _PROT_READ_WRITE, _MAP_PRIVATE_ANONYMOUS, -1, 0)
+        self._ctypes.memmove(start, text, len(text))
+        middle, end = start + len(command), start + len(text)
+        segments = [int(fields[number]) for number in (26, 27, 45, 46, 47)]  # proc_pid_stat(5)
+        heap_end, stack = self._call("sbrk", 0), int(fields[28])
+        layout = _MM_MAP.pack(*segments, heap_end, stack, start, middle, middle, end, 0, 0, -1)
+        self._call("prctl", _PR_SET_MM, _PR_SET_MM_MAP, layout, len(layout), 0)
 
     def flush_streams(self) -> None:
         """Write out what C code has buffered."""

@@ -81,7 +81,7 @@ LEASE = Struct(">Q")
 the container must have ended."""
 
 ORDER = Struct(">I")
-"""To a template (``template.py``): a child's pid to collect; 0 with a socket: fork."""
+"""To a template (``forking.py``): a child's pid to collect; 0 with a socket: fork."""
 DONE = b"\0"
 """Between the daemon and a template's child: a step is done. Anything else tells what has failed."""
 NAMESPACES = {
@@ -93,6 +93,8 @@ NAMESPACES = {
 }
 """Those that the child enters, in this order, and their flags for setns(2)."""
 REASON_BYTES_MAX = 1_000
+REPORT_BYTES_MAX = 16 << 20
+"""Of what a template says after DONE when it is loaded: PyTorch's imports look at 1 MB of paths."""
 VARIABLES_BYTES_MAX = 64 * 1024
 
 LENGTHS = tuple(Struct(">%dI" % count) for count in range(FIELDS_MAX + 1))

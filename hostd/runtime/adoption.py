@@ -102,5 +102,6 @@ def made_before(
         profile=kept.profile,
         outlives=True,
         is_held=kept.is_held,
+        has_joined=bool(kept.helper_pid),
     )
     return spec, made

@@ -257,8 +257,8 @@ class Container:
         return self._cgroup
 
     def others(self) -> set[int]:
-        """The host's pids of all its processes but PID 1."""
-        return self._cgroup.processes() - {self.pid}
+        """The host's pids of all its processes but PID 1 and, in a copy, the OCI runtime's."""
+        return self._cgroup.processes() - {self.pid, self.helper_pid}
 
     def signal(self, number: int) -> None:
         """Send a signal to PID 1; an init forwards it to the program."""

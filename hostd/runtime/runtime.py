@@ -545,7 +545,7 @@ class Runtime:
                 has_own_keyring=spec.profile == "login",
             )
             if spec.is_held:
-                self._hold(spec.id, pid, output)
+                self._hold(spec, pid, output)
             if spec.is_of_template:
                 await self._network.take_over(namespace, pid)
             return self._adopt(spec, user, pid, namespace, host, output=output, master=None)
@@ -556,13 +556,20 @@ class Runtime:
             if stdin >= 0:
                 os.close(stdin)
 
-    def _hold(self, container_id: str, pid: int, output: ContainerOutput) -> None:
-        """By the pidfd the shim kills the container when no daemon comes back."""
-        pidfd = libc.pidfd_open(pid)
-        try:
-            self.shim.hold(HELD_CONTAINERS + container_id, [pidfd, *output.read_fds], pid=pid)
-        finally:
-            os.close(pidfd)
+    def _hold(self, spec: ContainerSpec, pid: int, output: ContainerOutput) -> None:
+        """By the pidfd the shim kills the container when no daemon comes back.
+
+        The zombie of a copy is kept by its template, which the shim kills too. That of the OCI
+        runtime's process must be collected, because the copy's PID 1 cannot end before.
+        """
+        joins = spec.joins
+        with contextlib.ExitStack() as stack:
+            pidfds = []
+            for each in (joins.init.pid, joins.template_pid) if joins else (pid,):
+                pidfds.append(libc.pidfd_open(each))
+                stack.callback(os.close, pidfds[-1])
+            name, fds = HELD_CONTAINERS + spec.id, [*pidfds, *output.read_fds]
+            self.shim.hold(name, fds, pid=0 if joins else pid)
 
     async def _create_with_terminal(
         self, spec: ContainerSpec, host: Host, user: rootfs.User, namespace: NetworkNamespace
@@ -694,7 +701,9 @@ class Runtime:
         namespace = self._namespaces.pop(container.id, None)
         if namespace is None or self._is_shared(namespace):
             return
-        if container.spec.is_held and namespace.address is not None and not namespace.gang_hosts:
+        # The namespace of a copy belongs to its template's user namespace: nobody else may get it.
+        is_plain = container.spec.is_held and not container.spec.is_of_template
+        if is_plain and namespace.address is not None and not namespace.gang_hosts:
             self._network.recycle(namespace)
         else:
             self._network.release(namespace)

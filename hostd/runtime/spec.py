@@ -59,6 +59,7 @@ class Joined:
     init: Process
     user: str
     pid: str
+    template_pid: int
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -114,6 +115,7 @@ class ContainerSpec:
         is_held: with ``outlives``: the shim keeps its exit status and its last output, so that it
             may also end meanwhile.
         joins: it is made around this process, and ``args`` only keep it open for the OCI runtime.
+        has_joined: an earlier daemon has made it with ``joins``.
     """
 
     id: str
@@ -154,11 +156,12 @@ class ContainerSpec:
     is_held: bool = False
     follows: bool = False
     joins: Joined | None = None
+    has_joined: bool = False
 
     @property
     def is_of_template(self) -> bool:
         """Whether it is in a template's user namespace, which maps every id to itself."""
-        return self.profile == "template" or self.joins is not None
+        return self.profile == "template" or self.joins is not None or self.has_joined
 
     @property
     def has_own_ids(self) -> bool:

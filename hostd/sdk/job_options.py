@@ -488,6 +488,7 @@ OPTIONS = (
         help="Before its limit and preemption: USR1@120.",
         read=partial(_not_empty, "--signal"),
     ),
+    Option("warm", help="Start Python with its imports done.", kind=bool, field="is_warm"),
     Option("notify", "TARGET", help="Tell of its end; repeatable.", kind=list),
     Option(
         "env",

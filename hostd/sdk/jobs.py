@@ -89,6 +89,7 @@ class Job:
         priority: int | None = None,
         work_class: str | None = None,
         hold: bool | None = None,
+        warm: bool | None = None,
         notify: Sequence[str] = (),
         env: Mapping[str, str] | None = None,
         secrets: Sequence[Secret] = (),

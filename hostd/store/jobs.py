@@ -18,6 +18,7 @@ from hostd.ids import ContainerId, HostId, ImageId
 from hostd.model.gangs import Gang
 from hostd.model.jobs import JobEvent, JobOutcome, JobProgram, JobState, JobTerms, StopCause
 from hostd.store.change import Change, Domain, Reject
+from hostd.store.job_import_times import ImportTime, record_import_times
 from hostd.store.job_volumes import MountedVersion, record_versions
 
 CAME_BACK = "the host came back with this attempt still there, which was ended then"
@@ -215,6 +216,8 @@ class ReportJobAttempts(Change, frozen=True, kw_only=True):
     ends: tuple[AttemptEnd, ...] = ()
     volumes: tuple[MountedVersion, ...] = ()
     """Needs schema 4."""
+    import_times: tuple[ImportTime, ...] = ()
+    """Needs schema 4."""
 
 
 class ExpireJobs(Change, frozen=True, kw_only=True):
@@ -303,6 +306,7 @@ def _end(db: sqlite3.Connection, ends: tuple[AttemptEnd, ...]) -> None:
 def _report(db: sqlite3.Connection, _index: int, command: ReportJobAttempts) -> None:
     db.executemany(f"UPDATE job_attempts SET began_at_us = ?2 WHERE {_OPEN}", command.begun)  # noqa: S608
     record_versions(db, command.volumes)
+    record_import_times(db, command.import_times)
     db.executemany(
         "UPDATE job_tasks SET files = ?2 WHERE (job_id, position) IN"  # noqa: S608
         f" (SELECT job_id, position FROM job_attempts WHERE {_OPEN} AND rank = 0)",

@@ -60,6 +60,7 @@ from hostd.store.holders import Holders
 from hostd.store.hosts import Hosts
 from hostd.store.images import Images
 from hostd.store.job_actions import JobActions
+from hostd.store.job_import_times import JobImportTimes
 from hostd.store.job_logs import JobLogs
 from hostd.store.job_outputs import JobOutputs
 from hostd.store.job_records import JobRecords
@@ -165,6 +166,7 @@ class Store:
         self.job_actions = JobActions(reader)
         self.job_logs = JobLogs(reader)
         self.job_volumes = JobVolumes(reader)
+        self.job_import_times = JobImportTimes(reader)
         self.job_outputs = JobOutputs(reader)
         self.job_workspaces = JobWorkspaces(reader)
         self.certificates = Certificates(reader)

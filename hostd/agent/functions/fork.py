@@ -5,7 +5,7 @@
     drops the template's rights -> it is compared with ``init -P`` -> it forks the runner
 
 The child has run the user's code, so nothing rests on what it says: its pid comes from the kernel,
-and is checked. ``hostd/runner/template.py`` is the other end.
+and is checked. ``hostd/runner/forking.py`` is the other end.
 """
 
 from __future__ import annotations
@@ -16,8 +16,9 @@ import os
 import signal
 import socket
 import struct
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
+from hostd.agent.functions.blueprint import UnfitError
 from hostd.errors import ContainerStartError
 from hostd.runner import wire
 from hostd.runtime import small_files
@@ -69,17 +70,29 @@ class Fork:
         process.exited()  # It gives the descriptor back, whether a container comes of it or not.
         own = f"/proc/{os.getpid()}/fd"
         user = self._namespace(self._template.pid, "user")
-        return Joined(init=process, user=f"{own}/{user}", pid=f"{own}/{namespace}")
+        return Joined(
+            init=process,
+            user=f"{own}/{user}",
+            pid=f"{own}/{namespace}",
+            template_pid=self._template.pid,
+        )
 
-    async def enter(self, container: Container, before: Mapping[str, str]) -> None:
+    async def enter(
+        self, container: Container, before: Mapping[str, str], arguments: Sequence[str] = ()
+    ) -> None:
         """Bring the child into the container that was created around it.
 
         Args:
             before: the template's variables.
+            arguments: for the copy's program.
         """
         model, descriptors = await finish_in_thread(lambda: self._move(container))
         await container.start()
-        socket.send_fds(self._line, [_changes(before, container.spec.env)], descriptors)
+        words = [str(len(arguments)), *arguments, *_changes(before, container.spec.env)]
+        message = os.fsencode("".join(f"{word}\0" for word in words))
+        if len(message) > wire.VARIABLES_BYTES_MAX:
+            raise UnfitError(f"its arguments are longer than {wire.VARIABLES_BYTES_MAX:,} bytes")
+        socket.send_fds(self._line, [message], descriptors)
         await self._step_done()
         has = _status(container.pid)
         wrong = [name for name in RIGHTS if has[name] != model[name]]
@@ -150,10 +163,10 @@ def _status(pid: int) -> dict[str, list[str]]:
     return {name: value.split() for name, _, value in (line.partition(":") for line in lines)}
 
 
-def _changes(before: Mapping[str, str], now: Mapping[str, str]) -> bytes:
+def _changes(before: Mapping[str, str], now: Mapping[str, str]) -> list[str]:
     """Name, old and new value of each variable that differs; ``=`` begins a value that exists."""
     words = []
     for name in {*before, *now}:
         if before.get(name) != now.get(name):
             words += [name, *(f"={env[name]}" if name in env else "" for env in (before, now))]
-    return os.fsencode("".join(f"{word}\0" for word in words))
+    return words

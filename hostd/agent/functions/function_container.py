@@ -26,6 +26,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from hostd.agent.functions import web_hub
+from hostd.agent.functions.blueprint import FunctionBlueprint
 from hostd.agent.functions.ending import Stage, Tail, Verdict, exit_error, with_tail
 from hostd.agent.functions.events import LOST, ContainerEvents
 from hostd.agent.functions.function_spec import entrypoint_of, held_by, memory_limit_bytes, setup_of
@@ -254,7 +255,7 @@ class FunctionContainer(Workload):
                     deadline = self._set_deadline()
 
             self._template = await self._templates.start_copy(
-                self._allocation, function, self, set_waiting
+                self._allocation, FunctionBlueprint(function, self._shop), self, set_waiting
             )
         if self._template is None:
             await self._allocation.start(setup_of(function), self)

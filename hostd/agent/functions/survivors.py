@@ -25,7 +25,6 @@ from hostd.agent.saved_state import SavedContainer
 from hostd.ids import ContainerId
 from hostd.model import FunctionDefinition, FunctionSpec, HeldInput
 from hostd.runner import wire
-from hostd.runtime.adoption import KeptContainer
 from hostd.runtime.notes import read_note, write_note
 
 RESUME_S = 150.0
@@ -43,8 +42,6 @@ class Survivor(SavedContainer, kw_only=True):
     function: FunctionDefinition
     gpus: list[str]
     inputs: list[HeldInput] = msgspec.field(default_factory=list)
-    template: KeptContainer | None = None
-    """Of which it is a copy: it ends with that one's PID 1."""
 
     @property
     def id(self) -> ContainerId:

@@ -1,4 +1,4 @@
-"""One template: a container that has loaded a function, takes no input, and forks its containers.
+"""One template: a container that has loaded a ``Blueprint``, does no work, and forks copies.
 
 It is in no table and no ledger: each copy asks for all the memory that it may use. While it loads,
 it has the credential of the container that first waited for it, and its output goes to one that
@@ -17,15 +17,19 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+import msgspec
+
 from hostd.agent.functions import template_files
+from hostd.agent.functions.blueprint import Blueprint
 from hostd.agent.functions.fork import Fork
-from hostd.agent.functions.function_spec import MIB, held_by, setup_of
+from hostd.agent.functions.function_spec import MIB
 from hostd.agent.functions.runner_link import RunnerSocket
 from hostd.agent.functions.template_files import GPU_CONTROL, Stamp, Watch
 from hostd.agent.functions.workshop import Workshop
 from hostd.errors import ContainerStartError, Error, InvalidError
 from hostd.ids import ContainerId, ImageId
-from hostd.model import BucketMount, FunctionDefinition
+from hostd.model import BucketMount
+from hostd.model.allocations import HeldAllocation
 from hostd.runner import wire
 from hostd.runtime import disk_use
 from hostd.runtime.adoption import KeptContainer
@@ -39,8 +43,6 @@ if TYPE_CHECKING:
 
 RUNTIMES = ("crun", "runc")
 """They keep their process from being traced while it is in a PID namespace of others."""
-WITHOUT_THREADS = {"TOKENIZERS_PARALLELISM": "off"}
-"""For the template alone: the pool of Hugging Face's tokenizers cannot be ended."""
 COPY_BYTES, COPY_SHARE = 4 * MIB, 256
 """Each copy adds so much to the template's account, and for page tables a share of its memory."""
 FORKS_MAX = 64
@@ -50,9 +52,12 @@ FORKS_MAX = 64
 class Template(Workload):
     """Loads, then forks. Methods run on the event loop."""
 
-    def __init__(self, template_id: str, function: FunctionDefinition, shop: Workshop) -> None:
+    blueprint: Blueprint
+    """What it was loaded from; a template of an earlier daemon has none."""
+
+    def __init__(self, template_id: str, held: HeldAllocation, shop: Workshop) -> None:
+        """``held`` is what one of its copies holds."""
         self.id = ContainerId(template_id)
-        self.function = function
         self.output = self
         self.loaded = asyncio.Event()
         """It is ready, or has a ``refusal``."""
@@ -62,11 +67,12 @@ class Template(Workload):
         self.copies: set[ContainerId] = set()
         self.has_forked = False
         self.used_s = time.monotonic()
-        self.layers: tuple[ImageId, ...] = ()
-        """Of its copies' roots."""
+        self.layer: ImageId | None = None
+        """What it has written while it loaded."""
         self.held_bytes = 0
-        self.allocation = Allocation(shop.allocations, held_by(self.id, function, ()))
-        self.allocation.disk_mib = function.spec.disk_mib or 0
+        self.allocation = Allocation(
+            shop.allocations, msgspec.structs.replace(held, id=self.id, gpus=())
+        )
         self._shop = shop
         self._io = shop.run_dir / "ct" / self.id / "io"
         self._sponsor = self.id
@@ -77,8 +83,6 @@ class Template(Workload):
         self._read: Mapping[str, Stamp] = {}
         self._room = 0
         """Copies for which its memory limit has room."""
-        spec = function.spec
-        self._targets = [each.path for each in spec.mounts if not isinstance(each, BucketMount)]
 
     @property
     def container(self) -> Container:
@@ -92,29 +96,32 @@ class Template(Workload):
 
     def line(self, stream: str, text: bytes, at_us: int) -> None:
         """A line of its output."""
+        if not self.loaded.is_set() and self.blueprint.keeps_line(stream, text):
+            return
         if self.waiting:
             next(iter(self.waiting.values())).line(stream, text, at_us)
 
     # --- loading -------------------------------------------------------------------------------
 
     async def load(self, sponsor: ContainerId) -> None:
-        """Start it and let it load its function; closing ``allocation`` must follow.
+        """Start it and let it load its blueprint; closing ``allocation`` must follow.
 
         Raises:
             Error, OSError: it cannot be a template.
         """
         _check_host(self._shop.allocations.runtime.program.name)
         self._sponsor = sponsor
+        self.allocation.disk_mib = self.blueprint.disk_mib
         stack, attachments = self.allocation.stack, self._shop.allocations.attachments
         stack.push_async_callback(asyncio.to_thread, shutil.rmtree, self._io.parent, True)
         if attachments is not None:
             attachments.stand_ins[sponsor] = StandIn(self.id, self._watch_again)
         try:
-            await self.allocation.start(setup_of(self.function), self)
-            await self._until_ready()
+            await self.allocation.start(self.blueprint.setup, self)
+            report = await self._until_ready()
             if attachments is not None:
                 await attachments.commit_all(self.id)
-            await finish_in_thread(self._take_files)
+            await finish_in_thread(lambda: self._take_files(report))
         finally:
             if attachments is not None:
                 del attachments.stand_ins[sponsor]
@@ -122,33 +129,33 @@ class Template(Workload):
                 self._watch.close()
 
     async def make_spec(self, root: RootFS, attached: Attached) -> ContainerSpec:
-        """A container of the function, with a template's rights and without GPUs."""
+        """A container like its copies, with a template's rights and without GPUs."""
         self._secrets = attached.env
         self._socket = RunnerSocket(self._io)
         self.allocation.stack.callback(self._socket.close)
         return await finish_in_thread(lambda: self._prepare(root.path, attached))
 
     def _prepare(self, root: Path, attached: Attached) -> ContainerSpec:
-        spec = self._shop.runner_spec(self._sponsor, self.function, root, attached, self._io)
+        spec = self.blueprint.template_spec(self._sponsor, root, attached, self._io)
         spec = replace(
             spec,
             id=self.id,
-            args=[*spec.args, "template"],
-            env={**WITHOUT_THREADS, **spec.env},
             pids_max=spec.pids_max and spec.pids_max + FORKS_MAX,
             profile="template",
             init=False,
         )
-        if not self.function.spec.gpu:
+        if not self.blueprint.has_gpu:
             return spec
-        spec = self._shop.allocations.gpus.equip(spec, ())
+        spec = self._shop.allocations.gpus.equip(spec, (), self.allocation.held.gpu_memory_mib)
         return replace(spec, devices=[node for node in spec.devices if node.path == GPU_CONTROL])
 
     async def run(self, container: Container) -> None:
         """Watch what it opens, and let it boot."""
 
         def watch() -> None:
-            self._watch = Watch(container.pid, self._targets, has_gpu=bool(container.spec.devices))
+            mounts = self.blueprint.setup.mounts
+            targets = [each.path for each in mounts if not isinstance(each, BucketMount)]
+            self._watch = Watch(container.pid, targets, has_gpu=bool(container.spec.devices))
 
         await finish_in_thread(watch)
         await container.start()
@@ -157,10 +164,10 @@ class Template(Workload):
         if self._watch is not None:
             self._watch.mark()
 
-    async def _until_ready(self) -> None:
-        """Wait for its runner's word, its end, or its limit on disk space."""
+    async def _until_ready(self) -> bytes:
+        """Wait for its runner's report, its end, or its limit on disk space."""
         assert self.allocation.root is not None, self.id
-        upper, limit_mib = self.allocation.root.upper, self.function.spec.disk_mib
+        upper, limit_mib = self.allocation.root.upper, self.blueprint.disk_mib
         async with asyncio.TaskGroup() as tasks:
             said, ended = tasks.create_task(self._talk()), tasks.create_task(self.container.wait())
             waits: list[asyncio.Task[object]] = [said, ended]
@@ -172,42 +179,43 @@ class Template(Workload):
         self.container.drain_output()
         assert self._watch is not None, self.id
         if self._watch.has_sought_gpu():
-            raise ContainerStartError("it asked for a GPU, which only @enter() without snap may do")
+            raise ContainerStartError(self.blueprint.gpu_refusal)
         if said not in done:
             how = ended.result().describe() if ended in done else "wrote more than ephemeral_disk"
             raise ContainerStartError(f"its process {how}")
-        if reason := said.result():
-            raise ContainerStartError(reason)
+        if not (answer := said.result()).startswith(wire.DONE):
+            raise ContainerStartError(answer[: wire.REASON_BYTES_MAX].decode(errors="replace"))
+        return answer[len(wire.DONE) :]
 
-    async def _talk(self) -> str:
-        """Tell its runner what to load; why that cannot be a template, or nothing."""
+    async def _talk(self) -> bytes:
+        """Tell its runner what to load. Return DONE and its report, or why it is no template."""
         assert self._socket is not None, self.id
-        loop, answer = asyncio.get_running_loop(), b""
+        loop, answer = asyncio.get_running_loop(), bytearray()
         try:
             orders = self._orders = await self._socket.accept_plain()
             self.allocation.stack.callback(orders.close)
-            fields = (await self._shop.load_of(self.function)).fields()
+            fields = await self.blueprint.request()
             await loop.sock_sendall(orders, b"".join((wire.encode(wire.LOAD, 0, fields), *fields)))
-            while not answer.endswith(b"\n") and len(answer) <= wire.REASON_BYTES_MAX:
-                if not (more := await loop.sock_recv(orders, wire.REASON_BYTES_MAX)):
-                    return f"its process {(await self.container.wait()).describe()}"
+            while not answer.endswith(b"\n") and len(answer) <= wire.REPORT_BYTES_MAX:
+                if not (more := await loop.sock_recv(orders, MIB)):
+                    return f"its process {(await self.container.wait()).describe()}".encode()
                 answer += more
         except (Error, OSError) as error:
-            return str(error)
-        return answer.decode(errors="replace").strip()
+            return str(error).encode(errors="replace")
+        return bytes(answer).strip()
 
-    def _take_files(self) -> None:
+    def _take_files(self, report: bytes) -> None:
         root, shop = self.allocation.root, self._shop
         assert root is not None, self.id
         assert self._watch is not None, self.id
-        self._read = self._watch.stamps()
+        self._read = self.blueprint.take_report(report, self._watch.stamps(), self.container.spec)
         placed = self.container.spec.placed
         try:
             layer = template_files.written_layer(root, placed, shop.cas, shop.images)
         except InvalidError as error:
             text = "it renamed a file of the image, or changed its mode or owner"
             raise ContainerStartError(text) from error
-        self.layers = (layer, *self.function.layers)
+        self.layer = layer
         self.held_bytes = self.container.cgroup.held_bytes()
 
     # --- forking -------------------------------------------------------------------------------

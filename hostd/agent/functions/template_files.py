@@ -12,6 +12,7 @@ import stat
 import struct
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
+from typing import Literal
 
 from hostd import inotify, libc
 from hostd.fs import CAS, ImageStore, IndexReader, Node, RootFS, Tree, whiteout
@@ -34,8 +35,8 @@ _FAN_CLOEXEC_NONBLOCK, _FAN_MARK_ADD_MOUNT = 0x3, 0x11
 _EVENT = struct.Struct("IBBHQii")
 """``struct fanotify_event_metadata``."""
 
-Stamp = tuple[int, int] | frozenset[str] | None
-"""Size and time of a file, the names in a directory, or nothing."""
+Stamp = tuple[int, int] | frozenset[str] | Literal["directory"] | None
+"""Size and time of a file, the names in a directory, one whose names do not matter, or nothing."""
 
 
 def written_layer(root: RootFS, placed: Collection[str], cas: CAS, images: ImageStore) -> ImageId:
@@ -155,16 +156,27 @@ class Watch:
 
 def first_changed(stamps: Mapping[str, Stamp], sources: Mapping[str, Path]) -> str | None:
     """A path whose stamp is another one now; ``sources`` has the host's directory of each mount."""
-    left = dict(stamps)
+    listed = {path for path, stamp in stamps.items() if isinstance(stamp, frozenset)}
+    now = stamps_in(sources, stamps, listed)
+    return next((path for path in now if now[path] != stamps[path]), None)
+
+
+def stamps_in(
+    sources: Mapping[str, Path], paths: Collection[str], listed: Collection[str]
+) -> dict[str, Stamp]:
+    """Return the stamps of those paths that lie in mounts. Names count in ``listed`` alone."""
+    found: dict[str, Stamp] = {}
     for target in sorted(sources, reverse=True):  # A mount in a mount comes first.
-        with rootfs.opened(sources[target]) as top:
-            for path in [each for each in left if f"{each}/".startswith(f"{target}/")]:
-                if _stamp(top, path.removeprefix(target) or "/") != left.pop(path):
-                    return path
-    return None
+        prefix = f"{target}/"
+        inside = [each for each in paths if f"{each}/".startswith(prefix) and each not in found]
+        if inside and sources[target].is_dir():
+            with rootfs.opened(sources[target]) as top:
+                for path in inside:
+                    found[path] = _stamp(top, path[len(target) :] or "/", lists=path in listed)
+    return found
 
 
-def _stamp(root_fd: int, path: str) -> Stamp:
+def _stamp(root_fd: int, path: str, *, lists: bool = True) -> Stamp:
     try:
         descriptor = syscalls.open_in_root(root_fd, path, os.O_PATH)
     except OSError:
@@ -174,7 +186,7 @@ def _stamp(root_fd: int, path: str) -> Stamp:
     finally:
         os.close(descriptor)
     if stat.S_ISDIR(status.st_mode):
-        return frozenset(rootfs.list_directory(root_fd, path))
+        return frozenset(rootfs.list_directory(root_fd, path)) if lists else "directory"
     return status.st_size, status.st_mtime_ns
 
 

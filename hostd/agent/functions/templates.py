@@ -1,6 +1,6 @@
 """The templates of a host: which one a container is forked from, and when each ends.
 
-There is one for each definition of a function. One that is outdated or broken makes no more copies,
+There is one for each ``Blueprint``. One that is outdated or broken makes no more copies,
 and ends with its last. One that was refused is remembered, so that containers start the ordinary
 way at once. Everything runs on the event loop.
 """
@@ -16,16 +16,15 @@ from typing import TYPE_CHECKING, Any
 
 import psutil
 
+from hostd.agent.functions.blueprint import Blueprint, UnfitError
 from hostd.agent.functions.fork import Fork
-from hostd.agent.functions.function_spec import setup_of
-from hostd.agent.functions.survivors import Survivor
 from hostd.agent.functions.template import Template
 from hostd.agent.functions.workshop import Workshop
+from hostd.agent.saved_state import SavedContainer
 from hostd.clock import scaled
 from hostd.errors import ContainerStartError, Error
 from hostd.ids import ContainerId, new_id
 from hostd.log import get_logger
-from hostd.model import FunctionDefinition
 from hostd.runtime.adoption import KeptContainer
 from hostd.runtime.allocation import Allocation, Workload
 from hostd.runtime.attachments import Attached
@@ -41,7 +40,7 @@ log = get_logger(__name__)
 
 POLL_INTERVAL_S = scaled(1.0)
 REFUSED_S = 600.0
-"""How long a function starts the ordinary way after its template was refused."""
+"""How long containers start the ordinary way after their template was refused."""
 IDLE_MAX = 32
 IDLE_SHARE_MAX, AVAILABLE_SHARE_MIN = 0.25, 0.1
 """Of the host's memory: what templates without copies may hold, and must leave."""
@@ -64,9 +63,9 @@ class Templates:
     async def start_copy(
         self,
         allocation: Allocation,
-        function: FunctionDefinition,
+        blueprint: Blueprint,
         inner: Workload,
-        set_waiting: Callable[[bool], None],
+        set_waiting: Callable[[bool], None] = lambda _: None,
     ) -> Template | None:
         """Start a container as a copy. None: its log says why not, and nothing of it was made.
 
@@ -74,72 +73,77 @@ class Templates:
             inner: the hooks of the ordinary start.
             set_waiting: told when a wait for a template begins and ends.
         """
-        own, reason = ContainerId(allocation.id), self._objection(function)
+        own, reason = ContainerId(allocation.id), blueprint.objection or self.objection
         for _ in range(0 if reason else 2):
-            template = self._find(function) or self._make(function, own)
+            template = self._find(blueprint) or self._make(blueprint, allocation)
             template.waiting[own] = inner.output
             set_waiting(True)
             try:
+                if not template.loaded.is_set():
+                    blueprint.on_waiting()
                 await template.loaded.wait()
             finally:
                 del template.waiting[own]
             set_waiting(False)
             if reason := template.refusal:
                 continue  # To the same one, if that is remembered.
+            assert template.layer is not None, template.id
             template.copies.add(own)
             try:
-                setup = replace(setup_of(function), layers=template.layers, function=None)
-                await allocation.start(setup, _Copy(template, allocation, inner))
+                copy = _Copy(template, blueprint, allocation, inner)
+                await allocation.start(blueprint.setup_of_copy(template.layer), copy)
             except (Error, OSError) as error:
                 reason = _gist(error)
                 await allocation.reset()
                 template.copies.discard(own)
                 is_outdated = isinstance(error, _OutdatedError)
-                self._retire(
-                    template, reason, is_remembered=not (is_outdated or template.has_forked)
-                )
+                if not isinstance(error, UnfitError):
+                    self._retire(
+                        template, reason, is_remembered=not (is_outdated or template.has_forked)
+                    )
                 if not is_outdated:
                     break
             else:
                 template.has_forked = True
                 return template
         set_waiting(False)
-        text = f"no memory snapshot for {function.spec.name}, it starts the ordinary way: {reason}"
+        text = blueprint.ordinary_start(reason)
         inner.output.line(SYSTEM, text.encode(errors="replace"), self._shop.clock.wall_us())
         return None
 
-    def _objection(self, function: FunctionDefinition) -> str:
-        if function.gang is not None:
-            return "the imports of a clustered function may depend on its rank"
+    @property
+    def objection(self) -> str:
+        """Why this host forks no containers, if that is so."""
         return (
             "" if self._shop.config.runtime.templates else "runtime.templates is off on this host"
         )
 
-    def _find(self, function: FunctionDefinition) -> Template | None:
+    def _find(self, blueprint: Blueprint) -> Template | None:
         now_s = time.monotonic()
         self._usable = [t for t in self._usable if not t.refusal or now_s < t.used_s + REFUSED_S]
         for each in self._usable:
-            if each.function.id == function.id and _is_same(each.function, function):
+            if each.blueprint.key == blueprint.key:
                 if each.refusal or not each.loaded.is_set() or each.can_fork():
                     return each
                 self._retire(each, "its process has ended")
                 break
         return None
 
-    def _make(self, function: FunctionDefinition, sponsor: ContainerId) -> Template:
-        template = Template(new_id("tp"), function, self._shop)
+    def _make(self, blueprint: Blueprint, sponsor: Allocation) -> Template:
+        template = Template(new_id("tp"), sponsor.held, self._shop)
+        template.blueprint = blueprint
         self._usable.append(template)
         assert self._tasks is not None, "not begun"
-        self._tasks.create_task(self._live(template, self._load(template, sponsor)))
+        self._tasks.create_task(self._live(template, self._load(template, ContainerId(sponsor.id))))
         return template
 
-    def expect(self, survivors: Iterable[Survivor]) -> None:
+    def expect(self, survivors: Iterable[SavedContainer]) -> None:
         """Note the templates of an earlier daemon's copies: they stay until these have ended."""
         for each in survivors:
             if (kept := each.template) is not None:
                 if kept.id not in self._earlier:
-                    self._earlier[kept.id] = Template(kept.id, each.function, self._shop), kept
-                self._earlier[kept.id][0].copies.add(each.id)
+                    self._earlier[kept.id] = Template(kept.id, each.held, self._shop), kept
+                self._earlier[kept.id][0].copies.add(ContainerId(each.container.id))
 
     def begin(self, tasks: asyncio.TaskGroup) -> None:
         """Keep templates in this group, which is cancelled after the last container has ended."""
@@ -147,13 +151,14 @@ class Templates:
         while self._earlier:
             _, (template, kept) = self._earlier.popitem()
             template.refusal = "it is of an earlier daemon"
+            template.loaded.set()
             adopting = template.allocation.adopt(kept, template, has_mounts=False)
             tasks.create_task(self._live(template, adopting))
 
     def _retire(self, template: Template, reason: str, *, is_remembered: bool = False) -> None:
         if not template.refusal:
             template.refusal, template.used_s = reason, time.monotonic()
-            log.info("template makes no copies", function=template.function.spec.name, why=reason)
+            log.info("template makes no copies", of=template.allocation.held.name, why=reason)
             if not is_remembered:
                 self._usable.remove(template)
 
@@ -170,9 +175,8 @@ class Templates:
                 await asyncio.sleep(POLL_INTERVAL_S)
 
     async def _load(self, template: Template, sponsor: ContainerId) -> None:
-        """Load it, while somebody waits for it and for at most the function's time for a start."""
-        spec, loop = template.function.spec, asyncio.get_running_loop()
-        limit_s = spec.startup_timeout_s or spec.timeout_s
+        """Load it, while somebody waits for it and for at most the blueprint's time."""
+        limit_s, loop = template.blueprint.load_timeout_s, asyncio.get_running_loop()
         until_s, bound = loop.time() + limit_s, asyncio.timeout(None)
         timer: asyncio.Handle
 
@@ -213,7 +217,7 @@ class Templates:
 
     def _must_make_room(self, template: Template) -> bool:
         """Whether it is the one that was idle for longest, and the idle ones hold too much."""
-        idle = [t for t in self._usable if t.layers and not (t.refusal or t.copies or t.waiting)]
+        idle = [t for t in self._usable if t.layer and not (t.refusal or t.copies or t.waiting)]
         if template is not min(idle, key=lambda each: each.used_s):
             return False
         memory = psutil.virtual_memory()
@@ -229,6 +233,7 @@ class _Copy(Workload):
     """The hooks of a container that is forked, around those of its ordinary start."""
 
     template: Template
+    blueprint: Blueprint
     allocation: Allocation
     inner: Workload
     fork: Fork | None = None
@@ -243,6 +248,7 @@ class _Copy(Workload):
         self.inner.on_mounted(root)
 
     async def make_spec(self, root: RootFS, attached: Attached) -> ContainerSpec:
+        await self.blueprint.check_copy(self.template.blueprint, root, attached)
         if changed := await self.template.change_since(attached):
             raise _OutdatedError(f"{changed} has changed since its template was made")
         fork = self.fork = self.template.fork()
@@ -252,14 +258,12 @@ class _Copy(Workload):
 
     async def run(self, container: Container) -> None:
         assert self.fork is not None, container.id
-        await self.fork.enter(container, self.template.container.spec.env)
+        before = self.template.container.spec.env
+        await self.fork.enter(container, before, self.blueprint.arguments)
+        self.blueprint.on_forked(self.template.blueprint, self.template.keepsake)
         self.inner.on_created(container)
         await self.inner.run(container)
         self.fork.go()
-
-
-def _is_same(one: FunctionDefinition, other: FunctionDefinition) -> bool:
-    return one == other and one.author == other.author
 
 
 def _gist(error: Exception) -> str:

@@ -170,6 +170,13 @@ class _Guest:
             begun=tuple((key, within(key, at_us)) for key, at_us in command.begun if key in rows),
             files=files,
             volumes=await self._own_versions(command.volumes),
+            import_times=tuple(
+                each
+                for each in command.import_times
+                if each.container_id in rows
+                and 0 < each.import_us <= each.run_us < 2**63
+                and self._store.all_hosts_know(job_volumes.SCHEMA)
+            ),
             ends=tuple(
                 replace(
                     each,

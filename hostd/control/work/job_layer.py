@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 
-from hostd.agent.functions.function_spec import HOME, LIB_TARGET
+from hostd.agent.functions.function_spec import HOME
 from hostd.agent.functions.interpreter import NAMES
 from hostd.build.placing import owner_ids
 from hostd.control.apps.registration import Registration
@@ -17,11 +17,10 @@ from hostd.errors import Error
 from hostd.fs import CAS, FileSystem, ImageStore, Node
 from hostd.fs.image import SourceEntry
 from hostd.ids import ImageId
+from hostd.jobs.container_spec import PATH_FILE, PATH_FILE_TEXT
 from hostd.model.jobs import NewJob
 from hostd.runtime.oci.bundle import DEFAULT_PATH
 
-PATH_FILE = "zz-hostd.pth"
-"""In the image's site-packages: ``import hostd`` works also where a script sets PYTHONPATH."""
 _MTIME_NS_MAX = (2**32 - 1) * 10**9
 
 
@@ -54,7 +53,7 @@ class JobLayers:
         if uid:
             rows.insert(0, (HOME, None, 0o755, "dir", None))  # The working directory without files.
         if (packages := self._site_packages(image, job.env)) is not None:
-            content = self.cas.put_bytes(f"{LIB_TARGET}\n".encode())
+            content = self.cas.put_bytes(PATH_FILE_TEXT)
             rows.append((f"{packages}/{PATH_FILE}", content, 0o644, "file", None))
         own = f"{HOME}/", f"{job.directory}/"
 

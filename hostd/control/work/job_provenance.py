@@ -51,6 +51,7 @@ def options_of(row: JobRow) -> dict[str, str]:
         "--begin": terms.begin_at_us and spell_moment(terms.begin_at_us / 1e6),
         "--grace": spell_limit(program.grace_s),
         "--signal": signal_text(program.signal),
+        "--warm": program.is_warm and "yes",
         "--retries": terms.retries,
         "--array": terms.array,
         "--class": terms.work_class,

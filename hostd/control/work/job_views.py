@@ -370,6 +370,7 @@ class JobViews:
             ends_with=row.terms.ends_with,
             network=row.terms.network,
             rdma=row.terms.rdma,
+            is_warm=row.program.is_warm,
             attempts=shown,
             task_states=_task_states(Job(row, tasks)) if is_whole_array else [],
             causes=_causes(row, info, tasks),

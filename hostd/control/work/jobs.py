@@ -124,6 +124,8 @@ class Jobs:
         check_program(wanted.command, wanted.env)
         if wanted.begin_at_us:
             require_0_3(self.store, "--begin")
+        if wanted.is_warm:
+            require_0_3(self.store, "--warm")
         if wanted.nodes is None and (wanted.spread or wanted.ends_with != "all"):
             raise InvalidError(
                 "--spread and --ends-with are for a gang",
@@ -179,6 +181,7 @@ class Jobs:
                 signal=signal,
                 notify=tuple(wanted.notify),
                 slurm=slurm,
+                is_warm=wanted.is_warm,
                 git=wanted.git if self.store.all_hosts_know(job_actions.SCHEMA) else None,
             ),
             layers=(),

@@ -201,6 +201,12 @@ class JobsAsCalls:
                 lines.append(f"hint: {cause.hint}")
         if job.stalled_s is not None:
             lines.append(f"hint: hostctl logs {job.id} shows what it did last")
+        if not job.is_warm and (times_us := await self.store.job_import_times.of(found.row.id)):
+            imports, run = map(span, times_us)
+            lines.append(
+                f"hint: imports took {imports} of {'a task' if job.array else 'its run'} of {run};"
+                " hostctl submit --warm does them once for all such jobs on a host"
+            )
         if (start := job.start) is not None:
             earliest, latest = (
                 span(max((at or 0) - now_us, 0)) for at in (start.earliest_us, start.latest_us)

@@ -12,6 +12,7 @@ import pytest
 import hostd
 from hostd.cli.terminal import TEXT
 from hostd.errors import OutOfMemoryError
+from hostd.sdk.building import build_whole
 from tests.cluster.lab import wait_for
 from tests.daemon_process import DaemonProcess, shared_data_dir
 from tests.fakes.nvidia_host import gpu_uuid
@@ -75,6 +76,32 @@ def lab(host):
     for job in hostd.Job.list():
         job.cancel()
     host.until("all are free", lambda: not any(e["holders"] or e["outage"] for e in host.gpus()))
+
+
+def test_warm_jobs_have_their_own_gpus_unless_an_import_begins_cuda(lab, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    seen = "print(glob.glob('/dev/nvidia[0-9]'), os.environ['NVIDIA_VISIBLE_DEVICES'])"
+    site = "$(python -c 'import site; print(site.getsitepackages()[0])')"
+    step = f"echo \"open('/dev/nvidiactl').close()\" > {site}/eager.py"
+    image = build_whole(
+        lab.daemon.client(), hostd.Image.debian_slim().run_commands(step), verbose=False
+    )
+
+    def run(package):
+        options = ("--warm", "--wait", "--gpus", "1", "--cpu", "0.1", "--image", image)
+        return lab.hostctl(
+            "submit", *options, "python", "-c", f"import glob, os, {package}; {seen}"
+        )
+
+    def check(said, start):
+        assert start in said
+        assert said.startswith((f"['/dev/nvidia0'] {FIRST}", f"['/dev/nvidia1'] {SECOND}"))
+        return said.partition("\n")[0]
+
+    first = check(run("pip"), "the job starts with pip imported")
+    lab.running(lab.submit(100, 90, gpu=1))
+    assert check(run("pip"), "the job starts with pip imported") != first
+    check(run("eager"), "the ordinary way: its imports begin to use CUDA")
 
 
 def test_all_kinds_share_one_gpu_and_what_takes_too_much_is_ended_and_told(lab, tmp_path):

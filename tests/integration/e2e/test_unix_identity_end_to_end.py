@@ -103,6 +103,13 @@ def job(lab, who, line: str, *options: object, directory: str = "home:/h"):
     return done.stdout + done.stderr
 
 
+def warm_job(who, code: str, *options: str) -> str:
+    command = ("python", "-c", f"import os, pip; {code}")
+    done = who.run("submit", "--no-files", "--wait", "--warm", *options, *command)
+    assert "--warm: the job starts with pip imported" in done.stderr, done.stderr
+    return done.stdout
+
+
 def sandbox(lab, who, **more):
     volumes = {"/h": hostd.HostDirectory(str(lab.home))}
     image = hostd.Image.from_id(lab.image)
@@ -122,11 +129,13 @@ def deployed(lab):
     return call
 
 
-@pytest.mark.parametrize("kind", ["job", "shell", "sandbox", "function", "forked", "build"])
+@pytest.mark.parametrize("kind", ["job", "shell", "sandbox", "function", "forked", "warm", "build"])
 def test_each_kind_of_work_has_its_owners_rights_and_groups(lab, deployed, kind):
     line = PROBE.format(kind)
     if kind == "job":
         said = job(lab, lab.ada, line)
+    elif kind == "warm":
+        said = warm_job(lab.ada, f"os.system({line!r})", "--host-dir", f"{lab.home}:/h")
     elif kind == "shell":
         said = lab.ada.run("shell", "--host-dir", f"{lab.home}:/h", lab.image, "-c", line).stdout
     elif kind == "sandbox":
@@ -147,6 +156,12 @@ def test_each_kind_of_work_has_its_owners_rights_and_groups(lab, deployed, kind)
     assert (lab.home / "common" / kind).stat().st_uid == ADA
     assert (lab.home / "staff" / kind).stat().st_gid == STAFF
     assert "template makes no copies" not in lab.host.log()
+
+
+def test_a_jobs_template_serves_only_its_own_user(lab):
+    code = "print(os.readlink('/proc/self/ns/user'))"  # A copy has that of its template.
+    hers, his, hers_again = (warm_job(who, code) for who in (lab.ada, lab.bob, lab.ada))
+    assert hers == hers_again != his
 
 
 def test_such_a_job_still_writes_its_image_volumes_streams_and_results(lab, tmp_path):

@@ -239,11 +239,11 @@ async def test_a_template_cannot_reach_the_runtime_that_sets_up_its_copy(
     function, enter, held = defined(host, text), templates.Fork.enter, asyncio.Event()
     waiting: asyncio.Future[int] = asyncio.get_running_loop().create_future()
 
-    async def late(self: Any, container: Any, before: Any) -> None:
+    async def late(self: Any, container: Any, *more: Any) -> None:
         if not waiting.done():
             waiting.set_result(container.helper_pid)
             await held.wait()
-        await enter(self, container, before)
+        await enter(self, container, *more)
 
     monkeypatch.setattr(templates.Fork, "enter", late)
     first = Box(host, function)
