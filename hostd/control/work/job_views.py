@@ -162,6 +162,8 @@ class _Present:
         hosts = sorted({self._job_controller.host(each.row.host_id).name for each in running})
         trouble = self._trouble(running)
         remarks = [trouble] if trouble else []
+        data = (self._allocator.data_of_running(each.row.container_id) for each in running)
+        remarks += islice(filter(None, data), 1)
         is_whole_array = bool(job.terms.array) and found.position is None
         stalls = {} if trouble else self._stalls(running)
         stalled_s = min(stalls.values(), default=None)
