@@ -114,6 +114,56 @@ def put(
         raise AlreadyExistsError(text, hint="--force replaces files") from None
 
 
+@command.command("import")
+@click.argument("name")
+@click.argument("directory")
+@click.argument("remote", default="/")
+@click.option("-f", "--force", is_flag=True, help="Replace files that differ.")
+@click.option("--host", metavar="HOST", help="The host whose directory it is; default: any.")
+@click.option("--detach", is_flag=True, help="Print the id of the job, and do not follow it.")
+@environment_option
+@click.pass_context
+def import_directory(
+    ctx: click.Context,
+    name: str,
+    directory: str,
+    remote: str,
+    force: bool,
+    host: str | None,
+    detach: bool,
+    environment: str,
+) -> int | None:
+    """Copy a directory of the hosts, such as one on NFS, without passing this machine.
+
+    The copy runs as a job with your own rights, so the admin must have allowed the directory in
+    runtime.host_directories. Files that the volume has with the same size and time are left out.
+    """
+    from hostd.cli import submit
+    from hostd.errors import InvalidError
+
+    if not directory.startswith("/") or ":" in directory:
+        raise InvalidError(
+            f"{directory!r:.200} is not an absolute path on the hosts without a colon",
+            hint="hostctl volume put uploads a directory of this machine",
+        )
+    if ".." in remote.split("/"):
+        raise InvalidError(f"{remote!r:.200} is no path in a volume")
+    remote += os.path.basename(directory.rstrip("/")) if remote.endswith("/") else ""
+    volume = _volume(ctx.obj, name, environment)
+    words = [
+        *("--no-files", "--host-dir", f"{directory}:/source:ro", "--volume", f"{name}:/volume"),
+        *("--name", f"import-{volume.object_id[-8:]}-{os.urandom(2).hex()}"),
+        *(("--environment", environment) if environment else ()),
+        *(("--host", host) if host else ()),
+        *(() if detach else ("--wait",)),
+        *("--", "python3", "-m", "hostd.sdk.copy_tree", *(("--force",) if force else ())),
+        *("/source", f"/volume/{remote.lstrip('/')}"),
+    ]
+    with submit.command.make_context("submit", words, parent=ctx) as inner:
+        status: int | None = submit.command.invoke(inner)
+    return status
+
+
 @command.command("get")
 @click.argument("name")
 @click.argument("remote")
