@@ -8,6 +8,8 @@ writer wins file by file, and who does not write a file does not bring an old on
 
 from __future__ import annotations
 
+import bisect
+import itertools
 import os
 import stat
 from collections.abc import Iterable, Iterator, Sequence
@@ -20,6 +22,8 @@ from hostd.fs.tree import Node, Tree, directory, facts_of, place, split, whiteou
 
 ROOT_MODE: Final = 0o777
 """Of an empty volume: containers run as any user."""
+ENTRIES_MAX: Final = 4_000_000
+"""Uploads may fill a volume with so many names. Writing an index takes memory for each of them."""
 SETTLED_NS: Final = 50_000_000
 """A file written so shortly before it was read may change again within the same time stamp."""
 
@@ -115,24 +119,32 @@ def find(tree: Tree, path: str) -> Node:
     return node
 
 
-def listing(tree: Tree, path: str, *, recursive: bool) -> Iterator[FileFacts]:
-    """What lies in a directory, by name; a file gives itself."""
+def listing(tree: Tree, path: str, *, recursive: bool, after: str = "") -> Iterator[FileFacts]:
+    """What lies in a directory, by name; a file gives itself.
+
+    Args:
+        after: the last path of an earlier part of the same listing, which this one continues.
+    """
     node = find(tree, path)
     at = tree.resolve(os.fsencode(path)).strip(b"/")
     if not node.is_dir:
         yield _described(at, node)
         return
-    stack = [(at, node)]
+    *resumed_in, last = os.fsencode(after).split(b"/")
+    stack = [(split(at), node)]
     while stack:
         above, parent = stack.pop()
-        below = [
-            (above + b"/" + name if above else name, parent.children[name])
-            for name in sorted(parent.children)
-        ]
-        for name, child in below:
-            yield _described(name, child)
+        prefix, names = b"".join(name + b"/" for name in above), sorted(parent.children)
+        # Directories are visited in the order of their lists of names.
+        if above >= resumed_in:
+            first = bisect.bisect_right(names, last) if above == resumed_in else 0
+            for name in itertools.islice(names, first, None):
+                yield _described(prefix + name, parent.children[name])
         if recursive:
-            stack.extend((name, child) for name, child in reversed(below) if child.is_dir)
+            wanted = resumed_in[: len(above) + 1]
+            below = (name for name in reversed(names) if [*above, name] >= wanted)
+            nodes = (([*above, name], parent.children[name]) for name in below)
+            stack.extend(each for each in nodes if each[1].is_dir)
 
 
 def regular_files(tree: Tree, paths: Iterable[str]) -> Iterator[tuple[FileFacts, Node]]:

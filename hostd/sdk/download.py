@@ -23,20 +23,31 @@ BATCH_FILES = 20_000
 
 
 def fetch_files(
-    client: Client, route: str, wanted: dict[str, RemoteFile], target: Target, observer: Observer
+    client: Client,
+    route: str,
+    wanted: dict[str, RemoteFile],
+    target: Target,
+    observer: Observer,
+    part_of: Transfer | None = None,
 ) -> list[str]:
-    """Write files, given by their paths in the cluster, and return those that are gone there."""
+    """Write files, given by their paths in the cluster, and return those that are gone there.
+
+    Args:
+        part_of: a larger transfer that counts these files too. The caller reports its end.
+    """
     if not wanted:
         return []
-    transfer = Transfer("download", len(wanted), sum(each.size_bytes for each in wanted.values()))
+    transfer = part_of or Transfer("download", 0, 0)
+    transfer.expect(files=len(wanted), size_bytes=sum(each.size_bytes for each in wanted.values()))
     observer.transferring(transfer)
     download, gone = _Download(client, route, wanted, target, transfer), []
     begun = [p for p, e in wanted.items() if e.size_bytes > LARGE_BYTES and target.kept_bytes(e)]
     paths = [*begun, *sorted(wanted.keys() - begun)]
     for start in range(0, len(paths), BATCH_FILES):
         gone += download.fetch(paths[start : start + BATCH_FILES])
-    transfer.is_done = True
-    observer.transferring(transfer)
+    if part_of is None:
+        transfer.is_done = True
+        observer.transferring(transfer)
     return gone
 
 

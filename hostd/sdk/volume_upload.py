@@ -9,7 +9,7 @@ import warnings
 from itertools import count, islice
 from typing import TYPE_CHECKING, Union
 
-from hostd.errors import InvalidError
+from hostd.errors import InvalidError, ResourceExhaustedError
 from hostd.sdk.arguments import Refused, checked_class
 from hostd.sdk.interrupting import in_thread
 from hostd.sdk.options import check_path, whole_number
@@ -30,6 +30,8 @@ if TYPE_CHECKING:
 
 STEP_FILES = 50_000
 """Of one request; more files appear in several steps."""
+ENTRIES_MAX = 4_000_000
+"""Uploads may fill a volume with so many names, as in ``hostd/fs/volumes.py``."""
 
 
 @checked_class
@@ -161,7 +163,7 @@ def put_directory(
     step = list(islice(found, STEP_FILES))
     has_steps, size_bytes = len(step) == STEP_FILES, sum(size for _, size in step)
     if has_steps:
-        size_bytes = sum(size for _, size in _files_below(top, remote, str, recursive=True))
+        size_bytes = _size_of(top)
     contents = Contents()
     with contents.uploading(volume._client, observer, size_bytes) as upload:
         for number in count():
@@ -175,6 +177,19 @@ def put_directory(
             files.clear()
             step.clear()
             step += islice(found, STEP_FILES)
+
+
+def _size_of(top: str) -> int:
+    """Return the bytes of a large directory, and refuse it at once if no volume could take it."""
+    total = 0
+    for number, (_, size) in enumerate(_files_below(top, "/", str, recursive=True)):
+        if number == ENTRIES_MAX:
+            raise ResourceExhaustedError(
+                f"{plain(top)} has more than {ENTRIES_MAX:,} files, which is the limit of a volume",
+                hint="pack small files into archives, or divide them among several volumes",
+            )
+        total += size
+    return total
 
 
 def _files_below(

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 from contextlib import ExitStack
+from itertools import islice
 
 import msgspec
 from aiohttp import web
@@ -13,7 +14,7 @@ from hostd.api.auth import owner_rules
 from hostd.api.auth.admission import RequestId, caller_of
 from hostd.api.auth.border import own_object, unguarded
 from hostd.api.file_stream import OFFSET_QUERY, READ_BYTES, StoredFile, send_files
-from hostd.api.route import route, whole_number
+from hostd.api.route import reply_list, route, whole_number
 from hostd.control.objects.objects import required
 from hostd.control.objects.volumes import Volumes
 from hostd.errors import InvalidError
@@ -53,18 +54,45 @@ async def _tree(
 
 @route(
     "GET /volumes/{id}/files",
-    query=(*AT, ("recursive", "directories below as well")),
+    query=(
+        *AT,
+        ("recursive", "directories below as well"),
+        ("limit", "at most so many; none: all"),
+        ("cursor", "the next_cursor of the reply before"),
+    ),
+    reply=VolumeFile,
+    many=True,
     containers=own_object,
     rule=owner_rules.object_user,
 )
 async def list_volume_files(
     store: Store, volume_writer: VolumeWriter, volumes: Volumes, request: web.Request
-) -> list[VolumeFile]:
+) -> web.Response:
     """List files of a volume."""
     tree = await _tree(store, volume_writer, volumes, request)
     path, recursive = request.query.get("path", "/"), "recursive" in request.query
-    found = await asyncio.to_thread(lambda: list(listing(tree, path, recursive=recursive)))
-    return [msgspec.convert(each, VolumeFile, from_attributes=True) for each in found]
+    limit = whole_number("limit", request.query.get("limit", "0")) or None
+    files = listing(
+        tree, path, recursive=recursive, after=_path_of(request.query.get("cursor", ""))
+    )
+
+    def page() -> web.Response:
+        found = [
+            msgspec.convert(each, VolumeFile, from_attributes=True) for each in islice(files, limit)
+        ]
+        is_cut = len(found) == limit and next(files, None) is not None
+        return reply_list(found, os.fsencode(found[-1].path).hex() if is_cut else None)
+
+    return await asyncio.to_thread(page)
+
+
+def _path_of(cursor: str) -> str:
+    try:
+        return os.fsdecode(bytes.fromhex(cursor))
+    except ValueError:
+        raise InvalidError(
+            f"cursor is {cursor[:40]!r}, expected the next_cursor of a reply"
+        ) from None
 
 
 @route(

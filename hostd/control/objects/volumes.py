@@ -12,9 +12,9 @@ from hostd.clock import Clock
 from hostd.control.objects.objects import object_info, required
 from hostd.control.objects.repeats import repeatable
 from hostd.control.objects.values import Uploads
-from hostd.errors import AlreadyExistsError, NotFoundError
+from hostd.errors import AlreadyExistsError, NotFoundError, ResourceExhaustedError
 from hostd.fs import ImageStore, Node, directory, symlink
-from hostd.fs.volumes import with_copies, with_files, without
+from hostd.fs.volumes import ENTRIES_MAX, with_copies, with_files, without
 from hostd.ids import Digest, ImageId
 from hostd.model import (
     ObjectInfo,
@@ -84,6 +84,13 @@ class Volumes:
         self, request_id: str, volume_id: str, wanted: VolumeUpload, *, skips_equal: bool = False
     ) -> int:
         """Put uploaded files into a volume; the number of the new version."""
+        latest = await self.store.volumes.latest(volume_id)
+        if latest is not None and latest.entries + len(wanted.files) > ENTRIES_MAX:
+            raise ResourceExhaustedError(
+                f"the volume has {latest.entries:,} files and directories, and uploads may fill it"
+                f" with {ENTRIES_MAX:,} at most",
+                hint="pack small files into archives, or divide them among several volumes",
+            )
         blobs = await self.uploads.digests_of(
             [f.digest for f in wanted.files if f.digest is not None]
         )

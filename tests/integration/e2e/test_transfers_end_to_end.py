@@ -11,15 +11,17 @@ from unittest import mock
 import pytest
 
 import hostd
+import hostd.fs.volumes
 from hostd.errors import (
     AlreadyExistsError,
     BlobCorruptError,
     ConflictError,
     InvalidError,
     PermissionDeniedError,
+    ResourceExhaustedError,
 )
 from hostd.ids import new_id
-from hostd.sdk import upload, volume_upload
+from hostd.sdk import upload, volume_download, volume_upload
 from hostd.sdk.output import PlainOutput
 from hostd.sdk.source import Entry
 from hostd.sdk.volume_download import download
@@ -334,3 +336,29 @@ def test_files_leave_while_later_ones_are_hashed_and_each_content_leaves_once(
     assert missing(daemon.client(), *new) == 0
     (done,) = observer.transferring.call_args.args
     assert (done.files, done.done_bytes, done.total_bytes) == (100, 200_000, 200_000)
+
+
+@pytest.mark.parametrize("page_files", [1, 7, 49])
+def test_a_large_directory_comes_back_in_pages(daemon, name, tmp_path, monkeypatch, page_files):
+    monkeypatch.setattr(volume_download, "PAGE_FILES", page_files)
+    files = {**FILES, "twin/deep/er": b"1", "twin-2/a": b"2", "twin/z/a": b"3"}
+    volume(daemon, "put", name, write(tmp_path / "d", files))
+    observer, back = mock.Mock(), str(tmp_path / "back")
+    download(hostd.Volume.from_name(name), "d", back, force=False, observer=observer)
+    assert read(tmp_path / "back") == files
+    (done,) = observer.transferring.call_args.args
+    size_bytes = sum(map(len, files.values()))
+    assert (done.files, done.done_bytes, done.total_bytes) == (len(files), size_bytes, size_bytes)
+
+
+def test_a_directory_with_too_many_files_is_refused_before_anything_is_sent(
+    daemon, name, tmp_path, monkeypatch
+):
+    assert volume_upload.ENTRIES_MAX == hostd.fs.volumes.ENTRIES_MAX
+    monkeypatch.setattr(volume_upload, "STEP_FILES", 2)
+    monkeypatch.setattr(volume_upload, "ENTRIES_MAX", 5)
+    files = {str(n): os.urandom(100) for n in range(6)}
+    top, target = str(write(tmp_path / "d", files)), hostd.Volume.from_name(name)
+    with pytest.raises(ResourceExhaustedError, match="more than 5 files"):
+        put_directory(target, top, "/d", force=False, observer=PlainOutput(), warn=pytest.fail)
+    assert missing(daemon.client(), *files.values()) == 6
