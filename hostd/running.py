@@ -239,6 +239,7 @@ def _leader_loops(daemon: Assembly) -> list[Loop]:
         work.attempts.run,
         work.job_log_copies.run,
         work.jobs.run,
+        partial(scheduling.stager.run, content.prefetcher.stage),
         control.calls_as_jobs.carry_over_jobs,
         control.callbacks.deliver,
         control.notifier.notify_owners,

@@ -49,6 +49,7 @@ SERVICES: Mapping[str, Caller] = {
     "container.claim": _LAB,
     "container.run": _LAB,
     "content.bring": _LAB,
+    "content.stage": _LAB,
     "gpu.order": _LAB,
     "host.account": _LAB,
     "host.admit": _LAB,
