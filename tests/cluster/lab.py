@@ -186,6 +186,12 @@ class Lab:
         """Take a host off the network."""
         _ip(f"link set p{number} down", netns=self._names[0])
 
+    def throttle(self, number: int, mbit_per_s: int | None) -> None:
+        """Limit what reaches a host; None lifts the limit."""
+        limit = f"tbf rate {mbit_per_s}mbit burst 64k latency 50ms" if mbit_per_s else "pfifo"
+        words = f"tc qdisc replace dev p{number} root {limit}".split()
+        _run("ip", "netns", "exec", self._names[0], *words)
+
     def deafen(self, number: int) -> None:
         """Let a host hear nobody; what it says arrives."""
         chain = "add table inet deaf; add chain inet deaf hears { type filter hook input priority -500; }"
