@@ -21,6 +21,8 @@ from hostd.units import spell_duration, spell_memory
 KEEP_ROOM_US: Final = 2_000_000
 """For so long a request keeps its room while hosts are asked or data travels. So neither a check
 nor a short transfer changes the order in which jobs start."""
+CHECK_US: Final = 30_000_000
+"""For so long a job with GPUs waits for its host to find out what it lacks of a huge volume."""
 FILE_BYTES: Final = 16 << 10
 """Each file costs a transfer as much as so many bytes do."""
 NEGLIGIBLE_BYTES: Final = 4 << 20
@@ -103,7 +105,9 @@ def wait_of(
         return Wait.KEEPS_ROOM
     age_us = now_us - request.submitted_at_us
     may_wait = request.demand.gpu and request.work_class != "urgent" and age_us < wait_s * 1e6
-    if not may_wait or not any(map(is_coming, there)):
+    asked = [each for each in volumes if now_us < known[each].asked_at_us + CHECK_US]
+    is_unsure = any(e.state == "checking" for key in chosen for e in presences(asked, key, known))
+    if not may_wait or not (is_unsure or any(map(is_coming, there))):
         return Wait.NONE
     return Wait.KEEPS_ROOM if age_us < KEEP_ROOM_US else Wait.LEAVES_ROOM
 

@@ -13,13 +13,14 @@ arrived. Guests are not asked, since they may know only the content of work that
 from __future__ import annotations
 
 import asyncio
+import builtins
 import contextlib
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from hostd.clock import Clock
-from hostd.errors import ConnectionError, Error
+from hostd.errors import ConnectionError, Error, TimeoutError
 from hostd.ids import HostId, ImageId, is_guest
 from hostd.log import get_logger
 from hostd.model.staging import DataSet, Presence, StagingOrder, StagingReport
@@ -37,7 +38,7 @@ EVERY_S: Final = 1.0
 HELD_EVERY_S: Final = 0.05
 """While a job waits for nothing but its volumes; it grows to EVERY_S with the transfer's age."""
 TIMEOUT_S: Final = 1.5
-"""For a host's answer; less than ``locality.KEEP_ROOM_US``."""
+"""For a host's answer. A slow host holds up the next round for all."""
 EXPECT_EVERY_US: Final = 2_000_000
 """How often the forecast is read. A job that has waited less than this is not fetched for."""
 VOLUMES_MAX: Final = 64
@@ -91,7 +92,7 @@ class Stager:
                 if not allocator.awaiting_data and not is_news:
                     pause_s = EVERY_S
                 quiet_s = 0.0 if is_news else quiet_s + pause_s
-                with contextlib.suppress(TimeoutError):
+                with contextlib.suppress(builtins.TimeoutError):
                     await asyncio.wait_for(self._wake.wait(), pause_s)
         finally:
             allocator.on_volumes = lambda _volumes: None
@@ -220,7 +221,11 @@ class Stager:
             else:
                 ask = peers.request(host_id, STAGE, order, StagingReport, timeout_s=TIMEOUT_S)
                 items = (await ask).items
-        except Error as error:  # Also of a host whose release has no staging.
+        except (ConnectionError, TimeoutError) as error:
+            # A transfer may fill its link. Its last answer stands until the host counts as lost.
+            log.debug("host did not answer a staging order", host=host_id, why=str(error))
+            return False
+        except Error as error:  # Its release has no staging.
             log.debug("host took no staging order", host=host_id, why=str(error))
             items = [Presence("failed", problem=error.text)] * len(order.asked)
         before = {key: each.state for key, each in self._answers[host_id].items()}

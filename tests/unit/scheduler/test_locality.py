@@ -88,11 +88,12 @@ def test_a_check_or_a_short_transfer_does_not_cost_a_job_its_turn(first):
     assert (lab.hosts_of("train"), lab.waiting) == (["two"], ["later"])
 
 
-def test_a_host_that_does_not_answer_holds_nobody_up_for_long():
+@pytest.mark.parametrize(("gpu", "seconds"), [([], 2), (GPU, 30)])
+def test_a_host_that_does_not_answer_holds_nobody_up_for_long(gpu, seconds):
     lab = Lab()
-    lab.train()
+    lab.train(gpu=gpu)
     assert lab.reason("train") == "the hosts are being asked which of them has its volumes"
-    lab.wait(2)
+    lab.wait(seconds)
     assert lab.waiting == []
 
 
