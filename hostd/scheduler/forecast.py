@@ -76,7 +76,9 @@ class Future:
             if one.id in self._ends and one.stage < Stage.BUSY and not one.is_permanent:
                 self._ends[one.id] = self._now_us
         self._busy = [each for each in snapshot.reclaimable if each.stage is Stage.BUSY]
-        order = self._queue.in_order(self._standings(), self._ledger.cost, now_us=self._now_us)
+        order = self._queue.in_order(
+            self._standings(), self._ledger.cost, self._history.durations, now_us=self._now_us
+        )
         self._waiting = {each.id: (ahead, each) for ahead, each in enumerate(order)}
         self._numbers = itertools.count()
         self._plan = Plan()

@@ -442,7 +442,9 @@ class Allocator:
         if self._places is None:
             ledger, usage = self.ledger, self.history.usage
             standings = Standings(usage, ledger.held, ledger.scavengers, self.rules, ledger.lab)
-            order = self.queue.in_order(standings, self.ledger.cost, now_us=self._clock.wall_us())
+            order = self.queue.in_order(
+                standings, ledger.cost, self.history.durations, now_us=self._clock.wall_us()
+            )
             self._places = {each.id: place for place, each in enumerate(order, 1)}
         return self._places
 

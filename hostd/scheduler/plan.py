@@ -120,7 +120,7 @@ def plan(
         cloud: with it, the plan also says which instances are launched and drained.
     """
     this = _Pass(queue, ledger, history, reclaimable, rules, now_us)
-    turns = Turns(queue, this.standings, now_us=now_us)
+    turns = Turns(queue, this.standings, ledger.cost, history.durations, now_us=now_us)
     for entry in turns:
         if this.serve(entry):
             turns.go_on()

@@ -7,18 +7,25 @@ the owners by their standing, then scavengers. An owner's own go by tier, priori
 from __future__ import annotations
 
 import heapq
+import math
 from bisect import bisect_left, insort
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
+from hostd.scheduler.durations import Durations
 from hostd.scheduler.fair_share import Standings
 from hostd.scheduler.request import AllocationRequest, Shape, Tier
 
 DAY_US: Final = 86_400 * 1_000_000
-GANG_SENIOR_US: Final = DAY_US
+HOUR_US: Final = DAY_US // 24
+GANG_SENIOR_US: Final = 12 * HOUR_US
 SENIOR_US: Final = 7 * DAY_US
 """A request that has waited so long goes before all owners: by standing alone, the reservation
 could move on to others for ever. A gang, whose room takes longest to gather, does so earlier."""
+GANG_OVERDUE_US: Final = 14 * DAY_US
+"""From this age on, a senior gang is no longer passed by smaller or shorter ones."""
+GANG_SHORTEST_US, GANG_LONGEST_US = HOUR_US, 30 * DAY_US
+"""The range within which a gang's expected duration decides its rank among senior gangs."""
 
 
 class Entry(NamedTuple):
@@ -126,10 +133,15 @@ class Queue:
         return other
 
     def in_order(
-        self, standings: Standings, cost: Callable[[Shape], float], *, now_us: int
+        self,
+        standings: Standings,
+        cost: Callable[[Shape], float],
+        durations: Durations,
+        *,
+        now_us: int,
     ) -> Iterator[AllocationRequest]:
         """All requests, in the order in which they would start if each fitted in its turn."""
-        turns = Turns(self, standings, now_us=now_us)
+        turns = Turns(self, standings, cost, durations, now_us=now_us)
         for entry in turns:
             shape, is_scavenger = entry.shape, entry.shape.work_class == "scavenger"
             standings.add(
@@ -157,7 +169,16 @@ class Turns:
     The rest of a line follows only if ``go_on`` is called.
     """
 
-    def __init__(self, queue: Queue, standings: Standings, *, now_us: int) -> None:
+    def __init__(
+        self,
+        queue: Queue,
+        standings: Standings,
+        cost: Callable[[Shape], float],
+        durations: Durations,
+        *,
+        now_us: int,
+    ) -> None:
+        """``cost`` is that of one container; with ``durations`` it ranks the senior gangs."""
         self._standings = standings
         self._heads: dict[str, list[_Head]] = {}
         """Of each owner, a heap."""
@@ -166,7 +187,9 @@ class Turns:
         self._rest: Iterator[Entry] = iter(())
         heads = [(next(rest), rest) for rest in map(iter, queue.lines.values())]
         overdue = [head for head in heads if _is_senior(head[0], queue, now_us)]
-        self._senior = min(overdue, key=lambda head: head[0].age, default=None)
+        self._senior = min(
+            overdue, key=lambda head: _senior_rank(head[0], cost, durations, now_us), default=None
+        )
         for head in heads:
             if head is not self._senior:
                 self._push(*head)
@@ -211,6 +234,24 @@ class Turns:
         if not heads[owner]:
             del heads[owner]
         return head
+
+
+def _senior_rank(
+    entry: Entry, cost: Callable[[Shape], float], durations: Durations, now_us: int
+) -> tuple[float, tuple[int, int]]:
+    """Order the requests that have waited very long; the least goes first.
+
+    Only the first has a reservation, so the others wait until it has gathered its hosts, and often
+    until it has ended. Gangs therefore go by their wait in relation to their size and duration, as
+    in Brinch Hansen's "highest response ratio next". The duration counts by its square root, since
+    it is a rough estimate. Other work of the same size says too little about it to be used here.
+    """
+    waited_us, shape = now_us - entry.submitted_at_us, entry.shape
+    if shape.members == 1 or waited_us >= GANG_OVERDUE_US:
+        return 0, entry.age
+    estimate_us = durations.estimate_us(entry.likeness[:-1], entry.request.stay_us)
+    duration_us = min(max(estimate_us, GANG_SHORTEST_US), GANG_LONGEST_US)
+    return cost(shape) * shape.members * math.sqrt(duration_us) / waited_us, entry.age
 
 
 def _is_senior(entry: Entry, queue: Queue, now_us: int) -> bool:

@@ -77,15 +77,34 @@ def test_two_maps_even_out_and_then_leave_each_other_alone():
     assert (holders(lab), len(lab.reclaimed)) == ({"ada": 2, "bo": 2}, 2)
 
 
-def test_a_gang_that_has_waited_a_day_comes_before_better_standings():
+def test_a_gang_that_has_waited_half_a_day_comes_before_better_standings():
     lab = lab_of(3)
     lab.submit("hold", **GPU)
     lab.submit("other", owner="cy", gpu=["ANY:2"])
     lab.submit("gang", count=2, **GPU)
     lab.submit("small", owner="bo", **GPU)
     assert lab.waiting == ["small", "gang"]
-    wait(lab, 24 * HOUR)
+    wait(lab, 11 * HOUR)
+    assert lab.waiting == ["small", "gang"]
+    wait(lab, HOUR)
     assert lab.waiting == ["gang", "small"]
+
+
+@pytest.mark.parametrize(
+    "burden", [{"count": 4, "time_limit_s": HOUR}, {"count": 2, "time_limit_s": 100 * HOUR}]
+)
+def test_a_small_or_short_gang_passes_an_older_one_but_not_for_ever(burden):
+    lab = lab_of(4)
+    lab.submit("hold", gpu=["ANY:4"])
+    lab.submit("heavy", owner="bo", **burden, **GPU)
+    wait(lab, 2 * HOUR)
+    lab.submit("light", owner="cy", count=2, time_limit_s=HOUR, **GPU)
+    wait(lab, 11 * HOUR)
+    assert lab.waiting == ["heavy", "light"]
+    wait(lab, 2 * HOUR)
+    assert lab.waiting == ["light", "heavy"]
+    wait(lab, 14 * 24 * HOUR)
+    assert lab.waiting == ["heavy", "light"]
 
 
 def test_short_work_uses_a_reservation_and_does_not_delay_it():
