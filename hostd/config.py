@@ -68,6 +68,14 @@ dotted name in upper case with ``_``; the flag is ``--`` and the dotted name wit
     registries = {}                 where named ones really are: { "a.example" = "http://b:5000" }
     parallel = 2                    builds that run at the same time
 
+    [cache]
+    models = true                   download each file of the Hugging Face hub once for the lab
+    hub_url = ""                    a mirror of the hub; "": HF_ENDPOINT, or the hub itself
+    models_bytes_max = 0            of the models on this host; 0: a third of the disk
+    keep_free_bytes = 0             models go when less is free; 0: 10 % of the disk, at most 50 GiB
+    compiled = true                 keep each user's caches of Triton and Inductor
+    compiled_bytes_max = 0          of one user's; 0: 5 % of the disk, at most 10 GiB
+
     [limits]
     containers_max = 500            of this host
     sandboxes_max = 100             of this host
@@ -231,6 +239,18 @@ class BuildConfig:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class CacheConfig:
+    """Section ``cache``."""
+
+    models: bool = True
+    hub_url: str = ""
+    models_bytes_max: int = 0
+    keep_free_bytes: int = 0
+    compiled: bool = True
+    compiled_bytes_max: int = 0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class LimitsConfig:
     """Section ``limits``."""
 
@@ -309,6 +329,7 @@ class Config:
     fs: FSConfig = field(default_factory=FSConfig)
     runtime: RuntimeConfig = field(default_factory=RuntimeConfig)
     build: BuildConfig = field(default_factory=BuildConfig)
+    cache: CacheConfig = field(default_factory=CacheConfig)
     limits: LimitsConfig = field(default_factory=LimitsConfig)
     web: WebConfig = field(default_factory=WebConfig)
     mail: MailConfig = field(default_factory=MailConfig)
@@ -338,6 +359,7 @@ SECTIONS: Mapping[str, type] = {
     "fs": FSConfig,
     "runtime": RuntimeConfig,
     "build": BuildConfig,
+    "cache": CacheConfig,
     "limits": LimitsConfig,
     "web": WebConfig,
     "mail": MailConfig,
@@ -479,6 +501,12 @@ def unit_of(key: str) -> Unit | None:
     return _UNITS.get(key.removesuffix("_max").rpartition("_")[2])
 
 
+def parse_boolean(text: str) -> bool | None:
+    """Return what a text such as ``true``, ``0`` or ``off`` means; None if it is no such word."""
+    words = {"true": True, "1": True, "yes": True, "on": True}
+    return (words | dict.fromkeys(("false", "0", "no", "off"), False)).get(text.lower())
+
+
 def _convert(key: str, value: Any, wanted: Any, source: str) -> Any:
     problem = ConfigError(
         f"{source}: {key} is {value!r}, expected {getattr(wanted, '__name__', 'a table')}"
@@ -486,10 +514,9 @@ def _convert(key: str, value: Any, wanted: Any, source: str) -> Any:
     if wanted is Path and isinstance(value, str | Path):
         return Path(value)
     if wanted is bool:
-        text = str(value).lower()
-        if text in ("true", "1", "yes", "on", "false", "0", "no", "off"):
-            return text in ("true", "1", "yes", "on")
-        raise problem
+        if (is_on := parse_boolean(str(value))) is None:
+            raise problem
+        return is_on
     if wanted in (int, float) and not isinstance(value, bool):
         try:
             return wanted(value)
@@ -534,6 +561,9 @@ _RANGES: Mapping[str, tuple[float, float]] = {
     "runtime.patience_min_s": (5, 7 * 86_400),
     "runtime.patience_max_s": (5, 7 * 86_400),
     "build.parallel": (1, 64),
+    "cache.models_bytes_max": (0, 1 << 60),
+    "cache.keep_free_bytes": (0, 1 << 60),
+    "cache.compiled_bytes_max": (0, 1 << 60),
     "limits.containers_max": (1, 10_000),
     "limits.sandboxes_max": (0, 10_000),
     "limits.build_steps_max": (0, 1_000),
@@ -553,6 +583,11 @@ _RANGES: Mapping[str, tuple[float, float]] = {
 }
 _RUN_DIR_LENGTH_MAX = 60
 """A socket's name has 108 bytes (unix(7)), and ours lie some directories below."""
+
+
+def _check_cache(cache: CacheConfig) -> None:
+    if not re.fullmatch(r"(https?://[^\s?#@/]+(/[^\s?#]*)?)?", cache.hub_url):
+        raise ConfigError("cache.hub_url must be an http:// or https:// URL without a password")
 
 
 def _check_api(api: APIConfig) -> None:
@@ -667,6 +702,7 @@ def _check(config: Config) -> None:
                 f"runtime.host_directories has {entry!r}, expected absolute paths, separated by"
                 " commas, each with or without :ro, :root and :owner=NAME"
             )
+    _check_cache(config.cache)
     _check_api(config.api)
     _check_patience(config.runtime)
     _check_bucket(config.peer.bucket)

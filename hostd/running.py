@@ -318,6 +318,7 @@ def _host_loops(daemon: Assembly) -> list[Loop]:
         host.attachments.run,
         host.deferred.run,
         host.disk_guard.run,
+        host.caches.run,
         host.gpu_guard.run,
         partial(
             tell_shortages, state.store, state.clock, state.cluster, state.history, host.allocations

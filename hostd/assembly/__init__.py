@@ -59,10 +59,17 @@ class Assembly:
         self.keeper = StoreKeeper(
             content.images,
             content.fetcher,
-            roots=[StateRoots(state.store, state.clock), content.fs, host.deferred, *work.roots()],
+            roots=[
+                StateRoots(state.store, state.clock),
+                content.fs,
+                host.deferred,
+                host.caches.models,
+                *work.roots(),
+            ],
             budget_bytes=state.config.fs.cas_bytes_max,
             deleted=content.fs.expect_deletions,
         )
+        host.caches.delete_blobs = self.keeper.release
         self.keeper.clock_ahead_us = state.cluster.agreed_clock.machine_ahead_us
         self.upgrades = Upgrades(
             data_dir=state.data, fs=content.fs, cas=content.cas, begin_anew=self.begin_anew

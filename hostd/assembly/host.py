@@ -11,6 +11,8 @@ from pathlib import Path
 
 from hostd.assembly.content import Content
 from hostd.assembly.state import State
+from hostd.build.site import trusted_certificates
+from hostd.caches.service import MIRROR_PORT, Caches
 from hostd.cloud.bootstrap.instance import MachineEnd
 from hostd.cloud.buckets.bucket_mounts import BucketMounts
 from hostd.control.hosts.host_directories import offer_directories
@@ -44,6 +46,7 @@ def make_runtime(state: State) -> Runtime:
         proxies=proxy_environment(state.config, os.environ),
     )
     runtime.network.restored = partial(_note_restored, state)
+    runtime.network.gateway_port = MIRROR_PORT if state.config.cache.models else None
     return runtime
 
 
@@ -123,6 +126,18 @@ class Host:
             attachments=self.attachments,
             meter=self.meter,
         )
+        self.allocations.caches = self.caches = Caches(
+            config.cache,
+            state.data / "caches",
+            host_id=state.host_id,
+            allocations=self.allocations,
+            store=state.store,
+            images=content.images,
+            fetcher=content.fetcher,
+            certificates=partial(trusted_certificates, config.build, os.environ),
+        )
+        state.stack.callback(self.caches.close)
+        await self.caches.start()
         ignored = state.config.runtime.gpu_ignored_programs.replace(",", " ").split()
         self.gpu_guard = GPUGuard(
             self.allocations, self.gpu_meter, state.data / "gpu-failures.json", ignored
@@ -150,6 +165,7 @@ class Host:
         for register in (
             self.reporter.offer,
             self.meter.offer,
+            self.caches.offer,
             self.gpu_guard.offer,
             partial(offer_directories, config),
             partial(offer_slurm, config, self.allocations),

@@ -184,6 +184,11 @@ def _environment(environ: Mapping[str, str]) -> dict[str, str]:
 # --- certificates ---------------------------------------------------------------------------------
 
 
+def trusted_certificates(config: BuildConfig, environ: Mapping[str, str]) -> bytes:
+    """Return the certificates that this host trusts, whichever distribution it has. Blocks."""
+    return _ca_bundle(config, environ, configparser.RawConfigParser(), Path("/"))
+
+
 def _ca_bundle(
     config: BuildConfig,
     environ: Mapping[str, str],

@@ -79,11 +79,16 @@ class Collector:
         self._lock = asyncio.Lock()
 
     async def collect(
-        self, *, grace_s: float = GRACE_S, dry_run: bool = False, deleted: Collection[ImageId] = ()
+        self,
+        *,
+        grace_s: float = GRACE_S,
+        dry_run: bool = False,
+        deleted: Collection[ImageId] = (),
+        released: Collection[Digest] = (),
     ) -> Collected:
         """Delete what nobody needs and what is older than the grace period.
 
-        The content of the ``deleted`` images has no grace period.
+        The content of the ``deleted`` images has no grace period, nor have the ``released`` blobs.
 
         Raises:
             Error: a root cannot say what it needs, or the index of a needed image cannot be had at
@@ -98,7 +103,7 @@ class Collector:
             blobs = frozenset[Digest]().union(*(each.blobs for each in needed))
             age_s = max(grace_s, GRACE_MIN_S)
             return await asyncio.to_thread(
-                self._sweep, images | cached, blobs, age_s, dry_run, set(deleted)
+                self._sweep, images | cached, blobs, age_s, dry_run, set(deleted), released=released
             )
 
     async def _have(self, image: ImageId) -> None:
@@ -115,13 +120,15 @@ class Collector:
         age_s: float,
         dry_run: bool,
         deleted: set[ImageId],
+        *,
+        released: Collection[Digest],
     ) -> Collected:
         """In a thread."""
         before_ns = time.time_ns() - int(age_s * 1e9)
         marked = set(blobs)
         census = Census(self._images, marked.__contains__)
         unwanted, bases = set[ImageId](), set[ImageId]()
-        of_deleted = self._blobs_of(deleted - images)
+        of_deleted = self._blobs_of(deleted - images).union(released)
         for image in self._images.list():
             is_young = image not in deleted and self._images.saved_at_ns(image) > before_ns
             if image in images or is_young:

@@ -104,6 +104,12 @@ class StoreKeeper:
         self._deleted()
         return done
 
+    async def release(self, blobs: Collection[Digest]) -> None:
+        """Delete those of a cache's blobs that nothing else needs, however young they are."""
+        grace_s = GRACE_S + max(self.clock_ahead_us(), 0) / 1e6
+        await self._collector.collect(grace_s=grace_s, released=blobs)
+        self._deleted()
+
     async def make_room(self) -> Evicted:
         """Delete what is safe elsewhere, if the store is over its budget."""
         done = await self._evictor.make_room(self._budget_bytes)

@@ -61,6 +61,8 @@ SERVICES: Mapping[str, Caller] = {
     "jobs.lines": _LAB,
     "jobs.wake": _LAB,
     "meter.curves": _LAB,
+    "models.answer": _LAB,
+    "models.find": _LAB,
     "relay.connect": _LAB,
     "site.neighbours": _LAB,
     "slurm.image": _LAB,

@@ -18,11 +18,11 @@ import contextlib
 import itertools
 import signal
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Protocol, TypeVar
 
 from hostd import ids
 from hostd.errors import (
@@ -32,7 +32,7 @@ from hostd.errors import (
     Error,
     ResourceExhaustedError,
 )
-from hostd.ids import ImageId
+from hostd.ids import Digest, ImageId
 from hostd.log import get_logger
 from hostd.model import Mount
 from hostd.model.allocations import HeldAllocation
@@ -125,6 +125,27 @@ class Workload(ABC):
         await container.start()
 
 
+class ContainerCaches(Protocol):
+    """What lasts from one container to the next. Called concurrently on the event loop."""
+
+    async def equip(
+        self, allocation: Allocation, setup: Setup, spec: ContainerSpec, workload: Workload
+    ) -> ContainerSpec:
+        """Return a container with the variables and mounts of its caches."""
+
+    def cached_directories(self, allocation: Allocation) -> tuple[str, ...]:
+        """Return the directories of a created container that only mirror what the lab has."""
+
+    async def blobs(self) -> Collection[Digest]:
+        """Return the blobs of the cached models."""
+
+    def compiled_bytes(self) -> int:
+        """Return the disk space of all compiled kernels. Blocks, so it is called in a thread."""
+
+    async def make_room(self, size_bytes: int) -> None:
+        """Free so many bytes of the disk, as far as the caches have them."""
+
+
 @dataclass(kw_only=True)
 class Allocations:
     """The allocations of this host, and the parts that their containers are made with."""
@@ -136,6 +157,8 @@ class Allocations:
     """None: containers have no secrets and volumes."""
     meter: Meter | None = None
     """Counts what each entry holds and uses."""
+    caches: ContainerCaches | None = None
+    """None: containers have no caches."""
     on_released: Callable[[HeldAllocation], None] = lambda _: None
     """Called when an entry has left the table."""
     on_shortage: Callable[[HeldAllocation, str], None] = lambda *_: None
@@ -233,6 +256,8 @@ class Allocation:
         """What it has asked for."""
         self.saved_directories: Sequence[str] = ()
         """Of its root: they are saved after its end."""
+        self.home: Path | None = None
+        """The host's directory that a workspace has mounted as a home of its own."""
         self.shortage: Error | None = None
         """Why it was evicted, and in ``dropped`` which files that has cost."""
         self.dropped = ""
@@ -248,6 +273,11 @@ class Allocation:
         """A shared GPU counts by its fraction."""
         held, known = self.held, {gpu.id: gpu for gpu in self._host.gpus.offered}
         return sum(known[e].fraction(held.gpu_memory_mib) if e in known else 1 for e in held.gpus)
+
+    @property
+    def cached_directories(self) -> tuple[str, ...]:
+        """The directories of its container that are not worth saving, because they are caches."""
+        return () if self._host.caches is None else self._host.caches.cached_directories(self)
 
     async def __aenter__(self) -> Allocation:
         return self
@@ -285,7 +315,7 @@ class Allocation:
             if setup.needs:
                 spec = with_access(spec, setup.needs, host.runtime.config)
             if setup.has_site_proxy:
-                spec = host.runtime.site.equip(spec)
+                spec = await self._with_site(setup, spec, workload)
             self.spec = (
                 await finish_in_thread(
                     lambda: host.gpus.equip(spec, gpus, self.held.gpu_memory_mib)
@@ -302,6 +332,14 @@ class Allocation:
         await meeting.wait_all()  # Without its turn, which another rank may need.
         await workload.run(container)
         return container
+
+    async def _with_site(
+        self, setup: Setup, spec: ContainerSpec, workload: Workload
+    ) -> ContainerSpec:
+        """Return the container with the lab's caches, and the site's proxy and CA."""
+        if self._host.caches is not None and self.held.kind != "build":
+            spec = await self._host.caches.equip(self, setup, spec, workload)
+        return self._host.runtime.site.equip(spec)
 
     def borrow_root(self, lender: Allocation) -> None:
         """Let the container run on the root of another one, which must outlast it."""

@@ -197,6 +197,7 @@ class Workspace(InteractiveAttempt, Workload):
         place.mkdir(0o711)
         self.allocation.stack.callback(unbind_directory, place)
         syscalls.mount(str(self._home.path), place, flags=syscalls.MS_BIND)
+        self.allocation.home = place
         return place
 
     async def _take_home(self) -> None:

@@ -134,6 +134,8 @@ class Rules:
     gateway: ipaddress.IPv4Address
     resolver: Resolver
     openings: tuple[Opening, ...] = ()
+    gateway_port: int | None = None
+    """The TCP port of the gateway on which the daemon itself serves containers."""
 
     def load(self) -> str:
         """Commands that make the table anew, in one transaction."""
@@ -250,6 +252,9 @@ class Rules:
                 f"    ip daddr {self.resolver.loopback} udp dport 53 {_ADMIT}\n"
                 f"    ip daddr {self.resolver.loopback} tcp dport 53 {_ADMIT}\n"
             )
+        own = ""
+        if self.gateway_port is not None:
+            own = f"    ip daddr {self.gateway} tcp dport {self.gateway_port} {_ADMIT}\n"
         return f"""  chain to_host {{
     type filter hook input priority -10; policy accept;
     udp dport @gang_ports ip saddr != @gang_hosts4 drop
@@ -261,7 +266,7 @@ class Rules:
     ip saddr @limited4 {_REFUSE}
     ip daddr @dns4 udp dport 53 {_ADMIT}
     ip daddr @dns4 tcp dport 53 {_ADMIT}
-{dns}    ip saddr . ip daddr @opened4 {_ADMIT}
+{dns}{own}    ip saddr . ip daddr @opened4 {_ADMIT}
 {self._opened(_ADMIT)}    meta nfproto ipv6 drop
     goto refuse
   }}

@@ -140,6 +140,8 @@ class Network:
         self._run_dir = run_dir
         self._is_router = is_router
         self._openings: tuple[Opening, ...] = ()
+        self.gateway_port: int | None = None
+        """Set before ``start``: the daemon serves containers on this TCP port of their gateway."""
         self._directory = run_dir / "netns"
         self.resolv_conf = run_dir / "resolv.conf"
         self._subnet = parse_subnet(subnet)
@@ -238,6 +240,11 @@ class Network:
         self._openings = openings
         if self._firewall is not None and self._firewall.rules.openings != openings:
             await self._call(lambda: self._load_rules(self._keeper().rules.resolver))
+
+    async def close_gateway_port(self) -> None:
+        """Close ``gateway_port`` again, because the daemon does not listen there. OSError."""
+        self.gateway_port = None
+        await self._call(lambda: self._load_rules(self._keeper().rules.resolver))
 
     async def take_denied(self) -> list[tuple[str, str, str]]:
         """Source, destination and port of what was refused since the last call. OSError."""
@@ -487,6 +494,7 @@ class Network:
             gateway=block.network_address + 1,
             resolver=resolver,
             openings=self._openings,
+            gateway_port=self.gateway_port,
         )
 
     def _write_resolv_conf(self) -> None:

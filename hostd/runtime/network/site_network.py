@@ -12,6 +12,7 @@ from dataclasses import replace
 from ipaddress import IPv4Network
 from pathlib import Path
 from urllib.parse import urlsplit
+from urllib.request import proxy_bypass_environment  # type: ignore[attr-defined]  # in every Python 3
 
 from hostd.config import Config, RuntimeConfig
 from hostd.errors import ConfigError
@@ -56,6 +57,19 @@ class SiteNetwork:
     def unresolved(self) -> list[str]:
         """The hosts of servers and proxies that have no address that containers could reach."""
         return sorted({e.host for e in self._entries if not e.network} - self._resolved.keys())
+
+    @property
+    def ca_bundle(self) -> Path | None:
+        """The file of the certificates that all work trusts, if the site has one."""
+        return self._ca_bundle
+
+    def proxy_for(self, scheme: str, host: str) -> str | None:
+        """Return the proxy through which the daemon reaches a server on a container's behalf."""
+        direct = ",".join((self._no_proxy, *_LOOPBACK, *(each.host for each in self.servers)))
+        proxy = self.proxies.get(f"{scheme}_proxy") or self.proxies.get("all_proxy")
+        if not proxy or self._no_proxy == "*" or proxy_bypass_environment(host, {"no": direct}):
+            return None
+        return proxy if "://" in proxy else f"http://{proxy}"
 
     async def openings(self) -> tuple[Opening, ...]:
         """Look the names up; one that gets no answer keeps the addresses that it had."""

@@ -6,6 +6,7 @@ The daemon runs on a host that is a namespace of our own; the servers are in the
 import contextlib
 import http.server
 import json
+import re
 import sys
 import threading
 from types import SimpleNamespace
@@ -122,7 +123,8 @@ print(socket.socket().connect_ex(("{HOST}", {CLOSED})), low.connect_ex(("{LAN}",
 def test_a_jobs_own_proxy_wins_and_its_exceptions_are_added(lab):
     show = "import os; print([os.getenv(n) for n in ('http_proxy', 'HTTP_PROXY', 'NO_PROXY')])"
     assert job(lab, show, "--env", "HTTP_PROXY=mine").strip() == "[None, 'mine', None]"
-    assert "'mine.lab,.uni,localhost," in job(lab, show, "--env", "no_proxy=mine.lab")
+    said = job(lab, show, "--env", "no_proxy=mine.lab")
+    assert re.search(r"'mine.lab,10\.117\.\d+\.1,.uni,localhost,", said)  # The mirror of models.
 
 
 def test_functions_have_the_same_and_a_failed_call_says_why(lab):

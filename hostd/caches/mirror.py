@@ -1,0 +1,259 @@
+"""The HTTP server that containers have as their ``HF_ENDPOINT``.
+
+For each file it first asks the hub with the client's own token, so the hub alone decides who gets
+what. Only then is the content looked for in the lab. No request can add anything to the cache but
+what the daemon has downloaded itself.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import os
+import re
+import time
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Final
+
+from aiohttp import web
+
+from hostd.caches.answers import Answers
+from hostd.caches.download import PIECE_BYTES
+from hostd.caches.hub import Answer, Hub, HubFile, file_of, is_file_path
+from hostd.caches.relay import cut_off, for_client, relay
+from hostd.caches.supply import Supply
+from hostd.errors import BlobCorruptError, Error, StorageFullError
+from hostd.ids import Digest
+from hostd.runtime.allocation import finish_in_thread
+
+LINKED_BYTES_MIN: Final = 1 << 20
+"""A smaller file is copied, which is as quick and lets a program change it."""
+HTTP_BYTES_MAX: Final = 50 * 1000**3
+"""huggingface_hub gets a larger file only by Xet, the hub's own protocol, so that is not cached."""
+INTERIM_EVERY_S, INTERIMS_MAX = 5.0, 90
+"""Clients wait 10 s for a byte, and some take no more than 100 interim responses."""
+WAIT_S: Final = INTERIM_EVERY_S * INTERIMS_MAX
+OFFER_S, OFFERS_MAX = 60.0, 10_000
+_LISTING: Final = re.compile(
+    r"/api/(?:models|datasets|spaces)/[\w.-]+(?:/[\w.-]+)?(?:/(?:revision|tree)/.+)?", re.ASCII
+)
+
+
+@dataclass(slots=True)
+class _Offer:
+    """The version that a client's HEAD was told. Its GET must get it, even if a branch moves."""
+
+    file: HubFile
+    ends_s: float
+    damage: Error | None = None
+    """The client has a part of a damaged download, and must not add the rest of a sound one."""
+
+
+@dataclass(kw_only=True)
+class Mirror:
+    """Answers the requests of containers, on the event loop."""
+
+    url: str
+    """As containers reach it."""
+    hub: Hub
+    answers: Answers
+    supply: Supply
+    link: Callable[[str, HubFile, Digest], Awaitable[None]]
+    """Puts a file into the cache of the container with this address, if that can be done."""
+    _offers: dict[tuple[str, str, str], _Offer] = field(default_factory=dict)
+
+    async def handle(self, request: web.Request) -> web.StreamResponse:
+        """Answer one request."""
+        if not request.raw_path.startswith("/") or {".", ".."} & set(request.path.split("/")):
+            return refusal(400, "the path must be absolute and free of dot segments")
+        path, is_plain = request.rel_url.raw_path, request.query.keys() <= {"download"}
+        try:
+            await self.hub.open()
+            if request.method in ("GET", "HEAD") and is_plain and is_file_path(path):
+                serve = self._describe if request.method == "HEAD" else self._send
+                response = await serve(request, path)
+            elif request.method == "GET" and _LISTING.fullmatch(path):
+                response = await self._list(request)
+            else:
+                response = None
+            return await relay(request, self.hub, self.url) if response is None else response
+        except Error as error:
+            return refusal(502, error.text)
+
+    async def _list(self, request: web.Request) -> web.Response:
+        with _keeping_alive(request):
+            answer = await self.answers.ask(request.raw_path, _credentials(request))
+        if b'"xetHash"' in answer.body:
+            body = await asyncio.to_thread(_without_xet, answer.body)
+            answer = Answer(answer.status, answer.headers, body)
+        return self._repeat(request, answer)
+
+    def _repeat(self, request: web.Request, answer: Answer) -> web.Response:
+        asked = self.hub.address(request.raw_path)
+        headers = for_client(answer.headers.items(), asked, self.hub.url, self.url)
+        return web.Response(status=answer.status, headers=headers, body=answer.body)
+
+    async def _describe(self, request: web.Request, path: str) -> web.StreamResponse | None:
+        """Answer HEAD, after a large file that the lab has is linked. None: relay the request."""
+        client = request.remote or ""
+        with _keeping_alive(request):
+            answer = await self.answers.ask(path, _credentials(request))
+            if answer.status >= 400:
+                return self._repeat(request, answer)
+            if (file := _cacheable(path, answer)) is None:
+                return None
+            if file.size_bytes >= LINKED_BYTES_MIN:
+                digest = await self.supply.obtain(file, client, wait_s=WAIT_S, may_follow=False)
+                if digest is not None:
+                    await self.link(client, file, digest)
+        self._offer(request, _Offer(file, 0.0))
+        return web.StreamResponse(headers=_headers(file, 0))
+
+    def _offer(self, request: web.Request, offer: _Offer) -> None:
+        key = _offer_key(request)
+        offer.ends_s = time.monotonic() + OFFER_S
+        self._offers.pop(key, None)
+        self._offers[key] = offer
+        while len(self._offers) > OFFERS_MAX:
+            del self._offers[next(iter(self._offers))]
+
+    async def _send(self, request: web.Request, path: str) -> web.StreamResponse | None:
+        """Answer GET with the file or its end. None: relay the request."""
+        offer = self._offers.pop(_offer_key(request), None)
+        offer = offer if offer is not None and offer.ends_s > time.monotonic() else None
+        offset = 0
+        if "Range" in request.headers:
+            # Whoever reads parts of a file, as a streamed data set does, wants no whole download.
+            resumed = re.fullmatch(r"bytes=(\d{1,15})-", request.headers["Range"])
+            if offer is None or resumed is None or int(resumed[1]) >= offer.file.size_bytes:
+                return None
+            if offer.damage is not None:
+                raise offer.damage
+            offset = int(resumed[1])
+        with _keeping_alive(request):
+            if offer is None:
+                answer = await self.answers.ask(path, _credentials(request))
+                if (file := _cacheable(path, answer)) is None:
+                    return None
+                offer = _Offer(file, 0.0)
+            client, file = request.remote or "", offer.file
+            digest = await self.supply.obtain(file, client, wait_s=WAIT_S, may_follow=True)
+        try:
+            if digest is not None:
+                return await self._stream(request, offer, offset, self._read(digest, offset))
+            with self.supply.download(file, _credentials(request)) as (download, descriptor):
+                pieces = download.follow(descriptor, offset)
+                return await self._stream(request, offer, offset, pieces)
+        except StorageFullError:
+            return None
+
+    async def _read(self, digest: Digest, offset: int) -> AsyncGenerator[bytes, None]:
+        with contextlib.ExitStack() as opened:
+
+            def open_blob() -> int:
+                opened.callback(os.close, descriptor := self.supply.cas.open(digest))
+                return descriptor
+
+            blob = await finish_in_thread(open_blob)
+            while piece := await finish_in_thread(partial(os.pread, blob, PIECE_BYTES, offset)):
+                offset += len(piece)
+                yield piece
+
+    async def _stream(
+        self, request: web.Request, offer: _Offer, offset: int, pieces: AsyncGenerator[bytes, None]
+    ) -> web.StreamResponse:
+        """Send the pieces. An error before the first is raised, and a later one cuts the reply."""
+        response = web.StreamResponse(
+            status=206 if offset else 200, headers=_headers(offer.file, offset)
+        )
+        async with contextlib.aclosing(pieces):
+            with _keeping_alive(request):
+                first = await anext(pieces, b"")
+            is_whole = False
+            try:
+                await response.prepare(request)
+                await response.write(first)
+                async for piece in pieces:
+                    await response.write(piece)
+                is_whole = True
+            except (Error, OSError) as error:
+                offer.damage = error if isinstance(error, BlobCorruptError) else None
+                cut_off(request)
+            finally:
+                if not is_whole:
+                    self._offer(request, offer)  # The client will ask for the rest.
+        return response
+
+
+def refusal(status: int, text: str) -> web.Response:
+    """Return an error in the form whose text huggingface_hub shows."""
+    message = f"hostd's cache of models: {text}"
+    header = message.encode("ascii", "backslashreplace").decode()
+    headers = {"X-Error-Message": re.sub(r"[^ -~]", " ", header)}
+    return web.json_response({"error": message}, status=status, headers=headers)
+
+
+def _credentials(request: web.Request) -> dict[str, str]:
+    """Return the only headers that go to the hub with a question whose answer is remembered."""
+    names = ("Authorization", "User-Agent")
+    return {name: request.headers[name] for name in names if name in request.headers}
+
+
+def _offer_key(request: web.Request) -> tuple[str, str, str]:
+    return request.remote or "", request.headers.get("Authorization", ""), request.rel_url.raw_path
+
+
+def _cacheable(path: str, answer: Answer) -> HubFile | None:
+    file = file_of(path, answer)
+    return file if file is not None and file.size_bytes <= HTTP_BYTES_MAX else None
+
+
+def _headers(file: HubFile, offset: int) -> dict[str, str]:
+    """Describe a file without the hub's headers for Xet, with which a client would pass us by."""
+    size = file.size_bytes
+    return {
+        "Accept-Ranges": "bytes",
+        "Content-Length": str(size - offset),
+        "Content-Type": "application/octet-stream",
+        "ETag": f'"{file.etag}"',
+        "X-Repo-Commit": file.commit,
+        **({"Content-Range": f"bytes {offset}-{size - 1}/{size}"} if offset else {}),
+    }
+
+
+def _without_xet(listing: bytes) -> bytes:
+    """Take the Xet hashes out of a listing: a client that knows one sends no HEAD for the file."""
+    try:
+        entries = json.loads(listing)
+        for entry in entries:
+            if entry.get("size", 0) <= HTTP_BYTES_MAX:
+                entry.pop("xetHash", None)
+    except (ValueError, TypeError, AttributeError):  # It is no list of files.
+        return listing
+    return json.dumps(entries).encode()
+
+
+@contextlib.contextmanager
+def _keeping_alive(request: web.Request) -> Iterator[None]:
+    """Send ``100 Continue`` now and then while the block runs, so that the client goes on waiting.
+
+    Clients skip interim responses (RFC 9110, 15.2), and their timeouts apply to each read.
+    """
+    timer: asyncio.TimerHandle
+    loop, sent = asyncio.get_running_loop(), 0
+
+    def send() -> None:
+        nonlocal timer, sent
+        sent += 1
+        if request.transport is not None and request.version >= (1, 1) and sent <= INTERIMS_MAX:
+            request.transport.write(b"HTTP/1.1 100 Continue\r\n\r\n")
+            timer = loop.call_later(INTERIM_EVERY_S, send)
+
+    timer = loop.call_later(INTERIM_EVERY_S, send)
+    try:
+        yield
+    finally:
+        timer.cancel()

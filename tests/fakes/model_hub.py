@@ -1,0 +1,229 @@
+"""A stand-in for the Hugging Face hub that answers as the real one does, and counts what it sends.
+
+A small file is redirected within the hub and has Git's SHA-1 as its ETag. A large one is redirected
+to a second server that wants no token, has a SHA-256, and is also offered by Xet, which is not served.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import http.server
+import json
+import re
+import socket
+import threading
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass, field
+from urllib.parse import quote, unquote, urlsplit
+
+LARGE_BYTES = 100_000
+
+
+@dataclass
+class Repository:
+    """The commits of one model, oldest first."""
+
+    commits: dict[str, Mapping[str, bytes]] = field(default_factory=dict)
+    tokens: set[str] | None = None
+    """Who may read it; None is everybody."""
+    is_gated: bool = False
+    """Everybody may see its listing."""
+
+    def commit(self, files: Mapping[str, bytes]) -> str:
+        name = hashlib.sha1(repr((len(self.commits), id(self))).encode()).hexdigest()
+        self.commits[name] = dict(files)
+        return name
+
+
+def etag_of(content: bytes) -> str:
+    if len(content) >= LARGE_BYTES:
+        return hashlib.sha256(content).hexdigest()
+    return hashlib.sha1(b"blob %d\0" % len(content) + content).hexdigest()
+
+
+class ModelHub:
+    """Serves while it is entered."""
+
+    def __init__(
+        self, address: str = "127.0.0.1", new_socket: Callable[[], socket.socket] = socket.socket
+    ) -> None:
+        self.repositories: dict[str, Repository] = {}
+        self.renamed: dict[str, str] = {}
+        self.sent_bytes = Counter[str]()
+        """By ETag."""
+        self.asked: list[tuple[str, str, str]] = []
+        """The method, path and token of each request to the hub itself."""
+        self.tokens_at_storage: list[str] = []
+        self.uploads: list[bytes] = []
+        self.faults: list[Callable[[bytes], bytes]] = []
+        """Each one replaces what the next download of a large file sends; less breaks it off."""
+        self.may_finish = threading.Event()
+        """Downloads of large files stop in the middle until it is set."""
+        self.may_finish.set()
+        self.is_away = False
+        self._contents: dict[str, bytes] = {}
+        self._servers = []
+        for _ in range(2):
+            server = http.server.ThreadingHTTPServer((address, 0), _Handler, False)
+            server.socket.close()
+            server.socket, server.hub = new_socket(), self
+            server.socket.bind((address, 0))
+            server.socket.listen(64)
+            self._servers.append(server)
+        self.url, self.storage_url = (
+            f"http://{address}:{each.socket.getsockname()[1]}" for each in self._servers
+        )
+
+    def add(self, name: str, files: Mapping[str, bytes], **rights) -> str:
+        """Make a repository, or a new commit of it; return the commit."""
+        self._contents |= {etag_of(content): content for content in files.values()}
+        return self.repositories.setdefault(name, Repository(**rights)).commit(files)
+
+    def downloads_of(self, content: bytes) -> float:
+        """How many times the bytes of a file have been sent."""
+        return self.sent_bytes[etag_of(content)] / len(content)
+
+    @contextlib.contextmanager
+    def away(self) -> Iterator[None]:
+        self.is_away = True
+        try:
+            yield
+        finally:
+            self.is_away = False
+
+    def __enter__(self) -> ModelHub:
+        self._threads = [
+            threading.Thread(target=each.serve_forever, args=(0.05,)) for each in self._servers
+        ]
+        for thread in self._threads:
+            thread.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.may_finish.set()
+        for server, thread in zip(self._servers, self._threads, strict=True):
+            server.shutdown()
+            thread.join()
+            server.server_close()
+
+
+class _Handler(http.server.BaseHTTPRequestHandler):
+    def log_message(self, *_):
+        pass
+
+    def _answer(self, status, headers=(), body=b"", length=None):
+        body = body if isinstance(body, bytes) else json.dumps(body).encode()
+        self.send_response(status)
+        for name, value in {"Content-Length": length or len(body), **dict(headers)}.items():
+            self.send_header(name, str(value))
+        self.end_headers()
+        if self.command != "HEAD":
+            self.wfile.write(body)
+
+    def do_POST(self):
+        hub = self.server.hub
+        body = self.rfile.read(int(self.headers["Content-Length"]))
+        hub.asked.append(("POST", self.path, self.headers.get("Authorization", "")))
+        if self.path == "/api/repos/create":
+            asked = json.loads(body)
+            self._answer(200, body={"url": f"{hub.url}/{asked['organization']}/{asked['name']}"})
+        elif "/preupload/" in self.path:
+            files = json.loads(body)["files"]
+            modes = [e | {"uploadMode": "regular", "shouldIgnore": False} for e in files]
+            self._answer(200, body={"files": modes})
+        else:
+            hub.uploads.append(body)
+            url = (
+                f"{hub.url}/{self.path.removeprefix('/api/models/').removesuffix('main')}{'c' * 40}"
+            )
+            self._answer(200, body={"commitUrl": url, "commitOid": "c" * 40})
+
+    def do_GET(self):
+        hub, path = self.server.hub, urlsplit(self.path).path
+        token = self.headers.get("Authorization", "").removeprefix("Bearer ")
+        if hub.is_away:
+            return None
+        if path.startswith("/storage/"):
+            hub.tokens_at_storage += [token] if token else []
+            with contextlib.suppress(ConnectionError):
+                self._content(hub._contents[path.removeprefix("/storage/")], {})
+            return None
+        hub.asked.append((self.command, path, token))
+        found = re.fullmatch(
+            r"/(api/models/|api/resolve-cache/)?([^/]+/[^/]+)(?:/(resolve|revision|tree)/([^/]+)/?(.*))?",
+            path,
+        )
+        if found is None:
+            return self._answer(404)
+        if found[2] in hub.renamed:
+            return self._answer(
+                307, {"Location": self.path.replace(found[2], hub.renamed[found[2]])}
+            )
+        repository = hub.repositories.get(found[2])
+        may_read = repository is not None and token in (repository.tokens or {token})
+        if not may_read and (repository is None or not repository.is_gated):
+            return self._answer(404 if token else 401, {"X-Error-Code": "RepoNotFound"})
+        if not may_read and found[3] == "resolve":
+            return self._answer(403 if token else 401, {"X-Error-Code": "GatedRepo"})
+        commit = list(repository.commits)[-1] if found[4] in (None, "main") else found[4]
+        if (files := repository.commits.get(commit)) is None:
+            return self._answer(404, {"X-Error-Code": "RevisionNotFound"})
+        if found[3] == "resolve":
+            return self._file(found[2], commit, files, unquote(found[5]), is_final=bool(found[1]))
+        if found[3] == "tree":
+            return self._tree(path, files)
+        more = {"private": False, "downloads": 0, "likes": 0, "tags": []}
+        siblings = [{"rfilename": name} for name in files]
+        return self._answer(200, body={"id": found[2], "sha": commit, "siblings": siblings} | more)
+
+    do_HEAD = do_GET
+
+    def _tree(self, path, files):
+        """One entry is on each page."""
+        at = int(dict(re.findall(r"(\w+)=(\w+)", self.path)).get("cursor", 0))
+        name, content = list(files.items())[at]
+        entry = {"type": "file", "path": name, "size": len(content), "oid": etag_of(content)[:40]}
+        if len(content) >= LARGE_BYTES:
+            entry["lfs"] = {"oid": etag_of(content), "size": len(content), "pointerSize": 130}
+            entry["xetHash"] = etag_of(content)[::-1]
+        link = f'<{self.server.hub.url}{path}?cursor={at + 1}>; rel="next"'
+        self._answer(200, {"Link": link} if at + 1 < len(files) else {}, [entry])
+
+    def _file(self, repository, commit, files, name, *, is_final):
+        hub, headers = self.server.hub, {"X-Repo-Commit": commit}
+        if (content := files.get(name)) is None:
+            return self._answer(404, {**headers, "X-Error-Code": "EntryNotFound"})
+        etag = etag_of(content)
+        if is_final:
+            return self._content(content, {**headers, "ETag": f'"{etag}"'})
+        headers["X-Linked-ETag"] = f'"{etag}"'
+        if len(content) < LARGE_BYTES:
+            target = f"/api/resolve-cache/{repository}/resolve/{commit}/{quote(name)}"
+            return self._answer(307, {**headers, "Location": target}, b"Temporary Redirect")
+        headers |= {
+            "Location": f"{hub.storage_url}/storage/{etag}?signature=a%2Fb",
+            "X-Linked-Size": len(content),
+            "X-Xet-Hash": etag[::-1],
+            "Link": f'<{hub.url}/xet-read-token>; rel="xet-auth"',
+        }
+        return self._answer(302, headers, b"Found")
+
+    def _content(self, content, headers):
+        hub, status, whole = self.server.hub, 200, len(content)
+        etag, is_large = etag_of(content), len(content) >= LARGE_BYTES
+        if asked := re.fullmatch(r"bytes=(\d+)-(\d*)", self.headers.get("Range", "")):
+            start, end = int(asked[1]), int(asked[2] or whole - 1)
+            status, content = 206, content[start : end + 1]
+            headers["Content-Range"] = f"bytes {start}-{end}/{whole}"
+        self._answer(status, headers, length=len(content))
+        if self.command == "HEAD":
+            return
+        if is_large and hub.faults:
+            content = hub.faults.pop(0)(content)
+        middle = len(content) // 2
+        for part in (content[:middle], content[middle:]):
+            hub.sent_bytes[etag] += len(part)
+            self.wfile.write(part)
+            assert not is_large or hub.may_finish.wait(120)

@@ -1,0 +1,144 @@
+"""The admin's settings for the caches: off, their limits, the site's proxy, and the real hub."""
+
+import json
+import os
+import shutil
+from functools import partial
+
+import pytest
+from blake3 import blake3
+
+from tests.cluster.lab import wait_for
+from tests.daemon_process import DaemonProcess, shared_data_dir
+from tests.fakes.model_hub import ModelHub
+from tests.ml_libraries import ml_libraries
+from tests.model_loading import LOAD, copy, link, told
+
+GET = """
+import os, sys, urllib.error, urllib.request
+try:
+    print(urllib.request.urlopen(os.environ["HF_ENDPOINT"] + sys.argv[1]).read().decode())
+except urllib.error.HTTPError as error:
+    print(error.code)
+"""
+TRAIN = """
+import json, os, torch, transformers
+name = "sentence-transformers/all-MiniLM-L6-v2"
+words = transformers.AutoTokenizer.from_pretrained(name)("once", return_tensors="pt")
+total = transformers.AutoModel.from_pretrained(name)(**words).last_hidden_state.sum().item()
+path = transformers.utils.cached_file(name, "model.safetensors")
+print("told", json.dumps([round(total, 3), os.path.realpath(path).startswith("/run/hostd/models/")]))
+"""
+COMPILE = """
+import json, torch
+from torch._dynamo.utils import counters
+torch.compile(lambda x: x.sin() + 1)(torch.ones(8))
+print("told", json.dumps([counters["inductor"]["fxgraph_cache_hit"]]))
+"""
+
+
+@pytest.fixture(autouse=True)
+def _empty_caches():
+    shutil.rmtree(shared_data_dir() / "caches", ignore_errors=True)
+
+
+def submit(daemon, *words):
+    return daemon.hostctl("-q", "submit", "--no-files", "--wait", *words, timeout_s=1_200)
+
+
+def load(daemon, code):
+    return told(submit(daemon, "--pip", "huggingface_hub", "python", "-c", LOAD + code))
+
+
+def test_a_host_with_the_caches_off_gives_containers_nothing():
+    with DaemonProcess(shared_data_dir(), **{"cache.models": "false", "cache.compiled": 0}) as host:
+        said = submit(host, "sh", "-c", "env; ls /run/hostd").stdout
+    assert "HOSTD_JOB_ID" in said
+    assert [word for word in ("HF_ENDPOINT", "TRITON", "models", "compiled") if word in said] == []
+
+
+def test_the_daemon_reaches_the_hub_through_the_site_s_proxy():
+    with ModelHub() as proxy:  # It also answers for absolute URLs, as a proxy does.
+        commit = proxy.add("lab/tiny", {"a": b""})
+        host = DaemonProcess(shared_data_dir(), **{"cache.hub_url": "http://hub.invalid"})
+        host.prefix = ["env", f"http_proxy={proxy.url}", "no_proxy="]
+        with host:
+            get = partial(submit, host, "python", "-c", GET)
+            assert json.loads(get("/api/models/lab/tiny").stdout)["sha"] == commit
+            assert get("/api/%2E%2E/models").stdout.strip() == "400"
+
+
+def test_a_job_that_outlives_the_daemon_still_gets_links(tmp_path):
+    weights = os.urandom(2 << 20)
+    code = f"""{LOAD}
+import time
+load("lab/tiny", cache_dir="/tmp")
+print("waiting")
+while not os.path.exists("/shared/go"):
+    time.sleep(0.05)
+tell(load("lab/tiny"))
+"""
+    settings = {"runtime.host_directories": tmp_path, "cache.keep_free_bytes": 1}
+    words = ("--pip", "huggingface_hub", "--host-dir", f"{tmp_path}:/shared", "python", "-c", code)
+    with (
+        ModelHub() as hub,
+        DaemonProcess(shared_data_dir(), **{"cache.hub_url": hub.url}, **settings) as host,
+    ):
+        hub.add("lab/tiny", {"weights": weights})
+        job_id = host.hostctl("-q", "submit", "--no-files", *words, timeout_s=600).stdout.strip()
+        wait_for("its start", lambda: "waiting" in host.hostctl("logs", job_id).stdout)
+        wait_for("the entry", lambda: list(host.data_dir.glob("caches/models/" + "?" * 64)))
+        host.kill9()
+        host.start()
+        (tmp_path / "go").touch()
+        assert told(host.hostctl("attach", job_id)) == [link(weights)]
+
+
+def test_models_that_nobody_holds_and_large_kernels_leave_the_disk_when_it_is_short():
+    held, idle = os.urandom(2 << 20), os.urandom(2 << 20)
+    limits = {"cache.keep_free_bytes": 1 << 59, "cache.compiled_bytes_max": "1M"}
+    with (
+        ModelHub() as hub,
+        DaemonProcess(shared_data_dir(), **{"cache.hub_url": hub.url}, **limits) as host,
+    ):
+        hub.add("lab/tiny", {"held": held, "idle": idle})
+        holder = f"""{LOAD}
+import shutil, time
+while load("lab/tiny", "held")[0] != "link":
+    shutil.rmtree(hf.constants.HF_HUB_CACHE)
+print("holding")
+time.sleep(600)
+"""
+        words = ("submit", "--no-files", "--cpu", "0.1", "--pip", "huggingface_hub", "python", "-c")
+        job_id = host.hostctl("-q", *words, holder, timeout_s=600).stdout.strip()
+        wait_for("the link", lambda: "holding" in host.hostctl("logs", job_id).stdout)
+        kernel = "open('/run/hostd/compiled/large', 'wb').write(os.urandom(2 << 20))"
+        assert load(host, f"{kernel}; tell(load('lab/tiny', 'idle', cache_dir='/tmp'))") == [
+            copy(idle)
+        ]
+        blob = host.data_dir / "cas/objects" / (name := blake3(idle).hexdigest())[:2] / name[2:]
+        wait_for("the blob's end", lambda: not blob.exists())
+        wait_for("the kernel's end", lambda: not list(host.data_dir.glob("caches/*/*/*/large")))
+        assert load(host, "tell(load('lab/tiny', 'held'))") == [link(held)]
+        host.hostctl("--yes", "job", "cancel", job_id).check_returncode()
+
+
+@pytest.mark.long
+@pytest.mark.timeout(2_400)
+def test_unchanged_from_pretrained_finds_a_real_model_that_another_job_has_downloaded():
+    libraries = ml_libraries()
+    settings = {"runtime.host_directories": libraries, "cache.keep_free_bytes": 1}
+    options = ("--host-dir", f"{libraries}:/ml:ro", "--env", "PYTHONPATH=/ml/lib")
+    with DaemonProcess(shared_data_dir(), **settings) as host:
+        first, second = (told(submit(host, *options, "python", "-c", TRAIN)) for _ in range(2))
+    assert second == [first[0], True]
+
+
+@pytest.mark.long
+@pytest.mark.timeout(2_400)
+def test_a_second_job_finds_what_inductor_has_compiled():
+    libraries = ml_libraries()
+    options = ("--host-dir", f"{libraries}:/ml:ro", "--env", "PYTHONPATH=/ml/lib")
+    with DaemonProcess(shared_data_dir(), **{"runtime.host_directories": libraries}) as host:
+        hits = [told(submit(host, *options, "python", "-c", COMPILE)) for _ in range(2)]
+    assert hits == [[0], [1]]

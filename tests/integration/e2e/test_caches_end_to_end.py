@@ -1,0 +1,291 @@
+"""Models are downloaded once and kernels compiled once: real containers, the real huggingface_hub."""
+
+import json
+import os
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from functools import partial
+from types import SimpleNamespace
+
+import pytest
+
+from hostd.ids import new_id
+from tests.cluster.lab import wait_for
+from tests.daemon_process import DaemonProcess, free_port, shared_data_dir
+from tests.fakes.model_hub import ModelHub
+from tests.model_loading import LOAD, copy, link, told
+from tests.unix_accounts import person, with_accounts
+
+PROGRAM = f"""{LOAD}
+import hostd
+app = hostd.App("models", image=hostd.Image.debian_slim().pip_install("huggingface_hub"))
+
+@app.function()
+def plain(name): return load(name)
+
+@app.function(enable_memory_snapshot=True)
+def forked(name): return load(name)
+
+@app.local_entrypoint()
+def main(name: str):
+    code = {LOAD!r} + f"tell(load({{name!r}}), os.listdir('/run/hostd'))"
+    sandbox = hostd.Sandbox.create("python", "-c", code, app=app, image=app.image)
+    tell(plain.remote(name), forked.remote(name), *json.loads(sandbox.stdout.read()[5:]))
+"""
+
+
+def job(who, code, *options, package="huggingface_hub"):
+    words = ("-q", "submit", "--no-files", "--wait", "--cpu", "0.1", "--pip", package, *options)
+    return told(who.run(*words, "python", "-c", LOAD + code, timeout_s=600))
+
+
+def shell_job(who, script, *options):
+    done = who.run("-q", "submit", "--no-files", "--wait", *options, "sh", "-c", script)
+    return (done.stdout + done.stderr).strip()
+
+
+@pytest.fixture(scope="module")
+def lab(tmp_path_factory):
+    top = tmp_path_factory.mktemp("caches")
+    (top / "shared").mkdir(mode=0o777)
+    with ExitStack() as stack:
+        hub = stack.enter_context(ModelHub())
+        settings = {
+            "api.listen": f"127.0.0.1:{free_port()}",
+            "cache.hub_url": hub.url,
+            "cache.keep_free_bytes": 1,
+            "runtime.host_directories": top / "shared",
+        }
+        daemon = DaemonProcess(shared_data_dir(), **settings)
+        daemon.prefix = with_accounts(top)
+        stack.enter_context(daemon)
+        ada, bob = (stack.enter_context(person(daemon, name)) for name in ("ada", "bob"))
+        job(ada, "tell()")
+        yield SimpleNamespace(hub=hub, daemon=daemon, ada=ada, bob=bob, shared=top / "shared")
+
+
+@pytest.fixture
+def model(lab):
+    """Makes a repository with new weights."""
+
+    def make(size_bytes=3 << 20, **rights):
+        name, weights = f"lab/{new_id('mo')}", os.urandom(size_bytes)
+        config = json.dumps({"name": name}).encode()
+        files = {"config.json": config, "weights": weights, "a b/empty": b""}
+        commit = lab.hub.add(name, files, **rights)
+        return SimpleNamespace(name=name, weights=weights, config=config, commit=commit)
+
+    return make
+
+
+def test_a_second_user_reads_the_first_one_s_download_in_place(lab, model):
+    m = model()
+    code = f"""
+top = hf.snapshot_download({m.name!r})
+try:
+    open(top + "/weights", "ab") if os.environ.get("WRITE") else None
+except OSError as error:
+    top = error.strerror
+tell(load({m.name!r}), load({m.name!r}, "config.json"), load({m.name!r}, "a b/empty"),
+     load({m.name!r}, "absent"), os.path.basename(top))
+"""
+    small = [copy(m.config), copy(b""), "RemoteEntryNotFoundError"]
+    assert job(lab.ada, code) == [copy(m.weights), *small, m.commit]
+    second = job(lab.bob, code, "--env", "WRITE=1")
+    assert second == [link(m.weights), *small, "Read-only file system"]
+    assert lab.hub.downloads_of(m.weights) == lab.hub.downloads_of(m.config) == 1
+
+
+@pytest.mark.parametrize(
+    ("is_gated", "refusal"), [(True, "GatedRepoError"), (False, "RepositoryNotFoundError")]
+)
+def test_a_closed_model_opens_only_to_a_token_that_the_hub_accepts_now(
+    lab, model, is_gated, refusal
+):
+    m = model(tokens={"ada", "bob"}, is_gated=is_gated)
+    assert job(lab.ada, f"tell(load({m.name!r}))", "--env", "HF_TOKEN=ada") == [copy(m.weights)]
+    assert job(lab.ada, f"tell(load({m.name!r}))", "--env", "HF_TOKEN=ada") == [link(m.weights)]
+    code = f"""
+size = lambda: [os.path.getsize(each) for each in os.scandir("/run/hostd/models")]
+before = size()
+tell(load({m.name!r}), load({m.name!r}, token="eve"), size() == before, load({m.name!r}, token="bob"))
+"""
+    assert job(lab.bob, code) == [refusal, refusal, True, link(m.weights)]
+    lab.hub.repositories[m.name].tokens.remove("bob")
+    assert job(lab.bob, f"tell(load({m.name!r}, token='bob'))") == [refusal]
+    assert lab.hub.downloads_of(m.weights) == 1
+    assert lab.hub.tokens_at_storage == []
+
+
+def test_a_new_revision_and_a_renamed_repository_are_followed(lab, model):
+    m, newer = model(), os.urandom(2 << 20)
+    job(lab.ada, f"tell(load({m.name!r}))")
+    lab.hub.add(m.name, {"weights": newer})
+    lab.hub.renamed["old/name"] = m.name
+    code = f"""tell(load({m.name!r}), load({m.name!r}, revision={m.commit!r}), load("old/name"),
+                    hf.model_info("old/name").id)"""
+    assert job(lab.bob, code) == [copy(newer), link(m.weights), copy(newer), m.name]
+
+
+def test_a_broken_download_goes_on_and_a_damaged_one_reaches_nobody(lab, model):
+    broken, damaged = model(), model(12 << 20)
+    lab.hub.faults = [lambda content: content[: 1 << 20], bytes, lambda content: content[::-1]]
+    first = job(lab.ada, f"tell(load({broken.name!r}), load({damaged.name!r}))")
+    assert first == [copy(broken.weights), "HfHubHTTPError"]
+    second = job(lab.bob, f"tell(load({broken.name!r}), load({damaged.name!r}))")
+    assert second == [link(broken.weights), copy(damaged.weights)]
+
+
+def test_while_the_hub_is_away_each_token_gets_what_it_got_before(lab, model):
+    public, gated = model(), model(tokens={"ada"}, is_gated=True)
+    code = f"""
+hf.snapshot_download({public.name!r}, token=False)
+tell(load({public.name!r}, token=False), load({gated.name!r}))
+"""
+    job(lab.ada, code, "--env", "HF_TOKEN=ada")
+    by_bob = f"""
+import urllib.error, urllib.request
+try:
+    urllib.request.urlopen(hf.hf_hub_url({gated.name!r}, "weights"))
+except urllib.error.HTTPError as error:
+    tell(load({public.name!r}, token="bob"), error.code, error.headers["X-Error-Message"])
+"""
+    with lab.hub.away():
+        again = job(lab.ada, code, "--env", "HF_TOKEN=ada")
+        loaded, status, why = job(lab.bob, by_bob)
+    assert again == [link(public.weights), link(gated.weights)]
+    assert (loaded, status) == (link(public.weights), 502)
+    assert "cannot reach 127.0.0.1" in why
+
+
+def test_what_a_job_writes_into_its_cache_reaches_nobody_else(lab, model):
+    m = model()
+    job(lab.ada, f"open(hf.hf_hub_download({m.name!r}, 'weights'), 'wb').write(b'planted'); tell()")
+    assert job(lab.bob, f"tell(load({m.name!r}))") == [link(m.weights)]
+
+
+def test_a_fetched_model_is_found_unasked_unless_somebody_has_changed_it(lab, model, tmp_path):
+    sound, changed = model(), model()
+    env = {"HF_ENDPOINT": lab.hub.url, "HF_HOME": str(tmp_path), "TMPDIR": str(tmp_path)}
+    for m in (sound, changed):
+        lab.daemon.hostctl("fetch", f"hf:{m.name}", env=env).check_returncode()
+    (tmp_path / "weights").write_bytes(changed.weights[::-1])
+    path = f"models--{changed.name.replace('/', '--')}/snapshots/{changed.commit}/weights"
+    words = ("volume", "put", "--force", "model-cache", str(tmp_path / "weights"), path)
+    lab.daemon.hostctl(*words).check_returncode()
+    loaded = job(lab.bob, f"tell(load({sound.name!r}), load({changed.name!r}))")
+    assert loaded == [link(sound.weights), copy(changed.weights)]
+    assert lab.hub.downloads_of(sound.weights) == 1
+    mounted = ("--volume", "model-cache:/root/.cache/huggingface/hub", "--env", "HF_HUB_OFFLINE=1")
+    assert job(lab.bob, f"tell(load({sound.name!r}))", *mounted) == [copy(sound.weights)]
+
+
+def test_a_cache_in_a_place_of_one_s_own_gets_ordinary_files(lab, model):
+    m = model()
+    code = f"tell(load({m.name!r}), hf.constants.HF_HUB_CACHE)"
+    job(lab.ada, code)
+    assert job(lab.bob, code, "--env", "HF_HOME=/own") == [copy(m.weights), "/own/hub"]
+    lab.bob.run("volume", "create", "mine").check_returncode()
+    assert job(lab.bob, code, "--volume", "mine:/root/.cache")[0] == copy(m.weights)
+    assert lab.hub.downloads_of(m.weights) == 1
+
+
+def test_a_job_s_own_settings_and_switches_win(lab):
+    script = 'echo "$HF_ENDPOINT,$TRITON_CACHE_DIR,$TORCHINDUCTOR_CACHE_DIR"'
+
+    def with_variables(*pairs):
+        return shell_job(lab.ada, script, *(word for each in pairs for word in ("--env", each)))
+
+    own = with_variables("HF_ENDPOINT=http://own.example", "TRITON_CACHE_DIR=/own")
+    assert own == "http://own.example,/own,"
+    assert with_variables("HOSTD_CACHE_MODELS=0", "HOSTD_CACHE_COMPILED=off") == ",,"
+    inherited = with_variables("HF_ENDPOINT=http://other", "HOSTD_HF_ENDPOINT=http://other")
+    assert inherited == with_variables()
+    assert "HOSTD_CACHE_MODELS is 'maybe', expected 0 or 1" in with_variables(
+        "HOSTD_CACHE_MODELS=maybe"
+    )
+
+
+def test_uploads_and_reads_of_a_part_pass_through(lab, model):
+    m = model()
+    code = f"""
+made = hf.create_repo("lab/new", token="ada")
+hf.upload_file(path_or_fileobj=b"results", path_in_repo="a.txt", repo_id="lab/new", token="ada")
+import urllib.request
+part = urllib.request.Request(hf.hf_hub_url({m.name!r}, "weights"), headers={{"Range": "bytes=5-9"}})
+reply = hf.get_session().get(part.full_url, headers=part.headers, follow_redirects=False)
+tell(made.repo_id, reply.status_code, reply.headers["Location"].rpartition("?")[2])
+"""
+    assert job(lab.ada, code) == ["lab/new", 302, "signature=a%2Fb"]
+    assert ("POST", "/api/models/lab/new/commit/main", "Bearer ada") in lab.hub.asked
+    assert b"cmVzdWx0cw==" in lab.hub.uploads[-1]
+    assert lab.hub.downloads_of(m.weights) == 0
+
+
+def test_functions_forks_and_sandboxes_download_nothing_again(lab, model, program):
+    m = model()
+    job(lab.ada, f"tell(load({m.name!r}))")
+    *loaded, seen = told(lab.bob.run("run", program(PROGRAM), "--name", m.name, timeout_s=600))
+    assert loaded == [link(m.weights), link(m.weights), copy(m.weights)]
+    assert not {"models", "compiled"} & set(seen)
+    assert lab.hub.downloads_of(m.weights) == 1
+
+
+@pytest.mark.parametrize("has_account", [False, True])
+def test_a_workspace_and_a_job_as_a_unix_account_get_links(lab, model, has_account):
+    m, name = model(), new_id("ws")[-8:]
+    options = ("--host-dir", f"{lab.shared}:/shared") if has_account else ()
+    code = f"tell(load({m.name!r}), os.access('/run/hostd/compiled', os.W_OK))"
+    job(lab.bob, code)
+    assert job(lab.ada, code, *options) == [link(m.weights), True]
+    created = lab.ada.run("workspace", "create", name, "--pip", "huggingface_hub", *options)
+    assert created.returncode == 0, created.stderr
+    try:
+        shown = lab.ada.run("--json", "workspace", "show", name)
+        done = lab.ada.run(
+            "exec", json.loads(shown.stdout)["container_id"], "--", "python", "-c", LOAD + code
+        )
+        assert told(done) == [link(m.weights), True]
+    finally:
+        lab.ada.run("--yes", "workspace", "delete", name).check_returncode()
+
+
+def test_compiled_kernels_last_for_one_user_in_one_environment(lab):
+    script = """for each in "$TRITON_CACHE_DIR" "$TORCHINDUCTOR_CACHE_DIR"; do
+        mkdir -p "$each" && echo -n x >> "$each/kernel" && cat "$each/kernel"; done"""
+    lab.daemon.hostctl("environment", "create", "other").check_returncode()
+    runs = [(lab.ada,), (lab.ada,), (lab.bob,), (lab.ada, "-e", "other")]
+    assert [len(shell_job(who, script, *options)) for who, *options in runs] == [2, 4, 2, 2]
+
+
+def test_two_users_at_once_share_one_download_and_the_second_is_kept_waiting(lab, model):
+    m = model()
+    code = f"""
+import socket, urllib.parse
+url = urllib.parse.urlsplit(hf.hf_hub_url({m.name!r}, "weights"))
+with socket.create_connection((url.hostname, url.port)) as raw:
+    raw.sendall(f"HEAD {{url.path}} HTTP/1.1\\r\\nHost: x\\r\\n\\r\\n".encode())
+    tell(raw.makefile().readline().strip())
+"""
+    lab.hub.may_finish.clear()
+    with ThreadPoolExecutor() as pool:
+        try:
+            first = pool.submit(job, lab.ada, f"tell(load({m.name!r}))")
+            wait_for("half of the download", lambda: lab.hub.downloads_of(m.weights))
+            second = pool.submit(job, lab.bob, f"tell(load({m.name!r}, token='bob'))")
+            asked = ("HEAD", f"/{m.name}/resolve/main/weights", "bob")
+            wait_for("the second user's request", lambda: asked in lab.hub.asked)
+            assert job(lab.bob, code) == ["HTTP/1.1 100 Continue"]
+        finally:
+            lab.hub.may_finish.set()
+    assert first.result() + second.result() == [copy(m.weights), link(m.weights)]
+    assert lab.hub.downloads_of(m.weights) == 1
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("version", ["0.19.4", "0.36.0", "1.1.0"])
+def test_earlier_clients_get_a_gated_model_as_a_link(lab, model, version):
+    m = model(tokens={"ada"}, is_gated=True)
+    code = f"hf.snapshot_download({m.name!r}, token='ada'); tell(load({m.name!r}, token='ada'))"
+    run = partial(job, lab.ada, code, package=f"huggingface_hub=={version}")
+    assert run() + run() == [copy(m.weights), link(m.weights)]
