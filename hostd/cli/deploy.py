@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import sys
 from functools import partial
 
 import click
@@ -75,3 +76,7 @@ def _print(settings: Settings, deployment: dict[str, object]) -> None:
         print(f"{app['name']} version {deployment['version']} runs as {app['id']}")
     else:
         print(f"{app['name']} is unchanged: version {deployment['version']} runs already")
+    names = deployment.get("rolling_out")
+    for name in names if isinstance(names, list) and not settings.quiet else ():
+        note = f"note: the previous version of {name} answers until the new server is ready"
+        print(note, file=sys.stderr)

@@ -22,7 +22,7 @@ import math
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
-from hostd.agent.functions.survivors import is_exclusive
+from hostd.agent.functions.survivors import is_exclusive, server_methods
 from hostd.clock import Clock
 from hostd.errors import Error
 from hostd.functions.affinity import Affinity
@@ -140,6 +140,9 @@ class Pool:
         self.is_closed = False
         self.successor: Pool | None = None
         """The pool of the app's newer version, which has this one's line."""
+        self.stand_in: Pool | None = None
+        """An earlier version of a server, which answers until this one's containers are ready."""
+        self.is_server = bool(server_methods(spec))
         self.is_held_by = ""
         """What keeps it from asking for the containers that it should have, in words."""
         self.scale_timer: Timer | None = None
@@ -345,6 +348,11 @@ class Pool:
         """Containers that take inputs."""
         return len(self.containers) - self.starting - self.stopping
 
+    @property
+    def can_answer(self) -> bool:
+        """Whether one of its containers takes inputs, or one of its stand-in."""
+        return bool(self.ready or (self.stand_in is not None and self.stand_in.ready))
+
     def launched(self, container: Container) -> None:
         """A container is being started."""
         self.containers[container.id] = container
@@ -402,9 +410,11 @@ class Pool:
 
     def missing(self, now_us: int) -> int:
         """How many containers should be started now."""
-        load = self.load(now_us)
+        load, limits = self.load(now_us), self.limits
+        if self.stand_in is not None:
+            limits = replace(limits, min_containers=max(limits.min_containers, self.stand_in.ready))
         count = containers_to_start(
-            load, self.limits, starting=self.starting, ready=self.ready, stopping=self.stopping
+            load, limits, starting=self.starting, ready=self.ready, stopping=self.stopping
         )
         if self.line.absent and (most := self.limits.max_containers) is not None:
             # Containers on silent hosts may come back.

@@ -29,7 +29,7 @@ from hostd.errors import (
     Error,
     ResourceExhaustedError,
 )
-from hostd.functions import call_phases
+from hostd.functions import call_phases, failures
 from hostd.functions.adoption import Adoption, Unclaimed
 from hostd.functions.allocation import LAUNCHING, Advanced, BecameReady, Phase
 from hostd.functions.answers import Answers
@@ -44,6 +44,7 @@ from hostd.functions.failure_log import FailureLog
 from hostd.functions.fleet import Fleet
 from hostd.functions.nesting import Nesting
 from hostd.functions.ports import ContainerHandle, ContainerLauncher, LogWriter
+from hostd.functions.rollouts import Rollouts
 from hostd.functions.views import container_info
 from hostd.ids import ContainerId
 from hostd.log import get_logger
@@ -114,6 +115,7 @@ class Engine:
             logs=logs,
             allocator=allocator,
         )
+        self.rollouts = Rollouts(self.fleet, clock, timers, pump=self.pump)
         self.nesting = Nesting(self.fleet, take_back_waiting=self.take_back_waiting, pump=self.pump)
         self.attempts = Attempts(
             clock, find=self.answers.find_input, tell=self._tell, run_again=self._run_again
@@ -220,14 +222,15 @@ class Engine:
         now_us = self._clock.monotonic_us()
         line = pool.line
         while line.count:
-            container = pool.free_container()
+            container = pool.stand_in and pool.stand_in.free_container()
+            container = container or pool.free_container()
             if container is None:
                 self.fleet.scale_soon(pool)
                 return
             if not pool.is_shared or not pool.manner.batch_max:
                 entry = line.take()
                 if entry.call.session:
-                    container = pool.affinity.choose(entry.call.session, container)
+                    container = container.pool.affinity.choose(entry.call.session, container)
                 self._send(container, entry, now_us)
             elif pool.queued >= pool.manner.batch_max or now_us >= pool.batch_due_us():
                 for left in reversed(range(min(pool.queued, pool.manner.batch_max))):
@@ -346,8 +349,8 @@ class Engine:
             self.nesting.look_at(container)
         pool.note_run(timings)
         if pool.failures or pool.crashes:
-            pool.failures = pool.crashes = pool.retry_start_us = 0
-            pool.last_failure = pool.last_crash = None
+            pool.failures, pool.retry_start_us, pool.last_failure = 0, 0, None
+            failures.note_sign_of_life(container, now_us)
         container.inputs_done += 1
         if pool.limits.single_use:
             container.has_succeeded = status == "ok"
@@ -407,7 +410,7 @@ class Engine:
             self.fleet.stop(container, "single use: it has run its input")
             if pool.queued:
                 self.fleet.scale_soon(pool)
-        elif pool.is_shared:
+        elif pool.is_shared or pool.successor is not None:
             self.pump(pool)
         elif pool.line.count:
             depth, line = pool.depth, pool.line
@@ -444,6 +447,7 @@ class Engine:
         pool = container.pool
         pool.became_ready(container, now_us)
         self.fleet.watch_idle(pool)
+        self.rollouts.advance(pool)
         self.pump(pool)
         self.fleet.scale(pool)
 
@@ -483,6 +487,8 @@ class Engine:
             error if before in (*LAUNCHING, Phase.READY) else None
         ):
             self._failures.crashed(container, crash)
+        elif container.inputs_done and pool.is_server:
+            failures.note_sign_of_life(container, self._clock.monotonic_us())
         absent = self._end_attempts(container, error, summary)
         entries = self.fleet.exited(container, summary)
         entries = [(entry, ran) for entry, ran in entries if entry not in absent]

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from hostd.clock import scaled
 from hostd.errors import Error
 from hostd.functions.calls import Call
+from hostd.functions.container import Container
 from hostd.functions.dispatch import Pool
 from hostd.model.problems import AppProblem
 from hostd.runner.missing import hint_for
@@ -57,6 +58,13 @@ def headline(error: Error) -> str:
     return (f"{first}: {said}" if said and said not in first else first)[:500]
 
 
+def note_sign_of_life(container: Container, now_us: int) -> None:
+    """End a crash loop, because a container has answered. A server must also have lasted."""
+    pool = container.pool
+    if not pool.is_server or now_us - container.ready_us > STEADY_US:
+        pool.crashes, pool.last_crash = 0, None
+
+
 def crash_loop(pool: Pool, now_us: int) -> AppProblem | None:
     """The problem of a function whose containers end again and again before they answer."""
     if pool.crashes < LOOP_CRASHES or pool.last_crash is None:
@@ -66,13 +74,14 @@ def crash_loop(pool: Pool, now_us: int) -> AppProblem | None:
     ):
         return None
     container_id, at_us, error = pool.last_crash
+    meanwhile = "; the previous version still answers" if pool.stand_in is not None else ""
     return AppProblem(
         id=pool.function.id,
         kind="crash_loop",
         app_id=pool.function.app_id,
         function=pool.name,
         owner=pool.owner,
-        text=f"{pool.crashes} containers in a row crashed: {headline(error)}",
+        text=f"{pool.crashes} containers in a row crashed: {headline(error)}{meanwhile}",
         at_us=at_us,
         see=container_id,
     )

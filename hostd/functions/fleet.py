@@ -366,7 +366,7 @@ class Fleet:
         count = pool.failures
         log.info("container did not start", function=pool.name, failures=count, why=str(error))
         # Containers that run prove that it can work.
-        return not pool.ready and _is_certain(pool, error)
+        return not pool.can_answer and _is_certain(pool, error)
 
     def start_lost(self, pool: Pool) -> None:
         """A container went with its host before it was of use: nothing against the function."""
@@ -380,7 +380,7 @@ class Fleet:
     def refusal(self, pool: Pool) -> Error | None:
         """Why a new input need not wait: its function's containers fail to start these days."""
         error = pool.last_failure
-        if error is None or pool.ready or pool.starting:
+        if error is None or pool.can_answer or pool.starting:
             return None
         is_recent = self._clock.monotonic_us() < pool.retry_start_us
         return error if is_recent and _is_certain(pool, error) else None

@@ -1,7 +1,8 @@
 """A new version of an app takes the place of the one that runs.
 
 Functions keep their ids. What waits in a function's line moves over to its new pool; what runs ends
-where it is (rolling) or is interrupted and runs again in the new version (recreate).
+where it is (rolling) or is interrupted and runs again in the new version (recreate). The old
+containers of a server go on answering until the new ones are ready (``rollouts``).
 """
 
 from __future__ import annotations
@@ -10,7 +11,6 @@ from collections.abc import Mapping
 
 from hostd.errors import NotFoundError
 from hostd.functions.apps import App
-from hostd.functions.container import Container
 from hostd.functions.dispatch import Pool
 from hostd.functions.engine import Engine
 from hostd.ids import FunctionId
@@ -35,7 +35,7 @@ def replace_pools(
                     engine.end_call(call, error)
         else:
             _move(engine, old, new)
-        _retire(engine, old, recreate=recreate, reason=reason)
+        engine.rollouts.retire(old, new, recreate=recreate, reason=reason)
     for pool in pools.values():
         engine.pump(pool)
         engine.fleet.scale(pool)
@@ -50,12 +50,3 @@ def _move(engine: Engine, old: Pool, new: Pool) -> None:
             call.pool = new
     new.line, old.line = old.line, new.line
     old.successor = new
-
-
-def _retire(engine: Engine, pool: Pool, *, recreate: bool, reason: str) -> None:
-    busy: list[Container] = []
-    if not recreate:
-        busy = [each for each in pool.containers.values() if each.in_flight and each.is_ready]
-        for container in busy:
-            engine.fleet.drain(container, reason)
-    engine.fleet.close_pool(pool, reason, spare=busy)

@@ -320,6 +320,8 @@ class Deployment(Reply, frozen=True, kw_only=True):
     version: int
     is_changed: bool
     """False: the version ran already, nothing happened."""
+    rolling_out: list[str] = []
+    """The servers whose previous version answers until this one is ready."""
 
 
 class FunctionVariant(Record, frozen=True, kw_only=True):

@@ -10,3 +10,5 @@ call_id = None
 input_id = None
 app = None
 """The App object whose function this container serves; None when the function came by value."""
+is_ending = False
+"""The container has begun to end, and runs its exit hooks."""

@@ -357,6 +357,6 @@ def main(directory, started_ns, runner=None):
         pass  # the daemon is gone, and with it the reason to live
     finally:
         try:
-            cancel.is_ending = True
+            cancel.is_ending = context.is_ending = True
         finally:  # a SIGTERM in this very moment must not keep the exit hooks from running
             runner.close()

@@ -80,6 +80,9 @@ LEASE = Struct(">Q")
 """The file ``lease`` beside the socket, of exclusive functions only: CLOCK_MONOTONIC in ns at which
 the container must have ended."""
 
+EXIT_SERVER_GONE, EXIT_SERVER_UNHEALTHY = 86, 87
+"""The exit statuses of a runner whose user's server has closed its port, or fails its health path."""
+
 ORDER = Struct(">I")
 """To a template (``forking.py``): a child's pid to collect; 0 with a socket: fork."""
 DONE = b"\0"

@@ -340,6 +340,7 @@ class App:
         name: str | None = None,
         port: int = 8000,
         startup_timeout: float = 30,
+        health_path: str | None = None,
         target_concurrency: float | None = None,
         max_concurrency: int | None = None,
         unauthenticated: bool = False,

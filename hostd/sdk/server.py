@@ -136,6 +136,7 @@ def server_decorator(app: App, given: Mapping[str, Any]) -> Callable[[type], Ser
     as_endpoint = web_server(
         given["port"],
         startup_timeout=given["startup_timeout"],
+        health_path=given["health_path"],
         requires_proxy_auth=not flag("unauthenticated", given["unauthenticated"]),
         **{key: options[key] for key in OF_ENDPOINTS if key in options},
     )

@@ -76,12 +76,17 @@ def web_server(
     port: int,
     *,
     startup_timeout: float = 5.0,
+    health_path: str | None = None,
     label: str | None = None,
     custom_domains: Sequence[str] | None = None,
     requires_proxy_auth: bool = False,
     rate_limit: float | None = None,
 ) -> Callable[[F], F]:
-    """Pass requests on to a server that the function starts, on this port, and then returns."""
+    """Pass requests on to a server that the function starts, on this port, and then returns.
+
+    With ``health_path``, the server gets requests once that path gives a status of 2xx, and is
+    replaced when it stops doing so.
+    """
     if callable(port):
         raise InvalidError("@web_server was used without parentheses", hint="@web_server(8000)")
     fields = {
@@ -90,7 +95,22 @@ def web_server(
         "startup_timeout_s": number("startup_timeout", startup_timeout, 0.001, 86_400),
     }
     common = _common(label, custom_domains, requires_proxy_auth, rate_limit)
-    return _decorator("web_server", None, {**fields, **common})
+    decorate: Callable[[F], F] = _decorator("web_server", None, {**fields, **common})
+    if health_path is None:
+        return decorate
+    is_text = isinstance(health_path, str) and health_path.isascii() and health_path.isprintable()
+    if not (is_text and health_path.startswith("/") and " " not in health_path):
+        raise InvalidError(
+            f"health_path is {health_path!r:.80}, expected the path of a URL",
+            hint='health_path="/health"',
+        )
+
+    def with_health_path(raw: F) -> F:
+        decorated = decorate(raw)
+        vars(raw)["_hostd_health_path"] = health_path  # Only its container needs to know.
+        return decorated
+
+    return with_health_path
 
 
 def _common(

@@ -10,6 +10,7 @@ from enum import StrEnum
 from typing import Any
 
 from hostd.errors import ContainerExitedError, ContainerStartError, Error, OutOfMemoryError
+from hostd.runner import wire
 from hostd.runtime.spec import ContainerExit
 
 TAIL_LINES = 20
@@ -87,6 +88,20 @@ def exit_error(
     if stage in (Stage.PREPARING, Stage.BOOTING):
         return ContainerStartError(text, **_how(exited))
     return ContainerExitedError(text, **_how(exited))
+
+
+def as_server_death(error: Error, exited: ContainerExit, *, who: str) -> Error:
+    """Return the error for a container with a ``@web_server``, whose runner may have ended it."""
+    cause = {
+        wire.EXIT_SERVER_GONE: "has stopped listening",
+        wire.EXIT_SERVER_UNHEALTHY: "has failed its health_path",
+    }.get(exited.status)
+    if cause is None:
+        return error
+    if exited.oom:  # The kernel has killed the server alone.
+        return type(error)(error.text, hint=error.hint, **error.fields, is_server_dead=True)
+    text, hint = f"the server in {who} {cause}", "the log of the container has its last output"
+    return ContainerExitedError(text, hint=hint, is_server_dead=True)
 
 
 def _how(exited: ContainerExit) -> dict[str, Any]:

@@ -27,12 +27,19 @@ import msgspec
 
 from hostd.agent.functions import web_hub
 from hostd.agent.functions.blueprint import FunctionBlueprint
-from hostd.agent.functions.ending import Stage, Tail, Verdict, exit_error, with_tail
+from hostd.agent.functions.ending import (
+    Stage,
+    Tail,
+    Verdict,
+    as_server_death,
+    exit_error,
+    with_tail,
+)
 from hostd.agent.functions.events import LOST, ContainerEvents
 from hostd.agent.functions.function_spec import entrypoint_of, held_by, memory_limit_bytes, setup_of
 from hostd.agent.functions.phases import PhaseTimer
 from hostd.agent.functions.runner_link import Hello, Ready, RunnerLink, RunnerSocket
-from hostd.agent.functions.survivors import Notes, Survivor, streaming_methods
+from hostd.agent.functions.survivors import Notes, Survivor, server_methods, streaming_methods
 from hostd.agent.functions.workshop import Workshop
 from hostd.compat.v0_1 import job_spec
 from hostd.compat.v0_2 import function_notes
@@ -393,6 +400,8 @@ class FunctionContainer(Workload):
                 tail=self._tail,
                 limit_bytes=self._memory_limit_bytes,
             )
+            if self._stage is Stage.READY and server_methods(self._function.spec):
+                error = as_server_death(error, exited, who=self.who)
         assert error is not None, self.id
         if self._entrypoint and self._stage is Stage.BOOTING:
             error.hint = (

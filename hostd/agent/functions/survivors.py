@@ -58,6 +58,12 @@ def streaming_methods(spec: FunctionSpec) -> frozenset[str]:
     return frozenset(methods | {""} if spec.is_generator or spec.web is not None else methods)
 
 
+def server_methods(spec: FunctionSpec) -> frozenset[str]:
+    """Return the methods with a ``@web_server``; ``""`` stands for a function itself."""
+    webs = {"": spec.web, **{each.name: each.web for each in spec.methods}}
+    return frozenset(name for name, web in webs.items() if web and web.kind == "server")
+
+
 def is_exclusive(spec: FunctionSpec) -> bool:
     """Whether none of its inputs may run twice at once."""
     return spec.nonpreemptible and spec.single_use

@@ -24,7 +24,7 @@ from yarl import URL
 
 from hostd.agent.functions.web_hub import WebHub
 from hostd.api.auth.sessions import COOKIE
-from hostd.errors import Error, from_problem
+from hostd.errors import Error, from_problem, to_problem
 from hostd.functions import Scheduler
 from hostd.ids import CallId, FunctionId, new_id
 from hostd.model import OutputStatus
@@ -33,6 +33,8 @@ MESSAGE_BYTES_MAX = 16 * 2**20
 """Of a WebSocket; the runner has the same figure."""
 AFFINITY_COOKIE = "hostd_affinity"
 """For browsers, which send no headers of their own; the app sets it."""
+SERVER_DEATHS_MAX = 2
+"""So often a request goes to the next container when it has found a server dead."""
 END_WAIT_S = 2.0
 """Between the end of a connection and the news of why: a container that dies is reaped first."""
 HOP_BY_HOP = frozenset(
@@ -135,6 +137,8 @@ class Exchange:
         self._begun: asyncio.Future[None] = loop.create_future()
         """Something came: a connection, a response, or the end."""
         self._is_called = False
+        self._server_deaths = 0
+        self._calls_again = False
         self._waiter: asyncio.Future[None] | None = None
         self._response: SmallResponse | None = None
         self.call_id = CallId(new_id("fc"))
@@ -147,11 +151,14 @@ class Exchange:
         """
         if not self._is_called:
             self._is_called = True
-            scheduler, call_id = self._client.scheduler, self.call_id
-            scheduler.open_call(call_id, self._function_id, "unary", self, session=self._session)
-            scheduler.add_inputs(call_id, [_arguments(self._key, self._small)], last=True)
+            self._call()
             self._coming.add_done_callback(self._begin)
         return self._begun
+
+    def _call(self) -> None:
+        scheduler, call_id = self._client.scheduler, self.call_id
+        scheduler.open_call(call_id, self._function_id, "unary", self, session=self._session)
+        scheduler.add_inputs(call_id, [_arguments(self._key, self._small)], last=True)
 
     async def response_within(self, limit_s: float | None) -> SmallResponse | None:
         """The response if it comes whole and in time: the usual case, which needs no task."""
@@ -247,7 +254,11 @@ class Exchange:
             kind, text = (bytes(field).decode("utf-8", "replace") for field in fields[:2])
             self._ended.set_result(Error(f"the function raised {kind}: {text}"))
         elif status == "failed":
-            self._ended.set_result(from_problem(msgspec.json.decode(fields[0])))
+            error = from_problem(msgspec.json.decode(fields[0]))
+            is_unseen = "is_server_dead" in error.fields and not self._coming.done()
+            self._calls_again = is_unseen and self._server_deaths < SERVER_DEATHS_MAX
+            if not self._calls_again:
+                self._ended.set_result(error)
 
     def done(
         self,
@@ -257,6 +268,15 @@ class Exchange:
         start: str | None,
     ) -> None:
         """The call has ended: with the response, or without."""
+        if self._calls_again:  # No server has seen the request, so any method may be repeated.
+            self._calls_again, self.call_id = False, CallId(new_id("fc"))
+            self._server_deaths += 1
+            try:
+                self._call()
+            except Error as error:
+                problem = to_problem(error)
+            else:
+                return
         if not self._ended.done():
             self._ended.set_result(None if problem is None else from_problem(problem))
         self._begin()

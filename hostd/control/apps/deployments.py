@@ -332,6 +332,7 @@ class Deployments:
             app=await self.apps.describe(self.dispatcher.app(row.id)),
             version=row.version,
             is_changed=is_changed,
+            rolling_out=self.dispatcher.servers_rolling_out(row.id),
         )
 
     async def _row_of(self, ref: str) -> AppRow:

@@ -3,11 +3,8 @@
 import asyncio
 import os
 import time
-from socket import create_connection
 
-from hostd.runner.web import SOCKET, http1
-
-POLL_S = 0.02
+from hostd.runner.web import SOCKET, health, http1
 
 
 class OwnServer:
@@ -16,31 +13,38 @@ class OwnServer:
     def __init__(self, function, port, startup_timeout_s):
         function()
         self._port = port
-        deadline = time.monotonic() + startup_timeout_s
+        self._health = health.Health(port, getattr(function, "_hostd_health_path", None))
         # Of a clustered server only rank 0 gets requests.
-        while "HOSTD_GANG_ID" not in os.environ or os.environ["NODE_RANK"] == "0":
+        if "HOSTD_GANG_ID" not in os.environ or os.environ["NODE_RANK"] == "0":
+            self._health.wait_ready(startup_timeout_s)
+            self._health.watch()
+
+    async def _connect(self):
+        """Wait at a closed port until it opens again or the watch ends this container.
+
+        The request has not been taken up by then, so the daemon gives it to the next container.
+        """
+        deadline = time.monotonic() + 3 * health.CLOSED_S
+        while True:
             try:
-                create_connection(("127.0.0.1", port), POLL_S * 10).close()
-                return
-            except OSError:
+                return await asyncio.open_connection(
+                    "127.0.0.1", self._port, limit=http1.CHUNK_BYTES
+                )
+            except ConnectionRefusedError:
                 if time.monotonic() > deadline:
-                    raise TimeoutError(
-                        "nothing listens on port %d after %g s: the function must start a server "
-                        "that listens on 0.0.0.0:%d, and return; startup_timeout= gives it more time"
-                        % (port, startup_timeout_s, port)
-                    ) from None
-                time.sleep(POLL_S)
+                    raise
+            await asyncio.sleep(5 * health.POLL_S)
 
     async def __call__(self, key, _request=b"", _send_part=None):
         """Serve the request that the daemon knows by this key."""
-        server = await asyncio.open_connection("127.0.0.1", self._port, limit=http1.CHUNK_BYTES)
+        server = await self._connect()
         try:
             daemon = await asyncio.open_unix_connection(SOCKET, limit=http1.CHUNK_BYTES)
             daemon[1].write(key.encode())
             loop = asyncio.get_running_loop()
             ways = [
                 loop.create_task(_pass(daemon[0], server[1])),
-                loop.create_task(_pass(server[0], daemon[1])),
+                loop.create_task(_pass(server[0], daemon[1], self._health)),
             ]
             try:
                 # The daemon closes when the response is whole, the server when it is done.
@@ -54,12 +58,14 @@ class OwnServer:
             server[1].close()
 
 
-async def _pass(reader, writer):
+async def _pass(reader, writer, of_server=None):
     try:
         while True:
             data = await reader.read(http1.CHUNK_BYTES)
             if not data:
                 return
+            if of_server is not None:
+                of_server.answered_s = time.monotonic()
             writer.write(data)
             await writer.drain()
     except ConnectionError:

@@ -329,6 +329,18 @@ SAVES = """
 """
 
 
+def test_a_signal_for_the_script_alone_reaches_it_once(submit: Submit) -> None:
+    script = """
+        import signal, heavy
+        signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
+        print("ready")
+        print(signal.sigwait([signal.SIGUSR1]).name, heavy.is_forked(), signal.sigpending())
+    """
+    job = submit(script, signal="B:USR1@3599", time="2h").wait_ready()
+    assert job.daemon.hostctl("job", "update", job.id, "--time", "1h").returncode == 0
+    assert job.result()["stdout"] == ["ready", "SIGUSR1 True set()"]
+
+
 def test_it_saves_at_a_stop_and_a_rerun_finds_its_files(submit: Submit) -> None:
     job = submit(SAVES, grace="10m").wait_ready()
     assert job.daemon.hostctl("job", "cancel", job.id).returncode == 0
