@@ -370,6 +370,7 @@ class JobAttempt(Attempt, Workload):
         self._starting = None
         runtime = parts.allocations.runtime
         paths = self._paths
+        paths = replace(paths, dropped=(*paths.dropped, *allocation.cached_directories))
         if paths.directory == "/":  # All that the runtime has made lies in it.
             made = set(runtime.mount_targets(allocation.spec)) - {os.path.dirname(paths.output)}
             paths = replace(paths, dropped=(*paths.dropped, *made))
