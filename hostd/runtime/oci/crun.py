@@ -9,6 +9,7 @@ import os
 from pathlib import Path
 
 from hostd import libc
+from hostd.runtime.oci.seccomp_search import with_search
 
 FILTER_ANNOTATION = "run.oci.seccomp_bpf_data"
 PROC_REMOUNT = {
@@ -59,4 +60,4 @@ class CrunShortcuts:
         if profile not in self._filters:
             with contextlib.suppress(OSError):
                 if compiled := (state / "seccomp.bpf").read_bytes():
-                    self._filters[profile] = base64.b64encode(compiled).decode()
+                    self._filters[profile] = base64.b64encode(with_search(compiled)).decode()
