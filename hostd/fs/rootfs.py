@@ -22,7 +22,6 @@ import builtins
 import contextlib
 import errno
 import os
-import random
 import re
 import shutil
 import stat
@@ -57,6 +56,7 @@ from hostd.fs.mounting import OverlayLayers
 from hostd.fs.ownership import Owner
 from hostd.fs.probe import WRITABLE_LAYERS_FIX, Findings, FSMode, probe
 from hostd.fs.shifted import FIRST_ID, Shift
+from hostd.fs.stat_ahead import StatAhead
 from hostd.fs.supervisor import ServerOptions, Supervisor, SupervisorStatistics
 from hostd.fs.survivors import Survivor
 from hostd.fs.tracing import NoTraces, TraceBook, Tracer
@@ -100,6 +100,8 @@ class RootFS:
     """The account to which all its files appear to belong; see ``ownership``."""
     owned_copies: Sequence[ImageId] = ()
     """With an ``owner``, these are mounted in place of ``images``."""
+    is_served_by_kernel: bool = False
+    """Its look-ups do not go through hostd-fs. Not known of an adopted root."""
 
     @property
     def owner_id(self) -> int:
@@ -198,6 +200,7 @@ class FileSystem:
         self._shift_lock = asyncio.Lock()
         self._threads = ThreadPoolExecutor(MOUNT_THREADS, "hostd-mount")
         self._janitor = ThreadPoolExecutor(1, "hostd-janitor")
+        self._stat_ahead = StatAhead()
 
     # --- life ------------------------------------------------------------------------------------
 
@@ -266,6 +269,7 @@ class FileSystem:
             last_to_first.push_async_callback(self._supervisor.close)
             last_to_first.push_async_callback(self._xattr_server.close)
             last_to_first.push_async_callback(asyncio.to_thread, self._sweep)
+            last_to_first.push_async_callback(asyncio.to_thread, self._stat_ahead.close)
 
     async def _server_for(self, image: ImageId) -> Supervisor:
         """The hostd-fs for an image of the FUSE way.
@@ -372,12 +376,7 @@ class FileSystem:
         await self.have_index(image)
         is_patched = self._images.manifest(image).patches
         look = self._census.lacking if is_patched else self._images.blob_sizes
-        sizes = await asyncio.to_thread(look, image)
-        lacking = [(d, size) for d, size in sizes.items() if not self._cas.has(d)]
-        random.shuffle(lacking)  # Hosts that begin together then have something for each other.
-        await self._fetcher.fetch_many(lacking)
-        for d, _ in lacking:  # Big ones, and those that did not come with the others.
-            await self._fetcher.fetch(d)
+        await self._fetcher.fetch_all(await asyncio.to_thread(look, image))
 
     async def plain_image(self, image: ImageId) -> ImageId:
         """An image that may be patched, as one that can be mounted; see ``Flats.of``."""
@@ -447,14 +446,22 @@ class FileSystem:
             "mount": mount_ns // 1000,
             "overlay": (time.perf_counter_ns() - ensured) // 1000,
         }
-        root = self._roots[name] = replace(root, phases_us=phases)
+        root = replace(root, phases_us=phases, is_served_by_kernel=way.mode != "fuse")
+        self._roots[name] = root
         return root
+
+    def stat_ahead(self, root: RootFS, directory: Path, *, volume: str) -> None:
+        """Look up the files below a directory of a volume's root, in the background."""
+        if root.is_served_by_kernel:
+            entries = self._images.manifest(root.images[0]).entries
+            self._stat_ahead.begin(root.name, directory, volume=volume, entries=entries)
 
     async def unmount_rootfs(self, rootfs: RootFS, *, keep_upper: bool = False) -> None:
         """Take a root away; its writable layer is deleted in the background, unless it is kept.
 
         May be repeated; a layer that was kept goes with a second call.
         """
+        self._stat_ahead.end(rootfs.name)
         await self._in_thread(lambda: self._remove(rootfs, keep_upper=keep_upper))
         self._roots.pop(rootfs.name, None)
         await self._tracer.finish(rootfs.name)

@@ -117,11 +117,9 @@ class AttachedVolume:
         """Mount the newest version; what the container gets bound."""
         self._overlays = [overlay := await self._mounted()]
         self.first_version = overlay.version
-        return BindMount(
-            source=await asyncio.to_thread(self._source, overlay),
-            target=self.mount.path,
-            read_only=self.mount.read_only,
-        )
+        source = await asyncio.to_thread(self._source, overlay)
+        self._parts.fs.stat_ahead(overlay.root, source, volume=self.mount.volume_id)
+        return BindMount(source=source, target=self.mount.path, read_only=self.mount.read_only)
 
     async def show_at(self, place: LiveMount, *, is_propagated: bool) -> None:
         """Mount it there too; if that is propagated, the container needs no bind. OSError."""
@@ -156,7 +154,11 @@ class AttachedVolume:
         name = f"{self._name}-{self._roots_made}"
         plain = await self._parts.fs.plain_image(image)
         root = await self._parts.fs.mount_rootfs(
-            name, [plain], plain_upper=True, is_shifted=self._is_shifted, owner=self._owner
+            name,
+            [plain],
+            plain_upper=not self.mount.read_only,
+            is_shifted=self._is_shifted,
+            owner=self._owner,
         )
         return self._overlay(root, image, Committed(root.upper, version))
 
