@@ -109,6 +109,9 @@ class DiskGuard:
     async def look(self) -> None:
         """End one container, if the disk is short and no space is about to come back."""
         lacking, lacks_inodes = self._lacking()
+        if lacking > 0 and self._allocations.caches is not None:
+            await self._allocations.caches.make_room(lacking)
+            lacking, lacks_inodes = self._lacking()
         if lacking <= 0 and not lacks_inodes:
             self._leaving = {}
             return

@@ -67,6 +67,9 @@ class DiskReport:
         ]
         sizes = await asyncio.to_thread(_content_sizes, self.images, await self._claims())
         await asyncio.to_thread(_add_directories, sizes, data_dir, writers)
+        if allocations.caches is not None:
+            label = _Label("compiled kernels", freed_by="cache.compiled_bytes_max")
+            sizes[label] = await asyncio.to_thread(allocations.caches.compiled_bytes)
         disk, row = shutil.disk_usage(data_dir), self.cluster.hosts.get(self.host_id)
         sizes[_Label("outside hostd")] = disk.used - sizes.total()
         return DiskUsage(
@@ -104,6 +107,9 @@ class DiskReport:
             kind, freed_by = _IN_USE if image in in_use else _UNUSED
             claims.append((_Label(kind, "", owners.get(image, ""), freed_by), [image]))
         claims += await self._claims_of_work()
+        if (caches := self.agent.allocations.caches) is not None:
+            label = _Label("cached models", freed_by="cache.models_bytes_max")
+            claims.append((label, await caches.blobs()))
         mentioned = await store.mentions.all(uploads_since_us=0)
         other = _Label("uploads and deleted volumes", freed_by="they go within 7 days")
         return [*claims, (other, [*mentioned.images, *mentioned.blobs])]
