@@ -1,30 +1,99 @@
 """Installs conda packages into a prefix. Runs in a build step, with the package py-rattler.
 
-    python3 - PREFIX CHANNELS SPECFILE SPEC…      CHANNELS by comma; SPECFILE is "" or a path
+    python3 - PREFIX CHANNELS SPECFILE WORD…      CHANNELS by comma; SPECFILE is "" or a path
 
-A channel is an address or a name, which then lies below ``$CONDA_CHANNEL_ALIAS`` as conda has it:
-a site without the internet names its own mirror there (``build.env``).
+The words are those of ``micromamba install``. A channel is an address or a name, which then lies
+below ``$CONDA_CHANNEL_ALIAS`` as conda has it: a site without the internet names its own mirror
+there (``build.env``).
 """
 
+import argparse
 import asyncio
 import os
+import platform
+import re
 import subprocess
 import sys
+import tempfile
 from pathlib import Path
-from typing import NoReturn
+from typing import Any, NoReturn
 
 import rattler  # type: ignore[import-not-found,unused-ignore]  # in the step only
 
+DEFAULT_CHANNEL = "conda-forge"
+PLATFORM = "linux-" + platform.machine().replace("x86_64", "64")
+ARCHIVE = re.compile(r"(\w+://.*)/[^/]+/([^/]+)-([^-/]+)-([^-/]+)\.(?:conda|tar\.bz2)(?:#(\S+))?")
+"""The address of a package: its channel, name, version, build and checksum."""
 
-def specified(path: str) -> tuple[list[str], list[str], list[str]]:
-    """Channels, conda's packages and pip's packages of an environment file."""
-    import yaml  # type: ignore[import-untyped,unused-ignore]  # in the step only
 
-    found = yaml.safe_load(Path(path).read_text()) or {}
-    dependencies = found.get("dependencies") or []
-    own = [each for each in dependencies if isinstance(each, str)]
-    of_pip = [name for each in dependencies if isinstance(each, dict) for name in each["pip"]]
-    return found.get("channels") or [], own, of_pip
+class Request:
+    """What is to be installed."""
+
+    def __init__(self) -> None:
+        self.channels: list[str] = []
+        self.specs: list[str] = []
+        self.of_pip: list[str] = []
+        """Lines of a requirements file."""
+
+    def read(self, path: str) -> None:
+        """Add the content of an environment file, a lock file, or a list of specifications."""
+        import yaml  # type: ignore[import-untyped,unused-ignore]  # in the step only
+
+        text = Path(path).read_text()
+        if not re.search(r"(?m)^[{\s\"']*(dependencies|channels|package|name)[\"']?:(?!:)", text):
+            lines = (re.sub(r"(^|\s)#.*", "", line).strip() for line in text.splitlines())
+            self.specs += [line for line in lines if line and line != "@EXPLICIT"]
+            return
+        found = yaml.safe_load(text)
+        self.channels += found.get("channels") or []
+        for each in found.get("dependencies") or []:
+            for key, value in each.items() if isinstance(each, dict) else [("", each)]:
+                if key == "pip":
+                    self.of_pip += value or []
+                elif key in ("", "sel(linux)", "sel(unix)"):
+                    self.specs.append(value)
+                elif key not in ("sel(osx)", "sel(win)"):
+                    fail(f"the environment file has {each!r} among its dependencies")
+        for each in found.get("package") or []:  # conda-lock
+            if each["platform"] != PLATFORM or each.get("category", "main") != "main":
+                continue
+            if each["manager"] == "pip":
+                self.of_pip.append(f"{each['name']} @ {each['url']}")
+            else:
+                self.specs.append(each["url"])
+        if found.get("package") and not self.specs:
+            fail(f"the lock file has no packages for {PLATFORM}")
+        if found.get("variables"):
+            sys.stderr.write("warning: the file's variables are not set; use Image.env\n")
+
+    def take(self, words: list[str]) -> None:
+        """Add the packages and options of a command line."""
+        parser = argparse.ArgumentParser("micromamba_install", add_help=False, allow_abbrev=False)
+        parser.add_argument("specs", nargs="*")
+        parser.add_argument("-c", "--channel", action="append", default=[])
+        parser.add_argument("-f", "--file", action="append", default=[])
+        parser.add_argument("--override-channels", action="store_true")
+        parser.add_argument("-n", "--name", choices=["base"])
+        # They ask for what is done anyway.
+        parser.add_argument("-y", "--yes", "-q", "--quiet", action="store_true")
+        parser.add_argument("--strict-channel-priority", action="store_true")
+        given = parser.parse_intermixed_args(words)
+        self.specs += given.specs
+        self.channels += given.channel + (["nodefaults"] if given.override_channels else [])
+        for path in given.file:
+            self.read(path)
+
+    def settle(self) -> None:
+        """Add the channels that specifications name, and the pip that a pip section needs."""
+        for place, spec in enumerate(self.specs):
+            if archive := ARCHIVE.fullmatch(spec):
+                channel, name, version, build, digest = archive.groups("")
+                digest = digest.removeprefix("sha256:")
+                check = f"[{'md5' if len(digest) == 32 else 'sha256'}={digest}]" if digest else ""
+                self.specs[place] = f"{channel}::{name} =={version} {build}{check}"
+        named = [spec.partition("::")[0] for spec in self.specs if "::" in spec]
+        self.channels += [re.sub(r"/(noarch|linux-\w+)$", "", name) for name in named]
+        self.specs += ["pip"] if self.of_pip else []
 
 
 def leave(status: int) -> NoReturn:
@@ -34,26 +103,50 @@ def leave(status: int) -> NoReturn:
     os._exit(status)
 
 
-async def main(prefix: str, named: str, file: str, *specs: str) -> list[str]:
-    """Add the packages to what the prefix has already; those that are left to pip."""
+def fail(text: str) -> NoReturn:
+    """End the step with this reason."""
+    sys.stderr.write(f"{text}\n")
+    leave(1)
+
+
+async def solve(request: Request, present: list[Any]) -> Any:
+    """Return all packages of the new environment. conda-forge supplies what the channels lack."""
     alias = os.environ.get("CONDA_CHANNEL_ALIAS")
-    channels, wanted, of_pip = specified(file) if file else ([], [], [])
-    channels = [*filter(None, named.split(",")), *channels] or ["conda-forge"]
     config = rattler.ChannelConfig(alias.rstrip("/") + "/") if alias else rattler.ChannelConfig()
+    # "defaults" is no address, but stands for the channels that are configured.
+    names = [DEFAULT_CHANNEL if name == "defaults" else name for name in request.channels]
+    names = [name for name in dict.fromkeys(names) if name != "nodefaults"] or [DEFAULT_CHANNEL]
+    choices = [names]
+    if DEFAULT_CHANNEL not in names and "nodefaults" not in request.channels:
+        choices.append([*names, DEFAULT_CHANNEL])
+
+    def with_address(spec: str) -> str:
+        channel, separator, rest = spec.rpartition("::")
+        channel = DEFAULT_CHANNEL if channel == "defaults" else channel
+        if not separator or "://" in channel or not alias:
+            return channel + separator + rest
+        return f"{alias.rstrip('/')}/{channel}::{rest}"
+
+    reasons = []
+    for channels in choices:
+        try:
+            return await rattler.solve(
+                [rattler.Channel(name, config) for name in channels],
+                [*map(with_address, request.specs), *(each.name.normalized for each in present)],
+                locked_packages=present,
+                virtual_packages=rattler.VirtualPackage.detect(),
+            )
+        except Exception as error:  # noqa: BLE001 - rattler's errors have no common class
+            where = ", ".join(channels) + (f" at {alias}" if alias else "")
+            reasons.append(f"{where}: {error}".replace("\n", " "))
+    fail("\n".join(["hint: build.env can set CONDA_CHANNEL_ALIAS", *reversed(reasons)]))
+
+
+async def install(prefix: str, request: Request) -> None:
+    """Add the packages to what the prefix has already."""
     records = sorted(Path(prefix, "conda-meta").glob("*.json"))
     present = [rattler.PrefixRecord.from_path(path) for path in records]
-    try:
-        found = await rattler.solve(
-            [rattler.Channel(name, config) for name in channels],
-            [*specs, *wanted, *(record.name.normalized for record in present)],
-            locked_packages=present,
-            virtual_packages=rattler.VirtualPackage.detect(),
-        )
-    except Exception as error:  # noqa: BLE001 - rattler's errors have no common class
-        reason = str(error).replace("\n", " ")
-        where = ", ".join(channels) + (f" at {alias}" if alias else "")
-        sys.stderr.write(f"hint: build.env can set CONDA_CHANNEL_ALIAS\n{where}: {reason}\n")
-        leave(1)
+    found = await solve(request, present)
     await rattler.install(
         found,
         target_prefix=prefix,
@@ -63,11 +156,26 @@ async def main(prefix: str, named: str, file: str, *specs: str) -> list[str]:
     )
     names = " ".join(f"{record.name.normalized}-{record.version}" for record in found)
     sys.stdout.write(f"{names}\n")
-    return of_pip
+
+
+def main(prefix: str, channels: str, file: str, *words: str) -> NoReturn:
+    """Install conda's packages, and then pip's."""
+    request = Request()
+    request.channels += filter(None, channels.split(","))
+    request.take([*words, *(["--file", file] if file else [])])
+    request.settle()
+    asyncio.run(install(prefix, request))
+    if not request.of_pip:
+        leave(0)
+    with tempfile.NamedTemporaryFile("w", suffix=".txt") as listed:
+        listed.write("\n".join(request.of_pip))
+        listed.flush()
+        command = [f"{prefix}/bin/python", "-m", "pip", "install", "-r", listed.name]
+        # PYTHONPATH has the packages of this script, which pip would take for installed.
+        env = {name: value for name, value in os.environ.items() if name != "PYTHONPATH"}
+        status = subprocess.run(command, env=env, check=False).returncode
+    leave(status)
 
 
 if __name__ == "__main__":
-    if names := asyncio.run(main(*sys.argv[1:])):
-        python = f"{sys.argv[1]}/bin/python"
-        leave(subprocess.run([python, "-m", "pip", "install", *names], check=False).returncode)
-    leave(0)
+    main(*sys.argv[1:])

@@ -35,7 +35,10 @@ tag=$(%(python)s -c 'import sysconfig as s; print(s.get_config_var("SOABI"))')
 tool=${UV_CACHE_DIR:-/tmp/uv}-%(name)s-$tag
 if [ ! -x "$tool/%(program)s" ] && [ ! -d "$tool/%(program)s" ]; then
     new=$(mktemp -d "$tool.XXXXXX")
-    %(python)s -m pip install -q --target "$new" %(packages)s < /dev/null
+    # A virtual environment that uv has made has no pip, but the Python behind it may.
+    with_pip=$(%(python)s -c 'import importlib.util as u, sys
+print(sys.executable if u.find_spec("pip") else sys._base_executable)')
+    "$with_pip" -m pip install -q --target "$new" %(packages)s < /dev/null
     mv -T "$new" "$tool" 2>/dev/null || rm -rf "$new"
 fi
 """
@@ -56,10 +59,34 @@ def step_fields(
     return {**fields, "env": check_env("env", env)} if env else fields
 
 
+def package_words(what: str, packages: Sequence[Any], *, sort: bool = True) -> list[str]:
+    """Return the arguments of an installer, given as packages and as options of its tool.
+
+    An option may stand in one text with its value, or behind a package. Packages are sorted, so
+    that their order does not change the layer's key, unless an option makes the order matter.
+
+    Raises:
+        InvalidError: an argument is no text, or its quotes are not closed.
+    """
+    from hostd.sdk.image import _words, flat
+
+    given = flat(what, packages)
+    if not any(" -" in f" {text}" for text in given):
+        return sorted(given) if sort else given
+    words = []
+    for text in given:
+        # A requirement may have spaces and quotes of its own, so only the options are split.
+        package, dash, options = f" {text}".partition(" -")
+        words += [package.strip()] if package.strip() else []
+        words += _words(what, f"-{options}") if dash else []
+    return words
+
+
 def uv_command(arguments: Sequence[str], version: str | None) -> str:
     """A shell command that runs uv."""
     import shlex
 
+    version = None if version == "latest" else version
     script = _TOOL % {
         "python": "python3",
         "name": shlex.quote(version or "newest"),
@@ -67,6 +94,13 @@ def uv_command(arguments: Sequence[str], version: str | None) -> str:
         "packages": "uv" if version is None else shlex.quote(f"uv=={version}"),
     }
     return f'{script}"$tool/bin/uv" {" ".join(map(shlex.quote, arguments))}'
+
+
+def _uv_pip_command(arguments: Sequence[str], version: str | None) -> str:
+    """Return a command that installs for the image's ``python3``, also in a virtual environment."""
+    chosen = 'export UV_PYTHON="${UV_PYTHON:-$(command -v python3)}"\n'
+    words = ["pip", "install", "--system", "--break-system-packages", *arguments]
+    return chosen + uv_command(words, version)
 
 
 def conda_command(arguments: Sequence[str]) -> str:
@@ -110,15 +144,20 @@ class Installers:
         gpu: object = None,
     ) -> Self:
         """Install Python packages with uv, as one layer."""
-        from hostd.sdk.image import absolute, flat, pip_options, run_step
+        from hostd.sdk.image import absolute, pip_options, run_step
         from hostd.sdk.local_files import LocalCopy
 
         own = step_fields("uv_pip_install", env, secrets, gpu=gpu)
-        names = sorted(flat("uv_pip_install", packages))
+        names = package_words("uv_pip_install", packages)
         copies = []
         for place, path in enumerate(requirements or ()):
-            remote = f"/.hostd/requirements-{place}.txt"
-            copies.append(LocalCopy.of_requirements(absolute(path), remote))
+            name = os.path.basename(path)
+            if name.endswith((".toml", ".py", ".cfg")):  # uv tells these formats by their names.
+                remote = f"/.hostd/requirements-{place}/{name}"
+                copies.append(LocalCopy.of_text(absolute(path), remote))
+            else:
+                remote = f"/.hostd/requirements-{place}.txt"
+                copies.append(LocalCopy.of_requirements(absolute(path), remote))
             names += ["-r", remote]
         if not names:
             return self
@@ -126,8 +165,7 @@ class Installers:
             find_links, index_url, extra_index_url, pre=False, extra=extra_options
         )
         options += ["--prerelease", "allow"] if pre else []
-        arguments = ["pip", "install", "--system", "--break-system-packages", "--compile-bytecode"]
-        command = uv_command([*arguments, *options, *names], uv_version)
+        command = _uv_pip_command(["--compile-bytecode", *options, *names], uv_version)
         return self._then(*copies, run_step(command, force=force_build, **own))
 
     def uv_sync(  # noqa: PLR0913 - Modal's keywords
@@ -145,18 +183,23 @@ class Installers:
         gpu: object = None,
     ) -> Self:
         """Install what a project's ``pyproject.toml`` and ``uv.lock`` say, without the project."""
-        from hostd.sdk.image import absolute, run_step
+        from hostd.sdk.image import _words, absolute, run_step
         from hostd.sdk.local_files import LocalCopy, LocalDockerfile
 
         own = step_fields("uv_sync", env, secrets, gpu=gpu)
         folder = absolute(uv_project_dir)
-        names = ["pyproject.toml", *(["uv.lock"] if frozen else [])]
-        copies = [LocalCopy.of_text(os.path.join(folder, n), f"{PROJECT}/{n}") for n in names]
+        lock = LocalCopy.of_text if frozen and not is_modal() else LocalCopy.of_optional_text
+        copies = [
+            copy(os.path.join(folder, name), f"{PROJECT}/{name}")
+            for copy, name in ((LocalCopy.of_text, "pyproject.toml"), (lock, "uv.lock"))
+        ]
         arguments = ["sync", "--project", PROJECT, "--no-install-workspace", "--compile-bytecode"]
-        arguments += ["--frozen"] if frozen else []
+        # Modal resolves a project without a lock file, even with its default of frozen=True.
+        is_frozen = frozen and (not is_modal() or os.path.exists(os.path.join(folder, "uv.lock")))
+        arguments += ["--frozen"] if is_frozen else []
         arguments += [word for name in groups or () for word in ("--group", name)]
         arguments += [word for name in extras or () for word in ("--extra", name)]
-        arguments += extra_options.split()
+        arguments += _words("extra_options", extra_options)
         activate = f'ENV VIRTUAL_ENV={PROJECT}/.venv PATH="{PROJECT}/.venv/bin:$PATH"\n'
         return self._then(
             *copies,
@@ -221,10 +264,9 @@ class Installers:
             if names
         ]
         install = " ".join(["poetry install --no-root --no-interaction", *options])
-        bring = ["pip", "install", "--system", "--break-system-packages", wanted]
         return self._then(
             *copies,
-            run_step(uv_command(bring, None), force=force_build),
+            run_step(_uv_pip_command([wanted], None), force=force_build),
             run_step(
                 f"cd /.poetry && POETRY_VIRTUALENVS_CREATE=false {install}",
                 force=force_build,
@@ -244,21 +286,22 @@ class Installers:
     ) -> Self:
         """Install conda packages, and those of an environment file, into ``/opt/conda``.
 
-        Channels are names or addresses; without any, conda-forge.
+        The file may also be a list of specifications, an explicit list or a lock file of
+        conda-lock. Channels are names or addresses; conda-forge supplies what they lack.
         """
 
-        from hostd.sdk.image import absolute, flat
+        from hostd.sdk.image import absolute
         from hostd.sdk.local_files import LocalCopy
 
         own = step_fields("micromamba_install", env, secrets, gpu=gpu)
-        names = sorted(flat("micromamba_install", packages))
+        names = package_words("micromamba_install", packages)
         if not names and spec_file is None:
             return self
         copies = []
         file = ""
         if spec_file is not None:
             file = "/.hostd/environment.yml"
-            copies.append(LocalCopy.of_text(absolute(spec_file), file))
+            copies.append(LocalCopy.of_conda_file(absolute(spec_file), file))
         command = conda_command([CONDA, ",".join(channels), file, *names])
         steps = _conda_steps(command, f"CONDA_PREFIX={CONDA} ", force=force_build, **own)
         return self._then(*copies, *steps)

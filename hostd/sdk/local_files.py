@@ -6,6 +6,8 @@ Cheap to import, because images are defined in containers again. The reading is 
 
 from __future__ import annotations
 
+import os
+
 from hostd.errors import InvalidError
 
 TYPE_CHECKING = False
@@ -44,6 +46,16 @@ class LocalCopy:
         return cls("requirements file", local, remote, None)
 
     @classmethod
+    def of_optional_text(cls, local: str, remote: str) -> LocalCopy:
+        """The same as ``of_text``, but nothing is copied if the file does not exist."""
+        return cls("optional file", local, remote, None)
+
+    @classmethod
+    def of_conda_file(cls, local: str, remote: str) -> LocalCopy:
+        """A file of conda to exactly this path, and beside it the requirements that it includes."""
+        return cls("conda file", local, remote, None)
+
+    @classmethod
     def of_directory(cls, local: str, remote: str, ignore: Ignore) -> LocalCopy:
         """The content of a directory below this path."""
         return cls("directory", local, remote, ignore)
@@ -67,7 +79,13 @@ class LocalCopy:
 
         if self._kind == "file":
             return [source.one_file(self._local, self._remote)]
-        if self._kind == "text file":
+        if self._kind == "optional file" and not os.path.exists(self._local):
+            return []
+        if self._kind == "conda file":
+            from hostd.sdk import conda_files
+
+            return conda_files.entries(self._local, self._remote)
+        if self._kind in ("text file", "optional file"):
             from hostd.sdk.text_files import read_text
 
             entry = source.one_file(self._local, self._remote)
@@ -195,7 +213,7 @@ class ProjectDependencies:
         Raises:
             InvalidError: the file cannot be read, or has no such extra.
         """
-        from hostd.sdk.source import project_dependencies
+        from hostd.sdk.project_dependencies import project_dependencies
 
         names = project_dependencies(self._path, self._extras)
         command = ["python3", "-m", "pip", "install", *self._options, *names]

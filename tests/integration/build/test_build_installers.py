@@ -114,3 +114,63 @@ async def test_every_installer_works_with_the_sites_registries(private_addresses
             assert not workshop.has(found[2], "/usr/lib/python3/dist-packages/rattler")
             with pytest.raises(hostd.exception.Error, match="No candidates were found for nothing"):
                 await built(workshop, slim.micromamba_install("nothing", channels=["lab"]))
+
+
+@pytest.mark.long
+async def test_conda_takes_the_files_and_words_of_its_own_tool(private_addresses, tmp_path):
+    make_channel(tmp_path / "mirror" / "lab")
+    slim = hostd.Image.debian_slim()
+    with serving(private_addresses[0], served(tmp_path / "mirror")) as mirror:
+        archive = "lab/noarch/lab-tool-1.0-0.tar.bz2"
+        url = f"{mirror.rstrip('/')}/{archive}"
+        digest = hashlib.sha256((tmp_path / "mirror" / archive).read_bytes()).hexdigest()
+        locked = {"name": "lab-tool", "manager": "conda", "platform": "linux-64", "url": url}
+        files = {
+            "list.txt": "# The lab's tools\nlab::lab-tool=1.0  # pinned\n",
+            "explicit.txt": f"@EXPLICIT\n{url}#sha256:{digest}\n",
+            "conda-lock.yml": json.dumps({"package": [locked]}),
+            "env.yaml": "channels: [lab, nodefaults]\ndependencies:\n"
+            "  - sel(linux): lab-tool\n  - sel(win): nothing\n",
+            "changed.txt": f"@EXPLICIT\n{url}#{'0' * 32}\n",
+        }
+        for name, text in files.items():
+            (tmp_path / name).write_text(text)
+        *from_files, changed = (slim.micromamba_install(spec_file=tmp_path / n) for n in files)
+        images = [
+            *from_files,
+            slim.micromamba_install("lab-tool", "-c", "lab", "-y"),
+            slim.micromamba_install("lab-tool >=1.0 --channel lab"),
+            slim.micromamba_install("lab/noarch::lab-tool"),
+        ]
+        config = BuildConfig(env={"CONDA_CHANNEL_ALIAS": mirror})
+        async with open_workshop(tmp_path / "data", config) as workshop:
+            for image in images:
+                found = await built(workshop, image)
+                assert workshop.read(found, "/opt/conda/bin/lab-tool") == TOOL
+            with pytest.raises(hostd.exception.Error, match="No candidates"):
+                await built(workshop, changed)
+            with pytest.raises(hostd.exception.Error, match="unrecognized arguments: --fast"):
+                await built(workshop, slim.micromamba_install("lab-tool", "--fast"))
+
+
+@pytest.mark.long
+async def test_pip_and_uv_take_the_files_and_words_of_their_own_tools(tmp_path):
+    (tmp_path / "pyproject.toml").write_text(
+        '[project]\nname = "p"\nversion = "1"\nrequires-python = ">=3.9"\ndependencies = ["six"]\n'
+    )
+    (tmp_path / "requirements.txt").write_text("six\n")
+    (tmp_path / "environment.yml").write_text(
+        "dependencies:\n  - python=3.12\n  - pip:\n    - -r requirements.txt\n    - pyyaml\n"
+    )
+    slim = hostd.Image.debian_slim()
+    images = {
+        "six": slim.uv_pip_install(requirements=[tmp_path / "pyproject.toml"], uv_version="latest"),
+        "six, idna": slim.uv_sync(tmp_path, frozen=False).uv_pip_install(
+            "idna --only-binary :all:"
+        ),
+        "six, yaml": slim.micromamba_install(spec_file=tmp_path / "environment.yml"),
+    }
+    async with open_workshop(tmp_path / "data", BuildConfig()) as workshop:
+        for modules, image in images.items():
+            check = f"python3 -c 'import {modules}' && echo ok > /ok"
+            assert workshop.read(await built(workshop, image.run_commands(check)), "/ok") == b"ok\n"
