@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import shlex
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -18,14 +19,17 @@ from hostd.sdk.as_modal import SHIM, VERSION
 
 MARK = "hostctl modal install"
 """In every file that is ours to replace."""
+STARTUP = "hostd_as_modal"
+"""The package that keeps the name (``hostd/sdk/modal_startup.py``)."""
 COMPANIONS = ("aiohttp", "rich")
 """Come with Modal's client, so its users' programs import them without installing them."""
 PROBE_TIMEOUT_S, PIP_TIMEOUT_S = 30.0, 300.0
 _PROBE = """\
 import json, sys, sysconfig
+from importlib.machinery import PathFinder
 from importlib.util import find_spec
 sys.path[:] = [path for path in sys.path if path and not path.endswith("/hostd/sdk/shim")]
-modal = find_spec("modal")
+modal = PathFinder.find_spec("modal")
 print(json.dumps({
     "python": sys.executable, "has_hostd": find_spec("hostd") is not None,
     "lacking": [name for name in sys.argv[1:] if find_spec(name) is None],
@@ -45,29 +49,36 @@ def command() -> None:
 
 @command.command()
 @python_option
-def install(python: str | None) -> None:
+@click.option(
+    "--force", is_flag=True, help="Take the name although Modal's own client is installed."
+)
+def install(python: str | None, force: bool) -> None:
     """Make `import modal` and the command `modal` mean hostd, in a Python environment.
 
-    It refuses where Modal's own client is installed. To pip it is the package modal. It brings
-    aiohttp and rich with pip, as that does.
+    Both stay hostd's when pip or uv install Modal's own client later. Where that is installed
+    already it refuses without --force, and it never overwrites its files. To pip it is the package
+    modal. It brings aiohttp and rich with pip, as that does.
     """
     found = _environment(python)
     if not found["has_hostd"]:
         raise InvalidError(
             f"{found['python']} cannot import hostd", hint="install hostd's client there first"
         )
-    files = _files(found)
-    for path in filter(None, (found["modal"], *map(str, list(files)[:2]))):
-        if os.path.lexists(path) and not _is_ours(Path(path)):
-            raise AlreadyExistsError(
-                f"{path} is Modal's own, or somebody else's, and is not overwritten",
-                hint="use another environment, or hostctl run --modal, which needs no installing",
-            )
+    startup, package = _startup_files(found), _files(found)
+    taken = [Path(path) for path in (found["modal"], *list(package)[:2]) if path]
+    foreign = [path for path in taken if os.path.lexists(path) and not _is_ours(path)]
+    if foreign and not force and not any(map(_is_ours, [*startup, *taken])):
+        raise AlreadyExistsError(
+            f"{foreign[0]} is Modal's own, or somebody else's, and is not overwritten",
+            hint="--force takes the name and leaves its files; hostctl run --modal needs neither",
+        )
+    files = startup if foreign else {**startup, **package}
     try:
         for path, text in files.items():
             path.parent.mkdir(parents=True, exist_ok=True)
             path.write_text(text)
-        Path(found["scripts"], "modal").chmod(0o755)
+        if not foreign:
+            Path(found["scripts"], "modal").chmod(0o755)
     except OSError as error:
         raise PermissionDeniedError(
             f"{error.filename}: {error.strerror}", hint="activate a virtual environment of your own"
@@ -92,16 +103,21 @@ def uninstall(python: str | None) -> None:
     """Remove what install has put there, and nothing else."""
     found = _environment(python)
     module, script, *records = _files(found)
-    if not _is_ours(module):
+    startup = _startup_files(found)
+    if not any(map(_is_ours, [module, *startup])):
         raise InvalidError(f"hostd is not installed as modal in {found['python']}")
     try:
-        for path in (module, *filter(_is_ours, [script]), *records):
+        for path in (*filter(_is_ours, [*reversed(startup), module, script]), *records):
             path.unlink(missing_ok=True)
+        if (folder := Path(found["purelib"], STARTUP)).exists():
+            shutil.rmtree(folder)
         if records[0].parent.exists():
             records[0].parent.rmdir()
     except OSError as error:
         raise PermissionDeniedError(f"{error.filename}: {error.strerror}") from None
     print(f"removed from {found['python']}")
+    if found["modal"] and os.path.exists(found["modal"]):
+        print(f"warning: import modal now means {found['modal']}", file=sys.stderr)
 
 
 def _environment(python: str | None) -> dict[str, Any]:
@@ -139,6 +155,16 @@ def _files(found: dict[str, Any]) -> dict[Path, str]:
     }
     files[records / "RECORD"] = "".join(f"{os.path.relpath(p, packages)},,\n" for p in files)
     return files
+
+
+def _startup_files(found: dict[str, Any]) -> dict[Path, str]:
+    """Return the files that keep the name when an installer replaces the package ``modal``."""
+    packages = Path(found["purelib"])
+    return {
+        packages / STARTUP / "modal.py": Path(SHIM, "modal.py").read_text(),
+        packages / STARTUP / "__init__.py": Path(SHIM).with_name("modal_startup.py").read_text(),
+        packages / f"{STARTUP}.pth": f"# Written by {MARK}.\nimport {STARTUP}\n",
+    }
 
 
 def _is_ours(path: Path) -> bool:

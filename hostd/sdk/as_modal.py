@@ -19,12 +19,15 @@ if TYPE_CHECKING:
 VARIABLE = "HOSTD_AS_MODAL"
 VERSION = "1.7.1"
 """Of the client whose surface this is."""
+PLACEHOLDER_TOKEN = "hostd-needs-no-token"  # noqa: S105 - it opens nothing
+"""The value of Modal's token variables where the user has not set them."""
 SHIM = os.path.join(os.path.dirname(os.path.abspath(__file__)), "shim")
 """The directory of ``modal.py``, by which another process finds the name."""
 LIBRARIES = "/run/hostd/lib/for_modal"
 """In containers: aiohttp and what else Modal's always have (``agent/functions/staging.py``)."""
 
 _SUBMODULES = {
+    "__main__": "",
     "app": "",
     "billing": "",
     "call_graph": "function_call",
@@ -38,6 +41,7 @@ _SUBMODULES = {
     "environments": "",
     "exception": "",
     "experimental": "modal_experimental",
+    "file_io": "modal_file sandbox_files",
     "file_pattern_matcher": "dockerignore",
     "functions": "variation",
     "image": "",
@@ -135,6 +139,9 @@ def _names(submodule: str) -> list[str]:
 
 def _find(submodule: str, name: str) -> object:
     """What ``modal.SUBMODULE.NAME`` is."""
+    if (submodule, name) == ("__main__", "main"):
+        # Modal's own client was installed over ours, and its command imports this.
+        return _module("hostd.cli.modal_command").main
     if name == "__all__":
         return _names(submodule)
     if not name.startswith("__"):
@@ -166,6 +173,9 @@ def install(*, for_children: bool = True) -> None:
         for_children: also in the processes that it starts; False if they find the name anyway.
     """
     os.environ[VARIABLE] = "1"
+    # Libraries such as Harbor refuse to start without these. hostd never reads them.
+    os.environ.setdefault("MODAL_TOKEN_ID", PLACEHOLDER_TOKEN)
+    os.environ.setdefault("MODAL_TOKEN_SECRET", PLACEHOLDER_TOKEN)
     paths = [path for path in os.environ.get("PYTHONPATH", "").split(os.pathsep) if path]
     if for_children and SHIM not in paths:
         os.environ["PYTHONPATH"] = os.pathsep.join([SHIM, *paths])
