@@ -29,6 +29,8 @@ FOUND_ON_OBJECTS = ("_logs_manager._FunctionLogsManager", "sandbox._filesystem._
 """Classes of private modules that users reach through ``f.logs`` and ``sandbox.filesystem``."""
 PASSED_ON = ("experimental.localized", "experimental.OutboundPolicy")
 """Public names that are defined in another module than the one that offers them."""
+TAKEN_AS_KWARGS = {"Image.from_registry": "secrets"}
+"""Keywords that libraries pass, and that the real signature shows only as ``**kwargs``."""
 CONSTRUCTED = ("App", "CloudBucketMount", "Cron", "Period", "Retries", "FilePatternMatcher")
 """The other classes are made by the client, not by its users."""
 
@@ -228,13 +230,12 @@ class Holder:
             self.unexplained.append(f"{path} is Python's TimeoutError")
 
     def _member(self, class_name: str, ours: type, member: str, real: dict) -> None:
-        from hostd.sdk.arguments import Refused
-
         name, holder = f"{class_name}.{member}", self.examples.get(class_name, ours)
         static = inspect.getattr_static(holder, member, inspect.Parameter.empty)
         if self.listed(name):
+            is_property = isinstance(static, property)
             self._refuses(
-                name, static if isinstance(static, Refused) else partial(static.fget, None)
+                name, partial(static.fget, None) if is_property else getattr(holder, member)
             )
         elif static is inspect.Parameter.empty and not (
             class_name == "Cls" and member in sys.modules["hostd.sdk.cls"].OF_SERVICE
@@ -270,6 +271,9 @@ class Holder:
                     self.unexplained.append(f"{name} takes no *{keyword}")
             elif treatment and keyword not in has:
                 self._treats(name, keyword, treatment, ours)
+            elif kind == "VAR_KEYWORD" and name in TAKEN_AS_KWARGS:
+                hidden = TAKEN_AS_KWARGS[name]
+                self._treats(name, hidden, self.listed(name, hidden), ours)
             elif kind == "VAR_KEYWORD" or treatment:
                 continue  # test_modal_surface.py calls those that hostd has and ignores or refuses.
             elif meant not in has:

@@ -34,6 +34,8 @@ IGNORED = {
     "images have the architecture of the hosts": """
         Image.debian_slim(platform) Image.micromamba(platform) Image.from_registry(platform)
         Image.from_dockerfile(platform) Image.from_scratch(platform)""",
+    "a registry's credentials go into `secret=`, and those of commands into `run_commands`": """
+        Image.from_registry(secrets)""",
     "images belong to no environment": """
         Image.from_name(environment_name) Image.publish(environment_name)""",
     "an object keeps the client that made it or uses it": """

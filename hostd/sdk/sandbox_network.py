@@ -31,7 +31,7 @@ class Tunnel(NamedTuple):
     @property
     def url(self) -> str:
         """For a server that speaks HTTP."""
-        return f"{'https' if self.is_encrypted else 'http'}://{self.host}:{self.port}"
+        return f"{'https' if self.is_encrypted else 'http'}://{self[0]}:{self.port}"
 
     @property
     def unencrypted_host(self) -> str:
@@ -61,7 +61,7 @@ class Tunnel(NamedTuple):
                 f"tunnel {self.url} is not encrypted",
                 hint="use tcp_socket, or ask for encrypted_ports=",
             )
-        return self.host, self.port
+        return self[0], self.port
 
     def ssl_context(self) -> ssl.SSLContext:
         """For a client that checks its certificate."""
@@ -75,14 +75,24 @@ class Tunnel(NamedTuple):
         return f"<hostd.Tunnel {self.url}>"
 
 
-class _LoopbackTunnel(Tunnel):
+class _NamedTunnel(Tunnel):
+    """An encrypted tunnel under the name ``modal``, where programs expect it on port 443."""
+
+    @property
+    def host(self) -> str:
+        from hostd.sdk.tunnel_names import host_of
+
+        return host_of(self)
+
+
+class _LoopbackTunnel(_NamedTunnel):
     """An encrypted tunnel on the loopback whose ``url`` needs no trust in a certificate."""
 
     plain_port = 0
 
     @property
     def url(self) -> str:
-        return f"http://{self.host}:{self.plain_port}"
+        return f"http://{self[0]}:{self.plain_port}"
 
 
 class SandboxConnectCredentials(NamedTuple):
@@ -110,6 +120,8 @@ def tunnel_of(record: Mapping[str, Any]) -> Tunnel:
     if is_modal() and tunnel.ca and record.get("plain_port"):
         tunnel = _LoopbackTunnel(*tunnel)
         tunnel.plain_port = record["plain_port"]
+    elif is_modal() and tunnel.is_encrypted:
+        tunnel = _NamedTunnel(*tunnel)
     return tunnel
 
 
