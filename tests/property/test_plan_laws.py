@@ -184,7 +184,7 @@ class PlanLaws(RuleBasedStateMachine):
         lab, passes = self.lab, itertools.count()
         told = Future(lab.allocator.snapshot()).run(lambda: next(passes) < 5)
         assert told.keys() == set(lab.waiting)
-        for _, each in told.values():
+        for each in (one.range for one in told.values()):
             assert each.cause
             assert lab.clock.wall_us() <= each.earliest_us <= (each.latest_us or each.earliest_us)
         for host_id in lab.ledger.accounts:
