@@ -128,7 +128,9 @@ def main() -> None:
             both["slurm"] = summary(theirs[name])
             both["vs_slurm"] = ratio(statistics.median(seconds), statistics.median(theirs[name]))
         figures[name] = both
-    report("slurm", {**figures, "bars": {"to_running": "<= 0.3", "array": "<= 0.35"}})
+    figures["tasks_per_s"] = round(options.tasks / ours["array"][0], 1)
+    bars = {"to_running": "<= 0.3", "array": "<= 0.35", "tasks_per_s": ">= 150"}
+    report("slurm", {**figures, "bars": bars})
 
 
 if __name__ == "__main__":
