@@ -6,8 +6,8 @@ Without ``sync`` the bytes are on disk after the next ``CAS.sync``, as with ``CA
 
 With ``move`` the files themselves become blobs. They must not be needed any more and nobody may
 write to them (a build step's upper directory after its container is gone). A file that changed
-between its hash and its place is noticed and refused. ``add_link`` does the same with a file that
-keeps its name (``linking.py``).
+between its hash and its place is noticed and refused. With ``add_link`` a file becomes a blob and
+keeps its name; the caller makes sure that nobody can write to it (``linking.py``).
 """
 
 from __future__ import annotations

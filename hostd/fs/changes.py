@@ -159,7 +159,7 @@ class ChangeReader:
             if status.st_size <= INLINE_MAX:
                 data = os.read(fd, INLINE_MAX)
                 return _node(status, inline=data, size=len(data))
-            before = self._stored.lookup(path)
+            before = self._stored.lookup(path) if self._stored.root.children else None
             return self._linker.stored(
                 _node(status), fd, path, batch, before=before, has_xattrs=bool(xattrs)
             )

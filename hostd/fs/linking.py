@@ -145,7 +145,7 @@ class Linker:
             return None
 
     def _is_sealed(self, place: bytes) -> bool:
-        """Make the overlay read-only when the first file needs it; False: files must be copied."""
+        """Return whether files can be linked. The first call makes the overlay read-only."""
         if self._can_link is None:
             try:
                 os.link(place, trial := self._cas.scratch_name(), follow_symlinks=False)

@@ -38,9 +38,9 @@ def _files(upper: Path) -> Iterator[tuple[int, bytes]]:
 def shed(
     layers: Sequence[tuple[Path, Sequence[str]]], lacking_bytes: int, *, for_inodes: bool = False
 ) -> list[str]:
-    """Drop files until so much is freed and as much again as is left; those that would be saved.
+    """Drop files to free so much plus the size of the rest; return those that would be saved.
 
-    What is left stays in the store, and must not keep the disk full. The largest go first, but
+    The rest goes into the store, and must not keep the disk full. The largest go first, but
     before them all that are not saved anyway. Blocking.
 
     Args:
