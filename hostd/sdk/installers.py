@@ -184,7 +184,7 @@ class Installers:
     ) -> Self:
         """Install what a project's ``pyproject.toml`` and ``uv.lock`` say, without the project."""
         from hostd.sdk.image import _words, absolute, run_step
-        from hostd.sdk.local_files import LocalCopy, LocalDockerfile
+        from hostd.sdk.local_files import LocalCopy
 
         own = step_fields("uv_sync", env, secrets, gpu=gpu)
         folder = absolute(uv_project_dir)
@@ -204,7 +204,7 @@ class Installers:
         return self._then(
             *copies,
             run_step(uv_command(arguments, uv_version), force=force_build, **own),
-            LocalDockerfile(text=activate, context_dir="/", build_args={}, ignore=None),
+            keep_path_at_login(activate),
         )
 
     def pip_install_from_pyproject(  # noqa: PLR0913 - Modal's keywords
@@ -344,6 +344,22 @@ class Installers:
         return self._then(call)
 
 
+def keep_path_at_login(before: str = "") -> LocalDockerfile:
+    """Return a step that makes login shells begin their PATH with the image's.
+
+    ``/etc/profile`` replaces PATH, and agents run their commands with ``bash -lc``. Each such step
+    overwrites the same script, so the last change of the image's PATH holds.
+
+    Args:
+        before: instructions of a Dockerfile that change PATH, to be run first.
+    """
+    from hostd.sdk.local_files import LocalDockerfile
+
+    script = 'export PATH="$PATH:\\$PATH"'
+    text = f"{before}COPY <<EOF /etc/profile.d/00-hostd-path.sh\n{script}\nEOF\n"
+    return LocalDockerfile(text=text, context_dir="/", build_args={}, ignore=None)
+
+
 def conda_python(version: str) -> str:
     """The package of a Python: ``3.12``, ``3.12.4``, or ``3.14t`` without the GIL."""
     return f"python-freethreading={version[:-1]}" if version.endswith("t") else f"python={version}"
@@ -361,12 +377,11 @@ def _conda_steps(
     from pathlib import Path
 
     from hostd.sdk.image import run_step
-    from hostd.sdk.local_files import LocalDockerfile
 
     step = run_step(command, force=force, **own)
     step["heredoc"] = Path(__file__).with_name("conda_step.py").read_text()
     activate = f'ENV {variables}PATH="{CONDA}/bin:$PATH"\n'
-    return step, LocalDockerfile(text=activate, context_dir="/", build_args={}, ignore=None)
+    return step, keep_path_at_login(activate)
 
 
 _SYSTEM_PYTHON = """set -e

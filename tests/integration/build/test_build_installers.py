@@ -154,7 +154,7 @@ async def test_conda_takes_the_files_and_words_of_its_own_tool(private_addresses
 
 
 @pytest.mark.long
-async def test_pip_and_uv_take_the_files_and_words_of_their_own_tools(tmp_path):
+async def test_pip_and_uv_take_their_own_forms_and_login_shells_find_the_packages(tmp_path):
     (tmp_path / "pyproject.toml").write_text(
         '[project]\nname = "p"\nversion = "1"\nrequires-python = ">=3.9"\ndependencies = ["six"]\n'
     )
@@ -170,7 +170,11 @@ async def test_pip_and_uv_take_the_files_and_words_of_their_own_tools(tmp_path):
         ),
         "six, yaml": slim.micromamba_install(spec_file=tmp_path / "environment.yml"),
     }
+    images["six, sys; assert sys.prefix != sys.base_prefix"] = images["six, yaml"].uv_sync(
+        tmp_path, frozen=False
+    )
     async with open_workshop(tmp_path / "data", BuildConfig()) as workshop:
         for modules, image in images.items():
-            check = f"python3 -c 'import {modules}' && echo ok > /ok"
+            probe = f"python3 -c 'import {modules}'"
+            check = f'{probe} && bash -lc "{probe}" && sh -lc "{probe}" && echo ok > /ok'
             assert workshop.read(await built(workshop, image.run_commands(check)), "/ok") == b"ok\n"

@@ -15,6 +15,7 @@ import pytest
 
 import hostd
 from hostd import exception, model
+from hostd.sdk.installers import package_words
 from hostd.sdk.recipe import build_request
 from hostd.sdk.upload import Contents
 
@@ -170,3 +171,63 @@ def test_other_arguments_call_it_again(module: Any) -> None:
 def test_functions_without_a_name_are_refused() -> None:
     with pytest.raises(exception.InvalidError, match="expected a function with a name"):
         slim().run_function(lambda: None)
+
+
+# --- the forms of each installer's own tool -------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("given", "words"),
+    [
+        (["b", "a"], ["a", "b"]),
+        (["z", "-e", "git+https://h/r"], ["z", "-e", "git+https://h/r"]),
+        (["z --index-url 'http://i/a b'", "a"], ["z", "--index-url", "http://i/a b", "a"]),
+        (['z; os_name == "posix"', "--no-deps"], ['z; os_name == "posix"', "--no-deps"]),
+    ],
+)
+def test_options_stay_with_their_values(given: list[str], words: list[str]) -> None:
+    assert package_words("pip_install", given) == words
+
+
+def test_extras_name_each_other_without_asking_the_index_for_the_project(tmp_path: Path) -> None:
+    file = tmp_path / "pyproject.toml"
+    file.write_text(
+        '[project]\nname = "my-lab"\ndynamic = ["dependencies"]\n'
+        "[project.optional-dependencies]\n"
+        'all = ["My_Lab[gpu-tools]; os_name == \'posix\'", "other[x]"]\n'
+        'gpu_tools = ["b; python_version > \'3\'", "my-lab[all]"]\n'
+        '[tool.setuptools.dynamic]\ndependencies = { file = ["r.txt"] }\n'
+    )
+    (tmp_path / "r.txt").write_text("# tools\na  # first\n")
+    (run,) = steps_of(slim().pip_install_from_pyproject(file, ["ALL"]))
+    marked = "b ; (os_name == 'posix') and (python_version > '3')"
+    assert run == model.Run(args=["python3", "-m", "pip", "install", "a", marked, "other[x]"])
+
+
+@pytest.mark.parametrize(
+    ("text", "said"),
+    [
+        ('[tool.poetry.dependencies]\na = "*"\n', "for Poetry"),
+        ('[project]\ndynamic = ["dependencies"]\n', "to its build backend"),
+    ],
+)
+def test_dependencies_that_cannot_be_read_are_not_taken_for_none(
+    tmp_path: Path, text: str, said: str
+) -> None:
+    (tmp_path / "pyproject.toml").write_text(text)
+    with pytest.raises(exception.InvalidError, match=said):
+        steps_of(slim().pip_install_from_pyproject(tmp_path / "pyproject.toml"))
+
+
+def test_uv_sync_uses_a_lock_file_that_is_there_and_keeps_quoted_options(tmp_path: Path) -> None:
+    (tmp_path / "pyproject.toml").write_text("[project]\n")
+    (tmp_path / "uv.lock").write_text("")
+    _, lock, run, _ = steps_of(slim().uv_sync(tmp_path, frozen=False, extra_options="-f 'a b'"))
+    assert [file.path for file in lock.files] == ["/.uv/uv.lock"]
+    assert run.command.endswith("--compile-bytecode -f 'a b'")
+
+
+def test_an_environment_file_names_the_line_of_a_missing_requirements_file(tmp_path: Path) -> None:
+    (tmp_path / "e.yml").write_text("dependencies:\n- pip:\n  - -r gone.txt\n")
+    with pytest.raises(exception.InvalidError, match="line 3: gone.txt is not there"):
+        steps_of(slim().micromamba_install(spec_file=tmp_path / "e.yml"))
