@@ -10,6 +10,7 @@ import ctypes
 import os
 import stat
 import struct
+from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Literal
@@ -167,12 +168,41 @@ def stamps_in(
     """Return the stamps of those paths that lie in mounts. Names count in ``listed`` alone."""
     found: dict[str, Stamp] = {}
     for target in sorted(sources, reverse=True):  # A mount in a mount comes first.
-        prefix = f"{target}/"
-        inside = [each for each in paths if f"{each}/".startswith(prefix) and each not in found]
-        if inside and sources[target].is_dir():
-            with rootfs.opened(sources[target]) as top:
+        prefix, by_parent = f"{target}/", defaultdict(list)
+        for path in paths:
+            if (path.startswith(prefix) or path == target) and path not in found:
+                by_parent[path[len(target) :].rpartition("/")[0]].append(path)
+        if not (by_parent and sources[target].is_dir()):
+            continue
+        with rootfs.opened(sources[target]) as top:
+            for parent, inside in by_parent.items():
+                files = _stamps_of_files(top, parent or "/", set(inside) - {target})
                 for path in inside:
-                    found[path] = _stamp(top, path[len(target) :] or "/", lists=path in listed)
+                    inner = path[len(target) :] or "/"
+                    found[path] = files.get(path) or _stamp(top, inner, lists=path in listed)
+    return found
+
+
+def _stamps_of_files(root_fd: int, directory: str, paths: Collection[str]) -> dict[str, Stamp]:
+    """Stamp the regular files among the paths of one directory, with one system call each.
+
+    PyTorch in a host directory has thousands, which are compared at each start.
+    """
+    found: dict[str, Stamp] = {}
+    try:
+        parent = syscalls.open_in_root(root_fd, directory, os.O_PATH | os.O_DIRECTORY)
+    except OSError:
+        return found
+    try:
+        for path in paths:
+            try:
+                status = os.lstat(path.rpartition("/")[2], dir_fd=parent)
+            except OSError:
+                continue
+            if stat.S_ISREG(status.st_mode):
+                found[path] = status.st_size, status.st_mtime_ns
+    finally:
+        os.close(parent)
     return found
 
 
