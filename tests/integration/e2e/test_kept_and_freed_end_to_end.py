@@ -18,6 +18,7 @@ import psutil
 import pytest
 
 import hostd
+from hostd.fs import mounting
 from hostd.runtime.disk_guard import reserve_of
 from hostd.sdk.building import build_whole
 from tests.cluster.lab import give_base_image, wait_for
@@ -144,6 +145,10 @@ def daemon_on_own_disk():
                 for helper in helpers:
                     with suppress(psutil.NoSuchProcess):
                         helper.kill()
+                # No mount outlasts a real cut. The next daemon would go on with those of images,
+                # which fail as soon as the kernel reads them again from the disk that is off.
+                for name in ("rootfs", "images"):
+                    mounting.sweep(daemon.run_dir / name)
                 boot()
                 daemon.start()
 
