@@ -91,7 +91,7 @@ class Shop:
     _taking: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     async def take_place(self) -> None:
-        """Wait until this build may work; looking into the cache needs no place."""
+        """Wait until this build may run a command or make a base image; nothing else waits."""
         async with self._taking:
             if not self._has_place:
                 if self.places.locked():
@@ -262,13 +262,16 @@ class Stage:
 
     async def _build(self, image: ImageId | None) -> ImageId:
         """Make the steps, in parts that end before a step whose sources are not there yet."""
-        await self._shop.take_place()
         tree: Tree | None = None
         start = 0
         while start < len(self._steps):
             end = max(start + 1, self._next_unbound(start + 1))
             await self._bind(end)
             done, found = await self._find_start(start, end)
+            if any(isinstance(each.work, RunWork) for each in self._steps[done:end]):
+                await self._shop.take_place()
+                # The build that had the place may have made some of these steps.
+                done, found = await self._find_start(start, end)
             if found is not None:
                 self._add_all_cached(start, done)
                 image, tree = found, None
@@ -292,8 +295,9 @@ class Stage:
                     image = await self._save(tree or Tree(), number - 1, image)
                 if step.work.wishes and step.work.wishes.gpu:
                     self._shop.give_place()  # GPUs may be taken for hours; other builds go on.
+                else:
+                    await self._shop.take_place()
                 image, tree = await self._run(number, step, image), None
-                await self._shop.take_place()
                 continue
             with self._step(number, step.text) as output:
                 if step.warning:

@@ -15,7 +15,7 @@ from hostd.errors import (
     from_problem,
 )
 from hostd.ids import BuildId
-from hostd.model import BuildRequest, From, Recipe, Run
+from hostd.model import BuildRequest, From, Recipe, Run, Workdir
 from tests.integration.build.workshop import open_workshop, wait_until
 
 pytestmark = pytest.mark.anyio
@@ -67,6 +67,15 @@ async def test_builds_wait_for_a_place(tmp_path):
             for build in builds
         )
         assert all(before[1] <= after[0] for before, after in pairwise(spans))
+
+
+async def test_a_build_that_runs_no_command_waits_for_no_place(tmp_path):
+    async with open_workshop(tmp_path / "data", BuildConfig(parallel=1)) as workshop:
+        workshop.builder.build(request("sleep 1000"))
+        await wait_until(lambda: workshop.runtime.statistics().containers == 1)
+        recipe = Recipe(steps=[DEBIAN, Workdir(path="/made/here")])
+        events = await workshop.follow(workshop.builder.build(BuildRequest(recipe=recipe)))
+        assert events[-1].kind == "done"
 
 
 async def test_stopping_the_daemon_ends_builds_and_says_so(tmp_path):
