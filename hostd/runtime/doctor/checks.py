@@ -37,6 +37,7 @@ from hostd.runtime.doctor.selftest import run_container, try_links
 from hostd.runtime.gpu.gpus import check_gpus
 from hostd.runtime.network.resolver import read_resolver
 from hostd.runtime.network.site_network import check_site_network
+from hostd.runtime.oci import gvisor_release
 from hostd.runtime.oci.account_spec import why_not_confined
 from hostd.runtime.oci.oci import find_program, find_programs, is_fixed_runc, version_numbers
 from hostd.runtime.volumes.host_directories import allowed_directories
@@ -52,7 +53,6 @@ KERNEL_MIN = (5, 10)
 KERNEL_GOOD = (6, 12)
 """EROFS from plain files."""
 
-GVISOR_YEAR_MIN = 2023
 
 CONTROLLERS = frozenset({"cpu", "memory", "pids"})
 DISK_FAIL, DISK_WARN = 0.05, 0.15
@@ -293,10 +293,9 @@ def check_gvisor(_: Config) -> DoctorCheck:
         return _say("gvisor", "info", "not installed", why=why, fix="install the package runsc")
     program = find_program("runsc")
     found = f"runsc {program.version} at {program.path}"
-    if (year := re.search(r"(20\d\d)\d{4}", program.version)) and int(year[1]) < GVISOR_YEAR_MIN:
-        why = "`ls` of Debian 12 fails in every sandbox, and snapshots of memory are refused"
-        fix = "install runsc from bookworm-backports, then restart hostd"
-        return _say("gvisor", "warn", found, why=why, fix=fix)
+    if gvisor_release.is_too_old(program.version):
+        why = "`ls` of Debian 12 fails under it, so sandboxes use it only when they ask for it"
+        return _say("gvisor", "warn", found, why=why, fix=gvisor_release.UPGRADE)
     return _say("gvisor", "ok", found)
 
 
