@@ -404,6 +404,13 @@ class OutputExpiredError(TimeoutError):
     http_status = 410
 
 
+class OutputLostError(Error):
+    """A command wrote more than its host kept. Field ``kept_from`` is the first kept byte."""
+
+    code = "output_lost"
+    http_status = 410
+
+
 class SandboxTerminatedError(Error):
     """A sandbox did not end by itself; field ``returncode``."""
 

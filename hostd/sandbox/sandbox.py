@@ -11,6 +11,7 @@ from typing import Any, NamedTuple, TypeVar
 from hostd.agent.attempt import HostParts, Record
 from hostd.agent.entry.files import Files
 from hostd.agent.entry.interactive import TIMED_OUT, InteractiveAttempt
+from hostd.agent.entry.overflow import OverflowSpace
 from hostd.agent.entry.process import LastingCommand
 from hostd.agent.saved_state import SavedContainer
 from hostd.errors import ConflictError, ResourceExhaustedError
@@ -36,6 +37,7 @@ class Keeper(NamedTuple):
     open: Callable[[Sandbox], Awaitable[Container]]
     """Starts the container, or adopts it if an earlier daemon has started it."""
     save: Callable[[Sandbox], None]
+    overflow_space: OverflowSpace
 
 
 class Sandbox(InteractiveAttempt):
@@ -71,6 +73,7 @@ class Sandbox(InteractiveAttempt):
         """What its container had open before any ``exec``; see ``snapshots``."""
         self.notes: list[str] = []
         """What its creator should know about its start."""
+        self.overflow_space = keeper.overflow_space
         self._keeper = keeper
         self._idle: asyncio.TimerHandle | None = None
 

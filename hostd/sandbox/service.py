@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 
 import msgspec
 
 from hostd.agent.attempt import Attempt, HostParts, Record
 from hostd.agent.entry.interactive import begun_from, orders_of
+from hostd.agent.entry.overflow import OverflowSpace
 from hostd.agent.saved_state import SavedContainer
 from hostd.errors import ConfigError, InvalidError
 from hostd.fs import ImageStore
@@ -17,6 +18,7 @@ from hostd.ids import HostId, ImageId
 from hostd.model import SandboxRequest
 from hostd.model.allocations import HeldAllocation
 from hostd.runtime import Container
+from hostd.runtime.oci import gvisor_release
 from hostd.runtime.patience import boot_id
 from hostd.runtime.spec import Isolation
 from hostd.sandbox.sandbox import Keeper, Sandbox
@@ -94,6 +96,7 @@ class Sandboxes:
         self._store = store
         self._host_id = host_id
         self._kept = dict(kept)
+        self._overflow_space = OverflowSpace(manifests.cas.root, manifests.cas.check_room)
         self.snapshots = parts.snapshots
 
     async def attempts(self, rows: Sequence[JobAttemptRow]) -> list[Attempt]:
@@ -108,13 +111,17 @@ class Sandboxes:
     def _new(
         self, held: HeldAllocation, order: SandboxOrder, record: Record | None = None
     ) -> Sandbox:
-        keeper = Keeper(partial(self._start, order), self._save)
+        keeper = Keeper(partial(self._start, order), self._save, self._overflow_space)
         return Sandbox(self._host, keeper, held, order.request, order.image, record=record)
 
     def _adopted(self, saved: SavedContainer, record: Record | None = None) -> Sandbox | None:
         if (kept := self._kept.pop(saved.held.id, None)) is None:
             return None
-        keeper = Keeper(lambda sandbox: SandboxStart(self._parts, sandbox).adopt(kept), self._save)
+        keeper = Keeper(
+            lambda sandbox: SandboxStart(self._parts, sandbox).adopt(kept),
+            self._save,
+            self._overflow_space,
+        )
         return Sandbox(
             self._host, keeper, saved.held, kept.request, kept.image, saved=saved, record=record
         )
@@ -122,14 +129,18 @@ class Sandboxes:
     async def _start(self, source: SandboxOrder, sandbox: Sandbox) -> Container:
         await self._host.allocations.fs.prepare_image(source.image)
         sandbox.config = (await asyncio.to_thread(self._manifests.manifest, source.image)).config
-        sandbox.isolation = await self._isolation(source.request, sandbox.allocation.held.owner)
+        sandbox.isolation = await self._isolation(
+            source.request, sandbox.allocation.held.owner, sandbox.notify
+        )
         async with asyncio.TaskGroup() as tasks:
             if sandbox.isolation == "gvisor" and sandbox.has_row and not source.needs_gvisor:
                 note = NoteIsolation(at_us=self._host.clock.wall_us(), id=sandbox.id)
                 tasks.create_task(self._store.propose(note))
             return await SandboxStart(self._parts, sandbox, source.origin).start()
 
-    async def _isolation(self, request: SandboxRequest, owner: str) -> Isolation:
+    async def _isolation(
+        self, request: SandboxRequest, owner: str, notify: Callable[[str], object] = str
+    ) -> Isolation:
         """How the sandbox is kept apart; ConfigError when it cannot be as asked."""
         if request.isolation == "runc" or request.gpu:
             return "oci"
@@ -149,7 +160,14 @@ class Sandboxes:
                 hint="install runsc (on Debian 12 from bookworm-backports), then restart hostd",
             )
         if await self._runtime.has_gvisor():
-            return "gvisor"
+            is_asked_for = request.isolation == "gvisor" or request.memory_snapshots
+            if is_asked_for or not await asyncio.to_thread(gvisor_release.is_installed_too_old):
+                return "gvisor"
+            notify(
+                "the sandbox runs without gVisor, because ls fails under the old release on its"
+                f" host; an admin can {gvisor_release.UPGRADE}"
+            )
+            return "oci"
         if request.isolation == "gvisor":
             raise ConfigError(
                 "gVisor is not installed on this host, or does not work there",

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import base64
 import hashlib
+import json
 import time
 from typing import TYPE_CHECKING
 
@@ -16,10 +17,13 @@ from hostd.errors import ConnectionError, DaemonStoppedError
 from hostd.ids import new_id
 from hostd.sdk.client import REQUEST_TIMEOUT_S, Client
 from hostd.sdk.interrupting import is_interrupted
+from hostd.sdk.waiting import finish, pause
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
     from typing import Any, TypeVar
+
+    from hostd.sdk.waiting import Steps
 
     T = TypeVar("T")
 
@@ -56,6 +60,17 @@ def ask(
     return repeat(client, lambda: client.request(method, path, body, timeout=timeout, key=key))
 
 
+def ask_steps(
+    client: Client, method: str, path: str, body: object = None, *, wait_s: float = 0.0
+) -> Steps[Any]:
+    """``ask`` as steps (``waiting.py``), for a request that the host answers late."""
+    key, timeout = "" if method == "GET" else request_id(), wait_s + REQUEST_TIMEOUT_S
+    content = yield from repeat_steps(
+        client, lambda: client.request_steps(method, path, body, timeout=timeout, key=key)
+    )
+    return json.loads(content) if content else None
+
+
 def repeat(client: Client, act: Callable[[], T], *, progress: Callable[[], int] = int) -> T:
     """Do something that may be repeated until a host answers.
 
@@ -65,12 +80,24 @@ def repeat(client: Client, act: Callable[[], T], *, progress: Callable[[], int] 
     Raises:
         Error: what the host says; ConnectionError when none was ever there, or for too long.
     """
+
+    def without_waits() -> Steps[T]:
+        yield from ()
+        return act()
+
+    return finish(repeat_steps(client, without_waits, progress=progress))
+
+
+def repeat_steps(
+    client: Client, act: Callable[[], Steps[T]], *, progress: Callable[[], int] = int
+) -> Steps[T]:
+    """``repeat`` as steps (``waiting.py``)."""
     lost = None  # Counted from then: a build or a wait may have taken long before it.
     failures = 0
     furthest = progress()
     while True:
         try:
-            return act()
+            return (yield from act())
         except (ConnectionError, DaemonStoppedError):
             if (reached := progress()) > furthest:
                 furthest, lost = reached, None
@@ -81,7 +108,7 @@ def repeat(client: Client, act: Callable[[], T], *, progress: Callable[[], int] 
             if is_interrupted() or time.monotonic() >= lost + again_s:
                 raise
             failures += 1
-            time.sleep(backoff_s(failures, PAUSE_S, PAUSE_S_MAX))
+            yield from pause(backoff_s(failures, PAUSE_S, PAUSE_S_MAX))
 
 
 def request_id() -> str:

@@ -5,13 +5,15 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from hostd.errors import ConnectionError, DockerfileError, Error, ImageBuildError, from_problem
-from hostd.sdk.asking import repeat
+from hostd.sdk.asking import repeat_steps
+from hostd.sdk.waiting import Wait, finish
 
 if TYPE_CHECKING:
     from hostd.sdk.agents import Agents
     from hostd.sdk.client import Client
     from hostd.sdk.image import Image
     from hostd.sdk.output import Observer
+    from hostd.sdk.waiting import Steps
 
 TAIL_LINES = 20
 """Output of a failed step that its error shows."""
@@ -42,17 +44,25 @@ def build(
         ImageBuildError: a step failed; the text has the last lines of its output.
         Error: the host refused the recipe, or the connection broke.
     """
+    return finish(_build(client, request, observer, source, (image, images), agents))
 
-    def run(wanted: dict[str, object]) -> str:
+
+def _build(
+    client: Client,
+    request: dict[str, object],
+    observer: Observer,
+    source: Image,
+    place: tuple[int, int] = (1, 1),
+    agents: Agents | None = None,
+) -> Steps[str]:
+    def run(wanted: dict[str, object]) -> Steps[str]:
         # Steps that were finished are cached: a build goes on where a lost host had left it.
-        def once() -> str:
-            places = {"image": image, "images": images}
-            return follow(client, "/api/v1/builds", wanted, observer, agents=agents, **places)
-
-        return repeat(client, once)
+        return repeat_steps(
+            client, lambda: _follow(client, "/api/v1/builds", wanted, observer, place, agents)
+        )
 
     try:
-        return run(request)
+        return (yield from run(request))
     except DockerfileError as error:
         if not error.fields.get("needs_context"):
             raise
@@ -62,11 +72,18 @@ def build(
     contents = Contents()
     whole = with_whole_context(request, source, contents)
     contents.upload(client, observer)
-    return run(whole)
+    return (yield from run(whole))
 
 
 def build_whole(client: Client, image: Image, *, verbose: bool, name: str | None = None) -> str:
     """Build an image; its id. Added files are built in, copy=True or not: snapshots have them."""
+    return finish(build_whole_steps(client, image, verbose=verbose, name=name))
+
+
+def build_whole_steps(
+    client: Client, image: Image, *, verbose: bool, name: str | None = None
+) -> Steps[str]:
+    """``build_whole`` as steps (``waiting.py``)."""
     from hostd.sdk.image import Image
     from hostd.sdk.output import PlainOutput, default_observer
     from hostd.sdk.recipe import build_request
@@ -78,7 +95,7 @@ def build_whole(client: Client, image: Image, *, verbose: bool, name: str | None
     contents.upload(client, observer)
     if name is not None:
         request["name"] = name
-    image._built_id = image_id = build(client, request, observer, whole)
+    image._built_id = image_id = yield from _build(client, request, observer, whole)
     return image_id
 
 
@@ -93,9 +110,23 @@ def follow(
     agents: Agents | None = None,
 ) -> str:
     """The same for any request that a build's log answers."""
+    return finish(_follow(client, path, request, observer, (image, images), agents))
+
+
+def _follow(
+    client: Client,
+    path: str,
+    request: dict[str, object],
+    observer: Observer,
+    place: tuple[int, int],
+    agents: Agents | None,
+) -> Steps[str]:
     tail: list[str] = []
-    for event in client.lines("POST", path, request):
-        observer.building(event, image, images)
+    for event in client.line_steps("POST", path, request):
+        if isinstance(event, Wait):
+            yield event
+            continue
+        observer.building(event, *place)
         kind = event["kind"]
         if kind == "agent" and agents is not None:
             agents.answer(client, event)

@@ -12,6 +12,7 @@ import os
 import select
 import socket
 import threading
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Union
 from urllib.parse import urlsplit
 
@@ -20,12 +21,14 @@ from hostd.sdk import contexts, interrupting, websocket
 from hostd.sdk.arguments import refusing
 from hostd.sdk.context import is_local
 from hostd.sdk.twin import also_awaited, both
+from hostd.sdk.waiting import Wait, finish, readable, values
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
     from typing import IO, Any
 
     from hostd.sdk.tls import TLS
+    from hostd.sdk.waiting import Steps, Stream
 
 DEFAULT_SOCKET = "/run/hostd/hostd.sock"
 REQUEST_TIMEOUT_S = 60.0
@@ -52,6 +55,32 @@ class _Connection(http.client.HTTPConnection):
 
     def connect(self) -> None:
         self.sock = self._client._connect()
+
+    def answer(self) -> Steps[http.client.HTTPResponse]:
+        """Wait for the head of the answer to the request that was sent."""
+        self._answering = sock = self.sock
+        reader = sock.makefile("rb")
+        opened: Any = SimpleNamespace(makefile=lambda _: reader)
+        self.response_class = lambda _, **more: http.client.HTTPResponse(opened, **more)  # type: ignore[assignment]  # It is only called.
+        try:
+            yield from readable(sock, reader)
+            return self.getresponse()
+        except BaseException:
+            reader.close()
+            raise
+
+    def pieces(self, response: http.client.HTTPResponse) -> Stream[bytes]:
+        """Yield the body of the answer as it comes, with a wait before each piece."""
+        while not response.isclosed() and response.length != 0:
+            if response.chunked and response.chunk_left == 0:
+                # The line end after a chunk would look like the beginning of the next one.
+                response.fp.read(2)
+                response.chunk_left = None
+            yield from readable(self._answering, response.fp)
+            if not (piece := response.read1(UPLOAD_CHUNK_BYTES)):
+                break
+            yield piece
+        response.read()  # Nothing is left; the connection learns that it is free.
 
 
 @refusing(
@@ -85,7 +114,7 @@ class Client:
                 )
 
             self._tls = TLS(ca)
-        self._idle: list[http.client.HTTPConnection] = []
+        self._idle: list[_Connection] = []
         self._lock = threading.Lock()
         if socket_path is None and url is None:
             self._socket_path = DEFAULT_SOCKET
@@ -167,8 +196,20 @@ class Client:
         key: str = "",
     ) -> bytes:
         """``request`` for answers that are not JSON."""
+        return finish(self.request_steps(method, path, body, timeout=timeout, key=key))
+
+    def request_steps(
+        self,
+        method: str,
+        path: str,
+        body: object = None,
+        *,
+        timeout: float = REQUEST_TIMEOUT_S,
+        key: str = "",
+    ) -> Steps[bytes]:
+        """``request_bytes`` as steps (``waiting.py``), for an answer that may take long."""
         headers = {**_JSON, "Idempotency-Key": key} if key else _JSON
-        connection, response = self._send(method, path, _encoded(body), headers, timeout)
+        connection, response = yield from self._send(method, path, _encoded(body), headers, timeout)
         with _Exchange(self, connection, timeout):
             return response.read()
 
@@ -184,19 +225,27 @@ class Client:
 
         Leaving the iteration closes the connection, which tells the server to stop.
         """
-        data = _encoded(body)
-        connection, response = self._send(method, path, data, _JSON, timeout)
+        return values(self.line_steps(method, path, body, timeout=timeout))
+
+    def line_steps(
+        self, method: str, path: str, body: object = None, *, timeout: float = LINES_TIMEOUT_S
+    ) -> Stream[dict[str, Any]]:
+        """``lines`` with the waits between them (``waiting.py``)."""
+        connection, response = yield from self._send(method, path, _encoded(body), _JSON, timeout)
         with _Exchange(self, connection, timeout):
             # Not readline: it takes a stream that broke off for one that has ended.
             begun = bytearray()
-            while piece := response.read1(UPLOAD_CHUNK_BYTES):
+            for piece in connection.pieces(response):
+                if isinstance(piece, Wait):
+                    yield piece
+                    continue
                 begun += piece
                 if b"\n" in piece:
                     *whole, begun = begun.split(b"\n")
                     yield from (json.loads(line) for line in whole if line.strip())
                 if len(begun) > LINE_BYTES_MAX:
                     raise ConnectionError(f"{self.where} sent a line over {LINE_BYTES_MAX} bytes")
-            if (begun := begun + response.read()).strip():
+            if begun.strip():
                 yield json.loads(begun)
 
     def chunks(
@@ -208,18 +257,22 @@ class Client:
         timeout: float = LINES_TIMEOUT_S,
     ) -> Iterator[bytes]:
         """A request with raw bytes, whose answer is raw bytes, given as they come."""
-        connection, response = self._send(method, path, body, _BYTES, timeout)
+        return values(self.chunk_steps(method, path, body, timeout=timeout))
+
+    def chunk_steps(
+        self, method: str, path: str, body: bytes | None = None, *, timeout: float = LINES_TIMEOUT_S
+    ) -> Stream[bytes]:
+        """``chunks`` with the waits between them (``waiting.py``)."""
+        connection, response = yield from self._send(method, path, body, _BYTES, timeout)
         with _Exchange(self, connection, timeout):
-            while piece := response.read1(UPLOAD_CHUNK_BYTES):
-                yield piece
-            response.read()  # Nothing is left; the connection learns that it is free.
+            yield from connection.pieces(response)
 
     def upload(
         self, path: str, pieces: Iterator[bytes], size: int | None = None, *, method: str = "POST"
     ) -> Any:
         """Send raw bytes, of so many if that is known, which is quicker; the decoded answer."""
         headers = _BYTES if size is None else {**_BYTES, "Content-Length": str(size)}
-        connection, response = self._send(method, path, pieces, headers, UPLOAD_TIMEOUT_S)
+        connection, response = finish(self._send(method, path, pieces, headers, UPLOAD_TIMEOUT_S))
         with _Exchange(self, connection, UPLOAD_TIMEOUT_S):
             return json.loads(response.read())
 
@@ -237,7 +290,7 @@ class Client:
 
     def read(self, path: str) -> bytes:
         """The answer to a GET request, as it is."""
-        connection, response = self._send("GET", path, None, {}, UPLOAD_TIMEOUT_S)
+        connection, response = finish(self._send("GET", path, None, {}, UPLOAD_TIMEOUT_S))
         with _Exchange(self, connection, UPLOAD_TIMEOUT_S):
             return response.read()
 
@@ -290,7 +343,7 @@ class Client:
     def _put(self, digest: str, body: Union[bytes, Iterator[bytes]], size: int) -> dict[str, Any]:
         headers = {"Content-Type": "application/octet-stream", "Content-Length": str(size)}
         path = f"/api/v1/blobs/{digest}"
-        connection, response = self._send("PUT", path, body, headers, UPLOAD_TIMEOUT_S)
+        connection, response = finish(self._send("PUT", path, body, headers, UPLOAD_TIMEOUT_S))
         with _Exchange(self, connection, UPLOAD_TIMEOUT_S):
             reply: dict[str, Any] = json.loads(response.read())
         return reply
@@ -302,7 +355,7 @@ class Client:
         body: Union[bytes, Iterator[bytes], None],
         headers: dict[str, str],
         timeout: float,
-    ) -> tuple[http.client.HTTPConnection, http.client.HTTPResponse]:
+    ) -> Steps[tuple[_Connection, http.client.HTTPResponse]]:
         _check_path(path)
         connection = self._take()
         try:
@@ -313,7 +366,7 @@ class Client:
             connection.sock.settimeout(min(timeout, WAIT_S_MAX))
             interrupting.watch(connection.sock)
             connection.request(method, path, body, self._headers(headers))
-            response = connection.getresponse()
+            response = yield from connection.answer()
             self.was_answered = True
             if response.status >= 400:
                 raise _problem(response.status, response.read(ERROR_BYTES_MAX))
@@ -360,7 +413,7 @@ class Client:
         assert failure is not None
         raise failure
 
-    def _take(self) -> http.client.HTTPConnection:
+    def _take(self) -> _Connection:
         with self._lock:
             while self._idle:
                 connection = self._idle.pop()
@@ -370,7 +423,7 @@ class Client:
                 connection.close()
         return _Connection(self, self._addresses[0][0] if self._addresses else "localhost")
 
-    def _give_back(self, connection: http.client.HTTPConnection) -> None:
+    def _give_back(self, connection: _Connection) -> None:
         interrupting.watch(None)
         with self._lock:
             if connection.sock is not None and len(self._idle) < IDLE_CONNECTIONS_MAX:
@@ -412,9 +465,7 @@ _shared: dict[tuple[Union[str, None], ...], Client] = {}
 class _Exchange:
     """An answer that is being read: afterwards the connection is kept, or closed when it broke."""
 
-    def __init__(
-        self, client: Client, connection: http.client.HTTPConnection, timeout: float
-    ) -> None:
+    def __init__(self, client: Client, connection: _Connection, timeout: float) -> None:
         self._client = client
         self._connection = connection
         self._timeout = timeout

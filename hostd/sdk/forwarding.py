@@ -37,9 +37,10 @@ class Forwarding:
             close()
 
     async def __aenter__(self) -> Tunnel:
-        import asyncio
+        from hostd.sdk.interrupting import in_thread
 
-        return await asyncio.get_running_loop().run_in_executor(None, self.__enter__)
+        tunnel: Tunnel = await in_thread(self.__enter__)
+        return tunnel
 
     async def __aexit__(self, *_: object) -> None:
         self.__exit__()

@@ -364,10 +364,11 @@ class SpawnMap(_Method, Generic[R_co]):
         self, *input_iterators: Iterable[Any], kwargs: Mapping[str, Any] = {}
     ) -> FunctionCall[R_co]:
         """The same without blocking the event loop."""
-        import asyncio
+        from hostd.sdk.interrupting import in_thread
 
         # With the context of this task, which says whose input makes the call.
-        return await asyncio.to_thread(self, *input_iterators, kwargs=kwargs)
+        call: FunctionCall[R_co] = await in_thread(lambda: self(*input_iterators, kwargs=kwargs))
+        return call
 
 
 class RemoteGen(_Method, Generic[P, Y_co]):

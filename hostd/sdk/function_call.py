@@ -24,16 +24,23 @@ from hostd.sdk.context import current_input_id
 from hostd.sdk.generic import Generic, R_co
 from hostd.sdk.options import whole_number
 from hostd.sdk.timeouts import for_caller
-from hostd.sdk.twin import also_awaited, both, both_iterate, both_static
+from hostd.sdk.twin import (
+    also_awaited,
+    both,
+    both_iterate,
+    both_static_waiting,
+    both_waiting,
+)
+from hostd.sdk.waiting import finish, pause
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Iterator
     from typing import Any
 
     from hostd.sdk.artifacts import Artifact
     from hostd.sdk.client import Client
     from hostd.sdk.logs import Logs
+    from hostd.sdk.waiting import Steps, Stream
 
     Item = tuple[int, int, str, list[memoryview]]
     """Place of the call in the request, input, status, fields."""
@@ -118,8 +125,8 @@ class FunctionCall(Generic[R_co]):
         """The call with this id; asks nothing yet."""
         return cls(function_call_id, client=client)
 
-    @both
-    def get(self, timeout: float | None = None, *, index: int = 0) -> R_co:
+    @both_waiting
+    def get(self, timeout: float | None = None, *, index: int = 0) -> Steps[R_co]:
         """The result of one input.
 
         Args:
@@ -134,13 +141,13 @@ class FunctionCall(Generic[R_co]):
         """
         whole_number("index", index, 0, INPUTS_MAX)
         wanted = {"call": self.object_id, "first": index, "end": index + 1}
-        call, items = _ask(self.client, [wanted], timeout)
+        call, items = yield from _ask(self.client, [wanted], timeout)
         if items:
             return _value(items[0], is_polled=timeout is not None)  # type: ignore[no-any-return]  # a pickled R_co
         raise _why_nothing(call[0], index, is_polled=timeout is not None)
 
     @both_iterate
-    def iter(self, start: int = 0, end: int | None = None) -> Iterator[R_co]:
+    def iter(self, start: int = 0, end: int | None = None) -> Stream[R_co]:
         """Results in the order of the inputs, as they come; raises the first failure."""
         position = whole_number("start", start, 0, INPUTS_MAX)
         waiting: dict[int, Item] = {}
@@ -152,7 +159,7 @@ class FunctionCall(Generic[R_co]):
             # With later ones here already, only the next one is worth a wait.
             until = position + 1 if waiting else end
             wanted = {"call": self.object_id, "first": position, "end": until}
-            calls, items = _ask(self.client, [wanted], None)
+            calls, items = yield from _ask(self.client, [wanted], None)
             waiting.update({item[1]: item for item in items})
             call = calls[0]
             if not items:
@@ -163,7 +170,7 @@ class FunctionCall(Generic[R_co]):
     @both
     def num_inputs(self) -> int:
         """How many inputs it has."""
-        calls, _ = _ask(self.client, [{"call": self.object_id, "first": 0, "end": 0}], 0)
+        calls, _ = finish(_ask(self.client, [{"call": self.object_id, "first": 0, "end": 0}], 0))
         return int(calls[0]["inputs"])
 
     @both
@@ -198,8 +205,8 @@ class FunctionCall(Generic[R_co]):
             for each in found
         ]
 
-    @both_static
-    def gather(*function_calls: FunctionCall[Any]) -> list[Any]:
+    @both_static_waiting
+    def gather(*function_calls: FunctionCall[Any]) -> Steps[list[Any]]:
         """The results of all these calls, in their order; raises the first failure that comes."""
         found: dict[int, Any] = {}
         left = list(range(len(function_calls)))
@@ -208,7 +215,9 @@ class FunctionCall(Generic[R_co]):
             wanted = [
                 {"call": function_calls[place].object_id, "first": 0, "end": 1} for place in asked
             ]
-            calls, items = _ask(function_calls[asked[0]].client, wanted, None, least=len(asked))
+            calls, items = yield from _ask(
+                function_calls[asked[0]].client, wanted, None, least=len(asked)
+            )
             for item in items:
                 found[asked[item[0]]] = _value(item)
             for place, call in zip(asked, calls):
@@ -223,7 +232,7 @@ class FunctionCall(Generic[R_co]):
 
 def _ask(
     client: Client, wanted: list[dict[str, Any]], timeout: float | None, *, least: int = 1
-) -> tuple[list[dict[str, Any]], list[Item]]:
+) -> Steps[tuple[list[dict[str, Any]], list[Item]]]:
     """How far these calls are, and the results that are wanted, once there is one."""
     deadline = None if timeout is None else time.monotonic() + timeout
     away_since: float | None = None
@@ -232,14 +241,19 @@ def _ask(
         left = WAIT_S if deadline is None else max(min(WAIT_S, deadline - time.monotonic()), 0)
         body = {"wanted": wanted, "wait_s": left, "least": least, "parent": parent}
         try:
-            data = client.request_bytes("POST", "/api/v1/results", body, timeout=left + 30)
+            data = yield from client.request_steps(
+                "POST", "/api/v1/results", body, timeout=left + 30
+            )
         except (ConnectionError, DaemonStoppedError):
             # The call goes on when the host is back.
+            from hostd.sdk.interrupting import is_interrupted
+
             now = time.monotonic()
             away_since = away_since or now
-            if now - away_since > AWAY_S or (deadline is not None and now > deadline):
+            is_late = deadline is not None and now > deadline
+            if now - away_since > AWAY_S or is_late or is_interrupted():
                 raise
-            time.sleep(0.1)
+            yield from pause(0.1)
             continue
         away_since = None
         calls, items = _parse(data)

@@ -15,7 +15,7 @@ from hostd.sdk.arguments import checked, checked_class, refusing
 from hostd.sdk.context import is_local, is_modal
 from hostd.sdk.installers import Installers, conda_python, python_steps, step_fields
 from hostd.sdk.options import check_env, check_name, flag
-from hostd.sdk.twin import also_awaited, both
+from hostd.sdk.twin import also_awaited, both, both_waiting
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from hostd.sdk.client import Client
     from hostd.sdk.local_files import LocalStep
     from hostd.sdk.secrets import Secret
+    from hostd.sdk.waiting import Steps
 
     LocalPath = Union[str, Path]
     Ignore = Union[Sequence[str], Callable[[Path], bool]]
@@ -369,13 +370,13 @@ class Image(Installers):
 
     # --- in the user's module -----------------------------------------------------------------
 
-    @both
-    def build(self, app: App | None = None) -> Image:
+    @both_waiting
+    def build(self, app: App | None = None) -> Steps[Image]:
         """Build it now, not at its first use; the finished image. Images belong to no app."""
-        from hostd.sdk.building import build_whole
+        from hostd.sdk.building import build_whole_steps
         from hostd.sdk.client import Client
 
-        return _from(build_whole(Client.shared(), self, verbose=False))
+        return _from((yield from build_whole_steps(Client.shared(), self, verbose=False)))
 
     @both
     def hydrate(self) -> Image:

@@ -1,8 +1,8 @@
 """Run blocking SDK calls for an event loop: a thread each, whose request ends with its task.
 
-A thread of its own for each call, because many of them may wait at the same time (consumers of a
-queue) while the event loop's pool has a handful of threads. A task that is cancelled closes the
-connection of its thread, so that the host does not hand anything to somebody who has left.
+Each call has a thread of its own, so that it never takes one of the few in the loop's pool. A call
+that may wait for long has a thread only between its waits (``waiting.py``). A task that is
+cancelled closes its connection, so that the host does not hand anything to somebody who has left.
 """
 
 from __future__ import annotations
@@ -10,8 +10,12 @@ from __future__ import annotations
 import contextlib
 import socket
 import threading
+import time
 from collections.abc import Coroutine
+from functools import partial
 from typing import TYPE_CHECKING
+
+from hostd.sdk.waiting import Wait
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -86,7 +90,7 @@ def uninterrupted() -> Iterator[None]:
         _of_thread.interrupt = interrupt
 
 
-async def in_thread(call: Callable[[], Any]) -> Any:
+async def in_thread(call: Callable[[], Any], given: Interrupt | None = None) -> Any:
     """The result of a blocking call, without blocking the event loop."""
     import asyncio
     import contextvars
@@ -94,7 +98,7 @@ async def in_thread(call: Callable[[], Any]) -> Any:
     context = contextvars.copy_context()
     loop = asyncio.get_running_loop()
     answer: asyncio.Future[Any] = loop.create_future()
-    interrupt = Interrupt()
+    interrupt = given or Interrupt()
 
     def settle(result: Any, error: BaseException | None) -> None:
         if not answer.done():
@@ -126,6 +130,85 @@ async def in_thread(call: Callable[[], Any]) -> Any:
     if error is not None:
         raise error
     return result
+
+
+class End:
+    """What ``in_steps`` gives when the generator has returned."""
+
+    def __init__(self, result: Any) -> None:
+        self.result = result
+
+
+async def in_steps(steps: Iterator[Any]) -> Any:
+    """Return the next value of a generator of ``waiting.py``, or an ``End``.
+
+    The generator's steps run in threads, and its waits in the event loop. If the task is cancelled,
+    the generator goes on in a thread, where it finds its connection closed and can clean up.
+    """
+    import asyncio
+
+    interrupt = Interrupt()
+    advance = partial(_advance, steps, interrupt)
+    found = await in_thread(advance, interrupt)
+    while isinstance(found, Wait):
+        try:
+            is_waited_for = await _wait(found)
+        except asyncio.CancelledError:
+            interrupt.set()
+            interrupt.begin_undo()
+            raise
+        found = await in_thread(partial(advance, found if is_waited_for else None), interrupt)
+    return found
+
+
+def _advance(steps: Iterator[Any], interrupt: Interrupt, wait: Wait | None = None) -> Any:
+    """Run steps until one gives a value, or a wait that would block."""
+    interrupt.undo = None
+    while wait is None or interrupt.is_set or wait.is_over():
+        try:
+            found = next(steps)
+        except StopIteration as end:
+            return End(end.value)
+        if not isinstance(found, Wait):
+            return found
+        wait = found
+        interrupt.watch(wait.sock)
+    interrupt.undo = partial(_clean_up, steps, interrupt)
+    return wait
+
+
+def _clean_up(steps: Iterator[Any], interrupt: Interrupt) -> None:
+    _of_thread.interrupt = interrupt
+    with contextlib.suppress(Exception):  # Nobody waits for its result.
+        _advance(steps, interrupt)
+    if interrupt.undo is not None:
+        interrupt.undo()
+
+
+async def _wait(wait: Wait) -> bool:
+    """Return False if this kind of event loop cannot watch sockets, as Windows' own cannot."""
+    import asyncio
+
+    loop, woken = asyncio.get_running_loop(), asyncio.Event()
+
+    def time_is_up() -> None:
+        wait.has_passed = not woken.is_set()
+        woken.set()
+
+    fd = None if wait.sock is None else wait.sock.fileno()
+    try:
+        if fd is not None:
+            loop.add_reader(fd, woken.set)
+    except NotImplementedError:
+        return False
+    timer = loop.call_later(wait.until_s - time.monotonic(), time_is_up)
+    try:
+        await woken.wait()
+    finally:
+        timer.cancel()
+        if fd is not None:
+            loop.remove_reader(fd)
+    return True
 
 
 class AwaitedList(Coroutine["Any", "Any", "Any"]):

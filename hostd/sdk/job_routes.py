@@ -7,11 +7,13 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, urlencode
 
 from hostd.errors import ConnectionError, DaemonStoppedError, Error, VersionMismatchError
+from hostd.sdk.waiting import finish
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from hostd.sdk.client import Client
+    from hostd.sdk.waiting import Steps
 
 JOBS = "/api/v1/jobs"
 ENDED = ("succeeded", "failed", "cancelled")
@@ -39,14 +41,19 @@ def job_path(ref: str) -> str:
 
 def details(client: Client, ref: str, wait_s: float = 0.0) -> dict[str, Any]:
     """The JobDetails record, at the job's end or after ``wait_s``; restarts are waited for."""
-    from hostd.sdk.asking import ask
+    return finish(details_steps(client, ref, wait_s))
+
+
+def details_steps(client: Client, ref: str, wait_s: float) -> Steps[dict[str, Any]]:
+    """``details`` as steps (``waiting.py``)."""
+    from hostd.sdk.asking import ask_steps
     from hostd.sdk.interrupting import is_interrupted
 
     path = job_path(ref) + (f"?wait_s={wait_s:.3f}" if wait_s > 0 else "")
     until = time.monotonic() + wait_s + AWAY_S
     while True:
         try:
-            return dict(ask(client, "GET", path, wait_s=wait_s))
+            return dict((yield from ask_steps(client, "GET", path, wait_s=wait_s)))
         except (ConnectionError, DaemonStoppedError):
             if not (wait_s and client.was_answered) or is_interrupted() or time.monotonic() > until:
                 raise

@@ -14,8 +14,8 @@ from hostd.ids import new_id
 from hostd.sdk.arguments import checked_class
 from hostd.sdk.asking import ask
 from hostd.sdk.client import Client
-from hostd.sdk.job_routes import ENDED, details, job_path, list_path
-from hostd.sdk.twin import both, both_static
+from hostd.sdk.job_routes import ENDED, details, details_steps, job_path, list_path
+from hostd.sdk.twin import both, both_static, both_waiting
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from hostd.sdk.job_update import JobChange
     from hostd.sdk.logs import Logs
     from hostd.sdk.secrets import Secret
+    from hostd.sdk.waiting import Steps
 
 WAIT_S = 50.0
 """Of one request; the host allows 55."""
@@ -164,8 +165,8 @@ class Job:
         """``queued``, ``held``, ``running``, ``succeeded``, ``failed`` or ``cancelled``."""
         return str(details(self.client, self.object_id)["state"])
 
-    @both
-    def wait(self, timeout: float | None = None) -> dict[str, Any]:
+    @both_waiting
+    def wait(self, timeout: float | None = None) -> Steps[dict[str, Any]]:
         """Its ``info`` once it has ended, in whatever way: see ``state`` and ``exit_status``.
 
         Raises:
@@ -173,7 +174,8 @@ class Job:
         """
         until = clock.monotonic() + (float("inf") if timeout is None else timeout)
         while True:
-            found = details(self.client, self.object_id, min(WAIT_S, until - clock.monotonic()))
+            wait_s = min(WAIT_S, until - clock.monotonic())
+            found = yield from details_steps(self.client, self.object_id, wait_s)
             if found["state"] in ENDED:
                 return found
             if clock.monotonic() >= until:

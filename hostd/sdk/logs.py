@@ -10,15 +10,18 @@ from typing import TYPE_CHECKING, NamedTuple, Optional
 from urllib.parse import quote
 
 from hostd.errors import ConnectionError, DaemonStoppedError, TimeoutError
-from hostd.sdk.asking import PAUSE_S, ask
+from hostd.sdk.asking import PAUSE_S, ask_steps
 from hostd.sdk.client import Client
 from hostd.sdk.interrupting import is_interrupted
 from hostd.sdk.options import whole_number
 from hostd.sdk.twin import also_iterated, both, both_iterate
+from hostd.sdk.waiting import Wait, pause, values
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
     from typing import Any, Literal
+
+    from hostd.sdk.waiting import Stream
 
 LINES_MAX = 1_000_000
 SILENCE_S = 60.0
@@ -78,7 +81,7 @@ class Logs:
     ) -> list[LogEntry]:
         """The last lines, of one stream or of all."""
         count = whole_number("n", n, 0, LINES_MAX)
-        lines = self._lines(count if source is None else LINES_MAX, follow=False)
+        lines = values(self._lines(count if source is None else LINES_MAX, follow=False))
         return list(deque((each for each in lines if source in (None, each.stream)), count))
 
     @both_iterate
@@ -93,24 +96,25 @@ class Logs:
         """The lines that the hosts still have: all, or those of a time, a stream, with a text."""
         first = 0 if since is None else since.timestamp()
         last = math.inf if until is None else until.timestamp()
-        for each in self._lines(LINES_MAX, follow=False):
+        for each in values(self._lines(LINES_MAX, follow=False)):
             is_wanted = source in (None, each.stream) and search_text in each.text
             if is_wanted and first <= each.written_at.timestamp() <= last:
                 yield each
 
     @both_iterate
-    def stream(self, timeout: float | None = None) -> Iterator[LogEntry]:
+    def stream(self, timeout: float | None = None) -> Stream[LogEntry]:
         """New lines, until the app or the call has ended, or none came for ``timeout`` seconds."""
         yield from self._lines(0, follow=True, quiet_s=timeout)
 
-    def _lines(
-        self, tail: int, *, follow: bool, quiet_s: float | None = None
-    ) -> Iterator[LogEntry]:
+    def _lines(self, tail: int, *, follow: bool, quiet_s: float | None = None) -> Stream[LogEntry]:
         client, reference = self._client, self._reference
-        lines = read_lines(
+        lines = _line_steps(
             client, reference, tail=tail, follow=follow, quiet_s=quiet_s, rank=self._rank
         )
         for line in lines:
+            if isinstance(line, Wait):
+                yield line
+                continue
             written_at = datetime.fromtimestamp(line["at_us"] / 1e6, tz=timezone.utc)
             call_id = line.get("call_id")
             yield LogEntry(line["text"], line["stream"], written_at, line["container_id"], call_id)
@@ -134,21 +138,42 @@ def read_lines(
         NotFoundError: no host has such a log.
         ConnectionError: no host answers, or none has for half a minute.
     """
+    return values(
+        _line_steps(
+            client, reference, tail=tail, follow=follow, text=text, quiet_s=quiet_s, rank=rank
+        )
+    )
+
+
+def _line_steps(
+    client: Client,
+    reference: str,
+    *,
+    tail: int,
+    follow: bool,
+    text: str = "",
+    quiet_s: float | None = None,
+    rank: int | None = None,
+) -> Stream[dict[str, Any]]:
     path = f"/api/v1/logs/{quote(reference, safe='')}?tail={{}}&follow={int(follow)}"
     path += f"&text={quote(text, safe='')}" if text else ""
     path += "" if rank is None else f"&rank={rank}"
     if not follow:
-        yield from client.lines("GET", path.format(tail))
+        yield from client.line_steps("GET", path.format(tail))
         return
     first_us = time.time_ns() // 1_000
     latest_us: dict[str, int] = {}  # By container, whose lines are in the order of their times.
     asked = path.format(tail)
     while True:
-        ask(client, "GET", "/api/v1/calls?limit=1")  # Answered when somebody leads.
+        yield from ask_steps(
+            client, "GET", "/api/v1/calls?limit=1"
+        )  # Answered when somebody leads.
         known_us = dict(latest_us)
         try:
-            for line in client.lines("GET", asked, timeout=quiet_s or SILENCE_S):
-                if line["at_us"] > known_us.get(line["container_id"], 0):
+            for line in client.line_steps("GET", asked, timeout=quiet_s or SILENCE_S):
+                if isinstance(line, Wait):
+                    yield line
+                elif line["at_us"] > known_us.get(line["container_id"], 0):
                     first_us = first_us if latest_us else line["at_us"]
                     latest_us[line["container_id"]] = line["at_us"]
                     yield line
@@ -159,6 +184,6 @@ def read_lines(
                 return
             since_us = max(first_us, max(latest_us.values(), default=0) - OVERLAP_US)
             asked = f"{path.format(LINES_MAX)}&since_us={since_us}"
-            time.sleep(PAUSE_S)
+            yield from pause(PAUSE_S)
         else:
             return

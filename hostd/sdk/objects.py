@@ -184,10 +184,10 @@ class StoredObject:
             return Client.shared()
         return self._given_client
 
-    def _ask(self, method: str, path: str, body: object = None, *, wait_s: float = 0.0) -> Any:
+    def _ask(self, method: str, path: str, body: object = None) -> Any:
         from hostd.sdk.asking import ask
 
-        return ask(self._client, method, path, body, wait_s=wait_s)
+        return ask(self._client, method, path, body)
 
     def __repr__(self) -> str:
         return f"<hostd.{type(self).__name__} {self.name or self._object_id}>"

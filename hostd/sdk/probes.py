@@ -14,9 +14,11 @@ from hostd.errors import (
 )
 from hostd.sdk.arguments import checked_class
 from hostd.sdk.options import number, whole_number
+from hostd.sdk.waiting import finish, pause
 
 if TYPE_CHECKING:
     from hostd.sdk.sandbox import Sandbox
+    from hostd.sdk.waiting import Steps
 
 INTERVAL_MS_MAX = 60_000
 ENDS_WITHIN_S = 2.0
@@ -53,13 +55,17 @@ class Probe:
 
     def wait(self, sandbox: Sandbox, timeout: float) -> None:
         """Ask until the sandbox is ready; see ``Sandbox.wait_until_ready``."""
+        finish(self.wait_steps(sandbox, timeout))
+
+    def wait_steps(self, sandbox: Sandbox, timeout: float) -> Steps[None]:
+        """The same as steps (``waiting.py``)."""
         give_up = time.monotonic() + timeout
-        while not self._holds(sandbox):
+        while not (yield from self._holds(sandbox)):
             if time.monotonic() > give_up:
                 raise TimeoutError(f"sandbox {sandbox.object_id} was not ready in {timeout:g} s")
-            time.sleep(self._interval_s)
+            yield from pause(self._interval_s)
 
-    def _holds(self, sandbox: Sandbox) -> bool:
+    def _holds(self, sandbox: Sandbox) -> Steps[bool]:
         try:
             process = sandbox.exec(*self._command)
         except (ConflictError, ContainerStartError):
@@ -71,7 +77,7 @@ class Probe:
                 returncode=sandbox.returncode,
             ) from None
         if self._port is None:
-            return process.wait() == 0
+            return (yield from process.wait.steps()) == 0
         # Local address and port in hexadecimal, the other side's, the state.
         rows = [line.split() for line in process.stdout.read().splitlines()]
         return any(row[3:4] == [LISTENS] and row[1].endswith(f":{self._port:04X}") for row in rows)

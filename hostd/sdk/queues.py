@@ -6,12 +6,14 @@ from hostd.errors import InvalidError, QueueFullError
 from hostd.sdk.arguments import refusing
 from hostd.sdk.objects import StoredObject, objects_of_class
 from hostd.sdk.options import number
-from hostd.sdk.twin import both, both_iterate
+from hostd.sdk.twin import both, both_iterate, both_waiting
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Sequence
     from typing import Any
+
+    from hostd.sdk.waiting import Steps, Stream
 
 WAIT_S_MAX = 50.0
 """The host answers after this time; a longer wait is several requests."""
@@ -32,10 +34,10 @@ class Queue(StoredObject):
     _kind = "queue"
     objects = objects_of_class()
 
-    @both
+    @both_waiting
     def get(
         self, block: bool = True, timeout: float | None = None, *, partition: str | None = None
-    ) -> Any:
+    ) -> Steps[Any]:
         """The item at the front, which is taken out.
 
         Args:
@@ -46,10 +48,10 @@ class Queue(StoredObject):
         Raises:
             queue.Empty: there was none in time.
         """
-        items = self._take(1, block=block, timeout=timeout, partition=partition)
+        items = yield from self._take(1, block=block, timeout=timeout, partition=partition)
         return items[0] if items else None
 
-    @both
+    @both_waiting
     def get_many(
         self,
         n_values: int,
@@ -57,7 +59,7 @@ class Queue(StoredObject):
         timeout: float | None = None,
         *,
         partition: str | None = None,
-    ) -> list[Any]:
+    ) -> Steps[list[Any]]:
         """Up to ``n_values`` items: what is there, at least one of them when it may block.
 
         Raises:
@@ -65,9 +67,9 @@ class Queue(StoredObject):
         """
         if not isinstance(n_values, int) or n_values < 1:
             raise InvalidError(f"n_values is {n_values!r:.80}, expected a whole number from 1 on")
-        return self._take(n_values, block=block, timeout=timeout, partition=partition)
+        return (yield from self._take(n_values, block=block, timeout=timeout, partition=partition))
 
-    @both
+    @both_waiting
     def put(
         self,
         v: Any,
@@ -76,15 +78,15 @@ class Queue(StoredObject):
         *,
         partition: str | None = None,
         partition_ttl: float = PARTITION_TTL_S,
-    ) -> None:
+    ) -> Steps[None]:
         """Append an item.
 
         Raises:
             queue.Full: there was no room (in time).
         """
-        self._put([v], block, timeout, partition, partition_ttl)
+        yield from self._put([v], block, timeout, partition, partition_ttl)
 
-    @both
+    @both_waiting
     def put_many(
         self,
         vs: Sequence[Any],
@@ -93,13 +95,13 @@ class Queue(StoredObject):
         *,
         partition: str | None = None,
         partition_ttl: float = PARTITION_TTL_S,
-    ) -> None:
+    ) -> Steps[None]:
         """Append items; up to 1,000 or 2 MiB of them appear at the same moment.
 
         Raises:
             queue.Full: there was no room (in time).
         """
-        self._put(list(vs), block, timeout, partition, partition_ttl)
+        yield from self._put(list(vs), block, timeout, partition, partition_ttl)
 
     @both
     def len(self, *, partition: str | None = None, total: bool = False) -> int:
@@ -122,7 +124,7 @@ class Queue(StoredObject):
     @both_iterate
     def iterate(
         self, *, partition: str | None = None, item_poll_timeout: float = 0.0
-    ) -> Iterator[Any]:
+    ) -> Stream[Any]:
         """The items of a partition, which stay there.
 
         Args:
@@ -135,8 +137,8 @@ class Queue(StoredObject):
         deadline = time.monotonic() + number("item_poll_timeout", item_poll_timeout, 0, WAITS_S_MAX)
         while True:
             left_s = max(0.0, deadline - time.monotonic())
-            wanted["wait_s"] = wait_s = min(left_s, WAIT_S_MAX)
-            reply = self._ask("POST", self._path("items"), wanted, wait_s=wait_s)
+            wanted["wait_s"] = min(left_s, WAIT_S_MAX)
+            reply = yield from self._wait_for("items", wanted)
             for item in reply["items"]:
                 yield self._value(item)
             if reply["items"]:
@@ -157,6 +159,11 @@ class Queue(StoredObject):
     def _path(self, operation: str) -> str:
         return f"/api/v1/queues/{self.object_id}/{operation}"
 
+    def _wait_for(self, operation: str, body: dict[str, Any]) -> Steps[Any]:
+        from hostd.sdk.asking import ask_steps
+
+        return ask_steps(self._client, "POST", self._path(operation), body, wait_s=body["wait_s"])
+
     def _value(self, record: dict[str, str]) -> Any:
         from hostd.sdk import asking, payload
 
@@ -164,7 +171,7 @@ class Queue(StoredObject):
 
     def _take(
         self, count: int, *, block: bool, timeout: float | None, partition: str | None
-    ) -> list[Any]:
+    ) -> Steps[list[Any]]:
         import queue
 
         from hostd.sdk.asking import request_id
@@ -179,8 +186,8 @@ class Queue(StoredObject):
                 wanted["request_id"] = request_id()
                 requests.append(wanted["request_id"])
                 wanted["count"] = min(count - len(taken), 5_000)
-                wanted["wait_s"] = wait_s = 0.0 if taken else waits.next_s()
-                reply = self._ask("POST", self._path("take"), wanted, wait_s=wait_s)
+                wanted["wait_s"] = 0.0 if taken else waits.next_s()
+                reply = yield from self._wait_for("take", wanted)
                 taken += [self._value(item) for item in reply["items"]]
                 if taken and (len(taken) == count or not reply["more"]):
                     break
@@ -217,7 +224,7 @@ class Queue(StoredObject):
         timeout: float | None,
         partition: str | None,
         ttl_s: float,
-    ) -> None:
+    ) -> Steps[None]:
         import queue
 
         from hostd.sdk import asking, payload
@@ -233,9 +240,9 @@ class Queue(StoredObject):
                 "request_id": asking.request_id(),
             }
             while True:
-                body["wait_s"] = wait_s = waits.next_s()
+                body["wait_s"] = waits.next_s()
                 try:
-                    self._ask("POST", self._path("put"), body, wait_s=wait_s)
+                    yield from self._wait_for("put", body)
                     break
                 except QueueFullError as error:
                     if waits.are_over():

@@ -6,6 +6,7 @@ terminates it; any client may attach by id or name.
 
 from __future__ import annotations
 
+import functools
 import json
 import os
 import sys
@@ -20,9 +21,9 @@ from hostd.errors import (
     SandboxTimeoutError,
 )
 from hostd.sdk.arguments import checked_class, refusing
-from hostd.sdk.asking import ask
+from hostd.sdk.asking import ask_steps
 from hostd.sdk.attached import attached_fields, resolved
-from hostd.sdk.building import build_whole
+from hostd.sdk.building import build_whole, build_whole_steps
 from hostd.sdk.client import Client
 from hostd.sdk.context import environment_of, is_modal
 from hostd.sdk.dashboard import page_url
@@ -52,7 +53,16 @@ from hostd.sdk.sandbox_network import (
 from hostd.sdk.sandbox_process import ContainerProcess, StreamReader, StreamType, StreamWriter
 from hostd.sdk.sandbox_snapshot import SandboxSnapshot, path_of
 from hostd.sdk.timeouts import for_caller
-from hostd.sdk.twin import also_awaited, also_iterated, both, both_iterate, both_static
+from hostd.sdk.twin import (
+    also_awaited,
+    also_iterated,
+    both,
+    both_iterate,
+    both_static,
+    both_static_waiting,
+    both_waiting,
+)
+from hostd.sdk.waiting import finish
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
@@ -63,6 +73,7 @@ if TYPE_CHECKING:
     from hostd.sdk.options import Request
     from hostd.sdk.probes import Probe
     from hostd.sdk.sandbox_files import FileWatchEvent
+    from hostd.sdk.waiting import Steps, Wait
 
 BASE = "/api/v1/sandboxes"
 WAIT_S = 50
@@ -91,7 +102,7 @@ class Sandbox:
         self.name: str | None = record["name"]
         self.filesystem = SandboxFilesystem(client, self._path)
 
-    @both_static
+    @both_static_waiting
     def create(  # noqa: PLR0913 - Modal's keywords
         *args: str,
         app: Union[App, str, None] = None,
@@ -130,11 +141,11 @@ class Sandbox:
         environment_name: str | None = None,
         client: Client | None = None,
         _experimental_enable_snapshot: bool = False,
-    ) -> Sandbox:
+    ) -> Steps[Sandbox]:
         """Start a container with a command, or one that waits for ``exec`` until its time is over.
 
         Args:
-            isolation: ``gvisor`` or ``runc``; ``auto`` takes gVisor where the host has it.
+            isolation: ``gvisor`` or ``runc``; ``auto`` takes a recent gVisor if the host has one.
             gpu: as for a function; it then runs without gVisor.
             enable_memory_snapshot: allows ``snapshot_memory``.
             cidr_allowlist: it reaches these networks only, and no name server that is not in them.
@@ -190,11 +201,15 @@ class Sandbox:
         request.update(attached_fields("Sandbox.create", secrets, volumes or {}))
         request = resolved(request, client, environment)
         image = image or Image.debian_slim()
-        request["image_id"] = image_id = build_whole(client, image, verbose=verbose)
+        request["image_id"] = image_id = yield from build_whole_steps(
+            client, image, verbose=verbose
+        )
         request["args"] = command_in(client, image, image_id, _words(args))
-        record = client.request("POST", BASE, request, timeout=START_TIMEOUT_S)
+        record = json.loads(
+            (yield from client.request_steps("POST", BASE, request, timeout=START_TIMEOUT_S))
+        )
         for note in record.get("notes", ()):
-            print(f"hostd: {note}", file=sys.stderr)  # noqa: T201 - it is for the person
+            _tell_once(note)
         made = Sandbox(client, record)
         made._probe = readiness_probe
         return made
@@ -281,17 +296,17 @@ class Sandbox:
     @both
     def poll(self) -> int | None:
         """Its command's return code, 124 after its time, 137 when terminated; None: it runs."""
-        return self._ask(0)
+        return finish(self._ask(0))
 
-    @both
-    def wait(self, raise_on_termination: bool = True) -> int:
+    @both_waiting
+    def wait(self, raise_on_termination: bool = True) -> Steps[int]:
         """Wait until it has ended.
 
         Raises:
             SandboxTimeoutError: its time was over.
             SandboxTerminatedError: it was terminated.
         """
-        while self._ask(WAIT_S) is None:
+        while (yield from self._ask(WAIT_S)) is None:
             pass
         info = self._client.request("GET", self._path)
         end = info.get("end") or _end_in_earlier_release(info)
@@ -301,9 +316,9 @@ class Sandbox:
             raise for_caller(kind(text, returncode=info["returncode"]))
         return int(info["returncode"])
 
-    def _ask(self, wait_s: int) -> int | None:
+    def _ask(self, wait_s: int) -> Steps[int | None]:
         if self._returncode is None:
-            info = ask(self._client, "GET", f"{self._path}?wait_s={wait_s}")
+            info = yield from ask_steps(self._client, "GET", f"{self._path}?wait_s={wait_s}")
             self._returncode = info["returncode"]
         return self._returncode
 
@@ -316,8 +331,8 @@ class Sandbox:
         self._returncode = self._client.request("POST", f"{self._path}/terminate")["returncode"]
         return self._returncode if wait else None
 
-    @both
-    def wait_until_ready(self, timeout: float = 300) -> None:
+    @both_waiting
+    def wait_until_ready(self, timeout: float = 300) -> Steps[None]:
         """Wait until the ``readiness_probe`` holds that ``create`` was given.
 
         Raises:
@@ -329,7 +344,7 @@ class Sandbox:
                 f"sandbox {self.object_id} was made here without a readiness_probe",
                 hint="Sandbox.create(…, readiness_probe=hostd.Probe.with_tcp(8000))",
             )
-        self._probe.wait(self, timeout)
+        yield from self._probe.wait_steps(self, timeout)
 
     @both
     def reload_volumes(self) -> None:
@@ -545,9 +560,9 @@ class Sandbox:
     @both_iterate
     def watch(
         self, path: str, recursive: bool = False, timeout: float | None = None
-    ) -> Iterator[FileWatchEvent]:
+    ) -> Iterator[Union[FileWatchEvent, Wait]]:
         """Changes below a directory, as they happen, until none came for ``timeout`` seconds."""
-        return self.filesystem.watch(path, recursive=recursive, timeout=timeout)
+        return self.filesystem.watch.__wrapped__(path, recursive=recursive, timeout=timeout)
 
     def __enter__(self) -> Sandbox:
         return self
@@ -557,6 +572,12 @@ class Sandbox:
 
     def __repr__(self) -> str:
         return f"<hostd.Sandbox {self.object_id}>"
+
+
+@functools.lru_cache(maxsize=100)
+def _tell_once(note: str) -> None:
+    """Print a host's note, but not again for each of a program's many sandboxes."""
+    print(f"hostd: {note}", file=sys.stderr)  # noqa: T201 - it is for the person
 
 
 def _listed(client: Client, query: str) -> List[Sandbox]:

@@ -15,12 +15,14 @@ from hostd.sdk.arguments import Refused, checked_class
 from hostd.sdk.context import is_modal
 from hostd.sdk.options import check_absolute
 from hostd.sdk.twin import both, both_iterate
+from hostd.sdk.waiting import Wait
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Sequence
     from typing import IO, Any
 
     from hostd.sdk.client import Client
+    from hostd.sdk.waiting import Stream
 
 MODES = frozenset(["r", "w", "a", "x", "r+", "w+", "a+", "x+"])
 
@@ -297,7 +299,7 @@ class SandboxFilesystem:
         recursive: bool = False,
         timeout: float | None = None,
         filter: Sequence[FileWatchEventType] | None = None,
-    ) -> Iterator[FileWatchEvent]:
+    ) -> Stream[FileWatchEvent]:
         """Changes below a directory, as they happen. They are noticed from the call on.
 
         Args:
@@ -309,9 +311,10 @@ class SandboxFilesystem:
         flag = "&recursive=1" if recursive else ""
         with _errors():
             limit = WATCH_S_MAX if timeout is None else timeout
-            lines = self._client.lines("GET", self._at("watch", path) + flag, timeout=limit)
-            next(lines)  # It is watched now.
-        return (each for each in _events(lines) if not filter or each.type in filter)
+            lines = self._client.line_steps("GET", self._at("watch", path) + flag, timeout=limit)
+            while isinstance(next(lines), Wait):
+                pass  # The first line says that it is watched now.
+        return _events(lines, filter)
 
     def _change(self, **request: object) -> None:
         with _errors():
@@ -321,10 +324,14 @@ class SandboxFilesystem:
         return f"{self._base}/{what}?path={quote(check_absolute('path', path), safe='/')}"
 
 
-def _events(lines: Iterator[dict[str, Any]]) -> Iterator[FileWatchEvent]:
+def _events(
+    lines: Stream[dict[str, Any]], kinds: Sequence[FileWatchEventType] | None
+) -> Stream[FileWatchEvent]:
     try:
         for line in lines:
-            yield FileWatchEvent(line["kind"], line["path"])
+            each = line if isinstance(line, Wait) else FileWatchEvent(line["kind"], line["path"])
+            if isinstance(each, Wait) or not kinds or each.type in kinds:
+                yield each
     except TimeoutError:
         return
 

@@ -4,22 +4,30 @@ from __future__ import annotations
 
 import codecs
 import enum
+import functools
+import os
 import sys
 import threading
-from contextlib import suppress
+import time
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Union
 
-from hostd.errors import ConnectionError, Error, InvalidError, TimeoutError
+from hostd.errors import ConnectionError, Error, InvalidError, OutputLostError, TimeoutError
 from hostd.sdk.arguments import refusing
-from hostd.sdk.asking import ask
+from hostd.sdk.asking import ask_steps
+from hostd.sdk.interrupting import End, if_unwanted, in_steps, is_interrupted
 from hostd.sdk.options import whole_number
-from hostd.sdk.twin import both
+from hostd.sdk.twin import both, both_waiting
+from hostd.sdk.waiting import Wait, finish, pause
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Iterator
+    from asyncio import AbstractEventLoop
+    from collections.abc import Iterator
+    from concurrent.futures import Future
     from typing import Any
 
     from hostd.sdk.client import Client
+    from hostd.sdk.waiting import Steps, Stream
 
 WAIT_S = 50
 """Of one request; the host answers after 55 s at the latest."""
@@ -46,36 +54,23 @@ class _Subscriptable:
         return cls
 
 
-class _Cursor:
-    """A place in a stream. Apart from its reader, so that dropping that closes the connection."""
-
-    def __init__(self, client: Client, path: str, kind: StreamType) -> None:
-        self._client = client
-        self._path = path
-        self._kind = kind
-        self.taken = 0
-
-    def pieces(self) -> Iterator[bytes]:
-        """The bytes as they come; asks again after a long silence, or a restart of the host."""
-        losses = 0
-        if self._kind != StreamType.PIPE:
-            raise InvalidError(
-                f"output that goes to {self._kind.name} cannot be read", hint="use StreamType.PIPE"
-            )
-        while True:
-            try:
-                for piece in self._client.chunks("GET", f"{self._path}?after={self.taken}"):
-                    self.taken += len(piece)
-                    yield piece
-            except TimeoutError:
-                continue
-            except ConnectionError:
-                losses += 1
-                if losses > LOSSES_MAX:
-                    raise
-                ask(self._client, "GET", self._path.rpartition("/")[0])
-                continue
-            return
+def _pieces(client: Client, path: str, after: int) -> Stream[bytes]:
+    """Yield the bytes as they come. Asks again after a long silence, or a restart of the host."""
+    losses = 0
+    while True:
+        try:
+            for piece in client.chunk_steps("GET", f"{path}?after={after}"):
+                after += 0 if isinstance(piece, Wait) else len(piece)
+                yield piece
+        except TimeoutError:
+            continue
+        except ConnectionError:
+            losses += 1
+            if losses > LOSSES_MAX or is_interrupted():
+                raise
+            yield from ask_steps(client, "GET", path.rpartition("/")[0])
+            continue
+        return
 
 
 class StreamReader(_Subscriptable):
@@ -95,27 +90,48 @@ class StreamReader(_Subscriptable):
         by_line: bool = True,
     ) -> None:
         self._by_line = by_line
-        self._cursor = _Cursor(client, path, kind)
+        self._client = client
+        self._path = path
+        self._kind = kind
         self.file_descriptor = 2 if path.endswith("stderr") else 1
         self._text = text
-        self._rest = b""
-        self._chunks: Iterator[bytes] | None = None
+        self._taken = 0
+        """The bytes that have arrived, with those in ``_rest``."""
+        self._rest = bytearray()
+        self._searched = 0
+        """So many bytes of ``_rest`` have no newline."""
+        self._chunks: Stream[bytes] | None = None
 
-    @both
-    def read(self) -> Any:
-        """Everything that was not read yet, once the command has ended."""
-        self._chunks = None
-        return self._shown(b"".join([self._take_rest(), *self._cursor.pieces()]))
+    @both_waiting
+    def read(self) -> Steps[Any]:
+        """Everything that was not read yet, once the command has ended.
+
+        Raises:
+            OutputLostError: the host has not kept all of it. Reading again gives the rest.
+        """
+        self._chunks, pieces = None, []
+        with self._skipping_what_is_lost():
+            for piece in self._open():
+                if isinstance(piece, Wait):
+                    yield piece
+                else:
+                    pieces.append(piece)
+        if is_interrupted():
+            return None  # The task was cancelled, so the next read gets these bytes.
+        if_unwanted(functools.partial(self.seek, self.tell()))
+        self._taken += sum(map(len, pieces))
+        return self._shown(b"".join([self._take(len(self._rest)), *pieces]))
 
     def tell(self) -> int:
         """How many bytes were read."""
-        return self._cursor.taken - len(self._rest)
+        return self._taken - len(self._rest)
 
     @both
     def seek(self, offset: int) -> None:
         """Go on reading at this byte."""
-        self._cursor.taken = whole_number("offset", offset, 0, 1 << 62)
-        self._chunks, self._rest = None, b""
+        self._taken = whole_number("offset", offset, 0, 1 << 62)
+        self._chunks = None
+        self._take(len(self._rest))
 
     @both
     def close(self) -> None:
@@ -126,47 +142,69 @@ class StreamReader(_Subscriptable):
         """The same."""
         self._chunks = None
 
+    def __aiter__(self) -> StreamReader:
+        return self
+
     async def __anext__(self) -> Any:
-        async for line in self._lines():
-            return line
-        raise StopAsyncIteration
+        while not (line := self._whole_line()):
+            # A generator that was cancelled or has failed is not used again.
+            chunks, self._chunks = self._chunks or self._open(), None
+            with self._skipping_what_is_lost():
+                piece = await in_steps(chunks)
+            if isinstance(piece, End):
+                if not self._rest:
+                    raise StopAsyncIteration
+                return self._shown(self._take(len(self._rest)))
+            self._add(chunks, piece)
+        return self._shown(line)
 
     def __iter__(self) -> StreamReader:
         return self
 
     def __next__(self) -> Any:
-        line = self._line()
-        if not line:
-            raise StopIteration
+        while not (line := self._whole_line()):
+            chunks, self._chunks = self._chunks or self._open(), None
+            with self._skipping_what_is_lost():
+                piece = next((each for each in chunks if not isinstance(each, Wait)), None)
+            if piece is None:
+                if not self._rest:
+                    raise StopIteration
+                return self._shown(self._take(len(self._rest)))
+            self._add(chunks, piece)
         return self._shown(line)
 
-    def __aiter__(self) -> AsyncIterator[Any]:
-        return self._lines()
+    def _open(self) -> Stream[bytes]:
+        if self._kind != StreamType.PIPE:
+            raise InvalidError(
+                f"output that goes to {self._kind.name} cannot be read", hint="use StreamType.PIPE"
+            )
+        return _pieces(self._client, self._path, self._taken)
 
-    async def _lines(self) -> AsyncIterator[Any]:
-        import asyncio
+    @contextmanager
+    def _skipping_what_is_lost(self) -> Iterator[None]:
+        try:
+            yield
+        except OutputLostError as error:
+            self.seek(error.fields["kept_from"])
+            raise
 
-        loop = asyncio.get_running_loop()
-        while line := await loop.run_in_executor(None, self._line):
-            yield self._shown(line)
+    def _add(self, chunks: Stream[bytes], piece: bytes) -> None:
+        self._chunks = chunks
+        self._taken += len(piece)
+        self._rest += piece
 
-    def _line(self) -> bytes:
-        """The next line, or what is left at the end."""
-        if self._chunks is None:
-            self._chunks = self._cursor.pieces()
-        while b"\n" not in self._rest:
-            if self._rest and not self._by_line and not (self._text and _is_cut(self._rest)):
-                return self._take_rest()
-            piece = next(self._chunks, b"")
-            if not piece:
-                return self._take_rest()
-            self._rest += piece
-        line, _, self._rest = self._rest.partition(b"\n")
-        return line + b"\n"
+    def _whole_line(self) -> bytes:
+        """Take the next line out of what has arrived; empty if more must arrive first."""
+        if end := self._rest.find(b"\n", self._searched) + 1:
+            return self._take(end)
+        self._searched = len(self._rest)
+        is_enough = not self._by_line and not (self._text and _is_cut(bytes(self._rest)))
+        return self._take(len(self._rest)) if is_enough else b""
 
-    def _take_rest(self) -> bytes:
-        rest, self._rest = self._rest, b""
-        return rest
+    def _take(self, count: int) -> bytes:
+        taken, self._searched = bytes(self._rest[:count]), 0
+        del self._rest[:count]
+        return taken
 
     def _shown(self, data: bytes) -> Text:
         return data.decode("utf-8", "replace") if self._text else data
@@ -196,8 +234,8 @@ class StreamWriter:
         """End the input, after what was written."""
         self._is_over = True
 
-    @both
-    def drain(self) -> None:
+    @both_waiting
+    def drain(self) -> Steps[None]:
         """Send what was written, and the end if it was said.
 
         Raises:
@@ -205,8 +243,9 @@ class StreamWriter:
         """
         data, self._waiting = bytes(self._waiting), bytearray()
         eof = "?eof=1" if self._is_over else ""
-        for _ in self._client.chunks("POST", f"{self._path}{eof}", data):
-            pass
+        for each in self._client.chunk_steps("POST", f"{self._path}{eof}", data):
+            if isinstance(each, Wait):
+                yield each
 
 
 @refusing("attach")
@@ -236,18 +275,10 @@ class ContainerProcess(_Subscriptable):
         )
         self.stdin = StreamWriter(client, f"{path}/stdin")
         self._printers = [
-            threading.Thread(target=self._print, args=(name,), daemon=True)
+            _print_in_background(StreamReader(client, f"{path}/{name}", text=True))
             for name, kind in (("stdout", stdout), ("stderr", stderr))
             if kind == StreamType.STDOUT
         ]
-        for printer in self._printers:
-            printer.start()
-
-    def _print(self, stream: str) -> None:
-        with suppress(Error):  # ``wait`` tells of a host that is gone.
-            for line in StreamReader(self._client, f"{self._path}/{stream}", text=True):
-                sys.stdout.write(line)
-                sys.stdout.flush()
 
     @property
     def returncode(self) -> int | None:
@@ -257,19 +288,47 @@ class ContainerProcess(_Subscriptable):
     @both
     def poll(self) -> int | None:
         """Its return code, or None while it runs."""
-        return self._ask(0)
+        return finish(self._ask(0))
 
-    @both
-    def wait(self) -> int:
+    @both_waiting
+    def wait(self) -> Steps[int]:
         """Wait for its end: its exit status, 128 + n after signal n, -1 when its time was over."""
-        while (returncode := self._ask(WAIT_S)) is None:
+        while (returncode := (yield from self._ask(WAIT_S))) is None:
             pass
-        for printer in self._printers:
-            printer.join(WAIT_S)
+        until_s = time.monotonic() + WAIT_S
+        while not all(each.done() for each in self._printers) and time.monotonic() < until_s:
+            yield from pause(0.002)
         return returncode
 
-    def _ask(self, wait_s: int) -> int | None:
+    def _ask(self, wait_s: int) -> Steps[int | None]:
         if self._returncode is None:
-            info = ask(self._client, "GET", f"{self._path}?wait_s={wait_s}")
+            info = yield from ask_steps(self._client, "GET", f"{self._path}?wait_s={wait_s}")
             self._returncode = info["returncode"]
         return self._returncode
+
+
+def _print_in_background(reader: StreamReader) -> Future[None]:
+    """Copy a stream to standard output. One thread serves all streams of the program."""
+    import asyncio
+
+    async def copy() -> None:
+        with suppress(Error):  # ``wait`` tells of a host that is gone.
+            while True:
+                try:
+                    async for line in reader:
+                        sys.stdout.write(line)
+                        sys.stdout.flush()
+                    return
+                except OutputLostError as error:
+                    sys.stdout.write(f"hostd: {error.text}\n")
+
+    return asyncio.run_coroutine_threadsafe(copy(), _printing_loop(os.getpid()))
+
+
+@functools.cache
+def _printing_loop(_pid: int) -> AbstractEventLoop:
+    import asyncio
+
+    loop = asyncio.SelectorEventLoop()
+    threading.Thread(target=loop.run_forever, name="hostd-print", daemon=True).start()
+    return loop

@@ -90,9 +90,10 @@ class AppRun:
             self._app.session.stop(_reason(error))
 
     async def __aenter__(self) -> App:
-        import asyncio
+        from hostd.sdk.interrupting import in_thread
 
-        return await asyncio.get_running_loop().run_in_executor(None, self.__enter__)
+        app: App = await in_thread(self.__enter__)
+        return app
 
     async def __aexit__(
         self,

@@ -97,8 +97,9 @@ async def spawn_async(
         stream.later(lambda: stream.send(header, [payload]))
         found = await asyncio.wrap_future(answer.future)
     except ConnectionError:
-        again = asyncio.get_running_loop().run_in_executor
-        found = await again(None, _send, function, call_id, header, [payload])
+        from hostd.sdk.interrupting import in_thread
+
+        found = await in_thread(lambda: _send(function, call_id, header, [payload]))
     finally:
         stream.drop(call_id)
     return _call_of(function, found)

@@ -1,9 +1,9 @@
 """Methods that block, with an ``aio`` twin for event loops: ``x.get()`` and ``await x.get.aio()``.
 
-The twin runs the method in a thread of its own (``interrupting.py``). That is right for whatever
-waits for one answer of the API; calls of functions, which may be many at once, have their own
-asynchronous code. Wrong arguments are refused at once. Imported at definition time, so it loads
-nothing.
+The twin runs the method in a thread of its own (``interrupting.py``). That is right for a request
+that the API answers at once. A method that may wait for long is a generator of steps, and needs no
+thread while it waits (``waiting.py``). Calls of functions have their own asynchronous code. Wrong
+arguments are refused at once. Imported at definition time, so it loads nothing.
 """
 
 from __future__ import annotations
@@ -17,9 +17,11 @@ from hostd.sdk.generic import Generic
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterator
-    from typing import Any, TypeVar, overload
+    from typing import Any, TypeVar, Union, overload
 
     from typing_extensions import Concatenate, ParamSpec
+
+    from hostd.sdk.waiting import Steps, Wait
 
     P = ParamSpec("P")
     F = TypeVar("F")
@@ -76,28 +78,49 @@ class Both(Generic[P, R]):
         return result
 
 
+class BothWaiting(Both[P, R]):
+    """The same for a method that is a generator of steps."""
+
+    def __init__(self, method: Callable[P, Steps[R]]) -> None:
+        super().__init__(method)  # type: ignore[arg-type]  # Only ``steps`` is called.
+        self.steps = method
+
+    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
+        """Do it and wait."""
+        from hostd.sdk.waiting import finish
+
+        _warn_user(self.__wrapped__)
+        return finish(self.steps(*args, **kwargs))
+
+    async def aio(self, *args: P.args, **kwargs: P.kwargs) -> R:
+        """Do it without blocking the event loop; cancelling the task ends the request."""
+        from hostd.sdk.interrupting import in_steps
+
+        result: R = (await in_steps(self.steps(*args, **kwargs))).result
+        return result
+
+
 class BothIterate(Generic[P, R]):
     """A generator method that can also be iterated with ``async for`` through ``aio``."""
 
-    def __init__(self, method: Callable[P, Iterator[R]]) -> None:
+    def __init__(self, method: Callable[P, Iterator[Union[R, Wait]]]) -> None:
         self.__wrapped__ = method
         self.__name__ = getattr(method, "__name__", "")
         self.__doc__ = getattr(method, "__doc__", None)
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Iterator[R]:
         """Iterate, blocking."""
+        from hostd.sdk.waiting import values
+
         _warn_user(self.__wrapped__)
-        return self.__wrapped__(*args, **kwargs)
+        return values(self.__wrapped__(*args, **kwargs))
 
     async def aio(self, *args: P.args, **kwargs: P.kwargs) -> AsyncIterator[R]:
         """Iterate without blocking the event loop."""
-        from hostd.sdk.interrupting import in_thread
+        from hostd.sdk.interrupting import End, in_steps, in_thread
 
-        iterator, end = self.__wrapped__(*args, **kwargs), object()
-        while True:
-            value: Any = await in_thread(lambda: next(iterator, end))
-            if value is end:
-                return
+        iterator = await in_thread(lambda: self.__wrapped__(*args, **kwargs))
+        while not isinstance(value := await in_steps(iterator), End):
             yield value
 
 
@@ -122,10 +145,30 @@ class both(Generic[S, P, R]):
         return Both(self.__wrapped__.__get__(owner, kind))
 
 
+class both_waiting(both[S, P, R]):
+    """Turn a method that is a generator of steps into a blocking one with an ``aio`` twin."""
+
+    def __init__(self, method: Callable[Concatenate[S, P], Steps[R]]) -> None:
+        super().__init__(method)  # type: ignore[arg-type]  # BothWaiting takes out the result.
+
+    if TYPE_CHECKING:
+
+        @overload
+        def __get__(self, owner: None, kind: type[S]) -> both_waiting[S, P, R]: ...
+        @overload
+        def __get__(self, owner: S, kind: type[S] | None = None) -> BothWaiting[P, R]: ...
+
+    def __get__(self, owner: Any, kind: Any = None) -> Any:
+        """Bind it to an object, as functions do."""
+        if owner is None:
+            return self
+        return BothWaiting(self.__wrapped__.__get__(owner, kind))
+
+
 class both_iterate(Generic[S, P, R]):
     """Give a generator method of a class its ``aio`` twin."""
 
-    def __init__(self, method: Callable[Concatenate[S, P], Iterator[R]]) -> None:
+    def __init__(self, method: Callable[Concatenate[S, P], Iterator[Union[R, Wait]]]) -> None:
         self.__wrapped__ = checked(method)
         self.__doc__ = getattr(method, "__doc__", None)
 
@@ -164,6 +207,13 @@ class both_static(Generic[P, R]):
     def __get__(self, owner: object, kind: Any = None) -> Both[P, R]:
         """The same from the class and from its objects."""
         return self._both
+
+
+class both_static_waiting(both_static[P, R]):
+    """The same for a generator of steps."""
+
+    def __init__(self, function: Callable[P, Steps[R]]) -> None:
+        self._both = BothWaiting(checked(getattr(function, "__func__", function)))
 
 
 def also_in_loops(function: F) -> F:

@@ -4,7 +4,9 @@ import asyncio
 
 import pytest
 
+from hostd.agent.entry import overflow
 from hostd.agent.entry.spool import Spool
+from hostd.errors import OutputLostError, StorageFullError
 
 pytestmark = pytest.mark.anyio
 
@@ -27,7 +29,35 @@ async def test_unread_output_keeps_its_end_and_stops_nobody():
     for number in range(100):
         await spool.write(b"%04d" % number)
     spool.close()
-    assert await everything(spool) == b"9700980099"[-10:]
+    with pytest.raises(OutputLostError, match="has written 400 bytes") as raised:
+        await everything(spool)
+    assert await everything(spool, raised.value.fields["kept_from"]) == b"9700980099"
+
+
+def no_room(_size):
+    raise StorageFullError("full")
+
+
+@pytest.mark.parametrize("limit", [None, "STREAM_BYTES_MAX", "HOST_BYTES_MAX", "disk"])
+async def test_the_beginning_is_kept_on_the_disk_while_it_fits(tmp_path, monkeypatch, limit):
+    if limit not in (None, "disk"):
+        monkeypatch.setattr(overflow, limit, 200)
+    spool, space = Spool(10), overflow.OverflowSpace(tmp_path, no_room if limit == "disk" else int)
+    spool.overflow_into(space)
+    for number in range(100):
+        await spool.write(b"%04d" % number)
+    spool.close()
+    if limit is None:
+        whole = b"".join(b"%04d" % number for number in range(100))
+        assert [await everything(spool, at) for at in (0, 7, 395)] == [
+            whole,
+            whole[7:],
+            whole[395:],
+        ]
+    else:
+        with pytest.raises(OutputLostError):
+            await everything(spool)
+    assert list(tmp_path.iterdir()) == []
 
 
 async def test_a_reader_gets_every_byte_although_the_writer_is_faster():

@@ -23,6 +23,7 @@ from msgspec.structs import replace
 
 from hostd.agent.attempt import Attempt, HostParts, Record
 from hostd.agent.entry.journal import Command, Journal
+from hostd.agent.entry.overflow import OverflowSpace
 from hostd.agent.entry.process import LastingCommand, adopt_commands, time_left_s
 from hostd.agent.saved_state import SavedContainer
 from hostd.clock import scaled
@@ -88,6 +89,8 @@ class InteractiveAttempt(Attempt):
         """When its time limit ends it, on the monotonic clock."""
         self.changing = asyncio.Lock()
         """Is held by whoever adds to what the end must remove; the end waits for it."""
+        self.overflow_space: OverflowSpace | None = None
+        """Where long output of its commands is kept. Without it, only the end is."""
         self._saved = saved
         self._shim = parts.allocations.runtime.shim
         self._has_ended = asyncio.Event()
@@ -219,6 +222,8 @@ class InteractiveAttempt(Attempt):
     def adopt_commands(self, container: Container, main_id: str) -> None:
         """Take over the commands of an earlier daemon from the shim."""
         self.processes.update((each.id, each) for each in adopt_commands(self._shim, container))
+        for each in self.processes.values():
+            each.overflow_into(self.overflow_space)
         self.main = self.processes.get(main_id)
         if main_id and self.main is None:
             self.end(TERMINATED, "its command was lost while hostd was away", "lost")
@@ -234,6 +239,7 @@ class InteractiveAttempt(Attempt):
         )
         self._shim.hold(f"{self.id}/{process_id}", [journal.fd])
         process = self.processes[process_id] = LastingCommand(journal, made)
+        process.overflow_into(self.overflow_space)
         ended = [key for key, each in self.processes.items() if each.returncode is not None]
         for key in ended[:-ENDED_PROCESSES_MAX]:
             del self.processes[key]

@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable
 
 from hostd.agent.entry.journal import Journal
+from hostd.agent.entry.overflow import OverflowSpace
 from hostd.agent.entry.spool import Spool
 from hostd.model import ProcessInfo
 from hostd.runtime import Container, ExecProcess
@@ -54,6 +55,11 @@ class LastingCommand:
     def spool(self, stream: str) -> Spool:
         """Return ``stdout`` or ``stderr`` by its name."""
         return self.stderr if stream == "stderr" else self.stdout
+
+    def overflow_into(self, space: OverflowSpace | None) -> None:
+        """Keep on the disk what does not fit the memory."""
+        self.stdout.overflow_into(space)
+        self.stderr.overflow_into(space)
 
     def record_in(self, recorder: Recorder) -> None:
         """Copy the output to a log too, beginning with what the recorder has not had yet."""

@@ -2,7 +2,7 @@
 
 Bytes are numbered from 0. The last ``BYTES_MAX`` are kept, whoever reads or not: a process that
 nobody reads must not stop. While somebody does read, nothing is lost for them: the process is made
-to wait instead, as a pipe would.
+to wait instead, as a pipe would. With an ``Overflow``, earlier bytes are kept too while they fit.
 """
 
 from __future__ import annotations
@@ -11,7 +11,8 @@ import asyncio
 import itertools
 from collections.abc import AsyncGenerator, Callable
 
-from hostd.errors import ConflictError
+from hostd.agent.entry.overflow import Overflow, OverflowSpace
+from hostd.errors import ConflictError, OutputLostError
 
 BYTES_MAX = 4 * 2**20
 """Of one stream."""
@@ -31,6 +32,8 @@ class Spool:
         self._data = bytearray()
         self._begin = 0
         """The number of the first byte that is kept."""
+        self._overflow: Overflow | None = None
+        """Has all bytes before ``_begin``, and maybe some more."""
         self._is_closed = False
         self._changed = asyncio.Event()
         self._serial = itertools.count()
@@ -48,6 +51,11 @@ class Spool:
     def restore(self, begin: int, data: bytes) -> None:
         """Begin with what another one had kept, from the byte of this number on."""
         self._begin, self._data = begin, bytearray(data)
+
+    def overflow_into(self, space: OverflowSpace | None) -> None:
+        """Keep the bytes that leave the memory, unless some are gone already."""
+        if space is not None and not self._begin:
+            self._overflow = Overflow(space)
 
     def since(self, place: int) -> bytes:
         """Return all that is still kept from this byte on."""
@@ -87,6 +95,7 @@ class Spool:
                     await self._wait_change()
             except TimeoutError:
                 break
+        await self._keep_in_overflow(self.end + len(data) - self._bytes_max)
         self._data += data
         surplus = len(self._data) - self._bytes_max
         if surplus > 0:
@@ -95,6 +104,24 @@ class Spool:
         self._wake()
         self._on_change()
 
+    async def _keep_in_overflow(self, until: int) -> None:
+        """Save what is about to be dropped, and more, so that few writes wait for the disk."""
+        if self._overflow is None or (saved := self._overflow.size_bytes) >= until:
+            return
+        if not await self._overflow.append(bytes(self._data[saved - self._begin :])):
+            self._overflow = None
+
+    def check_kept(self, place: int) -> None:
+        """Raise OutputLostError unless everything from this byte on is kept."""
+        if place < self._begin and self._overflow is None:
+            raise OutputLostError(
+                f"the command has written {self.end:,} bytes, and its host has kept only the last"
+                f" {len(self._data):,}",
+                hint="read the output while the command runs, or let it write to a file;"
+                " reading again gives what is kept",
+                kept_from=self._begin,
+            )
+
     def close(self) -> None:
         """Nothing more will come."""
         self._is_closed = True
@@ -102,14 +129,21 @@ class Spool:
         self._on_change()
 
     async def read(self, after: int = 0) -> AsyncGenerator[bytes, None]:
-        """Everything from this byte on that is still kept, then what comes, until the end."""
+        """Everything from this byte on, then what comes, until the end.
+
+        Raises:
+            OutputLostError: the next byte is not kept any more.
+        """
         reader = next(self._serial)
-        place = self._readers[reader] = max(after, self._begin)
+        place = self._readers[reader] = after
         try:
             while True:
-                place = max(place, self._begin)
-                offset = place - self._begin
-                piece = bytes(self._data[offset : offset + PIECE_BYTES])
+                self.check_kept(place)
+                if (offset := place - self._begin) < 0:
+                    assert self._overflow is not None
+                    piece = await self._overflow.read(place, PIECE_BYTES)
+                else:
+                    piece = bytes(self._data[offset : offset + PIECE_BYTES])
                 if piece:
                     yield piece
                     place = self._readers[reader] = place + len(piece)

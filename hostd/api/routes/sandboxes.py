@@ -20,7 +20,7 @@ from hostd.control.access.guest_grants import GuestGrants
 from hostd.control.apps.registration import Registration
 from hostd.control.hosts.host_client import HERE
 from hostd.control.work.sandboxes import SandboxControl, row_of
-from hostd.errors import ConflictError, InvalidError, NotFoundError
+from hostd.errors import ConflictError, InvalidError, NotFoundError, OutputLostError
 from hostd.fs import FileSystem
 from hostd.ids import is_guest
 from hostd.model import (
@@ -307,17 +307,22 @@ async def show_process(
 async def read_process(
     entrance: Entrance, request: web.Request, ref: str, process_text: str, stream: str
 ) -> web.StreamResponse:
-    """What a command writes, until it ends."""
+    """What a command writes, until it ends. Output that is not kept any more is an error."""
     process = await entrance.command(request, ref, process_text)
     spool = {"stdout": process.stdout, "stderr": process.stderr}.get(stream)
     if spool is None:
         raise NotFoundError("a command has the streams stdout and stderr")
     after = whole_number("after", request.query.get("after", "0"))
+    spool.check_kept(after)
     response = web.StreamResponse(headers={"Cache-Control": "no-store"})
     response.content_type = "application/octet-stream"
     await response.prepare(request)
-    async for piece in spool.read(after):
-        await response.write(piece)
+    try:
+        async for piece in spool.read(after):
+            await response.write(piece)
+    except OutputLostError:
+        if request.transport is not None:
+            request.transport.abort()  # The client asks again, and then gets the error.
     return response
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import select
 import socket
 import threading
 from collections.abc import AsyncIterator
@@ -18,6 +19,7 @@ from hostd.errors import ConfigError, ConnectionError, InvalidError
 from hostd.peer.people import PeopleTLS
 from hostd.peer.trust import Trust, make_ca, name_in_certificate, new_key, sign_server
 from hostd.sdk.client import Client
+from hostd.sdk.interrupting import in_steps
 from hostd.sdk.tls import TLS
 from tests.unit.peer.hosts_on_loopback import NOW, trusts
 from tests.unit.peer.one_host import Host
@@ -26,11 +28,13 @@ BEYOND = "0.0.0.0:0"
 
 
 @asynccontextmanager
-async def serving(tls: PeopleTLS) -> AsyncIterator[str]:
+async def serving(tls: PeopleTLS, release: asyncio.Event | None = None) -> AsyncIterator[str]:
     """A server like the API's; its address."""
 
     async def answer(request: web.BaseRequest) -> web.Response:
         is_ca = request.path == "/ca.crt"
+        if request.path == "/late":
+            await release.wait()
         return web.Response(text=tls.ca_certificate if is_ca else '"hello"')
 
     runner = web.ServerRunner(web.Server(answer))
@@ -45,6 +49,18 @@ async def serving(tls: PeopleTLS) -> AsyncIterator[str]:
 async def ask(url: str, ca: str | None) -> object:
     with closing(Client(url=url, ca=ca)) as client:
         return await asyncio.to_thread(client.request, "GET", "/")
+
+
+async def test_session_tickets_do_not_take_a_thread_from_a_waiting_request(host: Host) -> None:
+    tls, release = PeopleTLS(host.config, host.cluster, SystemClock()), asyncio.Event()
+    async with serving(tls, release) as url:
+        with closing(Client(url=url, ca=tls.ca_fingerprint)) as client:
+            steps = client.request_steps("GET", "/late")
+            wait = await asyncio.to_thread(next, steps)
+            assert (await asyncio.to_thread(select.select, [wait.sock], [], [], 30))[0]
+            assert not wait.is_over()
+            release.set()
+            assert (await in_steps(steps)).result == b'"hello"'
 
 
 async def test_the_clusters_ca_is_known_by_its_fingerprint_or_as_a_file(host: Host) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from types import FrameType
 
 import pytest
@@ -50,7 +51,9 @@ def test_an_interrupt_at_any_step_leaves_the_flag_usable(name: str) -> None:
     while True:
         flag = ThreadFlag()
         flag.raise_()
-        was_interrupted = interrupted_after(steps, flag, name)
+        # An interrupt inside an except block stays its thread's current exception for good.
+        with ThreadPoolExecutor(1) as pool:
+            was_interrupted = pool.submit(interrupted_after, steps, flag, name).result()
         assert wakes(flag), f"after {steps} steps of {name}"
         if not was_interrupted:
             break

@@ -1,0 +1,94 @@
+"""Lets one piece of code wait in a blocking program, and without a thread in an event loop.
+
+An operation that may wait for long is a generator of *steps*. Before it would block, it yields a
+``Wait``. A blocking caller ignores that, and the operation blocks as usual (``finish``). An event
+loop does the waiting itself, and runs only the short steps between two waits in threads
+(``interrupting.in_steps``). A generator may also yield values between its waits (``values``).
+"""
+
+from __future__ import annotations
+
+import time
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    import io
+    import socket
+    from collections.abc import Generator, Iterator
+    from typing import TypeVar, Union
+
+    T = TypeVar("T")
+    Steps = Generator["Wait", None, T]
+    Stream = Generator[Union[T, "Wait"], None, None]
+
+
+class Wait:
+    """A pause, or a wait until a connection has something to read."""
+
+    def __init__(
+        self,
+        timeout_s: float,
+        sock: socket.socket | None = None,
+        reader: io.BufferedReader | None = None,
+    ) -> None:
+        self.until_s = time.monotonic() + timeout_s
+        self.sock = sock
+        self._reader = reader
+        self.has_passed = False
+        """An event loop has waited for the whole time."""
+
+    def is_over(self) -> bool:
+        """Return whether the next step can go on at once. Does not block."""
+        if self.has_passed or self.sock is None or self._reader is None:
+            return self.has_passed
+        import socket
+
+        timeout_s = self.sock.gettimeout()
+        try:
+            self.sock.settimeout(0)
+            # Bytes may lie in the reader or in TLS, and a readable socket may have none for us.
+            if self._reader.peek(1):
+                return True
+            return not socket.socket.recv(self.sock, 1, socket.MSG_PEEK)  # The end.
+        except BlockingIOError:
+            return False
+        except OSError:
+            return True  # The next step finds the connection broken.
+        finally:
+            self.sock.settimeout(timeout_s)
+
+
+def pause(seconds: float) -> Steps[None]:
+    """Sleep."""
+    yield (wait := Wait(seconds))
+    if not wait.has_passed:
+        time.sleep(seconds)
+
+
+def readable(sock: socket.socket, reader: io.BufferedReader) -> Steps[None]:
+    """Let an event loop wait for the next bytes, as long as the socket's timeout allows."""
+    yield (wait := Wait(sock.gettimeout() or 0.0, sock, reader))
+    if wait.has_passed:
+        import socket
+
+        raise socket.timeout("timed out")
+
+
+def finish(steps: Steps[T]) -> T:
+    """Run an operation to its end, blocking, and return its result."""
+    try:
+        while True:
+            next(steps)
+    except StopIteration as end:
+        result: T = end.value
+        return result
+
+
+def values(stream: Iterator[Union[T, Wait]]) -> Iterator[T]:
+    """Yield the values of a stream, blocking between them."""
+    try:
+        for each in stream:
+            if not isinstance(each, Wait):
+                yield each
+    finally:
+        getattr(stream, "close", int)()
