@@ -84,7 +84,7 @@ class _Connection(http.client.HTTPConnection):
 
 
 @refusing(
-    *("anonymous", "from_access_token", "from_credentials", "from_oauth_credentials", "verify"),
+    *("anonymous", "from_access_token", "from_oauth_credentials", "verify"),
     *("get_input_plane_metadata", "get_stub", "is_closed", "stub"),
 )
 class Client:
@@ -118,6 +118,21 @@ class Client:
         self._lock = threading.Lock()
         if socket_path is None and url is None:
             self._socket_path = DEFAULT_SOCKET
+
+    @also_awaited
+    @classmethod
+    def from_credentials(cls, token_id: str = "", token_secret: str = "") -> Client:
+        """Return ``from_env()`` for the placeholders that ``import modal`` puts into its variables.
+
+        Raises:
+            InvalidError: these are other credentials.
+        """
+        from hostd.sdk.as_modal import PLACEHOLDER_TOKEN
+        from hostd.sdk.differences import refusal
+
+        if {token_id, token_secret} != {PLACEHOLDER_TOKEN}:
+            raise refusal("Client.from_credentials")
+        return cls.from_env()
 
     @also_awaited
     @classmethod

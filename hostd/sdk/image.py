@@ -13,7 +13,7 @@ import sys
 from hostd.errors import InvalidError
 from hostd.sdk.arguments import checked, checked_class, refusing
 from hostd.sdk.context import is_local, is_modal
-from hostd.sdk.installers import Installers, conda_python, python_steps, step_fields
+from hostd.sdk.installers import Installers, conda_python, package_words, python_steps, step_fields
 from hostd.sdk.options import check_env, check_name, flag
 from hostd.sdk.twin import also_awaited, both, both_waiting
 
@@ -191,7 +191,7 @@ class Image(Installers):
     ) -> Image:
         """Install Debian packages."""
         own = step_fields("apt_install", env, secrets, gpu=gpu)
-        names = " ".join(_quoted(flat("apt_install", packages)))
+        names = " ".join(_quoted(package_words("apt_install", packages, sort=False)))
         if not names:
             return self
         if not is_modal():  # Modal's brings what they recommend, and keeps the lists.
@@ -214,7 +214,7 @@ class Image(Installers):
     ) -> Image:
         """Install Python packages with pip, as one layer."""
         own = step_fields("pip_install", env, secrets, gpu=gpu)
-        names = sorted(flat("pip_install", packages))
+        names = package_words("pip_install", packages)
         if not names:
             return self
         options = pip_options(find_links, index_url, extra_index_url, pre=pre, extra=extra_options)
@@ -312,7 +312,11 @@ class Image(Installers):
 
     def env(self, variables: Mapping[str, str]) -> Image:
         """Set environment variables."""
-        return self._then({"op": "env", "variables": check_env("Image.env", variables)})
+        from hostd.sdk.installers import keep_path_at_login
+
+        known = check_env("Image.env", variables)
+        login = [keep_path_at_login()] if "PATH" in known else []
+        return self._then({"op": "env", "variables": known}, *login)
 
     def workdir(self, path: str | PurePath) -> Image:
         """Change the working directory."""

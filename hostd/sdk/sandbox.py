@@ -82,6 +82,8 @@ START_TIMEOUT_S = 300.0
 SNAPSHOT_TIMEOUT_S = 55
 TTL_S, TTL_S_MAX = 30 * 86_400, 3_650 * 86_400
 LIFE_S_MAX = 7 * 86_400
+ARG_MAX_BYTES = 1 << 16
+"""Modal's limit for a whole command. Libraries send longer commands as files."""
 WORD_LENGTH_MAX = 131_071
 """Of an argument in Linux (MAX_ARG_STRLEN)."""
 
@@ -267,6 +269,11 @@ class Sandbox:
         return self
 
     @both
+    def _get_task_id(self, *_: object, **__: object) -> str:
+        """Return the id by which its logs are found. SWE-ReX calls this method of Modal's."""
+        return self.object_id
+
+    @both
     def get_dashboard_url(self) -> str:
         """Its page in the web UI."""
         return page_url(self._client, f"/sandboxes/{self.object_id}")
@@ -389,7 +396,8 @@ class Sandbox:
             raise InvalidError("exec was given no command", hint='sandbox.exec("ls", "-l")')
         request = {
             "args": _words(args),
-            "timeout_s": _optional_s("timeout", timeout),
+            # On Modal a timeout of 0 means that there is none.
+            "timeout_s": _optional_s("timeout", (timeout or None) if is_modal() else timeout),
             "workdir": _workdir(workdir),
             "env": check_env("env", dict(env or {})),
             "tty": pty,
@@ -399,7 +407,14 @@ class Sandbox:
                 attached_fields("Sandbox.exec", secrets, {}), self._client, self._environment
             ),
         }
-        info = self._client.request("POST", f"{self._path}/processes", request)
+        try:
+            info = self._client.request("POST", f"{self._path}/processes", request)
+        except ConflictError as error:
+            if not is_modal() or self._client.request("GET", self._path)["returncode"] is None:
+                raise
+            from hostd.sdk import modal_errors
+
+            raise modal_errors.NotFoundError(error.text, hint=error.hint) from None
         path = f"{self._path}/processes/{info['id']}"
         by_line = bufsize == 1 or not is_modal()
         return ContainerProcess(
@@ -521,6 +536,9 @@ class Sandbox:
         policy = policy_fields(outbound_cidr_allowlist, outbound_domain_allowlist)
         self._client.request("PUT", f"{self._path}/network", policy)
 
+    # Modal's earlier name, which Harbor uses.
+    _experimental_set_outbound_network_policy = set_outbound_network_policy
+
     @both
     def network_denials(self) -> List[tuple[str, str]]:
         """What its allow-lists refused: ``domain``, ``outbound`` or ``inbound``, and which."""
@@ -540,7 +558,10 @@ class Sandbox:
     @both
     def open(self, path: str, mode: str = "r") -> IO[Any]:
         """Open one of its files, as ``open`` does."""
-        return self.filesystem.open(path, mode)
+        from hostd.sdk.modal_file import FileIO
+
+        file = self.filesystem.open(path, mode)
+        return FileIO(file) if is_modal() else file  # type: ignore[return-value]  # it passes all on
 
     @both
     def ls(self, path: str = "/") -> List[str]:

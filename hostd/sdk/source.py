@@ -152,23 +152,6 @@ def _leads_away(entry: Entry) -> bool:
     )
 
 
-def project_dependencies(path: str, extras: list[str]) -> list[str]:
-    """What a ``pyproject.toml`` depends on, sorted.
-
-    Raises:
-        InvalidError: it cannot be read, or has no such extra.
-    """
-    project = read_toml(path).get("project", {})
-    names = list(project.get("dependencies", []))
-    optional = project.get("optional-dependencies", {})
-    for extra in extras:
-        if extra not in optional:
-            known = ", ".join(sorted(optional)) or "none"
-            raise InvalidError(f"{path} has no extra {extra!r:.80}", hint=f"it has: {known}")
-        names += optional[extra]
-    return sorted(names)
-
-
 def read_toml(path: str) -> dict[str, Any]:
     """The content of a TOML file.
 
