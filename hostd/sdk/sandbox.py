@@ -269,7 +269,7 @@ class Sandbox:
         return self
 
     @both
-    def _get_task_id(self, *_: object, **__: object) -> str:
+    def _get_task_id(self, /, *_: object, **__: object) -> str:
         """Return the id by which its logs are found. SWE-ReX calls this method of Modal's."""
         return self.object_id
 
