@@ -751,7 +751,7 @@ keep_installer() {
 # --- the service ---------------------------------------------------------------------------------
 
 environment_lines() {
-    echo "# Environment of the daemon: any HOSTD_ variable of docs/configuration.md. Written by install.sh."
+    echo "# Environment of the daemon: any HOSTD_ variable of docs/reference/configuration.md. Written by install.sh."
     echo "HOSTD_DATA_DIR=$data_dir"
     for variable in http_proxy https_proxy no_proxy HTTP_PROXY HTTPS_PROXY NO_PROXY; do
         eval "value=\${$variable-}"

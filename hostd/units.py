@@ -1,7 +1,7 @@
 """The one parser each of durations, sizes and points in time, for every flag and setting.
 
 All flags take the same spellings. They differ only in the unit of a number that has none, which
-each caller passes in. docs/cli.md lists the spellings.
+each caller passes in. docs/reference/cli.md lists the spellings.
 
 Standard library only and Python 3.9: the SDK and the Slurm commands import this module.
 """

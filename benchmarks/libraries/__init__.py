@@ -1,4 +1,4 @@
-"""Our own code beside the libraries that could replace it; docs/adr/0006-libraries.md decides by it.
+"""Our own code beside the libraries that could replace it; docs/internals/adr/0006-libraries.md decides by it.
 
 ``python -m benchmarks.libraries [NAME ...]`` needs ``pip install jsonschema pyroute2 dnspython``
 and root for ``netlink``. Times are processor time, and each ratio is the library's over ours.

@@ -144,7 +144,7 @@ def hostctl() -> Hostctl:
     root = Hostctl(
         name="hostctl",
         help=OVERVIEW,
-        epilog="hostctl COMMAND --help says more. Documentation: docs/cli.md.",
+        epilog="hostctl COMMAND --help says more. Documentation: docs/reference/cli.md.",
     )
     for option in root.params:
         if isinstance(option, click.Option):

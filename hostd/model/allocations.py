@@ -9,7 +9,7 @@ from hostd.model.base import Reply
 
 AllocationKind = Literal["function", "job", "sandbox", "build", "shell", "workspace"]
 WorkClass = Literal["normal", "nonpreemptible", "scavenger", "urgent"]
-"""How work stands in the queue, and whether it gives way; see docs/queue.md."""
+"""How work stands in the queue, and whether it gives way; see docs/reference/queue.md."""
 
 
 def gpu_memory_of(wishes: Iterable[str]) -> int:

@@ -1,4 +1,4 @@
-"""Groups, weights, guarantees and caps of the queue; docs/queue.md explains them."""
+"""Groups, weights, guarantees and caps of the queue; docs/reference/queue.md explains them."""
 
 from __future__ import annotations
 

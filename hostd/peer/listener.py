@@ -3,7 +3,8 @@
 A connection is a stranger's until a handler calls ``welcome`` for its request. Strangers share one
 budget of memory. When it is used up, the oldest connection of the address with the most makes room;
 a newcomer from that very address waits until that one has had ``GRACE_S``. So a crowd behind one
-address is served in turn, and other addresses do not wait for it. docs/security.md has the limits.
+address is served in turn, and other addresses do not wait for it.
+docs/reference/security.md has the limits.
 """
 
 from __future__ import annotations

@@ -230,7 +230,7 @@ class App:
         experimental_options: Mapping[str, object] | None = None,
         max_inputs: int | None = None,
     ) -> FunctionDecorator:
-        """Register a function; see docs/sdk.md for every keyword.
+        """Register a function; see docs/reference/sdk.md for every keyword.
 
         Raises:
             InvalidError: no parentheses, or a value that is out of range or not supported yet.
@@ -301,7 +301,7 @@ class App:
         experimental_options: Mapping[str, object] | None = None,
         max_inputs: int | None = None,
     ) -> ClassDecorator:
-        """Register a class whose methods run in containers; see docs/sdk.md for every keyword.
+        """Register a class whose methods run in containers; docs/reference/sdk.md has the rest.
 
         A container makes one object, runs its ``@enter()`` methods, then calls of its
         ``@method()``s, and at its end the ``@exit()`` methods.

@@ -50,7 +50,7 @@ def checked(function: F) -> F:
                 where = function.__qualname__.replace(".__init__", "")
                 raise InvalidError(
                     f"{where}: {name} is {value!r:.80}, expected {expected}",
-                    hint="docs/sdk.md lists what every call takes",
+                    hint="docs/reference/sdk.md lists what every call takes",
                 )
         return function(*args, **kwargs)
 

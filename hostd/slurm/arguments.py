@@ -123,7 +123,9 @@ class Table:
             value = f"[={value[1:]}" if value.startswith("[") else value and f"={value}"
             option = f"{'   ' if letter == '-' else f'-{letter},'} --{name}{value}"
             lines.append(f"  {option:<36} {text}")
-        return "\n".join([*lines, "", "This is hostd's command: see docs/coming-from-slurm.md."])
+        return "\n".join(
+            [*lines, "", "This is hostd's command: see docs/guides/coming-from-slurm.md."]
+        )
 
 
 class Options(dict[str, str]):

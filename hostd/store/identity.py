@@ -66,6 +66,6 @@ class Issuer:
         if not self._url:
             raise ConfigError(
                 "this cluster issues no identity tokens: api.oidc_issuer is not set",
-                hint="set it on all hosts; docs/sdk.md, 'Roles instead of keys', says how",
+                hint="set it on all hosts; docs/reference/sdk.md#roles-instead-of-keys says how",
             )
         return self._url

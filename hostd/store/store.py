@@ -103,7 +103,7 @@ SNAPSHOT_RETRY_S = 2.0
 """Before a copy of the state is made again for a member that did not take it."""
 HAND_OVER_S = 1.0
 """A leader that is closed waits so long for its successor."""
-MOVE_HINT = "a cluster moves to the other engine by backup and restore (docs/etcd.md)"
+MOVE_HINT = "a cluster moves to the other engine by backup and restore (docs/guides/etcd.md)"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -13,11 +13,16 @@ from hostd.config import known_keys, load
 from hostd.errors import BY_CODE
 
 ROOT = Path(__file__).resolve().parents[2]
-CONFIGURATION = (ROOT / "docs/configuration.md").read_text()
-ERRORS = (ROOT / "docs/errors.md").read_text()
+CONFIGURATION = (ROOT / "docs/reference/configuration.md").read_text()
+ERRORS = (ROOT / "docs/reference/errors.md").read_text()
 CLI = "".join(
     (ROOT / f"docs/{page}.md").read_text()
-    for page in ("when-a-run-goes-wrong", "tracing-results", "jobs", "cli")
+    for page in (
+        "guides/when-a-run-goes-wrong",
+        "guides/tracing-results",
+        "reference/jobs",
+        "reference/cli",
+    )
 )
 
 
@@ -86,13 +91,22 @@ def test_aliases_that_people_are_told_are_in_the_manual(alias):
 
 
 @pytest.mark.parametrize(
-    "path", [p.relative_to(ROOT) for p in (*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"))], ids=str
+    "path",
+    [p.relative_to(ROOT) for p in (*ROOT.glob("*.md"), *ROOT.glob("[dheu]*/**/*.md"))],
+    ids=str,
 )
-def test_links_between_documents_lead_somewhere(path):
-    text = (ROOT / path).read_text()
-    for target in re.findall(r"\]\(([^)#]+)[^)]*\)", text):
+def test_links_between_documents_lead_to_a_file_and_a_heading(path):
+    text = re.sub(r"(?ms)^```.*?^```", "", (ROOT / path).read_text())
+    for target, anchor in re.findall(r"\]\(([^)#\s]*)#?([^)\s]*)\)", text):
         if "://" not in target:
-            assert ((ROOT / path).parent / target).exists(), f"{path}: {target}"
+            linked = (ROOT / path).parent / target if target else ROOT / path
+            assert linked.exists(), f"{path}: {target}"
+            assert not anchor or anchor in anchors_of(linked), f"{path}: {target}#{anchor}"
+
+
+def anchors_of(path):
+    headings = re.findall(r"(?m)^#+ (.*)", path.read_text())
+    return {re.sub(r"[^\w -]", "", each.lower()).replace(" ", "-") for each in headings}
 
 
 def test_the_architecture_s_table_of_imports_is_what_the_code_does():

@@ -1,4 +1,4 @@
-"""Owners' rules: who may change a thing, and who may use a private one (docs/access.md).
+"""Owners' rules: who may change a thing, and who may use a private one (docs/reference/access.md).
 
 They hold while the cluster's policy says so. What has no owner is everybody's, and operators and
 admins may do what owners may. Code in a container has the rights of its app's owner and of those

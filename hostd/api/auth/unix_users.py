@@ -1,4 +1,4 @@
-"""The socket for Slurm's commands, where the kernel says which Unix user asks (docs/security.md).
+"""The socket for Slurm's commands, where the kernel says which Unix user asks.
 
 It is open to every user of the host while the cluster's switch ``slurm`` is on, for the routes
 below ``/slurm`` only. Jobs that run as their Unix user have it too, and no other container does.

@@ -278,7 +278,9 @@ def check_host_directories(config: Config) -> DoctorCheck:
         found = f"{', '.join(missing)} is listed in /etc/fstab, but is not mounted"
         return _say(name, "warn", found, why="work that uses it waits", fix=f"mount {missing[0]}")
     if reason := why_not_confined(find_programs(config.runtime.oci)[0]):
-        why = "a user's work can create empty directories there as root (docs/security.md)"
+        why = (
+            "a user's work can create empty directories there as root (docs/reference/security.md)"
+        )
         fix = "use Linux 5.12 or newer with user namespaces, and crun or runc 1.3"
         return _say(name, "warn", f"the OCI runtime is not confined: {reason}", why=why, fix=fix)
     if marked := [str(each.path) for each in entries if each.allows_root]:

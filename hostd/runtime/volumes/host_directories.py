@@ -1,7 +1,7 @@
 """The rules of ``runtime.host_directories``: which directories work may mount, and as whom.
 
 An example is ``"/home,/scratch,/scratch/raw:ro,/srv/ada:owner=ada,/srv/cache:root"``. Of the
-entries that contain a path, the deepest one decides. docs/security.md states the rule for
+entries that contain a path, the deepest one decides. docs/reference/security.md states the rule for
 identities, and ``directory_mounts`` makes the mounts.
 """
 

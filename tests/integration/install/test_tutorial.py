@@ -1,4 +1,4 @@
-"""docs/tutorial.md, as it is written, on a machine that has nothing: from install.sh to a model."""
+"""docs/guides/tutorial.md, as it is written, on a machine that has nothing: from install.sh to a model."""
 
 import json
 import re
@@ -14,7 +14,7 @@ pytestmark = [pytest.mark.root, pytest.mark.long]
 
 def script_of_tutorial():
     """Its shell blocks in their order; a Python block is saved under the name that it is given."""
-    text = (ROOT / "docs/tutorial.md").read_text()
+    text = (ROOT / "docs/guides/tutorial.md").read_text()
     parts = []
     for before, language, code in re.findall(r"(.*?)```(\w+)\n(.*?)```", text, re.DOTALL):
         if language == "python":

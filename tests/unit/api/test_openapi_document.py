@@ -53,6 +53,6 @@ def test_requests_refuse_unknown_fields():
 
 
 def test_manual_names_every_route():
-    manual = Path("docs/api.md").read_text()
+    manual = Path("docs/reference/api.md").read_text()
     missing = [f"{r.method} {r.path}" for r in ROUTES if f"`{r.method} {r.path}`" not in manual]
     assert missing == []
