@@ -11,7 +11,9 @@ import json
 import os
 import select
 import socket
+import sys
 import threading
+from functools import cache
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Union
 from urllib.parse import urlsplit
@@ -383,6 +385,8 @@ class Client:
             connection.request(method, path, body, self._headers(headers))
             response = yield from connection.answer()
             self.was_answered = True
+            if warning := response.getheader("Hostd-Warning"):
+                _warn_once(warning)
             if response.status >= 400:
                 raise _problem(response.status, response.read(ERROR_BYTES_MAX))
         except Error:
@@ -454,6 +458,13 @@ class Client:
         if isinstance(error, PermissionError) and not self._addresses:
             reason, hint = _outside_group(reason)
         return ConnectionError(f"hostd at {self.where} cannot be reached: {reason}", hint=hint)
+
+
+@cache
+def _warn_once(text: str) -> None:
+    """Print a host's warning, such as that the token will expire, once in this process."""
+    if text.isprintable():
+        print(f"warning: {text}", file=sys.stderr)  # noqa: T201 - it is for the person
 
 
 def _outside_group(reason: str) -> tuple[str, str]:
