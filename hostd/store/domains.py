@@ -36,6 +36,7 @@ from hostd.store import (
     job_volumes,
     job_workspaces,
     jobs,
+    joining,
     lineage,
     memory_snapshots,
     notifications,
@@ -108,6 +109,7 @@ DOMAINS: tuple[Domain, ...] = (
     job_import_times.DOMAIN,
     job_replays.DOMAIN,
     job_workspaces.DOMAIN,
+    joining.DOMAIN,
     once.domain(lambda db, index, data: apply(db, index, decode(data))),
 )
 
