@@ -319,6 +319,7 @@ def _host_loops(daemon: Assembly) -> list[Loop]:
         host.deferred.run,
         host.disk_guard.run,
         host.caches.run,
+        control.model_usage.run,
         host.gpu_guard.run,
         partial(
             tell_shortages, state.store, state.clock, state.cluster, state.history, host.allocations
@@ -380,6 +381,7 @@ async def run_daemon(config: Config, orders: Orders, ready: Callable[[], None]) 
                     ends.create_task(work.agent.drain())
                 await work.attempts.note_stopped()
                 await host.meter.record()
+                await daemon.control.model_usage.record()
             finally:
                 await endpoints.close()
                 await server.close()

@@ -14,6 +14,7 @@ from hostd.api.auth.workspace_passes import WorkspacePasses
 from hostd.api.binding import Parts, part_of
 from hostd.api.entrance import Entrance
 from hostd.api.forwarding import Forwarder
+from hostd.api.gateway.model_gate import ModelGate
 from hostd.api.gateway.web_server import WebServer
 from hostd.api.gateway.workspace_gate import WorkspaceGate
 from hostd.api.reader_address import ReaderAddresses
@@ -158,5 +159,11 @@ def servers(daemon: Assembly) -> tuple[APIServer, WebServer]:
         state.certificates,
         part_of(parts, Forwarder),
         part_of(parts, WorkspaceGate),
+        ModelGate(
+            daemon.control.served_models,
+            daemon.control.model_usage,
+            state.identities,
+            part_of(parts, FailedSignIns),
+        ),
     )
     return APIServer(state.config, state.tls, application(parts)), endpoints

@@ -26,6 +26,7 @@ from hostd.control.apps.problems import AppProblems
 from hostd.control.apps.registration import Registration
 from hostd.control.apps.results import Results
 from hostd.control.apps.schedules import ScheduledFunctions
+from hostd.control.apps.served_models import ServedModels
 from hostd.control.gpus.gpu_names import GPUNames
 from hostd.control.gpus.gpus import GPUViews
 from hostd.control.hosts.host_directories import HostDirectories
@@ -51,6 +52,7 @@ from hostd.control.storage.content_check import ContentCheck
 from hostd.control.storage.disk_usage import DiskReport
 from hostd.control.usage.curves import UsageCurves
 from hostd.control.usage.metrics import Metrics
+from hostd.control.usage.model_usage import ModelUsage
 from hostd.control.usage.shares import Shares
 from hostd.control.work.attempt_logs import AttemptLogs
 from hostd.control.work.containers import Containers
@@ -102,6 +104,8 @@ class Control:
         self._wire_containers(state, content, host, scheduling, work)
         self._wire_job_changes(state, content, work)
         self._wire_apps(state, content, host, work)
+        self.served_models = ServedModels(work.dispatcher, self.deployments)
+        self.model_usage = ModelUsage(state.store, state.clock)
         self._wire_cloud(state, scheduling)
         self._wire_storage(state, content, work)
 

@@ -20,6 +20,7 @@ from typing import Final
 from hostd.ids import now_us
 from hostd.model.allocations import HeldAllocation
 from hostd.runtime import disk_use, syscalls
+from hostd.runtime.allocation import Setup
 
 MODELS, COMPILED = "models", "compiled"
 MODELS_TARGET, COMPILED_TARGET = "/run/hostd/models", "/run/hostd/compiled"
@@ -37,10 +38,12 @@ class Scopes:
         """Return the directory of each scope."""
         return list(self._directory.glob("*"))
 
-    def prepare(self, held: HeldAllocation, environment: str, name: str, uid: int = 0) -> Path:
+    def prepare(self, held: HeldAllocation, setup: Setup, name: str, uid: int = 0) -> Path:
         """Return a directory of a container's scope, and note its use. Raises OSError."""
         function = held.name if held.kind == "function" else ""
-        words = "\0".join((environment, held.owner, function)).encode(errors="replace")
+        # A function's container is held for its caller, and runs its author's code.
+        person = held.owner if setup.author is None else setup.author
+        words = "\0".join((setup.environment, person, function)).encode(errors="replace")
         path = self._directory / hashlib.sha256(words).hexdigest()[:32] / name
         try:
             os.utime(path)

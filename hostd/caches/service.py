@@ -171,7 +171,7 @@ class Caches:
     def _with_directories(
         self, allocation: Allocation, setup: Setup, spec: ContainerSpec, *, has_mirror: bool
     ) -> ContainerSpec:
-        prepare = partial(self._scopes.prepare, allocation.held, setup.environment)
+        prepare = partial(self._scopes.prepare, allocation.held, setup)
         env, mounts = spec.env, list(spec.mounts)
         if has_mirror:
             mounts.append(BindMount(source=prepare(MODELS), target=MODELS_TARGET))

@@ -29,6 +29,11 @@ COMMANDS: dict[str, tuple[str, str, str]] = {
         "Functions and apps",
     ),
     "deploy": ("deploy", "Publish an app: it stays, with versions.", "Functions and apps"),
+    "model": (
+        "model",
+        "Serve language models at one OpenAI-compatible address.",
+        "Functions and apps",
+    ),
     "submit": ("submit", "Queue a command as a batch job.", "Jobs and GPUs"),
     "job": (
         "job",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import sys
 from collections.abc import Callable, Sequence
 from urllib.parse import urlencode
@@ -11,6 +12,7 @@ import click
 from hostd.cli.group import Command
 from hostd.cli.output import Columns, Item, print_list, print_table
 from hostd.cli.settings import Settings
+from hostd.errors import NotFoundError
 
 
 def _hours(field: str) -> Callable[[Item], str]:
@@ -37,6 +39,11 @@ HOURS: Columns = (
     (">USED", _hours("core_hours_used")),
     (">BUSY", _share("core")),
 )
+TOKENS: Columns = (
+    (">REQUESTS", lambda item: f"{item['requests']:,}"),
+    (">INPUT TOKENS", lambda item: f"{item['input_tokens']:,}"),
+    (">OUTPUT TOKENS", lambda item: f"{item['output_tokens']:,}"),
+)
 
 
 @click.command(cls=Command)
@@ -46,9 +53,12 @@ HOURS: Columns = (
 @click.option("--mine", is_flag=True, help="Only your own.")
 @click.option("--user", metavar="NAME", help="Only this user's.")
 @click.option("--group", metavar="NAME", help="Only this group's.")
+@click.option(
+    "--models", is_flag=True, help="Only the use of served models; --by also takes model."
+)
 @click.option("--csv", "is_csv", is_flag=True, help="Print CSV, for a spreadsheet.")
 @click.pass_obj
-def command(
+def command(  # noqa: PLR0913 - its options
     settings: Settings,
     by: Sequence[str],
     since: str | None,
@@ -56,27 +66,43 @@ def command(
     mine: bool,
     user: str | None,
     group: str | None,
+    models: bool,
     is_csv: bool,
 ) -> None:
-    """Show GPU-hours and core-hours, held and used."""
+    """Show GPU-hours and core-hours, held and used.
+
+    The requests and tokens of served models follow, if there were any.
+    """
     if mine and user is not None:
         raise click.UsageError("--mine and --user each name a user: give one of them")
     if is_csv and settings.output != "table":
         raise click.UsageError(f"--csv and -o {settings.output} each name a form: give one of them")
     given = {"by": ",".join(by), "since": since, "until": until, "owner": user, "group": group}
     query = urlencode({k: v for k, v in {**given, "mine": int(mine)}.items() if v is not None})
+    base = "/api/v1/model-usage" if models else "/api/v1/usage"
     if is_csv:
-        path = f"/api/v1/usage.csv?{query}"
+        path = f"{base}.csv?{query}"
         sys.stdout.buffer.write(
             settings.client().request_bytes("GET", path, timeout=settings.timeout_s)
         )
         return
-    usage = settings.request("GET", f"/api/v1/usage?{query}")
-    columns = [*((key.upper(), _key(key)) for key in usage["by"]), *HOURS]
+    usage = settings.request("GET", f"{base}?{query}")
+    _print(settings, usage, TOKENS if models else HOURS)
+    if settings.output != "table":
+        return
+    if not models and "kind" not in usage["by"]:
+        with contextlib.suppress(NotFoundError):  # Earlier releases serve no models.
+            if (tokens := settings.request("GET", f"/api/v1/model-usage?{query}"))["items"]:
+                print()
+                _print(settings, tokens, TOKENS)
+    if not settings.quiet:
+        print(f"from {usage['since']} to {usage['until']}, UTC", file=sys.stderr)
+
+
+def _print(settings: Settings, usage: Item, figures: Columns) -> None:
+    columns = [*((key.upper(), _key(key)) for key in usage["by"]), *figures]
     if settings.output != "table":
         print_list(settings, usage, columns)
         return
     total = {**usage["total"], usage["by"][0]: "(all)"}
     print_table(columns, [*usage["items"], *([total] if len(usage["items"]) > 1 else [])])
-    if not settings.quiet:
-        print(f"from {usage['since']} to {usage['until']}, UTC", file=sys.stderr)

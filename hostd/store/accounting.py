@@ -58,6 +58,8 @@ KEYS: Final = {
     "kind": "kind",
 }
 """What usage can be summed by, and its SQL."""
+MODEL_KEYS: Final = {**{key: KEYS[key] for key in ("user", "group", "week")}, "model": "model"}
+"""The same for the use of served models."""
 
 
 class Reading(msgspec.Struct, frozen=True, array_like=True):
@@ -147,6 +149,18 @@ class Accounting:
         return await self._reader.rows(
             f"SELECT {keys}, sum(gpu_held_s), sum(gpu_used_s), sum(cpu_held_s), sum(cpu_used_s)"  # noqa: S608
             " FROM usage_days WHERE day >= ? AND day < ? AND owner = coalesce(?, owner)"
+            f" AND group_name = coalesce(?, group_name) GROUP BY {keys}",
+            (days.start, days.stop, owner, group),
+        )
+
+    async def model_sums(
+        self, by: Sequence[str], *, days: range, owner: str | None, group: str | None
+    ) -> list[Any]:
+        """Return rows of the keys ``by``, and then requests, input tokens and output tokens."""
+        keys = ", ".join(MODEL_KEYS[name] for name in by)
+        return await self._reader.rows(
+            f"SELECT {keys}, sum(requests), sum(input_tokens), sum(output_tokens)"  # noqa: S608
+            " FROM model_usage_days WHERE day >= ? AND day < ? AND owner = coalesce(?, owner)"
             f" AND group_name = coalesce(?, group_name) GROUP BY {keys}",
             (days.start, days.stop, owner, group),
         )

@@ -39,6 +39,7 @@ from hostd.store import (
     joining,
     lineage,
     memory_snapshots,
+    model_usage,
     notifications,
     objects,
     once,
@@ -110,6 +111,7 @@ DOMAINS: tuple[Domain, ...] = (
     job_replays.DOMAIN,
     job_workspaces.DOMAIN,
     joining.DOMAIN,
+    model_usage.DOMAIN,
     once.domain(lambda db, index, data: apply(db, index, decode(data))),
 )
 

@@ -110,6 +110,14 @@ class ProxyTokens:
                 return token
         raise _unknown(key)
 
+    async def maker_of(self, key: str) -> str:
+        """Return the name of the user who has made a token; empty if it has none."""
+        rows = await self._reader.rows(
+            "SELECT u.name FROM proxy_tokens t JOIN users u ON u.id = t.user_id WHERE t.id = ?",
+            (key,),
+        )
+        return rows[0][0] if rows else ""
+
     async def opens(self, environment: str, *, key: str, secret: str, now_us: int = 0) -> bool:
         """Whether this is a token for the environment, and whoever made it may still run code."""
         rows = await self._reader.rows(

@@ -55,6 +55,8 @@ DURATION_FLAGS = {
     "image prune --unused": SECOND,
     "jupyter --hours": HOUR,
     "jupyter --idle": HOUR,
+    "model serve --idle": SECOND,
+    "model serve --startup-timeout": SECOND,
     "sandbox create --idle-timeout": SECOND,
     "sandbox create --timeout-s": SECOND,
     "token create --days": DAY,
@@ -69,7 +71,7 @@ SIZE_FLAGS = {
 }
 JOB_FLAGS = {
     **dict.fromkeys(("submit --time", "shell --time", "gpu run --time", "sandbox create --time", "jupyter --time", "job update --time", "job rerun --time"), job_options.time_limit_s),
-    **dict.fromkeys(("submit --memory", "shell --memory", "gpu run --memory", "workspace create --memory", "job update --memory", "job rerun --memory"), job_options.mebibytes),
+    **dict.fromkeys(("submit --memory", "model serve --memory", "shell --memory", "gpu run --memory", "workspace create --memory", "job update --memory", "job rerun --memory"), job_options.mebibytes),
     **{f"{each} --gpu-memory": job_options.gpu_memory for each in ("submit", "shell", "jupyter", "sandbox create", "gpu run", "workspace create", "job update", "job rerun")},
     **dict.fromkeys(("submit --grace", "job update --grace", "job rerun --grace"), job_options.grace_s),
 }  # fmt: skip

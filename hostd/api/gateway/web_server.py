@@ -31,6 +31,7 @@ from hostd.api.auth.open_access import OpenAccess
 from hostd.api.auth.proxy_auth import check_proxy_auth, drop_tokens
 from hostd.api.forwarding import Forwarder, leading, scheme_of, seen_from
 from hostd.api.gateway.custom_domains import host_name_of, serve_challenges
+from hostd.api.gateway.model_gate import ModelGate
 from hostd.api.gateway.rate_limit import RateLimits
 from hostd.api.gateway.web_exchange import (
     MESSAGE_BYTES_MAX,
@@ -47,6 +48,7 @@ from hostd.api.gateway.workspace_gate import WorkspaceGate
 from hostd.clock import Clock
 from hostd.config import Config
 from hostd.control.access.identities import Identities
+from hostd.control.apps.served_models import model_of
 from hostd.control.lifecycle import Lifecycle
 from hostd.errors import ConfigError, Error, ResourceExhaustedError, to_problem
 from hostd.functions import Scheduler
@@ -113,6 +115,7 @@ class WebServer:
         certificates: DomainCertificates,
         forwarder: Forwarder,
         workspaces: WorkspaceGate,
+        models: ModelGate,
     ) -> None:
         self._socket = config.web_socket
         self._clock = clock
@@ -125,6 +128,7 @@ class WebServer:
         self._certificates = certificates
         self._forwarder = forwarder
         self._workspaces = workspaces
+        self._models = models
         self._config = config.web
         self._client = WebClient(launcher.web, dispatcher)
         self._parked: dict[str, Parked] = {}
@@ -208,7 +212,10 @@ class WebServer:
     async def _serve_here(self, request: web.BaseRequest) -> web.StreamResponse:
         place = self._find(request)
         if isinstance(place, web.Response):
-            return place
+            is_for_models = self._models.takes(request)
+            return await self._models.answer(request, self._client) if is_for_models else place
+        if model_of(place.endpoint):  # Its engine has routes that not every user may call.
+            return _plain(403, "a model answers at the lab's address; hostctl model list shows it")
         if relayed_from(request) not in (None, place.endpoint.pool.function.environment):
             return _plain(403, "code in containers reaches the endpoints of its own environment")
         shown, endpoint = None, place.endpoint

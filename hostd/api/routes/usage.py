@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from aiohttp import web
 
 from hostd.api.auth.admission import identity_of
@@ -9,7 +11,9 @@ from hostd.api.route import route
 from hostd.clock import Clock
 from hostd.control.usage import accounting
 from hostd.control.usage.curves import UsageCurves
+from hostd.control.usage.model_usage import COUNTS, ModelUsage
 from hostd.errors import InvalidError
+from hostd.model.served_models import ModelUsageReport
 from hostd.model.usage import AttemptCurves, UsageReport
 from hostd.runtime.meter import Meter
 from hostd.store import Store
@@ -24,22 +28,29 @@ _QUERY = (
 )
 
 
-async def _report(store: Store, clock: Clock, meter: Meter, request: web.Request) -> UsageReport:
+_MODEL_QUERY = (("by", "user, group, week, model, or several; user,model by default"), *_QUERY[1:])
+
+
+def _filters(request: web.Request) -> dict[str, Any]:
     query, owner = request.query, request.query.get("owner")
     if query.get("mine") == "1":
         if owner is not None:
             raise InvalidError("mine and owner each name a user", hint="leave one of them out")
         owner = identity_of(request).name
-    return await accounting.report(
-        store,
-        clock,
-        meter,
-        by=query.get("by", ""),
-        since=query.get("since", ""),
-        until=query.get("until", ""),
-        owner=owner,
-        group=query.get("group"),
-    )
+    period = {name: query.get(name, "") for name in ("by", "since", "until")}
+    return {**period, "owner": owner, "group": query.get("group")}
+
+
+async def _report(store: Store, clock: Clock, meter: Meter, request: web.Request) -> UsageReport:
+    return await accounting.report(store, clock, meter, **_filters(request))
+
+
+def _csv_file(name: str, text: str) -> web.Response:
+    headers = {
+        "Content-Disposition": f'attachment; filename="{name}.csv"',
+        "X-Content-Type-Options": "nosniff",
+    }
+    return web.Response(text=text, content_type="text/csv", headers=headers)
 
 
 @route("GET /usage", query=_QUERY)
@@ -54,11 +65,20 @@ async def download_usage(
 ) -> web.Response:
     """Usage as CSV."""
     usage = await _report(store, clock, meter, request)
-    headers = {
-        "Content-Disposition": f'attachment; filename="usage-{usage.since}-{usage.until}.csv"',
-        "X-Content-Type-Options": "nosniff",
-    }
-    return web.Response(text=accounting.as_csv(usage), content_type="text/csv", headers=headers)
+    return _csv_file(f"usage-{usage.since}-{usage.until}", accounting.as_csv(usage))
+
+
+@route("GET /model-usage", query=_MODEL_QUERY)
+async def show_model_usage(model_usage: ModelUsage, request: web.Request) -> ModelUsageReport:
+    """Requests and tokens of served models."""
+    return await model_usage.report(**_filters(request))
+
+
+@route("GET /model-usage.csv", media="text/csv", query=_MODEL_QUERY)
+async def download_model_usage(model_usage: ModelUsage, request: web.Request) -> web.Response:
+    """The use of served models as CSV."""
+    usage = await model_usage.report(**_filters(request))
+    return _csv_file(f"model-usage-{usage.since}-{usage.until}", accounting.as_csv(usage, COUNTS))
 
 
 @route("GET /jobs/{id}/curves")

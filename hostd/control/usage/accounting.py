@@ -5,7 +5,7 @@ from __future__ import annotations
 import csv
 import io
 import re
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from datetime import date, timedelta
 from decimal import Decimal
 
@@ -13,6 +13,7 @@ import msgspec
 
 from hostd.clock import Clock
 from hostd.errors import InvalidError
+from hostd.model.served_models import ModelUsageReport
 from hostd.model.usage import UsageReport, UsageRow
 from hostd.runtime.meter import Meter
 from hostd.store import Store
@@ -41,17 +42,8 @@ async def report(
     Raises:
         InvalidError: a key or a day is none, or the period ends before it begins.
     """
-    keys = list(dict.fromkeys(key.strip() for key in (by or "user").split(",")))
-    if unknown := [key for key in keys if key not in KEYS]:
-        raise InvalidError(
-            f"usage cannot be summed by {unknown[0][:40]!r}",
-            hint=f"--by takes {', '.join(KEYS)}, or several: --by week,user",
-        )
-    today = EPOCH + timedelta(clock.wall_us() // DAY_US)
-    last = _day("until", until) if until else today
-    first = _first_day(since or SINCE_DEFAULT, last)
-    if first > last:
-        raise InvalidError(f"the period begins on {first}, after its end on {last}")
+    keys = keys_of(by or "user", KEYS)
+    first, last = days_of(clock, since, until)
     await meter.record()
     days = range((first - EPOCH).days, (last - EPOCH).days + 1)
     sums = await store.accounting.sums(keys, days=days, owner=owner, group=group)
@@ -59,6 +51,27 @@ async def report(
     rows.sort(key=lambda row: (row.week, row.gpu_hours_held, row.core_hours_held), reverse=True)
     total = _row({}, [sum(each[column] for each in sums) for column in range(-4, 0)])
     return UsageReport(since=str(first), until=str(last), by=keys, items=rows, total=total)
+
+
+def keys_of(by: str, known: Collection[str]) -> list[str]:
+    """Return the keys that commas separate, each once. Raises InvalidError for an unknown one."""
+    keys = list(dict.fromkeys(key.strip() for key in by.split(",")))
+    if unknown := [key for key in keys if key not in known]:
+        raise InvalidError(
+            f"usage cannot be summed by {unknown[0][:40]!r}",
+            hint=f"--by takes {', '.join(known)}, or several: --by week,user",
+        )
+    return keys
+
+
+def days_of(clock: Clock, since: str, until: str) -> tuple[date, date]:
+    """Return the first and the last day of a report. Raises InvalidError."""
+    today = EPOCH + timedelta(clock.wall_us() // DAY_US)
+    last = _day("until", until) if until else today
+    first = _first_day(since or SINCE_DEFAULT, last)
+    if first > last:
+        raise InvalidError(f"the period begins on {first}, after its end on {last}")
+    return first, last
 
 
 def _row(keys: dict[str, str], seconds: Sequence[float]) -> UsageRow:
@@ -91,14 +104,15 @@ def _day(name: str, text: str) -> date:
         ) from None
 
 
-def as_csv(usage: UsageReport) -> str:
+def as_csv(usage: UsageReport | ModelUsageReport, columns: Sequence[str] = HOURS) -> str:
     """RFC 4180. A name that a spreadsheet would take for a formula gets a ``'`` before it."""
     text = io.StringIO()
     # All text is in quotes: some spreadsheets separate cells at semicolons and tabs too.
     writer = csv.writer(text, quoting=csv.QUOTE_NONNUMERIC)
-    writer.writerow([*usage.by, *HOURS])
+    writer.writerow([*usage.by, *columns])
     for row in usage.items:
         names = (getattr(row, key) for key in usage.by)
         safe = ("'" + name if _FORMULA.match(name) else name for name in names)
-        writer.writerow([*safe, *(Decimal(f"{getattr(row, name):.6f}") for name in HOURS)])
+        values = (getattr(row, name) for name in columns)
+        writer.writerow([*safe, *(Decimal(f"{e:.6f}") if columns is HOURS else e for e in values)])
     return text.getvalue()

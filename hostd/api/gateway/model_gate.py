@@ -1,0 +1,276 @@
+"""The lab's OpenAI-compatible address: ``/v1`` on the port of web endpoints.
+
+A request goes to the app that serves its ``model``, as any web request goes to its function. So it
+starts that model, waits for it, and is cancelled when its client leaves. Only the routes of
+inference are passed on; an engine's own endpoint is closed (``web_server``).
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from typing import Final
+
+import aiohttp
+import msgspec
+from aiohttp import web
+from multidict import CIMultiDict
+
+from hostd.api.auth.open_access import OpenAccess
+from hostd.api.auth.proxy_auth import PROXY_TOKEN, Shown, check_proxy_auth
+from hostd.api.gateway.model_tokens import TokenCount
+from hostd.api.gateway.web_exchange import Exchange, SmallResponse, WebClient, session_of
+from hostd.api.gateway.web_relay import relayed_from
+from hostd.control.access.identities import Identities
+from hostd.control.apps.served_models import BY_ENVIRONMENT, ServedModels
+from hostd.control.usage.model_usage import ModelUsage
+from hostd.errors import AuthError, Error
+from hostd.functions.endpoints import Endpoint
+from hostd.log import get_logger
+from hostd.peer.listener import welcome
+from hostd.peer.pace import FailedSignIns
+
+log = get_logger(__name__)
+
+COMPLETIONS: Final = ("/chat/completions", "/completions")
+"""Their streams tell the number of tokens only if they are asked to."""
+INFERENCE: Final = (*COMPLETIONS, "/embeddings", "/rerank", "/responses")
+BODY_BYTES_MAX: Final = 64 << 20
+"""Of a request, and of an answer that is no stream; either may hold images or many vectors."""
+WAITING_MAX: Final = 1_000
+EVENTS: Final = "text/event-stream"
+_PATH: Final = re.compile(rf"(?:{BY_ENVIRONMENT}([\w.-]+))?/v1(/.*)?", re.ASCII)
+_Fields = dict[str, msgspec.Raw]
+
+
+class _Asked(msgspec.Struct):
+    """What the gate reads of a request."""
+
+    model: str
+    stream: bool | None = None
+    stream_options: dict[str, object] | None = None
+
+
+class _RefusedError(Exception):
+    """Becomes an error in the form that OpenAI's clients know."""
+
+    def __init__(self, status: int, code: str, message: str) -> None:
+        super().__init__(message)
+        self.status, self.code = status, code
+
+    def response(self) -> web.Response:
+        kind = "server_error" if self.status >= 500 else "invalid_request_error"
+        error = {"message": str(self), "type": kind, "param": None, "code": self.code}
+        return web.json_response({"error": error}, status=self.status)
+
+
+@dataclass
+class ModelGate:
+    """Answers at that address, on the leader."""
+
+    models: ServedModels
+    usage: ModelUsage
+    identities: Identities
+    sign_ins: FailedSignIns
+
+    def __post_init__(self) -> None:
+        self._access = OpenAccess(self.identities)
+
+    def takes(self, request: web.BaseRequest) -> bool:
+        """Return whether a request that is for no web endpoint is for the models."""
+        return _PATH.fullmatch(request.path) is not None
+
+    async def answer(self, request: web.BaseRequest, client: WebClient) -> web.StreamResponse:
+        """Answer a request that it ``takes``; ``client`` leads into containers."""
+        found = _PATH.fullmatch(request.path)
+        assert found is not None, request.path
+        environment, route = found[1] or "main", found[2] or ""
+        try:
+            key = await self._admit(request, environment)
+            with self._access.during(request, key):
+                if request.method == "GET" and f"{route}/".startswith("/models/"):
+                    return self._list(environment, route.removeprefix("/models").strip("/"))
+                if request.method != "POST" or route not in INFERENCE:
+                    routes = ", ".join(INFERENCE)
+                    text = f"this address has GET /models and POST {routes}, and nothing else"
+                    raise _RefusedError(404, "unknown_url", text)
+                return await self._infer(request, client, key, route)
+        except _RefusedError as refusal:
+            return refusal.response()
+
+    async def _admit(self, request: web.BaseRequest, environment: str) -> Shown:
+        if relayed_from(request) not in (None, environment):
+            text = "code in containers reaches the models of its own environment"
+            raise _RefusedError(403, "permission_denied", text)
+        try:
+            key = await check_proxy_auth(self.identities, request, environment, self.sign_ins)
+        except AuthError:
+            text = "the API key is missing, wrong or revoked; hostctl model key makes one"
+            raise _RefusedError(401, "invalid_api_key", text) from None
+        welcome(request, is_signed_in=True)
+        return key
+
+    async def _person_of(self, key: Shown) -> str:
+        if pair := PROXY_TOKEN.fullmatch(key.token):
+            return await self.identities.store.proxy_tokens.maker_of(pair[1])
+        identity = await self.identities.with_token(key.token)
+        return "" if identity is None else identity.name
+
+    def _find(self, environment: str, name: str) -> Endpoint:
+        models = self.models.all()
+        if (endpoint := models.get((environment, name))) is None:
+            known = ", ".join(sorted(each for place, each in models if place == environment))
+            text = f"no model {name!r:.200} is served here; there are: {known or 'none'}"
+            raise _RefusedError(404, "model_not_found", text)
+        return endpoint
+
+    def _list(self, environment: str, name: str) -> web.Response:
+        def described(endpoint: Endpoint) -> dict[str, object]:
+            info = self.models.info(endpoint, origin="")
+            created = info.created_at_us // 1_000_000
+            return {"id": info.id, "object": "model", "created": created, "owned_by": info.owner}
+
+        if name:
+            return web.json_response(described(self._find(environment, name)))
+        models = sorted(self.models.all().items())
+        data = [described(each) for (place, _), each in models if place == environment]
+        return web.json_response({"object": "list", "data": data})
+
+    async def _infer(
+        self, request: web.BaseRequest, client: WebClient, key: Shown, route: str
+    ) -> web.StreamResponse:
+        asked, body, hides_usage = _prepared(await _body_of(request), route)
+        person = await self._person_of(key)
+        exchange, answer = await self._send(request, client, key, asked.model, route, body)
+        tokens, is_counted = TokenCount(hides_usage=hides_usage), answer.ok
+        try:
+            async with answer:
+                if answer.content_type == EVENTS:
+                    return await _pass_stream(request, answer, tokens)
+                return await _pass_whole(answer, tokens)
+        except (aiohttp.ClientError, ConnectionError) as error:
+            is_counted = False
+            raise _unanswered(asked.model, await exchange.why() or error) from None
+        except BaseException:
+            exchange.end("the client has gone")
+            raise
+        finally:
+            if is_counted:
+                self.usage.count(
+                    person,
+                    asked.model,
+                    input_tokens=tokens.input_tokens,
+                    output_tokens=tokens.output_tokens,
+                )
+
+    async def _send(
+        self,
+        request: web.BaseRequest,
+        client: WebClient,
+        key: Shown,
+        model: str,
+        route: str,
+        body: bytes,
+    ) -> tuple[Exchange, aiohttp.ClientResponse]:
+        """Return the beginning of the engine's answer.
+
+        An engine that is dying still accepts connections. Inference changes nothing, so a request
+        whose connection broke before any answer is sent once more, which reaches the next engine.
+        """
+        headers = CIMultiDict({"Content-Type": "application/json", "Host": "localhost"})
+        may_repeat = True
+        while True:
+            # No await until the call is made: a deployment in between would retire this endpoint.
+            endpoint = self._find(key.environment, model)
+            if endpoint.pool.queued >= WAITING_MAX:
+                text = f"{WAITING_MAX:,} requests wait for model {model} already"
+                raise _RefusedError(429, "rate_limit_exceeded", text)
+            exchange = Exchange(client, endpoint.reference, session=session_of(request))
+            try:
+                answer = await exchange.request("POST", f"/v1{route}", headers, body)
+            except BaseException as error:
+                exchange.end("the request was given up")
+                if not isinstance(error, Error | aiohttp.ClientError | ConnectionError):
+                    raise
+                if isinstance(error, Error) or not may_repeat:
+                    raise _unanswered(model, error) from None
+                may_repeat = False
+            else:
+                assert not isinstance(answer, SmallResponse), "only a small request gets one"
+                return exchange, answer
+
+
+async def _body_of(request: web.BaseRequest) -> bytes:
+    if request.content.at_eof():
+        return await request.read()  # The server has read a small one already.
+    if request.headers.get("Expect", "").lower() == "100-continue" and request.transport:
+        request.transport.write(b"HTTP/1.1 100 Continue\r\n\r\n")
+    if (body := await _read(request.content)) is None:
+        raise _RefusedError(
+            413, "request_too_large", f"a request has {BODY_BYTES_MAX >> 20} MiB at most"
+        )
+    return body
+
+
+async def _read(content: aiohttp.StreamReader) -> bytes | None:
+    """Return all of a body, or None if it is too large."""
+    body = bytearray()
+    async for piece in content.iter_any():
+        body += piece
+        if len(body) > BODY_BYTES_MAX:
+            return None
+    return bytes(body)
+
+
+def _prepared(body: bytes, route: str) -> tuple[_Asked, bytes, bool]:
+    """Return a request, its body for the engine, and whether only the gate wants its counts."""
+    try:
+        asked = msgspec.json.decode(body, type=_Asked)
+        options = asked.stream_options or {}
+        if not asked.stream or route not in COMPLETIONS or options.get("include_usage"):
+            return asked, body, False
+        fields = msgspec.json.decode(body, type=_Fields)
+    except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
+        text = f"the body must be a JSON object with a model: {error}"
+        raise _RefusedError(400, "invalid_request", text) from None
+    with_counts = {**fields, "stream_options": {**options, "include_usage": True}}
+    return asked, msgspec.json.encode(with_counts), True
+
+
+async def _pass_whole(answer: aiohttp.ClientResponse, tokens: TokenCount) -> web.Response:
+    if (body := await _read(answer.content)) is None:
+        text = f"the answer is over {BODY_BYTES_MAX >> 20} MiB; ask for less at once"
+        raise _RefusedError(400, "answer_too_large", text)
+    tokens.read_whole(body)
+    kind = "application/json" if answer.content_type == "application/json" else "text/plain"
+    return web.Response(status=answer.status, body=body, content_type=kind)
+
+
+async def _pass_stream(
+    request: web.BaseRequest, answer: aiohttp.ClientResponse, tokens: TokenCount
+) -> web.StreamResponse:
+    """Pass each event on as it comes. An engine that breaks off becomes an error event."""
+    headers = {"Content-Type": EVENTS, "Cache-Control": "no-cache", "X-Accel-Buffering": "no"}
+    response = web.StreamResponse(status=answer.status, headers=headers)
+    try:
+        await response.prepare(request)
+        try:
+            async for piece in answer.content.iter_any():
+                await response.write(tokens.pass_stream(piece))
+            await response.write(tokens.pass_stream(b""))
+        except aiohttp.ClientPayloadError:
+            error = {"message": "the model's engine ended in the middle of this answer"}
+            event = msgspec.json.encode({"error": {**error, "type": "server_error"}})
+            await response.write(b"\ndata: %b\n\n" % event)
+    except (aiohttp.ClientError, ConnectionError):  # The client must not take a part for all.
+        if request.transport is not None:
+            request.transport.abort()
+    return response
+
+
+def _unanswered(name: str, error: Exception) -> _RefusedError:
+    """Name only the kind of a failure: its text may hold what the model's owner alone may read."""
+    code = error.code if isinstance(error, Error) else "container_exited"
+    log.info("a model has not answered", model=name, why=str(error))
+    text = f"model {name} could not answer ({code}); hostctl model logs {name} says why"
+    return _RefusedError(503 if code == "daemon_stopped" else 502, code, text)

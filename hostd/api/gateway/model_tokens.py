@@ -1,0 +1,81 @@
+"""Reads the number of tokens from an engine's answer while it passes. Pure."""
+
+from __future__ import annotations
+
+import contextlib
+from typing import Annotated, Final
+
+import msgspec
+
+LINE_BYTES_MAX: Final = 16 << 20
+"""A longer line of a stream is passed on unread."""
+_Count = Annotated[int, msgspec.Meta(ge=0, le=1 << 32)]
+
+
+class _Usage(msgspec.Struct):
+    """Chat completions name the counts in one way, and the Responses API in another."""
+
+    prompt_tokens: _Count | None = None
+    completion_tokens: _Count | None = None
+    input_tokens: _Count | None = None
+    output_tokens: _Count | None = None
+
+
+class _Response(msgspec.Struct):
+    usage: _Usage | None = None
+
+
+class _Answer(msgspec.Struct):
+    usage: _Usage | None = None
+    choices: list[msgspec.Raw] | None = None
+    response: _Response | None = None
+
+
+_decode = msgspec.json.Decoder(_Answer).decode
+
+
+class TokenCount:
+    """The tokens of one answer."""
+
+    def __init__(self, *, hides_usage: bool) -> None:
+        """With ``hides_usage``, the client has not asked for the event that has only the counts."""
+        self.input_tokens = 0
+        self._output_tokens: int | None = None
+        self._events = 0
+        self._hides_usage = hides_usage
+        self._rest = b""
+
+    @property
+    def output_tokens(self) -> int:
+        """As the engine has said; for a stream that ended before it did, one for each event."""
+        return self._events if self._output_tokens is None else self._output_tokens
+
+    def read_whole(self, text: bytes) -> bool:
+        """Take the counts from an answer or an event, and return whether it has nothing else."""
+        with contextlib.suppress(msgspec.DecodeError, RecursionError):
+            answer = _decode(text)
+            if usage := answer.usage or (answer.response and answer.response.usage):
+                self.input_tokens = usage.prompt_tokens or usage.input_tokens or 0
+                self._output_tokens = usage.completion_tokens or usage.output_tokens or 0
+                return answer.choices == []
+        return False
+
+    def pass_stream(self, piece: bytes) -> bytes:
+        """Return what goes to the client now of a stream of server-sent events.
+
+        Only the beginning of a line waits, which no client could use. An empty piece is the end.
+        """
+        *lines, self._rest = (self._rest + piece).split(b"\n")
+        passed = [line + b"\n" for line in lines if self._passes(line)]
+        if not piece or len(self._rest) > LINE_BYTES_MAX:
+            passed.append(self._rest)
+            self._rest = b""
+        return b"".join(passed)
+
+    def _passes(self, line: bytes) -> bool:
+        if not line.startswith(b"data:") or line[5:].strip() == b"[DONE]":
+            return True
+        if b'"usage"' in line and self.read_whole(line[5:]):
+            return not self._hides_usage
+        self._events += 1
+        return True

@@ -1,0 +1,28 @@
+"""The route that lists served models. Their requests come to ``gateway/model_gate``."""
+
+from __future__ import annotations
+
+from aiohttp import web
+
+from hostd.api.reader_address import ReaderAddresses
+from hostd.api.route import route
+from hostd.config import Config
+from hostd.control.apps.served_models import ServedModels
+from hostd.model.served_models import ServedModelInfo
+from hostd.peer.people import PeopleTLS
+
+
+@route("GET /models")
+async def list_models(
+    config: Config,
+    models: ServedModels,
+    tls: PeopleTLS,
+    addresses: ReaderAddresses,
+    request: web.Request,
+) -> list[ServedModelInfo]:
+    """List the models behind the OpenAI-compatible address."""
+    reader, listen, origin, hint = addresses.reader_of(request), config.web.listen, "", ""
+    if listen:
+        origin = reader.web_url or tls.url_at(listen)
+        hint = "" if reader.web_url else addresses.loopback_hint(reader, listen.rpartition(":")[2])
+    return [models.info(each, origin=origin, hint=hint) for _, each in sorted(models.all().items())]

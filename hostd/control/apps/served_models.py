@@ -1,0 +1,79 @@
+"""Finds the deployed apps that serve models.
+
+A served model has no state of its own. It is a deployed web function whose variables name it, as
+``hostctl model serve`` makes one.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Final, Literal
+
+from hostd.control.apps.deployments import Deployments
+from hostd.functions import Scheduler
+from hostd.functions.endpoints import Endpoint
+from hostd.model.served_models import ServedModelInfo
+
+NAME, SOURCE, ENGINE = "HOSTD_MODEL_NAME", "HOSTD_MODEL_SOURCE", "HOSTD_MODEL_ENGINE"
+BY_ENVIRONMENT: Final = "/environments/"
+"""Begins the base URL of the models of any environment but ``main``."""
+
+
+def model_of(endpoint: Endpoint) -> str:
+    """Return the name of the model that an endpoint serves; empty if it serves none."""
+    return endpoint.pool.function.spec.env.get(NAME, "")
+
+
+def base_path(environment: str) -> str:
+    """Return the path of the base URL for an environment's models."""
+    return "/v1" if environment == "main" else f"{BY_ENVIRONMENT}{environment}/v1"
+
+
+@dataclass(frozen=True)
+class ServedModels:
+    """The models of the leader's apps. Looking at them starts no container."""
+
+    dispatcher: Scheduler
+    deployments: Deployments
+
+    def all(self) -> dict[tuple[str, str], Endpoint]:
+        """Return the endpoint for each environment and name.
+
+        Of two apps with one name the older has it, so that nobody can take over the requests.
+        """
+        running = self.deployments.running_versions
+        serving = [
+            each
+            for each in self.dispatcher.endpoints.all()
+            if model_of(each) and each.pool.function.app_id in running
+        ]
+        serving.sort(key=lambda each: each.pool.function.app_id, reverse=True)  # Ids sort by time.
+        return {(each.pool.function.environment, model_of(each)): each for each in serving}
+
+    def info(self, endpoint: Endpoint, *, origin: str, hint: str = "") -> ServedModelInfo:
+        """Describe a model; ``origin`` is the address of the web port as the reader reaches it."""
+        function = endpoint.pool.function
+        app = self.dispatcher.app(function.app_id)
+        counts = next(each for each in app.functions if each.id == function.id)
+        state: Literal["asleep", "starting", "ready", "busy"] = "asleep"
+        if counts.inputs_running:
+            state = "busy"
+        elif counts.inputs_queued:
+            state = "starting"
+        elif counts.containers:
+            state = "ready"
+        return ServedModelInfo(
+            id=model_of(endpoint),
+            environment=function.environment,
+            url=origin and origin + base_path(function.environment),
+            hint=hint,
+            source=function.spec.env.get(SOURCE, ""),
+            engine=function.spec.env.get(ENGINE, ""),
+            app_id=app.id,
+            owner=app.owner,
+            state=state,
+            containers=counts.containers,
+            requests_queued=counts.inputs_queued,
+            requests_running=counts.inputs_running,
+            created_at_us=app.created_at_us,
+        )

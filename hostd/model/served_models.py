@@ -1,0 +1,54 @@
+"""Records about the models behind the lab's OpenAI-compatible address."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+from hostd.model.base import Reply
+
+
+class ServedModelInfo(Reply, frozen=True, kw_only=True):
+    """A model that the lab serves."""
+
+    id: str
+    """What requests name as their ``model``."""
+    environment: str
+    url: str
+    """The base URL for OpenAI's clients; empty if this host serves no web endpoints."""
+    hint: str = ""
+    """What to do if the reader's machine cannot reach that URL."""
+    source: str
+    engine: str
+    app_id: str
+    owner: str
+    state: Literal["asleep", "starting", "ready", "busy"]
+    containers: int
+    requests_queued: int
+    requests_running: int
+    created_at_us: int
+
+
+class ModelUsageRow(Reply, frozen=True, kw_only=True):
+    """Requests and tokens of one combination of keys; a key that was not asked for is None."""
+
+    id: str
+    """The keys, joined by ``/``."""
+    user: str | None = None
+    group: str | None = None
+    week: str | None = None
+    model: str | None = None
+    requests: int
+    input_tokens: int
+    output_tokens: int
+
+
+class ModelUsageReport(Reply, frozen=True, kw_only=True):
+    """The use of models in whole days (UTC): the latest week first, then the most output."""
+
+    since: str
+    until: str
+    """The last day that counts."""
+    by: list[str]
+    items: list[ModelUsageRow]
+    total: ModelUsageRow
+    next_cursor: str | None = None

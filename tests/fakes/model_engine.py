@@ -1,0 +1,83 @@
+"""A stand-in for an OpenAI-compatible engine, which runs in a container: ``python FILE [WORD]``.
+
+It answers with its word. The last message steers it: ``hold`` streams one token and then waits
+until somebody sends ``release``, ``die`` ends the process after one token, and ``die on HOST`` before it.
+"""
+
+import json
+import os
+import select
+import sys
+import threading
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+WORD = sys.argv[1] if len(sys.argv) > 1 else "hello"
+USAGE = {"prompt_tokens": 5, "completion_tokens": 2, "total_tokens": 7}
+released = threading.Event()
+
+
+class Engine(BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+
+    def log_message(self, *_):
+        pass
+
+    def _whole(self, status, body):
+        text = json.dumps(body).encode()
+        self.send_response(status)
+        self.send_header("Content-Type", "application/json")
+        self.send_header("Content-Length", str(len(text)))
+        self.end_headers()
+        self.wfile.write(text)
+
+    def _event(self, data):
+        text = f"data: {data if isinstance(data, str) else json.dumps(data)}\n\n".encode()
+        self.wfile.write(b"%x\r\n%b\r\n" % (len(text), text))
+
+    def do_GET(self):
+        self._whole(200, {})
+
+    def do_POST(self):
+        asked = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        if self.path == "/v1/embeddings":
+            data = [{"index": 0, "embedding": [float(len(asked["input"]))]}]
+            return self._whole(200, {"data": data, "usage": {"prompt_tokens": 3}})
+        order = asked["messages"][-1]["content"]
+        if order == "refuse":
+            return self._whole(400, {"error": {"message": "the prompt is too long"}})
+        if order == f"die on {os.uname().nodename}":
+            os._exit(1)
+        if order == "release":
+            released.set()
+        if not asked.get("stream"):
+            facts = {"word": WORD, "key": self.headers["Authorization"], "on": os.uname().nodename}
+            message = {"role": "assistant", "content": json.dumps(facts)}
+            return self._whole(200, {"choices": [{"index": 0, "message": message}], "usage": USAGE})
+        self.send_response(200)
+        self.send_header("Content-Type", "text/event-stream")
+        self.send_header("Transfer-Encoding", "chunked")
+        self.end_headers()
+        self._stream(order, asked.get("stream_options", {}).get("include_usage"))
+        return None
+
+    def _stream(self, order, tells_usage):
+        if order == "hold":
+            released.clear()
+        self._event({"choices": [{"index": 0, "delta": {"content": WORD}}]})
+        if order == "die":
+            os._exit(1)
+        while order == "hold" and not released.is_set():
+            if select.select([self.connection], [], [], 0.02)[0]:
+                print("the client has left", flush=True)
+                self.close_connection = True
+                return
+        self._event({"choices": [{"index": 0, "delta": {"content": "!"}}]})
+        if tells_usage:
+            self._event({"choices": [], "usage": USAGE})
+        self._event("[DONE]")
+        self.wfile.write(b"0\r\n\r\n")
+
+
+if __name__ == "__main__":
+    ThreadingHTTPServer.request_queue_size = 128
+    ThreadingHTTPServer(("127.0.0.1", int(os.environ["PORT"])), Engine).serve_forever()

@@ -1,0 +1,39 @@
+"""Tokens are counted from a stream however it is cut into pieces."""
+
+import pytest
+
+from hostd.api.gateway.model_tokens import TokenCount
+
+CONTENT = b'data: {"choices": [{"delta": {"content": "\\"usage\\""}}], "usage": null}\r\n\r\n' * 3
+USAGE = b'data: {"choices": [], "usage": {"prompt_tokens": 5, "completion_tokens": 4}}\r\n'
+END = b"\r\ndata: [DONE]"
+
+
+@pytest.mark.parametrize("size", [1, 7, 1_000])
+@pytest.mark.parametrize("hides_usage", [False, True])
+def test_all_passes_but_the_counts_that_the_client_has_not_asked_for(size, hides_usage):
+    count, stream = TokenCount(hides_usage=hides_usage), CONTENT + USAGE + END
+    pieces = [*(stream[at : at + size] for at in range(0, len(stream), size)), b""]
+    assert b"".join(map(count.pass_stream, pieces)) == CONTENT + USAGE * (not hides_usage) + END
+    assert (count.input_tokens, count.output_tokens) == (5, 4)
+
+
+def test_a_stream_that_ends_early_counts_its_events():
+    count = TokenCount(hides_usage=True)
+    assert count.pass_stream(CONTENT) == CONTENT
+    assert (count.input_tokens, count.output_tokens) == (0, 3)
+
+
+@pytest.mark.parametrize(
+    ("answer", "counts"),
+    [
+        (b'{"response": {"usage": {"input_tokens": 2, "output_tokens": 9}}}', (2, 9)),
+        (b'{"usage": {"prompt_tokens": -1}}', (0, 0)),
+        (b'{"usage": {"prompt_tokens": 99999999999999999999}}', (0, 0)),
+        (b"\xff no JSON", (0, 0)),
+    ],
+)
+def test_only_plausible_counts_are_taken(answer, counts):
+    count = TokenCount(hides_usage=False)
+    count.read_whole(answer)
+    assert (count.input_tokens, count.output_tokens) == counts
