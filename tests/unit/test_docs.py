@@ -37,7 +37,7 @@ def rows(text):
 
 
 def test_every_setting_is_in_the_manual_and_no_other():
-    settings = rows(CONFIGURATION.partition("## Settings")[2].partition("##")[0])
+    settings = rows(CONFIGURATION.partition("## Settings")[2].partition("\n## ")[0])
     assert [key for key in settings if key not in ("setting", "---")] == known_keys()
 
 
