@@ -31,7 +31,7 @@ def write_bundle(directory: Path, *, wheel: bytes = b"") -> Path:
     sources = [
         (runtime.HERE / name).read_text() for name in ("runtime.py", "relocate.py", "nft.sh")
     ]
-    recipe = (sources, sorted(runtime.requirements()))
+    recipe = (sources, [each.read_text() for each in sorted(runtime.HERE.glob("*.lock"))])
     made = kept("runtime", recipe, lambda into: runtime.make(into / archive.RUNTIME))
     path = archive.write(
         directory, runtime=made / archive.RUNTIME, base_image=base_image_file(), wheel=wheel

@@ -1,7 +1,8 @@
 """The archive of a bundle: a plain tar file whose members are compressed each on its own.
 
     manifest             version, architecture and the oldest glibc, one NAME=VALUE a line
-    runtime.tar.gz       Python, libraries and programs (``runtime.py``)
+    runtime.tar.gz       Python, libraries and programs (``runtime.py``); its share/hostd/parts.txt
+                         lists them with their versions
     program.tar.gz       hostd itself with its bytecode, unpacked over the runtime
     base-image.tar.zst   what ``debian_slim()`` is
     hostd.whl            hostd as a wheel
@@ -24,7 +25,8 @@ from pathlib import Path
 
 from hostd.errors import NotFoundError
 from hostd.peer import installer
-from scripts.bundle.runtime import GLIBC, SITE_PACKAGES, pack
+from scripts.bundle.lock import GLIBC
+from scripts.bundle.runtime import SITE_PACKAGES, pack
 
 RUNTIME, PROGRAM, BASE_IMAGE = "runtime.tar.gz", "program.tar.gz", "base-image.tar.zst"
 HERE = Path(__file__).parent

@@ -4,6 +4,7 @@ Python, its C libraries and runc are conda-forge's, which are built for an old g
 libraries are wheels for that glibc; pyfuse3 has none and is compiled with conda-forge's compiler.
 catatonit, crun and nft are this machine's, with a copy of their libraries and of the loader:
 conda-forge has only crun, built without the mount API that containers in user namespaces need.
+The versions of all but these three are those of the lock files (``lock.py``).
 What names its own location names ``PLACEHOLDER``, until ``relocate.py`` runs.
 """
 
@@ -17,23 +18,20 @@ import shutil
 import subprocess
 import sys
 import tempfile
-import tomllib
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 from hostd.errors import ConfigError
 from hostd.peer.upgrade import PROGRAMS
+from scripts.bundle import lock
+from scripts.bundle.lock import CONDA_OPTIONS, CONDA_PLATFORMS, GLIBC, PYTHON
 from scripts.bundle.relocate import LIST, PLACEHOLDER
 
 HERE = Path(__file__).parent
-PYTHON = "3.11"
-"""That of the base image: the daemon's bytecode and hostctl's pickles then fit its containers."""
-GLIBC = "2.28"
-"""The oldest that a host may have: Debian 10, Ubuntu 20.04, Rocky 8."""
 SITE_PACKAGES = f"lib/python{PYTHON}/site-packages"
 OWN_LIBRARIES = "lib/debian"
-PACKAGES = (f"python={PYTHON}", "pip", "libfuse3")
-_CONDA_PLATFORMS = {"x86_64": "linux-64", "aarch64": "linux-aarch64"}
+PARTS = "share/hostd/parts.txt"
+"""Lists the source, name and version of everything in the runtime."""
 _UNNEEDED = (
     *("include", "sbin", "etc", "man", "conda-meta", "compiler_compat", "*-conda-linux-gnu"),
     *("share/[!l]*", "share/locale", "lib/pkgconfig", "lib/cmake", "lib/udev", "lib/terminfo"),
@@ -46,12 +44,6 @@ _UNNEEDED = (
 _STEP_TIMEOUT_S = 1_800
 
 
-def requirements() -> list[str]:
-    """The Python libraries of a host, from pyproject.toml."""
-    project = tomllib.loads((HERE.parents[1] / "pyproject.toml").read_text())["project"]
-    return [*project["dependencies"], *project["optional-dependencies"]["host"]]
-
-
 def make(archive: Path) -> None:
     """Write the runtime as a gzipped tar file.
 
@@ -61,26 +53,29 @@ def make(archive: Path) -> None:
     """
     for program in ("micromamba", "catatonit", "crun", "nft", "dpkg-query"):
         _find(program)
-    if platform.machine() not in _CONDA_PLATFORMS or sys.version_info[:2] != (3, 11):
+    if platform.machine() not in CONDA_PLATFORMS or sys.version_info[:2] != (3, 11):
         raise ConfigError(
             f"this is Python {platform.python_version()} on {platform.machine()}",
-            hint=f"bundles are made with Python {PYTHON} on {' or '.join(_CONDA_PLATFORMS)}",
+            hint=f"bundles are made with Python {PYTHON} on {' or '.join(CONDA_PLATFORMS)}",
         )
     with tempfile.TemporaryDirectory(prefix="hostd-runtime-") as name:
         tree, tools, wheels = (Path(name, each) for each in ("tree", "tools", "wheels"))
-        conda = _CONDA_PLATFORMS[platform.machine()]
+        conda = CONDA_PLATFORMS[platform.machine()]
         compiler = (f"gcc_{conda}", f"sysroot_{conda}=2.17", "pkg-config", "patchelf")
+        specs = lock.conda_specs(conda)
         _create_environment(
-            tree, "--always-copy", "--relocate-prefix", PLACEHOLDER, *PACKAGES, "runc"
+            tree, "--always-copy", "--relocate-prefix", PLACEHOLDER, *specs.values()
         )
-        _create_environment(tools, *PACKAGES, *compiler)
+        lock.check_conda(tree, conda)
+        _create_environment(tools, specs["python"], specs["pip"], specs["libfuse3"], *compiler)
         _install_libraries(tree, tools, wheels)
         _keep_licences(tree)
         _keep_programs(tree, patchelf=tools / "bin/patchelf")
         _trim(tree)
         _ignore_user_packages(tree)
         _check_glibc(tree)
-        _copy_own_programs(tree, patchelf=tools / "bin/patchelf")
+        from_debian = _copy_own_programs(tree, patchelf=tools / "bin/patchelf")
+        _list_parts(tree, specs.values(), from_debian)
         _run(tree / "bin/python3", "-I", "-m", "compileall", "-qq", "-f", "-s", tree, tree / "lib")
         named = [path for path, data in _files(tree) if PLACEHOLDER.encode() in data]
         (tree / LIST).write_text("".join(f"{path.relative_to(tree)}\n" for path in named))
@@ -108,24 +103,41 @@ def _find(program: str) -> Path:
 
 
 def _create_environment(prefix: Path, *arguments: str) -> None:
-    options = ("--quiet", "--yes", "--no-pyc", "--override-channels", "--channel", "conda-forge")
-    _run("micromamba", "create", *options, "--prefix", prefix, *arguments)
+    _run("micromamba", "create", *CONDA_OPTIONS, "--no-pyc", "--prefix", prefix, *arguments)
 
 
 def _install_libraries(tree: Path, tools: Path, wheels: Path) -> None:
-    wanted = requirements()
-    pyfuse3 = next(each for each in wanted if each.startswith("pyfuse3"))
+    pins, pyfuse3, others = lock.python_pins(), tools / "pyfuse3.txt", tools / "others.txt"
+    pyfuse3.write_text(pins.pop("pyfuse3"))
+    others.write_text("\n".join(pins.values()))
     pip = (tools / "bin/python3", "-m", "pip", "--quiet", "--disable-pip-version-check")
     # Not from pip's cache: a wheel in it may be linked with this machine's glibc and libfuse.
-    build = ("wheel", "--no-deps", "--no-cache-dir", "--wheel-dir", wheels, pyfuse3)
+    build = (
+        "wheel",
+        "--no-deps",
+        "--no-cache-dir",
+        "--wheel-dir",
+        wheels,
+        "--require-hashes",
+        "-r",
+        pyfuse3,
+    )
     _run("micromamba", "run", "--prefix", tools, *pip, *build)
     machine = platform.machine()
     minors = range(17, int(GLIBC.partition(".")[2]) + 1)
     tags = ["linux", "manylinux2014", *(f"manylinux_2_{minor}" for minor in reversed(minors))]
     options = [f"--platform={tag}_{machine}" for tag in tags]
     options += ["--only-binary=:all:", "--no-compile", "--upgrade", "--root-user-action=ignore"]
-    compiled = next(wheels.glob("pyfuse3-*.whl"))
-    _run(*pip, "install", *options, "--target", tree / SITE_PACKAGES, compiled, *wanted)
+    install: tuple[str | Path, ...] = (
+        *pip,
+        "install",
+        *options,
+        "--no-deps",
+        "--target",
+        tree / SITE_PACKAGES,
+    )
+    _run(*install, "--require-hashes", "-r", others)
+    _run(*install, next(wheels.glob("pyfuse3-*.whl")))
     for origin in (tree / SITE_PACKAGES).glob("*.dist-info/direct_url.json"):
         origin.unlink()
 
@@ -193,8 +205,11 @@ def _check_glibc(tree: Path) -> None:
                 )
 
 
-def _copy_own_programs(tree: Path, *, patchelf: Path) -> None:
-    """Take programs of this machine so that they need no library of the host, not even glibc."""
+def _copy_own_programs(tree: Path, *, patchelf: Path) -> set[str]:
+    """Take programs of this machine so that they need no library of the host, not even glibc.
+
+    Returns the names of the Debian packages that they come from.
+    """
     libraries, programs = tree / OWN_LIBRARIES, tree / PROGRAMS
     libraries.mkdir()
     sources = [_find("catatonit")]  # It is static.
@@ -211,9 +226,19 @@ def _copy_own_programs(tree: Path, *, patchelf: Path) -> None:
     shutil.copy(HERE / "nft.sh", programs / "nft")
     (programs / "nft").chmod(0o755)
     owners = _output("dpkg-query", "--search", *(f"*/{each.name}" for each in sources))
-    for package in set(re.findall(r"^[\w.+-]+", owners, re.MULTILINE)):
+    packages = set(re.findall(r"^[\w.+-]+(?=[:,])", owners, re.MULTILINE))
+    for package in packages:
         if (text := Path("/usr/share/doc", package, "copyright")).exists():
             shutil.copy(text, tree / f"share/licenses/debian-{package}.txt")
+    return packages
+
+
+def _list_parts(tree: Path, conda_specs: Iterable[str], debian_packages: set[str]) -> None:
+    lines = [f"conda-forge {spec.replace('==', ' ').replace('=', ' ')}" for spec in conda_specs]
+    lines += [f"pypi {pin.split()[0].replace('==', ' ')}" for pin in lock.python_pins().values()]
+    form = "--showformat=debian ${Package} ${Version}\n"
+    lines += _output("dpkg-query", "--show", form, *debian_packages).splitlines()
+    (tree / PARTS).write_text("".join(f"{line}\n" for line in sorted(lines)))
 
 
 def _output(*command: str | Path) -> str:

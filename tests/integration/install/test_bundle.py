@@ -10,6 +10,8 @@ import pytest
 
 from hostd.cli.ssh import OPTIONS
 from hostd.runtime.oci.bundle import DEFAULT_PATH
+from scripts.bundle import lock
+from scripts.bundle.runtime import PARTS, SITE_PACKAGES
 from tests.bundle import URL, served
 from tests.daemon_process import ROOT
 from tests.machine import GONE, Machine, bare_debian_11, connect
@@ -39,6 +41,18 @@ def test_first_command_of_the_manuals_works_without_a_checkout_under_rockys_sudo
     (first,) = {re.search(r"install\.sh \| sudo sh.*\n(.*)", text)[1] for text in texts}
     done = host.run(f'sudo() {{ env PATH={SECURE_PATH} "$@"; }}; cd /root\n{first}')
     assert done.stdout == "hello from a container\n"
+
+
+def test_it_lists_its_parts_which_are_the_locked_ones_and_has_the_manual(host):
+    runtime = host.run('dirname "$(readlink -f "$(command -v hostd)")"').stdout.strip() + "/.."
+    parts = [line.split() for line in host.run(f"cat {runtime}/{PARTS}").stdout.splitlines()]
+    installed = host.run(f"ls {runtime}/{SITE_PACKAGES}").stdout.lower().split()
+    libraries = {name: version for source, name, version, *_ in parts if source == "pypi"}
+    assert libraries.keys() == lock.python_pins().keys()
+    for name, version in libraries.items():
+        assert f"{name.replace('-', '_')}-{version}.dist-info" in installed
+    assert {"python", "runc", "crun", "nftables"} <= {name for _, name, *_ in parts}
+    assert host.run("hostctl manual coding-agents").stdout.startswith("# hostd for coding agents")
 
 
 def test_service_starts_after_its_mounts_and_the_fabric_manager(host):
