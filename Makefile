@@ -21,7 +21,7 @@ FORMATTED := hostd tests benchmarks scripts examples
 # What `make test` leaves to `make test-slow` and `make test-vm`.
 QUICK := not long and not vm
 
-.PHONY: help setup demo demo-cloud bundle test test-fast fuzz test-root test-cluster test-slow test-vm soak sim sim-cloud mutants bench screenshots fmt lint type house check clean
+.PHONY: help setup demo demo-cloud bundle lock lint-ui test test-fast fuzz test-root test-cluster test-slow test-vm soak sim sim-cloud mutants bench screenshots fmt lint type house check clean
 
 help: ## This list
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/\1\t\2/p' Makefile | expand -t 16
@@ -49,6 +49,10 @@ demo-cloud: $(READY) ## A full lab launches an instance of a fake cloud on this 
 
 bundle: $(READY) ## One archive that runs on any host, and its install.sh: URL=where both will be served
 	$(PYTHON) -m scripts.bundle $(if $(URL),--url '$(URL)')
+
+lock: $(READY) ## Pin the newest libraries for the bundle, with their hashes
+	$(PYTHON) -m pip install -q uv
+	$(PYTHON) -m scripts.bundle.lock
 
 test: $(TEST_READY) ## All tests but those of test-slow and test-vm: WORKERS=4
 	$(STRICT) $(PYTEST) $(SIDE_BY_SIDE) -m "$(QUICK)"
@@ -101,13 +105,16 @@ lint: $(READY) ## Style, import ladder, shell scripts
 	$(VENV)/bin/lint-imports
 	$(VENV)/bin/shellcheck $(SHELL_FILES)
 
+lint-ui: $(TEST_READY) ## ESLint and the TypeScript compiler on the web UI
+	sh scripts/ui_checks/run.sh
+
 type: $(READY) ## mypy --strict
 	$(VENV)/bin/mypy
 
 house: $(READY) ## Print the sizes of functions and modules
 	$(PYTHON) scripts/house.py
 
-check: fmt lint type test-fast ## What a commit must pass
+check: fmt lint lint-ui type test-fast ## What a commit must pass
 
 clean: ## Remove what setup, demo and tests made here
 	-sh scripts/demo.sh --sweep
