@@ -142,6 +142,7 @@ COMMANDS: dict[str, tuple[str, str, str]] = {
     "modal": ("modal", "Let programs written for Modal run here unchanged.", "Tools"),
     "slurm": ("slurm", "Let scripts and tools written for Slurm use this queue.", "Tools"),
     "completion": ("completion", "Print shell completion.", "Tools"),
+    "manual": ("manual", "Print a page of the manual.", "Tools"),
     "version": ("version", "Print the version of hostctl.", "Tools"),
 }
 

@@ -59,7 +59,7 @@ def _report_message(error: BaseException, settings: Settings) -> int:
     if isinstance(error, Error):
         _say(f"error: {error.text}")
         if error.hint and not settings.quiet:
-            _say(f"hint: {error.hint}")
+            _say(f"hint: {_with_links(error.hint, settings)}")
         return error.exit_status
     if isinstance(error, UnicodeEncodeError) and error.encoding == "utf-8":
         _say(f"error: {error.object!r:.200} is not UTF-8 text")
@@ -68,6 +68,26 @@ def _report_message(error: BaseException, settings: Settings) -> int:
     _say(f"error: hostctl has a bug: {type(error).__name__}: {error}")
     _say("hint: run it again with --debug and report the traceback")
     return 1
+
+
+def _with_links(hint: str, settings: Settings) -> str:
+    """Replace a mention of the manual by its address on the host, or the command that prints it."""
+    if "docs/" not in hint:
+        return hint
+    from hostd.manual import MENTION
+
+    try:
+        url = settings.client().url
+    except Error:
+        url = ""
+    return MENTION.sub(
+        lambda found: (
+            f"{url}/manual/{found[1]}{found[2] or ''}"
+            if url
+            else f"`hostctl manual {found[1].rpartition('/')[2]}`"
+        ),
+        hint,
+    )
 
 
 def _report_usage(error: click.ClickException) -> int:

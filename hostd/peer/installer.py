@@ -95,7 +95,7 @@ def _add(archive: zipfile.ZipFile, name: str, content: bytes) -> None:
 def _program() -> Iterator[tuple[str, bytes]]:
     yield from _files(PACKAGE, "hostd")
     # A project has these beside the package, an installed hostd has them in it.
-    for name in (SCRIPT, "ui"):
+    for name in (SCRIPT, "ui", "docs"):
         if not (PACKAGE / name).exists():
             yield from _files(PACKAGE.parent / name, f"hostd/{name}")
 

@@ -1,7 +1,7 @@
 """The options of a job: the table ``OPTIONS`` at the end, and the functions that read their values.
 
 ``hostctl submit``, ``#HOSTD`` lines and ``Job.submit`` all take their options from that table.
-DESIGN.md has the steps for adding one. Each error names the option as it was typed.
+CONTRIBUTING.md has the steps for adding one. Each error names the option as it was typed.
 """
 
 from __future__ import annotations

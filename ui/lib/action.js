@@ -1,5 +1,6 @@
 // Things a person does: a button, a dialog that names what will happen, the request, the news.
 import { html, useEffect, useRef, useState } from "../vendor/preact.js";
+import { Hint } from "./hint.js";
 import { request } from "./api.js";
 import { changed, lost } from "./live.js";
 import { refusal } from "./session.js";
@@ -59,7 +60,7 @@ function Question(props) {
       ${props.children}
       ${props.typed ? html`<label>Type <strong>${props.typed}</strong> to confirm <input value=${typed} onInput=${(/** @type {any} */ e) => setTyped(e.target.value)} autofocus /></label>` : null}
       ${props.command ? html`<p class="muted">On a command line: <code>${props.command}</code></p>` : null}
-      ${error ? html`<p role="alert"><span class="state bad">✕ ${error.message}</span>${error.hint ? html`<br /><small>${error.hint}</small>` : null}</p>` : null}
+      ${error ? html`<p role="alert"><span class="state bad">✕ ${error.message}</span><br /><small><${Hint} hint=${error.hint} code=${error.code} status=${error.status} /></small></p>` : null}
       <menu>
         <button type="button" class="quiet" onClick=${props.close}>Back</button>
         <button class=${props.danger ? "danger" : "primary"} disabled=${busy || (!!props.typed && typed !== props.typed)}>${props.text}</button>

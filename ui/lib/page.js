@@ -1,6 +1,7 @@
 // The frame that all pages share: title, actions, the hostctl command that shows the same, and what is
 // drawn while data is missing, late or refused.
 import { computed, html, signal, useEffect, useMemo, useRef, useState } from "../vendor/preact.js";
+import { Hint } from "./hint.js";
 import { ago, duration, moment } from "./fmt.js";
 import { lost } from "./live.js";
 import { toast } from "./toast.js";
@@ -49,7 +50,7 @@ export function Loaded({ of, children }) {
 /** @param {{error: any}} props */
 export const Failure = ({ error }) => html`<div class="failure" role="alert">
   <strong>${error.message}</strong>
-  ${error.hint ? html`<p>${error.hint}</p>` : null}
+  <p><${Hint} hint=${error.hint} code=${error.code} status=${error.status} /></p>
 </div>`;
 
 /** Says why there is nothing, and how to change that. @param {{title: string, children?: any, command?: string}} props */

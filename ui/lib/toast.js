@@ -1,5 +1,6 @@
 // Short news at the edge of the window.
 import { html, signal } from "../vendor/preact.js";
+import { Hint } from "./hint.js";
 
 const toasts = signal(/** @type {{id: number, text: string, hint: string, tone: string}[]} */ ([]));
 let last = 0;
@@ -12,5 +13,5 @@ export function toast(text, { hint = "", tone = "good" } = {}) {
 }
 
 export const Toasts = () => html`<div class="toasts" role="status" aria-live="polite">
-  ${toasts.value.map((each) => html`<div key=${each.id} class=${`toast ${each.tone}`}>${each.text}${each.hint ? html`<small>${each.hint}</small>` : null}</div>`)}
+  ${toasts.value.map((each) => html`<div key=${each.id} class=${`toast ${each.tone}`}>${each.text}${each.hint ? html`<small><${Hint} hint=${each.hint} /></small>` : null}</div>`)}
 </div>`;

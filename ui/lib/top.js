@@ -19,7 +19,7 @@ export function applyTheme(chosen = theme.peek()) {
 export function Top() {
   return html`<div class="top">
       <button class="search" onClick=${() => (palette.value = true)}><span>Search or jump to …</span><kbd>/</kbd></button>
-      <${Cluster} /><${Person} />
+      <${Cluster} /><a class="link" href="/manual/" target="_blank">Manual</a><${Person} />
     </div>
     ${lost.value ? html`<${Lost} />` : null}`;
 }

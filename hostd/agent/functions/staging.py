@@ -21,6 +21,7 @@ from importlib.machinery import SourceFileLoader
 from pathlib import Path
 
 import hostd
+from hostd import manual
 from hostd.errors import ContainerStartError
 from hostd.log import get_logger
 
@@ -76,7 +77,7 @@ _adding = threading.Lock()
 
 FOR_HOSTCTL = "for_hostctl"
 """Below it, from the first workspace on: ``bin/hostctl`` and the library that it needs."""
-HOSTCTL_MODULES = ("clock.py", "phase_names.py")
+HOSTCTL_MODULES = ("clock.py", "manual.py", "phase_names.py")
 _HOSTCTL = f"""\
 #!/bin/sh
 if ! command -v python3 >/dev/null; then
@@ -166,6 +167,10 @@ def stage_for_hostctl(directory: Path) -> None:
         for name in HOSTCTL_MODULES:
             shutil.copyfile(origins[commands].with_name(name), commands.with_name(name))
             commands.with_name(name).chmod(0o644)
+        for name in manual.pages():
+            (page := directory / f"hostd/docs/{name}.md").parent.mkdir(parents=True, exist_ok=True)
+            page.write_text(manual.text_of(name), encoding="utf-8")
+        _make_readable(directory / "hostd/docs")
         (temporary / "bin").mkdir()
         (temporary / "bin/hostctl").write_text(_HOSTCTL)
         for each in (commands, temporary):

@@ -1,0 +1,161 @@
+"""Serves the manual of this version at ``/manual/``, with a search. Its pages need no script."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from dataclasses import dataclass
+from functools import cache
+from html import escape
+from itertools import pairwise
+from urllib.parse import quote
+
+from aiohttp import web
+
+import hostd
+from hostd import manual
+from hostd.api import webui
+
+BASE = "/manual/"
+HITS_MAX, WORDS_MAX, EXCERPT_LENGTH = 40, 10, 240
+_PAGE = """<!doctype html>
+<html lang="en">
+<head>
+<meta charset="utf-8">
+<meta name="viewport" content="width=device-width, initial-scale=1">
+<title>{title} · hostd manual</title>
+<link rel="icon" href="/ui/{assets}/icon.svg">
+<link rel="stylesheet" href="/ui/{assets}/app.css">
+<link rel="stylesheet" href="/ui/{assets}/manual.css">
+</head>
+<body class="manual">
+<header>
+<a href="{base}">Manual of hostd {version}</a>
+<form action="{base}" role="search">
+<input type="search" name="q" value="{query}" aria-label="Search the manual" placeholder="Search">
+</form>
+<a href="/">Web UI</a>
+</header>
+<main>{content}</main>
+</body>
+</html>
+"""
+
+
+@dataclass(frozen=True)
+class Section:
+    """A heading with its text, which is the unit of the search."""
+
+    address: str
+    title: str
+    text: str
+
+
+@dataclass(frozen=True)
+class Page:
+    """A rendered page."""
+
+    title: str
+    html: str
+    sections: tuple[Section, ...]
+
+
+def anchor_of(heading: str) -> str:
+    """Return the id that GitHub gives a heading, so that the same links work in both places."""
+    return re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-")
+
+
+@cache
+def rendered(name: str) -> Page:
+    """Return a page of ``manual.pages()`` as HTML. Blocks."""
+    from markdown_it import MarkdownIt  # noqa: PLC0415 - the daemon starts without it
+
+    markdown = MarkdownIt("commonmark", {"html": False}).enable("table")
+    tokens = markdown.parse(re.sub(r"(?ms)^<!--.*?-->$", "", manual.text_of(name)))
+    parts: list[tuple[str, list[str]]] = []
+    for token, following in pairwise(tokens):
+        if token.type == "heading_open":
+            parts.append((following.content.replace("`", ""), []))
+            token.attrSet("id", anchor_of(following.content))
+        elif parts and following.type in ("inline", "fence"):
+            parts[-1][1].append(
+                "".join(each.content or " " for each in following.children or [following])
+            )
+        is_in_error_table = token.type == "td_open" and name == "reference/errors"
+        if is_in_error_table and (code := re.fullmatch(r"`([a-z_]+)`", following.content)):
+            token.attrSet("id", code[1])
+        for child in token.children or ():
+            if child.type == "link_open" and "://" not in (target := str(child.attrs["href"])):
+                child.attrSet("href", re.sub(r"\.md(?=#|$)", "", target))
+    html = markdown.renderer.render(tokens, markdown.options, {})
+    # What scrolls sideways on a narrow screen must be reachable with the keyboard.
+    html = re.sub(r"<(table|pre)>", r'<\1 tabindex="0">', html)
+    title = parts[0][0]
+    sections = (
+        Section(
+            f"{BASE}{name}#{quote(anchor_of(heading))}",
+            heading if heading == title else f"{title}: {heading}",
+            " ".join(" ".join(texts).split()),
+        )
+        for heading, texts in parts
+    )
+    return Page(title, html, tuple(sections))
+
+
+def search(query: str) -> list[Section]:
+    """Return the sections that have all words, the best first. Blocks."""
+    words, scored = query.casefold().split()[:WORDS_MAX], []
+    for name in manual.pages():
+        for section in rendered(name).sections:
+            title, text = section.title.casefold(), section.text.casefold()
+            if all(word in title or word in text for word in words):
+                score = sum(10 * (word in title) + min(text.count(word), 5) for word in words)
+                score += 10 * (" ".join(words) in text) - 20 * name.startswith("internals/")
+                scored.append((score, section))
+    return [section for _, section in sorted(scored, key=lambda each: -each[0])[:HITS_MAX]]
+
+
+def _results(query: str) -> str:
+    items = []
+    for section in search(query):
+        at = max(section.text.casefold().find(query.casefold().split()[0]) - 60, 0)
+        excerpt = "…" * (at > 0) + section.text[at : at + EXCERPT_LENGTH] + "…"
+        link = f'<a href="{escape(section.address)}">{escape(section.title)}</a>'
+        items.append(f"<li>{link}<p>{escape(excerpt)}</p></li>")
+    found = (
+        f'<ol class="hits">{"".join(items)}</ol>'
+        if items
+        else "<p>No page has all of these words.</p>"
+    )
+    return f"<h1>Search for “{escape(query)}”</h1>{found}"
+
+
+def _respond(name: str, query: str) -> web.Response:
+    if name.endswith(".png") and name in manual.files():
+        picture = manual.files()[name].read_bytes()
+        return web.Response(body=picture, content_type="image/png", headers=webui.HEADERS)
+    status = 200
+    if query:
+        title, content = "Search", _results(query)
+    elif name in manual.pages():
+        title, content = rendered(name).title, rendered(name).html
+    else:
+        status, title = 404, "No such page"
+        content = f'<h1>{title}</h1><p><a href="{BASE}">The index</a> lists all pages.</p>'
+    text = _PAGE.format(
+        title=escape(title),
+        assets=webui.assets().version,
+        base=BASE,
+        version=hostd.__version__,
+        query=escape(query),
+        content=content,
+    )
+    return web.Response(text=text, status=status, content_type="text/html", headers=webui.HEADERS)
+
+
+async def show_manual(request: web.Request) -> web.Response:
+    """GET /manual/{page}: a page or a picture; with ``?q=``, the results of a search."""
+    if not request.path.startswith(BASE):
+        return web.Response(status=302, headers={"Location": BASE})
+    name = request.path.removeprefix(BASE).removesuffix(".md") or "index"
+    return await asyncio.to_thread(_respond, name, request.query.get("q", "")[:200].strip())

@@ -1,0 +1,47 @@
+"""Finds the pages of this version's manual, for the web UI and for ``hostctl manual``."""
+
+from __future__ import annotations
+
+import re
+from difflib import get_close_matches
+from functools import cache
+from pathlib import Path
+
+from hostd.errors import NotFoundError
+
+PACKAGE = Path(__file__).resolve().parent
+FOLDERS = (PACKAGE / "docs", PACKAGE.parent / "docs")
+"""Where a wheel has the manual, and where a checkout has it."""
+MENTION = re.compile(r"\bdocs/([\w/-]+)\.md(#[\w-]+)?")
+"""How messages name a page, and perhaps one of its headings."""
+
+
+@cache
+def files() -> dict[str, Path]:
+    """Return the manual's pages and pictures by their paths, such as ``guides/ssh.md``."""
+    folder = next((each for each in FOLDERS if (each / "index.md").is_file()), None)
+    if folder is None:
+        raise NotFoundError("this installation has no manual", hint="install hostd from its wheel")
+    found = (each for each in sorted(folder.rglob("*")) if each.suffix in (".md", ".png"))
+    return {each.relative_to(folder).as_posix(): each for each in found}
+
+
+def pages() -> list[str]:
+    """Return the names of all pages, such as ``guides/ssh``."""
+    return [name.removesuffix(".md") for name in files() if name.endswith(".md")]
+
+
+def text_of(page: str) -> str:
+    """Return the Markdown of a page. Its folder, ``docs/`` and ``.md`` may be left out.
+
+    Raises:
+        NotFoundError: no page has this name.
+    """
+    wanted = page.partition("#")[0].removeprefix("docs/").removesuffix(".md")
+    short_names = {each.rpartition("/")[2]: each for each in pages()}
+    name = wanted if f"{wanted}.md" in files() else short_names.get(wanted)
+    if name is None:
+        similar = get_close_matches(wanted.rpartition("/")[2], short_names, 1)
+        hint = f"did you mean {similar[0]}?" if similar else "hostctl manual lists the pages"
+        raise NotFoundError(f"the manual has no page {page[:80]!r}", hint=hint)
+    return files()[f"{name}.md"].read_text(encoding="utf-8")
