@@ -1,0 +1,94 @@
+"""Every command that the manual shows exists, with each of its options."""
+
+import re
+from pathlib import Path
+
+import click
+import pytest
+
+from hostd import daemon, manual
+from hostd.cli.group import CommandGroup, hostctl
+
+ROOT = Path(__file__).resolve().parents[2]
+PAGES = [ROOT / "README.md", ROOT / "CONTRIBUTING.md", *sorted(ROOT.glob("docs/**/*.md"))]
+
+
+def shown_commands(text, program):
+    """Yield the words after the program's name, in code blocks and in code within sentences."""
+    fenced = re.findall(r"(?ms)^ *```(\w*)\n(.*?)^ *```", text)
+    blocks = [code for language, code in fenced if language in ("sh", "console", "bash", "")]
+    prose = re.sub(r"(?ms)^ *```.*?^ *```", "", text)
+    lines = "\n".join(blocks).replace("\\\n", " ").splitlines()
+    for code in (*lines, *re.findall(r"`([^`]+)`", prose)):
+        code = re.sub(r"""'[^']*'|"[^"]*"| #.*""", " TEXT ", code)
+        for rest in re.findall(rf"(?:^|[$(|;&] ?|sudo )\s*{program} ([^|;&)]*)", code):
+            yield rest.split()
+
+
+def options_of(command):
+    context = click.Context(command)
+    params = (each for each in command.get_params(context) if isinstance(each, click.Option))
+    return {name: each for each in params for name in (*each.opts, *each.secondary_opts)}
+
+
+def mistake_in(words):
+    """Return the first word that hostctl would not know."""
+    root = command = hostctl()
+    left = iter(words)
+    for word in left:
+        word = word.strip("[]\\")
+        if word == "--":
+            break
+        if re.match(r"--?[a-z]", word):
+            name = word.partition("=")[0] if word.startswith("--") else word[:2]
+            option = {**options_of(root), **options_of(command)}.get(name)
+            if option is None and name not in ("-h", "--help"):
+                return word
+            if option is not None and not (option.is_flag or option.count) and name == word:
+                next(left, None)
+        elif isinstance(command, CommandGroup):
+            if word == "help" or not re.fullmatch(r"[a-z][a-z-]*", word):
+                break  # A placeholder, or the word that stands for --help.
+            if (command := command.get_command(click.Context(command), word)) is None:
+                return word
+        elif command.context_settings.get("allow_interspersed_args") is False:
+            break  # What follows belongs to the user's program.
+    return None
+
+
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
+def test_the_commands_of_a_page_exist(page):
+    text = page.read_text()
+    wrong = [each for each in shown_commands(text, "hostctl") if mistake_in(each)]
+    assert [(" ".join(each), mistake_in(each)) for each in wrong] == []
+    targets = re.findall(r"(?m)^([a-z-]+):", (ROOT / "Makefile").read_text())
+    assert {each[0] for each in shown_commands(text, "make") if each} <= {*targets}
+    own = daemon._parser().format_help()
+    assert [each for each in shown_commands(text, "hostd") if each and each[0] not in own] == []
+
+
+@pytest.mark.parametrize(
+    ("text", "mistake"),
+    [
+        ("`hostctl job lst`", "lst"),
+        ("```sh\nsudo hostctl --json submit --gpus 1 --gpuz 2 x\n```", "--gpuz"),
+        ("`hostctl submit --gpus 1 train.py --epochs 3`", None),
+    ],
+)
+def test_the_check_finds_a_wrong_command(text, mistake):
+    assert [mistake_in(each) for each in shown_commands(text, "hostctl")] == [mistake]
+
+
+def test_the_index_lists_every_page_and_no_link_leaves_the_manual():
+    index = manual.text_of("index")
+    listed = (each for each in manual.pages() if each != "index")
+    assert [each for each in listed if f"]({each}.md)" not in index] == []
+    for name, path in manual.files().items():
+        for target in re.findall(r"\]\(([^)#:\s]+)[)#]", path.read_text() if ".md" in name else ""):
+            assert (path.parent / target).resolve() in manual.files().values(), (name, target)
+
+
+def test_pages_that_messages_name_exist():
+    for path in (*ROOT.glob("hostd/**/*.py"), *ROOT.glob("ui/[lp]*/*.js"), ROOT / "install.sh"):
+        for page, _ in manual.MENTION.findall(path.read_text()):
+            assert page in manual.pages(), path
