@@ -165,7 +165,7 @@ def history(settings: Settings, app: str, environment: str | None) -> None:
 def roll_back(settings: Settings, app: str, version: int | None, environment: str | None) -> None:
     """Run an earlier version again: VERSION, or the one before.
 
-    It becomes the newest version, so that history tells what happened.
+    It becomes the newest version, so the rollback appears in the app's history.
     """
     path = f"/api/v1/apps/{quote(app_id(settings, app, environment), safe='')}/rollback"
     record = settings.change("POST", path, {"version": version})
@@ -178,6 +178,6 @@ def roll_back(settings: Settings, app: str, version: int | None, environment: st
 @click.argument("app")
 @click.pass_obj
 def stop(settings: Settings, app: str, environment: str | None) -> None:
-    """Stop an app and its containers; a deployed one for good."""
+    """Stop an app and its containers. A deployed app is stopped permanently."""
     record = stop_app(settings, app, environment)
     print_record(settings, record, [("stopped", f"{record['id']} {record['name']}")])

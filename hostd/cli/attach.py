@@ -31,13 +31,18 @@ JOB_LOGS_JOIN_S = 30.0
 
 @click.command(cls=Command)
 @click.argument("call", metavar="JOB|CALL")
-@click.option("--tail", type=click.IntRange(0), default=1_000, help="Earlier lines shown (1000).")
+@click.option(
+    "--tail",
+    type=click.IntRange(0),
+    default=1_000,
+    help="How many earlier lines to show (default: 1000).",
+)
 @click.pass_obj
 def command(settings: Settings, call: str, tail: int) -> int | None:
     """Follow a job or a spawned call to its end.
 
-    A job ends this command with its own exit status; a call's result is printed. Ctrl-C leaves
-    them running.
+    For a job, this command exits with the job's exit status. For a call, it prints the result.
+    Ctrl-C leaves them running.
     """
     return follow(settings, call, tail=tail)
 

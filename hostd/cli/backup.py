@@ -53,12 +53,25 @@ def command() -> None:
 @click.option(
     "--every",
     type=Duration(most=366 * DAY, off="never"),
-    help="Between backups: 6h, 1d (at first), or never.",
+    help="The interval between backups, such as 6h, or never (initially 1d).",
 )
-@click.option("--keep", type=click.IntRange(1, 1000), help="Whole backups that stay (14 at first).")
-@click.option("--endpoint", default="", metavar="URL", help="Of an S3 service, if not Amazon's.")
-@click.option("--passphrase-file", type=PASSPHRASE_FILE, help="Its first line seals the keys.")
-@click.option("--notify", multiple=True, metavar="ADDRESS", help="Who is told of failures.")
+@click.option(
+    "--keep", type=click.IntRange(1, 1000), help="How many complete backups to keep (initially 14)."
+)
+@click.option(
+    "--endpoint",
+    default="",
+    metavar="URL",
+    help="The address of the S3 service, if it is not Amazon's.",
+)
+@click.option(
+    "--passphrase-file",
+    type=PASSPHRASE_FILE,
+    help="A file whose first line is the passphrase that encrypts the keys in backups.",
+)
+@click.option(
+    "--notify", multiple=True, metavar="ADDRESS", help="The address to notify when a backup fails."
+)
 @click.pass_obj
 def set_plan(
     settings: Settings,
@@ -99,7 +112,7 @@ def set_plan(
 @command.command("resume")
 @click.pass_obj
 def resume_backups(settings: Settings) -> None:
-    """Go on with the backups after a restore, which has paused them."""
+    """Resume backups after a restore has paused them."""
     _print_plan(settings, settings.client().request("PATCH", BACKUPS, {}, timeout=TIMEOUT_S))
 
 
@@ -140,7 +153,11 @@ def _advise(settings: Settings, text: str) -> None:
 
 @command.command("create")
 @click.argument("file", required=False)
-@click.option("--verify", is_flag=True, help="Read back all that is there, and repair it.")
+@click.option(
+    "--verify",
+    is_flag=True,
+    help="Also read back the data that is already at the destination, and repair it.",
+)
 @click.pass_obj
 def create_backup(settings: Settings, file: str | None, verify: bool) -> None:
     """Make a full backup now, and wait for it; with FILE, copy only the state to that file."""
@@ -234,8 +251,8 @@ def verify_backup(settings: Settings, file: Path) -> None:
 def restore_backup(settings: Settings, file: Path) -> None:
     """Use a copy of the state instead of the present one; hostd starts again with it.
 
-    It must be alone: other hosts leave before (hostd leave) and join again. The present state is
-    kept beside the new one.
+    This host must be the only one in its cluster. Other hosts must leave first (hostd leave) and
+    join again afterwards. The present state is kept beside the new one.
     """
     if is_terminal(sys.stdin) and not settings.yes:
         click.confirm("Replace the state of the whole cluster?", abort=True, err=True)

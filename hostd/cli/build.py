@@ -23,7 +23,13 @@ if TYPE_CHECKING:
 
 @click.command(cls=Command)
 @click.argument("source", metavar="FILE[::NAME]|DIRECTORY")
-@click.option("-f", "--file", "dockerfile", metavar="FILE", help="Another Dockerfile.")
+@click.option(
+    "-f",
+    "--file",
+    "dockerfile",
+    metavar="FILE",
+    help="Build this Dockerfile instead of the directory's own.",
+)
 @click.option("--name", help="Give the finished image this name.")
 @click.option(
     "--build-arg",
@@ -38,14 +44,14 @@ if TYPE_CHECKING:
     "secrets",
     metavar="id=ID,src=FILE",
     multiple=True,
-    help="A file (or env=NAME) for RUN --mount=type=secret; it stays in no image.",
+    help="A file (or env=NAME) for RUN --mount=type=secret. It is not stored in the image.",
 )
 @click.option(
     "--ssh",
     "agents",
     metavar="ID[=SOCKET]",
     multiple=True,
-    help="Let RUN --mount=type=ssh use your SSH agent; its ID is mostly default.",
+    help="Let RUN --mount=type=ssh use your SSH agent. The ID is usually `default`.",
 )
 @click.option("--no-cache", is_flag=True, help="Execute every step again.")
 @click.pass_obj
@@ -62,8 +68,9 @@ def command(  # noqa: PLR0913 - one for each option
 ) -> None:
     """Build an image from a Python file or a Dockerfile.
 
-    Of a Python file: the images of its functions, or that of function NAME. Of a directory: its
-    Dockerfile, with the directory as context. Prints the ids of the images.
+    For a Python file, it builds the images of all its functions, or that of function NAME. For a
+    directory, it builds the Dockerfile there, with the directory as the context. Prints the ids of
+    the images.
     """
     from hostd.sdk.agents import Agents
 

@@ -28,9 +28,23 @@ AHEAD_MAX = 1_000
 @click.argument("function", metavar="APP.FUNCTION")
 @click.argument("arguments", metavar="[JSON]", required=False)
 @click.option("--spawn", is_flag=True, help="Print the id of the call and do not wait.")
-@click.option("--map", "lines", type=click.File("rb"), help="One call for each JSON line of it.")
-@click.option("--parameters", metavar="JSON", default="{}", help="Of the class of a method.")
-@click.option("--callback-url", metavar="URL", help="Gets a signed POST when the call has ended.")
+@click.option(
+    "--map",
+    "lines",
+    type=click.File("rb"),
+    help="Make one call for each line of JSON in this file.",
+)
+@click.option(
+    "--parameters",
+    metavar="JSON",
+    default="{}",
+    help="The parameters of the class, when you call a method.",
+)
+@click.option(
+    "--callback-url",
+    metavar="URL",
+    help="Send a signed POST to this address when the call has ended.",
+)
 @in_environment
 @click.pass_obj
 def command(
@@ -45,8 +59,9 @@ def command(
 ) -> None:
     """Call a deployed function with JSON arguments.
 
-    An object has arguments by name, an array by position; anything else is the only one, and -
-    reads standard input. A method is APP.CLASS.METHOD. Ctrl-C leaves the call running.
+    A JSON object gives keyword arguments, and an array gives positional ones. Any other value is
+    the only argument. Give - to read the JSON from standard input. A method is APP.CLASS.METHOD.
+    Ctrl-C leaves the call running.
     """
     from hostd.ids import new_id
     from hostd.sdk.asking import ask

@@ -61,10 +61,15 @@ def command() -> None:
     type=click.IntRange(1, 1_000),
     default=LIMIT_DEFAULT,
     metavar="N",
-    help=f"How many at most ({LIMIT_DEFAULT}).",
+    help=f"The maximum number to list (default: {LIMIT_DEFAULT}).",
 )
-@click.option("--state", type=click.Choice(STATES), help="Only those that are so.")
-@click.option("--function", default="", metavar="TEXT", help="Whose name contains this.")
+@click.option("--state", type=click.Choice(STATES), help="List only jobs in this state.")
+@click.option(
+    "--function",
+    default="",
+    metavar="TEXT",
+    help="List only calls of functions whose name contains this text.",
+)
 @click.pass_obj
 def list_calls(settings: Settings, limit: int, state: str | None, function: str) -> None:
     """List calls, newest first."""
@@ -77,7 +82,7 @@ def list_calls(settings: Settings, limit: int, state: str | None, function: str)
 @click.argument("call")
 @click.pass_obj
 def show_inputs(settings: Settings, call: str) -> None:
-    """Say how each input of a map is, in ranges of equal ones."""
+    """Show the state of each input of a map, as ranges of inputs with the same state."""
     record = settings.request("GET", f"/api/v1/calls/{quote(call, safe='')}/inputs")
     lines, first = [("inputs", f"{record['total']:,}")], 0
     for state, count in record["runs"]:
@@ -125,7 +130,7 @@ def show_call(settings: Settings, call: str) -> None:
 @click.argument("call")
 @click.pass_obj
 def show_graph(settings: Settings, call: str) -> None:
-    """Show the calls that its code made, and theirs."""
+    """Show the calls that a call's code made, and the calls that those made."""
     record = settings.request("GET", f"/api/v1/calls/{quote(call, safe='')}/graph")
     more = [("…", "there are more")] if record["is_truncated"] else []
     print_record(settings, record, [*_tree(record, ""), *more])
@@ -172,7 +177,10 @@ def get_artifact(settings: Settings, call: str, path: str, local: str | None) ->
 @click.argument("call")
 @click.argument("path")
 @click.option(
-    "--expires", type=Duration(is_whole=True), default="1h", help="How long it is valid (1h)."
+    "--expires",
+    type=Duration(is_whole=True),
+    default="1h",
+    help="How long the link is valid (default: 1h).",
 )
 @click.pass_obj
 def link_artifact(settings: Settings, call: str, path: str, expires: int) -> None:

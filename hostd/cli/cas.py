@@ -26,7 +26,7 @@ def command() -> None:
 @command.command("stats")
 @click.pass_obj
 def stats(settings: Settings) -> None:
-    """Show what lies in the store."""
+    """Show statistics of the content store."""
     record = settings.request("GET", "/api/v1/cas")
     budget = record["budget_bytes"]
     lines = [
@@ -41,7 +41,12 @@ def stats(settings: Settings) -> None:
 
 @command.command("gc")
 @click.option("-n", "--dry-run", is_flag=True, help="Only say what would be deleted.")
-@click.option("--grace", type=Duration(), default="1d", help="Keep what is younger: 90s, 30m, 1d.")
+@click.option(
+    "--grace",
+    type=Duration(),
+    default="1d",
+    help="Keep blobs that are younger than this, such as 90s, 30m or 1d.",
+)
 @click.pass_obj
 def collect(settings: Settings, dry_run: bool, grace: float) -> None:
     """Delete blobs that no image, app or other object needs."""

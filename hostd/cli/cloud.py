@@ -77,11 +77,23 @@ def command() -> None:
 @command.command("add")
 @click.argument("name")
 @click.option("--provider", type=PROVIDERS, required=True, help="EC2 or Compute Engine.")
-@click.option("--region", metavar="NAME", help="Such as us-east-1 (the AWS profile's).")
-@click.option("--project", metavar="ID", help="Of GCE (the key file's).")
+@click.option(
+    "--region",
+    metavar="NAME",
+    help="The region, such as us-east-1 (default: that of the AWS profile).",
+)
+@click.option("--project", metavar="ID", help="The GCE project (default: that of the key file).")
 @pool_options
-@click.option("--endpoint-url", metavar="URL", help="In place of all the cloud's own addresses.")
-@click.option("--launch", is_flag=True, help="Then prove it with an instance, for cents.")
+@click.option(
+    "--endpoint-url",
+    metavar="URL",
+    help="Send all requests for the cloud's API to this address instead.",
+)
+@click.option(
+    "--launch",
+    is_flag=True,
+    help="Then test the pool by launching an instance, which costs a few cents.",
+)
 @click.pass_obj
 def add_pool(
     settings: Settings, /, profile: str | None, key_file: str | None, launch: bool, **options: Any
@@ -137,7 +149,9 @@ def show_pool(settings: Settings, name: str, launch: str | None) -> None:
 @command.command("set")
 @click.argument("name")
 @pool_options
-@click.option("--credentials", "renews", is_flag=True, help="Take them again, as add does.")
+@click.option(
+    "--credentials", "renews", is_flag=True, help="Read the credentials again, as cloud add does."
+)
 @click.pass_obj
 def set_pool(
     settings: Settings,
@@ -171,13 +185,17 @@ def pause_pool(settings: Settings, name: str) -> None:
 @click.argument("name")
 @click.pass_obj
 def resume_pool(settings: Settings, name: str) -> None:
-    """Launch again, after a pause of yours or of hostd."""
+    """Allow launches again, whether you or hostd paused the pool."""
     _print_setup(settings, settings.change("PATCH", _path(name), {"is_paused": False}), "resumed")
 
 
 @command.command("remove")
 @click.argument("name")
-@click.option("--force", is_flag=True, help="Also while work runs there; it goes on elsewhere.")
+@click.option(
+    "--force",
+    is_flag=True,
+    help="Remove the pool even while work runs there. That work restarts elsewhere.",
+)
 @click.pass_obj
 def remove_pool(settings: Settings, name: str, force: bool) -> None:
     """Terminate a pool's instances, then forget it and its credentials."""
@@ -193,7 +211,11 @@ def remove_pool(settings: Settings, name: str, force: bool) -> None:
 
 @command.command("check")
 @click.argument("name")
-@click.option("--launch", is_flag=True, help="Also launch, join, run, power off: for cents.")
+@click.option(
+    "--launch",
+    is_flag=True,
+    help="Also launch an instance that joins, runs a container and powers off. Costs cents.",
+)
 @click.pass_obj
 def check_pool(settings: Settings, name: str, launch: bool) -> None:
     """Check a pool's key, rights, quotas, types, prices and firewall."""
@@ -202,10 +224,12 @@ def check_pool(settings: Settings, name: str, launch: bool) -> None:
 
 @command.command("policy")
 @click.argument("provider", type=PROVIDERS)
-@click.option("--run-only", is_flag=True, help="Without the rights for the firewall and baking.")
+@click.option(
+    "--run-only", is_flag=True, help="Omit the permissions for the firewall and for baking images."
+)
 @click.pass_obj
 def show_policy(settings: Settings, provider: str, run_only: bool) -> None:
-    """Print the least rights that hostd needs: an IAM policy of AWS, or a role of Google."""
+    """Print the minimum permissions that hostd needs, as an AWS IAM policy or a Google role."""
     policy = settings.request("GET", f"{CLOUD}/policy/{provider}?setup={not run_only}")
     print(json.dumps(policy, indent=None if settings.output == "jsonl" else 2))
 
@@ -219,8 +243,8 @@ def bake_pool(settings: Settings, name: str) -> None:
 
 
 @command.command("costs")
-@click.option("--user", metavar="NAME", help="Only this user beside the pools.")
-@click.option("--days", "by_day", is_flag=True, help="Each day's cost.")
+@click.option("--user", metavar="NAME", help="Show only this user, in addition to the pools.")
+@click.option("--days", "by_day", is_flag=True, help="Show the cost of each day.")
 @click.pass_obj
 def show_costs(settings: Settings, user: str | None, by_day: bool) -> None:
     """Show what pools and users have spent, against their budgets."""

@@ -32,7 +32,7 @@ def command() -> None:
 @command.command("members")
 @click.pass_obj
 def list_members(settings: Settings) -> None:
-    """List the copies of the state."""
+    """List the hosts that hold a copy of the replicated state."""
     print_list(settings, settings.request("GET", MEMBERS), COLUMNS)
 
 
@@ -47,7 +47,7 @@ def show_leader(settings: Settings) -> None:
 @click.argument("member", default="")
 @click.pass_obj
 def transfer_leader(settings: Settings, member: str) -> None:
-    """Hand the leadership to a voter, or to the one that is furthest."""
+    """Hand the leadership to a voting member, by default the most up-to-date one."""
     _print_leader(settings, settings.request("PUT", LEADER, {"member": member}))
 
 
@@ -70,9 +70,9 @@ def show_policy(settings: Settings) -> None:
 def set_policy(settings: Settings, switch: str, value: str) -> None:
     """Turn ownership, preemption or Slurm's commands on or off, for the whole cluster.
 
-    Without ownership all is shared: every user may stop, enter and delete the work of others, and
-    use their secrets. Without preemption the queue stops no running job to make room. With slurm
-    all Unix users of the hosts may run jobs as themselves, with sbatch and srun.
+    Without ownership, everything is shared: every user may stop, enter and delete the work of
+    others, and use their secrets. Without preemption the queue stops no running job to make room.
+    With slurm all Unix users of the hosts may run jobs as themselves, with sbatch and srun.
     """
     _print_policy(settings, settings.request("PATCH", POLICY, {switch: value == "on"}))
 
@@ -85,7 +85,7 @@ def _print_policy(settings: Settings, record: dict[str, object]) -> None:
 @command.command("check")
 @click.pass_obj
 def check_cluster(settings: Settings) -> int:
-    """Say what the cluster can bear to lose, and what is wrong.
+    """Report how many hosts may fail without harm, and any problems.
 
     Exit status 1 when a check failed.
     """

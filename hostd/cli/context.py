@@ -106,7 +106,7 @@ def show(settings: Settings, name: str | None) -> None:
 
 @command.command("use")
 @click.argument("name")
-@click.option("-e", "--environment", metavar="NAME", help="Its environment from now on.")
+@click.option("-e", "--environment", metavar="NAME", help="Also set the context's environment.")
 @click.pass_obj
 def use(settings: Settings, name: str, environment: str | None) -> None:
     """Make a context the default of hostctl and the SDK."""

@@ -18,15 +18,15 @@ from hostd.errors import InvalidError
 
 @click.command(cls=Command)
 @click.option("-m", "--module", "as_module", is_flag=True, help="REF is a module: pkg.mod.")
-@click.option("--name", help="Instead of the app's own name.")
+@click.option("--name", help="Use this name instead of the app's own.")
 @modal_option
 @partial(environment_option, also=["--env"])
-@click.option("--tag", default="", help="A word for this version, shown by app history.")
+@click.option("--tag", default="", help="A label for this version, which app history shows.")
 @click.option(
     "--strategy",
     type=click.Choice(["rolling", "recreate"]),
     default="rolling",
-    help="What runs now ends in the old version, or begins again in the new one.",
+    help="Running inputs finish in the old version (rolling) or restart in the new (recreate).",
 )
 @click.argument("ref", metavar="FILE[::APP]")
 @click.pass_obj
@@ -41,8 +41,8 @@ def command(
 ) -> None:
     """Publish an app: it stays, with versions.
 
-    A version that runs already is not published again. hostctl app history shows what was when,
-    hostctl app rollback goes back.
+    An unchanged version is not published again. hostctl app history lists the versions, and hostctl
+    app rollback returns to an earlier one.
     """
     apps = chosen_apps(*load(ref, as_module=as_module))
     if name is not None and len(apps) > 1:

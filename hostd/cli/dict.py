@@ -44,7 +44,7 @@ def get_value(settings: Settings, name: str, key: str, environment: str) -> None
 
 @command.command("items")
 @click.argument("name")
-@click.option("-n", "--limit", default=20, show_default=True, help="At most so many.")
+@click.option("-n", "--limit", default=20, show_default=True, help="The maximum number to show.")
 @environment_option
 @click.pass_obj
 def list_items(settings: Settings, name: str, limit: int, environment: str) -> None:

@@ -25,7 +25,13 @@ COLUMNS: Columns = (
 
 @click.command(cls=Command)
 @click.argument("host", required=False)
-@click.option("-a", "--all", "everything", is_flag=True, help="Also beyond the 25 largest.")
+@click.option(
+    "-a",
+    "--all",
+    "everything",
+    is_flag=True,
+    help="List everything, not only the 25 largest items.",
+)
 @click.pass_obj
 def command(settings: Settings, host: str | None, everything: bool) -> None:
     """Show what fills a host's disk, and whose it is.

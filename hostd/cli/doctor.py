@@ -24,7 +24,11 @@ LOCAL_CHECKS_TIMEOUT_S = 120
 
 
 @click.command(cls=Command)
-@click.option("--gpu", is_flag=True, help="Try the free GPUs of all hosts with real jobs instead.")
+@click.option(
+    "--gpu",
+    is_flag=True,
+    help="Instead, test the free GPUs of all hosts by running real jobs on them.",
+)
 @click.pass_obj
 def command(settings: Settings, gpu: bool) -> int:
     """Check this machine and the host; say how to fix what is wrong.

@@ -86,7 +86,7 @@ def list_tokens(settings: Settings) -> None:
     default=["main"],
     envvar="HOSTD_ENVIRONMENT",
     metavar="NAME",
-    help="Whose endpoints it opens (main); repeatable.",
+    help="An environment whose endpoints the token may use (default: main); repeatable.",
 )
 @click.option("--for", "name", default="", metavar="TEXT", help="What it is for.")
 @click.pass_obj
@@ -103,7 +103,7 @@ def create_token(settings: Settings, environments: tuple[str, ...], name: str) -
 @click.argument("keys", nargs=-1, required=True, metavar="KEY...")
 @click.pass_obj
 def revoke_tokens(settings: Settings, keys: tuple[str, ...]) -> None:
-    """Make proxy auth tokens useless."""
+    """Revoke proxy auth tokens."""
     for key in keys:
         record = settings.change("DELETE", f"{TOKENS}/{quote(key, safe='')}")
         print_record(settings, record, [("revoked", record["id"])])

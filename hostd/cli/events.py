@@ -20,7 +20,11 @@ COLUMNS: Columns = (
 
 @click.command(cls=Command)
 @click.option(
-    "--limit", type=click.IntRange(1, 10_000), default=100, metavar="N", help="How many (100)."
+    "--limit",
+    type=click.IntRange(1, 10_000),
+    default=100,
+    metavar="N",
+    help="How many entries to list (default: 100).",
 )
 @click.pass_obj
 def command(settings: Settings, limit: int) -> None:

@@ -39,7 +39,7 @@ def _follow(settings: Settings, shown: Progress, path: str, request: dict[str, A
 @click.option("--name", help="Give the image this name, too.")
 @click.pass_obj
 def pull(settings: Settings, reference: str, name: str | None) -> None:
-    """Bring an image from a registry, also when it is here already: tags move.
+    """Pull an image from a registry, even if it was pulled before, since its tag may have moved.
 
     Uses what docker login left in ~/.docker/config.json, here or on the host.
     """
@@ -78,10 +78,14 @@ def push(settings: Settings, image: str, reference: str | None, compression: str
 @click.command("import", cls=Command)
 @click.argument("source", metavar="FILE|DIRECTORY|-")
 @click.option("--name", help="Give the image this name.")
-@click.option("--files", is_flag=True, help="It is the files of a system, whatever their names.")
+@click.option(
+    "--files",
+    is_flag=True,
+    help="Treat the input as a root file system, even if it looks like an image archive.",
+)
 @click.pass_obj
 def import_(settings: Settings, source: str, name: str | None, files: bool) -> None:
-    """Take in an archive of docker save, an OCI layout, or the files of a system.
+    """Import an archive of docker save, an OCI layout, or a root file system.
 
     Archives may be compressed with gzip, zstd, bzip2 or xz.
     """
@@ -132,7 +136,11 @@ def _directory(source: str, names: tuple[str, ...]) -> Iterator[bytes]:
 @click.command(cls=Command)
 @click.argument("image")
 @click.argument("file", metavar="FILE|-", required=False)
-@click.option("--files", is_flag=True, help="The files alone, without layers and configuration.")
+@click.option(
+    "--files",
+    is_flag=True,
+    help="Write only the root file system, without layers and configuration.",
+)
 @click.pass_obj
 def export(settings: Settings, image: str, file: str | None, files: bool) -> None:
     """Write an image as an archive that docker load, podman load and skopeo take."""
@@ -163,10 +171,10 @@ def export(settings: Settings, image: str, file: str | None, files: bool) -> Non
 
 @click.command(cls=Command)
 @click.argument("images", nargs=-1, required=True, metavar="IMAGE IMAGE...")
-@click.option("--svg", metavar="FILE", help="Draw it, as an UpSet diagram.")
+@click.option("--svg", metavar="FILE", help="Draw the result as an UpSet diagram in this file.")
 @click.pass_obj
 def overlap(settings: Settings, images: tuple[str, ...], svg: str | None) -> None:
-    """Compare 2 to 6 images: contents of files that they share, and that one alone has."""
+    """Compare 2 to 6 images: which file contents they share, and which only one of them has."""
     query = urlencode([("image", image) for image in images])
     reply = settings.request("GET", f"/api/v1/images/overlap?{query}")
     if svg is not None:

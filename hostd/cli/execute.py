@@ -11,7 +11,9 @@ from hostd.cli.terminal import run_session, terminal_request
 
 
 @click.command(cls=Command, context_settings={"allow_interspersed_args": False})
-@click.option("-w", "--workdir", metavar="DIR", help="Where to run it (the container's own).")
+@click.option(
+    "-w", "--workdir", metavar="DIR", help="The working directory (default: the container's)."
+)
 @click.argument("id")
 @click.argument("words", nargs=-1, required=True, metavar="-- COMMAND...", type=click.UNPROCESSED)
 @click.pass_obj

@@ -19,8 +19,8 @@ from hostd.cli.waterfall import waterfall
 def command(settings: Settings, id: str) -> None:
     """Say why something is waiting, slow or failed.
 
-    One sentence with figures, then what it rests on. For calls the waterfall follows: every phase,
-    how long it took, and their sum, the wall time.
+    It prints one sentence with figures, followed by the facts behind it. For a call, it also shows
+    how long each phase took, and the total wall time.
     """
     explanation = settings.request("GET", f"/api/v1/explain/{quote(id, safe='')}")
     if settings.output in ("json", "jsonl"):

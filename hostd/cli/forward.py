@@ -17,7 +17,7 @@ from hostd.cli.work_refs import running_container
     "--local-port",
     type=click.IntRange(0, 65_535),
     metavar="PORT",
-    help="Listen here; 0: on any free port. Default: PORT if it is free.",
+    help="The local port, or 0 for any free one (default: PORT if it is free).",
 )
 @click.pass_obj
 def command(settings: Settings, name: str, port: int, local_port: int | None) -> None:

@@ -58,16 +58,24 @@ def _print(settings: Settings, record: Mapping[str, Any]) -> None:
 @click.argument("function")
 @click.pass_obj
 def show(settings: Settings, function: str) -> None:
-    """Show what a function needs and how it does. Named by id or as APP.FUNCTION."""
+    """Show a function's resource requests and load. Give it by id or as APP.FUNCTION."""
     _print(settings, settings.request("GET", f"/api/v1/functions/{_find(settings, function)}"))
 
 
 @command.command("scale")
 @click.argument("function")
-@click.option("--min", "least", type=click.IntRange(0), help="Containers that always run.")
-@click.option("--max", "most", type=click.IntRange(1), help="Containers at most.")
-@click.option("--buffer", type=click.IntRange(0), help="Idle ones beside those that work.")
-@click.option("--scaledown", type=Duration(least=2, most=3_600), help="Idle time before one ends.")
+@click.option("--min", "least", type=click.IntRange(0), help="The minimum number of containers.")
+@click.option("--max", "most", type=click.IntRange(1), help="The maximum number of containers.")
+@click.option(
+    "--buffer",
+    type=click.IntRange(0),
+    help="How many idle containers to keep ready beside the busy ones.",
+)
+@click.option(
+    "--scaledown",
+    type=Duration(least=2, most=3_600),
+    help="How long a container may be idle before it stops.",
+)
 @click.pass_obj
 def scale(
     settings: Settings,

@@ -109,10 +109,14 @@ def list_gpus(settings: Settings) -> None:
 
 @command.command("resume")
 @click.argument("gpu")
-@click.option("--host", metavar="HOST", help="Its host; GPU may then be its number there.")
+@click.option(
+    "--host",
+    metavar="HOST",
+    help="The GPU's host. With it, you can give GPU as its number on that host.",
+)
 @click.pass_obj
 def resume(settings: Settings, gpu: str, host: str | None) -> None:
-    """Take a GPU that has failed back into use; GPU is its id, or how that begins."""
+    """Return a failed GPU to service. GPU is its id, or a prefix of the id."""
     found = [
         each
         for each in settings.request("GET", "/api/v1/gpus")["items"]
@@ -130,7 +134,7 @@ def resume(settings: Settings, gpu: str, host: str | None) -> None:
 @command.command("names")
 @click.pass_obj
 def list_names(settings: Settings) -> None:
-    """List the names that mean other GPUs here."""
+    """List the GPU names that are mapped to other GPUs."""
     print_list(settings, settings.request("GET", NAMES), NAME_COLUMNS)
 
 
@@ -139,10 +143,10 @@ def list_names(settings: Settings) -> None:
 @click.argument("means", nargs=-1, required=True, metavar="MEANING...")
 @click.pass_obj
 def map_names(settings: Settings, names: str, means: tuple[str, ...]) -> None:
-    """Give work that asks for a GPU by NAME other GPUs, the first MEANING that is free.
+    """Map a GPU name to other GPUs. Work that requests NAME gets the first free MEANING.
 
-    A MEANING is a type such as RTX-4090; any; 24GB for any with that much memory or more; or
-    same-memory for any with as much as NAME has.
+    A MEANING is a type such as RTX-4090, or the word any. A size such as 24GB means any GPU with at
+    least that much memory, and same-memory means any GPU with as much memory as NAME.
     """
     wanted = {
         name: [_meaning(name, each.upper()) for each in means] for name in names.upper().split(",")
@@ -158,7 +162,7 @@ def map_names(settings: Settings, names: str, means: tuple[str, ...]) -> None:
 @click.argument("names", metavar="NAME[,NAME]...")
 @click.pass_obj
 def unmap_names(settings: Settings, names: str) -> None:
-    """Let names mean themselves again."""
+    """Remove the mappings of GPU names."""
     for name in names.upper().split(","):
         settings.request("DELETE", f"{NAMES}/{quote(name, safe='')}")
 

@@ -15,11 +15,24 @@ from hostd.errors import InvalidError
 
 
 @click.command("run", cls=Command, context_settings={"allow_interspersed_args": False})
-@click.option("--gpus", "--gpu", metavar="N|TYPE[:N]", help="How many, or which: 2, H100:2 (1).")
-@click.option("--gpu-memory", metavar="SIZE", help="Share a GPU, and take so much of it: 10G.")
-@click.option("--time", metavar="TIME", help="End it after this long: 1h30m, 02:00:00.")
-@click.option("--cpu", type=float, metavar="CORES", help="Cores asked for.")
-@click.option("--memory", metavar="SIZE", help="Memory asked for: 512M, 16G; MiB without a unit.")
+@click.option(
+    "--gpus",
+    "--gpu",
+    metavar="N|TYPE[:N]",
+    help="The GPUs to request, such as 2 or H100:2 (default: 1).",
+)
+@click.option(
+    "--gpu-memory",
+    metavar="SIZE",
+    help="Share a GPU with other work, and request this much of its memory, such as 10G.",
+)
+@click.option("--time", metavar="TIME", help="The time limit, such as 1h30m or 02:00:00.")
+@click.option("--cpu", type=float, metavar="CORES", help="The number of cores to request.")
+@click.option(
+    "--memory",
+    metavar="SIZE",
+    help="The memory to request, such as 512M or 16G. A number without a unit is MiB.",
+)
 @click.argument("words", nargs=-1, required=True, metavar="COMMAND...", type=click.UNPROCESSED)
 @click.pass_obj
 def command(settings: Settings, /, words: tuple[str, ...], **options: Any) -> int:

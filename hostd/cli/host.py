@@ -99,7 +99,7 @@ def show_host(settings: Settings, host: str) -> None:
 @click.argument("host")
 @click.pass_obj
 def show_status(settings: Settings, host: str) -> None:
-    """Show what a host says of itself, and what lies in its store."""
+    """Show a host's own report of its state and of its content store."""
     record = settings.request("GET", _path(host) + "/status")
     store = settings.request("GET", _path(host) + "/cas")
     lines = [(name.replace("_", " "), record[name]) for name in ("host_id", "version", "listen")]
@@ -116,7 +116,7 @@ def show_status(settings: Settings, host: str) -> None:
 @click.argument("host")
 @click.pass_obj
 def doctor(settings: Settings, host: str) -> int:
-    """Say what a host can and lacks, and how to fix it. Exit status 1 when a check failed."""
+    """Check what a host supports, and suggest fixes. Exit status 1 when a check failed."""
     reply = settings.request("GET", _path(host) + "/doctor")
     if settings.output == "table":
         for check in reply["items"]:
@@ -131,11 +131,24 @@ def doctor(settings: Settings, host: str) -> int:
     "--role",
     type=click.Choice(("member", "worker")),
     default="member",
-    help="Of these hosts (member).",
+    help="The role of the hosts that join with the token (default: member).",
 )
-@click.option("--uses", type=click.IntRange(1, 1_000), default=1, help="Hosts that may use it.")
-@click.option("--valid", type=Duration(), default="1h", help="How long (1h).")
-@click.option("--label", "labels", multiple=True, metavar="KEY=VALUE", help="Given to these hosts.")
+@click.option(
+    "--uses",
+    type=click.IntRange(1, 1_000),
+    default=1,
+    help="How many hosts may join with the token.",
+)
+@click.option(
+    "--valid", type=Duration(), default="1h", help="How long the token is valid (default: 1h)."
+)
+@click.option(
+    "--label",
+    "labels",
+    multiple=True,
+    metavar="KEY=VALUE",
+    help="A label for the hosts that join with the token.",
+)
 @click.pass_obj
 def token(settings: Settings, role: str, uses: int, valid: float, labels: tuple[str, ...]) -> None:
     """Make a join token, and print what to type on the new machine.
@@ -174,9 +187,20 @@ def access(settings: Settings) -> None:
 
 @command.command("add")
 @click.argument("machine", metavar="USER@MACHINE")
-@click.option("--role", type=click.Choice(("member", "worker")), default="member", help="(member)")
-@click.option("--label", "labels", multiple=True, metavar="KEY=VALUE", help="Of the new host.")
-@click.option("--host-key", metavar="SHA256:…", help="The machine's key, when it is not known.")
+@click.option(
+    "--role",
+    type=click.Choice(("member", "worker")),
+    default="member",
+    help="The role of the new host (default: member).",
+)
+@click.option(
+    "--label", "labels", multiple=True, metavar="KEY=VALUE", help="A label for the new host."
+)
+@click.option(
+    "--host-key",
+    metavar="SHA256:…",
+    help="The fingerprint of the machine's SSH key, if it is not in known_hosts.",
+)
 @click.option("--password", is_flag=True, help="Ask for the user's password, for SSH and sudo.")
 @click.pass_obj
 def add(
@@ -209,10 +233,10 @@ def add(
 
 @command.command("cordon")
 @click.argument("host")
-@click.option("--reason", default="", help="Shown to others.")
+@click.option("--reason", default="", help="A reason that other users will see.")
 @click.pass_obj
 def cordon(settings: Settings, host: str, reason: str) -> None:
-    """Start nothing new on a host; what runs goes on."""
+    """Start no new work on a host. Running work continues."""
     _change(settings, host, {"state": "cordoned", "reason": reason}, "cordoned")
 
 
@@ -226,11 +250,16 @@ def uncordon(settings: Settings, host: str) -> None:
 
 @command.command("drain")
 @click.argument("host")
-@click.option("--deadline", type=Duration(), default="1h", help="Stop what still runs then (1h).")
-@click.option("--reason", default="", help="Shown to others.")
+@click.option(
+    "--deadline",
+    type=Duration(),
+    default="1h",
+    help="Stop work that is still running after this long (default: 1h).",
+)
+@click.option("--reason", default="", help="A reason that other users will see.")
 @click.pass_obj
 def drain(settings: Settings, host: str, deadline: float, reason: str) -> None:
-    """Empty a host: nothing new starts, containers end after the inputs they have."""
+    """Empty a host. No new work starts, and containers stop after their current inputs."""
     change = {"state": "draining", "drain_deadline_s": deadline, "reason": reason}
     _change(settings, host, change, "draining")
 
@@ -246,7 +275,9 @@ def label(settings: Settings, host: str, labels: tuple[str, ...]) -> None:
 
 @command.command("lost")
 @click.argument("host")
-@click.option("--reason", default="", help="Shown with the attempts that it ends.")
+@click.option(
+    "--reason", default="", help="A reason, shown with the attempts that this command ends."
+)
 @click.pass_obj
 def lost(settings: Settings, host: str, reason: str) -> None:
     """Stop waiting for a host that does not answer: its work starts again elsewhere.

@@ -60,7 +60,11 @@ def list_images(settings: Settings) -> None:
 
 @command.command("builds")
 @click.option(
-    "--limit", type=click.IntRange(1, 1_000), default=50, metavar="N", help="How many (50)."
+    "--limit",
+    type=click.IntRange(1, 1_000),
+    default=50,
+    metavar="N",
+    help="How many entries to list (default: 50).",
 )
 @click.pass_obj
 def list_builds(settings: Settings, limit: int) -> None:
@@ -123,7 +127,10 @@ def delete_images(settings: Settings, images: tuple[str, ...]) -> None:
 
 @command.command("prune")
 @click.option(
-    "--unused", type=Duration(), default="0s", help="Only what is unused for so long: 7d."
+    "--unused",
+    type=Duration(),
+    default="0s",
+    help="Delete only what has been unused for this long, such as 7d.",
 )
 @click.option("-n", "--dry-run", is_flag=True, help="Only say what would be deleted.")
 @click.pass_obj

@@ -55,14 +55,14 @@ def command() -> None:
 @click.option("--mine", is_flag=True, help="Only your own.")
 @click.option("--user", metavar="NAME", help="Only those of this user.")
 @click.option("--name", help="Only those with this name.")
-@click.option("--state", type=click.Choice(STATES), help="Only those that are so.")
+@click.option("--state", type=click.Choice(STATES), help="List only jobs in this state.")
 @click.option("-a", "--all", "is_all", is_flag=True, help="Also those that have ended.")
 @click.option(
     "--limit",
     type=click.IntRange(1, LIMIT_MAX),
     default=LIMIT_DEFAULT,
     metavar="N",
-    help=f"How many at most ({LIMIT_DEFAULT}).",
+    help=f"The maximum number to list (default: {LIMIT_DEFAULT}).",
 )
 @click.pass_obj
 def list_jobs(
@@ -99,10 +99,19 @@ def show_job(settings: Settings, job: str) -> None:
 
 @command.command("cancel")
 @click.argument("jobs", nargs=-1, metavar="[JOB]...")
-@click.option("--mine", is_flag=True, help="All your unfinished jobs; with --name, those so named.")
-@click.option("--user", metavar="NAME", help="The same for the jobs of this user.")
+@click.option(
+    "--mine",
+    is_flag=True,
+    help="Cancel all your unfinished jobs, or with --name only those of that name.",
+)
+@click.option("--user", metavar="NAME", help="Like --mine, for the jobs of this user.")
 @click.option("--name", help="The job with this name.")
-@click.option("--all", "is_all", is_flag=True, help="With --name: all, if several jobs have it.")
+@click.option(
+    "--all",
+    "is_all",
+    is_flag=True,
+    help="With --name: cancel all jobs of that name, if there are several.",
+)
 @click.pass_obj
 def cancel(
     settings: Settings,
@@ -112,7 +121,7 @@ def cancel(
     name: str | None,
     is_all: bool,
 ) -> int:
-    """Cancel jobs. What runs gets SIGTERM and its grace; its files are kept."""
+    """Cancel jobs. A running job gets SIGTERM and its grace period, and keeps its files."""
     _refuse_two_owners(mine, user)
     if bool(jobs) == bool(mine or user or name) or "" in (user, name):
         raise click.UsageError("name jobs, or choose them by --mine, --user or --name")
@@ -226,7 +235,7 @@ def release(settings: Settings, jobs: tuple[str, ...]) -> int:
 def _changes(function: Any) -> Any:
     """Give a command the flags of the options that can change after the submission."""
     function = click.option("--command", metavar="TEXT", help="Run this command instead.")(function)
-    code = "Bring the current directory's files anew."
+    code = "Upload the files of the current directory again."
     function = click.option("--code", is_flag=True, help=code)(function)
     for each in reversed(job_update.CHANGEABLE):
         function = click.option(
@@ -275,10 +284,10 @@ def update(settings: Settings, /, jobs: tuple[str, ...], **flags: Any) -> int:
 @_changes
 @click.pass_obj
 def rerun(settings: Settings, /, jobs: tuple[str, ...], **flags: Any) -> int:
-    """Queue ended jobs again with the files that they wrote; of an array, what did not succeed.
+    """Queue ended jobs again with the files that they wrote; in an array, the unsuccessful tasks.
 
-    The options replace those of the job, and --code its code. It keeps its id, its log and its
-    checkpoints. It also gets what you have changed in hostctl job open.
+    Options that you give replace those of the job, and --code replaces its code. The job keeps its
+    id, its log and its checkpoints. It also gets what you have changed in hostctl job open.
     """
     return _update(settings, jobs, flags, rerun=True)
 
@@ -288,7 +297,7 @@ def rerun(settings: Settings, /, jobs: tuple[str, ...], **flags: Any) -> int:
 @click.argument("priority", type=click.IntRange(-PRIORITY_MAX, PRIORITY_MAX))
 @click.pass_obj
 def set_priority(settings: Settings, jobs: tuple[str, ...], priority: int) -> int:
-    """Move jobs among their owner's waiting ones: higher goes first."""
+    """Set the priority of jobs among their owner's queued jobs. A higher number starts first."""
     return _change(settings, jobs, "priority", f"priority {priority}", {"priority": priority})
 
 

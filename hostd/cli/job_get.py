@@ -29,19 +29,26 @@ COLUMNS: Columns = (
 @click.command(cls=Command)
 @click.argument("job", metavar="ID")
 @click.argument("path", default="")
-@click.option("--to", default=".", metavar="DIR", help="Where to put them; default: here.")
+@click.option(
+    "--to",
+    default=".",
+    metavar="DIR",
+    help="The directory to download into (default: the current one).",
+)
 @click.option("--force", is_flag=True, help="Also replace local files that are newer.")
 @click.option("--list", "only_list", is_flag=True, help="Only list the files.")
-@click.option("--wait", is_flag=True, help="Wait for the job's end, and so for its last files.")
+@click.option(
+    "--wait", is_flag=True, help="Wait until the job has ended, so that you get its final files."
+)
 @click.pass_obj
 def get(
     settings: Settings, job: str, path: str, to: str, force: bool, only_list: bool, wait: bool
 ) -> None:
     """Download what a job wrote to its working directory and $HOSTD_OUTPUT.
 
-    All of it, or the file or directory PATH. Only what is missing or different is fetched; times,
-    modes and links are kept. Of a job that has not ended you get what was saved last, with a
-    warning.
+    With PATH, only that file or directory is downloaded. Only what is missing or different is
+    fetched; times, modes and links are kept. If the job has not ended, you get its most recently
+    saved files and a warning.
     """
     from hostd.cli.progress import progress
     from hostd.sdk.job_files import download, listing

@@ -17,8 +17,8 @@ from hostd.sdk.job_routes import job_path
 def command(settings: Settings, job: str) -> None:
     """Make a workspace with an ended job's image, files and mounts.
 
-    Mend the code or a checkpoint there, or install what is missing. hostctl job rerun then lets the
-    job run on with those changes.
+    Fix the code or a checkpoint there, or install what is missing. hostctl job rerun then restarts
+    the job with those changes.
     """
     from hostd.cli.workspace import WAIT_S, ask
     from hostd.sdk.job_update import wait_while_stopping

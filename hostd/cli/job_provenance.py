@@ -126,7 +126,9 @@ def _files(differences: Sequence[Item]) -> list[str]:
 
 @click.command("replay", cls=Command)
 @click.argument("job")
-@click.option("--wait", is_flag=True, help="Follow it, and end with its exit status.")
+@click.option(
+    "--wait", is_flag=True, help="Follow the job's output, and exit with the job's exit status."
+)
 @click.pass_obj
 def replay(settings: Settings, job: str, wait: bool) -> int | None:
     """Run a job again from the start, on the same code, image and data.

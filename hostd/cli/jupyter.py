@@ -31,22 +31,35 @@ LIFE_H_MAX = 7 * 24
 
 @click.command(cls=Command)
 @click.argument("volume", required=False)
-@click.option("--image", help="Id or name of an image; JupyterLab is added (Debian with Python).")
+@click.option(
+    "--image", help="The id or name of an image to add JupyterLab to (default: Debian with Python)."
+)
 @click.option("--cpu", type=float, help="Cores it may use.")
 @click.option("--memory", type=Size(MIB), help="Memory it may use: 16G; MiB without a unit.")
-@click.option("--gpus", "--gpu", metavar="N|TYPE[:N]", help="GPUs for it alone: 2, A100, H100:2.")
-@click.option("--gpu-memory", metavar="SIZE", help="Share a GPU, and take so much of it: 10G.")
+@click.option(
+    "--gpus",
+    "--gpu",
+    metavar="N|TYPE[:N]",
+    help="Request whole GPUs by number, type or both: 2, A100, H100:2.",
+)
+@click.option(
+    "--gpu-memory",
+    metavar="SIZE",
+    help="Share a GPU with other work, and request this much of its memory, such as 10G.",
+)
 @click.option(
     "--idle",
     type=Duration(HOUR, least=0.01, most=LIFE_H_MAX),
     default=1.0,
-    help="End after so long without use (1h); hours without a unit.",
+    help="Stop after being unused for this long (default: 1h). A number alone is hours.",
 )
-@click.option("--time", metavar="TIME", help="End after so long in any case: 8h, 02:00:00 (24h).")
+@click.option(
+    "--time", metavar="TIME", help="The time limit, such as 8h or 02:00:00 (default: 24h)."
+)
 @click.option(
     "--hours",
     type=Duration(HOUR, least=0.01, most=LIFE_H_MAX),
-    help="The same; a number alone is hours.",
+    help="The same as --time, but a number alone is hours.",
 )
 @click.option("--print", "only_print", is_flag=True, help="Print the address, start no browser.")
 @environment_option
@@ -55,8 +68,8 @@ def command(settings: Settings, /, volume: str | None, only_print: bool, **optio
     """Open your own JupyterLab in a sandbox. Its notebooks are in VOLUME and stay when it ends.
 
     VOLUME is notebooks, or notebooks-YOU if a colleague has that name. The address is on this
-    machine: a process in the background carries it to the sandbox until that ends. Where JupyterLab
-    runs already, its address is told again.
+    machine, and a background process forwards it to the sandbox until the sandbox ends. If
+    JupyterLab is already running, its address is printed again.
     """
     import hashlib
 

@@ -23,13 +23,13 @@ PREFIXES = ("ap-", "fc-", "ct-", "bd-", "sb-")
 
 @click.command(cls=Command)
 @click.argument("id")
-@click.option("-f", "--follow", is_flag=True, help="Go on with new lines until Ctrl-C.")
+@click.option("-f", "--follow", is_flag=True, help="Keep printing new lines until Ctrl-C.")
 @click.option(
     "--tail",
     type=click.IntRange(0, 1_000_000),
     default=TAIL_DEFAULT,
     metavar="N",
-    help=f"How many of the last lines ({TAIL_DEFAULT}).",
+    help=f"How many of the last lines to print (default: {TAIL_DEFAULT}).",
 )
 @click.option("-t", "--timestamps", is_flag=True, help="Show when each line was written.")
 @click.option("--grep", default="", metavar="TEXT", help="Only lines that contain this.")

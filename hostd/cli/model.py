@@ -48,9 +48,9 @@ def command() -> None:
 @click.option(
     "--gpus", "--gpu", metavar="N|TYPE[:N]", help="Default: 1 if the lab has any; 0 none."
 )
-@click.option("--cpu", type=float, metavar="CORES", help="Cores asked for.")
+@click.option("--cpu", type=float, metavar="CORES", help="The number of cores to request.")
 @click.option("--memory", metavar="SIZE", help="Memory asked for: 16G.")
-@click.option("--host", "hosts", multiple=True, help="Run on one of these; repeatable.")
+@click.option("--host", "hosts", multiple=True, help="Run only on one of these hosts; repeatable.")
 @click.option("--include", multiple=True, metavar="GLOB", help="Only these files of the hub.")
 @click.option(
     "--gguf-type",
@@ -60,7 +60,7 @@ def command() -> None:
 )
 @click.option("--image", help="One that has the engine: a name, an id or a Dockerfile.")
 @click.option(
-    "--pip", multiple=True, metavar="PACKAGE", help="Install it in the image; repeatable."
+    "--pip", multiple=True, metavar="PACKAGE", help="Install this package in the image; repeatable."
 )
 @click.option("--env", multiple=True, metavar="KEY[=VALUE]", help="For the engine; repeatable.")
 @click.option("--secret", multiple=True, metavar="NAME", help="For the download, such as HF_TOKEN.")
@@ -203,7 +203,7 @@ def stop(settings: Settings, name: str, environment: str | None) -> None:
 
 @command.command("logs")
 @click.argument("name")
-@click.option("-f", "--follow", is_flag=True, help="Go on with new lines until Ctrl-C.")
+@click.option("-f", "--follow", is_flag=True, help="Keep printing new lines until Ctrl-C.")
 @click.option(
     "--tail",
     type=click.IntRange(0, 1_000_000),

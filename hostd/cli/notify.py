@@ -31,7 +31,7 @@ def set_default(settings: Settings, targets: tuple[str, ...]) -> None:
     """Set your default, for all your jobs without --notify.
 
     ADDRESS is a mail address, the URL of a webhook, or slack:URL. EVENTS are end, failure and
-    preemption, with commas; without them all are told.
+    preemption, separated by commas. By default you are notified of all three.
     """
     _print(settings, settings.request("PUT", OWN, {"targets": list(targets)}))
 
@@ -56,7 +56,7 @@ def show(settings: Settings) -> None:
 def send_trial(settings: Settings, targets: tuple[str, ...]) -> int:
     """Send a test message to these addresses, or to your default.
 
-    Exit status 1 when one has not taken it.
+    The exit status is 1 if a delivery failed.
     """
     wanted = {"targets": list(targets)}
     reply = settings.client().request("POST", OWN + "/test", wanted, timeout=TRIAL_TIMEOUT_S)

@@ -127,7 +127,7 @@ def _add_sharing(group: CommandGroup, kind: str) -> None:
     def add(verb: str, text: str) -> None:
         @group.command(verb, help=text)
         @click.argument("name")
-        @click.option("--owner", metavar="USER", help="Give it to this user; for operators.")
+        @click.option("--owner", metavar="USER", help="Make this user the owner (for operators).")
         @environment_option
         @click.pass_obj
         def change(
@@ -151,7 +151,7 @@ def _add_sharing(group: CommandGroup, kind: str) -> None:
             click.option("--read-only/--writable", "is_protected", default=None, help=text)(change)
 
     add("share", f"Let all users use a {kind}.")
-    add("unshare", f"Make a {kind} private. Work that has it already keeps it.")
+    add("unshare", f"Make a {kind} private. Work that already uses it keeps its access.")
 
 
 def _warn_if_all_is_shared(settings: Settings, record: Any) -> None:

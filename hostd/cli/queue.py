@@ -49,7 +49,9 @@ def _point_to_jobs(settings: Settings) -> None:
 
 assert isinstance(command, CommandGroup)
 add_shared_commands(command, "queue", after_list=_point_to_jobs)
-partition_option = click.option("-p", "--partition", default="", help="Of this partition.")
+partition_option = click.option(
+    "-p", "--partition", default="", help="Use this partition of the queue."
+)
 
 
 @command.command("len")
@@ -67,12 +69,12 @@ def count(settings: Settings, name: str, partition: str, total: bool, environmen
 
 @command.command("peek")
 @click.argument("name")
-@click.option("-n", "--limit", default=10, show_default=True, help="At most so many.")
+@click.option("-n", "--limit", default=10, show_default=True, help="The maximum number to show.")
 @partition_option
 @environment_option
 @click.pass_obj
 def peek(settings: Settings, name: str, limit: int, partition: str, environment: str) -> None:
-    """Show the items at the front; they stay."""
+    """Show the items at the front of a queue without removing them."""
     from hostd.sdk import asking
 
     path = f"/api/v1/queues/{find(settings, 'queue', name, environment)['id']}/items"

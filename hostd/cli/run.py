@@ -31,15 +31,22 @@ REMOTE_RAISED = 10
 
 @click.command(cls=Command, context_settings={"allow_interspersed_args": False})
 @click.option("-m", "--module", "as_module", is_flag=True, help="REF is a module: pkg.mod[::NAME].")
-@click.option("-d", "--detach", is_flag=True, help="Leave it running; print its id.")
+@click.option(
+    "-d",
+    "--detach",
+    is_flag=True,
+    help="Leave the work running in the background, and print its id.",
+)
 @click.option("--follow", is_flag=True, help="With --detach: stay and show its output as well.")
-@click.option("-n", "--name", "app_name", metavar="NAME", help="Instead of the app's own name.")
+@click.option(
+    "-n", "--name", "app_name", metavar="NAME", help="Use this name instead of the app's own."
+)
 @click.option(
     "-w",
     "--write-result",
     "result_path",
     type=click.Path(dir_okay=False, writable=True),
-    help="Write what it returns, a text or bytes, to this file.",
+    help="Write the text or bytes that the function returns to this file.",
 )
 @modal_option
 @in_environment
@@ -58,14 +65,13 @@ def command(
 ) -> None:
     """Run a function or entrypoint now and stream its output.
 
-    With --detach a function goes on when this command has ended, and an entrypoint's app does until
-    the calls that it spawned are done; hostctl attach ID takes a call up again.
+    With --detach, a function keeps running after this command exits, and an entrypoint's app keeps
+    running until its spawned calls have finished. Use hostctl attach ID to follow a call later.
 
     NAME is a local entrypoint, which runs here, or a function, which runs in a container and whose
-    value is printed. Without NAME: the only entrypoint, or the only function, or main.
-
-    What follows FILE belongs to your program: hostctl run sweep.py --help says what it takes. With
-    --modal, a script without functions runs as Python would run it.
+    value is printed. Without NAME, it runs the only entrypoint, or the only function, or main.
+    Everything after FILE is passed to your program, and hostctl run sweep.py --help lists its
+    flags. With --modal, a script without functions runs as Python would run it.
     """
     if is_modal() and not as_module and is_plain_script(ref):
         _run_script(ref, words)

@@ -60,35 +60,58 @@ def command() -> None:
 
 
 @command.command("create", context_settings={"allow_interspersed_args": False})
-@click.option("--image", help="Id or name (Debian with Python).")
-@click.option("--app", default="default", help="Names are unique within an app.")
+@click.option("--image", help="The id or name of an image (default: Debian with Python).")
+@click.option(
+    "--app",
+    default="default",
+    help="The app that the sandbox belongs to. Sandbox names are unique within an app.",
+)
 @click.option("--name", help="A name to find it by.")
-@click.option("--tag", "tags", multiple=True, metavar="NAME=VALUE", help="Tag it.")
-@click.option("--time", metavar="TIME", help="End it after this long: 1h30m, 02:00:00 (5m).")
-@click.option("--timeout-s", type=Duration(), help="The same; a number alone is seconds.")
-@click.option("--idle-timeout", type=Duration(), help="End it after being idle for so long.")
+@click.option(
+    "--tag", "tags", multiple=True, metavar="NAME=VALUE", help="Give the sandbox this tag."
+)
+@click.option(
+    "--time", metavar="TIME", help="The time limit, such as 1h30m or 02:00:00 (default: 5m)."
+)
+@click.option(
+    "--timeout-s", type=Duration(), help="The same as --time, but a number alone is seconds."
+)
+@click.option(
+    "--idle-timeout", type=Duration(), help="Stop the sandbox when it has been idle for this long."
+)
 @click.option("--cpu", type=float, help="Cores it may use.")
 @click.option("--memory", type=Size(MIB), help="Memory it may use: 16G; MiB without a unit.")
-@click.option("--gpus", "--gpu", metavar="N|TYPE[:N]", help="GPUs for it alone: 2, A100, H100:2.")
-@click.option("--gpu-memory", metavar="SIZE", help="Share a GPU, and take so much of it: 10G.")
+@click.option(
+    "--gpus",
+    "--gpu",
+    metavar="N|TYPE[:N]",
+    help="Request whole GPUs by number, type or both: 2, A100, H100:2.",
+)
+@click.option(
+    "--gpu-memory",
+    metavar="SIZE",
+    help="Share a GPU with other work, and request this much of its memory, such as 10G.",
+)
 @click.option("--checkpoints", is_flag=True, help="Allow hostctl sandbox checkpoint.")
 @click.option("--env", "env", multiple=True, metavar="NAME=VALUE", help="Set a variable.")
-@click.option("--workdir", help="Where its commands begin.")
+@click.option("--workdir", help="The working directory of its commands.")
 @click.option(
     "--port",
     "ports",
     type=click.IntRange(1, 65_535),
     metavar="PORT",
     multiple=True,
-    help="Give this port an address.",
+    help="Make this port reachable from outside.",
 )
 @click.option("--block-network", is_flag=True, help="No network.")
-@click.option("--allow", multiple=True, metavar="CIDR", help="Reach these networks only.")
+@click.option(
+    "--allow", multiple=True, metavar="CIDR", help="Let the sandbox reach only these networks."
+)
 @click.option(
     "--isolation",
     type=click.Choice(["auto", "gvisor", "runc"]),
     default="auto",
-    help="How it is kept apart (auto: gvisor where the host has it).",
+    help="The runtime that isolates it. The default, auto, uses gvisor if the host has it.",
 )
 @click.argument("words", nargs=-1, metavar="[-- COMMAND...]", type=click.UNPROCESSED)
 @click.pass_obj
@@ -219,7 +242,7 @@ def _sides(source: str, target: str) -> tuple[tuple[str, str], bool]:
 @click.argument("sandbox")
 @click.pass_obj
 def snapshot(settings: Settings, sandbox: str, name: str | None) -> None:
-    """Make an image of a sandbox's files; it stands still for that moment."""
+    """Make an image of a sandbox's files. The sandbox is paused meanwhile."""
     image_id = settings.request("POST", _path(sandbox, "snapshot"))["image_id"]
     if name is not None:
         from hostd.cli.build import build_image
@@ -236,7 +259,7 @@ def snapshot(settings: Settings, sandbox: str, name: str | None) -> None:
 @click.argument("sandbox")
 @click.pass_obj
 def checkpoint(settings: Settings, sandbox: str) -> None:
-    """Save a sandbox's running programs with its files; it goes on."""
+    """Save a sandbox's running programs and its files. The sandbox keeps running."""
     path = _path(sandbox, "memory-snapshots")
     record = settings.client().request("POST", path, {}, timeout=START_TIMEOUT_S)
     print_record(settings, record, [(record["id"], "")])
@@ -247,7 +270,7 @@ def checkpoint(settings: Settings, sandbox: str) -> None:
 @click.argument("snapshot_id", metavar="SNAPSHOT")
 @click.pass_obj
 def restore(settings: Settings, snapshot_id: str, name: str | None) -> None:
-    """Start a sandbox that goes on from a checkpoint."""
+    """Start a sandbox that continues from a checkpoint."""
     from hostd.sdk.sandbox_snapshot import path_of
 
     _start(settings, f"{path_of(snapshot_id)}/sandboxes", {"name": name})

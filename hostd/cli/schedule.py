@@ -74,7 +74,7 @@ def list_schedules(settings: Settings) -> None:
 @click.argument("function", metavar="APP.FUNCTION")
 @click.pass_obj
 def history(settings: Settings, function: str, environment: str | None) -> None:
-    """List the last times at which it was due, and the calls that came of them."""
+    """List the last times at which a schedule was due, and the resulting calls."""
     reply = settings.request("GET", _path(settings, function, environment, "fires"))
     print_list(settings, reply, FIRES)
 
@@ -84,7 +84,7 @@ def history(settings: Settings, function: str, environment: str | None) -> None:
 @click.argument("function", metavar="APP.FUNCTION")
 @click.pass_obj
 def pause(settings: Settings, function: str, environment: str | None) -> None:
-    """Pause it; what is due until it is resumed is left out."""
+    """Pause a schedule. Runs that are due while it is paused are skipped."""
     record = settings.change("POST", _path(settings, function, environment, "pause"))
     print_record(settings, record, [("paused", record["function"])])
 
@@ -94,7 +94,7 @@ def pause(settings: Settings, function: str, environment: str | None) -> None:
 @click.argument("function", metavar="APP.FUNCTION")
 @click.pass_obj
 def resume(settings: Settings, function: str, environment: str | None) -> None:
-    """Let it run by itself again."""
+    """Resume a paused schedule."""
     record = settings.change("POST", _path(settings, function, environment, "resume"))
     print_record(settings, record, [("next", moment(record["next_at_us"]))])
 
@@ -104,6 +104,6 @@ def resume(settings: Settings, function: str, environment: str | None) -> None:
 @click.argument("function", metavar="APP.FUNCTION")
 @click.pass_obj
 def run_now(settings: Settings, function: str, environment: str | None) -> None:
-    """Call it now, whatever its schedule says."""
+    """Call a scheduled function now, regardless of its schedule."""
     record = settings.change("POST", _path(settings, function, environment, "run"))
     print_record(settings, record, [("call", record["id"])])

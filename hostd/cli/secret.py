@@ -44,8 +44,10 @@ def list_secrets(settings: Settings, environment: str) -> None:
 @click.argument("pairs", nargs=-1, metavar="[NAME=VALUE]...")
 @click.option("--from-dotenv", "dotenv", type=click.Path(exists=True), help="Read a .env file.")
 @click.option("--force", is_flag=True, help="Replace a secret that exists.")
-@click.option("--update", is_flag=True, help="Change only these variables of one that exists.")
-@click.option("--shared", is_flag=True, help="All users may use it; otherwise only you.")
+@click.option("--update", is_flag=True, help="Change only these variables of an existing secret.")
+@click.option(
+    "--shared", is_flag=True, help="Let all users use the secret. By default only you may use it."
+)
 @environment_option
 @click.pass_obj
 def create(
@@ -58,7 +60,10 @@ def create(
     shared: bool,
     environment: str,
 ) -> None:
-    """Create a secret. NAME=- reads the value from standard input, which leaves no trace here."""
+    """Create a secret.
+
+    NAME=- reads the value from standard input, which keeps it out of your shell history.
+    """
     env: dict[str, str] = {}
     if dotenv is not None:
         from hostd.sdk.dotenv import read

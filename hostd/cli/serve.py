@@ -41,7 +41,7 @@ Stamps = dict[str, Optional[tuple[int, int, int]]]
 
 @click.command(cls=Command)
 @click.option("-m", "--module", "as_module", is_flag=True, help="REF is a module: pkg.mod.")
-@click.option("--no-reload", is_flag=True, help="Keep the first version.")
+@click.option("--no-reload", is_flag=True, help="Do not reload the apps when a file changes.")
 @modal_option
 @in_environment
 @click.argument("ref", metavar="FILE[::APP]")
@@ -49,7 +49,8 @@ Stamps = dict[str, Optional[tuple[int, int, int]]]
 def command(settings: Settings, ref: str, as_module: bool, no_reload: bool) -> None:
     """Run the apps of a file, and every change as it is saved.
 
-    A version that cannot be loaded or built is told, and the one before goes on.
+    If a new version cannot be loaded or built, the error is reported and the previous version keeps
+    running.
     """
     # Before anything starts a thread: a fork takes only the one that forks.
     loader = _Loader(settings, ref, as_module=as_module)

@@ -88,9 +88,13 @@ def list_shares(settings: Settings) -> None:
     "--weight",
     type=click.FloatRange(0.001, 1e6),
     callback=_finite,
-    help="Twice the weight gets twice the share; 1 at first.",
+    help="The fair-share weight. Twice the weight gets twice the share (default: 1).",
 )
-@click.option("--guarantee", type=click.IntRange(0), help="GPUs that come before all weights.")
+@click.option(
+    "--guarantee",
+    type=click.IntRange(0),
+    help="The number of GPUs that are guaranteed, regardless of weights.",
+)
 @click.option("--max-gpus", type=click.IntRange(0), help="Cap on GPUs at once.")
 @click.option(
     "--max-gpu-hours",

@@ -30,22 +30,67 @@ SHELL = "if command -v bash >/dev/null; then exec bash; fi; exec sh"
 @click.command(cls=Command)
 @in_environment
 @click.argument("place", metavar="[IMAGE|FILE::NAME]", default="")
-@click.option("-c", "--command", "text", metavar="COMMAND", help="Run this and leave.")
-@click.option("--cpu", type=float, metavar="CORES", help="Cores asked for.")
-@click.option("--memory", metavar="SIZE", help="Memory asked for: 512M, 16G; MiB without a unit.")
-@click.option("--gpus", "--gpu", metavar="N|TYPE[:N]", help="2, H100:2, none; else the function's.")
-@click.option("--gpu-memory", metavar="SIZE", help="Share a GPU, and take so much of it: 10G.")
-@click.option("--host", multiple=True, metavar="HOST", help="Run on one of these; repeatable.")
-@click.option("--label", multiple=True, metavar="KEY=VALUE", help="Of its host; repeatable.")
 @click.option(
-    "--cloud", metavar="never|auto|only", help="Use a cloud pool (auto: if the lab is full)."
+    "-c",
+    "--command",
+    "text",
+    metavar="COMMAND",
+    help="Run this command instead of an interactive shell.",
 )
-@click.option("--time", metavar="TIME", help="End it after this long: 1h30m, 02:00:00.")
-@click.option("--volume", multiple=True, metavar="NAME[:PATH][:ro]", help="Mount it (/mnt/NAME).")
-@click.option("--host-dir", multiple=True, metavar="DIR[:PATH][:ro]", help="Mount the host's.")
-@click.option("--secret", multiple=True, metavar="NAME", help="Set its variables.")
-@click.option("--requirements", multiple=True, metavar="FILE", help="Install what it lists.")
-@click.option("--pip", multiple=True, metavar="PACKAGE", help="Install it in the image.")
+@click.option("--cpu", type=float, metavar="CORES", help="The number of cores to request.")
+@click.option(
+    "--memory",
+    metavar="SIZE",
+    help="The memory to request, such as 512M or 16G. A number without a unit is MiB.",
+)
+@click.option(
+    "--gpus",
+    "--gpu",
+    metavar="N|TYPE[:N]",
+    help="The GPUs to request: 2, H100:2 or none (default: those of the function).",
+)
+@click.option(
+    "--gpu-memory",
+    metavar="SIZE",
+    help="Share a GPU with other work, and request this much of its memory, such as 10G.",
+)
+@click.option(
+    "--host", multiple=True, metavar="HOST", help="Run only on one of these hosts; repeatable."
+)
+@click.option(
+    "--label",
+    multiple=True,
+    metavar="KEY=VALUE",
+    help="Run only on a host that has this label; repeatable.",
+)
+@click.option(
+    "--cloud",
+    metavar="never|auto|only",
+    help="Whether to run in a cloud pool. The default, auto, does so if the lab is full.",
+)
+@click.option("--time", metavar="TIME", help="The time limit, such as 1h30m or 02:00:00.")
+@click.option(
+    "--volume",
+    multiple=True,
+    metavar="NAME[:PATH][:ro]",
+    help="Mount this volume, by default at /mnt/NAME.",
+)
+@click.option(
+    "--host-dir",
+    multiple=True,
+    metavar="DIR[:PATH][:ro]",
+    help="Mount this directory of the host, by default at the same path.",
+)
+@click.option(
+    "--secret", multiple=True, metavar="NAME", help="Set the environment variables of this secret."
+)
+@click.option(
+    "--requirements",
+    multiple=True,
+    metavar="FILE",
+    help="Install the packages that this file lists.",
+)
+@click.option("--pip", multiple=True, metavar="PACKAGE", help="Install this package in the image.")
 @click.pass_obj
 def command(settings: Settings, /, place: str, text: str | None, **options: Any) -> int:
     """Open a shell in an image or in a function's environment.

@@ -28,7 +28,9 @@ _CLUSTER_VARIABLES = ("HOSTD_URL", "HOSTD_SOCKET", "HOSTD_TOKEN", "HOSTD_CONTEXT
 
 @click.command(cls=Command, context_settings={"allow_interspersed_args": False})
 @click.option("--config", is_flag=True, help="Print the lines for ~/.ssh/config.")
-@click.option("--stdio", is_flag=True, help="Be the ProxyCommand that those lines name.")
+@click.option(
+    "--stdio", is_flag=True, help="Act as the ProxyCommand that the lines of --config use."
+)
 @click.argument("name", required=False)
 @click.argument("words", nargs=-1, metavar="[COMMAND]...", type=click.UNPROCESSED)
 @click.pass_obj

@@ -20,7 +20,7 @@ from hostd.cli.settings import Settings
 def command(settings: Settings, ids: tuple[str, ...]) -> None:
     """Stop apps and containers, cancel jobs and calls.
 
-    Jobs and apps go by id or name; a container's input is run again elsewhere.
+    Give jobs and apps by id or name. The input of a stopped container restarts elsewhere.
     """
     for given in ids:
         ref = given if given.startswith(("ct-", "fc-")) else app_or_job_id(settings, given)

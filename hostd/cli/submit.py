@@ -118,9 +118,15 @@ def _job_options(command: Any) -> Any:
 
 @click.command(cls=_Submit, context_settings={"allow_interspersed_args": False})
 @_job_options
-@click.option("--slurm", is_flag=True, help="Read the script's #SBATCH lines, and give it srun.")
+@click.option(
+    "--slurm",
+    is_flag=True,
+    help="Read the script's #SBATCH lines, and make srun available in the job.",
+)
 @click.option("--dry-run", is_flag=True, help="Show what would be submitted, and stop.")
-@click.option("--wait", is_flag=True, help="Follow it, and end with its exit status.")
+@click.option(
+    "--wait", is_flag=True, help="Follow the job's output, and exit with the job's exit status."
+)
 @environment_option
 @click.argument(
     "words",
@@ -133,9 +139,9 @@ def _job_options(command: Any) -> Any:
 def command(settings: Settings, /, wait: bool, dry_run: bool, **flags: Any) -> int | None:
     """Queue a command as a batch job.
 
-    The files of the current directory go with it as they are now, but for those in .hostdignore.
-    The options of submit go before the command; all that follows it is the command's own.
-    A script may have options in comments: #HOSTD --cpu 4 --memory 8G
+    The job gets a copy of the current directory as it is now, except for the files in .hostdignore.
+    Put the options of submit before the command. Everything after the command is passed to it. A
+    script may have options in comments: #HOSTD --cpu 4 --memory 8G
 
     hostctl job list shows the queue, hostctl attach ID follows the job and ends with its exit
     status, and hostctl job get ID fetches what it wrote.

@@ -19,7 +19,7 @@ IDLE_S = 3_600
     type=click.IntRange(0, 65_535),
     default=0,
     metavar="PORT",
-    help="Listen on this port of this machine (any free one).",
+    help="Listen on this port of this machine (default: any free one).",
 )
 @click.option("--print", "only_print", is_flag=True, help="Print the link, start no browser.")
 @click.pass_obj

@@ -78,10 +78,10 @@ def show_plan(settings: Settings, bundle: str) -> None:
 @click.argument("bundle", default="")
 @click.pass_obj
 def apply(settings: Settings, bundle: str) -> None:
-    """Install a version on all hosts, then let one after the other start with it.
+    """Install a version on all hosts, then restart them with it one at a time.
 
-    The leader is the last. The first host that fails ends it, and the same command goes on from
-    there. Containers of functions run through it.
+    The leader restarts last. The upgrade stops at the first host that fails, and the same command
+    resumes it from there. Containers of functions keep running throughout.
     """
     plan = _plan(settings, bundle, sends_archive=True)
     version = plan["version"]

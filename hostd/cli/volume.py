@@ -71,7 +71,7 @@ def _warn(text: str) -> None:
 @command.command("ls")
 @click.argument("name")
 @click.argument("path", default="/")
-@click.option("-r", "--recursive", is_flag=True, help="Directories below as well.")
+@click.option("-r", "--recursive", is_flag=True, help="Also list subdirectories.")
 @environment_option
 @click.pass_obj
 def list_files(settings: Settings, name: str, path: str, recursive: bool, environment: str) -> None:
@@ -88,7 +88,7 @@ def list_files(settings: Settings, name: str, path: str, recursive: bool, enviro
 @click.argument("name")
 @click.argument("local", type=click.Path(exists=True))
 @click.argument("remote", default="/")
-@click.option("-f", "--force", is_flag=True, help="Replace files that are there.")
+@click.option("-f", "--force", is_flag=True, help="Replace files that already exist in the volume.")
 @environment_option
 @click.pass_obj
 def put(
@@ -119,7 +119,7 @@ def put(
 @click.argument("directory")
 @click.argument("remote", default="/")
 @click.option("-f", "--force", is_flag=True, help="Replace files that differ.")
-@click.option("--host", metavar="HOST", help="The host whose directory it is; default: any.")
+@click.option("--host", metavar="HOST", help="The host that has the directory (default: any host).")
 @click.option("--detach", is_flag=True, help="Print the id of the job, and do not follow it.")
 @environment_option
 @click.pass_context
@@ -168,7 +168,7 @@ def import_directory(
 @click.argument("name")
 @click.argument("remote")
 @click.argument("local", default=".")
-@click.option("-f", "--force", is_flag=True, help="Replace files that are here.")
+@click.option("-f", "--force", is_flag=True, help="Replace local files that already exist.")
 @environment_option
 @click.pass_obj
 def get(
@@ -176,8 +176,8 @@ def get(
 ) -> None:
     """Download a file or directory; to - for standard output.
 
-    Files that are here with the same size and time are left out, so the same command goes on with
-    a download that broke off.
+    Files that you already have with the same size and time are skipped, so the same command resumes
+    an interrupted download.
     """
     from hostd.cli.progress import progress
     from hostd.errors import NotFoundError
@@ -201,7 +201,7 @@ def get(
 @command.command("rm")
 @click.argument("name")
 @click.argument("path")
-@click.option("-r", "--recursive", is_flag=True, help="A directory with all it holds.")
+@click.option("-r", "--recursive", is_flag=True, help="Remove a directory with all its contents.")
 @environment_option
 @click.pass_obj
 def remove(settings: Settings, name: str, path: str, recursive: bool, environment: str) -> None:
@@ -217,7 +217,7 @@ def remove(settings: Settings, name: str, path: str, recursive: bool, environmen
 @command.command("cp")
 @click.argument("name")
 @click.argument("paths", nargs=-1, required=True, metavar="SOURCE... TARGET")
-@click.option("-r", "--recursive", is_flag=True, help="Directories with all they hold.")
+@click.option("-r", "--recursive", is_flag=True, help="Copy directories with all their contents.")
 @environment_option
 @click.pass_obj
 def copy(
@@ -296,7 +296,7 @@ def undelete(settings: Settings, name: str, new_name: str | None, environment: s
 @environment_option
 @click.pass_obj
 def purge(settings: Settings, name: str, environment: str) -> None:
-    """Give up a deleted volume before its day is over, so that its space can be freed."""
+    """Discard a deleted volume without waiting a day, so that its space can be freed."""
     found = _deleted(settings, name, environment)
     if is_terminal(sys.stdin) and not settings.yes:
         click.confirm(f"Give up deleted volume {found['name']} for good?", abort=True, err=True)
@@ -305,14 +305,17 @@ def purge(settings: Settings, name: str, environment: str) -> None:
 
 @command.command("du")
 @click.argument("names", nargs=-1, metavar="[NAME]...")
-@click.option("--by-user", is_flag=True, help="Of each user's volumes, in all environments.")
+@click.option(
+    "--by-user", is_flag=True, help="Add up each user's volumes, across all environments."
+)
 @environment_option
 @click.pass_obj
 def usage(settings: Settings, names: tuple[str, ...], by_user: bool, environment: str) -> None:
-    """Show what volumes take.
+    """Show how much space volumes use.
 
-    LOGICAL is the size of the files now. PHYSICAL has all versions, and equal content once.
-    GARBAGE is what dropped versions take until it is collected, after a day.
+    LOGICAL is the size of the files now. PHYSICAL includes all versions, and counts equal content
+    once. GARBAGE is the space that dropped versions use until garbage collection removes them,
+    after a day.
     """
     if by_user:
         if names:
@@ -330,7 +333,12 @@ def usage(settings: Settings, names: tuple[str, ...], by_user: bool, environment
 @command.command("quota")
 @click.argument("name")
 @click.argument("limit", metavar="SIZE|none")
-@click.option("--user", "is_user", is_flag=True, help="NAME is a user: for all their volumes.")
+@click.option(
+    "--user",
+    "is_user",
+    is_flag=True,
+    help="Treat NAME as a user, and limit the sum of their volumes.",
+)
 @environment_option
 @click.pass_obj
 def quota(settings: Settings, name: str, limit: str, is_user: bool, environment: str) -> None:

@@ -65,22 +65,63 @@ command.add_command(workspace_open.command)
 @command.command("create")
 @in_environment
 @click.argument("name")
-@click.option("--image", metavar="IMAGE", help="Id, name or Dockerfile (Debian with tools).")
-@click.option("--requirements", multiple=True, metavar="FILE", help="Install what it lists.")
-@click.option("--pip", multiple=True, metavar="PACKAGE", help="Install it in the image.")
-@click.option("--cpu", type=float, metavar="CORES", help="Cores asked for.")
-@click.option("--memory", metavar="SIZE", help="Memory asked for: 512M, 16G; MiB without a unit.")
-@click.option("--gpus", "--gpu", metavar="N|TYPE[:N]", help="Hold GPUs for as long as it runs.")
-@click.option("--gpu-memory", metavar="SIZE", help="Share a GPU, and hold so much of it: 10G.")
-@click.option("--host", multiple=True, metavar="HOST", help="Run on one of these; repeatable.")
-@click.option("--label", multiple=True, metavar="KEY=VALUE", help="Of its host; repeatable.")
-@click.option("--volume", multiple=True, metavar="NAME[:PATH][:ro]", help="Mount it (/mnt/NAME).")
-@click.option("--host-dir", multiple=True, metavar="DIR[:PATH][:ro]", help="Mount the host's.")
-@click.option("--secret", multiple=True, metavar="NAME", help="Set its variables.")
+@click.option(
+    "--image",
+    metavar="IMAGE",
+    help="The id or name of an image, or a Dockerfile (default: Debian with tools).",
+)
+@click.option(
+    "--requirements",
+    multiple=True,
+    metavar="FILE",
+    help="Install the packages that this file lists.",
+)
+@click.option("--pip", multiple=True, metavar="PACKAGE", help="Install this package in the image.")
+@click.option("--cpu", type=float, metavar="CORES", help="The number of cores to request.")
+@click.option(
+    "--memory",
+    metavar="SIZE",
+    help="The memory to request, such as 512M or 16G. A number without a unit is MiB.",
+)
+@click.option(
+    "--gpus",
+    "--gpu",
+    metavar="N|TYPE[:N]",
+    help="Allocate these GPUs for as long as the workspace runs.",
+)
+@click.option(
+    "--gpu-memory",
+    metavar="SIZE",
+    help="Share a GPU with other work, and hold this much of its memory, such as 10G.",
+)
+@click.option(
+    "--host", multiple=True, metavar="HOST", help="Run only on one of these hosts; repeatable."
+)
+@click.option(
+    "--label",
+    multiple=True,
+    metavar="KEY=VALUE",
+    help="Run only on a host that has this label; repeatable.",
+)
+@click.option(
+    "--volume",
+    multiple=True,
+    metavar="NAME[:PATH][:ro]",
+    help="Mount this volume, by default at /mnt/NAME.",
+)
+@click.option(
+    "--host-dir",
+    multiple=True,
+    metavar="DIR[:PATH][:ro]",
+    help="Mount this directory of the host, by default at the same path.",
+)
+@click.option(
+    "--secret", multiple=True, metavar="NAME", help="Set the environment variables of this secret."
+)
 @click.option(
     "--idle-timeout",
     type=Duration(off="never"),
-    help="Stop it when it was not used for this long, or never (4h).",
+    help="Stop the workspace when it has been unused for this long, or never (default: 4h).",
 )
 @click.pass_obj
 def create(settings: Settings, /, name: str, **options: Any) -> None:
@@ -120,8 +161,10 @@ def create(settings: Settings, /, name: str, **options: Any) -> None:
 
 
 @command.command("list")
-@click.option("-a", "--all", "everybody", is_flag=True, help="Those of all people (for admins).")
-@click.option("--deleted", is_flag=True, help="Those that can be restored.")
+@click.option(
+    "-a", "--all", "everybody", is_flag=True, help="List the workspaces of all users (for admins)."
+)
+@click.option("--deleted", is_flag=True, help="List the deleted workspaces that can be restored.")
 @click.pass_obj
 def list_workspaces(settings: Settings, everybody: bool, deleted: bool) -> None:
     """List your workspaces."""
@@ -164,7 +207,9 @@ def stop(settings: Settings, name: str) -> None:
 @command.command("move")
 @click.argument("name")
 @click.argument("host")
-@click.option("--force", is_flag=True, help="Give up the changes that its old host has not saved.")
+@click.option(
+    "--force", is_flag=True, help="Discard the changes that the workspace's old host has not saved."
+)
 @click.pass_obj
 def move(settings: Settings, name: str, host: str, force: bool) -> None:
     """Stop a workspace, and let it start on HOST from now on."""

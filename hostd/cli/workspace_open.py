@@ -25,7 +25,7 @@ CHECK_EVERY_S = 5.0
     type=click.IntRange(0, 65_535),
     default=0,
     metavar="PORT",
-    help="Listen on this port of this machine (any free one).",
+    help="Listen on this port of this machine (default: any free one).",
 )
 @click.option("--print", "only_print", is_flag=True, help="Print the link, start no browser.")
 @click.pass_obj
@@ -34,8 +34,8 @@ def command(
 ) -> None:
     """Open JupyterLab, VS Code or a terminal of a workspace in the browser.
 
-    The browser's traffic goes through this command until Ctrl-C. The tools and their kernels go on
-    in the workspace after that. The link works once, for 15 minutes.
+    The browser's traffic goes through this command until Ctrl-C. The tools and their kernels keep
+    running in the workspace after that. The link works once, for 15 minutes.
     """
     import secrets
 

@@ -47,9 +47,9 @@ class JobChange(TypedDict, total=False):
 
 CHANGEABLE = tuple(each for each in OPTIONS if each.keyword in JobChange.__annotations__)
 HELP = {
-    "time": "Its limit in all: 5d, 1-12:00:00; or +12h more.",
+    "time": "The new total time limit, such as 5d or 1-12:00:00, or an extension such as +12h.",
     "image": "Name or id of an image, or a Dockerfile.",
-    "pip": "Add it to the job's image; repeatable.",
+    "pip": "Add this package to the job's image; repeatable.",
     "gitignore": "With --code: leave out the files that git ignores.",
 }
 """Where an option means more than at a submission."""
