@@ -25,10 +25,14 @@ COMMANDS: dict[str, tuple[str, str, str]] = {
     "run": ("run", "Run a function or entrypoint now and stream its output.", "Functions and apps"),
     "serve": (
         "serve",
-        "Run the apps of a file, and every change as it is saved.",
+        "Run the apps of a file, and reload them when it changes.",
         "Functions and apps",
     ),
-    "deploy": ("deploy", "Publish an app: it stays, with versions.", "Functions and apps"),
+    "deploy": (
+        "deploy",
+        "Publish an app, so that its functions stay callable.",
+        "Functions and apps",
+    ),
     "model": (
         "model",
         "Serve language models at one OpenAI-compatible address.",
@@ -81,7 +85,11 @@ COMMANDS: dict[str, tuple[str, str, str]] = {
     "usage": ("usage", "Show GPU-hours and core-hours, held and used.", "Jobs and GPUs"),
     "events": ("events", "Show who changed what.", "The cluster"),
     "open": ("open", "Open the web UI, signed in, at an object.", "Jobs and GPUs"),
-    "app": ("app", "Look at apps and their versions, go back, stop them.", "Functions and apps"),
+    "app": (
+        "app",
+        "Look at apps and their versions; roll back or stop them.",
+        "Functions and apps",
+    ),
     "function": (
         "function",
         "Look at functions, and change how many containers they have.",
@@ -114,8 +122,8 @@ COMMANDS: dict[str, tuple[str, str, str]] = {
         "Put a model or data set of Hugging Face into the model cache.",
         "Data and images",
     ),
-    "secret": ("secret", "Keep environment variables for containers.", "Data and images"),
-    "host": ("host", "Look at the cluster's hosts; add, rest and remove them.", "The cluster"),
+    "secret": ("secret", "Store secret environment variables for containers.", "Data and images"),
+    "host": ("host", "Look at the cluster's hosts; add, drain and remove them.", "The cluster"),
     "cloud": (
         "cloud",
         "Let the leader launch cloud instances when the lab is full.",
@@ -128,7 +136,7 @@ COMMANDS: dict[str, tuple[str, str, str]] = {
     "logout": ("logout", "Forget the token of the context in use.", "Access"),
     "context": ("context", "Choose among the clusters that you have logged in to.", "Access"),
     "whoami": ("whoami", "Say who you are to the host, and your role.", "Access"),
-    "notify": ("notify", "Say where you are told that your jobs have ended.", "Tools"),
+    "notify": ("notify", "Choose where notifications about your jobs are sent.", "Tools"),
     "cluster": ("cluster", "Look at the replicated state: members, leader, safety.", "The cluster"),
     "upgrade": (
         "upgrade",

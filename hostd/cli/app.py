@@ -108,7 +108,7 @@ def stop_app(settings: Settings, ref: str, environment: str | None = None) -> Ma
 
 @click.group(cls=CommandGroup)
 def command() -> None:
-    """Look at apps and their versions, go back, stop them."""
+    """Look at apps and their versions; roll back or stop them."""
 
 
 @command.command("list")

@@ -39,7 +39,7 @@ def command(
     tag: str,
     strategy: str,
 ) -> None:
-    """Publish an app: it stays, with versions.
+    """Publish an app, so that its functions stay callable.
 
     An unchanged version is not published again. hostctl app history lists the versions, and hostctl
     app rollback returns to an earlier one.

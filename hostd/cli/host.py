@@ -65,7 +65,7 @@ def _change(settings: Settings, ref: str, change: Mapping[str, object], word: st
 
 @click.group(cls=CommandGroup)
 def command() -> None:
-    """Look at the cluster's hosts; add, rest and remove them."""
+    """Look at the cluster's hosts; add, drain and remove them."""
 
 
 @command.command("list")

@@ -21,7 +21,7 @@ TRIALS: Columns = (
 
 @click.group(cls=CommandGroup)
 def command() -> None:
-    """Say where you are told that your jobs have ended."""
+    """Choose where notifications about your jobs are sent."""
 
 
 @command.command("set")

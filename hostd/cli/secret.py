@@ -23,7 +23,7 @@ COLUMNS: Columns = (
 
 @click.group(cls=CommandGroup)
 def command() -> None:
-    """Keep environment variables for containers."""
+    """Store secret environment variables for containers."""
 
 
 assert isinstance(command, CommandGroup)

@@ -47,7 +47,7 @@ Stamps = dict[str, Optional[tuple[int, int, int]]]
 @click.argument("ref", metavar="FILE[::APP]")
 @click.pass_obj
 def command(settings: Settings, ref: str, as_module: bool, no_reload: bool) -> None:
-    """Run the apps of a file, and every change as it is saved.
+    """Run the apps of a file, and reload them when it changes.
 
     If a new version cannot be loaded or built, the error is reported and the previous version keeps
     running.
