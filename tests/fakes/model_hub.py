@@ -7,6 +7,7 @@ to a second server that wants no token, has a SHA-256, and is also offered by Xe
 from __future__ import annotations
 
 import contextlib
+import functools
 import hashlib
 import http.server
 import json
@@ -37,6 +38,7 @@ class Repository:
         return name
 
 
+@functools.lru_cache(64)  # The real hub hashes nothing when it is asked.
 def etag_of(content: bytes) -> str:
     if len(content) >= LARGE_BYTES:
         return hashlib.sha256(content).hexdigest()

@@ -3,6 +3,8 @@
 import json
 import os
 import shutil
+import subprocess
+from contextlib import contextmanager
 from functools import partial
 
 import pytest
@@ -13,6 +15,7 @@ from tests.daemon_process import DaemonProcess, shared_data_dir
 from tests.fakes.model_hub import ModelHub
 from tests.ml_libraries import ml_libraries
 from tests.model_loading import LOAD, copy, link, told
+from tests.small_rootfs import put_program
 
 GET = """
 import os, sys, urllib.error, urllib.request
@@ -121,6 +124,46 @@ time.sleep(600)
         wait_for("the kernel's end", lambda: not list(host.data_dir.glob("caches/*/*/*/large")))
         assert load(host, "tell(load('lab/tiny', 'held'))") == [link(held)]
         host.hostctl("--yes", "job", "cancel", job_id).check_returncode()
+
+
+def test_a_job_that_needs_the_disk_gets_a_model_s_room_and_is_not_ended(tmp_path):
+    weights = os.urandom(32 << 20)
+    fetch = """place=${HF_ENDPOINT#http://}; exec 3<>/dev/tcp/${place/://}
+        printf 'GET /lab/big/resolve/main/weights HTTP/1.0\\r\\n\\r\\n' >&3; wc -c <&3"""
+    (tools := tmp_path / "tools").mkdir()
+    for name in ("bash", "wc", "fallocate", "sleep"):
+        put_program(name, tools)
+    with ModelHub() as hub, _own_disk(tmp_path, 256) as data:
+        hub.add("lab/big", {"weights": weights})
+        settings = {"cache.keep_free_bytes": 1, "runtime.disk_reserve_mib": 32}
+        with DaemonProcess(data, **{"cache.hub_url": hub.url}, **settings) as host:
+            host.hostctl("image", "import", str(tools), "--name", "tools").check_returncode()
+            bash = ("--image", "tools", "bash", "-c")
+            assert int(submit(host, *bash, fetch).stdout) > len(weights)
+            wait_for("the entry", lambda: list(data.glob("caches/models/" + "?" * 64)))
+            blob = data / "cas/objects" / (name := blake3(weights).hexdigest())[:2] / name[2:]
+            into_reserve = shutil.disk_usage(data).free - (20 << 20)
+            script = f"fallocate -l {into_reserve} /large; echo filled; sleep 600"
+            job_id = host.hostctl("-q", "submit", "--no-files", *bash, script).stdout.strip()
+            wait_for("the model's end", lambda: not blob.exists())
+            wait_for("the job's word", lambda: "filled" in host.hostctl("logs", job_id).stdout)
+            assert host.client().request("GET", f"/api/v1/jobs/{job_id}")["state"] == "running"
+
+
+@contextmanager
+def _own_disk(folder, size_mib):
+    image, point = folder / "ext4", folder / "point"
+    point.mkdir()
+    with image.open("wb") as file:
+        file.truncate(size_mib << 20)
+    subprocess.run(["mkfs.ext4", "-q", "-m0", image], check=True)
+    subprocess.run(["mount", "-o", "loop", image, point], check=True)
+    try:
+        (point / "data").mkdir()
+        yield point / "data"
+    finally:
+        subprocess.run(["umount", point], check=True)
+        image.unlink()
 
 
 @pytest.mark.long

@@ -164,6 +164,16 @@ def test_what_a_job_writes_into_its_cache_reaches_nobody_else(lab, model):
     assert job(lab.bob, f"tell(load({m.name!r}))") == [link(m.weights)]
 
 
+def test_the_cache_is_no_part_of_a_job_s_files_and_the_disk_report_names_it(lab, model):
+    m = model()
+    code = f"open('result', 'w').write('1'); tell(load({m.name!r}), os.environ['HOSTD_JOB_ID'])"
+    _, job_id = job(lab.ada, code)
+    saved = [each["path"] for each in lab.ada.ask("GET", f"/jobs/{job_id}/files")["items"]]
+    assert "result" in saved
+    assert [each for each in saved if "models--" in each] == []
+    wait_for("the report", lambda: "cached models" in lab.daemon.hostctl("disk").stdout)
+
+
 def test_a_fetched_model_is_found_unasked_unless_somebody_has_changed_it(lab, model, tmp_path):
     sound, changed = model(), model()
     env = {"HF_ENDPOINT": lab.hub.url, "HF_HOME": str(tmp_path), "TMPDIR": str(tmp_path)}
