@@ -115,7 +115,7 @@ async def hostd_s(image: ImageId, data: Path, peers: Peers, files: int, *, stage
                     assert not found.problem, found.problem
                     await asyncio.sleep(HELD_EVERY_S)
                 plain = await fs.plain_image(image)
-                root = await fs.mount_rootfs("bench", [plain], plain_upper=True)
+                root = await fs.mount_rootfs("bench", [plain])
                 await asyncio.to_thread(epoch, root.path, files)
                 return time.perf_counter() - begin
             finally:

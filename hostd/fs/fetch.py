@@ -120,6 +120,8 @@ class Fetcher:
         self._ahead = ReadAhead(self._bring_chunk, self.spawn)
         self._slots = asyncio.Semaphore(PARALLEL_MAX)
         self._threads = ThreadPoolExecutor(THREADS, "hostd-fetch")
+        self._storing = ThreadPoolExecutor(1, "hostd-store")
+        """Writes batches. Several threads were slower: they pass the interpreter's lock around."""
         self._tasks: asyncio.TaskGroup | None = None
         self._last_failure: tuple[float, Error | None] = (0.0, None)
         self._count = dict.fromkeys(("fetched", "failed", "joined", "chunks", "batches"), 0)
@@ -364,7 +366,9 @@ class Fetcher:
             await source.fetch_batch(digests, lambda d, data: delivered.append((d, data)))
         except (BlobError, OSError) as error:
             self._blame(source, str(error))
-        stored = await self._in_thread(lambda: self._store_all(source, delivered, set(digests)))
+        stored = await asyncio.get_running_loop().run_in_executor(
+            self._storing, self._store_all, source, delivered, set(digests)
+        )
         self._count["fetched"] += len(stored)
         return stored
 

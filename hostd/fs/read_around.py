@@ -1,9 +1,10 @@
 """Fetch all small files of a mounted volume once its readers have missed many of them.
 
 An epoch of training reads every file, in random order, so nothing can be guessed from the order of
-its reads. But a miss costs as much as many files of a batch, so after about one file in a hundred
-it is cheaper to fetch them all. This serves work that was not staged (``prefetch.py``): functions,
-sandboxes, workspaces, jobs without GPUs, and everything on a cloud instance.
+its reads. A miss takes as long as some twenty files of a batch. So the transfer begins after one
+file in 400, when the misses have cost about a twentieth of what it will. This serves work that was
+not staged (``prefetch.py``): functions, sandboxes, workspaces, jobs without GPUs, and everything on
+a cloud instance.
 
 Concurrency: on the daemon's loop; the watch and its transfers are tasks of the fetcher.
 """
@@ -29,8 +30,8 @@ log = get_logger(__name__)
 
 SMALL_BYTES_MAX: Final = 1 << 20
 """For a larger file a round trip is little beside the transfer, so read-around leaves it out."""
-MISSES_MIN: Final = 32
-MISSED_SHARE: Final = 0.01
+MISSES_MIN: Final = 16
+MISSED_SHARE: Final = 0.0025
 """Read-around begins when so many of a volume's absent small files, and this share, were missed."""
 WATCH_S: Final = 1.0
 """How often read-around checks that its volume is still mounted."""

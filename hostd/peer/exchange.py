@@ -64,6 +64,9 @@ RETURN_S = 30.0
 
 LATEST_S = 1.0
 """For so long a holder is asked for further blobs at once, which saves each a round trip."""
+ALIKE_S = 0.25
+"""When all blobs of a batch had the same holders, further batches go to these for so long without
+a question. It is short, so that hosts which fetch the same image soon serve each other."""
 SENDERS_MAX = 1_000
 """Fetches whose senders are remembered; far more than are under way."""
 
@@ -213,6 +216,7 @@ class PeerSource:
         """Bytes that each host shall send to us, counted from when they are asked for."""
         self._latest: tuple[HostId | None, float] = None, 0.0
         """The holder that was chosen last, and until when it is tried without asking the others."""
+        self._alike = _Alike(0.0, [], 0)
         self._senders: OrderedDict[tuple[Digest, int], set[HostId]] = OrderedDict()
         """Of the latest fetches, by blob and offset."""
         self._damaged: OrderedDict[Digest, set[HostId]] = OrderedDict()
@@ -321,6 +325,8 @@ class PeerSource:
         self, digests: Sequence[Digest], deliver: Callable[[Digest, bytes], None]
     ) -> None:
         """Share the blobs among their holders and ask all of them at once."""
+        if not (digests := await self._fetch_from_alike(digests, deliver)):
+            return
         await self._learn(digests)
         parts: dict[HostId, list[Digest]] = {}
         shares: dict[HostId, int] = {}
@@ -336,17 +342,34 @@ class PeerSource:
                 best = min(near, key=lambda each: self._load(each) + shares.get(each, 0))
                 parts.setdefault(best, []).append(d)
                 shares[best] = shares.get(best, 0) + known.size
+        if len(choices) == 1 and sum(map(len, parts.values())) == len(digests) == BATCH_BLOBS_MAX:
+            until_s = asyncio.get_running_loop().time() + ALIKE_S
+            self._alike = _Alike(until_s, next(iter(choices.values())), sum(shares.values()))
         async with asyncio.TaskGroup() as tasks:
             for host_id, part in parts.items():
                 tasks.create_task(self._fetch_part(host_id, part, shares[host_id], deliver))
 
+    async def _fetch_from_alike(
+        self, digests: Sequence[Digest], deliver: Callable[[Digest, bytes], None]
+    ) -> Sequence[Digest]:
+        """Ask a holder of the last batch for this one too; return the blobs that did not come."""
+        alike, asked = self._alike, self._hosts()
+        holders = [each for each in alike.holders if each in asked]
+        if not holders or alike.until_s < asyncio.get_running_loop().time():
+            return digests
+        came = await self._fetch_part(min(holders, key=self._load), digests, alike.size, deliver)
+        if rest := [d for number, d in enumerate(digests) if number not in came]:
+            self._alike = _Alike(0.0, [], 0)
+        return rest
+
     async def _fetch_part(
         self,
         host_id: HostId,
-        digests: list[Digest],
+        digests: Sequence[Digest],
         size: int,
         deliver: Callable[[Digest, bytes], None],
-    ) -> None:
+    ) -> set[int]:
+        """Return the positions of the blobs that were delivered."""
         came: dict[int, _Pieces] = {}
         try:
             with _counted(self._asked, host_id, size):
@@ -358,6 +381,7 @@ class PeerSource:
             whole = set(list(came)[:-1])
         for number in whole:
             deliver(digests[number], b"".join(came[number].pieces))
+        return whole
 
     async def fetch_manifest(self, image: ImageId) -> bytes:
         """Ask all hosts; the first that has it answers."""
@@ -500,6 +524,16 @@ class _Known:
     """And which chunks each has, as bits."""
     size: int
     """0 when nobody has all of it."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Alike:
+    """The hosts that had every blob of the last full batch."""
+
+    until_s: float
+    holders: Sequence[HostId]
+    size: int
+    """Of that batch, and so probably of the next."""
 
 
 _ALL = -1

@@ -85,6 +85,22 @@ async def test_parts_and_batches_arrive_as_they_are(tmp_path: Path) -> None:
         assert await asker.bulk.read(holder.host_id, parts, lambda _: sink) == {1}
 
 
+async def test_a_batch_goes_to_the_last_holder_unasked_and_finds_what_that_one_lacks(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(exchange, "ALIKE_S", 600.0)
+    monkeypatch.setattr(exchange, "ASK_TIMEOUT_S", 600.0)
+    async with asker_and_holders(tmp_path, 2) as (asker, _, (one, other)):
+        source, found = PeerSource(asker), dict[Digest, bytes]()
+        names = [one.put_bytes(b"%d" % n, sync=False) for n in range(130)]
+        await source.fetch_batch(names[:64], found.__setitem__)
+        await source.fetch_batch(names[64:128], found.__setitem__)
+        assert list(source._known) == names[:64]
+        elsewhere = other.put_bytes(b"elsewhere")
+        await source.fetch_batch([names[128], elsewhere, ABSENT, names[129]], found.__setitem__)
+        assert found == {d: one.read(d) for d in names} | {elsewhere: b"elsewhere"}
+
+
 async def test_host_that_cannot_be_dialled_sends_over_the_connection_that_is_there(
     tmp_path: Path,
 ) -> None:
