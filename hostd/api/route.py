@@ -37,7 +37,7 @@ JSON_BODY_BYTES_MAX = 64 * 2**20
 """A recipe may list every file of a large build context."""
 INTEGER_MAX = 2**63 - 1
 """Of SQLite."""
-SEARCHED_BYTES_MAX = 2**20
+SEARCHED_BYTES_MAX = 2**16
 """For such numbers, to name their field; further on, ``problems.py`` refuses what overflows."""
 _LONG_NUMBER = re.compile(rb"[:,\[\s-](?:9[0-9]{18}|[0-9]{20})")
 _PARAMETER = re.compile(r"\{(\w+)")

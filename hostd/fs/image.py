@@ -372,13 +372,21 @@ class ImageStore:
         below = Tree() if base is None else self.tree(base)
         root = directory(implicit=True)
         resolve = functools.cache(lambda above: below.resolve(above).rstrip(b"/") + b"/")
+        latest: bytes | None = None
+        siblings: dict[bytes, Node] = {}
         for path, digest, mode, kind, target in files:
             if not path.startswith("/"):
                 raise InvalidError(f"path {path!r} of a source file is not absolute")
             above, _, last = os.fsencode(path).rstrip(b"/").rpartition(b"/")
-            at = resolve(above) + last
             node = self._source_node(digest, mode, kind, target)
-            place(root, at, node if attributes is None else node.replace(**attributes(path)))
+            if attributes is not None:
+                node = msgspec.structs.replace(node, **attributes(path))
+            if above == latest and kind == "file" and last not in (b"", b".", b".."):
+                siblings[last] = node  # Most files lie beside the one before.
+                continue
+            place(root, resolve(above) + last, node)
+            parent = Tree(root).lookup(resolve(above)) if last not in (b"", b".", b"..") else None
+            latest, siblings = (None, {}) if parent is None else (above, parent.children)
         covered = None if base is None else below.root
         return self.save(Tree(_settled(root, covered)), ImageConfig())
 

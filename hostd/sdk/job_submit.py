@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from hostd.errors import Error, NoCapacityError, NotFoundError
@@ -60,10 +61,19 @@ def submit(
         size_bytes = sum(job.files.sizes.values())
         with contents.uploading(client, observer, size_bytes) as upload, contents.remembering("."):
             entries = {each.remote: each for each in added}.values()
-            request["source"] = contents.describe(entries, upload)
+            with contents.trusting_remembered():
+                request["source"] = contents.describe(entries, upload)
         request.update(id=new_id("fc"), times_ns=job.files.times_ns)
         query = "?check_program=1" if job.checks_program else ""
-        if answer := _post(client, job, query, request, timeout_s + len(added) / FILES_PER_S):
+        post = partial(_post, client, job, query, request, timeout_s + len(added) / FILES_PER_S)
+        try:
+            answer = post()
+        except NotFoundError:
+            if not contents.recall_trusted():
+                raise
+            contents.upload(client, observer)
+            answer = post()
+        if answer:
             return {**answer, "notes": [*answer["notes"], *notes]}
     from hostd.sdk.job_as_call import spawn
 

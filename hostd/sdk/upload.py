@@ -35,6 +35,8 @@ class Contents:
         self._sources: dict[str, Union[str, bytes]] = {}
         self._sizes: dict[str, int] = {}
         self._digests = IN_MEMORY
+        self._is_trusting = False
+        self._trusted: list[tuple[str, Hashed]] = []
         self.files: list[str] = []
         """All local files that were described."""
 
@@ -46,6 +48,26 @@ class Contents:
                 yield
         finally:
             self._digests = IN_MEMORY
+
+    @contextmanager
+    def trusting_remembered(self) -> Iterator[None]:
+        """Assume that the host has the block's files whose digests were remembered.
+
+        That saves a question about thousands of unchanged files. If the host then misses one,
+        ``recall_trusted`` notes them for ``upload``.
+        """
+        self._is_trusting = True
+        try:
+            yield
+        finally:
+            self._is_trusting = False
+
+    def recall_trusted(self) -> bool:
+        """Note the files that were assumed to be on the host, and return whether there are any."""
+        trusted, self._trusted = self._trusted, []
+        for path, found in trusted:
+            self._sources[found.digest], self._sizes[found.digest] = path, found.size_bytes
+        return bool(trusted)
 
     def describe(
         self, entries: Iterable[Entry], upload: Upload | None = None
@@ -110,7 +132,11 @@ class Contents:
                 self.files.append(entry.local)
             else:
                 found = self._digests.of(entry.local, upload.showing)
-                upload.add_file(entry.local, found)
+                if self._is_trusting and not found.was_read:
+                    self._trusted.append((entry.local, found))
+                    upload.leave_out(found.size_bytes)
+                else:
+                    upload.add_file(entry.local, found)
             record["digest"], record["size_bytes"] = found.digest, found.size_bytes
         elif entry.kind == "symlink":
             record["target"] = entry.target
@@ -138,7 +164,7 @@ class Upload:
         """Take a file that has just been hashed. Waits while too much is on its way."""
         digest, size, content, was_read = found
         if digest in self._seen:
-            self._transfer.expect(size_bytes=-size)
+            self.leave_out(size)
             return
         self._seen.add(digest)
         if not was_read:
@@ -149,6 +175,10 @@ class Upload:
         if self._group_bytes >= GROUP_BYTES or len(self._group) >= GROUP_FILES:
             group, self._group, self._group_bytes = self._group, [], 0
             self._started().send_missing(group, self._missing)
+
+    def leave_out(self, size_bytes: int) -> None:
+        """Take a file that need not be sent out of the progress."""
+        self._transfer.expect(size_bytes=-size_bytes)
 
     def add_later(self, source: Source) -> None:
         """Take content that was noted before the upload began."""

@@ -21,7 +21,7 @@ from hostd.errors import (
     ResourceExhaustedError,
 )
 from hostd.ids import new_id
-from hostd.sdk import upload, volume_download, volume_upload
+from hostd.sdk import digests, upload, volume_download, volume_upload
 from hostd.sdk.output import PlainOutput
 from hostd.sdk.source import Entry
 from hostd.sdk.volume_download import download
@@ -362,3 +362,19 @@ def test_a_directory_with_too_many_files_is_refused_before_anything_is_sent(
     with pytest.raises(ResourceExhaustedError, match="more than 5 files"):
         put_directory(target, top, "/d", force=False, observer=PlainOutput(), warn=pytest.fail)
     assert missing(daemon.client(), *files.values()) == 6
+
+
+def test_a_submission_sends_files_whose_digests_it_knows_if_the_host_lacks_them(
+    daemon, tmp_path, monkeypatch
+):
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
+    monkeypatch.setattr(digests, "SAVED_FROM_BYTES", 1)
+    monkeypatch.setattr(digests, "SETTLED_NS", -(10**9))
+    content = os.urandom(2_000).hex()
+    monkeypatch.chdir(write(tmp_path / "d", {"data": content.encode()}))
+    with digests.saved_digests(".") as known:  # As after a submission to another cluster.
+        known.of("data")
+    with digests.saved_digests(".") as known:
+        assert not known.of("data").was_read
+    assert missing(daemon.client(), content.encode()) == 1
+    assert hostd.Job.submit("grep", "-q", content, "data").wait()["state"] == "succeeded"
