@@ -7,6 +7,7 @@ inference are passed on; an engine's own endpoint is closed (``web_server``).
 
 from __future__ import annotations
 
+import asyncio
 import re
 from dataclasses import dataclass
 from typing import Final
@@ -38,6 +39,8 @@ INFERENCE: Final = (*COMPLETIONS, "/embeddings", "/rerank", "/responses")
 BODY_BYTES_MAX: Final = 64 << 20
 """Of a request, and of an answer that is no stream; either may hold images or many vectors."""
 WAITING_MAX: Final = 1_000
+REPEAT_AFTER_S: Final = 0.25
+"""For a dying engine's port to close after its connections have."""
 EVENTS: Final = "text/event-stream"
 _PATH: Final = re.compile(rf"(?:{BY_ENVIRONMENT}([\w.-]+))?/v1(/.*)?", re.ASCII)
 _Fields = dict[str, msgspec.Raw]
@@ -195,6 +198,7 @@ class ModelGate:
                 if isinstance(error, Error) or not may_repeat:
                     raise _unanswered(model, error) from None
                 may_repeat = False
+                await asyncio.sleep(REPEAT_AFTER_S)
             else:
                 assert not isinstance(answer, SmallResponse), "only a small request gets one"
                 return exchange, answer
