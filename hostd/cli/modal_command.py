@@ -6,6 +6,7 @@ import contextlib
 import io
 import json
 import os
+import re
 import signal
 import sys
 
@@ -60,7 +61,7 @@ def main() -> int:
         return 0
     os.environ[VARIABLE] = "1"
     try:
-        words = translated(words)
+        words = _into_sandbox(translated(words))
     except click.UsageError as error:
         print(f"error: {error.message}", file=sys.stderr)
         return 2
@@ -113,6 +114,20 @@ def translated(words: list[str]) -> list[str]:
         else:
             found.append(OPTIONS.get(command, {}).get(option, option) + equals + value)
     return found
+
+
+def _into_sandbox(words: list[str]) -> list[str]:
+    """Turn ``shell SANDBOX_ID`` into ``exec``. Harbor and Inspect attach to sandboxes that way."""
+    boxes = [word for word in words[1:] if re.fullmatch(r"sb-[0-9a-z]{26}", word)]
+    if words[0] != "shell" or not boxes:
+        return words
+    from hostd.cli.shell import SHELL
+
+    rest = [word for word in words[1:] if word != boxes[0]]
+    rest = rest[0].split("=", 1) if len(rest) == 1 else rest
+    if rest and (len(rest) != 2 or rest[0] not in ("-c", "--command")):
+        raise click.UsageError("modal shell takes no option but --cmd with a running sandbox")
+    return ["exec", boxes[0], "--", "/bin/sh", "-c", rest[1] if rest else SHELL]
 
 
 def _command(words: list[str]) -> tuple[list[str], list[str]]:

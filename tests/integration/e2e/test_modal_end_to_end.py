@@ -416,3 +416,74 @@ def test_all_processes_of_a_container_count_towards_its_rank(daemon):
         alone = adjustment.remote(0)
         adjustment.remote(3)
         wait_for("two workers beside the largest count", lambda: adjustment.remote(0) >= alone + 8)
+
+
+@pytest.mark.long
+def test_a_tunnels_host_alone_leads_to_it_and_its_ca_is_trusted_for_nothing_else(laptop):
+    laptop.write("s.py", """
+        import asyncio, os, pickle, socket, ssl, urllib.request, aiohttp, modal
+
+        def served(word):
+            box = modal.Sandbox.create(
+                "sh", "-c", f"cd /tmp; printf {word} > index.html; exec python -m http.server 8080",
+                encrypted_ports=[8080], readiness_probe=modal.Probe.with_tcp(8080))
+            box.wait_until_ready()
+            return box
+
+        async def with_aiohttp(url):
+            async with aiohttp.ClientSession() as session, session.get(url) as response:
+                return await response.text()
+
+        if __name__ == "__main__":
+            os.environ["https_proxy"] = "http://127.0.0.1:1"
+            boxes = [served("one"), served("two")]
+            tunnels = [box.tunnels()[8080] for box in boxes]
+            context = ssl.create_default_context()
+            for tunnel in tunnels:
+                print(urllib.request.urlopen(f"https://{tunnel.host}/", context=context).read().decode())
+                print(asyncio.run(with_aiohttp(f"https://{tunnel.host}:{tunnel.port}/")))
+            assert f"{pickle.loads(pickle.dumps(tunnel.host))}" == tunnel.host == "127.0.0.1"
+            try:
+                context.wrap_socket(socket.create_connection(tunnel.tls_socket), server_hostname="127.0.0.1")
+            except ssl.SSLCertVerificationError:
+                print("untrusted")
+            for box in boxes:
+                box.terminate()
+            tokens = os.environ["MODAL_TOKEN_ID"], os.environ["MODAL_TOKEN_SECRET"]
+            assert modal.Sandbox.from_id(box.object_id, modal.Client.from_credentials(*tokens)).poll()
+    """)  # fmt: skip
+    assert laptop.sh("hostctl run --modal s.py").stdout.split() == [
+        "one",
+        "one",
+        "two",
+        "two",
+        "untrusted",
+    ]
+
+
+@pytest.mark.long
+def test_options_among_packages_and_a_path_from_env_hold_in_a_login_shell(laptop):
+    laptop.write("s.py", """
+        import modal
+        image = (
+            modal.Image.debian_slim().run_commands("python -m venv /own").env({"PATH": "/own/bin:/usr/bin:/bin"})
+            .pip_install("six --only-binary :all:", "--no-deps").apt_install("hostname", "-o Debug::NoLocking=1")
+        )
+        if __name__ == "__main__":
+            with modal.Sandbox.create(image=image) as box:
+                for shell in ("bash", "sh"):
+                    print(box.exec(shell, "-lc", "python -c 'import six; print(six.__file__[:5])'").stdout.read())
+    """)  # fmt: skip
+    assert laptop.sh("hostctl run --modal s.py").stdout.split() == ["/own/", "/own/"]
+
+
+@pytest.mark.long
+def test_modal_shell_enters_a_running_sandbox(laptop):
+    laptop.sh("hostctl modal install")
+    box = laptop.sh("hostctl sandbox create --env A=inside").stdout.strip()
+    assert (
+        laptop.sh(f"modal shell {box} --cmd 'echo $A; exit 3' < /dev/null", 3).stdout == "inside\n"
+    )
+    assert laptop.sh(f"echo 'echo $A' | modal shell {box}").stdout == "inside\n"
+    assert "no option but --cmd" in laptop.sh(f"modal shell {box} --cpu 2", 2).stderr
+    laptop.sh(f"hostctl sandbox stop {box}")
