@@ -1,5 +1,6 @@
 #!/bin/sh
-# client.sh: installs a lab's version of hostctl and the SDK on a laptop, and logs in with a token.
+# client.sh: installs a lab's version of hostctl and the SDK on a laptop, and logs in with a token
+# or an invitation. Without either, the person signs in at the lab's OpenID Connect provider.
 #
 # A host serves it; `hostctl token create` prints the line that runs it. The client goes into the
 # Python environment that is active, so that its programs can import hostd. Without one it gets an
@@ -48,8 +49,8 @@ install_wheel() {
 }
 
 main() {
-    [ $# -eq 1 ] || die "this script takes a token and nothing else" "hostctl token create prints the whole line"
-    token=$1
+    [ $# -le 1 ] || die "this script takes a token and nothing else" "hostctl token create prints the whole line"
+    token=${1:-}
     choose_environment
     scratch=$(mktemp -d)
     trap 'rm -rf "$scratch"' EXIT
@@ -59,8 +60,15 @@ main() {
     curl -fsS --connect-timeout 30 --max-time 600 "$@" -o "$scratch/$WHEEL" "$SERVED_BY/hostd.whl" ||
         die "the client could not be fetched from $SERVED_BY" "is the host reachable from here?"
     install_wheel "$scratch/$WHEEL" || die "the client could not be installed" "see the message above; pip's own settings apply"
-    printf '%s\n' "$token" | "$python" -m hostd.cli login "$URLS" --ca "$CA"
-    [ -n "$own" ] || return 0
+    [ -z "$own" ] || link_hostctl
+    if [ -n "$token" ]; then
+        printf '%s\n' "$token" | "$python" -m hostd.cli login "$URLS" --ca "$CA"
+    else
+        "$python" -m hostd.cli login "$URLS" --ca "$CA" --browser
+    fi
+}
+
+link_hostctl() {
     mkdir -p "$HOME/.local/bin"
     ln -sf "$own/bin/hostctl" "$HOME/.local/bin/hostctl"
     echo "hostctl is $HOME/.local/bin/hostctl; for 'import hostd' in an environment of yours, activate it and run the same line"

@@ -242,6 +242,7 @@ class Furnished:
             "PUT /users/{id}/quota": {"size_bytes": 10**9},
             "POST /session": {"code": self.tokens["bob"]["token"]},
             "POST /users": {"name": "new"},
+            "POST /invitations": {"people": [{"name": "invited"}]},
             "PATCH /users/{id}": {"role": "viewer"},
             "POST /tokens": {"user": "spare"},
             "PATCH /shares/{kind}/{name}": {"weight": 2},

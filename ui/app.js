@@ -3,6 +3,7 @@ import { html, render, useEffect, useRef, useState } from "./vendor/preact.js";
 import { Failure } from "./lib/page.js";
 import { Icon } from "./lib/icons.js";
 import { connect } from "./lib/live.js";
+import { Notices } from "./lib/notices.js";
 import { Palette, palette } from "./lib/palette.js";
 import { address, go, match } from "./lib/router.js";
 import { recall, who } from "./lib/session.js";
@@ -74,7 +75,12 @@ const ROUTES = /** @type {[string, Load][]} */ ([
   ["/welcome", () => import("./pages/welcome.js")],
   ["/admin", () => import("./pages/admin.js")],
   ["/login", () => import("./pages/login.js")],
+  ["/login/callback", () => import("./pages/login.js")],
+  ["/join", () => import("./pages/join.js")],
 ]);
+
+/** The pages that need no session, and are drawn without the navigation. */
+const BEFORE_SIGN_IN = ["/login", "/login/callback", "/join"];
 
 /** Pages that were loaded, by how they are loaded. @type {Map<Load, any>} */
 const loaded = new Map();
@@ -124,16 +130,16 @@ document.addEventListener("keydown", (event) => {
 });
 
 function App() {
-  if (address.value.pathname === "/login" || who.value === null) return html`<${CurrentPage} /><${Toasts} />`;
+  if (BEFORE_SIGN_IN.includes(address.value.pathname) || who.value === null) return html`<${CurrentPage} /><${Toasts} />`;
   return html`<a class="skip" href="#page">Skip to the page</a>
-    <${Navigation} /><${Top} /><${CurrentPage} /><${Palette} places=${PLACES} /><${Toasts} />`;
+    <${Navigation} /><${Top} /><${Notices} /><${CurrentPage} /><${Palette} places=${PLACES} /><${Toasts} />`;
 }
 
 async function start() {
   applyTheme();
-  const known = location.pathname !== "/login" && (await recall());
+  const known = !BEFORE_SIGN_IN.includes(location.pathname) && (await recall());
   if (known) connect();
-  else if (location.pathname !== "/login") go(`/login?next=${encodeURIComponent(location.pathname + location.search)}`, { replace: true });
+  else if (!BEFORE_SIGN_IN.includes(location.pathname)) go(`/login?next=${encodeURIComponent(location.pathname + location.search)}`, { replace: true });
   render(html`<${App} />`, document.body);
 }
 

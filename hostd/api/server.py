@@ -12,9 +12,10 @@ from aiohttp import web
 
 from hostd.api import openapi, routes, webui
 from hostd.api.auth import owner_rules, sessions
-from hostd.api.auth.admission import OPEN_ACCESS, SIGN_INS, admit
+from hostd.api.auth.admission import OPEN_ACCESS, RENEWALS, SIGN_INS, add_warning, admit
 from hostd.api.auth.border import keep_border
 from hostd.api.auth.open_access import OpenAccess
+from hostd.api.auth.openid import OPENID, OpenID
 from hostd.api.auth.parts import AUTH_PARTS, AuthParts
 from hostd.api.binding import Parts, bind, part_of
 from hostd.api.forwarding import pass_on
@@ -32,6 +33,7 @@ from hostd.api.route import (
 from hostd.api.routes import events, image_files, live, queues, status, stream
 from hostd.config import Config
 from hostd.control.access.identities import Identities
+from hostd.control.access.renewal import Renewals
 from hostd.errors import ConfigError
 from hostd.model.slurm import SOCKET as SLURM_SOCKET
 from hostd.peer.listener import Listener
@@ -78,6 +80,9 @@ def application(parts: Parts) -> web.Application:
     app[AUTH_PARTS] = part_of(parts, AuthParts)
     identities = part_of(parts, Identities)
     app[OPEN_ACCESS] = OpenAccess(identities)
+    app[RENEWALS] = Renewals(identities)
+    app[OPENID] = OpenID(identities.sealer, identities.clock)
+    app.on_response_prepare.append(add_warning)
     app[SIGN_INS] = part_of(parts, FailedSignIns)
     app[sessions.SESSIONS] = sessions.Sessions(identities.host_token)
     app[stream.OPEN_STREAMS] = set()

@@ -33,28 +33,55 @@ PAGES = {
 )
 @click.option("--user", default="", metavar="NAME", help="Whom it signs in (you).")
 @click.option("--print", "only_print", is_flag=True, help="Print the link, start no browser.")
+@click.option(
+    "--local-port",
+    type=click.IntRange(0, 65_535),
+    metavar="PORT",
+    help="Forward the web UI to this port of this machine; 0 takes any free one.",
+)
 @click.pass_obj
-def command(settings: Settings, ident: str, role: str | None, user: str, only_print: bool) -> None:
-    """Open the web UI, signed in, at an object. The link works once, for 15 minutes."""
+def command(
+    settings: Settings,
+    ident: str,
+    *,
+    role: str | None,
+    user: str,
+    only_print: bool,
+    local_port: int | None,
+) -> None:
+    """Open the web UI, signed in, at an object. The link works once, for 15 minutes.
+
+    If a browser would not trust the host's certificate, its traffic goes through this command
+    until Ctrl-C.
+    """
     page = PAGES.get(ident[:3], "")
     if ident and not page:
         raise click.BadParameter(f"{ident} is no id of {', '.join(PAGES)}", param_hint="ID")
     link = settings.client().request("POST", "/api/v1/session/links", {"role": role, "user": user})
     path, _, code = link["path"].partition("#")
-    url = f"{_address(settings)}{path}{'?next=' + quote(page + ident) if ident else ''}#{code}"
+    target = f"{path}{'?next=' + quote(page + ident) if ident else ''}#{code}"
+    address = address_of_ui(settings)
+    starts_browser = not only_print and settings.output == "table" and is_terminal(sys.stdout)
+    if local_port is not None or (starts_browser and not user):
+        from hostd.cli.ui_forward import forward_ui, is_forward_needed
+
+        if local_port is not None or is_forward_needed(settings, address):
+            forward_ui(settings, address, target, local_port or 0, starts_browser=starts_browser)
+            return
+    url = address + target
     if only_print and settings.output == "table":
         print(url)
         return
     print_record(
         settings, {"id": url, "url": url, "ends_at_us": link["ends_at_us"]}, [("open", url)]
     )
-    if settings.output == "table" and is_terminal(sys.stdout):
+    if starts_browser:
         import webbrowser
 
         webbrowser.open(url)
 
 
-def _address(settings: Settings) -> str:
+def address_of_ui(settings: Settings) -> str:
     """Where a browser on this machine finds the host."""
     if url := settings.client().url:
         return url

@@ -8,8 +8,9 @@ from __future__ import annotations
 import socket
 import sys
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
 
@@ -73,8 +74,17 @@ def carried_port(
     Raises:
         ConflictError: ``local_port`` is taken. If it is None, ``usual`` or any free port is used.
     """
+    with served_port(partial(_carry, client=client, path=path), local_port, usual=usual) as port:
+        yield port
+
+
+@contextmanager
+def served_port(
+    serve: Callable[[socket.socket], None], local_port: int | None, *, usual: int = 0
+) -> Iterator[int]:
+    """Yield a local port, and call ``serve`` for each connection to it in a thread of its own."""
     with _listen(usual, local_port) as listener:
-        threading.Thread(target=_accept, args=(listener, client, path), daemon=True).start()
+        threading.Thread(target=_accept, args=(listener, serve), daemon=True).start()
         try:
             yield listener.getsockname()[1]
         finally:
@@ -95,11 +105,11 @@ def _listen(port: int, local_port: int | None) -> socket.socket:
         ) from error
 
 
-def _accept(listener: socket.socket, client: Client, path: str) -> None:
+def _accept(listener: socket.socket, serve: Callable[[socket.socket], None]) -> None:
     with suppress(OSError):  # It was closed.
         while True:
             local, _ = listener.accept()
-            threading.Thread(target=_carry, args=(local, client, path), daemon=True).start()
+            threading.Thread(target=serve, args=(local,), daemon=True).start()
 
 
 def _carry(local: socket.socket, client: Client, path: str) -> None:

@@ -1,4 +1,4 @@
-"""hostctl token: list, create, revoke."""
+"""hostctl token: list, create, renew, revoke."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from hostd.cli.group import CommandGroup
 from hostd.cli.output import Columns, print_list, print_record
 from hostd.cli.settings import Settings
 from hostd.cli.units import age, moment
-from hostd.errors import Error
+from hostd.errors import Error, NotFoundError
 from hostd.units import DAY
 
 COLUMNS: Columns = (
@@ -19,6 +19,7 @@ COLUMNS: Columns = (
     ("USER", lambda item: item["user"]),
     ("FOR", lambda item: item["name"] or "-"),
     ("ENDS", lambda item: _end(item["expires_at_us"])),
+    ("RENEWED", lambda item: "by use" if item.get("is_renewed") else "no"),
     (">AGE", lambda item: age(item["created_at_us"])),
 )
 
@@ -48,13 +49,16 @@ def list_tokens(settings: Settings) -> None:
     default=90,
     help="How long it lasts: days, or 12h; 0: until revoked (90).",
 )
+@click.option("--renew", is_flag=True, help="Renew it by use: --days counts from its last use.")
 @click.pass_obj
-def create(settings: Settings, user: str, name: str, days: float) -> None:
+def create(settings: Settings, user: str, name: str, days: float, renew: bool) -> None:
     """Make a token for HOSTD_TOKEN or to sign in. It is shown once.
 
     With it comes the line that installs hostctl and the SDK on a laptop and logs in.
     """
     wanted = {"user": user, "name": name, "valid_s": days * DAY or None}
+    if renew:
+        wanted["is_renewed"] = True
     record = settings.client().request("POST", "/api/v1/tokens", wanted)
     lines = [("token", record["token"]), ("user", record["user"]), ("id", record["id"])]
     lines.append(("ends", _end(record["expires_at_us"])))
@@ -71,6 +75,39 @@ def create(settings: Settings, user: str, name: str, days: float) -> None:
         print("note: it ends with your own token; make a lasting one on a host", file=sys.stderr)
     if hint and settings.output == "table" and not settings.quiet:
         print(f"hint: {hint}", file=sys.stderr)
+
+
+@command.command("renew")
+@click.argument("tokens", nargs=-1, metavar="[ID]...")
+@click.option("--user", "users", multiple=True, metavar="NAME", help="All of this user's tokens.")
+@click.option(
+    "--days",
+    type=Duration(DAY),
+    default=90,
+    help="How long each lasts without use: days, or 12h (90).",
+)
+@click.pass_obj
+def renew_tokens(
+    settings: Settings, tokens: tuple[str, ...], users: tuple[str, ...], days: float
+) -> None:
+    """Renew tokens, and let their use renew them from now on.
+
+    An admin runs this on a host. The secrets stay the same, so their holders need to do nothing.
+    """
+    if not (tokens or users):
+        raise click.UsageError("give the ids of tokens, or --user NAME")
+    listed = settings.request("GET", "/api/v1/tokens")["items"] if users else []
+    for user in users:
+        own = [each["id"] for each in listed if each["user"] == user and each["expires_at_us"]]
+        if not own:
+            raise NotFoundError(
+                f"{user} has no token that will expire, so nothing was renewed",
+                hint=f"hostctl user invite {user} lets them sign in again",
+            )
+        tokens += tuple(own)
+    wanted = {"valid_s": days * DAY}
+    items = [settings.request("POST", f"/api/v1/tokens/{each}/renew", wanted) for each in tokens]
+    print_list(settings, {"items": items}, COLUMNS)
 
 
 @command.command("revoke")

@@ -1,11 +1,14 @@
-"""hostctl user: list, add, change, delete."""
+"""hostctl user: list, add, change, delete; other modules have its commands for joining."""
 
 from __future__ import annotations
 
 import sys
+from collections.abc import Mapping
+from typing import Any
 
 import click
 
+from hostd.cli import user_invite, user_provider
 from hostd.cli.group import CommandGroup
 from hostd.cli.output import Columns, print_list, print_record
 from hostd.cli.settings import Settings, is_terminal
@@ -16,16 +19,26 @@ COLUMNS: Columns = (
     ("NAME", lambda item: item["name"]),
     ("ROLE", lambda item: item["role"]),
     ("UNIX ACCOUNT", lambda item: item.get("unix") or "-"),
-    ("STATE", lambda item: "disabled" if item["is_disabled"] else "active"),
+    ("STATE", lambda item: _state(item)),
     (">TOKENS", lambda item: str(item["tokens"])),
     (">AGE", lambda item: age(item["created_at_us"])),
 )
 LINES = (("name", "name"), ("role", "role"), ("id", "id"))
 
 
+def _state(user: Mapping[str, Any]) -> str:
+    if user["is_disabled"]:
+        return "disabled"
+    return "invited" if user.get("invited_until_us") else "active"
+
+
 @click.group(cls=CommandGroup)
 def command() -> None:
     """Decide who may use the cluster, and for what."""
+
+
+for each in (user_invite.command, *user_provider.COMMANDS):
+    command.add_command(each)
 
 
 @command.command("list")
@@ -42,7 +55,7 @@ def list_users(settings: Settings) -> None:
 )
 @click.pass_obj
 def add(settings: Settings, name: str, role: str) -> None:
-    """Add a user. Then hostctl token create, or hostctl open --user, lets them in."""
+    """Add a user without inviting them, such as one for a service."""
     wanted = {"name": name, "role": role}
     record = settings.change("POST", "/api/v1/users", wanted)
     print_record(settings, record, [(title, record[field]) for title, field in LINES])

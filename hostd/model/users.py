@@ -75,6 +75,8 @@ class UserInfo(Reply, frozen=True, kw_only=True):
     """The name of their Unix account, which a host may lack; empty: an admin gave them none."""
     notes: list[str] = []
     """After a change: the hosts on which that account is missing."""
+    invited_until_us: int = 0
+    """When their open invitation expires; 0 if they have none."""
 
 
 class TokenRequest(Record, frozen=True, kw_only=True):
@@ -86,6 +88,15 @@ class TokenRequest(Record, frozen=True, kw_only=True):
     """What it is for."""
     valid_s: Annotated[float, Meta(gt=0, le=10 * 366 * 86_400)] | None = 90 * 86_400.0
     """None: until it is revoked."""
+    is_renewed: bool = False
+    """Using the token renews it, so it expires only after ``valid_s`` without use."""
+
+
+class RenewalRequest(Record, frozen=True, kw_only=True):
+    """Renew a token, and let its use renew it from now on."""
+
+    valid_s: Annotated[float, Meta(gt=0, le=10 * 366 * 86_400)] = 90 * 86_400.0
+    """It expires after this time without use."""
 
 
 class TokenInfo(Reply, frozen=True, kw_only=True):
@@ -100,6 +111,8 @@ class TokenInfo(Reply, frozen=True, kw_only=True):
     """0: never."""
     token: str = ""
     """Told once, when it is made: the state has its hash only."""
+    is_renewed: bool = False
+    """Whether using it moves its end."""
 
 
 class Identity(Reply, frozen=True, kw_only=True):

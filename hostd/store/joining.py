@@ -106,8 +106,8 @@ class AllowRenewal(Change, frozen=True, kw_only=True):
     id: str
     period_us: int
     limit_us: int = 0
-    makers: dict[str, Role] = {}
-    """The token also ends with these from here on."""
+    is_independent: bool = False
+    """From here on the token does not end with the credential that it was made with."""
 
 
 class RenewToken(Change, frozen=True, kw_only=True):
@@ -169,11 +169,6 @@ def _add_user(db: sqlite3.Connection, user_id: str, name: str, role: Role, at_us
     db.execute("INSERT OR IGNORE INTO users VALUES (?, ?, ?, 0, ?)", (user_id, name, role, at_us))
 
 
-def _tie(db: sqlite3.Connection, credential: str, makers: dict[str, Role]) -> None:
-    rows = [(credential, maker, role) for maker, role in makers.items() if maker != credential]
-    db.executemany("INSERT OR REPLACE INTO lineage VALUES (?, ?, ?, 0)", rows)
-
-
 def _invite(db: sqlite3.Connection, _index: int, command: Invite) -> bool:
     db.execute("DELETE FROM invitations WHERE expires_at_us <= ?", (command.at_us,))
     for each in command.people:
@@ -182,7 +177,8 @@ def _invite(db: sqlite3.Connection, _index: int, command: Invite) -> bool:
             "INSERT OR REPLACE INTO invitations SELECT ?, id, ?, ?, ? FROM users WHERE name = ?",
             (each.id, each.hash, command.expires_at_us, command.limit_us, each.name),
         )
-        _tie(db, each.id, command.makers)
+        rows = [(each.id, maker, role) for maker, role in command.makers.items()]
+        db.executemany("INSERT OR REPLACE INTO lineage VALUES (?, ?, ?, 0)", rows)
     end_orphans(db)
     first = db.execute("SELECT 1 FROM invitations WHERE id = ?", (command.people[0].id,))
     return first.fetchone() is not None
@@ -215,8 +211,8 @@ def _allow_renewal(db: sqlite3.Connection, index: int, command: AllowRenewal) ->
         raise Reject(ConflictError(f"token {command.id} never expires, so it needs no renewal"))
     renewal = command.id, command.period_us, command.limit_us
     db.execute("INSERT OR REPLACE INTO renewals VALUES (?, ?, ?)", renewal)
-    _tie(db, command.id, command.makers)
-    end_orphans(db)
+    if command.is_independent:
+        db.execute("DELETE FROM lineage WHERE id = ?", (command.id,))
     _renew(db, index, RenewToken(at_us=command.at_us, id=command.id))
 
 
@@ -304,7 +300,7 @@ class Joining:
     async def invited_until(self, now_us: int) -> dict[str, int]:
         """Return the ends of the open invitations, by user id."""
         query = "SELECT user_id, expires_at_us FROM invitations WHERE expires_at_us > ?"
-        return {user_id: end for user_id, end in await self._reader.rows(query, (now_us,))}
+        return {row[0]: row[1] for row in await self._reader.rows(query, (now_us,))}
 
     async def renewed_tokens(self) -> set[str]:
         """Return the ids of the tokens that use renews."""

@@ -1,7 +1,7 @@
 """What a credential was made with: it ends when that is revoked, removed or lowered.
 
-Credentials are tokens of users, proxy auth tokens and join tokens. One that was made on a host's
-socket or with ``api-token`` has no row here.
+Credentials are tokens of users, proxy auth tokens, join tokens and invitations. One that was made
+on a host's socket or with ``api-token`` has no row here.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ CREATE TABLE lineage (
     PRIMARY KEY (id, maker)
 ) STRICT;
 """
-_CREDENTIALS = ("user_tokens", "proxy_tokens", "join_tokens")
+_CREDENTIALS = ("user_tokens", "proxy_tokens", "join_tokens", "invitations")
 _MAKERS = """
 SELECT l.id, l.role, u.role, u.is_disabled FROM lineage l
 LEFT JOIN user_tokens t ON t.id = l.maker

@@ -66,6 +66,7 @@ from hostd.store.job_outputs import JobOutputs
 from hostd.store.job_records import JobRecords
 from hostd.store.job_volumes import JobVolumes
 from hostd.store.job_workspaces import JobWorkspaces
+from hostd.store.joining import Joining
 from hostd.store.memory_snapshots import MemorySnapshots
 from hostd.store.mentions import Mentions
 from hostd.store.notifications import Notifications
@@ -163,6 +164,7 @@ class Store:
         self.former_workers = FormerWorkers(reader)
         self.users = Users(reader)
         self.unix_accounts = UnixAccounts(reader)
+        self.joining = Joining(reader)
         self.job_actions = JobActions(reader)
         self.job_logs = JobLogs(reader)
         self.job_volumes = JobVolumes(reader)

@@ -205,6 +205,11 @@ class Users:
         rows = await self._reader.rows(_USABLE + "ORDER BY t.created_at_us DESC", (now_us,))
         return [UserTokenRow(*row) for row in rows]
 
+    async def token(self, token_id: str, now_us: int) -> UserTokenRow | None:
+        """Return the token with this id, or None if it cannot be used."""
+        rows = await self._reader.rows(_USABLE + "AND t.id = ?", (now_us, token_id))
+        return UserTokenRow(*rows[0]) if rows else None
+
     async def with_token(self, token: str, now_us: int) -> tuple[UserTokenRow, UserRow] | None:
         """The token and whose it is; None: it is unknown, has ended, or they are shut out."""
         rows = await self._reader.rows(_USABLE + "AND t.hash = ?", (now_us, hash_of(token)))

@@ -2,11 +2,12 @@
 import { html, useState } from "../vendor/preact.js";
 import { Action } from "../lib/action.js";
 import { digits, moment } from "../lib/fmt.js";
+import { useOriginForOthers } from "../lib/origin.js";
 import { useResource } from "../lib/live.js";
 import { whose } from "../lib/owners.js";
 import { Ago, Empty, Loaded, Page, Secret, State, Tabs } from "../lib/page.js";
 import { query, setQuery } from "../lib/router.js";
-import { ROLES } from "../lib/session.js";
+import { refusal, ROLES } from "../lib/session.js";
 import { List, Table } from "../lib/table.js";
 
 const TABS = [["users", "Users"], ["tokens", "Tokens"], ["members", "Cluster"]];
@@ -31,7 +32,7 @@ function AddUser() {
   const [name, setName] = useState("");
   const [role, setRole] = useState("user");
   return html`<${Action} text="Add a user" what="Add a user" needs="admin" path="/users" body=${() => ({ name, role })} done=${`${name} is a user`} command=${`hostctl user add ${name || "NAME"} --role ${role}`}
-    consequence="Make them a token then, or a link that signs their browser in.">
+    consequence="To let people in, run hostctl user invite on a host: it adds them and gives each a link.">
     <label>Name <input required pattern="[a-z0-9][a-z0-9_.@\\-]*" value=${name} onInput=${(/** @type {any} */ e) => setName(e.target.value)} /></label>
     <${RoleChoice} value=${role} onChange=${setRole} />
   <//>`;
@@ -47,7 +48,8 @@ function ChangeRole({ user }) {
 /** A link for somebody else's browser. @param {{user: any}} props */
 function SignIn({ user }) {
   const [link, setLink] = useState("");
-  return html`<${Action} text="Sign-in link" what=${`Sign in ${user.name}?`} needs="admin" path="/session/links" body=${() => ({ user: user.id })} after=${(/** @type {any} */ made) => setLink(location.origin + made.path)} command=${`hostctl open --print --user ${user.name}`}
+  const origin = useOriginForOthers();
+  return html`<${Action} text="Sign-in link" what=${`Sign in ${user.name}?`} needs="admin" path="/session/links" body=${() => ({ user: user.id })} after=${(/** @type {any} */ made) => setLink(origin + made.path)} command=${`hostctl open --print --user ${user.name}`}
       consequence="This makes a link that signs one browser in as them. It works once, for 15 minutes." />
     <${Secret} title=${`Send this to ${user.name}`} text=${link} done=${() => setLink("")} />`;
 }
@@ -62,15 +64,40 @@ const USERS = [
   { name: "User", by: (/** @type {any} */ user) => user.name, of: (/** @type {any} */ user) => html`<strong>${user.name}</strong>` },
   { name: "Role", by: (/** @type {any} */ user) => ROLES.indexOf(user.role), of: (/** @type {any} */ user) => user.role },
   { name: "Unix account", wide: true, by: (/** @type {any} */ user) => user.unix, of: (/** @type {any} */ user) => user.unix || "none" },
-  { name: "State", wide: true, grow: true, by: (/** @type {any} */ user) => String(user.is_disabled), of: (/** @type {any} */ user) => html`<${State} state=${user.is_disabled ? "disabled" : "active"} />` },
+  { name: "State", wide: true, grow: true, by: (/** @type {any} */ user) => String(user.is_disabled), of: (/** @type {any} */ user) => html`<${State} state=${user.is_disabled ? "disabled" : user.invited_until_us ? "invited" : "active"} />` },
   { name: "Tokens", right: true, by: (/** @type {any} */ user) => user.tokens, of: (/** @type {any} */ user) => user.tokens },
   { name: "Added", wide: true, right: true, by: (/** @type {any} */ user) => user.created_at_us, of: (/** @type {any} */ user) => html`<${Ago} at=${user.created_at_us} />` },
   { name: "Actions", silent: true, right: true, of: userActions },
 ];
 
 function Users() {
-  const empty = html`<${Empty} title="No users yet" command="hostctl user add alice">Until there are some, whoever may use a host's socket or has its token is an admin.<//>`;
-  return html`<${List} resource=${useResource("/users", "state")} columns=${USERS} name="users" empty=${empty} />`;
+  const empty = html`<${Empty} title="No users yet" command="hostctl user invite alice bob">Until there are some, whoever may use a host's socket or has its token is an admin.<//>`;
+  return html`${refusal("admin") ? null : html`<${Waiting} />`}<${List} resource=${useResource("/users", "state")} columns=${USERS} name="users" empty=${empty} />`;
+}
+
+/** @param {{asked: any}} props */
+function Approve({ asked }) {
+  const [name, setName] = useState("");
+  const [role, setRole] = useState("user");
+  return html`<${Action} text="Approve" what=${`Let ${asked.email || asked.name || asked.subject} in?`} needs="admin" path=${`/access-requests/${asked.id}/approve`} body=${() => ({ name, role })} done=${`${name} can sign in`}
+    command=${`hostctl user approve ${asked.id} ${name || "NAME"} --role ${role}`} consequence=${`People may be able to choose their name and address at the provider, so check that the person has told you the id ${asked.id}. The new user has no Unix account.`}>
+    <label>User name <input required pattern="[a-z0-9][a-z0-9_.@\\-]*" value=${name} onInput=${(/** @type {any} */ e) => setName(e.target.value)} /></label>
+    <${RoleChoice} value=${role} onChange=${setRole} />
+  <//>`;
+}
+
+const WAITING = [
+  { name: "Request", of: (/** @type {any} */ each) => html`<span class="mono">${each.id}</span>` },
+  { name: "Name at the provider", wide: true, of: (/** @type {any} */ each) => each.name },
+  { name: "E-mail", grow: true, of: (/** @type {any} */ each) => each.email + (each.email && !each.is_email_verified ? " (not verified)" : "") },
+  { name: "Asked", wide: true, right: true, of: (/** @type {any} */ each) => html`<${Ago} at=${each.asked_at_us} />` },
+  { name: "Actions", silent: true, right: true, of: (/** @type {any} */ each) => html`<${Approve} asked=${each} /><${Action} text="Reject" danger needs="admin" method="DELETE" path=${`/access-requests/${each.id}`} done="The request is removed" />` },
+];
+
+/** People who have signed in at the lab's provider and are no users yet. */
+function Waiting() {
+  const rows = useResource("/access-requests", "state").data?.items;
+  return rows?.length ? html`<h2>Waiting for approval</h2><${Table} rows=${rows} columns=${WAITING} name="waiting" id=${(/** @type {any} */ each) => each.id} /><h2>Users</h2>` : null;
 }
 
 function AddToken() {
@@ -79,6 +106,7 @@ function AddToken() {
   const [name, setName] = useState("");
   const [days, setDays] = useState("90");
   const [made, setMade] = useState("");
+  const origin = useOriginForOthers();
   const client = useResource("/client", "state").data?.command;
   const laptop = client ? `# On a laptop: install the client and log in\n${client} ${made}\n\n# Or, for a program\n` : "";
   return html`<${Action} text="New token" what="New token" needs="viewer" path="/tokens" body=${() => ({ user, name, valid_s: Number(days) * 86_400 || null })} after=${(/** @type {any} */ reply) => setMade(reply.token)}
@@ -87,13 +115,13 @@ function AddToken() {
       <label>What it is for <input value=${name} placeholder="laptop" onInput=${(/** @type {any} */ e) => setName(e.target.value)} /></label>
       <label>Days until it ends, 0: never <input type="number" min="0" value=${days} onInput=${(/** @type {any} */ e) => setDays(e.target.value)} /></label>
     <//>
-    <${Secret} title="Copy the token now: it is not shown again" text=${made && `${laptop}export HOSTD_URL=${location.origin}\nexport HOSTD_TOKEN=${made}`} done=${() => setMade("")} />`;
+    <${Secret} title="Copy the token now: it is not shown again" text=${made && `${laptop}export HOSTD_URL=${origin}\nexport HOSTD_TOKEN=${made}`} done=${() => setMade("")} />`;
 }
 
 const TOKENS = [
   { name: "Token", by: (/** @type {any} */ each) => each.name, of: (/** @type {any} */ each) => each.name || html`<span class="mono">${each.id}</span>` },
   { name: "User", grow: true, by: (/** @type {any} */ each) => each.user, of: (/** @type {any} */ each) => each.user },
-  { name: "Ends", right: true, by: (/** @type {any} */ each) => each.expires_at_us || Infinity, of: (/** @type {any} */ each) => (each.expires_at_us ? moment(each.expires_at_us).slice(0, 10) : "never") },
+  { name: "Ends", right: true, by: (/** @type {any} */ each) => each.expires_at_us || Infinity, of: (/** @type {any} */ each) => (each.expires_at_us ? moment(each.expires_at_us).slice(0, 10) + (each.is_renewed ? ", renewed by use" : "") : "never") },
   { name: "Made", right: true, by: (/** @type {any} */ each) => each.created_at_us, of: (/** @type {any} */ each) => html`<${Ago} at=${each.created_at_us} />` },
   { name: "Actions", silent: true, right: true, of: (/** @type {any} */ each) => html`<${Action} text="Revoke" danger needs="viewer" method="DELETE" path=${`/tokens/${each.id}`} what=${`Revoke ${whose(each.user, `token ${each.name || each.id}`)}?`} done="The token is useless now"
     consequence="Programs that use it are refused, and browsers that signed in with it are signed out." command=${`hostctl token revoke ${each.id}`} />` },

@@ -2,6 +2,7 @@ import { html, useState } from "../vendor/preact.js";
 import { Action } from "../lib/action.js";
 import { bytes, duration, moment } from "../lib/fmt.js";
 import { useResource } from "../lib/live.js";
+import { useOriginForOthers } from "../lib/origin.js";
 import { Inputs } from "../lib/inputs.js";
 import { isJob, useJobPage } from "../lib/jobs.js";
 import { LogView } from "../lib/logview.js";
@@ -96,10 +97,11 @@ function Artifacts({ id }) {
   const route = `/calls/${id}/artifacts`;
   const shown = useResource(route, "state");
   const [link, setLink] = useState("");
+  const origin = useOriginForOthers();
   const columns = [
     { name: "File", grow: true, of: (/** @type {any} */ each) => (refusal("user") ? each.path : html`<a download href=${`/api/v1${route}/file?path=${encodeURIComponent(each.path)}`}>${each.path}</a>`) },
     { name: "Size", right: true, of: (/** @type {any} */ each) => bytes(each.size_bytes) },
-    { name: "Share", right: true, of: (/** @type {any} */ each) => html`<${Action} text="Public link" path=${`${route}/links`} body=${() => ({ path: each.path })} after=${(/** @type {any} */ made) => setLink(location.origin + made.path)} />` },
+    { name: "Share", right: true, of: (/** @type {any} */ each) => html`<${Action} text="Public link" path=${`${route}/links`} body=${() => ({ path: each.path })} after=${(/** @type {any} */ made) => setLink(origin + made.path)} />` },
   ];
   return html`<${Loaded} of=${shown}>${(/** @type {any} */ data) => (data.items.length ? html`<${Table} rows=${data.items} columns=${columns} name="artifacts" id=${(/** @type {any} */ each) => each.path} />`
     : html`<${Empty} title="It has left no files">What a function writes to <code>$HOSTD_OUTPUT</code> is kept here.<//>`)}<//>

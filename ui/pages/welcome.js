@@ -24,7 +24,7 @@ export function useSteps() {
   const steps = [
     { title: "Run a function", done: any(calls), text: "Save this as hello.py. It runs in a container; what it prints and returns comes back.", code: `${HELLO}\n\n# hostctl run hello.py::square 7` },
     { title: "Keep it there", done: !!apps.data?.items.some((/** @type {any} */ app) => app.version), text: "A deployed app can be called from anywhere, by schedules and by other apps.", code: "hostctl deploy hello.py" },
-    { title: "Work from your laptop", done: any(tokens), text: "Make a user and a token. With the token comes a line for the laptop: it installs the client and logs in.", code: `hostctl user add ${"alice"}\nhostctl token create --user alice` },
+    { title: "Work from your laptop", done: any(tokens), text: "Invite people. Each gets a link that signs their browser in and shows the line for their laptop.", code: "hostctl user invite alice bob" },
     { title: "Answer web requests", done: any(endpoints), text: "A function with an address: containers start when somebody asks.", code: `@app.function()\n@hostd.fastapi_endpoint()\ndef hello(name: str = "you"):\n    return {"hello": name}` },
     { title: count < 3 ? `Add hosts: ${count} of 3` : "Three hosts", done: count > 2, text: "From three hosts on any one may die, and nothing is lost.", code: "hostctl host token   # prints what to run on the new machine" },
   ];

@@ -29,6 +29,7 @@ from hostd.api.route import endpoint_of
 from hostd.clock import Clock, scaled
 from hostd.config import Config
 from hostd.control.access.identities import Identities
+from hostd.control.access.renewal import Renewals
 from hostd.control.access.standing import Standing
 from hostd.control.hosts.host_client import HERE
 from hostd.errors import AuthError, PayloadTooLargeError, PermissionDeniedError
@@ -47,6 +48,7 @@ IDEMPOTENCY_KEY = "Idempotency-Key"
 PUBLIC_BODY_BYTES_MAX = 16 * 1024
 _CALLER = web.RequestKey("caller", str)
 _IDENTITY = web.RequestKey("identity", Identity)
+_WARNING = web.RequestKey("warning", str)
 _UCRED = struct.Struct("3i")
 
 
@@ -156,9 +158,16 @@ async def _with_token(identities: Identities, request: web.Request, token: str) 
             await asyncio.sleep(scaled(PENALTY_S))
         raise AuthError(
             "the bearer token is wrong, has ended, or was revoked",
-            hint="hostctl token create makes one, on a host or with another token",
+            hint="hostctl login signs in again; an admin can run hostctl user invite NAME",
         )
+    identity, request[_WARNING] = await request.app[RENEWALS].note_use(identity)
     return identity
+
+
+async def add_warning(request: web.Request, response: web.StreamResponse) -> None:
+    """Tell the client that its token expires soon, in a header that hostctl and the SDK print."""
+    if warning := request.get(_WARNING):
+        response.headers["Hostd-Warning"] = warning
 
 
 async def _with_session(
@@ -266,4 +275,5 @@ def identity_header(request: web.BaseRequest) -> dict[str, str]:
 
 
 OPEN_ACCESS = web.AppKey("open_access", OpenAccess)
+RENEWALS = web.AppKey("renewals", Renewals)
 SIGN_INS = web.AppKey("sign_ins", FailedSignIns)

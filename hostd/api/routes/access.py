@@ -75,10 +75,13 @@ def _urls_of_hosts(cluster: Cluster, tls: PeopleTLS, port: str) -> list[str]:
 
 
 def _own_url(tls: PeopleTLS, request: web.Request) -> str:
-    """Where a laptop finds this host: where the request found it, unless that was the socket."""
+    """Where a laptop finds this host: where the request found it, if others can go that way.
+
+    They cannot use the socket, or the name on the loopback that ``hostctl open`` forwards.
+    """
     if not request.app[ADDRESSES]:
         raise ConflictError("this host listens on its socket only", hint=OPEN_THE_API)
-    if not is_on_own_socket(request):
+    if not is_on_own_socket(request) and not (request.url.host or "").endswith(".localhost"):
         return f"{request.scheme}://{request.host}"
     return tls.url_at(request.app[ADDRESSES][0])
 

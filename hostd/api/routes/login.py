@@ -71,7 +71,7 @@ async def make_link(
     return LinkReply(path=f"/login#{code}", ends_at_us=ends_at_s * 1_000_000)
 
 
-async def _session_for(
+async def session_for(
     store: Store, clock: Clock, identities: Identities, request: web.Request, code: str
 ) -> tuple[Statement, Identity]:
     """The session that a token or the code of a link begins; AuthError."""
@@ -97,12 +97,18 @@ async def begin_session(
     check_own_page(request)
     code = (await body_of(request, SessionRequest)).code.strip()
     try:
-        session, identity = await _session_for(store, clock, identities, request, code)
+        session, identity = await session_for(store, clock, identities, request, code)
     except AuthError:
         asked = f"{request.method} {request.path}"
         await request.app[SIGN_INS].refuse(request.remote or "", "a link or token", asked)
         raise
-    response = reply(identity)
+    return with_cookie(reply(identity), request, clock, session)
+
+
+def with_cookie(
+    response: web.Response, request: web.Request, clock: Clock, session: Statement
+) -> web.Response:
+    """Add the cookie of a new session to a response."""
     response.set_cookie(
         COOKIE,
         request.app[SESSIONS].sign(session),

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from aiohttp import web
+from msgspec.structs import replace
 
 from hostd.api.auth.admission import RequestId, Who
 from hostd.api.route import reply, route
 from hostd.clock import Clock
 from hostd.control.access.users import Users, token_info
 from hostd.model import TokenInfo, TokenRequest, UserChange, UserInfo, UserRequest
+from hostd.model.users import RenewalRequest
 from hostd.store import Store
 
 
@@ -46,7 +48,12 @@ async def list_user_tokens(store: Store, clock: Clock, who: Who) -> list[TokenIn
     An admin sees everybody's, others their own.
     """
     rows = await store.users.tokens(clock.wall_us())
-    return [token_info(row) for row in rows if who.role == "admin" or row.user_id == who.user_id]
+    renewed = await store.joining.renewed_tokens()
+    return [
+        replace(token_info(row), is_renewed=row.id in renewed)
+        for row in rows
+        if who.role == "admin" or row.user_id == who.user_id
+    ]
 
 
 @route("POST /tokens", role="viewer", status=201, event="made token {}")
@@ -56,6 +63,12 @@ async def create_token(users: Users, who: Who, wanted: TokenRequest) -> TokenInf
     An admin makes them for everybody, others for themselves.
     """
     return await users.create_token(who, wanted)
+
+
+@route("POST /tokens/{id}/renew", role="admin", event="renewed token {}")
+async def renew_token(users: Users, who: Who, token_id: str, wanted: RenewalRequest) -> TokenInfo:
+    """Renew a token, and let its use renew it from now on."""
+    return await users.renew_token(who, token_id, wanted)
 
 
 @route("DELETE /tokens/{id}", role="viewer", event="revoked token {}")

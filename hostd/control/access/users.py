@@ -8,10 +8,11 @@ from dataclasses import dataclass
 from msgspec.structs import replace
 
 from hostd.clock import Clock
-from hostd.control.access.standing import derive, end_within
+from hostd.control.access.renewal import limit_of
+from hostd.control.access.standing import Standing, derive, end_within
 from hostd.control.hosts.host_directories import HostDirectories
 from hostd.control.objects.repeats import repeatable
-from hostd.errors import InvalidError, NotFoundError, PermissionDeniedError
+from hostd.errors import ConflictError, InvalidError, NotFoundError, PermissionDeniedError
 from hostd.ids import new_id
 from hostd.model import (
     Identity,
@@ -25,7 +26,7 @@ from hostd.model import (
     UserRequest,
     may,
 )
-from hostd.model.users import ROOT_NAMES
+from hostd.model.users import ROOT_NAMES, RenewalRequest
 from hostd.store import (
     AddUser,
     AddUserToken,
@@ -35,6 +36,7 @@ from hostd.store import (
     Store,
     UserTokenRow,
 )
+from hostd.store.joining import AllowRenewal
 from hostd.store.proxy_tokens import AddProxyToken, DropProxyToken
 from hostd.store.unix_accounts import LinkUnixAccount
 from hostd.store.users import hash_of
@@ -54,6 +56,7 @@ class Users:
         """All users, by name."""
         tokens = [each.user_id for each in await self.store.users.tokens(self.clock.wall_us())]
         links = await self.store.unix_accounts.links()
+        invited = await self.store.joining.invited_until(self.clock.wall_us())
         return [
             UserInfo(
                 id=row.id,
@@ -63,6 +66,7 @@ class Users:
                 created_at_us=row.created_at_us,
                 tokens=tokens.count(row.id),
                 unix=links.get(row.name, row.name),
+                invited_until_us=invited.get(row.id, 0),
             )
             for row in await self.store.users.all()
         ]
@@ -76,7 +80,7 @@ class Users:
     async def add(self, request_id: str, wanted: UserRequest) -> UserInfo:
         """Add a user; AlreadyExistsError."""
         at_us, user_id, name, role = self.clock.wall_us(), new_id("us"), wanted.name, wanted.role
-        _check_name(name, role)
+        check_name(name, role)
         info = UserInfo(
             id=user_id,
             name=name,
@@ -95,9 +99,9 @@ class Users:
         user, at_us = await self.store.users.find(ref), self.clock.wall_us()
         notes = []
         if wanted.role is not None and user.role == "admin":
-            _check_name(user.name, wanted.role)
+            check_name(user.name, wanted.role)
         if wanted.unix is not None:
-            notes = await self._check_account(wanted.unix) if wanted.unix else []
+            notes = await self.check_account(wanted.unix) if wanted.unix else []
             link = LinkUnixAccount(at_us=at_us, user_name=user.name, account=wanted.unix)
             await self.store.propose(link)
         await self.store.propose(
@@ -105,7 +109,7 @@ class Users:
         )
         return replace(await self.find(user.id), notes=notes)
 
-    async def _check_account(self, name: str) -> list[str]:
+    async def check_account(self, name: str) -> list[str]:
         """Refuse an account that is no person's, and return warnings about hosts that differ."""
         reports = await self.host_directories.account_reports(name)
         for host, each in sorted(reports.items()):
@@ -153,7 +157,11 @@ class Users:
             raise PermissionDeniedError(
                 f"{who.name}, as {who.role}, may not make tokens of {user.name}"
             )
-        token, token_id = TOKEN_PREFIX + secrets.token_urlsafe(32), new_id("tk")
+        if wanted.is_renewed and not wanted.valid_s:
+            raise InvalidError("a token that never expires needs no renewal")
+        if wanted.is_renewed and not self.store.all_hosts_know(4):
+            raise ConflictError("tokens are renewed only when every host has hostd 0.3.0 or newer")
+        token, token_id = new_token(), new_id("tk")
         now_us = self.clock.wall_us()
         expires_at_us = end_within(
             who, now_us + round(wanted.valid_s * 1e6) if wanted.valid_s else 0
@@ -172,7 +180,27 @@ class Users:
             self.store, self.clock, who, token_id, "viewer" if user.id == who.user_id else "admin"
         )
         row = UserTokenRow(token_id, user.id, user.name, wanted.name, now_us, expires_at_us)
-        return token_info(row, token)
+        if wanted.is_renewed and wanted.valid_s:
+            period_us = round(wanted.valid_s * 1e6)
+            await self.store.propose(
+                AllowRenewal(at_us=now_us, id=token_id, period_us=period_us, limit_us=limit_of(who))
+            )
+        return replace(token_info(row, token), is_renewed=wanted.is_renewed)
+
+    async def renew_token(self, who: Identity, token_id: str, wanted: RenewalRequest) -> TokenInfo:
+        """Renew a token, and let its use renew it. It then depends on nothing but its user."""
+        if not Standing.of(who, "admin").is_lasting:
+            raise PermissionDeniedError(
+                "a renewed token could outlast your own access, so it is renewed only on a host",
+                hint=f"run sudo hostctl token renew {token_id} on a host",
+            )
+        now_us, period_us = self.clock.wall_us(), round(wanted.valid_s * 1e6)
+        await self.store.propose(
+            AllowRenewal(at_us=now_us, id=token_id, period_us=period_us, is_independent=True)
+        )
+        if (row := await self.store.users.token(token_id, now_us)) is None:
+            raise NotFoundError(f"token {token_id} was revoked meanwhile")
+        return replace(token_info(row), is_renewed=True)
 
     @repeatable
     async def revoke_token(self, request_id: str, who: Identity, token_id: str) -> None:
@@ -227,7 +255,13 @@ def token_info(row: UserTokenRow, token: str = "") -> TokenInfo:
     )
 
 
-def _check_name(name: str, role: Role) -> None:
+def new_token() -> str:
+    """Return the secret of a new token."""
+    return TOKEN_PREFIX + secrets.token_urlsafe(32)
+
+
+def check_name(name: str, role: Role) -> None:
+    """Refuse a name that only an admin may have; InvalidError."""
     if name in ROOT_NAMES and role != "admin":
         raise InvalidError(
             f"{name} is the name under which a host's administrator works, so only an admin has it",

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from hostd.backoff import backoff_s
 from hostd.clock import Clock, scaled
 from hostd.config import Config
+from hostd.control.access.expiry import notify_of_expiries
 from hostd.control.notify.callbacks import RETRY_DELAYS_S
 from hostd.control.notify.notify_messages import digest_of, message_of, send
 from hostd.control.notify.notify_targets import Target, targets_for
@@ -37,6 +38,7 @@ from hostd.store.notifications import (
 log = get_logger(__name__)
 
 LOOK_S = scaled(1.0)
+EXPIRIES_EVERY_S = scaled(3_600.0)
 NOTICES_MAX = 2_000
 COMMAND_CHARS_MAX = 500_000
 REASON_CHARS_MAX = 1_000
@@ -65,6 +67,7 @@ class Notifier:
         """Turn notices into messages and send those that are due, until cancelled."""
         busy: dict[tuple[str, str], asyncio.Task[None]] = {}
         async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._watch_expiries())
             while True:
                 try:
                     while await self._queue_messages():
@@ -82,6 +85,14 @@ class Notifier:
                         busy[lane] = tasks.create_task(self._serve(*lane))
                         served[lane[0]] += 1
                 await asyncio.sleep(LOOK_S)
+
+    async def _watch_expiries(self) -> None:
+        while True:
+            try:
+                await notify_of_expiries(self.store, self.clock.wall_us())
+            except Error as error:
+                log.warning("owners of expiring tokens are notified later", error=str(error))
+            await asyncio.sleep(EXPIRIES_EVERY_S)
 
     async def _queue_messages(self) -> bool:
         """Replace the oldest notices by messages; whether there were any."""

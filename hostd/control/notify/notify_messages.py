@@ -34,12 +34,15 @@ class Message:
 
 
 def _subject(event: Event) -> str:
-    """Return what an event is about. Hosts of version 0.2.0 could not store the subject "host"."""
+    """Return what an event is about. Hosts of version 0.2.0 could not store "host" or "token"."""
+    if event.job_id.startswith(("tk-", "wk-")):
+        return "token"
     return "host" if event.job_id.startswith(("ho-", "hg-")) else event.subject
 
 
 def _verb(event: Event) -> str:
-    return "needs an administrator" if _subject(event) == "host" else VERBS[event.event]
+    special = {"host": "needs an administrator", "token": "expires soon"}
+    return special.get(_subject(event), VERBS[event.event])
 
 
 def _line(event: Event) -> str:
@@ -51,7 +54,7 @@ def _line(event: Event) -> str:
 def message_of(event: Event, hint: str = "") -> Message:
     """The message about one event, with the hint for a failure."""
     commands = {"job": "job show {}", "function": "explain {}", "backup": "backup list"}
-    commands |= {"container": "events", "host": "doctor"}
+    commands |= {"container": "events", "host": "doctor", "token": "token list"}
     advice = hint and f"\nHint: {hint}"
     return Message(
         f"{_subject(event).title()} {event.name} {_verb(event)}",

@@ -1,0 +1,109 @@
+"""Invitations: a code that works once, and gives its holder a token that use renews."""
+
+from __future__ import annotations
+
+import secrets
+from collections import Counter
+
+from hostd.clock import Clock
+from hostd.control.access.renewal import PERIOD_US, limit_of
+from hostd.control.access.standing import Standing, end_within
+from hostd.control.access.users import check_name, new_token
+from hostd.errors import AuthError, ConflictError, InvalidError
+from hostd.ids import new_id
+from hostd.model import Identity
+from hostd.model.joining import InvitationInfo, InvitationRequest, Invitee
+from hostd.store import Store
+from hostd.store.joining import AcceptInvitation, Invite, NewInvitation, no_invitation
+from hostd.store.users import UserRow, hash_of
+
+CODE_PREFIX = "hostd_invite_"
+"""``hostctl login`` tells an invitation from a token by this."""
+
+
+async def invite(
+    store: Store, clock: Clock, who: Identity, wanted: InvitationRequest
+) -> list[InvitationInfo]:
+    """Invite all of these people or none. An earlier invitation of each stops working."""
+    users = {row.name: row for row in await store.users.all()}
+    name, count = Counter(each.name for each in wanted.people).most_common(1)[0]
+    if count > 1:
+        raise InvalidError(f"{name} is listed {count} times", hint="name each person once")
+    now_us = clock.wall_us()
+    expires_at_us = end_within(who, now_us + round(wanted.valid_s * 1e6))
+    made, people = [], []
+    for person in wanted.people:
+        user = users.get(person.name)
+        _check(person, user)
+        role = user.role if user else person.role or "user"
+        ident, code = new_id("iv"), CODE_PREFIX + secrets.token_urlsafe(24)
+        people.append(
+            NewInvitation(
+                id=ident,
+                name=person.name,
+                hash=hash_of(code),
+                new_user_id=new_id("us"),
+                new_role=role,
+            )
+        )
+        # Browsers do not send what follows the "#", so no server's log and no preview has it.
+        made.append(
+            InvitationInfo(
+                id=ident,
+                user=person.name,
+                role=role,
+                expires_at_us=expires_at_us,
+                code=code,
+                path=f"/join#{code}",
+            )
+        )
+    command = Invite(
+        at_us=now_us,
+        people=tuple(people),
+        expires_at_us=expires_at_us,
+        limit_us=limit_of(who),
+        makers=dict(Standing.of(who, "admin").makers),
+    )
+    if not await store.propose(command):
+        raise AuthError(f"the access of {who.name} has ended")
+    return made
+
+
+def _check(person: Invitee, user: UserRow | None) -> None:
+    if user is None:
+        check_name(person.name, person.role or "user")
+    elif user.is_disabled:
+        raise ConflictError(
+            f"user {user.name} is disabled, so nobody was invited",
+            hint=f"hostctl user change {user.name} --enable",
+        )
+    elif person.role not in (None, user.role):
+        raise ConflictError(
+            f"user {user.name} exists with the role {user.role}, so nobody was invited",
+            hint=f"leave the role out, or run hostctl user change {user.name} --role {person.role}",
+        )
+
+
+async def accept(store: Store, clock: Clock, code: str) -> str:
+    """Use up an invitation, and return the new token.
+
+    Raises:
+        AuthError: it is not open.
+    """
+    code_hash = hash_of(code)
+    # Anybody may send a code, so a wrong one must not reach the replicated log.
+    if not await store.joining.is_invited(code_hash, clock.wall_us()):
+        await store.barrier()  # This host may not have heard of it yet.
+        if not await store.joining.is_invited(code_hash, clock.wall_us()):
+            raise no_invitation()
+    token = new_token()
+    await store.propose(
+        AcceptInvitation(
+            at_us=clock.wall_us(),
+            hash=code_hash,
+            token_id=new_id("tk"),
+            token_hash=hash_of(token),
+            period_us=PERIOD_US,
+        )
+    )
+    return token

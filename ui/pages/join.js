@@ -1,0 +1,42 @@
+// Accept an invitation: the browser is signed in, and the page shows the line for the laptop.
+import { html, useEffect, useState } from "../vendor/preact.js";
+import { request } from "../lib/api.js";
+import { Failure } from "../lib/page.js";
+import { toast } from "../lib/toast.js";
+
+export default function Join() {
+  const [joined, setJoined] = useState(/** @type {{name: string, line: string} | null} */ (null));
+  const [error, setError] = useState(/** @type {any} */ (null));
+  const [busy, setBusy] = useState(false);
+  useEffect(() => void (document.title = "Join · hostd"), []);
+  // It takes a click, because mail scanners open links and would use the invitation up.
+  const accept = async () => {
+    setBusy(true);
+    try {
+      const { who, token } = await request("POST", "/invitations/accept", { code: location.hash.slice(1) || "none" });
+      history.replaceState(null, "", location.pathname);
+      // The token cannot be asked for again, so it is shown even if the host gives no line.
+      const line = await request("GET", "/client").then(({ command }) => `${command} ${token}`, () => `echo ${token} | hostctl login ${location.origin}`);
+      setJoined({ name: who.name, line });
+    } catch (problem) {
+      setError(problem);
+    }
+    setBusy(false);
+  };
+  if (!joined) {
+    return html`<main class="login" id="page">
+      <h1>Join this lab</h1>
+      <p>You are invited to run your work on this lab's machines with hostd. The invitation works once, so accept it on the laptop that you will work on.</p>
+      ${error ? html`<${Failure} error=${error} />` : null}
+      <p><button class="primary" disabled=${busy} onClick=${accept}>Accept the invitation</button></p>
+    </main>`;
+  }
+  const copy = () => navigator.clipboard.writeText(joined.line).then(() => toast("Copied"));
+  return html`<main class="login join" id="page">
+    <h1>Welcome, ${joined.name}</h1>
+    <p>This browser is signed in. Run this line in a terminal on your laptop. It installs <code>hostctl</code> and logs you in.</p>
+    <pre class="text" tabindex="0">${joined.line}</pre>
+    <p>The line holds your secret token and is not shown again. Your laptop stays signed in as long as you use it.</p>
+    <p><button class="primary" onClick=${copy}>Copy the line</button> <a href="/" target="_blank">Open the web UI</a></p>
+  </main>`;
+}
