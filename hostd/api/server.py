@@ -10,7 +10,7 @@ from pathlib import Path
 
 from aiohttp import web
 
-from hostd.api import openapi, routes, webui
+from hostd.api import manual_pages, openapi, routes, webui
 from hostd.api.auth import owner_rules, sessions
 from hostd.api.auth.admission import OPEN_ACCESS, RENEWALS, SIGN_INS, add_warning, admit
 from hostd.api.auth.border import keep_border
@@ -98,6 +98,7 @@ def application(parts: Parts) -> web.Application:
         app.router.add_route(method, path, endpoint.handle)
     # What follows is no API: the web UI, which takes every path that is left.
     app.router.add_get("/ui/{version}/{path:.+}", webui.show_asset)
+    app.router.add_get("/manual{page:(/.*)?}", manual_pages.show_manual)
     app.router.add_get("/{path:.*}", webui.show_page)
     return app
 

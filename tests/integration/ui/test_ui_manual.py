@@ -1,0 +1,64 @@
+"""Each host serves its manual: in a real browser, with a search, and to a coding agent."""
+
+import json
+import re
+
+from playwright.sync_api import expect
+
+from hostd import manual
+from hostd.api.manual_pages import rendered
+from tests.browser import violations
+
+
+def test_the_manual_is_reached_from_the_web_ui_and_searched(tab):
+    browser = tab()
+    with browser.context.expect_page() as opened:
+        browser.open("/queue").get_by_role("link", name="Manual").click()
+    expect(opened.value.get_by_role("heading", level=1)).to_have_text("The hostd manual")
+    browser.context.clear_cookies()
+    page = browser.page
+    page.goto(f"{browser.base}/manual")
+    page.get_by_role("searchbox").fill("hostd RECOVER voters")
+    page.get_by_role("searchbox").press("Enter")
+    page.locator(".hits a[href*=when-hosts-fail]").first.click()
+    expect(page.locator("h2:target, h1:target")).to_be_in_viewport()
+    page.goto(f"{browser.base}/manual/?q=<img src=x onerror=document.title='owned'>")
+    expect(page.get_by_role("heading", level=1)).to_contain_text("<img src=x")
+    page.goto(f"{browser.base}/manual/guides/web-ui")
+    assert page.evaluate(
+        "document.images.length && [...document.images].every(i => i.naturalWidth)"
+    )
+    page.goto(f"{browser.base}/manual/reference/errors")
+    assert violations(page, "manual", [(390, "dark"), (1280, "light")]) == {}
+    assert page.request.get(f"{browser.base}/manual/..%2FREADME").status == 404
+
+
+def test_every_link_of_the_served_manual_has_its_heading():
+    for name in manual.pages():
+        for target, anchor in re.findall(r'href="([^":#]*)#([^"]+)"', rendered(name).html):
+            assert f'id="{anchor}"' in rendered(target.rpartition("/")[2] or name).html, name
+
+
+def test_errors_link_to_the_manual(tab, host):
+    browser = tab()
+    link = browser.open("/volumes/vo-none").get_by_role("link", name="About this error").first
+    browser.page.goto(browser.base + link.get_attribute("href"))
+    expect(browser.page.locator("td:target")).to_have_text("not_found")
+
+
+def test_the_commands_for_coding_agents_work_as_printed(host, tmp_path):
+    text = host.hostctl("manual", "coding-agents").stdout
+    (tmp_path / "train.py").write_text("open('model.pt', 'w').write('w')\nimport no_such_module\n")
+    lines = "".join(re.findall(r"(?s)```sh\n(.*?)```", text)).splitlines()
+    submitted, attached, shown, explained, logs, got = (
+        host.hostctl(*line.split()[1:], cwd=tmp_path) for line in lines
+    )
+    job = json.loads(shown.stdout)
+    assert (job["id"], job["state"]) == (json.loads(submitted.stdout)["id"], "failed")
+    assert (attached.returncode, job["exit_status"], bool(job["reason"])) == (1, 1, True)
+    assert "no_such_module" in job["causes"][0]["reason"]
+    assert job["causes"][0]["hint"]
+    assert json.loads(explained.stdout)
+    assert any("no_such_module" in json.loads(line)["text"] for line in logs.stdout.splitlines())
+    assert json.loads(got.stdout)
+    assert (tmp_path / "results/model.pt").read_text() == "w"
