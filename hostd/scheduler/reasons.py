@@ -226,7 +226,7 @@ def _next(reservation: Reservation | None, now_us: int) -> str:
     """For a request that has a reservation: whose end it waits for."""
     if reservation is None or (last := reservation.last) is None:
         return ""
-    text = f". It is next there, after {title(last.owner, last.kind, last.name)}"
+    text = f". It is next in line on that host, after {title(last.owner, last.kind, last.name)}"
     if last.ends_by_us is None:
         return text
     limit = _about(max(last.ends_by_us - now_us, 0) / 1e6)

@@ -86,7 +86,9 @@ def test_a_new_leader_counts_what_hosts_report_until_they_report_it_no_more():
     lab = UnlikeHosts(host("one", A100))
     report(lab, HeldAllocation(id="sb-1", kind="sandbox", owner="bo", gpus=("one/0",)))
     lab.submit("job", gpu=["ANY:1"])
-    assert "0 of 1 GPUs free. It is next there, after bo's sandbox" in lab.reason("job")
+    assert "0 of 1 GPUs free. It is next in line on that host, after bo's sandbox" in lab.reason(
+        "job"
+    )
     report(lab)
     assert lab.waiting == []
 
