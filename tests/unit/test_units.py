@@ -60,6 +60,9 @@ DURATION_FLAGS = {
     "sandbox create --idle-timeout": SECOND,
     "sandbox create --timeout-s": SECOND,
     "token create --days": DAY,
+    "token renew --days": DAY,
+    "user invite --days": DAY,
+    "user provider set --days": DAY,
     "workspace create --idle-timeout": SECOND,
 }  # fmt: skip
 """Each flag with the unit that its bare numbers have had since it was released."""
