@@ -225,7 +225,8 @@ def recover(config: Config, *, is_sure: bool) -> int:
         print(
             "Take the surviving host whose log has the highest term, then the last entry.\n"
             "What only the others had is lost, even if it was acknowledged. The others must never"
-            " come back with\ntheir present data: wipe them and let them join again.\n"
+            " come back with\ntheir present data: move their data directories aside, and let them"
+            " join again.\n"
             "hint: hostd recover --i-lost-the-others makes this host a cluster of its own"
         )
         return 1
