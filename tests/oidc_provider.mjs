@@ -2,15 +2,20 @@
 // Whoever types an account's name is that account. POST /control sets accounts, redirect URIs and faults.
 import { createSign, generateKeyPairSync } from "node:crypto";
 import { once } from "node:events";
+import { readFileSync } from "node:fs";
 import { createServer } from "node:http";
+import { createServer as createTLSServer } from "node:https";
 import Provider from "oidc-provider";
 
 const newKey = () => generateKeyPairSync("rsa", { modulusLength: 2048 }).privateKey;
 const [key, otherKey] = [newKey(), newKey()];
-const control = { accounts: {}, redirects: [], fault: null };
-const server = createServer().listen(0, "127.0.0.1");
+const control = { accounts: { dana: { groups: ["vision-lab"] } }, redirects: [], fault: null };
+// For tests with network namespaces of their own, it takes an address and a PEM file, and speaks TLS.
+const [address = "127.0.0.1", pemFile] = process.argv.slice(1);
+const pem = pemFile && readFileSync(pemFile);
+const server = (pem ? createTLSServer({ key: pem, cert: pem }) : createServer()).listen(0, address);
 await once(server, "listening");
-const issuer = `http://127.0.0.1:${server.address().port}`;
+const issuer = `${pem ? "https" : "http"}://${address}:${server.address().port}`;
 
 const client = { redirect_uris: ["http://127.0.0.1/login/callback"], application_type: "native" };
 const provider = new Provider(issuer, {

@@ -65,11 +65,11 @@ class Provider:
 
 
 @contextmanager
-def provider(prefix: Sequence[str] = ()) -> Iterator[Provider]:
-    """Run a provider; ``prefix`` starts it in another network namespace."""
+def provider(prefix: Sequence[str] = (), arguments: Sequence[str] = ()) -> Iterator[Provider]:
+    """Run a provider; ``prefix`` starts it in another namespace, with an address and a PEM file."""
     script = Path(__file__).with_suffix(".mjs").read_text()
     with subprocess.Popen(
-        [*prefix, "node", "--input-type=module", "--eval", script],
+        [*prefix, "node", "--input-type=module", "--eval", script, *arguments],
         cwd=installed(),
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
@@ -77,6 +77,6 @@ def provider(prefix: Sequence[str] = ()) -> Iterator[Provider]:
     ) as process:
         try:
             assert process.stdout is not None
-            yield Provider(next(e for e in process.stdout if e.startswith("http:")).strip())
+            yield Provider(next(e for e in process.stdout if e.startswith("http")).strip())
         finally:
             process.kill()

@@ -87,7 +87,7 @@ function Approve({ asked }) {
 }
 
 const WAITING = [
-  { name: "Request", of: (/** @type {any} */ each) => html`<span class="mono">${each.id}</span>` },
+  { name: "Request", wide: true, of: (/** @type {any} */ each) => html`<span class="mono">${each.id}</span>` },
   { name: "Name at the provider", wide: true, of: (/** @type {any} */ each) => each.name },
   { name: "E-mail", grow: true, of: (/** @type {any} */ each) => each.email + (each.email && !each.is_email_verified ? " (not verified)" : "") },
   { name: "Asked", wide: true, right: true, of: (/** @type {any} */ each) => html`<${Ago} at=${each.asked_at_us} />` },
