@@ -67,7 +67,7 @@ class Lab:
     def pass_days(self, days: float) -> None:
         self.clock.ahead_s += days * DAY_S
 
-    def start_hostctl(self, *words: str, laptop: Path | None = None) -> subprocess.Popen[str]:
+    def start_hostctl(self, *words: str, laptop: Path | None = None, stdin: int = subprocess.PIPE):
         """Start hostctl on the host's socket, or on a laptop whose configuration is this file."""
         environ = {k: v for k, v in os.environ.items() if not k.startswith("HOSTD_")}
         environ |= {"PYTHONPATH": str(ROOT), "BROWSER": "true"}
@@ -76,7 +76,7 @@ class Lab:
         else:
             environ["HOSTD_CONFIG"] = str(laptop)
             assert words[0] == "login" or self.url in laptop.read_text()
-        pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
+        pipes = {"stdin": stdin, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
         command = [sys.executable, "-m", "hostd.cli", *words]
         return subprocess.Popen(command, env=environ, text=True, **pipes)
 

@@ -76,7 +76,6 @@ def command(
         environment=check_name("environment", environment) if environment else known.environment,
     )
     if not token_file:
-        write_config(*read_config())  # An invitation works once, so its token must not get lost.
         with closing(Client(url=",".join(urls), ca=context.ca)) as stranger:
             context = context._replace(token=_get_token(stranger, browser, local_port))
     with closing(Client(url=",".join(urls), token=context.secret(), ca=context.ca)) as client:
@@ -94,6 +93,7 @@ def _get_token(client: Client, browser: bool | None, local_port: int) -> str:
     given = _asked_token()
     if not (code := given.rpartition("#")[2]).startswith(INVITATION_PREFIX):
         return given
+    write_config(*read_config())  # An invitation works once, so its token must not get lost.
     return str(client.request("POST", "/api/v1/invitations/accept", {"code": code})["token"])
 
 

@@ -41,7 +41,7 @@ def _fingerprint(settings: Settings) -> str:
 def is_forward_needed(settings: Settings, address: str) -> bool:
     """Return whether this machine has a browser, and that would not trust the host."""
     try:
-        name = os.path.basename(webbrowser.get().name)
+        name = os.path.basename(getattr(webbrowser.get(), "name", ""))  # Older macOS has none.
     except webbrowser.Error:
         return False
     is_usable = name not in TEXT_BROWSERS

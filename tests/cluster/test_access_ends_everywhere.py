@@ -60,6 +60,28 @@ def test_streams_through_any_host_and_join_tokens_end_with_the_token(hosts):
     )
 
 
+def test_an_invitation_is_accepted_at_any_host_once_and_its_token_ends_everywhere(hosts):
+    leader, follower = hosts
+    urls = [f"http://{host.settings['api.listen']}" for host in (follower, leader)]
+    (made,) = ask(leader, "POST", "/invitations", {"people": [{"name": "bob"}]})["items"]
+    accepting = ("POST", "/api/v1/invitations/accept", {"code": made["code"]})
+    with closing(Client(url=urls[0])) as first, closing(Client(url=urls[1])) as second:
+        token = first.request(*accepting)["token"]
+        with pytest.raises(AuthError, match="used already"):
+            second.request(*accepting)
+    with closing(Client(url=urls[0], token=token)) as client:
+        (listed,) = client.request("GET", "/api/v1/tokens")["items"]
+        renewed = ask(follower, "POST", f"/tokens/{listed['id']}/renew", {"valid_s": 10**8})
+        assert renewed["expires_at_us"] > listed["expires_at_us"]
+        with closing(client.websocket("/api/v1/stream")) as stream:
+            ask(leader, "DELETE", "/users/bob")
+            with suppress(Error, OSError, EOFError):
+                while stream.receive()[0] != 8:
+                    pass
+        with pytest.raises(AuthError):
+            client.request("GET", "/api/v1/users")
+
+
 def test_a_wrong_join_token_at_a_follower_is_an_event(hosts):
     leader, follower = hosts
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 import urllib.error
 import urllib.request
@@ -230,9 +231,14 @@ def visit(url):
     ("account", "status", "said"),
     [("ada", 0, "logged in as ada-"), ("eve", 4, "must now approve you"), ("", 4, "has declined")],
 )
-def test_hostctl_login_goes_through_the_browser(lab, idp, tmp_path, account, status, said):
-    laptop, words = tmp_path / "config.toml", ("login", lab.url, "--browser", "--local-port", "0")
-    with lab.start_hostctl(*words, laptop=laptop) as login:
+def test_hostctl_login_in_a_terminal_uses_the_browser(lab, idp, tmp_path, account, status, said):
+    laptop, words = tmp_path / "config.toml", ("login", lab.url, "--local-port", "0")
+    keyboard, terminal = os.openpty()
+    with (
+        open(keyboard),
+        open(terminal),
+        lab.start_hostctl(*words, laptop=laptop, stdin=terminal) as login,
+    ):
         try:
             back = idp.way_back(next(e for e in login.stderr if e.startswith("http")), account)
             assert "not the answer" in visit(back.replace("state=", "state=x"))
