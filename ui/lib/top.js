@@ -17,10 +17,10 @@ export function applyTheme(chosen = theme.peek()) {
 }
 
 export function Top() {
-  return html`<div class="top">
+  return html`<header class="top">
       <button class="search" onClick=${() => (palette.value = true)}><span>Search or jump to …</span><kbd>/</kbd></button>
       <${Cluster} /><a class="link" href="/manual/" target="_blank">Manual</a><${Person} />
-    </div>
+    </header>
     ${lost.value ? html`<${Lost} />` : null}`;
 }
 

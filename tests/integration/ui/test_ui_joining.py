@@ -70,6 +70,12 @@ def test_an_invitation_signs_the_browser_in_once_and_shows_the_line(lab, chromiu
         expect(page.get_by_role("alert")).to_contain_text("was used already")
 
 
+def sign_in_at_provider(page, account):
+    page.get_by_role("button", name="Sign in with 127.0.0.1").click()
+    page.get_by_label("Account").fill(account)
+    page.get_by_role("button", name="Continue").click()
+
+
 def test_a_stranger_signs_in_at_the_provider_after_an_admin_has_approved(lab, chromium, tmp_path):
     (secret := tmp_path / "secret").write_text(SECRET + "\n")
     with provider() as idp, new_page(chromium) as page:
@@ -81,9 +87,7 @@ def test_a_stranger_signs_in_at_the_provider_after_an_admin_has_approved(lab, ch
 
         page.goto(f"{ORIGIN}/login/callback?code=of-somebody-else&state=theirs")
         expect(page.get_by_role("alert")).to_contain_text("did not begin in this tab")
-        page.get_by_role("button", name="Sign in with 127.0.0.1").click()
-        page.get_by_label("Account").fill("eve")
-        page.get_by_role("button", name="Continue").click()
+        sign_in_at_provider(page, "eve")
         expect(page.get_by_role("alert")).to_contain_text("must now approve you")
         assert violations(page, "waiting", LOOKS) == {}
 
@@ -98,7 +102,7 @@ def test_a_stranger_signs_in_at_the_provider_after_an_admin_has_approved(lab, ch
 
         for after, lands_at in (("/queue", "/queue"), ("//127.0.0.1:1/", "/")):
             page.goto(f"{ORIGIN}/login?next={after}")
-            page.get_by_role("button", name="Sign in with 127.0.0.1").click()
+            sign_in_at_provider(page, "eve")
             expect(page.locator("button.person")).to_contain_text("eve")
             assert page.url == ORIGIN + lands_at
 
