@@ -131,6 +131,7 @@ class Mirror:
             if offer is None or resumed is None or int(resumed[1]) >= offer.file.size_bytes:
                 return None
             if offer.damage is not None:
+                self._offer(request, offer)  # A client that tries again must not reach the hub.
                 raise offer.damage
             offset = int(resumed[1])
         with _keeping_alive(request):

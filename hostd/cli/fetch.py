@@ -47,9 +47,9 @@ def command(
 ) -> None:
     """Put a model or data set of Hugging Face into the model cache.
 
-    Work finds it unasked if the hosts can reach the hub. If they cannot, mount the volume
-    model-cache at /root/.cache/huggingface/hub and set HF_HUB_OFFLINE=1.
-    hf auth login or HF_TOKEN opens private repositories, HF_ENDPOINT names a mirror.
+    If the hosts can reach the hub, containers find it without any setup. If they cannot, mount the
+    volume model-cache at /root/.cache/huggingface/hub and set HF_HUB_OFFLINE=1. hf auth login or
+    HF_TOKEN opens private repositories, HF_ENDPOINT names a mirror.
     """
     from hostd.sdk.volume_upload import BatchUpload
 

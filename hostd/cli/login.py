@@ -25,10 +25,21 @@ INVITATION_PREFIX = "hostd_invite_"
 
 @click.command(cls=Command)
 @click.argument("addresses", metavar="URL[,URL…]")
-@click.option("--name", metavar="NAME", help="Of the context (the host's name).")
-@click.option("--ca", default="", metavar="CA", help="Whom to trust: sha256:… or a PEM file.")
+@click.option("--name", metavar="NAME", help="The name of the context (default: the host's name).")
+@click.option(
+    "--ca",
+    default="",
+    metavar="CA",
+    help="The certificate authority to trust: sha256:… or a PEM file.",
+)
 @click.option("--token-file", metavar="FILE", help="Read the token from here, now and later.")
-@click.option("-e", "--environment", default="", metavar="NAME", help="Its default one (main).")
+@click.option(
+    "-e",
+    "--environment",
+    default="",
+    metavar="NAME",
+    help="The context's default environment (default: main).",
+)
 @click.option(
     "--browser/--no-browser",
     default=None,
@@ -53,7 +64,7 @@ def command(
     browser: bool | None,
     local_port: int,
 ) -> None:
-    """Keep the address of a cluster and your token for it.
+    """Save the address of a cluster and your token for it.
 
     If the lab has an OpenID Connect provider, you sign in there with your browser. Otherwise a
     token or the link of an invitation is asked for, or read from standard input.

@@ -38,7 +38,9 @@ print(json.dumps({
 """
 
 python_option = click.option(
-    "--python", metavar="PATH", help="Its interpreter (the active environment's, else hostctl's)."
+    "--python",
+    metavar="PATH",
+    help="The environment's interpreter (default: the active environment's, else hostctl's).",
 )
 
 
@@ -100,7 +102,7 @@ def _pip_install(python: str, names: list[str]) -> bool:
 @command.command()
 @python_option
 def uninstall(python: str | None) -> None:
-    """Remove what install has put there, and nothing else."""
+    """Remove the files that modal install has added, and nothing else."""
     found = _environment(python)
     module, script, *records = _files(found)
     startup = _startup_files(found)

@@ -29,9 +29,11 @@ PAGES = {
 @click.option(
     "--role",
     type=click.Choice(["viewer", "user", "operator", "admin"]),
-    help="The most that the browser may be (all that you are).",
+    help="The highest role that the browser's session gets (default: your own).",
 )
-@click.option("--user", default="", metavar="NAME", help="Whom it signs in (you).")
+@click.option(
+    "--user", default="", metavar="NAME", help="The user whom the link signs in (default: you)."
+)
 @click.option("--print", "only_print", is_flag=True, help="Print the link, start no browser.")
 @click.option(
     "--local-port",

@@ -110,7 +110,7 @@ def environment_option(
         default=lambda: _configured_environment() or default,
         expose_value=is_passed,
         callback=_use_environment,
-        help="Environment (HOSTD_ENVIRONMENT; the context's; main).",
+        help="The environment (default: HOSTD_ENVIRONMENT, else the context's, else main).",
     )(command)
 
 
@@ -141,7 +141,7 @@ def modal_option(command: Any) -> Any:
         is_eager=True,
         expose_value=False,
         callback=use,
-        help="`import modal` in it means hostd.",
+        help="Make `import modal` in your code import hostd.",
     )(command)
 
 

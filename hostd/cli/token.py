@@ -30,7 +30,7 @@ def _end(at_us: int) -> str:
 
 @click.group(cls=CommandGroup)
 def command() -> None:
-    """Let programs and laptops in, as a user."""
+    """Manage the tokens that programs and laptops log in with."""
 
 
 @command.command("list")
@@ -41,7 +41,9 @@ def list_tokens(settings: Settings) -> None:
 
 
 @command.command("create")
-@click.option("--user", default="", metavar="NAME", help="Whose it is (yours).")
+@click.option(
+    "--user", default="", metavar="NAME", help="The user who owns the token (default: you)."
+)
 @click.option("--for", "name", default="", metavar="TEXT", help="What it is for.")
 @click.option(
     "--days",
@@ -114,7 +116,7 @@ def renew_tokens(
 @click.argument("tokens", nargs=-1, required=True, metavar="ID...")
 @click.pass_obj
 def revoke(settings: Settings, tokens: tuple[str, ...]) -> None:
-    """Make tokens useless; browsers that signed in with them are signed out."""
+    """Revoke tokens. Browsers that signed in with them are signed out."""
     for token in tokens:
         record = settings.change("DELETE", f"/api/v1/tokens/{token}")
         print_record(settings, record, [("revoked", record["id"])])

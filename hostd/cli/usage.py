@@ -47,9 +47,20 @@ TOKENS: Columns = (
 
 
 @click.command(cls=Command)
-@click.option("--by", multiple=True, metavar="KEYS", help="user, group, week, kind; or week,user.")
-@click.option("--since", metavar="DAY", help="First day (2026-03-02), or 7d, 12w (4w).")
-@click.option("--until", metavar="DAY", help="Last day (today). Days are UTC.")
+@click.option(
+    "--by",
+    multiple=True,
+    metavar="KEYS",
+    help="Group by user, group, week or kind, or by several, such as week,user.",
+)
+@click.option(
+    "--since",
+    metavar="DAY",
+    help="The first day, as a date (2026-03-02) or a duration such as 7d (default: 4w).",
+)
+@click.option(
+    "--until", metavar="DAY", help="The last day (default: today). Days are counted in UTC."
+)
 @click.option("--mine", is_flag=True, help="Only your own.")
 @click.option("--user", metavar="NAME", help="Only this user's.")
 @click.option("--group", metavar="NAME", help="Only this group's.")

@@ -51,7 +51,7 @@ def list_users(settings: Settings) -> None:
 @command.command("add")
 @click.argument("name")
 @click.option(
-    "--role", type=click.Choice(ROLES), default="user", show_default=True, help="What they may do."
+    "--role", type=click.Choice(ROLES), default="user", show_default=True, help="The user's role."
 )
 @click.pass_obj
 def add(settings: Settings, name: str, role: str) -> None:
@@ -63,9 +63,12 @@ def add(settings: Settings, name: str, role: str) -> None:
 
 @command.command("change")
 @click.argument("name")
-@click.option("--role", type=click.Choice(ROLES), help="What they may do from now on.")
+@click.option("--role", type=click.Choice(ROLES), help="The user's new role.")
 @click.option(
-    "--disable/--enable", "disable", default=None, help="Refuse their tokens and browsers, or not."
+    "--disable/--enable",
+    "disable",
+    default=None,
+    help="Lock the user out, including their tokens and browsers, or let them in again.",
 )
 @click.option(
     "--unix",
@@ -76,7 +79,7 @@ def add(settings: Settings, name: str, role: str) -> None:
 def change(
     settings: Settings, name: str, role: str | None, disable: bool | None, unix: str | None
 ) -> None:
-    """Change a user's role or Unix account, or shut them out; it counts at once."""
+    """Change a user's role or Unix account, or lock them out, with immediate effect."""
     wanted = {"role": role, "is_disabled": disable, **({} if unix is None else {"unix": unix})}
     record = settings.change("PATCH", f"/api/v1/users/{name}", wanted)
     state = "disabled" if record["is_disabled"] else "active"

@@ -12,7 +12,7 @@ from hostd.cli.settings import Settings
 @click.command(cls=Command)
 @click.pass_obj
 def command(settings: Settings) -> None:
-    """Say who you are to the host, and your role."""
+    """Show your user name and role in the cluster."""
     record = settings.request("GET", "/api/v1/session")
     lines = [("name", record["name"]), ("role", record["role"]), ("known by", record["via"])]
     print_record(settings, {"id": record["name"], **record}, lines)

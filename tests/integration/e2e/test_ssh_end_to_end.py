@@ -190,7 +190,7 @@ def test_an_image_without_a_shell_says_so_and_still_has_scp(laptop, tmp_path):
 def test_the_kit_is_gathered_once_and_a_sandbox_under_gvisor_gets_a_way_on(laptop, daemon):
     mounts = Path("/proc/self/mountinfo").read_text()
     assert mounts.count(f"{daemon.run_dir}/kits/ssh ") == 1
-    sandbox = laptop.hostctl("sandbox", "create", "-o", "id").strip()
+    sandbox = laptop.hostctl("sandbox", "create", "--isolation", "gvisor", "-o", "id").strip()
     done = laptop.run(*laptop.ssh, f"{sandbox}.hostd", "true")
     laptop.hostctl("sandbox", "stop", sandbox)
     assert done.returncode == 255
