@@ -74,7 +74,8 @@ def main() -> None:
     parser.add_argument("--sandboxes", type=int, default=200)
     parser.add_argument("--at-once", type=int, default=8)
     options = parser.parse_args()
-    with DaemonProcess(shared_data_dir()) as daemon:
+    settings = {"limits.sandboxes_max": options.sandboxes + 20}
+    with DaemonProcess(shared_data_dir(), **settings) as daemon:
         figures = asyncio.run(measure(daemon.client(), options.sandboxes, options.at_once))
     report("many_sandboxes", figures)
 
