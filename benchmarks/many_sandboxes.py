@@ -2,8 +2,8 @@
 
 python -m benchmarks.many_sandboxes [--sandboxes 200] [--at-once 8]
 
-The floor of the start is that of one sandbox on the idle host. Memory is what the machine has less
-available while all of them run, with the daemon's and this program's share.
+The floor of the start is that of one sandbox on the idle host. Memory is the growth of the
+proportional set size of this program, the daemon and all containers; the kernel's is not in it.
 """
 
 from __future__ import annotations
@@ -24,10 +24,16 @@ from tests.daemon_process import DaemonProcess, shared_data_dir
 SCRIPT = "echo ready; read word; echo $word"
 
 
+def used_bytes() -> int:
+    own = psutil.Process()
+    living = (p for p in (own, *own.children(recursive=True)) if p.status() != psutil.STATUS_ZOMBIE)
+    return sum(each.memory_full_info().pss for each in living)
+
+
 async def started(client: Client) -> tuple[hostd.Sandbox, float]:
     """Return a sandbox, and the seconds until its first line has arrived."""
     begun_s = time.perf_counter()
-    box = await hostd.Sandbox.create.aio("sh", "-c", SCRIPT, cpu=0.001, client=client)
+    box = await hostd.Sandbox.create.aio("sh", "-c", SCRIPT, client=client)
     assert await anext(box.stdout) == "ready\n"
     return box, time.perf_counter() - begun_s
 
@@ -38,7 +44,7 @@ async def measure(client: Client, count: int, at_once: int) -> dict[str, float]:
         box, seconds = await started(client)
         alone.append(seconds)
         await box.terminate.aio()
-    places, available = asyncio.Semaphore(at_once), psutil.virtual_memory().available
+    places, before = asyncio.Semaphore(at_once), used_bytes()
     followers: list[asyncio.Task[str]] = []
 
     async def start_and_follow() -> tuple[hostd.Sandbox, float]:
@@ -52,7 +58,7 @@ async def measure(client: Client, count: int, at_once: int) -> dict[str, float]:
     boxes, times_s = zip(*found, strict=True)
     all_s = time.perf_counter() - begun_s
     await asyncio.sleep(2)
-    used, threads = available - psutil.virtual_memory().available, threading.active_count()
+    used, threads = used_bytes() - before, threading.active_count()
     for box in boxes:
         box.stdin.write("bye\n")
         await box.stdin.drain.aio()
