@@ -82,8 +82,8 @@ def package_words(what: str, packages: Sequence[Any], *, sort: bool = True) -> l
     return words
 
 
-def uv_command(arguments: Sequence[str], version: str | None) -> str:
-    """A shell command that runs uv."""
+def uv_command(arguments: Sequence[str], version: str | None, before: str = "") -> str:
+    """A shell command that runs uv, after the lines of ``before``."""
     import shlex
 
     version = None if version == "latest" else version
@@ -93,14 +93,18 @@ def uv_command(arguments: Sequence[str], version: str | None) -> str:
         "program": "bin/uv",
         "packages": "uv" if version is None else shlex.quote(f"uv=={version}"),
     }
-    return f'{script}"$tool/bin/uv" {" ".join(map(shlex.quote, arguments))}'
+    return f'{script}{before}"$tool/bin/uv" {" ".join(map(shlex.quote, arguments))}'
 
 
 def _uv_pip_command(arguments: Sequence[str], version: str | None) -> str:
     """Return a command that installs for the image's ``python3``, also in a virtual environment."""
-    chosen = 'export UV_PYTHON="${UV_PYTHON:-$(command -v python3)}"\n'
+    # With UV_PYTHON set, a step cannot use the wheel store (``build/wheels.py``).
+    chosen = (
+        "python3 -c 'import sys; sys.exit(sys.prefix != sys.base_prefix)'"
+        ' || export UV_PYTHON="${UV_PYTHON:-$(command -v python3)}"\n'
+    )
     words = ["pip", "install", "--system", "--break-system-packages", *arguments]
-    return chosen + uv_command(words, version)
+    return uv_command(words, version, chosen)
 
 
 def conda_command(arguments: Sequence[str]) -> str:
