@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import contextmanager
+from contextlib import AsyncExitStack, contextmanager
 from dataclasses import dataclass
 from typing import Literal
 
@@ -273,7 +273,13 @@ async def _forward_socket(
         problem = refused.headers.get(PROBLEM) if refused.headers else None
         media = None if problem is None else "application/problem+json"
         return web.Response(status=refused.status, text=problem, content_type=media)
-    async with there:
+
+    async def close_there() -> None:
+        await there.close(code=WSCloseCode.SERVICE_RESTART if is_stopping() else WSCloseCode.OK)
+
+    # A stopping daemon cancels this handler more than once, which can cut the first close short.
+    async with AsyncExitStack() as stack:
+        stack.push_async_callback(close_there)
         chosen = (there.protocol,) if there.protocol else ()
         here = web.WebSocketResponse(protocols=chosen, max_msg_size=bytes_max, compress=False)
         request[BEGUN] = True
@@ -287,8 +293,7 @@ async def _forward_socket(
                 out.cancel()
                 # Once its reader is cancelled, aiohttp drops a socket without the closing
                 # handshake, and the server cannot tell a client that left from a broken relay.
-                code = WSCloseCode.SERVICE_RESTART if is_stopping() else WSCloseCode.OK
-                await there.close(code=code)
+                await close_there()
                 back.cancel()
         await here.close(code=there.close_code or 1000)
         return here
