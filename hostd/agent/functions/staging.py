@@ -22,7 +22,7 @@ from pathlib import Path
 
 import hostd
 from hostd import manual
-from hostd.errors import ContainerStartError
+from hostd.errors import ContainerStartError, NotFoundError
 from hostd.log import get_logger
 
 log = get_logger(__name__)
@@ -167,10 +167,7 @@ def stage_for_hostctl(directory: Path) -> None:
         for name in HOSTCTL_MODULES:
             shutil.copyfile(origins[commands].with_name(name), commands.with_name(name))
             commands.with_name(name).chmod(0o644)
-        for name in manual.pages():
-            (page := directory / f"hostd/docs/{name}.md").parent.mkdir(parents=True, exist_ok=True)
-            page.write_text(manual.text_of(name), encoding="utf-8")
-        _make_readable(directory / "hostd/docs")
+        _copy_manual(directory / "hostd/docs")
         (temporary / "bin").mkdir()
         (temporary / "bin/hostctl").write_text(_HOSTCTL)
         for each in (commands, temporary):
@@ -179,6 +176,18 @@ def stage_for_hostctl(directory: Path) -> None:
                 _compile(python, each)
         (temporary / "bin/hostctl").chmod(0o755)
         temporary.rename(directory / FOR_HOSTCTL)
+
+
+def _copy_manual(target: Path) -> None:
+    try:
+        pages = manual.pages()
+    except NotFoundError as error:  # A workspace works without it.
+        log.warning("hostctl manual will not work in workspaces", why=error.text)
+        return
+    for name in pages:
+        (page := target / f"{name}.md").parent.mkdir(parents=True, exist_ok=True)
+        page.write_text(manual.text_of(name), encoding="utf-8")
+    _make_readable(target)
 
 
 def _copy_package(source: Path, target: Path) -> None:
