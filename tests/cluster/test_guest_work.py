@@ -131,6 +131,31 @@ def test_a_job_that_is_cancelled_saves_its_files_first(lab, tmp_path):
     assert [path.read_text() for path in tmp_path.rglob("state")] == ["saved\n"]
 
 
+def test_a_job_on_a_guest_takes_a_new_limit_and_is_traced_and_replayed(lab, tmp_path):
+    volume = hostd.Volume.from_name("rows", create_if_missing=True)
+
+    def put(text):
+        with volume.batch_upload(force=True) as batch:
+            batch.put_file(io.BytesIO(text.encode()), "rows")
+
+    put("the first rows")
+    script = "cp /v/rows model; echo waits; exec sleep 3600"
+    words = "--no-files", *THERE, "--volume", "rows:/v:ro", "--", "sh", "-c", script
+    job = hostd.Job.from_id(lab.hostctl("submit", "-o", "id", *words).strip())
+    wait_for("its line", lambda: "waits" in lab.hostctl("logs", job.object_id))
+    job.update(time=round(job.info()["run_s"]) + 5)
+    assert job.wait(120)["outcome"] == "timed_out"
+    put("other rows")
+
+    replay = job.replay()
+    assert replay.wait(120)["outcome"] == "timed_out"
+    replay.download(tmp_path)
+    assert (tmp_path / "model").read_text() == "the first rows"
+    origins = [each.object_id for each in hostd.Job.origins(tmp_path / "model")]
+    assert origins == [job.object_id, replay.object_id]
+
+
+# This test ends the guest that the others share, so it must come last.
 def test_work_outlives_the_leader_and_the_daemon_and_its_results_outlive_the_guest(lab, tmp_path):
     leader, asked, _ = lab.members
     assert [each["id"] for each in lab.ask("GET", "/hosts")["items"] if each["is_leader"]] == [
@@ -174,27 +199,3 @@ def test_work_outlives_the_leader_and_the_daemon_and_its_results_outlive_the_gue
     forbidden = [*lab.keys(), OTHER.encode()]
     assert holders_of(forbidden, lab.daemon.data_dir, lab.daemon.run_dir) == set()
     leader.start()
-
-
-def test_a_job_on_a_guest_takes_a_new_limit_and_is_traced_and_replayed(lab, tmp_path):
-    volume = hostd.Volume.from_name("rows", create_if_missing=True)
-
-    def put(text):
-        with volume.batch_upload(force=True) as batch:
-            batch.put_file(io.BytesIO(text.encode()), "rows")
-
-    put("the first rows")
-    script = "cp /v/rows model; echo waits; exec sleep 3600"
-    words = "--no-files", *THERE, "--volume", "rows:/v:ro", "--", "sh", "-c", script
-    job = hostd.Job.from_id(lab.hostctl("submit", "-o", "id", *words).strip())
-    wait_for("its line", lambda: "waits" in lab.hostctl("logs", job.object_id))
-    job.update(time=round(job.info()["run_s"]) + 5)
-    assert job.wait(120)["outcome"] == "timed_out"
-    put("other rows")
-
-    replay = job.replay()
-    assert replay.wait(120)["outcome"] == "timed_out"
-    replay.download(tmp_path)
-    assert (tmp_path / "model").read_text() == "the first rows"
-    origins = [each.object_id for each in hostd.Job.origins(tmp_path / "model")]
-    assert origins == [job.object_id, replay.object_id]

@@ -89,7 +89,7 @@ def test_a_call_waits_for_a_host_whose_driver_was_upgraded_a_moment_ago(tmp_path
             enter = "nsenter", f"--mount=/proc/{os.getpid()}/fd/{machine.fileno()}"
             second.prefix = [*plain, *enter, "env", "-C", str(ROOT), driver.prefix[-1]]
             lab.join_all()
-            wait_for("its memory", lambda: gpus()[0]["memory_mib"])
+            wait_for("its memory", lambda: any(each["memory_mib"] for each in gpus()))
             with app.run():
                 driver.load_module("570.09")
                 call = double.spawn(21)
