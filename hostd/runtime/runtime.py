@@ -50,9 +50,15 @@ from hostd.runtime.network.network import Network
 from hostd.runtime.network.refusals import Refusals
 from hostd.runtime.network.resolver import RESOLV_CONF
 from hostd.runtime.network.site_network import SiteNetwork
-from hostd.runtime.oci import linker_cache, rootfs
+from hostd.runtime.oci import linker_cache, login_path, rootfs
 from hostd.runtime.oci.account_spec import why_not_confined, with_linked_sources
-from hostd.runtime.oci.bundle import INIT_TARGET, HostLimits, Placement, make_config, mount_targets
+from hostd.runtime.oci.bundle import (
+    INIT_TARGET,
+    HostLimits,
+    Placement,
+    make_config,
+    mount_targets,
+)
 from hostd.runtime.oci.crun import PROC_REMOUNT
 from hostd.runtime.oci.oci import (
     OCIRuntime,
@@ -648,6 +654,7 @@ class Runtime:
             for tmpfs in spec.tmpfs:
                 rootfs.ensure_mount_point(root_fd, tmpfs.target, directory=True)
             rootfs.make_directory(root_fd, spec.cwd, owner=owner or spec.first_id)
+            login_path.keep_at_login(root_fd, spec, owner=owner or spec.first_id)
             if spec.isolation == "gvisor" and rootfs.is_directory(root_fd, "tmp"):
                 # It would mount an empty /tmp of its own, where the host sees no files.
                 tmp = BindMount(

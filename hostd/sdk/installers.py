@@ -208,7 +208,7 @@ class Installers:
         return self._then(
             *copies,
             run_step(uv_command(arguments, uv_version), force=force_build, **own),
-            keep_path_at_login(activate),
+            _instructions(activate),
         )
 
     def pip_install_from_pyproject(  # noqa: PLR0913 - Modal's keywords
@@ -348,19 +348,10 @@ class Installers:
         return self._then(call)
 
 
-def keep_path_at_login(before: str = "") -> LocalDockerfile:
-    """Return a step that makes login shells begin their PATH with the image's.
-
-    ``/etc/profile`` replaces PATH, and agents run their commands with ``bash -lc``. Each such step
-    overwrites the same script, so the last change of the image's PATH holds.
-
-    Args:
-        before: instructions of a Dockerfile that change PATH, to be run first.
-    """
+def _instructions(text: str) -> LocalDockerfile:
+    """Return a step that runs these lines of a Dockerfile, which need no local files."""
     from hostd.sdk.local_files import LocalDockerfile
 
-    script = 'export PATH="$PATH:\\$PATH"'
-    text = f"{before}COPY <<EOF /etc/profile.d/00-hostd-path.sh\n{script}\nEOF\n"
     return LocalDockerfile(text=text, context_dir="/", build_args={}, ignore=None)
 
 
@@ -385,7 +376,7 @@ def _conda_steps(
     step = run_step(command, force=force, **own)
     step["heredoc"] = Path(__file__).with_name("conda_step.py").read_text()
     activate = f'ENV {variables}PATH="{CONDA}/bin:$PATH"\n'
-    return step, keep_path_at_login(activate)
+    return step, _instructions(activate)
 
 
 _SYSTEM_PYTHON = """set -e

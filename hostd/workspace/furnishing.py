@@ -14,10 +14,8 @@ from hostd.model import HostMount
 from hostd.model.users import ROOT_NAMES
 from hostd.model.workspaces import WorkspaceRequest
 from hostd.runtime.oci import rootfs
-from hostd.runtime.oci.bundle import DEFAULT_PATH
+from hostd.runtime.oci.bundle import DEFAULT_PATH, LOGIN_SCRIPT
 
-PROFILE = "/etc/profile.d/hostd-workspace.sh"
-"""Login shells reset PATH, which would hide the image's own programs and hostctl."""
 SKELETON = (".bashrc", ".profile")
 
 
@@ -64,7 +62,7 @@ def furnish_root(root: Path, owner: Owner, *, home: str, path: str) -> str:
         rootfs.place(root_fd, "/etc/passwd", passwd.encode(), owner=owner.uid)
         profile = f"export PATH={shlex.quote(path)}\n"
         profile += 'if [ -d "$HOME/.local/bin" ]; then PATH="$HOME/.local/bin:$PATH"; fi\n'
-        rootfs.place(root_fd, PROFILE, profile.encode(), owner=owner.uid)
+        rootfs.place(root_fd, LOGIN_SCRIPT, profile.encode(), owner=owner.uid)
     return shell
 
 

@@ -42,7 +42,7 @@ from hostd.runtime import BindMount, Container, ContainerSpec, syscalls
 from hostd.runtime.allocation import Setup, Workload, finish_in_thread
 from hostd.runtime.attachments import Attached
 from hostd.runtime.oci.account_spec import why_not_confined
-from hostd.runtime.oci.bundle import INIT_TARGET, mount_targets
+from hostd.runtime.oci.bundle import INIT_TARGET, LOGIN_SCRIPT, mount_targets
 from hostd.runtime.oci.threads import with_thread_counts
 from hostd.runtime.patience import boot_id
 from hostd.runtime.volumes.directory_mounts import unbind_directory
@@ -167,7 +167,7 @@ class Workspace(InteractiveAttempt, Workload):
             cpu=request.cpu,
             memory_limit_bytes=request.memory_mib and request.memory_mib * MIB,
             profile="shell",
-            placed=[furnishing.PROFILE],
+            placed=[LOGIN_SCRIPT],
             outlives=True,
         )
         spec = self._as_root(spec, attached)

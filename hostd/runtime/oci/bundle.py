@@ -24,6 +24,8 @@ from hostd.runtime.spec import BindMount, ContainerSpec, DeviceNode, Profile
 
 DEFAULT_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 INIT_TARGET = "/run/hostd/init"
+LOGIN_SCRIPT = "/etc/profile.d/00-hostd-path.sh"
+"""It sets PATH in login shells, before the image's own scripts (``login_path.py``)."""
 
 FUNCTION_CAPABILITIES = (
     "CAP_CHOWN",
@@ -273,7 +275,7 @@ def mount_targets(spec: ContainerSpec) -> tuple[str, ...]:
     """Every path of the rootfs that starting this container may make: no part of a layer."""
     own = ("/etc/resolv.conf", "/etc/hosts", INIT_TARGET, "/run/hostd", "/dev/shm")
     asked = [*(m.target for m in spec.mounts), *(m.target for m in spec.tmpfs)]
-    return (*(m["destination"] for m in BASE_MOUNTS), *own, *asked)
+    return (*(m["destination"] for m in BASE_MOUNTS), *own, LOGIN_SCRIPT, *asked)
 
 
 def _own_mounts(spec: ContainerSpec, placement: Placement) -> list[dict[str, Any]]:

@@ -477,6 +477,35 @@ def test_options_among_packages_and_a_path_from_env_hold_in_a_login_shell(laptop
     assert laptop.sh("hostctl run --modal s.py").stdout.split() == ["/own/", "/own/"]
 
 
+def test_a_login_shell_keeps_the_path_of_a_dockerfile_and_no_image_gets_the_script(laptop):
+    laptop.write("s.py", """
+        import modal
+        image = modal.Image.debian_slim().dockerfile_commands(
+            "RUN mkdir '/my bin' && ln -s /usr/bin/python3 '/my bin/python'",
+            'ENV PATH="/my bin:$PATH"',
+            "RUN bash -lc 'command -v python' > /in-build && chmod +x /etc/profile.d/*",
+        )
+        app = modal.App("login", image=image)
+
+        @app.function()
+        def ask():
+            import subprocess
+            return subprocess.check_output(["bash", "-lc", "command -v python"], text=True)
+
+        @app.local_entrypoint()
+        def main():
+            print(ask.remote(), end="")
+            with modal.Sandbox.create(image=image) as box:
+                print(box.exec("sh", "-lc", "command -v python; cat /in-build").stdout.read(), end="")
+                saved = box.snapshot_filesystem()
+            usual = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+            with modal.Sandbox.create(image=saved.env({"PATH": usual})) as box:
+                print("hostd" in box.exec("ls", "/etc/profile.d").stdout.read())
+    """)  # fmt: skip
+    shown = laptop.sh("hostctl run --modal s.py").stdout.splitlines()
+    assert shown == [*["/my bin/python"] * 3, "False"]
+
+
 @pytest.mark.long
 def test_modal_shell_enters_a_running_sandbox(laptop):
     laptop.sh("hostctl modal install")
