@@ -115,16 +115,19 @@ def build_image(
     count: int = 1,
 ) -> str:
     """Upload what an image needs and build it; its id. ``more``: fields of the BuildRequest."""
-    from hostd.sdk.building import build
+    from hostd.sdk.building import build_steps
     from hostd.sdk.recipe import build_request
     from hostd.sdk.upload import Contents
+    from hostd.sdk.waiting import finish
 
     contents, client = Contents(), settings.client()
     request = {**build_request(image, contents, client), **(more or {})}
     if name is not None:
         request["name"] = name
     contents.upload(client, shown)
-    return build(client, request, shown, image, image=number, images=count, agents=agents)
+    return finish(
+        build_steps(client, request, shown, image, image=number, images=count, agents=agents)
+    )
 
 
 def _secrets(options: tuple[str, ...]) -> dict[str, str]:

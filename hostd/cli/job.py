@@ -20,6 +20,7 @@ from hostd.errors import ConflictError, ConnectionError, Error, NotFoundError, V
 from hostd.sdk import job_update
 from hostd.sdk.job_options import PRIORITY_MAX
 from hostd.sdk.job_routes import JOBS, has_no_jobs, job_path, list_path
+from hostd.sdk.waiting import finish
 from hostd.units import spell_limit
 
 LIMIT_DEFAULT, LIMIT_MAX = 100, 1_000
@@ -265,7 +266,9 @@ def _update(settings: Settings, jobs: Sequence[str], flags: dict[str, Any], *, r
     def change(job: str) -> dict[str, Any]:
         shown = progress(settings)
         with shown.shown():
-            return job_update.update(settings.client(), job, typed, shown, warn, rerun=rerun)
+            return finish(
+                job_update.update(settings.client(), job, typed, shown, warn, rerun=rerun)
+            )
 
     return _for_each(settings, jobs, change, lambda _: "queued" if rerun else "updated")
 

@@ -9,6 +9,7 @@ from hostd.cli.job_provenance import tell
 from hostd.cli.output import print_record
 from hostd.cli.settings import Settings
 from hostd.sdk.job_routes import job_path
+from hostd.sdk.waiting import finish
 
 
 @click.command("open", cls=Command)
@@ -23,7 +24,7 @@ def command(settings: Settings, job: str) -> None:
     from hostd.cli.workspace import WAIT_S, ask
     from hostd.sdk.job_update import wait_while_stopping
 
-    wait_while_stopping(settings.client(), job, lambda note: tell(settings, [note]))
+    finish(wait_while_stopping(settings.client(), job, lambda note: tell(settings, [note])))
     made = settings.client().request("POST", f"{job_path(job)}/open", timeout=WAIT_S)
     record = ask(settings, made["id"], "start")
     name = record["name"]

@@ -28,6 +28,7 @@ from hostd.cli.progress import Progress, progress
 from hostd.cli.settings import Settings, in_environment, modal_option
 from hostd.cli.user_code import UserCodeError
 from hostd.errors import Error
+from hostd.sdk.waiting import finish
 
 if TYPE_CHECKING:
     from hostd.sdk.client import Client
@@ -218,7 +219,7 @@ def _load(
     for app in chosen_apps(*load(ref, as_module=as_module)):
         name = app.description
         session = Session(app, name, client, shown)
-        specs = session.prepare()
+        specs = finish(session.prepare())
         answer["files"] += session.files
         known = apps.get(name)
         path = "/api/v1/apps" if known is None else f"/api/v1/apps/{known}"

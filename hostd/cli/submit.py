@@ -19,6 +19,7 @@ from hostd.sdk.job_arguments import ScriptOptions
 from hostd.sdk.job_draft import JobDraft
 from hostd.sdk.job_options import GRACE_S, OPTIONS
 from hostd.sdk.job_script import directives, find_script
+from hostd.sdk.waiting import finish
 
 _SCRIPT, _WRITTEN = "hostd.submit.script", "hostd.submit.written"
 """In the context's ``meta``: the script, and the ``ScriptOptions`` of its lines."""
@@ -173,7 +174,7 @@ def command(settings: Settings, /, wait: bool, dry_run: bool, **flags: Any) -> i
     shown = progress(settings)
     try:
         with shown.shown():
-            record = submit(settings.client(), job, shown, timeout_s=settings.timeout_s)
+            record = finish(submit(settings.client(), job, shown, timeout_s=settings.timeout_s))
     except NotFoundError as error:
         if error.fields.get("option") == "command":
             error.exit_status = NO_SUCH_PROGRAM

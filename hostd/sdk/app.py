@@ -21,7 +21,7 @@ from hostd.sdk.marks import (
 )
 from hostd.sdk.naming import as_name, class_name, function_name
 from hostd.sdk.options import check_image, check_name, flag, function_fields, refuse_unsupported
-from hostd.sdk.twin import also_in_loops, both, both_static
+from hostd.sdk.twin import also_in_loops, both, both_static, both_waiting
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -49,6 +49,7 @@ if TYPE_CHECKING:
     from hostd.sdk.schedules import Cron, Period
     from hostd.sdk.server import Server
     from hostd.sdk.session import AppRun, Session
+    from hostd.sdk.waiting import Steps
 
     P = ParamSpec("P")
     R = TypeVar("R")
@@ -410,7 +411,7 @@ class App:
             environment=environment_name,
         )
 
-    @both
+    @both_waiting
     def deploy(
         self,
         *,
@@ -420,7 +421,7 @@ class App:
         client: Client | None = None,
         strategy: Literal["rolling", "recreate"] = "rolling",
         observer: Observer | None = None,
-    ) -> App:
+    ) -> Steps[App]:
         """Publish the app: its functions stay callable by name until it is stopped.
 
         A version that runs already is not published again. With ``rolling``, inputs that run end in
@@ -432,7 +433,7 @@ class App:
             raise InvalidError(f"tag has {len(tag)} characters, at most {TAG_LENGTH_MAX} go")
         from hostd.sdk.deploying import deploy
 
-        self.deployment = deploy(
+        self.deployment = yield from deploy(
             self,
             name=name,
             environment=environment_name,

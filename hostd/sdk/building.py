@@ -19,7 +19,7 @@ TAIL_LINES = 20
 """Output of a failed step that its error shows."""
 
 
-def build(
+def build_steps(
     client: Client,
     request: dict[str, object],
     observer: Observer,
@@ -28,8 +28,8 @@ def build(
     image: int = 1,
     images: int = 1,
     agents: Agents | None = None,
-) -> str:
-    """Send a BuildRequest whose files are uploaded already; the id of the image.
+) -> Steps[str]:
+    """Send a BuildRequest whose files are uploaded already, and return the id of the image.
 
     Args:
         client: of the host that builds.
@@ -44,17 +44,8 @@ def build(
         ImageBuildError: a step failed; the text has the last lines of its output.
         Error: the host refused the recipe, or the connection broke.
     """
-    return finish(_build(client, request, observer, source, (image, images), agents))
+    place = (image, images)
 
-
-def _build(
-    client: Client,
-    request: dict[str, object],
-    observer: Observer,
-    source: Image,
-    place: tuple[int, int] = (1, 1),
-    agents: Agents | None = None,
-) -> Steps[str]:
     def run(wanted: dict[str, object]) -> Steps[str]:
         # Steps that were finished are cached: a build goes on where a lost host had left it.
         return repeat_steps(
@@ -95,7 +86,7 @@ def build_whole_steps(
     contents.upload(client, observer)
     if name is not None:
         request["name"] = name
-    image._built_id = image_id = yield from _build(client, request, observer, whole)
+    image._built_id = image_id = yield from build_steps(client, request, observer, whole)
     return image_id
 
 

@@ -23,7 +23,7 @@ from hostd.sdk import contexts, interrupting, websocket
 from hostd.sdk.arguments import refusing
 from hostd.sdk.context import is_local
 from hostd.sdk.twin import also_awaited, both
-from hostd.sdk.waiting import Wait, finish, readable, values
+from hostd.sdk.waiting import Wait, finish, readable, send_all, values
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -39,6 +39,8 @@ LINES_TIMEOUT_S = 3_600.0
 """Between two lines of a stream: a build step may be silent for long."""
 UPLOAD_TIMEOUT_S = 600.0
 UPLOAD_CHUNK_BYTES = 256 * 1024
+BUFFERED_BYTES_MAX = 16 * 1024
+"""A body of this size fits into an idle connection's buffer, so sending it does not wait."""
 IDLE_CONNECTIONS_MAX = 8
 ERROR_BYTES_MAX = 1 << 20
 LINE_BYTES_MAX = 64 << 20
@@ -201,6 +203,13 @@ class Client:
             Error: what the server's problem document says; ConnectionError when there is no server.
         """
         content = self.request_bytes(method, path, body, timeout=timeout, key=key)
+        return json.loads(content) if content else None
+
+    def answer_steps(
+        self, method: str, path: str, body: object = None, *, timeout: float = REQUEST_TIMEOUT_S
+    ) -> Steps[Any]:
+        """``request`` as steps (``waiting.py``), for an answer that may take long."""
+        content = yield from self.request_steps(method, path, body, timeout=timeout)
         return json.loads(content) if content else None
 
     def request_bytes(
@@ -382,7 +391,12 @@ class Client:
                 self.was_answered |= self._tls is not None or not self._addresses
             connection.sock.settimeout(min(timeout, WAIT_S_MAX))
             interrupting.watch(connection.sock)
-            connection.request(method, path, body, self._headers(headers))
+            if isinstance(body, bytes) and len(body) > BUFFERED_BYTES_MAX:
+                headers = {**headers, "Content-Length": str(len(body))}
+                connection.request(method, path, None, self._headers(headers))
+                yield from send_all(connection.sock, body)
+            else:
+                connection.request(method, path, body, self._headers(headers))
             response = yield from connection.answer()
             self.was_answered = True
             if warning := response.getheader("Hostd-Warning"):

@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from typing import Any
 
     from hostd.sdk.output import Observer
+    from hostd.sdk.waiting import Steps
 
 GIT_TIMEOUT_S = 2.0
 
@@ -34,7 +35,7 @@ def deploy(
     client: Client | None,
     strategy: str,
     observer: Observer | None,
-) -> dict[str, Any]:
+) -> Steps[dict[str, Any]]:
     """Publish an app; the Deployment record.
 
     Raises:
@@ -56,12 +57,13 @@ def deploy(
             observer or default_observer(),
             environment=environment,
         )
+        specs = yield from session.prepare()
         request = {
             "name": wanted,
             "environment": environment,
             "functions": [
                 {**spec, "signatures": signatures_of(app.registered_functions[str(spec["name"])])}
-                for spec in session.prepare()
+                for spec in specs
             ],
             "tag": tag,
             "tags": app.tags,

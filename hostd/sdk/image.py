@@ -15,7 +15,7 @@ from hostd.sdk.arguments import checked, checked_class, refusing
 from hostd.sdk.context import is_local, is_modal
 from hostd.sdk.installers import Installers, conda_python, package_words, python_steps, step_fields
 from hostd.sdk.options import check_env, check_name, flag
-from hostd.sdk.twin import also_awaited, both, both_waiting
+from hostd.sdk.twin import also_awaited, both_waiting
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -312,11 +312,7 @@ class Image(Installers):
 
     def env(self, variables: Mapping[str, str]) -> Image:
         """Set environment variables."""
-        from hostd.sdk.installers import keep_path_at_login
-
-        known = check_env("Image.env", variables)
-        login = [keep_path_at_login()] if "PATH" in known else []
-        return self._then({"op": "env", "variables": known}, *login)
+        return self._then({"op": "env", "variables": check_env("Image.env", variables)})
 
     def workdir(self, path: str | PurePath) -> Image:
         """Change the working directory."""
@@ -382,26 +378,28 @@ class Image(Installers):
 
         return _from((yield from build_whole_steps(Client.shared(), self, verbose=False)))
 
-    @both
-    def hydrate(self) -> Image:
+    @both_waiting
+    def hydrate(self) -> Steps[Image]:
         """Build it now, unless it was built; the image itself."""
         if self.object_id is None:
-            self.build()
+            yield from self.build.steps()
         return self
 
-    @both
-    def publish(self, name: str, *, client: Client | None = None) -> None:
+    @both_waiting
+    def publish(self, name: str, *, client: Client | None = None) -> Steps[None]:
         """Build it and give it a name, for ``from_name``."""
-        from hostd.sdk.building import build_whole
+        from hostd.sdk.building import build_whole_steps
 
-        build_whole(client or self.client, self, verbose=False, name=check_name("image", name))
+        name = check_name("image", name)
+        yield from build_whole_steps(client or self.client, self, verbose=False, name=name)
 
-    @both
-    def get_dashboard_url(self) -> str:
+    @both_waiting
+    def get_dashboard_url(self) -> Steps[str]:
         """Its page in the web UI; it is built for that."""
         from hostd.sdk.dashboard import page_url
 
-        return page_url(None, f"/images/{self.hydrate().object_id}")
+        yield from self.hydrate.steps()
+        return page_url(None, f"/images/{self.object_id}")
 
     def pipe(self, func: Callable[..., Image], *args: Any, **kwargs: Any) -> Image:
         """``func(image, *args, **kwargs)``, in a chain of calls."""

@@ -196,9 +196,12 @@ async def _wait(wait: Wait) -> bool:
         woken.set()
 
     fd = None if wait.sock is None else wait.sock.fileno()
+    add, remove = loop.add_reader, loop.remove_reader
+    if wait.is_for_sending:
+        add, remove = loop.add_writer, loop.remove_writer
     try:
         if fd is not None:
-            loop.add_reader(fd, woken.set)
+            add(fd, woken.set)
     except NotImplementedError:
         return False
     timer = loop.call_later(wait.until_s - time.monotonic(), time_is_up)
@@ -207,7 +210,7 @@ async def _wait(wait: Wait) -> bool:
     finally:
         timer.cancel()
         if fd is not None:
-            loop.remove_reader(fd)
+            remove(fd)
     return True
 
 

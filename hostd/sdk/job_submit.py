@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from hostd.sdk.job_draft import JobDraft
     from hostd.sdk.job_options import Mount
     from hostd.sdk.output import Observer
+    from hostd.sdk.waiting import Steps
 
 FILES_PER_S = 1_000
 """The least that a host indexes; a submission with many files may take that much longer."""
@@ -36,13 +37,13 @@ def check(client: Client, job: JobDraft, *, timeout_s: float = REQUEST_TIMEOUT_S
 
 def submit(
     client: Client, job: JobDraft, observer: Observer, *, timeout_s: float = REQUEST_TIMEOUT_S
-) -> dict[str, Any]:
+) -> Steps[dict[str, Any]]:
     """Queue a job; a record with at least its ``id`` and ``notes``.
 
     Raises:
         Error: the cluster refuses it, or its image cannot be built.
     """
-    from hostd.sdk.building import build
+    from hostd.sdk.building import build_steps
     from hostd.sdk.job_git import git_state
     from hostd.sdk.recipe import build_request
     from hostd.sdk.upload import Contents
@@ -56,7 +57,7 @@ def submit(
         contents = Contents()
         recipe = build_request(job.image, contents, client, job.options["environment"])
         contents.upload(client, observer)
-        request["image_id"] = build(client, recipe, observer, job.image)
+        request["image_id"] = yield from build_steps(client, recipe, observer, job.image)
         added = [entry for each in (*job.image.attached, job.files) for entry in each.entries()]
         size_bytes = sum(job.files.sizes.values())
         with contents.uploading(client, observer, size_bytes) as upload, contents.remembering("."):

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, TypedDict
 from hostd.errors import InvalidError, TimeoutError
 from hostd.sdk.job_options import OPTIONS, time_limit_s
 from hostd.sdk.job_routes import details, job_path
+from hostd.sdk.waiting import pause
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -18,6 +19,7 @@ if TYPE_CHECKING:
     from hostd.sdk.client import Client
     from hostd.sdk.job_script import Warn
     from hostd.sdk.output import Observer
+    from hostd.sdk.waiting import Steps
 
 
 class JobChange(TypedDict, total=False):
@@ -76,7 +78,7 @@ def typed_options(keywords: Mapping[str, Any]) -> dict[str, Any]:
     }
 
 
-def wait_while_stopping(client: Client, ref: str, warn: Warn) -> None:
+def wait_while_stopping(client: Client, ref: str, warn: Warn) -> Steps[None]:
     """Wait for a job that was told to end and still saves its files, for at most ``WAIT_S``."""
     until_s, is_first = time.monotonic() + WAIT_S, True
     while client.request("GET", f"{job_path(ref)}/files?limit=1").get("is_stopping"):
@@ -88,7 +90,7 @@ def wait_while_stopping(client: Client, ref: str, warn: Warn) -> None:
                 hint=f"hostctl attach {ref} waits for its end; then try again",
             )
         is_first = False
-        time.sleep(1)
+        yield from pause(1)
 
 
 def update(
@@ -99,16 +101,17 @@ def update(
     warn: Warn,
     *,
     rerun: bool,
-) -> dict[str, Any]:
+) -> Steps[dict[str, Any]]:
     """Change a job, and return its JobDetails.
 
     Args:
         typed: the options that were given, by ``Option.key``.
     """
-    from hostd.sdk.asking import ask
+    from hostd.sdk.asking import ask_steps
 
     if rerun and not typed:  # Daemons of 0.2.0 have this route too.
-        return dict(ask(client, "POST", f"{job_path(ref)}/rerun", timeout_s=WAIT_S))
+        route = f"{job_path(ref)}/rerun"
+        return dict((yield from ask_steps(client, "POST", route, wait_s=WAIT_S)))
     if "gitignore" in typed and "code" not in typed:
         raise InvalidError("--gitignore chooses among the files of --code", hint="add --code")
     body = {**_request(typed), "rerun": rerun}
@@ -117,17 +120,18 @@ def update(
         ref = job["id"]
         body.update(_code(client, job, typed, observer, warn) if "code" in typed else {})
         if typed.keys() & {"image", "pip", "requirements"}:
-            body["image_id"] = _image(client, job, typed, observer)
+            body["image_id"] = yield from _image(client, job, typed, observer)
     if rerun:
-        wait_while_stopping(client, ref, warn)
+        yield from wait_while_stopping(client, ref, warn)
     # It is sent once: a repeated request would add the time of --time +1h again.
-    return dict(client.request("POST", f"{job_path(ref)}/update", body, timeout=WAIT_S))
+    route = f"{job_path(ref)}/update"
+    return dict((yield from client.answer_steps("POST", route, body, timeout=WAIT_S)))
 
 
 def _image(
     client: Client, job: Mapping[str, Any], typed: Mapping[str, Any], observer: Observer
-) -> str:
-    from hostd.sdk.building import build
+) -> Steps[str]:
+    from hostd.sdk.building import build_steps
     from hostd.sdk.job_image import job_image
     from hostd.sdk.recipe import build_request
     from hostd.sdk.upload import Contents
@@ -139,7 +143,7 @@ def _image(
     )
     recipe = build_request(image, contents, client, job["environment"])
     contents.upload(client, observer)
-    return build(client, recipe, observer, image)
+    return (yield from build_steps(client, recipe, observer, image))
 
 
 def _code(

@@ -15,7 +15,7 @@ from hostd.sdk.arguments import checked_class
 from hostd.sdk.asking import ask
 from hostd.sdk.client import Client
 from hostd.sdk.job_routes import ENDED, details, details_steps, job_path, list_path
-from hostd.sdk.twin import both, both_static, both_waiting
+from hostd.sdk.twin import both, both_static, both_static_waiting, both_waiting
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -61,7 +61,7 @@ class Job:
 
         return Logs(self.object_id, self.client, rank)
 
-    @both_static
+    @both_static_waiting
     def submit(  # noqa: PLR0913 - the options of hostctl submit
         *command: str,
         name: str | None = None,
@@ -99,7 +99,7 @@ class Job:
         no_files: bool | None = None,
         environment_name: str | None = None,
         client: Client | None = None,
-    ) -> Job:
+    ) -> Steps[Job]:
         """Queue a command with the files of the current directory, like ``hostctl submit``.
 
         Keywords take the texts of that command's options, and win over the script's ``#HOSTD``
@@ -127,7 +127,7 @@ class Job:
         }
         script = find_script(command)
         draft = JobDraft(command, script, *options_of(given, script, _warn), _warn)
-        record = submit(client or Client.shared(), draft, default_observer())
+        record = yield from submit(client or Client.shared(), draft, default_observer())
         return Job(record["id"], client=client)
 
     @classmethod
@@ -196,21 +196,21 @@ class Job:
         """Let it start after ``hold``."""
         self._change("release")
 
-    @both
-    def update(self, **options: Unpack[JobChange]) -> None:
+    @both_waiting
+    def update(self, **options: Unpack[JobChange]) -> Steps[None]:
         """Change its options, which are keywords of ``submit``; ``time="+12h"`` adds to its limit.
 
         Only ``time`` and ``retries`` can change while it runs.
         """
-        self._update(options, rerun=False)
+        return self._update(options, rerun=False)
 
-    @both
-    def rerun(self, **options: Unpack[JobChange]) -> None:
+    @both_waiting
+    def rerun(self, **options: Unpack[JobChange]) -> Steps[None]:
         """Queue an ended job again with the files that it wrote; of an array, what failed.
 
         The options are those of ``update``.
         """
-        self._update(options, rerun=True)
+        return self._update(options, rerun=True)
 
     @both
     def set_priority(self, priority: int) -> None:
@@ -279,12 +279,14 @@ class Job:
             _warn("Job.origins may lack jobs whose files the cluster could not read yet")
         return [Job(each, client=client) for each in dict.fromkeys(e["id"] for e in found["items"])]
 
-    def _update(self, options: Mapping[str, Any], *, rerun: bool) -> None:
+    def _update(self, options: Mapping[str, Any], *, rerun: bool) -> Steps[None]:
         from hostd.sdk.job_update import typed_options, update
         from hostd.sdk.output import default_observer
 
         typed = typed_options(options)
-        update(self.client, self.object_id, typed, default_observer(), _warn, rerun=rerun)
+        yield from update(
+            self.client, self.object_id, typed, default_observer(), _warn, rerun=rerun
+        )
 
     def _change(self, action: str, body: object = None) -> None:
         ask(self.client, "POST", f"{job_path(self.object_id)}/{action}", body)

@@ -23,7 +23,7 @@ from hostd.errors import (
 from hostd.sdk.arguments import checked_class, refusing
 from hostd.sdk.asking import ask_steps
 from hostd.sdk.attached import attached_fields, resolved
-from hostd.sdk.building import build_whole, build_whole_steps
+from hostd.sdk.building import build_whole_steps
 from hostd.sdk.client import Client
 from hostd.sdk.context import environment_of, is_modal
 from hostd.sdk.dashboard import page_url
@@ -329,13 +329,14 @@ class Sandbox:
             self._returncode = info["returncode"]
         return self._returncode
 
-    @both
-    def terminate(self, wait: bool = False) -> int | None:
+    @both_waiting
+    def terminate(self, wait: bool = False) -> Steps[int | None]:
         """End it with everything that runs in it; with ``wait``, its return code.
 
         Either way it has ended, and its volumes are committed, when this returns.
         """
-        self._returncode = self._client.request("POST", f"{self._path}/terminate")["returncode"]
+        info = yield from self._client.answer_steps("POST", f"{self._path}/terminate")
+        self._returncode = info["returncode"]
         return self._returncode if wait else None
 
     @both_waiting
@@ -353,15 +354,15 @@ class Sandbox:
             )
         yield from self._probe.wait_steps(self, timeout)
 
-    @both
-    def reload_volumes(self) -> None:
+    @both_waiting
+    def reload_volumes(self) -> Steps[None]:
         """Let it see what others committed to its volumes.
 
         Raises:
             RuntimeError: a file of one is open there; the text names it.
         """
         try:
-            self._client.request("POST", f"{self._path}/reload")
+            yield from self._client.answer_steps("POST", f"{self._path}/reload")
         except ConflictError as error:
             raise RuntimeError(str(error)) from None
 
@@ -421,37 +422,38 @@ class Sandbox:
             self._client, path, text=text, stdout=stdout, stderr=stderr, by_line=by_line
         )
 
-    @both
+    @both_waiting
     def snapshot_filesystem(
         self, timeout: float = SNAPSHOT_TIMEOUT_S, *, ttl: float | None = TTL_S
-    ) -> Image:
+    ) -> Steps[Image]:
         """An image of its files as they are now, without mounts. It stands still for that moment.
 
         The image is deleted after ``ttl`` seconds; None: never.
         """
         return self._snapshot(None, timeout, ttl)
 
-    @both
+    @both_waiting
     def snapshot_directory(
         self,
         path: Union[str, PurePath],
         *,
         timeout: float = SNAPSHOT_TIMEOUT_S,
         ttl: float | None = TTL_S,
-    ) -> Image:
+    ) -> Steps[Image]:
         """The same of one directory, for ``mount_image``."""
         return self._snapshot(check_absolute("path", os.fspath(path)), timeout, ttl)
 
-    def _snapshot(self, path: str | None, timeout: float, ttl: float | None) -> Image:
+    def _snapshot(self, path: str | None, timeout: float, ttl: float | None) -> Steps[Image]:
         request = {
             "path": path,
             "ttl_s": None if ttl is None else number("ttl", ttl, 0.1, TTL_S_MAX),
         }
-        reply = self._client.request("POST", f"{self._path}/snapshot", request, timeout=timeout)
+        route = f"{self._path}/snapshot"
+        reply = yield from self._client.answer_steps("POST", route, request, timeout=timeout)
         return Image.from_id(reply["image_id"])
 
-    @both
-    def snapshot_memory(self, *, ttl: float = TTL_S) -> SandboxSnapshot:
+    @both_waiting
+    def snapshot_memory(self, *, ttl: float = TTL_S) -> Steps[SandboxSnapshot]:
         """Save its command, with all that this runs, and its files, for ``ttl`` seconds.
 
         It goes on, but its TCP connections are reset. What ``exec`` left running in the background
@@ -462,13 +464,13 @@ class Sandbox:
         """
         path = f"{self._path}/memory-snapshots"
         request = {"ttl_s": number("ttl", ttl, 0.1, TTL_S_MAX)}
-        reply = self._client.request("POST", path, request, timeout=START_TIMEOUT_S)
+        reply = yield from self._client.answer_steps("POST", path, request, timeout=START_TIMEOUT_S)
         return SandboxSnapshot(reply["id"], self._client)
 
-    @both_static
+    @both_static_waiting
     def from_snapshot(
         snapshot: SandboxSnapshot, client: Client | None = None, *, name: str | None = None
-    ) -> Sandbox:
+    ) -> Steps[Sandbox]:
         """A new sandbox whose programs go on where those of the snapshot were.
 
         Raises:
@@ -477,20 +479,22 @@ class Sandbox:
         """
         client, path = client or Client.shared(), f"{path_of(snapshot.object_id)}/sandboxes"
         request = {"name": None if name is None else check_name("sandbox name", name)}
-        return Sandbox(client, client.request("POST", path, request, timeout=START_TIMEOUT_S))
+        info = yield from client.answer_steps("POST", path, request, timeout=START_TIMEOUT_S)
+        return Sandbox(client, info)
 
     # Modal's names.
     _experimental_snapshot = snapshot_memory
     _experimental_from_snapshot = from_snapshot
 
-    @both
-    def mount_image(self, path: Union[str, PurePath], image: Image) -> None:
+    @both_waiting
+    def mount_image(self, path: Union[str, PurePath], image: Image) -> Steps[None]:
         """Show an image's files in a directory; they can be changed there, the image stays."""
         request = {
             "path": check_absolute("path", os.fspath(path)),
-            "image_id": build_whole(self._client, image, verbose=False),
+            "image_id": (yield from build_whole_steps(self._client, image, verbose=False)),
         }
-        self._client.request("PUT", f"{self._path}/mounts", request, timeout=START_TIMEOUT_S)
+        route = f"{self._path}/mounts"
+        yield from self._client.answer_steps("PUT", route, request, timeout=START_TIMEOUT_S)
 
     @both
     def unmount_image(self, path: Union[str, PurePath]) -> None:

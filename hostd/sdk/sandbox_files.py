@@ -14,15 +14,15 @@ from hostd.errors import FileError, InvalidError, TimeoutError
 from hostd.sdk.arguments import Refused, checked_class
 from hostd.sdk.context import is_modal
 from hostd.sdk.options import check_absolute
-from hostd.sdk.twin import both, both_iterate
-from hostd.sdk.waiting import Wait
+from hostd.sdk.twin import both, both_iterate, both_waiting
+from hostd.sdk.waiting import Wait, consume
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
     from typing import IO, Any
 
     from hostd.sdk.client import Client
-    from hostd.sdk.waiting import Stream
+    from hostd.sdk.waiting import Steps, Stream
 
 MODES = frozenset(["r", "w", "a", "x", "r+", "w+", "a+", "x+"])
 
@@ -215,52 +215,56 @@ class SandboxFilesystem:
             raise _error(errno.EEXIST, path)
         return content
 
-    @both
-    def read_bytes(self, path: str) -> bytes:
+    @both_waiting
+    def read_bytes(self, path: str) -> Steps[bytes]:
         """The content of a file."""
         with _errors():
-            return b"".join(self._client.chunks("GET", self._at("file", path)))
+            pieces: list[bytes] = []
+            yield from consume(
+                self._client.chunk_steps("GET", self._at("file", path)), pieces.append
+            )
+            return b"".join(pieces)
 
-    @both
-    def read_text(self, path: str) -> str:
+    @both_waiting
+    def read_text(self, path: str) -> Steps[str]:
         """The content of a text file (UTF-8)."""
-        return self.read_bytes(path).decode()
+        return (yield from self.read_bytes.steps(path)).decode()
 
-    @both
-    def write_bytes(self, data: bytes, remote_path: str) -> None:
+    @both_waiting
+    def write_bytes(self, data: bytes, remote_path: str) -> Steps[None]:
         """Make a file, or replace its content; under the name ``modal`` its directory too."""
         try:
-            self._put(data, remote_path)
+            yield from self._put(data, remote_path)
         except FileNotFoundError:
             if not is_modal():
                 raise
             self.make_directory(os.path.dirname(remote_path))
-            self._put(data, remote_path)
+            yield from self._put(data, remote_path)
 
-    def _put(self, data: bytes, remote_path: str) -> None:
+    def _put(self, data: bytes, remote_path: str) -> Steps[None]:
         with _errors():
-            for _ in self._client.chunks("PUT", self._at("file", remote_path), bytes(data)):
-                pass
+            route = self._at("file", remote_path)
+            yield from consume(self._client.chunk_steps("PUT", route, bytes(data)), len)
 
-    @both
-    def write_text(self, data: str, remote_path: str) -> None:
+    @both_waiting
+    def write_text(self, data: str, remote_path: str) -> Steps[None]:
         """The same with text (UTF-8)."""
-        self.write_bytes(data.encode(), remote_path)
+        yield from self.write_bytes.steps(data.encode(), remote_path)
 
-    @both
-    def copy_from_local(self, local_path: Union[str, os.PathLike[str]], path: str) -> None:
+    @both_waiting
+    def copy_from_local(self, local_path: Union[str, os.PathLike[str]], path: str) -> Steps[None]:
         """Put a file of this machine into the sandbox."""
         with open(local_path, "rb") as file:
-            self.write_bytes(file.read(), path)
+            data = file.read()
+        yield from self.write_bytes.steps(data, path)
 
-    @both
-    def copy_to_local(self, path: str, local_path: Union[str, os.PathLike[str]]) -> None:
+    @both_waiting
+    def copy_to_local(self, path: str, local_path: Union[str, os.PathLike[str]]) -> Steps[None]:
         """Save a file of the sandbox here."""
         if is_modal():
             os.makedirs(os.path.dirname(os.path.abspath(local_path)), exist_ok=True)
         with _errors(), open(local_path, "wb") as file:
-            for piece in self._client.chunks("GET", self._at("file", path)):
-                file.write(piece)
+            yield from consume(self._client.chunk_steps("GET", self._at("file", path)), file.write)
 
     @both
     def list_files(self, path: str) -> list[FileInfo]:

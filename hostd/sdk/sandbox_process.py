@@ -18,7 +18,7 @@ from hostd.sdk.asking import ask_steps
 from hostd.sdk.interrupting import End, if_unwanted, in_steps, is_interrupted
 from hostd.sdk.options import whole_number
 from hostd.sdk.twin import both, both_waiting
-from hostd.sdk.waiting import Wait, finish, pause
+from hostd.sdk.waiting import Wait, consume, finish, pause
 
 if TYPE_CHECKING:
     from asyncio import AbstractEventLoop
@@ -243,9 +243,7 @@ class StreamWriter:
         """
         data, self._waiting = bytes(self._waiting), bytearray()
         eof = "?eof=1" if self._is_over else ""
-        for each in self._client.chunk_steps("POST", f"{self._path}{eof}", data):
-            if isinstance(each, Wait):
-                yield each
+        yield from consume(self._client.chunk_steps("POST", f"{self._path}{eof}", data), len)
 
 
 @refusing("attach")

@@ -10,19 +10,21 @@ from typing import TYPE_CHECKING
 from hostd.errors import AlreadyExistsError, ConflictError, Error, InvalidError
 from hostd.sdk.asking import ask
 from hostd.sdk.attached import resolved
-from hostd.sdk.building import build
+from hostd.sdk.building import build_steps
 from hostd.sdk.calling import Target
 from hostd.sdk.client import Client
 from hostd.sdk.context import environment_of
 from hostd.sdk.entry_module import bring_script, container_name
 from hostd.sdk.image import Image
 from hostd.sdk.image_entrypoint import warn_if_unused
+from hostd.sdk.interrupting import if_unwanted, in_steps
 from hostd.sdk.output import default_observer
 from hostd.sdk.payload import pack_function
 from hostd.sdk.recipe import build_request
 from hostd.sdk.source import Entry, of_function
 from hostd.sdk.steady import SteadyStream
 from hostd.sdk.upload import Contents
+from hostd.sdk.waiting import finish
 
 if TYPE_CHECKING:
     from types import TracebackType
@@ -32,6 +34,7 @@ if TYPE_CHECKING:
     from hostd.sdk.function import Function
     from hostd.sdk.output import Observer
     from hostd.sdk.stream import Stream
+    from hostd.sdk.waiting import Steps
 
 STOP_TIMEOUT_S = 10.0
 """Of the request that stops the app; the end of the stream stops it anyway."""
@@ -59,6 +62,9 @@ class AppRun:
         self._observer = observer
 
     def __enter__(self) -> App:
+        return finish(self._start())
+
+    def _start(self) -> Steps[App]:
         if self._app.session is not None:
             raise InvalidError(f"app {self._name} is running already")
         if os.environ.get("HOSTD_LOCAL") == "1":
@@ -74,10 +80,11 @@ class AppRun:
             environment=self._environment,
         )
         try:
-            session.start()
+            yield from session.start()
         except BaseException:
             client.close()
             raise
+        if_unwanted(lambda: session.stop("its client was cancelled while the app started"))
         return self._app
 
     def __exit__(
@@ -90,9 +97,7 @@ class AppRun:
             self._app.session.stop(_reason(error))
 
     async def __aenter__(self) -> App:
-        from hostd.sdk.interrupting import in_thread
-
-        app: App = await in_thread(self.__enter__)
+        app: App = (await in_steps(self._start())).result
         return app
 
     async def __aexit__(
@@ -133,13 +138,13 @@ class Session:
         self._stream: SteadyStream | None = None
         self.app_id = ""
 
-    def start(self) -> None:
+    def start(self) -> Steps[None]:
         """Make every function callable.
 
         Raises:
             Error: an image cannot be built, a file cannot be read, the host refuses.
         """
-        specs = self.prepare()
+        specs = yield from self.prepare()
         # First the stream, then the app: from its first moment on the app has an owner.
         self._stream = SteadyStream(
             self.client, on_logs=self._observer.logs, on_container=self._observer.container
@@ -150,11 +155,11 @@ class Session:
             self._stream.close()
             raise
 
-    def prepare(self) -> list[dict[str, object]]:
+    def prepare(self) -> Steps[list[dict[str, object]]]:
         """Build images and upload code; what the host must know of the functions."""
         if any(f.includes_source and f.__module__ == "__main__" for f in self._functions):
             bring_script()
-        image_ids = self._build_images()
+        image_ids = yield from self._build_images()
         specs = [self._spec(function, image_ids) for function in self._functions]
         self._contents.upload(self.client, self._observer)
         return specs
@@ -194,7 +199,7 @@ class Session:
     def _image_of(self, function: Function[Any, Any, Any]) -> Image:
         return function.image or self._default_image
 
-    def _build_images(self) -> dict[int, str]:
+    def _build_images(self) -> Steps[dict[int, str]]:
         """The id of every image in use, by the identity of its Image object."""
         images = {id(image): image for image in map(self._image_of, self._functions)}
         requests = {
@@ -207,7 +212,7 @@ class Session:
         for key, request in requests.items():
             text = json.dumps(request, sort_keys=True)
             if text not in built:
-                built[text] = build(
+                built[text] = yield from build_steps(
                     self.client,
                     request,
                     self._observer,

@@ -14,7 +14,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     import io
     import socket
-    from collections.abc import Generator, Iterator
+    from collections.abc import Callable, Generator, Iterator
     from typing import TypeVar, Union
 
     T = TypeVar("T")
@@ -23,7 +23,10 @@ if TYPE_CHECKING:
 
 
 class Wait:
-    """A pause, or a wait until a connection has something to read."""
+    """A pause, or a wait until a connection has something to read or takes more bytes.
+
+    A wait with a socket and without a reader is one for sending.
+    """
 
     def __init__(
         self,
@@ -34,15 +37,21 @@ class Wait:
         self.until_s = time.monotonic() + timeout_s
         self.sock = sock
         self._reader = reader
+        self.is_for_sending = sock is not None and reader is None
         self.has_passed = False
         """An event loop has waited for the whole time."""
 
     def is_over(self) -> bool:
         """Return whether the next step can go on at once. Does not block."""
-        if self.has_passed or self.sock is None or self._reader is None:
+        if self.has_passed or self.sock is None:
             return self.has_passed
+        import selectors
         import socket
 
+        if self._reader is None:
+            with selectors.DefaultSelector() as selector:
+                selector.register(self.sock, selectors.EVENT_WRITE)
+                return bool(selector.select(0))
         timeout_s = self.sock.gettimeout()
         try:
             self.sock.settimeout(0)
@@ -67,7 +76,19 @@ def pause(seconds: float) -> Steps[None]:
 
 def readable(sock: socket.socket, reader: io.BufferedReader) -> Steps[None]:
     """Let an event loop wait for the next bytes, as long as the socket's timeout allows."""
-    yield (wait := Wait(sock.gettimeout() or 0.0, sock, reader))
+    return _until_ready(Wait(sock.gettimeout() or 0.0, sock, reader))
+
+
+def send_all(sock: socket.socket, data: bytes) -> Steps[None]:
+    """Send bytes, and let an event loop wait whenever the other side takes none."""
+    rest = memoryview(data)
+    while rest:
+        yield from _until_ready(Wait(sock.gettimeout() or 0.0, sock))
+        rest = rest[sock.send(rest) :]
+
+
+def _until_ready(wait: Wait) -> Steps[None]:
+    yield wait
     if wait.has_passed:
         import socket
 
@@ -82,6 +103,18 @@ def finish(steps: Steps[T]) -> T:
     except StopIteration as end:
         result: T = end.value
         return result
+
+
+def consume(stream: Stream[T], take: Callable[[T], object]) -> Steps[None]:
+    """Pass each value of a stream to ``take``, and yield only the waits."""
+    try:
+        for each in stream:
+            if isinstance(each, Wait):
+                yield each
+            else:
+                take(each)
+    finally:
+        stream.close()
 
 
 def values(stream: Iterator[Union[T, Wait]]) -> Iterator[T]:

@@ -5,6 +5,7 @@ import queue
 import threading
 import time
 
+import psutil
 import pytest
 
 import hostd
@@ -74,6 +75,55 @@ def test_every_long_wait_is_without_a_thread_and_ends_with_its_result(daemon):
         "bye\n",
         0,
     )
+
+
+def test_a_full_input_is_waited_for_without_a_thread(box):
+    async def main():
+        script = "while [ ! -e /tmp/go ]; do sleep 0.05; done; wc -c"
+        count = await box.exec.aio("sh", "-c", script)
+        count.stdin.write(bytes(30_000_000))
+        count.stdin.write_eof()
+        tasks = await waiting_without_threads(count.stdin.drain.aio())
+        await box.filesystem.write_text.aio("", "/tmp/go")
+        await asyncio.gather(*tasks)
+        return await count.stdout.read.aio()
+
+    assert asyncio.run(main()) == "30000000\n"
+
+
+def test_whatever_builds_an_image_waits_for_it_without_a_thread(box):
+    def app_with(name):
+        app = hostd.App(name)
+        app.function(image=image, serialized=True, name="one")(lambda: 1)
+        return app
+
+    async def run(app):
+        async with app.run():
+            return await app.registered_functions["one"].remote.aio()
+
+    async def main():
+        tasks = await waiting_without_threads(
+            run(app_with("runs")),
+            app_with("deployed").deploy.aio(),
+            image.hydrate.aio(),
+            image.publish.aio("waited-for"),
+            box.mount_image.aio("/mnt/built", image),
+            hostd.Job.submit.aio("true", image=image, no_files=True),
+        )
+        async with asyncio.timeout(120):
+            while not all(each.done() for each in tasks):
+                for process in psutil.process_iter(["cmdline"]):
+                    if process.info["cmdline"] == ["sleep", seconds]:
+                        process.terminate()
+                await asyncio.wait(tasks, timeout=0.2)
+        return await asyncio.gather(*tasks)
+
+    seconds = f"300.{time.time_ns()}"  # No other process has this command, and no cache the step.
+    image = hostd.Image.debian_slim().run_commands(f"sleep {seconds} || true")
+    result, deployed, built, _, _, job = asyncio.run(main())
+    assert (result, deployed.app_id[:3], job.wait()["state"]) == (1, "ap-", "succeeded")
+    assert hostd.Image.from_name("waited-for").hydrate().object_id == built.object_id
+    assert box.filesystem.stat("/mnt/built/etc").is_dir()
 
 
 def test_a_cancelled_wait_loses_neither_a_line_nor_an_item(box):

@@ -57,7 +57,8 @@ def drafts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[JobDraft]:
     """Collect the jobs that would be submitted from an empty directory."""
     found: list[JobDraft] = []
 
-    def submit(_client: object, job: JobDraft, *_: object, **__: object) -> dict[str, Any]:
+    def submit(_client: object, job: JobDraft, *_: object, **__: object) -> Any:
+        yield from ()
         found.append(job)
         return {"id": "fc-1", "notes": []}
 
