@@ -19,9 +19,10 @@ import psutil
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from hostd.log import configure
-from tests.daemon_process import DaemonProcess, shared_data_dir
+from tests.daemon_process import CACHE, DaemonProcess, shared_data_dir
 
 configure("warning")  # Parts of hostd that run in this process would log among the figures.
+CACHE.mkdir(parents=True, exist_ok=True)  # Benchmarks make their temporary directories in it.
 
 
 def summary(seconds: Sequence[float], *, unit: str = "ms") -> dict[str, float]:
