@@ -313,6 +313,8 @@ def test_a_host_that_has_rebooted_needs_no_patience(lab, tmp_path):
     finally:
         host.program = program
     work.finish(asked)
+    host.stop()  # A later test would take the return to the true boot id for another reboot.
+    host.start()
     assert_untouched(lab, [])
 
 
@@ -363,6 +365,7 @@ def test_no_log_line_is_lost_or_doubled_by_faults_of_the_leader_and_the_network(
     stored = read_lines(host.client(), work.id, tail=1_000_000, follow=False)
     *lines, last = [each["text"] for each in stored if each["stream"] == "stdout"]
     assert len(lines) > 500
+    assert lines.count("line 1") == 1, host.hostctl("explain", work.id).stdout
     assert (lines, last) == ([f"line {n + 1}" for n in range(len(lines))], f"total {len(lines)}")
 
 
