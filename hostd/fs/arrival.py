@@ -42,8 +42,7 @@ async def have_index(
         return
     await fetcher.fetch(index)
     # The kernel parses it: nothing but what our own writer makes may come from elsewhere.
-    reader = await asyncio.to_thread(images.open_index, image)
-    await asyncio.to_thread(reader.validate)
+    await asyncio.to_thread(images.check_index, image)
 
 
 async def _have_patches(

@@ -21,17 +21,20 @@ A build step changes a few directories of a large image. What depends on a direc
 (their records, the names' table) is therefore kept with the directory's node, which trees
 share: writing 25,000 entries again takes a third of the first time.
 
-Bytes, not a stream: an index of 500,000 entries is about 120 MB, and its directories cannot be
-written before the place of every child is known.
+A directory is written when everything below it has its place, and is then forgotten. A tree whose
+nodes are read on demand (``view.py``) thus needs memory only for the directories on one path.
 """
 
 from __future__ import annotations
 
 import functools
+import io
 import itertools
+import shutil
 import stat
+from collections.abc import Callable, Collection
 from struct import Struct
-from typing import Final
+from typing import BinaryIO, Final
 
 import msgspec
 
@@ -73,9 +76,21 @@ def write_index(tree: Tree) -> bytes:
         InvalidError: the tree cannot be an image: a name or attribute that does not fit, a file
             without content, a directory in two places, a mark that belongs to layers.
     """
-    if not tree.root.is_dir:
-        raise InvalidError("the root of an image is not a directory")
-    return _Writer().write(tree.root)
+    out = io.BytesIO()
+    _Writer(out, io.BytesIO()).write(tree.root)
+    return out.getvalue()
+
+
+def stream_index(
+    tree: Tree, out: BinaryIO, spare: BinaryIO, count: Callable[[Collection[Node]], object]
+) -> None:
+    """Write what ``write_index`` returns to an empty file, for a tree without hard links.
+
+    Args:
+        spare: another empty file, for the blocks that belong at the end of the index.
+        count: is given the nodes of each directory once. They are not kept.
+    """
+    _StreamingWriter(out, spare, count).write(tree.root)
 
 
 class _Listing:
@@ -149,9 +164,9 @@ class _Listing:
 
 
 class _Directory:
-    """A directory whose inode has a place and whose content is written at the end."""
+    """A directory whose inode has a place and whose content is written after all below it."""
 
-    __slots__ = ("listing", "nids", "node", "offset", "parent_nid", "tail", "xattrs")
+    __slots__ = ("first_block", "listing", "nids", "node", "offset", "parent_nid", "tail", "xattrs")
 
     def __init__(self, node: Node, listing: _Listing) -> None:
         self.node = node
@@ -162,6 +177,8 @@ class _Directory:
         self.nids = [0] * len(listing.nodes)
         self.offset = 0
         self.parent_nid = 0
+        self.first_block = 0
+        """Among the blocks of all directories."""
 
     @property
     def is_inline(self) -> bool:
@@ -173,82 +190,106 @@ class _Directory:
 
 
 class _Writer:
-    """One image in the making: first every record gets its place, then directories are filled."""
+    """One image in the making. The directories' full blocks wait in ``spare`` until the end."""
 
-    def __init__(self) -> None:
-        self.out = bytearray(FIRST_OFFSET)
+    def __init__(self, out: BinaryIO, spare: BinaryIO) -> None:
+        self.out, self.spare = out, spare
+        self.end = out.write(bytes(FIRST_OFFSET))
+        self.inodes = self.spare_blocks = 0
         self.nid_of: dict[int, int] = {}
-        self.directories: dict[int, _Directory] = {}
+        self.directories: set[int] = set()
         self.nlink_of: dict[int, int] = {}
         self.behind: list[tuple[int, bytes]] = []
+        self.with_blocks: list[tuple[int, int]] = []
+        """Of each directory that has full blocks: its inode's offset, and its ``first_block``."""
 
-    def write(self, root: Node) -> bytes:
-        self._place_all(root)
-        out = self.out
+    def write(self, root: Node) -> None:
+        if not root.is_dir:
+            raise InvalidError("the root of an image is not a directory")
+        root_nid = self._place_all(root)
         for nid, count in self.nlink_of.items():
-            NLINK.pack_into(out, nid * SLOT + NLINK_OFFSET, count)
-        self._pad_to_block()
+            self._overwrite(nid * SLOT + NLINK_OFFSET, NLINK.pack(count))
+        self._pad_to(BLOCK)
         for offset, data in self.behind:
-            NLINK.pack_into(out, offset + UNION_OFFSET, len(out) // BLOCK)
-            out += data
-            self._pad_to_block()
-        for entry in self.directories.values():
-            self._fill(entry)
-        self._write_super(root)
-        return bytes(out)
+            self._overwrite(offset + UNION_OFFSET, NLINK.pack(self.end // BLOCK))
+            self.end += self.out.write(data)
+            self._pad_to(BLOCK)
+        for offset, first_block in self.with_blocks:
+            self._overwrite(offset + UNION_OFFSET, NLINK.pack(self.end // BLOCK + first_block))
+        self._write_super(root_nid, self.end // BLOCK + self.spare_blocks)
+        self.spare.seek(0)
+        shutil.copyfileobj(self.spare, self.out)
 
-    def _pad_to_block(self) -> None:
-        self.out += bytes(-len(self.out) % BLOCK)
+    def _overwrite(self, offset: int, data: bytes) -> None:
+        self.out.seek(offset)
+        self.out.write(data)
+        self.out.seek(self.end)
+
+    def _pad_to(self, unit: int) -> None:
+        self.end += self.out.write(bytes(-self.end % unit))
 
     def _append(self, record: bytes) -> int:
         """Put a record where it does not cross a block; returns its nid."""
-        out = self.out
-        end = len(out)
+        end = self.end
         start = (end + SLOT - 1) & -SLOT
         length = len(record)
         if BLOCK - (start & (BLOCK - 1)) < length <= BLOCK:
             start = (start + BLOCK - 1) & -BLOCK
-        out += bytes(start - end) + record
+        self.end += self.out.write(bytes(start - end) + record)
         return start // SLOT
 
     def _append_free(self, records: bytes) -> int:
         """Put records that may lie anywhere; returns the nid of the first."""
-        self.out += bytes(-len(self.out) % SLOT)
-        nid = len(self.out) // SLOT
-        self.out += records
+        self._pad_to(SLOT)
+        nid = self.end // SLOT
+        self.end += self.out.write(records)
         return nid
 
-    def _place_all(self, root: Node) -> None:
-        stack: list[tuple[Node, _Directory | None, int]] = [(root, None, 0)]
+    def _place_all(self, root: Node) -> int:
+        """Write every inode, and return the root's nid."""
+        top = self._place_directory(root, None, 0)
+        stack = [(top, iter(top.listing.below))]
         while stack:
-            node, parent, at = stack.pop()
-            entry = self._place_directory(node, parent, at)
-            listing = entry.listing
-            if listing.has_twins or not self.nid_of.keys().isdisjoint(listing.file_ids):
-                self._place_linked(entry)
+            entry, below = stack[-1]
+            if (at := next(below, None)) is None:
+                self._fill(stack.pop()[0])
             else:
-                self._place_files(entry)
-            nodes = listing.nodes
-            stack.extend((nodes[at], entry, at) for at in reversed(listing.below))
+                child = self._place_directory(entry.listing.nodes[at], entry, at)
+                stack.append((child, iter(child.listing.below)))
+        return top.offset // SLOT
 
     def _place_directory(self, node: Node, parent: _Directory | None, at: int) -> _Directory:
-        if id(node) in self.directories:
-            raise InvalidError("a directory stands in two places of a tree")
+        """Make room for a directory's inode, and write the inodes of its files."""
         if node.opaque or node.implicit:
             raise InvalidError("a directory has a mark that belongs to layers")
-        entry = _Directory(node, _listing(node))
+        entry = _Directory(node, self._listing_of(node))
         nid = self._append(bytes(entry.length))
-        entry.offset = nid * SLOT
+        entry.offset, entry.first_block = nid * SLOT, self.spare_blocks
+        self.spare_blocks += len(entry.listing.blocks) - entry.is_inline
+        self.inodes += 1
         if parent is None:
             entry.parent_nid = nid
         else:
             entry.parent_nid = parent.offset // SLOT
             parent.nids[at] = nid
-        self.directories[id(node)] = entry
+        self._place_children(entry)
         return entry
 
-    def _place_files(self, entry: _Directory) -> None:
-        """The usual case: no file of the directory has another name."""
+    def _listing_of(self, node: Node) -> _Listing:
+        if id(node) in self.directories:
+            raise InvalidError("a directory stands in two places of a tree")
+        self.directories.add(id(node))
+        return _listing(node)
+
+    def _place_children(self, entry: _Directory) -> None:
+        listing = entry.listing
+        if listing.has_twins or not self.nid_of.keys().isdisjoint(listing.file_ids):
+            self._place_linked(entry)
+        else:
+            self.nid_of.update(zip(listing.file_ids, self._place_files(entry), strict=True))
+
+    def _place_files(self, entry: _Directory) -> list[int]:
+        """The usual case: no file of the directory has another name. Returns their nids."""
         listing = entry.listing
         placed = []
         for record, behind in listing.tight:
@@ -259,10 +300,11 @@ class _Writer:
         if listing.free:
             base = self._append_free(listing.free)
             placed += [base + slot for slot in listing.free_slots[:-1]]
-        self.nid_of.update(zip(listing.file_ids, placed, strict=True))
         nids = entry.nids
         for at, nid in zip(listing.file_at, placed, strict=True):
             nids[at] = nid
+        self.inodes += len(placed)
+        return placed
 
     def _place_linked(self, entry: _Directory) -> None:
         """Some file has its inode already: it gets one more link."""
@@ -277,6 +319,7 @@ class _Writer:
                 is_tight = number < len(listing.tight)
                 nid = self._append(record) if is_tight else self._append_free(record)
                 self.nid_of[key] = nid
+                self.inodes += 1
                 if behind:
                     self.behind.append((nid * SLOT, behind))
             else:
@@ -289,29 +332,45 @@ class _Writer:
         blocks = listing.content(entry.offset // SLOT, entry.parent_nid, entry.nids)
         size = (len(blocks) - 1) * BLOCK + entry.tail
         inline = blocks.pop() if entry.is_inline else b""
-        start = len(self.out) // BLOCK if blocks else 0
-        for block in blocks:
-            self.out += block + bytes(-len(block) % BLOCK)
+        if blocks:
+            self.with_blocks.append((entry.offset, entry.first_block))
+            self.spare.seek(entry.first_block * BLOCK)
+            self.spare.writelines(block.ljust(BLOCK, b"\0") for block in blocks)
         inode = inode_bytes(
             entry.node,
             LAYOUT_INLINE if inline else LAYOUT_PLAIN,
             xattr_bytes=len(entry.xattrs),
             size=size,
-            union=start,
+            union=0,
             nlink=2 + len(listing.below),
         )
-        record = inode + entry.xattrs + inline
-        self.out[entry.offset : entry.offset + len(record)] = record
+        self._overwrite(entry.offset, inode + entry.xattrs + inline)
 
-    def _write_super(self, root: Node) -> None:
-        root_nid = self.directories[id(root)].offset // SLOT
-        inodes = len(self.directories) + len(self.nid_of)
-        SUPER.pack_into(
-            self.out, SUPER_OFFSET,
-            MAGIC, 0, FEATURE_COMPAT_MTIME, BLOCK_BITS, 0, root_nid, inodes,
-            0, 0, len(self.out) // BLOCK, 0, 0, bytes(16), bytes(16), FEATURE_INCOMPAT_CHUNKED_FILE,
+    def _write_super(self, root_nid: int, blocks: int) -> None:
+        fields = SUPER.pack(
+            MAGIC, 0, FEATURE_COMPAT_MTIME, BLOCK_BITS, 0, root_nid, self.inodes,
+            0, 0, blocks, 0, 0, bytes(16), bytes(16), FEATURE_INCOMPAT_CHUNKED_FILE,
             0, 0, 0, 0, 0, 0, 0, 0, 0, 0,
         )  # fmt: skip
+        self._overwrite(SUPER_OFFSET, fields)
+
+
+class _StreamingWriter(_Writer):
+    """Keeps no node, and so cannot tell whether two names are of one file."""
+
+    def __init__(
+        self, out: BinaryIO, spare: BinaryIO, count: Callable[[Collection[Node]], object]
+    ) -> None:
+        super().__init__(out, spare)
+        self._count = count
+
+    def _listing_of(self, node: Node) -> _Listing:
+        listing = _Listing(dict(node.children.items()))
+        self._count(listing.nodes)
+        return listing
+
+    def _place_children(self, entry: _Directory) -> None:
+        self._place_files(entry)
 
 
 def _listing(node: Node) -> _Listing:

@@ -16,7 +16,7 @@ from hostd.fs.arrival import have_pieces
 from hostd.fs.fetch import Fetcher
 from hostd.fs.image import ImageStore
 from hostd.fs.ownership import Owner
-from hostd.fs.patching import whole_tree
+from hostd.fs.patching import Change, save_plain
 from hostd.ids import Digest, ImageId
 
 LABEL, OWNED_LABEL = b"copy", b"user"
@@ -77,9 +77,9 @@ class Flats:
         volume = (manifest.volume or "").encode()[-12:]
         if owner is not None:
             return self._images.save_owned_copy(image, owner, OWNED_LABEL + volume)
-        tree, label = whole_tree(self._images, image, sync=False), LABEL + volume
-        return self._images.save(
-            tree, manifest.config, sync=False, volume=manifest.volume or "", label=label
+        name, label = manifest.volume or "", LABEL + volume
+        return save_plain(
+            self._images, image, Change(), manifest.config, sync=False, volume=name, label=label
         )
 
     def _is_here(self, copy: ImageId) -> bool:

@@ -16,28 +16,30 @@ from __future__ import annotations
 import functools
 import os
 import re
-import stat
 import threading
 from collections import OrderedDict
 from collections.abc import Callable, Collection, Iterator, Sequence
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Final, Literal, TypeVar
+from tempfile import TemporaryFile
+from typing import BinaryIO, Final, Literal, TypeVar
 
 import msgspec
 from blake3 import blake3
 
 from hostd.errors import BlobCorruptError, InvalidError, NotFoundError
-from hostd.fs.cas import CAS
+from hostd.fs.cas import CAS, PIECE_BYTES, hash_fd
 from hostd.fs.census import Census
-from hostd.fs.chunks import BIG_BLOB_MIN, ChunkList, ChunkStore
+from hostd.fs.chunks import ChunkList, ChunkStore
 from hostd.fs.durable import storage_errors, sync_directory
-from hostd.fs.erofs import write_index
-from hostd.fs.erofs_format import INLINE_MAX, SUPER_OFFSET, is_file_with_blob
+from hostd.fs.erofs import stream_index, write_index
+from hostd.fs.erofs_format import INLINE_MAX, SUPER_OFFSET
 from hostd.fs.index import IndexReader
 from hostd.fs.ownership import Owner
 from hostd.fs.patches import Patches, PatchStore
+from hostd.fs.summary import Summary
 from hostd.fs.tree import Node, Tree, blob_file, directory, place, small_file, symlink
+from hostd.fs.view import View
 from hostd.ids import Digest, ImageId, hex_of, image_id
 from hostd.model import ImageConfig
 
@@ -162,13 +164,60 @@ class ImageStore:
         if label:
             data = b"".join((data[:_LABEL_OFFSET], label, data[_LABEL_OFFSET + len(label) :]))
         index = self.cas.put_bytes(data, sync=sync)
-        manifest = self._describe(tree, index, len(data), config, python)
+        manifest = self._describe(Summary.of_tree(tree), index, len(data), config, python)
         manifest = msgspec.structs.replace(manifest, volume=volume or msgspec.UNSET)
         name = self.save_manifest(manifest, sync=sync)
         if not label:  # The tree from which the next one is made shall stay.
             with self._lock:
                 self._remember_tree(name, tree)
         return name
+
+    def save_streamed(
+        self, tree: Tree, config: ImageConfig, *, sync: bool, volume: str, label: bytes
+    ) -> ImageId:
+        """As ``save``, for a tree without hard links whose nodes are read on demand (``View``).
+
+        The memory that this needs depends on the largest directory, and little on the rest.
+        """
+        summary = Summary(tree.root)
+        with self._streamed(tree, summary.add) as file, self.cas.writer(sync=sync) as blob:
+            file.seek(_LABEL_OFFSET)
+            file.write(label)
+            file.seek(0)
+            while piece := file.read(PIECE_BYTES):
+                blob.write(piece)
+            index = blob.commit()
+        manifest = self._describe(summary, index, blob.size, config, None)
+        manifest = msgspec.structs.replace(manifest, volume=volume or msgspec.UNSET)
+        return self.save_manifest(manifest, sync=sync)
+
+    @contextmanager
+    def _streamed(
+        self, tree: Tree, count: Callable[[Collection[Node]], object]
+    ) -> Iterator[BinaryIO]:
+        """Yield a temporary file with the tree's index."""
+        scratch = os.path.dirname(self.cas.scratch_name())
+        with storage_errors(), TemporaryFile(dir=scratch) as file:
+            with TemporaryFile(dir=scratch) as spare:
+                stream_index(tree, file, spare, count)
+            file.flush()
+            yield file
+
+    def is_streamed(self, name: ImageId) -> bool:
+        """Whether a plain image is too large to be read as a whole, and has no hard links."""
+        entries = self.manifest(name).entries
+        return entries > TREE_ENTRIES_MAX and self.open_index(name).inodes == entries + 1
+
+    def check_index(self, name: ImageId) -> None:
+        """Raise BlobCorruptError unless a plain image's index is just as hostd would write it."""
+        reader = self.open_index(name)
+
+        def is_as_streamed() -> bool:
+            with self._streamed(View(reader, ()).tree, len) as file:
+                written = hash_fd(file.fileno(), os.fstat(file.fileno()), may_shrink=True)
+            return written == hex_of(Digest(self.manifest(name).index))
+
+        reader.validate(is_as_streamed if self.is_streamed(name) else None)
 
     def save_owned_copy(self, name: ImageId, owner: Owner, label: bytes) -> ImageId:
         """Store a copy of a plain image in which all files have one owner; as ``save``."""
@@ -276,7 +325,7 @@ class ImageStore:
         if reader is not None and reader.is_current and self.cas.is_verified(index):
             return reader
         os.close(self.cas.open(index))
-        reader = IndexReader(self.index_path(name))
+        reader = IndexReader(self.index_path(name), names_max=TREE_ENTRIES_MAX)
         with self._lock:
             _remember(self._readers, name, reader, READERS_MAX)
         return reader
@@ -406,22 +455,19 @@ class ImageStore:
         )
 
     def _describe(
-        self, tree: Tree, index: Digest, index_bytes: int, config: ImageConfig, python: str | None
+        self, summary: Summary, index: Digest, size: int, config: ImageConfig, python: str | None
     ) -> ImageManifest:
-        entries, files, has_xattrs = _files(tree.root)
-        sizes = {node.digest: node.size for node in files if is_file_with_blob(node)}
-        big = sorted((d, n) for d, n in sizes.items() if d is not None and n >= BIG_BLOB_MIN)
         return ImageManifest(
             index=index,
-            index_bytes=index_bytes,
-            entries=entries,
-            size_bytes=sum(node.size for node in files),
-            blobs=len(sizes),
+            index_bytes=size,
+            entries=summary.entries,
+            size_bytes=summary.size_bytes,
+            blobs=len(summary.blobs),
             big_files=tuple(
-                BigFile(digest=d, size_bytes=size, chunks=self.chunks.of(d).hashes)
-                for d, size in big
+                BigFile(digest=name, size_bytes=size_bytes, chunks=self.chunks.of(name).hashes)
+                for name, size_bytes in sorted(summary.big_blobs.items())
             ),
-            xattrs=has_xattrs,
+            xattrs=summary.has_xattrs,
             config=config,
             python=python,
         )
@@ -486,25 +532,6 @@ def _remember(cache: OrderedDict[ImageId, _V], name: ImageId, value: _V, limit: 
     cache.move_to_end(name)
     while len(cache) > limit:
         cache.popitem(last=False)
-
-
-def _files(root: Node) -> tuple[int, Collection[Node], bool]:
-    """How many names there are below, every regular file once, and whether there are xattrs."""
-    files: dict[int, Node] = {}
-    entries = 0
-    has_xattrs = bool(root.xattrs)
-    stack = [root]
-    while stack:
-        children = stack.pop().children
-        entries += len(children)
-        for node in children.values():
-            kind = node.mode & 0o170000
-            has_xattrs = has_xattrs or bool(node.xattrs)
-            if kind == stat.S_IFREG:
-                files[id(node)] = node
-            elif kind == stat.S_IFDIR:
-                stack.append(node)
-    return entries, files.values(), has_xattrs
 
 
 def _settled(node: Node, below: Node | None) -> Node:

@@ -17,7 +17,7 @@ import os
 import stat
 import struct
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
@@ -29,6 +29,8 @@ from hostd.ids import Digest, is_digest
 
 NAMES_MAX = 400_000
 """Directory entries kept parsed by one reader, about 170 bytes each; the oldest go first."""
+RESIDENT_NAMES_MAX = 50_000
+"""After so many names a reader unmaps the pages that it has touched. They stay cached."""
 _TYPES = {number: kind for kind, number in erofs.FILE_TYPES.items()}
 _HEAD = struct.Struct("<HHHHQI")
 _DOTS = (b".", b"..")
@@ -49,8 +51,8 @@ class Attributes(NamedTuple):
 class IndexReader:
     """One index, open for reading; may be used from several threads."""
 
-    def __init__(self, path: Path) -> None:
-        """Open an index.
+    def __init__(self, path: Path, *, names_max: int | None = None) -> None:
+        """Open an index, and keep up to ``names_max`` names parsed in place of ``NAMES_MAX``.
 
         Raises:
             BlobCorruptError: it is not an EROFS image of ours.
@@ -68,7 +70,8 @@ class IndexReader:
         self.root_nid: int = fields[5]
         self.inodes: int = fields[6]
         self._names: dict[int, dict[bytes, tuple[int, int]]] = {}
-        self._names_count = 0
+        self._names_count = self._names_read = 0
+        self._names_max = names_max or NAMES_MAX
         self._lock = threading.Lock()
 
     @property
@@ -228,27 +231,33 @@ class IndexReader:
                 children[name] = node
         return Tree(root)
 
-    def validate(self) -> None:
+    def validate(self, is_as_written: Callable[[], bool] | None = None) -> None:
         """Check that the file is what ``write_index`` makes, byte for byte.
 
         First every offset, name, type and redirect is checked, which also proves that directories
         form a tree; then the tree is written again and compared, which leaves no room for anything
         that only another reader would see.
 
+        Args:
+            is_as_written: does the second part in another way than with the whole tree in memory.
+
         Raises:
             BlobCorruptError: it is not; the text names the place.
         """
         try:
             self._check_directories()
-            written = write_index(self.to_tree())
+            is_right = (is_as_written or self._is_as_written)()
         except (struct.error, LookupError, ValueError, OverflowError) as error:
             raise BlobCorruptError(
                 f"index {self.path} has an offset outside itself: {error}"
             ) from error
         except InvalidError as error:
             raise BlobCorruptError(f"index {self.path}: {error}") from error
-        if written != self._map[:]:
+        if not is_right:
             raise BlobCorruptError(f"index {self.path} is not in the form that hostd writes")
+
+    def _is_as_written(self) -> bool:
+        return write_index(self.to_tree()) == self._map[:]
 
     def _layout(self, nid: int) -> int:
         return int.from_bytes(self._map[nid * erofs.SLOT : nid * erofs.SLOT + 2], "little") >> 1
@@ -271,7 +280,7 @@ class IndexReader:
         with self._lock:
             self._names[nid] = names
             self._names_count += len(names)
-            while self._names_count > NAMES_MAX and len(self._names) > 1:
+            while self._names_count > self._names_max and len(self._names) > 1:
                 oldest = next(iter(self._names))
                 self._names_count -= len(self._names.pop(oldest))
         return names
@@ -281,6 +290,10 @@ class IndexReader:
         names: dict[bytes, tuple[int, int]] = {}
         for start in range(0, len(data), erofs.BLOCK):
             names.update(_parse_block(data[start : start + erofs.BLOCK]))
+        self._names_read += len(names)
+        if self._names_read > RESIDENT_NAMES_MAX:
+            self._names_read = 0
+            self._map.madvise(mmap.MADV_DONTNEED)
         return names
 
     def node(self, nid: int) -> Node:

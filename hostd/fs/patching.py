@@ -2,12 +2,14 @@
 
 The newest patches are merged whenever one is less than twice as long as the next, so there are few.
 A new index is written when the patches have grown to a quarter of the old one. Both cost about as
-much as the changes that led there, times the logarithm of their number.
+much as the changes that led there, times the logarithm of their number. Patches are held in memory,
+so there is also a fixed limit to their length.
 """
 
 from __future__ import annotations
 
 import stat
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -24,6 +26,8 @@ from hostd.model import ImageConfig
 
 PATCHED_BYTES_MIN: Final = 16 << 10
 """Patches may be so long whatever the index is."""
+PATCHED_BYTES_MAX: Final = 8 << 20
+"""About 70,000 files."""
 ROW_BYTES_MIN: Final = 32
 
 
@@ -100,7 +104,8 @@ def save_patched(images: ImageStore, image: ImageId, change: Change, volume: str
 
     def is_too_long(size: int, *others: Patch) -> bool:
         whole_bytes = manifest.index_bytes + sum(each.pieced_bytes for each in (*parts, *others))
-        return size + sum(each.size for each in parts) > max(PATCHED_BYTES_MIN, whole_bytes // 4)
+        limit = min(max(PATCHED_BYTES_MIN, whole_bytes // 4), PATCHED_BYTES_MAX)
+        return size + sum(each.size for each in parts) > limit
 
     has_shrunk = entries < base.entries // 2
     if change.has_hard_links or has_shrunk or is_too_long(ROW_BYTES_MIN * len(change.placed)):
@@ -136,10 +141,42 @@ def whole_tree(images: ImageStore, image: ImageId, *more: Node, sync: bool) -> T
     Raises:
         BlobMissingError, BlobCorruptError: of a piece.
     """
-    tree, patch = images.tree(images.base_of(image)), None
+    tree, patch = images.tree(images.base_of(image)), _one_patch(images, image, more, sync=sync)
+    return tree if patch is None else merge_layer(tree, Tree(patch))
+
+
+def _one_patch(
+    images: ImageStore, image: ImageId, more: Sequence[Node], *, sync: bool
+) -> Node | None:
+    patch = None
     for layer in (*images.patches_of(image), *more):
         patch = composed(patch, layer)
-    return tree if patch is None else merge_layer(tree, Tree(joined(images.cas, patch, sync=sync)))
+    return None if patch is None else joined(images.cas, patch, sync=sync)
+
+
+def save_plain(
+    images: ImageStore,
+    image: ImageId,
+    change: Change,
+    config: ImageConfig,
+    *,
+    sync: bool,
+    volume: str,
+    label: bytes = b"",
+) -> ImageId:
+    """Store an image with its patches and a change in one new index; its pieces must be here.
+
+    A large image is never in memory as a whole, unless it has hard links. The keywords are those of
+    ``ImageStore.save``.
+    """
+    more = () if change.patch is None else (change.patch,)
+    base = images.base_of(image)
+    if change.has_hard_links or not images.is_streamed(base):
+        tree = whole_tree(images, image, *more, sync=sync)
+        return images.save(tree, config, sync=sync, volume=volume, label=label)
+    patch = _one_patch(images, image, more, sync=sync)
+    tree = View(images.open_index(base), () if patch is None else (patch,)).tree
+    return images.save_streamed(tree, config, sync=sync, volume=volume, label=label)
 
 
 def save_with_pieces(images: ImageStore, tree: Tree, config: ImageConfig) -> ImageId:

@@ -5,24 +5,28 @@ from __future__ import annotations
 import threading
 import time
 
+from hostd.fs.hash_table import HashTable
+
 
 class Recent:
-    """Remembers each key for at least ``keep_s`` and at most twice that. Thread-safe."""
+    """Remembers each 32-byte hash for at least ``keep_s`` and at most twice that. Thread-safe."""
 
     def __init__(self, keep_s: float) -> None:
         self._keep_s = keep_s
         self._since_s = time.monotonic()
         self._lock = threading.Lock()
-        self._now: set[bytes] = set()
-        self._before: set[bytes] = set()
+        self._now, self._before = HashTable(32, 0), HashTable(32, 0)
 
     def add(self, key: bytes) -> None:
         """The key is seen now."""
-        if time.monotonic() - self._since_s > self._keep_s:
-            with self._lock:
-                if time.monotonic() - self._since_s > self._keep_s:
-                    self._before, self._now, self._since_s = self._now, set(), time.monotonic()
-        self._now.add(key)
+        is_due = time.monotonic() - self._since_s > self._keep_s
+        if not is_due and self._now.get(key) is not None:
+            return
+        with self._lock:
+            if time.monotonic() - self._since_s > self._keep_s:
+                self._before, self._since_s = self._now, time.monotonic()
+                self._now = HashTable(32, 0)
+            self._now.update([(key, b"")])
 
     def __contains__(self, key: bytes) -> bool:
-        return key in self._now or key in self._before
+        return self._now.get(key) is not None or self._before.get(key) is not None

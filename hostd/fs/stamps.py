@@ -19,7 +19,7 @@ import ctypes
 import os
 import sys
 import threading
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from struct import Struct
 from typing import Final
@@ -27,13 +27,17 @@ from typing import Final
 from blake3 import blake3
 
 from hostd import libc
+from hostd.fs.hash_table import HashTable
 
 _RECORD: Final = Struct("<32s32s")
 STAMP: Final = Struct("<QQqq")
 _REWRITE_FACTOR: Final = 4
 _REWRITE_BYTES_MIN: Final = 1 << 20
 """The file is written anew when it is both over 1 MiB and 4 times what it says."""
+_READ_BYTES: Final = 1 << 20
 _ERA: Final = b"\xff" * 32
+_EARLIER, _LATELY = b"e", b"l"
+"""In memory, one of these follows each stamp. It says whether the blob was hashed in this era."""
 
 _STATX_MNT_ID_UNIQUE: Final = 0x4000
 _STATX_BYTES: Final = 256
@@ -63,10 +67,7 @@ def stamp_of(status: os.stat_result) -> bytes:
 
 
 class Stamps:
-    """The stamps of verified blobs, by the 32 bytes of their hash. Thread-safe.
-
-    About 230 bytes of memory for each blob.
-    """
+    """The stamps of verified blobs, by the 32 bytes of their hash. Thread-safe."""
 
     def __init__(self, path: Path, era: bytes | None = None) -> None:
         self._path = path
@@ -74,29 +75,29 @@ class Stamps:
         self._era_began = False
         """The file says so."""
         self._lock = threading.Lock()
-        self._known: dict[bytes, bytes] = {}
+        self._known = HashTable(32, STAMP.size + 1)
         self._is_loaded = False
         self._inode = self._offset = 0
         """How far the file was read."""
-        self._lately: set[bytes] = set()
-        """Hashed in this era, by any process."""
+        self._age = _EARLIER
+        """Of the records from there on."""
         self._held: list[tuple[bytes, bytes]] = []
 
     def is_known(self, key: bytes) -> bool:
         """Whether there is any stamp of this blob: without one it needs no look at its file."""
-        return key in self._load()
+        return self._load().get(key) is not None
 
     def is_verified(self, key: bytes, stamp: bytes) -> bool:
         """Whether some process found these very bytes whole, whenever that was."""
-        return self._load().get(key) == stamp
+        return (self._load().get(key) or b"")[:-1] == stamp
 
     def is_verified_lately(self, key: bytes, stamp: bytes) -> bool:
         """Whether one did since the file system was mounted."""
-        return self._load().get(key) == stamp and key in self._lately
+        return self._load().get(key) == stamp + _LATELY
 
     def was_hashed_lately(self, key: bytes) -> bool:
         """Whether the blob was hashed since then; says nothing of later changes."""
-        return key in self._load() and key in self._lately
+        return (self._load().get(key) or b"").endswith(_LATELY)
 
     def record(self, pairs: Iterable[tuple[bytes, bytes]], *, persist: bool = True) -> None:
         """Note stamps of blobs that this process has just hashed (or written).
@@ -107,8 +108,7 @@ class Stamps:
         pairs = list(pairs)
         known = self._load()
         with self._lock:
-            known.update(pairs)
-            self._lately.update(key for key, _ in pairs)
+            known.update((key, stamp + _LATELY) for key, stamp in pairs)
             if not persist:
                 self._held += pairs
             elif pairs:
@@ -124,8 +124,7 @@ class Stamps:
         """The blob is gone or damaged."""
         known = self._load()
         with self._lock:
-            known.pop(key, None)
-            self._lately.discard(key)
+            known.discard(key)
 
     def __len__(self) -> int:
         return len(self._load())
@@ -136,7 +135,7 @@ class Stamps:
         with self._lock:
             self._read_on()
 
-    def _load(self) -> dict[bytes, bytes]:
+    def _load(self) -> HashTable:
         if not self._is_loaded:
             with self._lock:
                 if not self._is_loaded:
@@ -155,34 +154,43 @@ class Stamps:
             with self._path.open("rb") as file:
                 status = os.fstat(file.fileno())
                 if status.st_ino != self._inode:  # It was written anew.
-                    self._inode, self._offset = status.st_ino, 0
+                    self._inode, self._offset, self._age = status.st_ino, 0, _EARLIER
                 file.seek(self._offset)
-                data = file.read()
+                while len(data := file.read(_READ_BYTES)) == _READ_BYTES:
+                    self._take_in(data)
         except OSError:
             return 0
-        size = self._offset + len(data)
-        data = data[: len(data) // _RECORD.size * _RECORD.size]
+        cut = len(data) % _RECORD.size
+        self._take_in(data[: len(data) - cut])
+        return self._offset + cut
+
+    def _take_in(self, data: bytes) -> None:
+        """Learn the whole records that follow those that were read so far."""
+        start = data.find(_ERA + self._era) if self._age == _EARLIER else -1
+        if start >= 0 and not start % _RECORD.size:
+            self._take_records(data[:start])
+            self._era_began, self._age = True, _LATELY
+            data = data[start:]
+        self._take_records(data)
+
+    def _take_records(self, data: bytes) -> None:
+        age, records = self._age, _RECORD.iter_unpack(data)
+        self._known.update((key, stamp + age) for key, stamp in records if key != _ERA)
         self._offset += len(data)
-        if not self._era_began and (start := data.find(_ERA + self._era)) >= 0:
-            self._era_began = True
-            self._lately |= dict(_RECORD.iter_unpack(data[start:])).keys()
-        elif self._era_began:
-            self._lately |= dict(_RECORD.iter_unpack(data)).keys()
-        self._known.update(_RECORD.iter_unpack(data))
-        self._known.pop(_ERA, None)
-        return size
 
     def _rewrite(self) -> None:
         """Start the file anew; what another process appends meanwhile is lost, which is safe."""
+
+        def records(age: bytes) -> Iterator[bytes]:
+            return (key + found[:-1] for key, found in self._known.items() if found.endswith(age))
+
         fresh = self._path.with_suffix(f".{os.getpid()}")
-        known = self._known
-        earlier = {key: stamp for key, stamp in known.items() if key not in self._lately}
-        lately = {key: known[key] for key in self._lately if key in known}
-        if self._era_began:
-            earlier[_ERA] = self._era
-        records = (*earlier.items(), *lately.items())
         try:
-            fresh.write_bytes(b"".join(key + stamp for key, stamp in records))
+            with fresh.open("wb") as file:
+                file.writelines(records(_EARLIER))
+                if self._era_began:
+                    file.write(_ERA + self._era)
+                file.writelines(records(_LATELY))
             fresh.replace(self._path)
         except OSError:
             fresh.unlink(missing_ok=True)

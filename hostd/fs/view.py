@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import stat
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, ItemsView, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, cast
 
@@ -17,7 +17,7 @@ SEARCHES_MAX: Final = 64
 
 
 class View:
-    """For one reader and a short time: it keeps every node that it has made."""
+    """For one reader and a short time: it keeps every node that was asked for by name."""
 
     def __init__(self, index: IndexReader, patches: Sequence[Node]) -> None:
         """``patches`` come oldest first."""
@@ -59,12 +59,18 @@ class _Children(Mapping[bytes, Node]):
 
     def __getitem__(self, name: bytes) -> Node:
         if name not in self._found:
-            self._found[name] = self._find(name)
+            self._found[name] = self._find(name, self._search)
         if (node := self._found[name]) is None:
             raise KeyError(name)
         return node
 
-    def _find(self, name: bytes) -> Node | None:
+    def _search(self, name: bytes) -> int | None:
+        if self._nid is None:
+            return None
+        index, is_busy = self._view.index, len(self._found) > SEARCHES_MAX
+        return (index.lookup if is_busy else index.search)(self._nid, name)
+
+    def _find(self, name: bytes, nid_of: Callable[[bytes], int | None]) -> Node | None:
         layers: list[Node] = []
         for node in (each.children[name] for each in self._layers if name in each.children):
             if not node.is_dir:
@@ -72,16 +78,30 @@ class _Children(Mapping[bytes, Node]):
             layers.append(node)
             if node.opaque:
                 return _directory(self._view, layers, None)
-        index, nid = self._view.index, None
-        if self._nid is not None:
-            is_busy = len(self._found) > SEARCHES_MAX
-            nid = (index.lookup if is_busy else index.search)(self._nid, name)
+        index, nid = self._view.index, nid_of(name)
         if nid is None or stat.S_ISDIR((attributes := index.stat(nid)).mode):
             return _directory(self._view, layers, nid) if layers or nid is not None else None
         if layers:
             return _directory(self._view, layers, None)
         self._view.saw_hard_link |= attributes.nlink > 1
         return index.node(nid)
+
+    def items(self) -> ItemsView[bytes, Node]:
+        """Read all children at once. The view does not keep them, so a walk needs little memory."""
+        index, found = self._view.index, {}
+        patched = {name for layer in self._layers for name in layer.children}
+        nids = {}
+        for name, nid, kind in () if self._nid is None else index.readdir(self._nid):
+            if name in patched:
+                nids[name] = nid
+            elif kind == stat.S_IFDIR:
+                found[name] = _directory(self._view, (), nid)
+            else:
+                found[name] = index.node(nid)
+        for name in patched:
+            if (node := self._find(name, nids.get)) is not None:
+                found[name] = node
+        return found.items()
 
     def __iter__(self) -> Iterator[bytes]:
         is_there: dict[bytes, bool] = {}

@@ -23,7 +23,8 @@ from hostd.fs.tree import Node, Tree, directory, facts_of, place, split, whiteou
 ROOT_MODE: Final = 0o777
 """Of an empty volume: containers run as any user."""
 ENTRIES_MAX: Final = 4_000_000
-"""Uploads may fill a volume with so many names. Writing an index takes memory for each of them."""
+"""Uploads may fill a volume with so many names. A host keeps about 200 bytes in memory for each
+blob, and the index of so many names has about a gigabyte."""
 SETTLED_NS: Final = 50_000_000
 """A file written so shortly before it was read may change again within the same time stamp."""
 

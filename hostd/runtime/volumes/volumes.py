@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from hostd.clock import Clock
 from hostd.errors import ConflictError, Error
 from hostd.fs import Node, Tree
-from hostd.fs.patching import change_of, save_patched, view_of, whole_tree
+from hostd.fs.patching import Change, change_of, save_patched, save_plain, view_of
 from hostd.fs.volume_space import Space, measure
 from hostd.fs.volumes import empty_volume
 from hostd.ids import ImageId
@@ -125,20 +125,19 @@ class VolumeWriter:
         images = self._images
         may_patch = self._store.all_hosts_know(3)
 
-        def patch() -> ImageId | Node:
+        def patch() -> ImageId | Change:
             view = view_of(images, image)
             change = change_of(view, edit(view.tree))
             if change.patch is None:
                 return image
-            return (may_patch and save_patched(images, image, change, volume_id)) or change.patch
+            return (may_patch and save_patched(images, image, change, volume_id)) or change
 
-        def rewrite(layer: Node) -> ImageId:
-            tree = whole_tree(images, image, layer, sync=True)
-            return images.save(tree, ImageConfig(), volume=volume_id)
+        def rewrite(change: Change) -> ImageId:
+            return save_plain(images, image, change, ImageConfig(), sync=True, volume=volume_id)
 
         await self._have(image)
         done = await asyncio.to_thread(patch)
-        if not isinstance(done, Node):
+        if not isinstance(done, Change):
             return done
         if self._fs is not None:
             await self._fs.have_pieces(image)

@@ -16,9 +16,16 @@ from hostd.fs.batch import Batch
 from hostd.fs.census import Census
 from hostd.fs.index import IndexReader
 from hostd.fs.patches import Patch
-from hostd.fs.patching import change_of, save_patched, save_with_pieces, view_of, whole_tree
+from hostd.fs.patching import (
+    change_of,
+    save_patched,
+    save_plain,
+    save_with_pieces,
+    view_of,
+    whole_tree,
+)
 from hostd.fs.pieces import stored_file
-from hostd.fs.tree import blob_file, differences, place, small_file, whiteout
+from hostd.fs.tree import blob_file, differences, place, small_file, symlink, whiteout
 from hostd.fs.view import View
 from hostd.fs.volume_space import measure
 from hostd.model import ImageConfig
@@ -42,8 +49,8 @@ def commit(images, image, layer):
     change = change_of(view_of(images, image), layer)
     if change.patch is None:
         return image
-    return save_patched(images, image, change, "vo-1") or images.save(
-        whole_tree(images, image, change.patch, sync=False), ImageConfig(), volume="vo-1"
+    return save_patched(images, image, change, "vo-1") or save_plain(
+        images, image, change, ImageConfig(), sync=False, volume="vo-1"
     )
 
 
@@ -83,6 +90,47 @@ def test_every_version_has_the_files_sums_and_blobs_of_its_layers(images, seed, 
         assert set(images.blobs(image)) == wanted == set(census.lacking(image))
         depths.add(len(images.patches_of(image)))
     assert {1, 2} <= depths
+
+
+def test_a_large_image_is_rewritten_without_its_tree_and_gets_the_same_id(images, monkeypatch):
+    monkeypatch.setattr("hostd.fs.image.TREE_ENTRIES_MAX", 100)
+    dice, blobs = random.Random(1), [images.cas.put_bytes(bytes([n]) * 2000) for n in range(30)]
+    files = {f"{n % 3}/{n}": blob_file(blobs[n % 30], 2000) for n in range(1_500)}
+    files["link"] = symlink(b"x" * 4_090)  # Its target does not fit beside its inode.
+    tree = merge_layer(Tree(), Tree(layer_of(**files)))
+    image = images.save(tree, ImageConfig())
+    monkeypatch.setattr(images, "tree", None)
+    for _ in range(20):
+        for _ in range(3):
+            layer = random_layer(dice, blobs)
+            tree, image = merge_layer(tree, Tree(layer)), commit(images, image, layer)
+        for label in (b"copy", b""):
+            saving = {"sync": False, "volume": "vo-1", "label": label}
+            plain = save_plain(images, image, patching.Change(), ImageConfig(), **saving)
+            assert plain == images.save(tree, ImageConfig(), **saving)
+        image = plain
+        images.check_index(image)
+
+
+def test_a_large_index_that_is_not_in_our_form_is_refused(images, monkeypatch):
+    monkeypatch.setattr("hostd.fs.image.TREE_ENTRIES_MAX", 1)
+    tree = merge_layer(Tree(), Tree(layer_of(a=small_file(b"1"), b=small_file(b"2"))))
+    image = images.save(tree, ImageConfig(), label=b"other")
+    assert images.is_streamed(image)
+    with pytest.raises(BlobCorruptError, match="not in the form"):
+        images.check_index(image)
+
+
+def test_hard_links_stay_in_a_large_image(images, monkeypatch):
+    monkeypatch.setattr("hostd.fs.image.TREE_ENTRIES_MAX", 1)
+    monkeypatch.setattr(patching, "PATCHED_BYTES_MAX", 0)
+    image = commit(images, images.save(Tree(), ImageConfig()), layer_of(**{"d/e": small_file(b"")}))
+    twin = small_file(b"12345")
+    for layer in (layer_of(a=twin, b=twin), layer_of(c=small_file(b"1"))):
+        image = commit(images, image, layer)
+        images.check_index(image)
+        tree = images.open_index(image).to_tree()
+        assert tree.lookup(b"a") is tree.lookup(b"b")
 
 
 @pytest.mark.parametrize("per_directory", [pytest.param(100, marks=pytest.mark.long), 10**6])

@@ -16,6 +16,7 @@ from hostd.errors import TimeoutError
 from hostd.fs import CAS, DirectorySource, Fetcher, ImageStore, StoreKeeper, Tree
 from hostd.fs.chunks import BIG_BLOB_MIN, ChunkStore
 from hostd.fs.garbage import Needed
+from hostd.fs.recent import Recent
 from hostd.ids import Digest, ImageId
 from hostd.model import ImageConfig
 
@@ -62,7 +63,10 @@ class Host:
         # A file's ctime cannot be set: the test lives some days later instead.
         later = time.time_ns() + OLD_S * 10**9
         monkeypatch.setattr("time.time_ns", lambda: later)
-        self.cas._wanted._now.clear()
+        self.forget_what_was_wanted()
+
+    def forget_what_was_wanted(self) -> None:
+        self.cas._wanted = Recent(3600)
 
     def image(self, name: bytes) -> ImageId:
         tree = Tree()
@@ -83,7 +87,7 @@ def host(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Host:
 
 async def test_collection_deletes_what_nobody_needs_and_nothing_else(host: Host) -> None:
     loose, kept = host.cas.put_bytes(b"loose" * 999), host.cas.put_bytes(b"kept" * 999)
-    host.cas._wanted._now.clear()
+    host.forget_what_was_wanted()
     host.roots.images, host.roots.blobs = {host.new}, {kept}
     plan = await host.keeper.collect(dry_run=True)
     assert (plan.blobs, plan.images) == (6, 1)
@@ -100,7 +104,7 @@ async def test_collection_deletes_what_nobody_needs_and_nothing_else(host: Host)
 async def test_young_blobs_and_those_somebody_asked_for_stay(host: Host) -> None:
     assert (await host.keeper.collect(grace_s=2 * OLD_S)).blobs == 0
     loose = host.cas.put_bytes(b"loose" * 999)
-    host.cas._wanted._now.clear()
+    host.forget_what_was_wanted()
     assert host.cas.put_bytes(b"loose" * 999) == loose, "a build finds its content here already"
     await host.keeper.collect()
     assert host.cas.has(loose)
