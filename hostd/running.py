@@ -255,6 +255,7 @@ def _leader_loops(daemon: Assembly) -> list[Loop]:
         partial(past.gather, cluster, state.history, daemon.metrics),
         Housekeeper(store, clock).run,
         control.image_expiry.expire_images,
+        control.upload_expiry.expire_uploads,
         control.deployments.tend,
         control.custom_domains.keep_certificates,
     ]

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from hostd.assembly.content import Content
 from hostd.assembly.host import Host
 from hostd.assembly.scheduling import Scheduling
@@ -49,7 +51,9 @@ from hostd.control.objects.volume_users import VolumeUsers
 from hostd.control.objects.volumes import Volumes
 from hostd.control.storage.backups import Backups
 from hostd.control.storage.content_check import ContentCheck
+from hostd.control.storage.content_search import ContentSearch
 from hostd.control.storage.disk_usage import DiskReport
+from hostd.control.storage.upload_expiry import UploadExpiry
 from hostd.control.usage.curves import UsageCurves
 from hostd.control.usage.metrics import Metrics
 from hostd.control.usage.model_usage import ModelUsage
@@ -394,6 +398,11 @@ class Control:
             content.cas,
             content.images,
             content.fetcher,
+        )
+        self.upload_expiry = UploadExpiry(
+            store,
+            state.clock,
+            partial(ContentSearch, config, cluster, content.cas, content.images, content.fetcher),
         )
         self.backups = Backups(
             config,

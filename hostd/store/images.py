@@ -373,3 +373,11 @@ class Images:
             (wanted,),
         )
         return msgspec.json.decode(found[0][0], type=dict[str, Digest])
+
+    async def old_uploads(self, before_us: int, *, after: str, limit: int) -> list[Digest]:
+        """Return a page of the blobs that were last uploaded before a time, in sorted order."""
+        rows = await self._reader.rows(
+            "SELECT digest FROM uploads WHERE digest > ? AND at_us < ? ORDER BY digest LIMIT ?",
+            (after, before_us, limit),
+        )
+        return [row[0] for row in rows]

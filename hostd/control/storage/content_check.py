@@ -5,22 +5,17 @@ from __future__ import annotations
 import asyncio
 import builtins
 import math
-from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field
-from pathlib import Path
 
 from hostd.backup.restoring import named
 from hostd.config import Config
-from hostd.errors import Error, InvalidError
+from hostd.control.storage.content_search import ContentSearch
+from hostd.errors import InvalidError
 from hostd.fs import CAS, Fetcher, ImageStore
-from hostd.fs.arrival import have_index
-from hostd.fs.census import Census
-from hostd.fs.sources import BATCH_BLOBS_MAX
-from hostd.ids import Digest, HostId, ImageId, hex_of, is_guest
+from hostd.ids import Digest, HostId, ImageId, is_guest
 from hostd.model import DoctorCheck
 from hostd.peer import Cluster
-from hostd.peer.exchange import HAVE, Holdings, Names, PeerSource
 from hostd.store import Sealer, Store
 
 LIMIT_S = 20.0
@@ -63,7 +58,7 @@ class ContentCheck:
     async def _content(self) -> DoctorCheck:
         holders = await self.store.holders.all()
         search, lacking, looked = (
-            _Search(self.config, self.cluster, self.cas, self.images, self.fetcher),
+            ContentSearch(self.config, self.cluster, self.cas, self.images, self.fetcher),
             list[str](),
             0,
         )
@@ -121,50 +116,3 @@ class ContentCheck:
                 " or set them again",
             )
         ]
-
-
-class _Search:
-    """Asks this host, then the others, then the bucket; for each blob once."""
-
-    def __init__(
-        self, config: Config, cluster: Cluster, cas: CAS, images: ImageStore, fetcher: Fetcher
-    ) -> None:
-        self._config = config
-        self._cluster = cluster
-        self._cas = cas
-        self._images = images
-        self._fetcher = fetcher
-        self._found: set[Digest] = set()
-        self._census = Census(images, self._found.__contains__)
-
-    async def is_whole(self, image: ImageId) -> bool:
-        images = self._images
-        try:
-            await have_index(images, self._fetcher, image)
-            blobs = await asyncio.to_thread(lambda: set(images.blobs(image, self._census)))
-        except Error:
-            return False
-        return not await self.absent(blobs)
-
-    async def absent(self, blobs: Iterable[Digest]) -> set[Digest]:
-        wanted = set(blobs) - self._found
-        rest = await asyncio.to_thread(lambda: {d for d in wanted if not self._cas.has(d)})
-        if (peers := self._cluster.peers) is not None:
-            for host_id in peers.lab:
-                asked = list(rest)
-                with suppress(Error):
-                    for start in range(0, len(asked), BATCH_BLOBS_MAX):
-                        names = Names(asked[start : start + BATCH_BLOBS_MAX])
-                        rest -= set((await peers.request(host_id, HAVE, names, Holdings)).digests)
-        for source in self._fetcher.sources:
-            if rest and not isinstance(source, PeerSource):
-                with suppress(Error, OSError):
-                    rest -= await source.keeps(rest)
-        if directory := self._config.fs.source_dir:
-            rest = await asyncio.to_thread(_not_in, directory, rest)
-        self._found |= wanted - rest
-        return rest
-
-
-def _not_in(directory: str, blobs: set[Digest]) -> set[Digest]:
-    return {d for d in blobs if not Path(directory, hex_of(d)[:2], hex_of(d)[2:]).exists()}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import time
 from collections.abc import Iterator
 
 import pytest
@@ -26,4 +27,25 @@ def host(shared_host: StateHost) -> Iterator[StateHost]:
         patch.delenv("HOSTD_ENVIRONMENT")
         patch.setenv("HOSTD_SOCKET", str(shared_host.socket))
         yield shared_host
+        Client.shared().close()
+
+
+class Later:
+    """A clock that can be put forward."""
+
+    ahead_us = 0
+
+    def wall_us(self):
+        return time.time_ns() // 1000 + self.ahead_us
+
+    def monotonic_us(self):
+        return time.monotonic_ns() // 1000
+
+
+@pytest.fixture
+def own(tmp_path_factory, monkeypatch):
+    """A host for one test alone, whose clock can be put forward."""
+    with StateHost(tmp_path_factory.mktemp("d"), clock=Later()) as host:
+        monkeypatch.setenv("HOSTD_SOCKET", str(host.socket))
+        yield host
         Client.shared().close()

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import io
 import os
-import time
 from contextlib import closing
 
 import pytest
@@ -24,27 +23,6 @@ from hostd.sdk.client import Client
 from hostd.store import Housekeeper
 from hostd.store.deleted_volumes import KEPT_US
 from hostd.store.policy import SetPolicy
-from tests.state_host import StateHost
-
-
-class Later:
-    """A clock that can be put forward."""
-
-    ahead_us = 0
-
-    def wall_us(self):
-        return time.time_ns() // 1000 + self.ahead_us
-
-    def monotonic_us(self):
-        return time.monotonic_ns() // 1000
-
-
-@pytest.fixture
-def own(tmp_path_factory, monkeypatch):
-    with StateHost(tmp_path_factory.mktemp("d"), clock=Later()) as host:
-        monkeypatch.setenv("HOSTD_SOCKET", str(host.socket))
-        yield host
-        Client.shared().close()
 
 
 def put(volume, name, data):
