@@ -44,7 +44,8 @@ if TYPE_CHECKING:
 log = get_logger(__name__)
 
 MIRROR_PORT: Final = 490
-"""On the containers' gateway. Only root can listen there, and NFS takes ports from 512 on."""
+"""The port of the model mirror on the containers' gateway. Only root can listen on it, and NFS
+takes ports from 512 on."""
 HELD_AS: Final = f"{HELD_FOR_HOST}model-mirror"
 """The name under which the shim keeps the socket open between two daemons."""
 CHECK_DISK_S, TIDY_EVERY = scaled(10.0), 30

@@ -44,7 +44,7 @@ class Source:
     """``hf``, ``volume`` or ``job``."""
     name: str
     path: str
-    """Of the hub, the revision."""
+    """The path in the volume or in the job's files. For ``hf`` it is the revision."""
 
     @property
     def usual_name(self) -> str:

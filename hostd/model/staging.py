@@ -26,7 +26,7 @@ class Presence(Struct, frozen=True, array_like=True):
     lacking_bytes: int = 0
     lacking_files: int = 0
     bytes_per_s: float = 0.0
-    """Of the transfer so far."""
+    """The average rate of the transfer so far."""
     problem: str = ""
     """Why it has failed, or why the transfer is stalled."""
 

@@ -59,7 +59,7 @@ KEYS: Final = {
 }
 """What usage can be summed by, and its SQL."""
 MODEL_KEYS: Final = {**{key: KEYS[key] for key in ("user", "group", "week")}, "model": "model"}
-"""The same for the use of served models."""
+"""What the use of served models can be summed by, and its SQL."""
 
 
 class Reading(msgspec.Struct, frozen=True, array_like=True):

@@ -20,7 +20,7 @@ WATCH_EVERY_S = 1.0
 CLOSED_S = 3.0
 """A port may be closed for so long, as when a server restarts itself."""
 PROBE_EVERY_S, PROBE_TIMEOUT_S, PROBE_FAILURES = 5.0, 20.0, 3
-"""Of a named health path, once the server is ready."""
+"""These govern the probes of a named health path, once the server is ready."""
 _NO_ANSWER = 0
 
 
