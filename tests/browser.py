@@ -102,7 +102,7 @@ def violations(page: Page, name: str, looks: list[tuple[int, Any]]) -> dict[str,
     return found
 
 
-def act(page, name, *, typed="", row="", **fields):
+def act(page, name, *, typed="", row="", timeout_ms=None, **fields):
     """Press a button, in the row with a text if one is given; fill in its dialog and confirm."""
     place = page.get_by_role("row").filter(has_text=row) if row else page.locator("main")
     place.get_by_role("button", name=name, exact=True).first.click()
@@ -113,4 +113,4 @@ def act(page, name, *, typed="", row="", **fields):
     if typed:
         dialog.get_by_label("to confirm").fill(typed)
     dialog.get_by_role("button", name=name, exact=True).click()
-    expect(dialog.get_by_role("button", name=name, exact=True)).to_have_count(0)
+    expect(dialog.get_by_role("button", name=name, exact=True)).to_have_count(0, timeout=timeout_ms)

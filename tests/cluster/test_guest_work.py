@@ -66,6 +66,16 @@ def lab_cordoned(lab):
         lab.ask("PATCH", f"/hosts/{each}", {"state": "active"})
 
 
+def leader_but(lab, spared):
+    """Return the member that leads. If that is the spared one, it hands the leadership over."""
+    leading = {each["id"] for each in lab.ask("GET", "/hosts")["items"] if each["is_leader"]}
+    leader = next((m for m, id_ in zip(lab.members, lab.ids, strict=True) if id_ in leading), None)
+    if leader is spared:
+        lab.hostctl("cluster", "transfer-leader")
+        return None
+    return leader
+
+
 def text_of(volume, path):
     return b"".join(volume.read_file(path)).decode()
 
@@ -157,10 +167,7 @@ def test_a_job_on_a_guest_takes_a_new_limit_and_is_traced_and_replayed(lab, tmp_
 
 # This test ends the guest that the others share, so it must come last.
 def test_work_outlives_the_leader_and_the_daemon_and_its_results_outlive_the_guest(lab, tmp_path):
-    leader, asked, _ = lab.members
-    assert [each["id"] for each in lab.ask("GET", "/hosts")["items"] if each["is_leader"]] == [
-        lab.ids[0]
-    ]
+    asked = lab.members[1]
     lab.hostctl("deploy", str(PROGRAMS / "visiting.py"))
     volume = hostd.Volume.from_name("visited", create_if_missing=True)
     call = hostd.Function.from_name("visiting", "work").spawn("go")
@@ -175,6 +182,7 @@ def test_work_outlives_the_leader_and_the_daemon_and_its_results_outlive_the_gue
 
     assert lab.hostctl("exec", container, "--", "printenv", "KEY").strip() == OWN
 
+    leader = wait_for("a leader that is not the asked host", lambda: leader_but(lab, asked))
     leader.kill9()
     wait_for("the next leader", lambda: lab.ask("GET", f"/calls/{call.object_id}")["why"].startswith("runs for"))  # fmt: skip
     restart(lab.daemon)

@@ -203,7 +203,7 @@ def test_two_people_run_notebooks_on_gpus_edit_files_and_come_back(lab):
     assert reported.value.status == 204
 
     # Reloading the tab starts a stopped workspace, which still has the tool and the notebook.
-    act(bob_ui, "Stop", row="dev")
+    act(bob_ui, "Stop", row="dev", timeout_ms=400_000)  # It saves the installed tools' many files.
     bob.on("dialog", lambda dialog: dialog.accept())
     bob.reload()
     expect(bob.locator(".jp-Notebook")).to_contain_text("owner = 'bob'")
