@@ -56,6 +56,25 @@ class GuestLab:
         path = f"/hosts/{self.guests[name].id}"
         wait_for(f"the report of {name}", lambda: self.ask("GET", path)["usage"])
 
+    def wait_for_voters(self) -> None:
+        def voters() -> int:
+            return [each["vote"] for each in self.ask("GET", "/hosts")["items"]].count("voter")
+
+        wait_for("all members vote", lambda: voters() == len(self.members))
+
+    def leader_but(self, spared: DaemonProcess) -> DaemonProcess:
+        """Return the member that leads. If that is the spared one, it hands over first."""
+
+        def other_leader() -> DaemonProcess | None:
+            leading = {e["id"] for e in self.ask("GET", "/hosts")["items"] if e["is_leader"]}
+            leader = next((each for each in self.members if host_id_of(each) in leading), None)
+            if leader is spared:
+                self.hostctl("cluster", "transfer-leader")
+                return None
+            return leader
+
+        return wait_for("a leader that is not the spared host", other_leader)
+
     def keys(self) -> list[bytes]:
         """What opens the lab; of the CA's key a line of its text."""
         data = self.members[0].data_dir

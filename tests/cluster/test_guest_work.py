@@ -38,11 +38,7 @@ print("has ended")
 @pytest.fixture(scope="module")
 def lab():
     with lab_with_guests("real", members=3) as made:
-
-        def voters() -> int:
-            return [each["vote"] for each in made.ask("GET", "/hosts")["items"]].count("voter")
-
-        wait_for("three voters", lambda: voters() == 3)
+        made.wait_for_voters()
         made.ids = [host_id_of(each) for each in made.members]
         for each in made.ids:
             made.ask("PATCH", f"/hosts/{each}", {"labels": {"place": "lab"}})
@@ -64,16 +60,6 @@ def lab_cordoned(lab):
     yield
     for each in lab.ids:
         lab.ask("PATCH", f"/hosts/{each}", {"state": "active"})
-
-
-def leader_but(lab, spared):
-    """Return the member that leads. If that is the spared one, it hands the leadership over."""
-    leading = {each["id"] for each in lab.ask("GET", "/hosts")["items"] if each["is_leader"]}
-    leader = next((m for m, id_ in zip(lab.members, lab.ids, strict=True) if id_ in leading), None)
-    if leader is spared:
-        lab.hostctl("cluster", "transfer-leader")
-        return None
-    return leader
 
 
 def text_of(volume, path):
@@ -182,7 +168,7 @@ def test_work_outlives_the_leader_and_the_daemon_and_its_results_outlive_the_gue
 
     assert lab.hostctl("exec", container, "--", "printenv", "KEY").strip() == OWN
 
-    leader = wait_for("a leader that is not the asked host", lambda: leader_but(lab, asked))
+    leader = lab.leader_but(asked)
     leader.kill9()
     wait_for("the next leader", lambda: lab.ask("GET", f"/calls/{call.object_id}")["why"].startswith("runs for"))  # fmt: skip
     restart(lab.daemon)
