@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+import warnings
 from collections.abc import Sequence
 from typing import Any
 
@@ -16,7 +17,7 @@ from hostd.cli.logs import command as logs_command
 from hostd.cli.output import Columns, Item, print_list, print_record
 from hostd.cli.settings import Settings, environment_option
 from hostd.cli.units import plain
-from hostd.errors import ConflictError, InvalidError, NotFoundError
+from hostd.errors import ConflictError, Error, InvalidError, NoCapacityError, NotFoundError
 from hostd.sdk.sandbox_network import warn_of_address
 
 BASE = "/api/v1/models"
@@ -118,6 +119,9 @@ def serve(settings: Settings, /, source: str, environment: str | None, **given: 
     )
     model_app.model_app(serving, None)  # A wrong option must not show only after the download.
     _check_free(settings, serving.name, environment)
+    resources = {key: given[key] for key in ("cpu", "memory")}
+    resources |= {"gpus": gpu, "host": list(given["hosts"]), "environment": environment}
+    _check_room(settings, serving.name, resources)
     secrets = [Secret.from_name(each) for each in job_options.secrets(given["secret"])]
     preparer = Preparer(settings, serving.name, environment, secrets)
     weights = preparer.weights_of(origin, given["include"])
@@ -166,6 +170,26 @@ def _check_free(settings: Settings, name: str, environment: str | None) -> None:
         app = settings.request("GET", f"/api/v1/apps/{found['app_id']}")
         if app["name"] != stored_name(name):
             raise ConflictError(f"app {app['name']} serves {name}", hint="choose another --name")
+
+
+def _check_room(settings: Settings, name: str, resources: dict[str, Any]) -> None:
+    """Refuse resources that no host has, before the weights are downloaded.
+
+    An app cannot be checked without its weights, so the cluster checks a job of the same size.
+    """
+    from hostd.sdk.job_arguments import options_of
+    from hostd.sdk.job_draft import JobDraft
+    from hostd.sdk.job_submit import check
+
+    given = {**resources, "no_files": True}
+    job = JobDraft(["true"], None, *options_of(given, None, warnings.warn), warnings.warn)
+    try:
+        check(settings.client(), job, timeout_s=settings.timeout_s)
+    except NoCapacityError as error:
+        text = error.text.replace(f"job {job.name}", f"model {name}")
+        raise NoCapacityError(text, hint=error.hint, **error.fields) from None
+    except Error:
+        pass  # A rule for jobs need not hold for a model, and the deployment checks all others.
 
 
 def _print(settings: Settings, model: Item) -> None:

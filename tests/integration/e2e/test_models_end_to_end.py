@@ -213,6 +213,11 @@ def test_a_gated_model_of_the_hub_and_a_job_s_result_are_served_from_a_private_v
         (["hf:lab/tiny", "--idle", "2h"], "--idle"),
         (["hf:lab/tiny", "--engine", "vllm", "--gpus", "0"], "vLLM needs a GPU"),
         (["hf:lab/tiny", "--name", "a b"], "cannot be the name of a model"),
+        # The hub lacks this model, so these refusals come before the download.
+        (["hf:lab/absent", "--gpus", "H100:2"], "--gpus H100:2, which model lab/absent asks for"),
+        (["hf:lab/absent", "--cpu", "999"], "--cpu 999, which model lab/absent asks for"),
+        (["hf:lab/absent", "--memory", "9T"], "which model lab/absent asks for (the largest"),
+        (["hf:lab/absent", "--host", "nope"], "name nope, which model lab/absent asks for"),
     ],
 )
 def test_a_wrong_source_or_option_is_explained(lab, words, said):
