@@ -272,7 +272,9 @@ def _plan_run(step: Run, planner: Planner) -> None:
     if (step.command is None) == (step.args is None) or step.args == []:
         raise InvalidError("run needs exactly one of command and args")
     if step.command is not None:
-        args, text = planner.shell_args(step.command), f"RUN {step.command}"
+        first_line = step.command.partition("\n")[0]
+        shown = first_line.removeprefix("#: ") if first_line.startswith("#: ") else step.command
+        args, text = planner.shell_args(step.command), f"RUN {shown}"
     else:
         args = tuple(step.args or ())
         text = f"RUN {_json(args)}"

@@ -43,7 +43,8 @@ class Run(CommandStep, frozen=True, kw_only=True, tag_field="op", tag="run"):
     """Run a command in a container on what was built so far; keep what it changed."""
 
     command: str | None = None
-    """Shell form: given to the shell of the image config. Exactly one of command and args."""
+    """Shell form: given to the shell of the image config. Exactly one of command and args.
+    If the first line is a comment that begins with ``#: ``, logs and errors show only that."""
     args: list[str] | None = None
     """Exec form."""
     heredoc: str | None = None

@@ -18,7 +18,7 @@ import tempfile
 from pathlib import Path
 from typing import Any, NoReturn
 
-import rattler  # type: ignore[import-not-found,unused-ignore]  # in the step only
+import rattler.exceptions  # type: ignore[import-not-found,unused-ignore]  # in the step only
 
 DEFAULT_CHANNEL = "conda-forge"
 PLATFORM = "linux-" + platform.machine().replace("x86_64", "64")
@@ -109,6 +109,19 @@ def fail(text: str) -> NoReturn:
     leave(1)
 
 
+def parse_spec(text: str) -> Any:
+    """Parse a specification as conda does.
+
+    Given a string, rattler's solver parses it strictly, and refuses ``python=3.12.*``,
+    ``libblas=*=*mkl`` and each line of ``conda env export``.
+    """
+    try:
+        # rattler would drop the star of ``==1.2.*`` before a build or after a comma.
+        return rattler.MatchSpec(re.sub(r"==(?=[\w.+!]*\*)", "=", text), strict=False)
+    except rattler.exceptions.InvalidMatchSpecError as error:
+        fail(f"{text!r} is not a conda package specification: {error}")
+
+
 async def solve(request: Request, present: list[Any]) -> Any:
     """Return all packages of the new environment. conda-forge supplies what the channels lack."""
     alias = os.environ.get("CONDA_CHANNEL_ALIAS")
@@ -127,12 +140,13 @@ async def solve(request: Request, present: list[Any]) -> Any:
             return channel + separator + rest
         return f"{alias.rstrip('/')}/{channel}::{rest}"
 
+    specs = [parse_spec(with_address(spec)) for spec in request.specs]
     reasons = []
     for channels in choices:
         try:
             return await rattler.solve(
                 [rattler.Channel(name, config) for name in channels],
-                [*map(with_address, request.specs), *(each.name.normalized for each in present)],
+                [*specs, *(each.name.normalized for each in present)],
                 locked_packages=present,
                 virtual_packages=rattler.VirtualPackage.detect(),
             )

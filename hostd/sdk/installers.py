@@ -82,6 +82,11 @@ def package_words(what: str, packages: Sequence[Any], *, sort: bool = True) -> l
     return words
 
 
+def _titled(title: str, script: str) -> str:
+    """Return the script with the first line by which the build's log and errors name its step."""
+    return f"#: {' '.join(title.split())}\n{script}"
+
+
 def uv_command(arguments: Sequence[str], version: str | None, before: str = "") -> str:
     """A shell command that runs uv, after the lines of ``before``."""
     import shlex
@@ -93,7 +98,8 @@ def uv_command(arguments: Sequence[str], version: str | None, before: str = "") 
         "program": "bin/uv",
         "packages": "uv" if version is None else shlex.quote(f"uv=={version}"),
     }
-    return f'{script}{before}"$tool/bin/uv" {" ".join(map(shlex.quote, arguments))}'
+    words = shlex.join(arguments)
+    return _titled(f"uv {words}", f'{script}{before}"$tool/bin/uv" {words}')
 
 
 def _uv_pip_command(arguments: Sequence[str], version: str | None) -> str:
@@ -306,7 +312,8 @@ class Installers:
         if spec_file is not None:
             file = "/.hostd/environment.yml"
             copies.append(LocalCopy.of_conda_file(absolute(spec_file), file))
-        command = conda_command([CONDA, ",".join(channels), file, *names])
+        title = " ".join(["micromamba install", *(["--file", file] if file else []), *names])
+        command = _titled(title, conda_command([CONDA, ",".join(channels), file, *names]))
         steps = _conda_steps(command, f"CONDA_PREFIX={CONDA} ", force=force_build, **own)
         return self._then(*copies, *steps)
 
@@ -363,7 +370,8 @@ def conda_python(version: str) -> str:
 def python_steps(wanted: str) -> tuple[dict[str, object], LocalDockerfile]:
     """Steps that install the distribution's Python; conda-forge's too if that is not the one."""
     conda = conda_command([CONDA, "", "", conda_python(wanted), "pip"])
-    return _conda_steps(_SYSTEM_PYTHON.replace("WANTED", wanted) + conda, "", force=False)
+    script = _SYSTEM_PYTHON.replace("WANTED", wanted) + conda
+    return _conda_steps(_titled(f"install Python {wanted}", script), "", force=False)
 
 
 def _conda_steps(

@@ -116,6 +116,11 @@ async def test_every_installer_works_with_the_sites_registries(private_addresses
                 await built(workshop, slim.micromamba_install("nothing", channels=["lab"]))
 
 
+NO_SPEC = "^RUN micromamba install lab-tool>>1 exited with status 1: .* is not a conda package spec"
+LOOSE_SPECS = ("=1.*", "=*=*", "=1.*=0", " 1.0", " 1.* 0", ">=1.*", "==1.*=0", ">0,==1.*")
+"""conda takes each of these for version 1.0 of build 0, and a strict parser refuses most."""
+
+
 @pytest.mark.long
 async def test_conda_takes_the_files_and_words_of_its_own_tool(private_addresses, tmp_path):
     make_channel(tmp_path / "mirror" / "lab")
@@ -131,6 +136,7 @@ async def test_conda_takes_the_files_and_words_of_its_own_tool(private_addresses
             "conda-lock.yml": json.dumps({"package": [locked]}),
             "env.yaml": "channels: [lab, nodefaults]\ndependencies:\n"
             "  - sel(linux): lab-tool\n  - sel(win): nothing\n",
+            "exported.yml": "name: e\nchannels: [lab]\ndependencies:\n  - lab-tool=1.0=0\nprefix: /e\n",
             "changed.txt": f"@EXPLICIT\n{url}#{'0' * 32}\n",
         }
         for name, text in files.items():
@@ -141,6 +147,7 @@ async def test_conda_takes_the_files_and_words_of_its_own_tool(private_addresses
             slim.micromamba_install("lab-tool", "-c", "lab", "-y"),
             slim.micromamba_install("lab-tool >=1.0 --channel lab"),
             slim.micromamba_install("lab/noarch::lab-tool"),
+            slim.micromamba_install(*(f"lab-tool{each}" for each in LOOSE_SPECS), channels=["lab"]),
         ]
         config = BuildConfig(env={"CONDA_CHANNEL_ALIAS": mirror})
         async with open_workshop(tmp_path / "data", config) as workshop:
@@ -149,6 +156,8 @@ async def test_conda_takes_the_files_and_words_of_its_own_tool(private_addresses
                 assert workshop.read(found, "/opt/conda/bin/lab-tool") == TOOL
             with pytest.raises(hostd.exception.Error, match="No candidates"):
                 await built(workshop, changed)
+            with pytest.raises(hostd.exception.Error, match=NO_SPEC):
+                await built(workshop, slim.micromamba_install("lab-tool>>1"))
             with pytest.raises(hostd.exception.Error, match="unrecognized arguments: --fast"):
                 await built(workshop, slim.micromamba_install("lab-tool", "--fast"))
 
