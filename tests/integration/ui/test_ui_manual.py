@@ -15,8 +15,10 @@ def test_the_manual_is_reached_from_the_web_ui_and_searched(tab):
     with browser.context.expect_page() as opened:
         browser.open("/queue").get_by_role("link", name="Manual").click()
     expect(opened.value.get_by_role("heading", level=1)).to_have_text("The hostd manual")
-    browser.context.clear_cookies()
     page = browser.page
+    # The queue's page asks the API at intervals, and would be refused once the cookie is gone.
+    page.goto("about:blank")
+    browser.context.clear_cookies()
     page.goto(f"{browser.base}/manual")
     page.get_by_role("searchbox").fill("hostd RECOVER voters")
     page.get_by_role("searchbox").press("Enter")
