@@ -34,6 +34,7 @@ class Request:
         self.specs: list[str] = []
         self.of_pip: list[str] = []
         """Lines of a requirements file."""
+        self.skips_dependencies = False
 
     def read(self, path: str) -> None:
         """Add the content of an environment file, a lock file, or a list of specifications."""
@@ -73,12 +74,14 @@ class Request:
         parser.add_argument("-c", "--channel", action="append", default=[])
         parser.add_argument("-f", "--file", action="append", default=[])
         parser.add_argument("--override-channels", action="store_true")
+        parser.add_argument("--no-deps", action="store_true")
         parser.add_argument("-n", "--name", choices=["base"])
         # They ask for what is done anyway.
         parser.add_argument("-y", "--yes", "-q", "--quiet", action="store_true")
         parser.add_argument("--strict-channel-priority", action="store_true")
         given = parser.parse_intermixed_args(words)
         self.specs += given.specs
+        self.skips_dependencies = given.no_deps
         self.channels += given.channel + (["nodefaults"] if given.override_channels else [])
         for path in given.file:
             self.read(path)
@@ -161,6 +164,10 @@ async def install(prefix: str, request: Request) -> None:
     records = sorted(Path(prefix, "conda-meta").glob("*.json"))
     present = [rattler.PrefixRecord.from_path(path) for path in records]
     found = await solve(request, present)
+    if request.skips_dependencies:
+        named = {parse_spec(spec.rpartition("::")[2]).name.normalized for spec in request.specs}
+        found = [each for each in found if each.name.normalized in named]
+        found += [each for each in present if each.name.normalized not in named]
     await rattler.install(
         found,
         target_prefix=prefix,

@@ -30,7 +30,7 @@ TOOL = b"#!/bin/sh\necho from conda\n"
 
 
 def make_channel(folder):
-    """A conda channel with one program."""
+    """A conda channel with one program, and a package of nothing that depends on it."""
     index = {"name": "lab-tool", "version": "1.0", "build": "0", "build_number": 0, "depends": []}
     index |= {"subdir": "noarch", "noarch": "generic"}
     path = {"_path": "bin/lab-tool", "path_type": "hardlink", "size_in_bytes": len(TOOL)}
@@ -40,20 +40,31 @@ def make_channel(folder):
         "info/paths.json": json.dumps({"paths_version": 1, "paths": [path]}).encode(),
         "bin/lab-tool": TOOL,
     }
+    suite = index | {"name": "lab-suite", "depends": ["lab-tool"]}
+    suite_files = {
+        "info/index.json": json.dumps(suite).encode(),
+        "info/paths.json": json.dumps({"paths_version": 1, "paths": []}).encode(),
+    }
+    listed = {}
+    for subdir in ("noarch", "linux-64"):
+        (folder / subdir).mkdir(parents=True)
+    for record, content in ((index, files), (suite, suite_files)):
+        name, data = f"{record['name']}-1.0-0.tar.bz2", archived(content)
+        listed[name] = {**record, "sha256": hashlib.sha256(data).hexdigest(), "size": len(data)}
+        (folder / "noarch" / name).write_bytes(data)
+    for subdir, packages in (("noarch", listed), ("linux-64", {})):
+        text = json.dumps({"info": {"subdir": subdir}, "packages": packages})
+        (folder / subdir / "repodata.json").write_text(text)
+
+
+def archived(files):
     archive = io.BytesIO()
     with tarfile.open(fileobj=archive, mode="w") as tar:
         for name, data in files.items():
             info = tarfile.TarInfo(name)
             info.size, info.mode = len(data), 0o755
             tar.addfile(info, io.BytesIO(data))
-    data = bz2.compress(archive.getvalue())
-    name = "lab-tool-1.0-0.tar.bz2"
-    listed = {**index, "sha256": hashlib.sha256(data).hexdigest(), "size": len(data)}
-    for subdir, packages in (("noarch", {name: listed}), ("linux-64", {})):
-        (folder / subdir).mkdir(parents=True)
-        text = json.dumps({"info": {"subdir": subdir}, "packages": packages})
-        (folder / subdir / "repodata.json").write_text(text)
-    (folder / "noarch" / name).write_bytes(data)
+    return bz2.compress(archive.getvalue())
 
 
 def served(folder):
@@ -147,6 +158,7 @@ async def test_conda_takes_the_files_and_words_of_its_own_tool(private_addresses
             slim.micromamba_install("lab-tool", "-c", "lab", "-y"),
             slim.micromamba_install("lab-tool >=1.0 --channel lab"),
             slim.micromamba_install("lab/noarch::lab-tool"),
+            slim.micromamba_install("lab::lab-suite", channels=["lab"]),
             slim.micromamba_install(*(f"lab-tool{each}" for each in LOOSE_SPECS), channels=["lab"]),
         ]
         config = BuildConfig(env={"CONDA_CHANNEL_ALIAS": mirror})
@@ -154,6 +166,10 @@ async def test_conda_takes_the_files_and_words_of_its_own_tool(private_addresses
             for image in images:
                 found = await built(workshop, image)
                 assert workshop.read(found, "/opt/conda/bin/lab-tool") == TOOL
+            alone = slim.micromamba_install("lab::lab-suite", "--no-deps", channels=["lab"])
+            installed = alone.run_commands("ls /opt/conda/conda-meta | grep lab- > /installed")
+            found = await built(workshop, installed)
+            assert workshop.read(found, "/installed") == b"lab-suite-1.0-0.json\n"
             with pytest.raises(hostd.exception.Error, match="No candidates"):
                 await built(workshop, changed)
             with pytest.raises(hostd.exception.Error, match=NO_SPEC):
