@@ -427,9 +427,8 @@ class ImageStore:
             if not path.startswith("/"):
                 raise InvalidError(f"path {path!r} of a source file is not absolute")
             above, _, last = os.fsencode(path).rstrip(b"/").rpartition(b"/")
-            node = self._source_node(digest, mode, kind, target)
-            if attributes is not None:
-                node = msgspec.structs.replace(node, **attributes(path))
+            own = {} if attributes is None else attributes(path)
+            node = self._source_node(digest, mode, kind, target, own)
             if above == latest and kind == "file" and last not in (b"", b".", b".."):
                 siblings[last] = node  # Most files lie beside the one before.
                 continue
@@ -439,14 +438,18 @@ class ImageStore:
         covered = None if base is None else below.root
         return self.save(Tree(_settled(root, covered)), ImageConfig())
 
-    def _source_node(self, digest: Digest | None, mode: int, kind: str, target: str | None) -> Node:
+    def _source_node(
+        self, digest: Digest | None, mode: int, kind: str, target: str | None, own: dict[str, int]
+    ) -> Node:
         if kind == "dir":
-            return directory(mode, mtime_ns=SOURCE_MTIME_NS)
+            return directory(mode, mtime_ns=SOURCE_MTIME_NS).replace(**own)
         if kind == "symlink":
-            return symlink(os.fsencode(target or ""), mtime_ns=SOURCE_MTIME_NS)
+            return symlink(os.fsencode(target or ""), mtime_ns=SOURCE_MTIME_NS).replace(**own)
         if digest is None:
             raise InvalidError("a source file has no digest")
-        return self.file_node(digest, mode, mtime_ns=source_mtime_ns(digest))
+        if "mtime_ns" in own:
+            return self.file_node(digest, mode, **own)
+        return self.file_node(digest, mode, mtime_ns=source_mtime_ns(digest), **own)
 
     def list(self) -> Sequence[ImageId]:
         """The ids of all images, sorted."""

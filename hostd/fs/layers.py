@@ -4,7 +4,7 @@ Where the kernel serves images, an index is mounted at <run_dir>/images/<id>, as
 laid out in a tmpfs; in the FUSE way hostd-fs is told to serve it. Roots of one host may use both.
 Before that, every blob of the image is looked at: a blob whose stamp is as it was when it was last
 hashed is whole (4 µs), any other is hashed, and what is damaged or missing is fetched, all of it at
-the same time.
+the same time. Blobs that the check of another image found whole are skipped until one is touched.
 
 Concurrency: on the daemon's loop. Each image has a lock, held while it is checked, mounted or let
 go; ``is_ready`` and ``is_checked`` are read without the lock. Who mounts an overlay pins its images
@@ -48,6 +48,9 @@ HASH_BYTES_S = 100e6
 
 AT_ONCE_ENTRIES_MAX = 1_000
 """A root that hostd-fs can serve too waits for the tmpfs of an image with so many (30 ms)."""
+
+WHOLE_BLOBS_MAX = 50_000
+"""So many blobs are remembered as whole from one image's check to the next, in about 8 MiB."""
 
 SERVER_TIMEOUT_S = 10.0
 """How long an image waits for a hostd-fs that restarts (0.3 s)."""
@@ -102,6 +105,8 @@ class ImageLayers:
         self._layers: OrderedDict[_Key, Layer] = OrderedDict()
         self._mount_lock = threading.Lock()
         self._watch = BlobWatch(images.cas.objects)
+        self._whole: set[Digest] = set()
+        """Blobs that a check found whole and hashed. Touching any blob replaces this set."""
 
     def adopt(self, mode: FSMode) -> None:
         """In a thread, before anything else: go on with the mounts of an earlier daemon."""
@@ -224,6 +229,7 @@ class ImageLayers:
     def expect_deletions(self) -> None:
         """Blobs were deleted on purpose: they are no reason to check images again."""
         self._watch.touched()
+        self._whole = set()
 
     def close(self) -> None:
         """Stop watching the blobs. May be repeated."""
@@ -233,6 +239,7 @@ class ImageLayers:
         """If somebody touched blobs, check every image once more before its next root."""
         if self._watch.touched():
             log.warning("blobs were touched, images are checked again")
+            self._whole = set()
             for layer in self._layers.values():
                 layer.is_checked = False
 
@@ -271,13 +278,21 @@ class ImageLayers:
             The absent ones, and those whose bytes may have changed on the medium.
         """
         await self._have_index(image)
-        digests = await asyncio.to_thread(lambda: list(self._images.blobs(image)))
+        whole = self._whole  # A job's files are mostly those of the job before.
+        blobs = self._images.blobs(image)
+        digests = await asyncio.to_thread(lambda: [each for each in blobs if each not in whole])
         invalid = await asyncio.to_thread(self._cas.invalid, digests, is_wanted=False)
         if invalid and not self._fetcher.sources:
             raise self._explained(image, invalid)
         if invalid:
             log.info("image is served while it arrives", image=image, absent=len(invalid))
-        return list(invalid), self._cas.unhashed(set(digests).difference(invalid))
+        here = set(digests).difference(invalid)
+        unhashed = self._cas.unhashed(here)
+        if len(here) <= WHOLE_BLOBS_MAX:
+            if len(whole) + len(here) > WHOLE_BLOBS_MAX:
+                whole.clear()
+            whole.update(here.difference(unhashed))
+        return list(invalid), unhashed
 
     async def _hash_rest(self, layer: Layer) -> None:
         """Hash what nobody has read yet, slowly; roots that are made later need no check layer."""

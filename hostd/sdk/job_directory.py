@@ -6,7 +6,7 @@ import os
 import posixpath
 import stat
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import NamedTuple
 
 from hostd.errors import InvalidError
@@ -32,6 +32,7 @@ SCRIPT_DIRECTORY = "/root/.script"
 MUCH_BYTES, MUCH_FILES = 20 * 2**20, 1_000
 """Of what git ignores: from here on a hint names ``--gitignore``."""
 _LEAVE_OUT = f"a line in {IGNORE_FILE} leaves it out; --no-files brings nothing"
+_UID = os.geteuid() if hasattr(os, "geteuid") else None
 _RENAME = f"rename it, or leave it out with a line in {IGNORE_FILE}"
 
 
@@ -45,6 +46,13 @@ class _Folder(NamedTuple):
     """Those of ``.gitignore`` files, where git itself cannot be asked."""
     above: tuple[str, ...]
     """Its real path and those of the directories on the way to it."""
+
+
+def _real_path(path: str, folder: _Folder) -> str:
+    """Return the real path of an entry of a folder; only a link needs a look at its whole way."""
+    if os.path.islink(path):
+        return os.path.realpath(path)
+    return os.path.join(folder.above[-1], os.path.basename(path))
 
 
 class JobFiles(LocalCopy):
@@ -69,6 +77,10 @@ class JobFiles(LocalCopy):
     def entries(self) -> list[Entry]:
         """All files, directories and links."""
         return list(self._entries.values())
+
+    def remotes(self) -> Collection[str]:
+        """Return the paths that the entries have in the container."""
+        return self._entries.keys()
 
     def is_mounted(self, remote: str) -> bool:
         """Whether a path of the container lies in a mount."""
@@ -175,23 +187,23 @@ class JobFiles(LocalCopy):
             git_rules += job_ignore.read_rules(f"{prefix}.gitignore", prefix)
         folder = folder._replace(rules=rules, git_rules=git_rules)
         for name in sorted(items):
-            path = prefix + name
-            if self._is_ignored(path, folder, items[name]):
+            path, item = prefix + name, items[name]
+            if self._is_ignored(path, folder, item):
                 continue
             if not is_utf8(name):
                 raise InvalidError(f"the name of {os.fsencode(path)!r} is not UTF-8", hint=_RENAME)
-            if items[name].is_symlink():
+            if item.is_symlink():
                 self._add_link(path, folder)
             else:
                 self._add(path, folder)
 
-    def _is_ignored(self, path: str, folder: _Folder, item: os.DirEntry[str] | None = None) -> bool:
-        is_directory = os.path.isdir(path) if item is None or item.is_symlink() else item.is_dir()
+    def _is_ignored(self, path: str, folder: _Folder, item: os.DirEntry[str]) -> bool:
+        is_directory = os.path.isdir(path) if item.is_symlink() else item.is_dir()
         own = job_ignore.verdict(folder.rules, path, is_directory=is_directory)
         if own is not None:
             return own
         return (
-            os.path.basename(path) in job_ignore.NAMES
+            item.name in job_ignore.NAMES
             or path in job_ignore.TOP_NAMES
             or path in self._git_ignored
             or bool(job_ignore.verdict(folder.git_rules or (), path, is_directory=is_directory))
@@ -208,11 +220,11 @@ class JobFiles(LocalCopy):
         mode = stat.S_IMODE(status.st_mode) & 0o777
         if stat.S_ISDIR(status.st_mode):
             self._put(Entry(remote, path, "dir", mode), status)
-            above = (*folder.above, os.path.realpath(path))
+            above = (*folder.above, _real_path(path, folder))
             self._folders.append(folder._replace(prefix=f"{path}/", above=above))
         elif not stat.S_ISREG(status.st_mode):
             self._warn(f"{plain(path)} is a socket, a pipe or a device: it does not go along")
-        elif not os.access(path, os.R_OK):
+        elif not (status.st_uid == _UID and mode & stat.S_IRUSR) and not os.access(path, os.R_OK):
             raise InvalidError(f"{plain(path)} cannot be read: Permission denied", hint=_LEAVE_OUT)
         else:
             may_run = mode & 0o111 or path.endswith(READ_BY_SHELLS)
@@ -220,7 +232,7 @@ class JobFiles(LocalCopy):
             data = converted_helper(path, path) if may_run and is_small else None
             if data is not None:
                 self._converted.append(plain(path))
-            self._put(Entry(remote, path, mode=mode, data=data), status)
+            self._put(Entry(remote, path, "file", mode, None, data, status), status)
 
     def _add_link(self, path: str, folder: _Folder) -> None:
         target, real = os.readlink(path), os.path.realpath(path)

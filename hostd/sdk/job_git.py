@@ -22,7 +22,7 @@ def git_state(files: JobFiles, warn: Warn) -> dict[str, Any] | None:
 
     A file that git does not track counts as changed if it goes along and git does not ignore it.
     """
-    sent = {each.remote for each in files.entries()}
+    sent = files.remotes()
     if DIRECTORY not in sent or (top := _repository(os.getcwd())) is None:
         return None
     lines = _status(warn)

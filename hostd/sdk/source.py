@@ -43,6 +43,8 @@ class Entry(NamedTuple):
     target: Optional[str] = None
     data: Optional[bytes] = None
     """What goes in place of the local file's content."""
+    status: Optional[os.stat_result] = None
+    """The local file's status when it was listed, if the lister had it at hand."""
 
 
 def one_file(local: str, remote: str) -> Entry:

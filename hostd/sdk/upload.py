@@ -131,7 +131,8 @@ class Contents:
                 self._sizes[found.digest] = found.size_bytes
                 self.files.append(entry.local)
             else:
-                found = self._digests.of(entry.local, upload.showing)
+                known = entry.status and self._digests.remembered(entry.local, entry.status)
+                found = known or self._digests.of(entry.local, upload.showing)
                 if self._is_trusting and not found.was_read:
                     self._trusted.append((entry.local, found))
                     upload.leave_out(found.size_bytes)

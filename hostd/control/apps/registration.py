@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 
 from msgspec import UNSET
 from msgspec.structs import replace
@@ -13,12 +15,12 @@ from hostd.agent.functions.function_spec import API_TARGET, IO_TARGET, LIB_TARGE
 from hostd.build import Builder
 from hostd.control.images.images import image_row
 from hostd.control.objects.values import Uploads
-from hostd.errors import InvalidError, NotFoundError
+from hostd.errors import BlobMissingError, InvalidError, NotFoundError
 from hostd.fs import CAS, FileSystem, ImageStore
 from hostd.fs.image import SourceEntry
 from hostd.functions import calendar
 from hostd.functions.endpoints import label_of
-from hostd.ids import AppId, FunctionId, ImageId, new_id
+from hostd.ids import AppId, Digest, FunctionId, ImageId, new_id
 from hostd.model import (
     AppRequest,
     FunctionDefinition,
@@ -92,21 +94,23 @@ class Registration:
             await self.builder.note_use(image)
         return image
 
-    async def source_rows(self, files: Sequence[SourceFile]) -> list[SourceEntry]:
-        """What a layer with a client's files has; NotFoundError."""
-        rows = await asyncio.to_thread(mount_points, self.cas)
-        blobs = await self.uploads.digests_of(
-            [file.digest for file in files if file.digest is not None]
-        )
-        for file in files:
-            if file.kind == "file" and file.digest not in blobs:
-                raise NotFoundError(
-                    f"file {file.path} ({file.digest}) was not uploaded",
-                    hint="PUT /api/v1/blobs/{digest} what POST /api/v1/blobs/missing names",
-                )
-            digest = blobs.get(file.digest) if file.digest is not None else None
-            rows.append((file.path, digest, file.mode, file.kind, file.target))
-        return rows
+    async def source_layer(
+        self, files: Sequence[SourceFile], make: Callable[[list[SourceEntry]], ImageId]
+    ) -> ImageId:
+        """Return the layer that ``make``, which runs in a thread, makes of a client's files.
+
+        Raises:
+            NotFoundError: a file was not uploaded.
+        """
+        names = [file.digest for file in files if file.digest is not None]
+
+        def make_with(blobs: Mapping[str, Digest]) -> ImageId:
+            return make(mount_points(self.cas) + _source_rows(files, blobs))
+
+        # Making the layer looks at every blob, so nobody else does unless one is not on this host.
+        with suppress(BlobMissingError):
+            return await asyncio.to_thread(make_with, await self.uploads.recorded(names))
+        return await asyncio.to_thread(make_with, await self.uploads.digests_of(names))
 
     async def layers_of(self, image: ImageId, files: tuple[SourceFile, ...]) -> tuple[ImageId, ...]:
         """The layers of a root, top first: an index of the client's files, then the image."""
@@ -115,8 +119,7 @@ class Registration:
         await self.fs.prepare_image(image)
         if not files:
             return (image,)
-        rows = await self.source_rows(files)
-        return (await asyncio.to_thread(self.images.source_index, rows, base=image), image)
+        return await self.source_layer(files, partial(self.images.source_index, base=image)), image
 
     async def _define(
         self, app_id: AppId, environment: str, spec: FunctionSpec, layers: tuple[ImageId, ...]
@@ -163,6 +166,19 @@ async def readable_image(store: Store, fs: FileSystem, ref: str) -> ImageId:
     image = (await image_row(store, ref)).id
     await fs.have_index(image)
     return image
+
+
+def _source_rows(files: Sequence[SourceFile], blobs: Mapping[str, Digest]) -> list[SourceEntry]:
+    rows: list[SourceEntry] = []
+    for file in files:
+        digest = blobs.get(file.digest or "")
+        if file.kind == "file" and digest is None:
+            raise NotFoundError(
+                f"file {file.path} ({file.digest}) was not uploaded",
+                hint="PUT /api/v1/blobs/{digest} what POST /api/v1/blobs/missing names",
+            )
+        rows.append((file.path, digest, file.mode, file.kind, file.target))
+    return rows
 
 
 def mount_points(cas: CAS) -> list[SourceEntry]:

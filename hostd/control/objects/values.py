@@ -63,14 +63,18 @@ class Uploads:
         await self.copies.secure(blobs=[each.digest for each in uploads])
         await self.store.propose(RecordUploads(uploads=uploads, at_us=self.clock.wall_us()))
 
+    async def recorded(self, names: Iterable[str]) -> dict[str, Digest]:
+        """Return the blobs that were uploaded under these names, which need not be on this host."""
+        wanted = set(names)
+        found = {name: Digest(name) for name in wanted if name.startswith("blake3:")}
+        return found | await self.store.images.uploads(wanted - found.keys())
+
     async def digests_of(self, names: Iterable[str]) -> dict[str, Digest]:
         """What the store has under names like ``sha256:…`` and ``blake3:…``; the rest is left out.
 
         What another host has is brought here.
         """
-        wanted = set(names)
-        found = {name: Digest(name) for name in wanted if name.startswith("blake3:")}
-        found.update(await self.store.images.uploads(wanted - found.keys()))
+        found = await self.recorded(names)
         absent = await self._absent(set(found.values()))
         if absent and self.cluster.peers is not None:
             await asyncio.gather(*map(self.fs.have_blob, absent), return_exceptions=True)

@@ -7,6 +7,7 @@ import os
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 
 from hostd.agent.functions.function_spec import HOME
 from hostd.agent.functions.interpreter import NAMES
@@ -40,8 +41,8 @@ class JobLayers:
             NotFoundError: a file was not uploaded.
         """
         await self.fs.prepare_image(image)
-        rows = await self.registration.source_rows(job.source)
-        return await asyncio.to_thread(self._layer, image, job, rows), image
+        make = partial(self._layer, image, job)
+        return await self.registration.source_layer(job.source, make), image
 
     async def check_program(self, image: ImageId, job: NewJob) -> None:
         """Raise NotFoundError if it is certain that a job will not find its command's program."""
@@ -58,9 +59,9 @@ class JobLayers:
         own = f"{HOME}/", f"{job.directory}/"
 
         def attributes(path: str) -> dict[str, int]:
-            found = {"uid": uid, "gid": gid} if f"{path}/".startswith(own) else {}
-            if path in job.times_ns:
-                found["mtime_ns"] = min(max(job.times_ns[path], 0), _MTIME_NS_MAX)
+            found = {"uid": uid, "gid": gid} if (uid or gid) and f"{path}/".startswith(own) else {}
+            if (time_ns := job.times_ns.get(path)) is not None:
+                found["mtime_ns"] = min(max(time_ns, 0), _MTIME_NS_MAX)
             return found
 
         return self.images.source_index(rows, base=image, attributes=attributes)

@@ -9,6 +9,7 @@ from contextlib import suppress
 from unittest import mock
 
 import pytest
+from blake3 import blake3
 
 import hostd
 import hostd.fs.volumes
@@ -377,4 +378,7 @@ def test_a_submission_sends_files_whose_digests_it_knows_if_the_host_lacks_them(
     with digests.saved_digests(".") as known:
         assert not known.of("data").was_read
     assert missing(daemon.client(), content.encode()) == 1
+    assert hostd.Job.submit("grep", "-q", content, "data").wait()["state"] == "succeeded"
+    name = blake3(content.encode()).hexdigest()
+    (daemon.data_dir / "cas/objects" / name[:2] / name[2:]).unlink()  # Its upload stays recorded.
     assert hostd.Job.submit("grep", "-q", content, "data").wait()["state"] == "succeeded"

@@ -163,6 +163,40 @@ async def test_blob_touched_under_a_warm_image_is_found_before_the_next_root(
         assert await bytes_of(root.path / "big") == (source / "big").read_bytes()
 
 
+@pytest.mark.parametrize("damage", ["changed", "deleted", "collected"])
+async def test_blobs_of_an_earlier_image_are_checked_again_only_after_a_touch(
+    host: Host, source: Path, damage: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    images = []
+    for number in range(3):
+        (source / "more").write_bytes(bytes([number]) * 3_000)
+        images.append(host.save(source))
+    big = host.blob_of(images[0], b"/big")
+    asked, invalid = [], host.cas.invalid
+
+    def noting(digests, **options):
+        asked.append(set(digests))
+        return invalid(digests, **options)
+
+    monkeypatch.setattr(host.cas, "invalid", noting)
+    async with host.running("erofs") as fs:
+        await fs.mount_rootfs("first", [images[0]])
+        await fs.mount_rootfs("second", [images[1]])
+        assert big in asked[0]
+        assert asked[1] == {
+            host.blob_of(images[1], b"/more"),
+            host.images.manifest(images[1]).index,
+        }
+        if damage == "changed":
+            flip_bit(host.cas.path(big))
+        else:
+            host.cas.delete(big)
+        if damage == "collected":
+            fs.expect_deletions()
+        with pytest.raises((BlobCorruptError, BlobMissingError)):
+            await fs.mount_rootfs("third", [images[2]])
+
+
 async def test_blobs_that_come_in_do_not_cause_a_check(host: Host, source: Path) -> None:
     image = host.save(source)
     async with host.running("erofs") as fs:
