@@ -185,8 +185,17 @@ def with_files(
         InvalidError: a path goes up, or leads through a file.
     """
     layer = directory(implicit=True)
+    latest: bytes | None = None
+    """The directory of the file before, as it was given. Most files lie beside that one."""
+    old_names: dict[bytes, Node] = {}
+    new_names: dict[bytes, Node] = {}
     for path, node in files:
-        inside = tree.resolve(_given(path))
+        above, _, name = (given := _given(path)).rpartition(b"/")
+        is_plain = name not in (b"", b".") and not node.is_dir
+        if above == latest and is_plain and name not in old_names:
+            new_names[name] = node
+            continue
+        latest, inside = None, tree.resolve(given)
         there = tree.lookup(inside)
         if skips_equal and there is not None and facts_of(there)[1:] == facts_of(node)[1:]:
             continue
@@ -198,6 +207,10 @@ def with_files(
             raise InvalidError(f"volume has a directory at {path!r}, expected a file or nothing")
         _check_way(tree, inside)
         place(layer, inside, node)
+        parent = tree.resolve(above)
+        if is_plain and (new := Tree(layer).lookup(parent)) is not None and new.is_dir:
+            old = tree.lookup(parent)
+            latest, new_names, old_names = above, new.children, old.children if old else {}
     return _timed(layer, now_ns)
 
 

@@ -54,23 +54,24 @@ class Digests:
         self.used: dict[str, str] = {} if known is not None else self.known
         self.hashed_bytes = 0
 
-    def remembered(self, path: str, status: os.stat_result) -> Hashed | None:
-        """Return the digest that a file had while it had this status, if that is known."""
-        if (known := self.known.get(key := _key(path, status))) is None:
-            return None
-        self.used[key] = known
-        return Hashed(known, status.st_size, None, was_read=False)
+    def of(
+        self, path: str, reading: Reading | None = None, status: os.stat_result | None = None
+    ) -> Hashed:
+        """Return the ``sha256:`` digest of a file.
 
-    def of(self, path: str, reading: Reading | None = None) -> Hashed:
-        """Return the ``sha256:`` digest of a file. ``reading`` is told when a large one is hashed.
+        Args:
+            reading: is told when a large file is hashed.
+            status: from when the file was listed. If the file has changed since, the digest is
+                that of its content at either time.
 
         Raises:
             InvalidError: it cannot be read.
         """
         try:
-            status = os.stat(path)
-            if self.known and (known := self.remembered(path, status)) is not None:
-                return known
+            status = status or os.stat(path)
+            if (known := self.known.get(key := _key(path, status))) is not None:
+                self.used[key] = known
+                return Hashed(known, status.st_size, None, was_read=False)
             started_ns = time.time_ns()
             is_shown = reading is not None and status.st_size >= SHOWN_FROM_BYTES
             found = _hashed(path, status.st_size, reading if is_shown else None)
@@ -79,7 +80,7 @@ class Digests:
         # A file that was written just now may change again without a new time stamp.
         is_settled = started_ns - max(status.st_mtime_ns, status.st_ctime_ns) > SETTLED_NS
         if is_settled and found.size_bytes == status.st_size and len(self.used) < self._limit:
-            self.used[_key(path, status)] = found.digest
+            self.used[key] = found.digest
             self.hashed_bytes += found.size_bytes + FILE_COST_BYTES
         return found
 

@@ -131,8 +131,7 @@ class Contents:
                 self._sizes[found.digest] = found.size_bytes
                 self.files.append(entry.local)
             else:
-                known = entry.status and self._digests.remembered(entry.local, entry.status)
-                found = known or self._digests.of(entry.local, upload.showing)
+                found = self._digests.of(entry.local, upload.showing, entry.status)
                 if self._is_trusting and not found.was_read:
                     self._trusted.append((entry.local, found))
                     upload.leave_out(found.size_bytes)

@@ -107,7 +107,7 @@ class BatchUpload:
         if not os.path.isdir(top):
             raise FileNotFoundError(f"{top} is no directory")
         for entry, size in _files_below(top, remote, warnings.warn, recursive=recursive):
-            self._files[entry.remote] = entry
+            self._files[entry.remote] = entry._replace(status=None)  # It may change in the block.
             self._unread_bytes += size
 
     def __enter__(self) -> Self:
@@ -215,7 +215,8 @@ def _files_below(
                 continue
             if stat.S_ISREG(status.st_mode):
                 path = check_path("remote_path", remote_prefix + name)
-                yield Entry(path, local, "file", stat.S_IMODE(status.st_mode)), status.st_size
+                mode = stat.S_IMODE(status.st_mode)
+                yield Entry(path, local, "file", mode, None, None, status), status.st_size
             else:
                 warn(f"{plain(local)} is left out: it is a socket, a pipe or a device")
         if not recursive:

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
 
@@ -15,7 +13,7 @@ from hostd.agent.functions.function_spec import API_TARGET, IO_TARGET, LIB_TARGE
 from hostd.build import Builder
 from hostd.control.images.images import image_row
 from hostd.control.objects.values import Uploads
-from hostd.errors import BlobMissingError, InvalidError, NotFoundError
+from hostd.errors import InvalidError, NotFoundError
 from hostd.fs import CAS, FileSystem, ImageStore
 from hostd.fs.image import SourceEntry
 from hostd.functions import calendar
@@ -102,15 +100,13 @@ class Registration:
         Raises:
             NotFoundError: a file was not uploaded.
         """
-        names = [file.digest for file in files if file.digest is not None]
 
-        def make_with(blobs: Mapping[str, Digest]) -> ImageId:
-            return make(mount_points(self.cas) + _source_rows(files, blobs))
+        def make_with(blobs: Sequence[Digest | None]) -> ImageId:
+            pairs = zip(files, blobs, strict=True)
+            rows = [(file.path, blob, file.mode, file.kind, file.target) for file, blob in pairs]
+            return make([*mount_points(self.cas), *rows])
 
-        # Making the layer looks at every blob, so nobody else does unless one is not on this host.
-        with suppress(BlobMissingError):
-            return await asyncio.to_thread(make_with, await self.uploads.recorded(names))
-        return await asyncio.to_thread(make_with, await self.uploads.digests_of(names))
+        return await self.uploads.with_blobs(files, make_with)
 
     async def layers_of(self, image: ImageId, files: tuple[SourceFile, ...]) -> tuple[ImageId, ...]:
         """The layers of a root, top first: an index of the client's files, then the image."""
@@ -166,19 +162,6 @@ async def readable_image(store: Store, fs: FileSystem, ref: str) -> ImageId:
     image = (await image_row(store, ref)).id
     await fs.have_index(image)
     return image
-
-
-def _source_rows(files: Sequence[SourceFile], blobs: Mapping[str, Digest]) -> list[SourceEntry]:
-    rows: list[SourceEntry] = []
-    for file in files:
-        digest = blobs.get(file.digest or "")
-        if file.kind == "file" and digest is None:
-            raise NotFoundError(
-                f"file {file.path} ({file.digest}) was not uploaded",
-                hint="PUT /api/v1/blobs/{digest} what POST /api/v1/blobs/missing names",
-            )
-        rows.append((file.path, digest, file.mode, file.kind, file.target))
-    return rows
 
 
 def mount_points(cas: CAS) -> list[SourceEntry]:

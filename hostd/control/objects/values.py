@@ -4,17 +4,19 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import AsyncIterable, Iterable, Sequence
+from collections.abc import AsyncIterable, Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import cached_property
+from typing import TypeVar
 
 from hostd.clock import Clock
 from hostd.control.objects.unfinished_uploads import UnfinishedUploads
 from hostd.control.objects.upload_groups import UploadGroups
-from hostd.errors import InvalidError, NotFoundError
+from hostd.errors import BlobMissingError, InvalidError, NotFoundError
 from hostd.fs import CAS, FileSystem
 from hostd.ids import Digest
-from hostd.model import BlobReply, Value
+from hostd.model import BlobReply, SourceFile, Value
 from hostd.peer import Cluster
 from hostd.peer.copies import Copies
 from hostd.store import RecordUploads, Store, Upload
@@ -22,6 +24,7 @@ from hostd.store import RecordUploads, Store, Upload
 _SHA256 = re.compile(r"sha256:[0-9a-f]{64}")
 LOOKS_ON_LOOP = 100
 """Checking whether more than this many blobs are here would hold up the event loop."""
+T = TypeVar("T")
 
 
 @dataclass(frozen=True)
@@ -63,7 +66,27 @@ class Uploads:
         await self.copies.secure(blobs=[each.digest for each in uploads])
         await self.store.propose(RecordUploads(uploads=uploads, at_us=self.clock.wall_us()))
 
-    async def recorded(self, names: Iterable[str]) -> dict[str, Digest]:
+    async def with_blobs(
+        self, files: Sequence[SourceFile], make: Callable[[Sequence[Digest | None]], T]
+    ) -> T:
+        """Return what ``make``, in a thread, makes of the blob of each of a client's files.
+
+        ``make`` looks at every blob, and raises BlobMissingError for one that is not on this host.
+        Only then are blobs sought on other hosts, and it runs once more.
+
+        Raises:
+            NotFoundError: a file was not uploaded.
+        """
+        names = [file.digest for file in files if file.digest is not None]
+
+        def make_with(blobs: Mapping[str, Digest]) -> T:
+            return make([_blob_of(file, blobs) for file in files])
+
+        with suppress(BlobMissingError):
+            return await asyncio.to_thread(make_with, await self._recorded(names))
+        return await asyncio.to_thread(make_with, await self.digests_of(names))
+
+    async def _recorded(self, names: Iterable[str]) -> dict[str, Digest]:
         """Return the blobs that were uploaded under these names, which need not be on this host."""
         wanted = set(names)
         found = {name: Digest(name) for name in wanted if name.startswith("blake3:")}
@@ -74,7 +97,7 @@ class Uploads:
 
         What another host has is brought here.
         """
-        found = await self.recorded(names)
+        found = await self._recorded(names)
         absent = await self._absent(set(found.values()))
         if absent and self.cluster.peers is not None:
             await asyncio.gather(*map(self.fs.have_blob, absent), return_exceptions=True)
@@ -103,3 +126,13 @@ class Uploads:
                     f"value {name} was not uploaded", hint="PUT /api/v1/blobs/{digest} comes first"
                 )
         return [v if v.blob is None else Value(blob=found[v.blob]) for v in values]
+
+
+def _blob_of(file: SourceFile, blobs: Mapping[str, Digest]) -> Digest | None:
+    blob = blobs.get(file.digest or "")
+    if blob is None and file.kind == "file":
+        raise NotFoundError(
+            f"file {file.path} ({file.digest}) was not uploaded",
+            hint="PUT /api/v1/blobs/{digest} what POST /api/v1/blobs/missing names",
+        )
+    return blob

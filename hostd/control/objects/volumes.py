@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import functools
 import os
 from collections.abc import Sequence
@@ -43,22 +42,18 @@ class Volumes:
     uploads: Uploads
 
     def _nodes(
-        self, files: list[SourceFile], blobs: dict[str, Digest], now_ns: int
+        self, files: list[SourceFile], now_ns: int, blobs: Sequence[Digest | None]
     ) -> list[tuple[str, Node]]:
         """In a thread: small files are read into the index."""
         nodes = []
-        for file in files:
+        for file, blob in zip(files, blobs, strict=True):
             if file.kind == "dir":
                 node = directory(file.mode, mtime_ns=now_ns)
             elif file.kind == "symlink":
                 node = symlink(os.fsencode(file.target or ""), mtime_ns=now_ns)
-            elif file.digest not in blobs:
-                raise NotFoundError(
-                    f"file {file.path} ({file.digest}) was not uploaded",
-                    hint="PUT /api/v1/blobs/{digest} what POST /api/v1/blobs/missing names",
-                )
             else:
-                node = self.images.file_node(blobs[file.digest], file.mode, mtime_ns=now_ns)
+                assert blob is not None, file.path
+                node = self.images.file_node(blob, file.mode, mtime_ns=now_ns)
             nodes.append((file.path, node))
         return nodes
 
@@ -91,12 +86,9 @@ class Volumes:
                 f" with {ENTRIES_MAX:,} at most",
                 hint="pack small files into archives, or divide them among several volumes",
             )
-        blobs = await self.uploads.digests_of(
-            [f.digest for f in wanted.files if f.digest is not None]
-        )
         now_ns = self.clock.wall_us() * 1000
-        make = functools.partial(self._nodes, wanted.files, blobs, now_ns)
-        files = await asyncio.to_thread(make)
+        make = functools.partial(self._nodes, wanted.files, now_ns)
+        files = await self.uploads.with_blobs(wanted.files, make)
         edit = functools.partial(
             with_files, files=files, force=wanted.force, skips_equal=skips_equal, now_ns=now_ns
         )
