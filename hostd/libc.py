@@ -48,6 +48,12 @@ def syscall(number: int, *arguments: object, what: str | None = None) -> int:
     return checked(c.syscall(ctypes.c_long(number), *words), what)
 
 
+def return_free_memory() -> None:
+    """Give the free pages of all of malloc's arenas back to the kernel; only glibc keeps them."""
+    if hasattr(c, "malloc_trim"):
+        c.malloc_trim(0)
+
+
 def pidfd_open(pid: int) -> int:
     """A descriptor of a process, closed on exec: pidfd_open(2)."""
     return syscall(_PIDFD_OPEN, pid, 0)

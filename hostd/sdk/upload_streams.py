@@ -17,6 +17,7 @@ from hostd.errors import (
     InvalidError,
     TimeoutError,
 )
+from hostd.memory import PIECE_BYTES
 from hostd.sdk.asking import repeat
 from hostd.sdk.client import exactly
 from hostd.sdk.upload import GROUP_BYTES, GROUP_FILES
@@ -146,7 +147,7 @@ class _Requests:
                 else:
                     with _opened(each) as file:
                         parts += [line, *exactly(file, each.size_bytes)]
-                if (waiting := waiting + each.size_bytes) >= SMALL_BYTES:
+                if (waiting := waiting + each.size_bytes) >= PIECE_BYTES:
                     yield b"".join(parts)
                     count(waiting)
                     parts, waiting = [], 0

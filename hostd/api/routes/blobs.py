@@ -34,7 +34,7 @@ async def put_blobs(uploads: Uploads, request: web.Request) -> GroupReply:
 
     Each is a line of JSON with its ``digest`` (SHA-256) and ``size_bytes``, and then its bytes.
     """
-    return GroupReply(files=await uploads.store_group(_large_chunks(request)))
+    return GroupReply(files=await uploads.store_group(_batches_of_pieces(request)))
 
 
 @route("GET /blobs/{digest}/unfinished", role="user", containers=unguarded)
@@ -55,18 +55,19 @@ async def put_blob(uploads: Uploads, owner: Owner, request: web.Request, name: s
     """
     given = request.query.get("offset")
     offset = None if given is None else whole_number("offset", given)
-    return await uploads.store_upload(owner, name, _large_chunks(request), offset)
+    chunks = (b"".join(pieces) async for pieces in _batches_of_pieces(request))
+    return await uploads.store_upload(owner, name, chunks, offset)
 
 
-async def _large_chunks(request: web.Request) -> AsyncIterator[bytes]:
-    """Yield the body in pieces that are worth handing to a thread."""
+async def _batches_of_pieces(request: web.Request) -> AsyncIterator[list[bytes]]:
+    """Yield the pieces of the body in batches that are worth handing to a thread."""
     pieces, size = [], 0
     async for piece in request.content.iter_any():
         pieces.append(piece)
         if (size := size + len(piece)) >= READ_BYTES:
-            yield b"".join(pieces)
+            yield pieces
             pieces, size = [], 0
-    yield b"".join(pieces)
+    yield pieces
 
 
 @route("GET /blobs/{digest}", media="application/octet-stream", containers=unguarded)

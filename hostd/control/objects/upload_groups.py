@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-from collections.abc import AsyncIterable
+from collections.abc import AsyncIterable, Iterable, Sequence
 from functools import partial
 
 import msgspec
@@ -37,16 +37,16 @@ class UploadGroups:
         self._feeding = asyncio.Lock()
         """Threads that hash many small files at once spend their time passing the GIL."""
 
-    async def store(self, chunks: AsyncIterable[bytes]) -> tuple[Upload, ...]:
+    async def store(self, body: AsyncIterable[Sequence[bytes]]) -> tuple[Upload, ...]:
         """Put the files of one request on the disk. After an error, they are left as garbage."""
         blobs = self._idle.pop() if self._idle else WriteBehind(self._cas)
         unwanted = [blobs]
         self._requests += 1
         try:
             group = UploadGroup(self._cas, blobs)
-            async for chunk in chunks:
+            async for pieces in body:
                 async with self._feeding:
-                    await finish_in_thread(partial(group.feed, chunk))
+                    await finish_in_thread(partial(group.feed, pieces))
             uploads = await finish_in_thread(group.commit)
             self._idle.append(unwanted.pop())
             return uploads
@@ -69,32 +69,42 @@ class UploadGroup:
     def __init__(self, cas: CAS, blobs: WriteBehind) -> None:
         self._cas = cas
         self._blobs = blobs
-        self._rest = b""
+        self._rest: list[bytes] = []
+        self._lacking_bytes = 0
+        """The file that begins in ``_rest`` needs so many more."""
         self._uploads: list[Upload] = []
 
-    def feed(self, piece: bytes) -> None:
-        """Take the next piece of the body.
+    def feed(self, pieces: Iterable[bytes]) -> None:
+        """Take the next pieces of the body.
 
         Raises:
             InvalidError: the body is malformed, or has too many or too large files.
             BlobCorruptError: a file does not hash to its name.
         """
-        data, at = self._rest + piece, 0
-        view = memoryview(data)
+        for piece in pieces:
+            self._rest.append(piece)
+            self._lacking_bytes -= len(piece)
+            if self._lacking_bytes <= 0:
+                self._take(b"".join(self._rest))
+
+    def _take(self, data: bytes) -> None:
+        """Store the whole files with which some bytes begin, and keep the rest."""
+        view, at, self._lacking_bytes = memoryview(data), 0, 0
         while (end := data.find(b"\n", at, at + LINE_BYTES_MAX)) >= 0:
             line = self._line(view[at:end])
             if (after := end + 1 + line.size_bytes) > len(data):
+                self._lacking_bytes = after - len(data)
                 break
             self._add(line.digest, view[end + 1 : after])
             at = after
         else:
             if len(data) - at >= LINE_BYTES_MAX:
                 raise self._malformed("a line of JSON does not end")
-        self._rest = data[at:]
+        self._rest = [data[at:]]
 
     def commit(self) -> tuple[Upload, ...]:
         """Put all files on the disk, and return their records."""
-        if self._rest:
+        if any(self._rest):
             raise self._malformed("the body ends in the middle")
         self._blobs.finish()
         if self._uploads:

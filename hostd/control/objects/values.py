@@ -55,9 +55,9 @@ class Uploads:
         await self._record((Upload(name, digest, size),))
         return BlobReply(digest=digest, size_bytes=size)
 
-    async def store_group(self, chunks: AsyncIterable[bytes]) -> int:
+    async def store_group(self, body: AsyncIterable[Sequence[bytes]]) -> int:
         """Store the small files of one request together, all or none, and return their number."""
-        uploads = await self._groups.store(chunks)
+        uploads = await self._groups.store(body)
         if uploads:
             await self._record(uploads)
         return len(uploads)

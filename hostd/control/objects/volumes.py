@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 import functools
 import os
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from hostd import libc
 from hostd.clock import Clock
 from hostd.control.objects.objects import object_info, required
 from hostd.control.objects.repeats import repeatable
@@ -29,6 +31,9 @@ from hostd.runtime.volumes.volumes import VolumeWriter
 from hostd.store import ObjectRow, Store, VersionRow
 from hostd.store.deleted_volumes import DropDeletedVolumes, UndeleteVolume, not_deleted
 from hostd.store.volumes import PruneVolume, SetQuota
+
+MANY_FILES = 50_000
+"""An upload of so many leaves much freed memory with each thread that has worked on it."""
 
 
 @dataclass(frozen=True)
@@ -92,7 +97,10 @@ class Volumes:
         edit = functools.partial(
             with_files, files=files, force=wanted.force, skips_equal=skips_equal, now_ns=now_ns
         )
-        return (await self.volume_writer.change(volume_id, edit, request_id=request_id)).version
+        done = await self.volume_writer.change(volume_id, edit, request_id=request_id)
+        if len(files) >= MANY_FILES:
+            await asyncio.to_thread(libc.return_free_memory)
+        return done.version
 
     @repeatable
     async def remove(self, request_id: str, volume_id: str, wanted: VolumeRemove) -> int:
