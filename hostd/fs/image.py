@@ -384,6 +384,15 @@ class ImageStore:
             for cache in (self._manifests, self._readers, self._trees):
                 cache.pop(name, None)
 
+    def free_if_large(self, name: ImageId) -> None:
+        """Free what was read of a large image that a newer one has replaced. It stays stored."""
+        if (manifest := self.manifest(name)).entries >= TREE_ENTRIES_MAX:
+            self.patches.forget(manifest.patches.parts if manifest.patches else ())
+            base = self.base_of(name)
+            with self._lock:
+                self._readers.pop(base, None)
+                self._trees.pop(base, None)
+
     def file_node(
         self, name: Digest, mode: int = 0o644, *, mtime_ns: int, uid: int = 0, gid: int = 0
     ) -> Node:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import stat
 import threading
 from collections import OrderedDict
+from collections.abc import Iterable
 from typing import Annotated, Final
 
 import msgspec
@@ -117,6 +118,12 @@ class PatchStore:
             known = self._nodes(data), len(data)
         self._remember(patch.digest, *known)
         return known[0]
+
+    def forget(self, patches: Iterable[Patch]) -> None:
+        """Free the nodes of patches that something has replaced; ``layer`` can read them again."""
+        with self._lock:
+            for each in patches:
+                self._layers.pop(each.digest or "", None)
 
     def _nodes(self, data: bytes) -> Node:
         nodes: list[Node] = []

@@ -112,11 +112,14 @@ def save_patched(images: ImageStore, image: ImageId, change: Change, volume: str
         return None
     check_patch(layer := change.patch)
     top = images.patches.encode(layer)
+    merged: list[Patch] = []
     while parts and parts[-1].size < max(2 * top.size, INLINE_BYTES_MAX):
-        layer = composed(images.patches.layer(parts.pop()), layer)
+        merged.append(parts.pop())
+        layer = composed(images.patches.layer(merged[-1]), layer)
         top = images.patches.encode(layer)
     if is_too_long(top.size, top):
         return None
+    images.patches.forget(merged)
     below = manifest.patches.base if manifest.patches else images.cas.put_bytes(images.text(image))
     return images.save_manifest(
         msgspec.structs.replace(

@@ -33,7 +33,7 @@ from hostd.store.deleted_volumes import DropDeletedVolumes, UndeleteVolume, not_
 from hostd.store.volumes import PruneVolume, SetQuota
 
 MANY_FILES = 50_000
-"""An upload of so many leaves much freed memory with each thread that has worked on it."""
+"""An upload of so many leaves enough freed memory behind to be worth giving back."""
 
 
 @dataclass(frozen=True)

@@ -133,7 +133,9 @@ class VolumeWriter:
             return (may_patch and save_patched(images, image, change, volume_id)) or change
 
         def rewrite(change: Change) -> ImageId:
-            return save_plain(images, image, change, ImageConfig(), sync=True, volume=volume_id)
+            new = save_plain(images, image, change, ImageConfig(), sync=True, volume=volume_id)
+            images.free_if_large(image)
+            return new
 
         await self._have(image)
         done = await asyncio.to_thread(patch)

@@ -92,6 +92,25 @@ def test_every_version_has_the_files_sums_and_blobs_of_its_layers(images, seed, 
     assert {1, 2} <= depths
 
 
+def test_replaced_versions_leave_the_memory_and_can_still_be_read(images, monkeypatch):
+    monkeypatch.setattr("hostd.fs.image.TREE_ENTRIES_MAX", 100)
+    files = {f"old/{n}": small_file(b"x" * 900) for n in range(300)}
+    tree = merge_layer(Tree(), Tree(layer_of(**files)))
+    base = image = images.save(tree, ImageConfig())
+    versions = {}
+    for number in range(2):
+        layer = layer_of(**{f"{number}/{n}": small_file(b"y" * 900) for n in range(5)})
+        tree, image = merge_layer(tree, Tree(layer)), commit(images, image, layer)
+        versions[image] = tree
+    (merged,) = images.manifest(image).patches.parts
+    assert list(images.patches._layers) == [merged.digest]
+    reader = weakref.ref(images.open_index(base))
+    images.free_if_large(image)
+    assert (reader(), images._trees, images.patches._layers) == (None, {}, {})
+    for name, expected in versions.items():
+        assert differences(expected, view_of(images, name).tree) == []
+
+
 def test_a_large_image_is_rewritten_without_its_tree_and_gets_the_same_id(images, monkeypatch):
     monkeypatch.setattr("hostd.fs.image.TREE_ENTRIES_MAX", 100)
     dice, blobs = random.Random(1), [images.cas.put_bytes(bytes([n]) * 2000) for n in range(30)]
