@@ -18,7 +18,7 @@ import os
 import re
 import threading
 from collections import OrderedDict
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from tempfile import TemporaryFile
@@ -407,24 +407,48 @@ class ImageStore:
             return small_file(self.cas.read(name), mode, mtime_ns=mtime_ns, uid=uid, gid=gid)
         return blob_file(name, size, mode, mtime_ns=mtime_ns, uid=uid, gid=gid)
 
-    def source_index(
-        self,
-        files: Sequence[SourceEntry],
-        *,
-        base: ImageId | None = None,
-        attributes: Callable[[str], dict[str, int]] | None = None,
-    ) -> ImageId:
+    def source_index(self, files: Sequence[SourceEntry], *, base: ImageId | None = None) -> ImageId:
         """An image with these files only, for an overlay's upper layers on top of an image.
 
+        ``base`` and the errors are those of ``source_node`` and ``save_source``.
+        """
+        return self.save_source(((each[0], self.source_node(each)) for each in files), base=base)
+
+    def source_node(self, entry: SourceEntry, **attributes: int) -> Node:
+        """Return the node of a client's file, which may have a ``uid``, ``gid`` or ``mtime_ns``.
+
+        Raises:
+            BlobMissingError, BlobCorruptError: the file's blob.
+        """
+        _, digest, mode, kind, target = entry
+        if kind == "dir":
+            return directory(mode, mtime_ns=SOURCE_MTIME_NS).replace(**attributes)
+        if kind == "symlink":
+            link = symlink(os.fsencode(target or ""), mtime_ns=SOURCE_MTIME_NS)
+            return link.replace(**attributes)
+        if digest is None:
+            raise InvalidError("a source file has no digest")
+        if "mtime_ns" not in attributes:
+            attributes["mtime_ns"] = source_mtime_ns(digest)
+        return self.file_node(digest, mode, **attributes)
+
+    def save_source(
+        self,
+        nodes: Iterable[tuple[str, Node]],
+        *,
+        base: ImageId | None = None,
+        earlier: ImageId | None = None,
+    ) -> ImageId:
+        """Store a layer with these nodes at their paths.
+
         Args:
-            files: in any order; directories on the way need not be listed.
+            nodes: in any order; directories on the way need not be listed.
             base: the image below. Links in its directories are followed, and directories that it
                 has keep their attributes; without it they become 0755 and root's, which
                 would hide, say, the permissions of ``/tmp``.
-            attributes: gives the ``uid``, ``gid`` or ``mtime_ns`` of a path that has its own.
+            earlier: a layer that was made of many of the same nodes, which saves time.
 
         Raises:
-            BlobMissingError, BlobCorruptError: a file's blob.
             InvalidError: a path is not absolute, or leads through a file.
         """
         below = Tree() if base is None else self.tree(base)
@@ -432,33 +456,21 @@ class ImageStore:
         resolve = functools.cache(lambda above: below.resolve(above).rstrip(b"/") + b"/")
         latest: bytes | None = None
         siblings: dict[bytes, Node] = {}
-        for path, digest, mode, kind, target in files:
+        for path, node in nodes:
             if not path.startswith("/"):
                 raise InvalidError(f"path {path!r} of a source file is not absolute")
             above, _, last = os.fsencode(path).rstrip(b"/").rpartition(b"/")
-            own = {} if attributes is None else attributes(path)
-            node = self._source_node(digest, mode, kind, target, own)
-            if above == latest and kind == "file" and last not in (b"", b".", b".."):
+            if above == latest and not node.is_dir and last not in (b"", b".", b".."):
                 siblings[last] = node  # Most files lie beside the one before.
                 continue
             place(root, resolve(above) + last, node)
             parent = Tree(root).lookup(resolve(above)) if last not in (b"", b".", b"..") else None
             latest, siblings = (None, {}) if parent is None else (above, parent.children)
-        covered = None if base is None else below.root
-        return self.save(Tree(_settled(root, covered)), ImageConfig())
-
-    def _source_node(
-        self, digest: Digest | None, mode: int, kind: str, target: str | None, own: dict[str, int]
-    ) -> Node:
-        if kind == "dir":
-            return directory(mode, mtime_ns=SOURCE_MTIME_NS).replace(**own)
-        if kind == "symlink":
-            return symlink(os.fsencode(target or ""), mtime_ns=SOURCE_MTIME_NS).replace(**own)
-        if digest is None:
-            raise InvalidError("a source file has no digest")
-        if "mtime_ns" in own:
-            return self.file_node(digest, mode, **own)
-        return self.file_node(digest, mode, mtime_ns=source_mtime_ns(digest), **own)
+        similar = self._trees.get(earlier) if earlier is not None else None
+        root = _settled(
+            root, None if base is None else below.root, similar.root if similar else None
+        )
+        return self.save(Tree(root), ImageConfig())
 
     def list(self) -> Sequence[ImageId]:
         """The ids of all images, sorted."""
@@ -546,16 +558,21 @@ def _remember(cache: OrderedDict[ImageId, _V], name: ImageId, value: _V, limit: 
         cache.popitem(last=False)
 
 
-def _settled(node: Node, below: Node | None) -> Node:
-    """A layer's directory as an image has it: implicit ones look like what they cover."""
+def _settled(node: Node, below: Node | None, earlier: Node | None) -> Node:
+    """A layer's directory as an image has it: implicit ones look like what they cover.
+
+    It gets the ``packed`` listing of the same directory in an earlier layer, which may still fit.
+    """
     children = {
-        name: _settled(child, below.children.get(name) if below is not None else None)
+        name: _settled(
+            child, below and below.children.get(name), earlier and earlier.children.get(name)
+        )
         if child.is_dir
         else child
         for name, child in node.children.items()
     }
-    if not node.implicit:
-        return node.replace(children=children)
-    if below is not None and below.is_dir:
-        return below.replace(children=children)
-    return node.replace(children=children, implicit=False, mtime_ns=SOURCE_MTIME_NS)
+    if node.implicit and below is not None and below.is_dir:
+        node = below
+    elif node.implicit:
+        node = node.replace(implicit=False, mtime_ns=SOURCE_MTIME_NS, children={})
+    return node.replace(children=children, packed=earlier and earlier.packed)

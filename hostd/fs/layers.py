@@ -20,7 +20,7 @@ import stat
 import threading
 import time
 from collections import OrderedDict
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Container, Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -225,6 +225,11 @@ class ImageLayers:
         await self._offer(key, layer)
         layer.is_ready = True
         return time.perf_counter_ns() - started
+
+    def whole_blobs(self) -> Container[Digest]:
+        """Return blobs that are known to be here and whole without a look at their files."""
+        self._look_for_touched_blobs()
+        return self._whole
 
     def expect_deletions(self) -> None:
         """Blobs were deleted on purpose: they are no reason to check images again."""

@@ -26,7 +26,7 @@ import re
 import shutil
 import stat
 import time
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Container, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -482,6 +482,10 @@ class FileSystem:
             BlobMissingError, BlobCorruptError, TimeoutError: it cannot be had.
         """
         await self._fetcher.fetch(d)
+
+    def whole_blobs(self) -> Container[Digest]:
+        """Return blobs of recently mounted images that are known to be here and whole."""
+        return self._ready_layers.whole_blobs()
 
     async def forget_image(self, image: ImageId) -> None:
         """Let go of an image that is about to be deleted; roots made from it go on."""

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from functools import partial
 
 from msgspec import UNSET
 from msgspec.structs import replace
@@ -18,7 +16,7 @@ from hostd.fs import CAS, FileSystem, ImageStore
 from hostd.fs.image import SourceEntry
 from hostd.functions import calendar
 from hostd.functions.endpoints import label_of
-from hostd.ids import AppId, Digest, FunctionId, ImageId, new_id
+from hostd.ids import AppId, FunctionId, ImageId, new_id
 from hostd.model import (
     AppRequest,
     FunctionDefinition,
@@ -92,22 +90,6 @@ class Registration:
             await self.builder.note_use(image)
         return image
 
-    async def source_layer(
-        self, files: Sequence[SourceFile], make: Callable[[list[SourceEntry]], ImageId]
-    ) -> ImageId:
-        """Return the layer that ``make``, which runs in a thread, makes of a client's files.
-
-        Raises:
-            NotFoundError: a file was not uploaded.
-        """
-
-        def make_with(blobs: Sequence[Digest | None]) -> ImageId:
-            pairs = zip(files, blobs, strict=True)
-            rows = [(file.path, blob, file.mode, file.kind, file.target) for file, blob in pairs]
-            return make([*mount_points(self.cas), *rows])
-
-        return await self.uploads.with_blobs(files, make_with)
-
     async def layers_of(self, image: ImageId, files: tuple[SourceFile, ...]) -> tuple[ImageId, ...]:
         """The layers of a root, top first: an index of the client's files, then the image."""
         # Before its index is read below: damage is healed here, or told as such. What it takes is
@@ -115,7 +97,11 @@ class Registration:
         await self.fs.prepare_image(image)
         if not files:
             return (image,)
-        return await self.source_layer(files, partial(self.images.source_index, base=image)), image
+
+        def make(entries: list[SourceEntry]) -> ImageId:
+            return self.images.source_index(mount_points(self.cas) + entries, base=image)
+
+        return await self.uploads.with_entries(files, make), image
 
     async def _define(
         self, app_id: AppId, environment: str, spec: FunctionSpec, layers: tuple[ImageId, ...]

@@ -15,6 +15,7 @@ from hostd.control.objects.unfinished_uploads import UnfinishedUploads
 from hostd.control.objects.upload_groups import UploadGroups
 from hostd.errors import BlobMissingError, InvalidError, NotFoundError
 from hostd.fs import CAS, FileSystem
+from hostd.fs.image import SourceEntry
 from hostd.ids import Digest
 from hostd.model import BlobReply, SourceFile, Value
 from hostd.peer import Cluster
@@ -66,10 +67,10 @@ class Uploads:
         await self.copies.secure(blobs=[each.digest for each in uploads])
         await self.store.propose(RecordUploads(uploads=uploads, at_us=self.clock.wall_us()))
 
-    async def with_blobs(
-        self, files: Sequence[SourceFile], make: Callable[[Sequence[Digest | None]], T]
+    async def with_entries(
+        self, files: Sequence[SourceFile], make: Callable[[list[SourceEntry]], T]
     ) -> T:
-        """Return what ``make``, in a thread, makes of the blob of each of a client's files.
+        """Return what ``make``, in a thread, makes of a client's files with their blobs.
 
         ``make`` looks at every blob, and raises BlobMissingError for one that is not on this host.
         Only then are blobs sought on other hosts, and it runs once more.
@@ -80,7 +81,7 @@ class Uploads:
         names = [file.digest for file in files if file.digest is not None]
 
         def make_with(blobs: Mapping[str, Digest]) -> T:
-            return make([_blob_of(file, blobs) for file in files])
+            return make([_entry_of(file, blobs) for file in files])
 
         with suppress(BlobMissingError):
             return await asyncio.to_thread(make_with, await self._recorded(names))
@@ -128,11 +129,11 @@ class Uploads:
         return [v if v.blob is None else Value(blob=found[v.blob]) for v in values]
 
 
-def _blob_of(file: SourceFile, blobs: Mapping[str, Digest]) -> Digest | None:
+def _entry_of(file: SourceFile, blobs: Mapping[str, Digest]) -> SourceEntry:
     blob = blobs.get(file.digest or "")
     if blob is None and file.kind == "file":
         raise NotFoundError(
             f"file {file.path} ({file.digest}) was not uploaded",
             hint="PUT /api/v1/blobs/{digest} what POST /api/v1/blobs/missing names",
         )
-    return blob
+    return file.path, blob, file.mode, file.kind, file.target

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import functools
-import os
 from collections.abc import Sequence
 from dataclasses import dataclass
 
@@ -14,12 +13,12 @@ from hostd.control.objects.objects import object_info, required
 from hostd.control.objects.repeats import repeatable
 from hostd.control.objects.values import Uploads
 from hostd.errors import AlreadyExistsError, NotFoundError, ResourceExhaustedError
-from hostd.fs import ImageStore, Node, directory, symlink
+from hostd.fs import ImageStore, Node
+from hostd.fs.image import SourceEntry
 from hostd.fs.volumes import ENTRIES_MAX, with_copies, with_files, without
-from hostd.ids import Digest, ImageId
+from hostd.ids import ImageId
 from hostd.model import (
     ObjectInfo,
-    SourceFile,
     VolumeCopy,
     VolumeRemove,
     VolumeRestore,
@@ -46,21 +45,9 @@ class Volumes:
     volume_writer: VolumeWriter
     uploads: Uploads
 
-    def _nodes(
-        self, files: list[SourceFile], now_ns: int, blobs: Sequence[Digest | None]
-    ) -> list[tuple[str, Node]]:
+    def _nodes(self, files: list[SourceEntry], now_ns: int) -> list[tuple[str, Node]]:
         """In a thread: small files are read into the index."""
-        nodes = []
-        for file, blob in zip(files, blobs, strict=True):
-            if file.kind == "dir":
-                node = directory(file.mode, mtime_ns=now_ns)
-            elif file.kind == "symlink":
-                node = symlink(os.fsencode(file.target or ""), mtime_ns=now_ns)
-            else:
-                assert blob is not None, file.path
-                node = self.images.file_node(blob, file.mode, mtime_ns=now_ns)
-            nodes.append((file.path, node))
-        return nodes
+        return [(each[0], self.images.source_node(each, mtime_ns=now_ns)) for each in files]
 
     async def usage(self, volumes: Sequence[ObjectRow], *, subject: str, name: str) -> VolumeUsage:
         """What these volumes take together, and the quota of ``subject``: a volume or a user."""
@@ -92,8 +79,8 @@ class Volumes:
                 hint="pack small files into archives, or divide them among several volumes",
             )
         now_ns = self.clock.wall_us() * 1000
-        make = functools.partial(self._nodes, wanted.files, now_ns)
-        files = await self.uploads.with_blobs(wanted.files, make)
+        make = functools.partial(self._nodes, now_ns=now_ns)
+        files = await self.uploads.with_entries(wanted.files, make)
         edit = functools.partial(
             with_files, files=files, force=wanted.force, skips_equal=skips_equal, now_ns=now_ns
         )

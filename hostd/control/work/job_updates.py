@@ -155,7 +155,7 @@ class JobUpdates:
                 source=wanted.source,
                 times_ns=wanted.times_ns or {},
             )
-            fresh, _ = await self.jobs.job_layers.job_layers(image, new)
+            fresh, _ = await self.jobs.job_layers.job_layers(image, new, row.owner)
             await self.jobs.job_layers.fs.have_index(code)
             images, directory = self.jobs.images, os.fsencode(program.directory)
             code = await asyncio.to_thread(with_new_code, images, (code, fresh, image), directory)

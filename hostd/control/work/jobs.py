@@ -91,7 +91,7 @@ class Jobs:
         self.check_possible(request)
         notes = self.allocator.submission_notes(request)
         if not is_dry:
-            layers = await self._layers(wanted, is_as_user=command.terms.is_as_user)
+            layers = await self._layers(wanted, owner, is_as_user=command.terms.is_as_user)
             if checks_program:
                 await self.job_layers.check_program(layers[-1], wanted)
             command = replace(
@@ -105,14 +105,14 @@ class Jobs:
         )
         return replace(await self.job_views.details_of(Found(row), forecasts=False), notes=notes)
 
-    async def _layers(self, wanted: NewJob, *, is_as_user: bool) -> tuple[ImageId, ...]:
+    async def _layers(self, wanted: NewJob, owner: str, *, is_as_user: bool) -> tuple[ImageId, ...]:
         """Of a job's root, top first, and on enough hosts."""
         if is_as_user:  # Its host's own directories are mounted on an empty one.
             empty = await asyncio.to_thread(self.images.source_index, [])
             await self.copies.secure(images=[empty])
             return (empty,)
         layers = await self.job_layers.job_layers(
-            await self.registration.known_image(wanted.image_id), wanted
+            await self.registration.known_image(wanted.image_id), wanted, owner
         )
         await self.copies.secure(images=layers[:-1])
         return layers
