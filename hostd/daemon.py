@@ -23,7 +23,7 @@ if sys.version_info < (3, 11):  # noqa: UP036
         "hint: install hostd from a bundle, which has its own Python"
     )
 
-from hostd import __version__, libc, restore
+from hostd import __version__, restore
 from hostd.assembly.directories import lock_directory
 from hostd.config import Config, known_keys, load
 from hostd.control.hosts.doctor import all_checks
@@ -325,7 +325,6 @@ def _run(config: Config, arguments: dict[str, Any]) -> int:
         # Full collections would walk through all modules again and again during a large upload.
         gc.freeze()
         gc.set_threshold(10_000)
-        libc.use_one_arena()
         return agent(config)
     if command == "doctor":
         return show_doctor(config, as_json=arguments["json"])

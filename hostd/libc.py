@@ -23,7 +23,6 @@ _RWF_NOWAIT = 8
 _FSCONFIG, _FSPICK = 431, 433
 _AT_FDCWD, _FSPICK_CLOEXEC, _FSCONFIG_RECONFIGURE = -100, 1, 7
 _FALLOC_KEEP_SIZE = 1
-_M_ARENA_MAX = -8
 _SPAWN_SETSIGDEF, _SPAWN_SETSIGMASK, _SPAWN_SETSID = 0x04, 0x08, 0x80
 _Opaque = ctypes.c_long * 128
 """Room for a posix_spawnattr_t, a posix_spawn_file_actions_t or a sigset_t: at most 336 bytes."""
@@ -47,16 +46,6 @@ def syscall(number: int, *arguments: object, what: str | None = None) -> int:
     """Make a system call by its number, with each integer as a whole register. Raises OSError."""
     words = [ctypes.c_long(each) if isinstance(each, int) else each for each in arguments]
     return checked(c.syscall(ctypes.c_long(number), *words), what)
-
-
-def use_one_arena() -> None:
-    """Let all threads share one heap of malloc; call this before the first thread starts.
-
-    glibc gives each thread a heap of its own, at whose end up to 64 MiB of free memory stay.
-    Python's threads take turns anyway, so they seldom wait for each other in malloc.
-    """
-    if hasattr(c, "mallopt"):
-        c.mallopt(_M_ARENA_MAX, 1)
 
 
 def return_free_memory() -> None:
