@@ -39,7 +39,7 @@ class _Made(NamedTuple):
     image: ImageId
     directory: str
     nodes: dict[_Sent, Node]
-    """Those of its regular files."""
+    """The nodes of the layer's regular files."""
 
 
 @dataclass(frozen=True)
@@ -51,7 +51,7 @@ class JobLayers:
     fs: FileSystem
     uploads: Uploads
     _latest: dict[str, _Made] = field(default_factory=dict, init=False)
-    """By user, the oldest first."""
+    """Each user's latest layer; the user who submitted longest ago comes first."""
 
     async def job_layers(self, image: ImageId, job: NewJob, owner: str) -> tuple[ImageId, ...]:
         """The layers of a job's root, top first.
