@@ -63,7 +63,10 @@ def test_shell_is_a_terminal_of_the_right_size_that_follows_it(daemon):
     # The kernel of the container hears of it a moment later.
     child.send("until [ \"$(stty size)\" = '44 132' ]; do sleep 0.02; done; echo now-$((40 + 4))\r")
     child.expect("now-44")
-    child.send("sleep 60\r\x03")
+    child.send("sh -c 'echo began-$((6 * 7)); exec sleep 600'\r")
+    child.expect("began-42")
+    child.send("\x03")
+    child.expect("[#$] ")
     child.send("echo status-$?\r")
     child.expect("status-130")
     child.send("exit 7\r")

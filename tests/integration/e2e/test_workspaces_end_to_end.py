@@ -205,7 +205,8 @@ def test_gpu_run_names_who_has_the_gpus_and_works_with_a_debugger_and_ctrl_c(lab
         assert holders(lab) == ["ada"]
         terminal.type(b"q\n")
         terminal.expect("ended 1")
-        terminal.type(b"hostctl gpu run sh -c 'echo $((6 * 7)); sleep 600'; echo ended $?\n")
+        # Without exec, dash loses a Ctrl-C that arrives while it starts the next program.
+        terminal.type(b"hostctl gpu run sh -c 'echo $((6 * 7)); exec sleep 600'; echo ended $?\n")
         terminal.expect("42\r")
         terminal.type(b"\3")
         terminal.expect("ended 130")
