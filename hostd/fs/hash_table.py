@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from typing import Final
 
 PLAIN_KEYS_MAX: Final = 100_000
@@ -44,14 +44,6 @@ class HashTable:
         """Remove a key, if it is there."""
         if self._plain.pop(key, None) is None and self._buckets:
             self._replace(key, b"")
-
-    def items(self) -> Iterator[tuple[bytes, bytes]]:
-        """Yield each key with its value. Nobody may write meanwhile."""
-        yield from self._plain.items()
-        for bucket in self._buckets:
-            for at in range(0, len(bucket), self._width):
-                middle = at + self._key_bytes
-                yield bucket[at:middle], bucket[middle : at + self._width]
 
     def __len__(self) -> int:
         return len(self._plain) + sum(map(len, self._buckets)) // self._width

@@ -11,6 +11,9 @@ Stamps are kept in a file of 64-byte records (32 digest, 4 x 8 stamp), appended,
 with the digest ``ff…`` and an era's name instead of a stamp says that the era begins. The file is
 safe to lose, to cut anywhere and to write from several processes: a record that does not fit the
 blob's own stamp means that the blob is hashed once more.
+
+Memory holds a third of each record: the beginning of the digest, and a hash of the stamp. Two blobs
+whose digests begin alike have different stamps, so they can only cost each other a second hashing.
 """
 
 from __future__ import annotations
@@ -36,8 +39,10 @@ _REWRITE_BYTES_MIN: Final = 1 << 20
 """The file is written anew when it is both over 1 MiB and 4 times what it says."""
 _READ_BYTES: Final = 1 << 20
 _ERA: Final = b"\xff" * 32
+_KEY_BYTES: Final = 12
+_HASH: Final = Struct("<q")
 _EARLIER, _LATELY = b"e", b"l"
-"""In memory, one of these follows each stamp. It says whether the blob was hashed in this era."""
+"""In memory, one of these follows each hash. It says whether the blob was hashed in this era."""
 
 _STATX_MNT_ID_UNIQUE: Final = 0x4000
 _STATX_BYTES: Final = 256
@@ -66,6 +71,11 @@ def stamp_of(status: os.stat_result) -> bytes:
     return STAMP.pack(status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns)
 
 
+def _hash_of(stamp: bytes) -> bytes:
+    """Return what stands for a stamp in this process's memory."""
+    return _HASH.pack(hash(stamp))
+
+
 class Stamps:
     """The stamps of verified blobs, by the 32 bytes of their hash. Thread-safe."""
 
@@ -75,7 +85,7 @@ class Stamps:
         self._era_began = False
         """The file says so."""
         self._lock = threading.Lock()
-        self._known = HashTable(32, STAMP.size + 1)
+        self._known = HashTable(_KEY_BYTES, _HASH.size + 1)
         self._is_loaded = False
         self._inode = self._offset = 0
         """How far the file was read."""
@@ -85,19 +95,19 @@ class Stamps:
 
     def is_known(self, key: bytes) -> bool:
         """Whether there is any stamp of this blob: without one it needs no look at its file."""
-        return self._load().get(key) is not None
+        return self._load().get(key[:_KEY_BYTES]) is not None
 
     def is_verified(self, key: bytes, stamp: bytes) -> bool:
         """Whether some process found these very bytes whole, whenever that was."""
-        return (self._load().get(key) or b"")[:-1] == stamp
+        return (self._load().get(key[:_KEY_BYTES]) or b"")[:-1] == _hash_of(stamp)
 
     def is_verified_lately(self, key: bytes, stamp: bytes) -> bool:
         """Whether one did since the file system was mounted."""
-        return self._load().get(key) == stamp + _LATELY
+        return self._load().get(key[:_KEY_BYTES]) == _hash_of(stamp) + _LATELY
 
     def was_hashed_lately(self, key: bytes) -> bool:
         """Whether the blob was hashed since then; says nothing of later changes."""
-        return (self._load().get(key) or b"").endswith(_LATELY)
+        return (self._load().get(key[:_KEY_BYTES]) or b"").endswith(_LATELY)
 
     def record(self, pairs: Iterable[tuple[bytes, bytes]], *, persist: bool = True) -> None:
         """Note stamps of blobs that this process has just hashed (or written).
@@ -108,7 +118,7 @@ class Stamps:
         pairs = list(pairs)
         known = self._load()
         with self._lock:
-            known.update((key, stamp + _LATELY) for key, stamp in pairs)
+            known.update((key[:_KEY_BYTES], _hash_of(stamp) + _LATELY) for key, stamp in pairs)
             if not persist:
                 self._held += pairs
             elif pairs:
@@ -124,7 +134,7 @@ class Stamps:
         """The blob is gone or damaged."""
         known = self._load()
         with self._lock:
-            known.discard(key)
+            known.discard(key[:_KEY_BYTES])
 
     def __len__(self) -> int:
         return len(self._load())
@@ -175,25 +185,34 @@ class Stamps:
 
     def _take_records(self, data: bytes) -> None:
         age, records = self._age, _RECORD.iter_unpack(data)
-        self._known.update((key, stamp + age) for key, stamp in records if key != _ERA)
+        self._known.update(
+            (key[:_KEY_BYTES], _hash_of(stamp) + age) for key, stamp in records if key != _ERA
+        )
         self._offset += len(data)
 
     def _rewrite(self) -> None:
         """Start the file anew; what another process appends meanwhile is lost, which is safe."""
 
-        def records(age: bytes) -> Iterator[bytes]:
-            return (key + found[:-1] for key, found in self._known.items() if found.endswith(age))
-
         fresh = self._path.with_suffix(f".{os.getpid()}")
         try:
             with fresh.open("wb") as file:
-                file.writelines(records(_EARLIER))
+                file.writelines(self._valid_records(_EARLIER))
                 if self._era_began:
                     file.write(_ERA + self._era)
-                file.writelines(records(_LATELY))
+                file.writelines(self._valid_records(_LATELY))
             fresh.replace(self._path)
         except OSError:
             fresh.unlink(missing_ok=True)
+
+    def _valid_records(self, age: bytes) -> Iterator[bytes]:
+        """Yield the file's latest record of each blob that was hashed in this age."""
+        yielded = HashTable(_KEY_BYTES, 0)
+        with self._path.open("rb") as file:
+            while len(record := file.read(_RECORD.size)) == _RECORD.size:
+                key, stamp = record[:_KEY_BYTES], record[-STAMP.size :]
+                if self._known.get(key) == _hash_of(stamp) + age and yielded.get(key) is None:
+                    yielded.update([(key, b"")])
+                    yield record
 
     def _append(self, data: bytes) -> None:
         try:

@@ -21,4 +21,4 @@ def test_it_holds_what_a_dictionary_holds(monkeypatch):
             table.update([(key, model[key])])
         asked = dice.choice(keys)
         assert (table.get(asked), len(table)) == (model.get(asked), len(model))
-    assert sorted(table.items()) == sorted(model.items())
+    assert list(map(table.get, keys)) == list(map(model.get, keys))

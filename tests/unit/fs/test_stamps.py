@@ -76,13 +76,22 @@ def test_a_grown_file_is_written_anew(path: Path):
     Stamps(path, LATER).record([(OTHER, STAMP)])
     stamps = Stamps(path, ERA)
     for _ in range(20):
-        stamps.record([(KEY, STAMP)] * 1000)
+        stamps.record([(KEY, LATER), (KEY, STAMP)] * 500)
     assert path.stat().st_size > 1 << 20
     for _ in range(2):
         again = Stamps(path, ERA)
         assert [again.is_verified(key, STAMP) for key in (KEY, OTHER)] == [True, True]
         assert [again.was_hashed_lately(key) for key in (KEY, OTHER)] == [True, False]
         assert path.stat().st_size == 3 * 64
+
+
+def test_blobs_whose_digests_begin_alike_do_not_vouch_for_each_other(path: Path):
+    stamps, twin = Stamps(path, ERA), KEY[:-1] + b"x"
+    stamps.record([(KEY, STAMP)])
+    assert not stamps.is_verified(twin, LATER)
+    stamps.record([(twin, LATER)])
+    assert stamps.is_verified(twin, LATER)
+    assert not stamps.is_verified(KEY, b"u" * 32)
 
 
 def test_a_directory_that_cannot_be_written_costs_the_record_only(tmp_path: Path):
