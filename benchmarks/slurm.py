@@ -19,6 +19,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import hostd
+from benchmarks.bare_containers import bare_containers_s
 from benchmarks.measure import daemon, ratio, report, summary, timed
 from hostd.runtime import syscalls
 from tests.daemon_process import DaemonProcess
@@ -129,6 +130,9 @@ def main() -> None:
             both["vs_slurm"] = ratio(statistics.median(seconds), statistics.median(theirs[name]))
         figures[name] = both
     figures["tasks_per_s"] = round(options.tasks / ours["array"][0], 1)
+    bare_s = bare_containers_s(options.tasks, AT_ONCE)
+    figures["bare_containers_per_s"] = round(options.tasks / bare_s, 1)
+    figures["array_vs_bare_containers"] = ratio(ours["array"][0], bare_s)
     bars = {"to_running": "<= 0.3", "array": "<= 0.35", "tasks_per_s": ">= 150"}
     report("slurm", {**figures, "bars": bars})
 
