@@ -26,7 +26,8 @@ def bare_containers_s(count: int, at_once: int) -> float:
     """Return the seconds that the runtime which hostd prefers takes for so many containers."""
     program, tree = find_programs("auto")[0], CgroupTree.read()
     # crun refuses a version 2 tree beside version 1 controllers.
-    hide = f"umount {tree.unified.mount_point}" if tree.version == "hybrid" else "true"
+    unified = tree.unified if tree.version == "hybrid" else None
+    hide = "true" if unified is None else f"umount {unified.mount_point}"
     with (
         tempfile.TemporaryDirectory(dir="/run") as top,
         closing(CrunShortcuts(program.path)) as sealed,
