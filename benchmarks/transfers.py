@@ -12,14 +12,12 @@ import os
 import statistics
 import subprocess
 import tempfile
-import time
 from functools import partial
 from pathlib import Path
 
 from benchmarks.distance import distant
 from benchmarks.measure import ratio, report, timed, touch_memory
 from hostd.ids import new_id
-from hostd.sdk.digests import SETTLED_NS
 from tests.daemon_process import CACHE, DaemonProcess, free_port, shared_data_dir
 
 FILE_BYTES, DIRECTORIES = 20_000, 200
@@ -33,7 +31,6 @@ def make_files(top: Path, count: int) -> Path:
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_bytes(os.urandom(FILE_BYTES))
     os.sync()
-    time.sleep(SETTLED_NS / 1e9)  # The digests of younger files are not remembered.
     return top
 
 

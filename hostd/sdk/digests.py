@@ -27,6 +27,8 @@ SHOWN_FROM_BYTES = 256 << 20
 """A file of this size takes so long to hash that the user should see the progress."""
 SETTLED_NS = 2_000_000_000
 """The coarsest time stamps of common file systems are 2 s apart."""
+SETTLED_FINE_NS = 100_000_000
+"""Time stamps that have fractions of a second are at most 16 ms apart."""
 IN_MEMORY_MAX = 200_000
 SAVED_FROM_BYTES, FILE_COST_BYTES = 32 << 20, 32 << 10
 """Less than this is hashed in a moment. Opening a file costs as much as hashing so many bytes."""
@@ -77,12 +79,24 @@ class Digests:
             found = _hashed(path, status.st_size, reading if is_shown else None)
         except OSError as error:
             raise InvalidError(f"file {path}: {error.strerror}") from error
-        # A file that was written just now may change again without a new time stamp.
-        is_settled = started_ns - max(status.st_mtime_ns, status.st_ctime_ns) > SETTLED_NS
+        is_settled = _is_settled(status, started_ns)
         if is_settled and found.size_bytes == status.st_size and len(self.used) < self._limit:
             self.used[key] = found.digest
             self.hashed_bytes += found.size_bytes + FILE_COST_BYTES
         return found
+
+
+def _is_settled(status: os.stat_result, now_ns: int) -> bool:
+    """Return whether every later change of a file will show in its time stamps.
+
+    A write sets them when it begins, so a large file needs the longer wait on any file system.
+    """
+    fine_ns = SETTLED_FINE_NS if status.st_size <= READ_BYTES else SETTLED_NS
+    modified_ns, changed_ns = status.st_mtime_ns, status.st_ctime_ns
+    return now_ns > max(
+        modified_ns + (fine_ns if modified_ns % 10**9 else SETTLED_NS),
+        changed_ns + (fine_ns if changed_ns % 10**9 else SETTLED_NS),
+    )
 
 
 def _hashed(path: str, expected_bytes: int, reading: Reading | None) -> Hashed:

@@ -370,7 +370,7 @@ def test_a_submission_sends_files_whose_digests_it_knows_if_the_host_lacks_them(
 ):
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
     monkeypatch.setattr(digests, "SAVED_FROM_BYTES", 1)
-    monkeypatch.setattr(digests, "SETTLED_NS", -(10**9))
+    monkeypatch.setattr(digests, "_is_settled", lambda *_: True)
     content = os.urandom(2_000).hex()
     monkeypatch.chdir(write(tmp_path / "d", {"data": content.encode()}))
     with digests.saved_digests(".") as known:  # As after a submission to another cluster.

@@ -46,6 +46,31 @@ def test_a_file_that_was_just_written_is_not_remembered(tmp_path, monkeypatch):
     assert known.known == {}
 
 
+@pytest.mark.parametrize(
+    ("size_bytes", "modified_s", "changed_s", "is_remembered"),
+    [
+        (3, 99.5, 99.5, True),
+        (3, 99.5, 99.95, False),
+        (3, 5, 99.5, True),  # As tar leaves a file.
+        (3, 99, 99.5, False),  # As on FAT.
+        (3, 99, 99, False),
+        (3, 97, 97, True),
+        (2 << 20, 99.5, 99.5, False),
+        (2 << 20, 97.5, 97.5, True),
+    ],
+)
+def test_how_soon_a_file_is_remembered_depends_on_its_size_and_on_its_file_systems_clock(
+    tmp_path, monkeypatch, size_bytes, modified_s, changed_s, is_remembered
+):
+    (path := tmp_path / "f").write_bytes(bytes(size_bytes))
+    times = {"st_mtime_ns": round(modified_s * 1e9), "st_ctime_ns": round(changed_s * 1e9)}
+    status = SimpleNamespace(st_ino=1, st_size=size_bytes, **times)
+    monkeypatch.setattr(digests, "time", SimpleNamespace(time_ns=lambda: 100 * 10**9))
+    known = digests.Digests()
+    reads = [known.of(str(path), status=status).was_read for _ in range(2)]
+    assert reads == [True, not is_remembered]
+
+
 def test_a_damaged_or_unwritable_cache_only_costs_time(cache, tmp_path, monkeypatch):
     (path := tmp_path / "f").write_text("one")
     is_hashed(path)
