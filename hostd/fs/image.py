@@ -486,7 +486,7 @@ class ImageStore:
             index_bytes=size,
             entries=summary.entries,
             size_bytes=summary.size_bytes,
-            blobs=len(summary.blobs),
+            blobs=summary.count_blobs(),
             big_files=tuple(
                 BigFile(digest=name, size_bytes=size_bytes, chunks=self.chunks.of(name).hashes)
                 for name, size_bytes in sorted(summary.big_blobs.items())

@@ -22,7 +22,9 @@ class Summary:
     def __init__(self, root: Node) -> None:
         self.entries = self.size_bytes = 0
         self.has_xattrs = bool(root.xattrs)
-        self.blobs = HashTable(KEY_BYTES, 0)
+        self._earlier_blobs = HashTable(KEY_BYTES, 0)
+        self._latest_blobs: Collection[Digest] = ()
+        """Those of the last ``add``. A tree that is added at once need not be packed."""
         self.big_blobs: dict[Digest, int] = {}
         """The sizes of those that are worth fetching in pieces."""
 
@@ -42,11 +44,24 @@ class Summary:
     def add(self, nodes: Collection[Node]) -> None:
         """Count nodes that were not counted before."""
         self.entries += len(nodes)
-        self.has_xattrs = self.has_xattrs or any(each.xattrs for each in nodes)
-        files = [each for each in nodes if each.mode & 0o170000 == stat.S_IFREG]
-        self.size_bytes += sum(each.size for each in files)
-        sizes = {
-            each.digest: each.size for each in files if each.digest and is_file_with_blob(each)
-        }
-        self.blobs.update((bytes.fromhex(name[-2 * KEY_BYTES :]), b"") for name in sizes)
+        self._pack_latest_blobs()
+        sizes = {}
+        for each in nodes:
+            if each.xattrs:
+                self.has_xattrs = True
+            if each.mode & 0o170000 == stat.S_IFREG:
+                self.size_bytes += each.size
+                if each.digest and is_file_with_blob(each):
+                    sizes[each.digest] = each.size
+        self._latest_blobs = sizes
         self.big_blobs.update((name, size) for name, size in sizes.items() if size >= BIG_BLOB_MIN)
+
+    def count_blobs(self) -> int:
+        """Return how many different blobs the files have."""
+        if len(self._earlier_blobs):
+            self._pack_latest_blobs()
+        return len(self._earlier_blobs) + len(self._latest_blobs)
+
+    def _pack_latest_blobs(self) -> None:
+        names, self._latest_blobs = self._latest_blobs, ()
+        self._earlier_blobs.update((bytes.fromhex(name[-2 * KEY_BYTES :]), b"") for name in names)
