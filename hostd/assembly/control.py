@@ -208,7 +208,7 @@ class Control:
     ) -> None:
         """Wire batch jobs and Slurm's commands."""
         config, store, clock, cluster = state.config, state.store, state.clock, state.cluster
-        self.job_layers = JobLayers(content.cas, content.images, content.fs, self.uploads)
+        self.job_layers = JobLayers(content.cas, content.images, content.fs, self.uploads, store)
         self.job_views = JobViews(
             config, store, clock, scheduling.allocator, scheduling.monitor, work.jobs
         )

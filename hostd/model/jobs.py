@@ -61,6 +61,25 @@ class GitState(Record, frozen=True, kw_only=True):
     changed_count: Annotated[int, Meta(ge=0)] = 0
 
 
+class UnchangedFiles(Record, frozen=True, kw_only=True):
+    """Regular files that a job has exactly as an earlier job of its owner has them.
+
+    Both jobs must have the same image and directory. If the host cannot take every file from there,
+    it answers 404, and the client lists them in ``source`` instead.
+    """
+
+    job_id: _Short
+    code_id: _Short
+    """From the answer to that job's submission."""
+    names: dict[AbsolutePath, list[str]]
+    """The names of the files in each directory."""
+
+    def has(self, path: str) -> bool:
+        """Return whether an absolute path is among the files."""
+        directory, _, name = path.rpartition("/")
+        return name in self.names.get(directory, ())
+
+
 class NewJob(Record, frozen=True, kw_only=True):
     """Queue a command. Texts are those of the options of ``hostctl submit``."""
 
@@ -73,6 +92,8 @@ class NewJob(Record, frozen=True, kw_only=True):
     """Files that lie over the image; they belong to the image's user."""
     times_ns: dict[str, int] = {}
     """When they were changed, by path."""
+    unchanged: UnchangedFiles | None = None
+    """More such files, which need not be described again."""
     git: GitState | None = None
     command: Annotated[list[str], Meta(min_length=1, max_length=100_000)]
     directory: AbsolutePath = "/root"
@@ -289,6 +310,8 @@ class JobDetails(JobInfo, frozen=True, kw_only=True):
     """Why it has failed; of an array, the most frequent causes among its tasks so far."""
     notes: list[str] = []
     """In the answer to a submission: what its owner should know."""
+    code_id: str = ""
+    """In the answer to a submission: names its files, for ``UnchangedFiles``."""
 
 
 class JobList(Reply, frozen=True, kw_only=True):

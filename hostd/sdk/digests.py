@@ -34,6 +34,8 @@ SAVED_FROM_BYTES, FILE_COST_BYTES = 32 << 20, 32 << 10
 """Less than this is hashed in a moment. Opening a file costs as much as hashing so many bytes."""
 PLACES_MAX = 200
 """The digests of the directories that were sent least recently are deleted."""
+_RECEIPT = "receipt"
+"""In a cache file, this key lies among those of the files."""
 
 
 class Hashed(NamedTuple):
@@ -55,6 +57,16 @@ class Digests:
         self.known = known or {}
         self.used: dict[str, str] = {} if known is not None else self.known
         self.hashed_bytes = 0
+        self.known_receipt = self.known.pop(_RECEIPT, "")
+        """What the host has answered when it was sent exactly the known files."""
+        self.receipt = ""
+        """The same for the used files. It is saved with their digests."""
+
+    def use_known(self, path: str, status: os.stat_result) -> bool:
+        """Return whether a file is known with this status, and if so count it as used."""
+        if (known := self.known.get(key := _key(path, status))) is not None:
+            self.used[key] = known
+        return known is not None
 
     def of(
         self, path: str, reading: Reading | None = None, status: os.stat_result | None = None
@@ -139,9 +151,12 @@ def saved_digests(place: str, part: int = 0) -> Iterator[Digests]:
         is_whole = True
     finally:
         with suppress(OSError):
-            if digests.hashed_bytes >= SAVED_FROM_BYTES:
+            # Where the known receipt was of no use, the next command shall find a better one.
+            is_renewed = digests.known and digests.receipt and not digests.known_receipt
+            if digests.hashed_bytes >= SAVED_FROM_BYTES or is_renewed:
                 # After Ctrl-C, the files that were not reached are probably still there.
-                _save(path, digests.used if is_whole else {**digests.known, **digests.used})
+                others = {_RECEIPT: digests.receipt} if is_whole else digests.known
+                _save(path, {**others, **digests.used})
             elif digests.known:
                 os.utime(path)
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from hostd.errors import Error, NoCapacityError, NotFoundError
@@ -45,6 +44,7 @@ def submit(
     """
     from hostd.sdk.building import build_steps
     from hostd.sdk.job_git import git_state
+    from hostd.sdk.job_source import JobSource
     from hostd.sdk.recipe import build_request
     from hostd.sdk.upload import Contents
 
@@ -58,22 +58,15 @@ def submit(
         recipe = build_request(job.image, contents, client, job.options["environment"])
         contents.upload(client, observer)
         request["image_id"] = yield from build_steps(client, recipe, observer, job.image)
-        added = [entry for each in (*job.image.attached, job.files) for entry in each.entries()]
-        size_bytes = sum(job.files.sizes.values())
-        with contents.uploading(client, observer, size_bytes) as upload, contents.remembering("."):
-            entries = {each.remote: each for each in added}.values()
-            with contents.trusting_remembered():
-                request["source"] = contents.describe(entries, upload)
-        request.update(id=new_id("fc"), times_ns=job.files.times_ns)
+        request["id"] = new_id("fc")
         query = "?check_program=1" if job.checks_program else ""
-        post = partial(_post, client, job, query, request, timeout_s + len(added) / FILES_PER_S)
-        try:
-            answer = post()
-        except NotFoundError:
-            if not contents.recall_trusted():
-                raise
-            contents.upload(client, observer)
-            answer = post()
+
+        def post(files: dict[str, Any]) -> dict[str, Any] | None:
+            more_s = (len(files["source"]) + len(job.files.remotes())) / FILES_PER_S
+            return _post(client, job, query, {**request, **files}, timeout_s + more_s)
+
+        source = JobSource(client, observer, job, request["image_id"])
+        answer = source.send(post, takes_receipts="code_id" in checked)
         if answer:
             return {**answer, "notes": [*answer["notes"], *notes]}
     from hostd.sdk.job_as_call import spawn

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
 
     from hostd.sdk.client import Client
-    from hostd.sdk.digests import Hashed
+    from hostd.sdk.digests import Digests, Hashed
     from hostd.sdk.output import Observer
     from hostd.sdk.source import Entry
     from hostd.sdk.upload_streams import Sender
@@ -35,39 +35,18 @@ class Contents:
         self._sources: dict[str, Union[str, bytes]] = {}
         self._sizes: dict[str, int] = {}
         self._digests = IN_MEMORY
-        self._is_trusting = False
-        self._trusted: list[tuple[str, Hashed]] = []
         self.files: list[str] = []
         """All local files that were described."""
 
     @contextmanager
-    def remembering(self, place: str, part: int = 0) -> Iterator[None]:
+    def remembering(self, place: str, part: int = 0) -> Iterator[Digests]:
         """Keep the digests of the block's files, which lie at this path, for later commands."""
+        outer = self._digests
         try:
             with saved_digests(place, part) as self._digests:
-                yield
+                yield self._digests
         finally:
-            self._digests = IN_MEMORY
-
-    @contextmanager
-    def trusting_remembered(self) -> Iterator[None]:
-        """Assume that the host has the block's files whose digests were remembered.
-
-        That saves a question about thousands of unchanged files. If the host then misses one,
-        ``recall_trusted`` notes them for ``upload``.
-        """
-        self._is_trusting = True
-        try:
-            yield
-        finally:
-            self._is_trusting = False
-
-    def recall_trusted(self) -> bool:
-        """Note the files that were assumed to be on the host, and return whether there are any."""
-        trusted, self._trusted = self._trusted, []
-        for path, found in trusted:
-            self._sources[found.digest], self._sizes[found.digest] = path, found.size_bytes
-        return bool(trusted)
+            self._digests = outer
 
     def describe(
         self, entries: Iterable[Entry], upload: Upload | None = None
@@ -132,11 +111,7 @@ class Contents:
                 self.files.append(entry.local)
             else:
                 found = self._digests.of(entry.local, upload.showing, entry.status)
-                if self._is_trusting and not found.was_read:
-                    self._trusted.append((entry.local, found))
-                    upload.leave_out(found.size_bytes)
-                else:
-                    upload.add_file(entry.local, found)
+                upload.add_file(entry.local, found)
             record["digest"], record["size_bytes"] = found.digest, found.size_bytes
         elif entry.kind == "symlink":
             record["target"] = entry.target

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import os
+import stat
 from collections.abc import Container, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field
-from typing import NamedTuple
+from dataclasses import dataclass
 
 from hostd.agent.functions.function_spec import HOME
 from hostd.agent.functions.interpreter import NAMES
@@ -15,31 +15,16 @@ from hostd.build.placing import owner_ids
 from hostd.control.apps.registration import mount_points
 from hostd.control.objects.values import Uploads
 from hostd.control.work.job_program import check_program
-from hostd.errors import Error
+from hostd.errors import BlobError, Error, NotFoundError
 from hostd.fs import CAS, FileSystem, ImageStore, Node
 from hostd.fs.image import SourceEntry
 from hostd.ids import Digest, ImageId
 from hostd.jobs.container_spec import PATH_FILE, PATH_FILE_TEXT
-from hostd.model import SourceFile
-from hostd.model.jobs import NewJob
+from hostd.model.jobs import NewJob, UnchangedFiles
 from hostd.runtime.oci.bundle import DEFAULT_PATH
+from hostd.store import Store
 
 _MTIME_NS_MAX = (2**32 - 1) * 10**9
-REMEMBERED_FILES_MAX = 50_000
-"""The files of users' latest submissions that are kept in memory, at about 1 KiB each."""
-
-_Sent = tuple[SourceFile, int | None]
-"""A file as a client has described it, with its time."""
-
-
-class _Made(NamedTuple):
-    """A user's latest layer. The next one mostly has the same files."""
-
-    layer: ImageId
-    image: ImageId
-    directory: str
-    nodes: dict[_Sent, Node]
-    """The nodes of the layer's regular files."""
 
 
 @dataclass(frozen=True)
@@ -50,64 +35,65 @@ class JobLayers:
     images: ImageStore
     fs: FileSystem
     uploads: Uploads
-    _latest: dict[str, _Made] = field(default_factory=dict, init=False)
-    """Each user's latest layer; the user who submitted longest ago comes first."""
+    store: Store
 
     async def job_layers(self, image: ImageId, job: NewJob, owner: str) -> tuple[ImageId, ...]:
         """The layers of a job's root, top first.
 
         Raises:
-            NotFoundError: a file was not uploaded.
+            NotFoundError: a file was not uploaded, or an unchanged one is not at hand.
         """
         await self.fs.prepare_image(image)
-        earlier = self._latest.get(owner)
-        if earlier is not None and (earlier.image, earlier.directory) != (image, job.directory):
-            earlier = None
-        sent = [(file, job.times_ns.get(file.path)) for file in job.source]
-        known = await asyncio.to_thread(self._unchanged, sent, earlier, self.fs.whole_blobs())
-        fresh = [file for (file, _), node in zip(sent, known, strict=True) if node is None]
+        earlier, unchanged = None, []
+        if job.unchanged is not None:
+            earlier = await self._earlier_layer(image, job.directory, job.unchanged, owner)
+            unchanged = await asyncio.to_thread(
+                self._nodes_in, earlier, image, job.unchanged, self.fs.whole_blobs()
+            )
 
-        def make(entries: list[SourceEntry]) -> _Made:
+        def make(entries: list[SourceEntry]) -> ImageId:
             own = self._own_entries(image, job)
-            new = iter(self._nodes(image, job, own + entries))
-            nodes = [(path, next(new)) for path, *_ in own]
-            found = [node or next(new) for node in known]
-            nodes += zip((file.path for file in job.source), found, strict=True)
-            layer = self.images.save_source(nodes, base=image, earlier=earlier and earlier.layer)
-            files = {
-                key: node for key, node in zip(sent, found, strict=True) if key[0].kind == "file"
-            }
-            return _Made(layer, image, job.directory, files)
+            paths = (path for path, *_ in own + entries)
+            nodes = list(zip(paths, self._nodes(image, job, own + entries), strict=True))
+            return self.images.save_source(nodes + unchanged, base=image, earlier=earlier)
 
-        made = await self.uploads.with_entries(fresh, make)
-        self._remember(owner, made)
-        return made.layer, image
+        return await self.uploads.with_entries(job.source, make), image
 
     async def check_program(self, image: ImageId, job: NewJob) -> None:
         """Raise NotFoundError if it is certain that a job will not find its command's program."""
         config = self.images.manifest(image).config
         await asyncio.to_thread(check_program, self.images.tree(image), config.env, job)
 
-    def _unchanged(
-        self, sent: list[_Sent], earlier: _Made | None, whole: Container[Digest]
-    ) -> list[Node | None]:
-        """Return for each file its node in the earlier layer, if its content is still here."""
-        if earlier is None:
-            return [None] * len(sent)
+    async def _earlier_layer(
+        self, image: ImageId, directory: str, files: UnchangedFiles, owner: str
+    ) -> ImageId:
+        """Return the layer that has the unchanged files. Nobody may name another's job."""
+        layer, row = ImageId(files.code_id), await self.store.jobs.get(files.job_id)
+        found = row and (row.owner, tuple(row.layers), row.program.directory)
+        if found != (owner, (layer, image), directory):
+            raise _not_at_hand(files, "you have no job with that code, image and directory")
+        return layer
 
-        def is_here(blob: Digest | None) -> bool:
-            return blob is None or blob in whole or self.cas.has(blob)
-
-        found = map(earlier.nodes.get, sent)
-        return [node if node is not None and is_here(node.digest) else None for node in found]
-
-    def _remember(self, owner: str, made: _Made) -> None:
-        if not 0 < len(made.nodes) <= REMEMBERED_FILES_MAX:
-            return
-        self._latest.pop(owner, None)
-        self._latest[owner] = made
-        while sum(len(each.nodes) for each in self._latest.values()) > REMEMBERED_FILES_MAX:
-            del self._latest[next(iter(self._latest))]
+    def _nodes_in(
+        self, layer: ImageId, image: ImageId, files: UnchangedFiles, whole: Container[Digest]
+    ) -> list[tuple[str, Node]]:
+        """Return the paths and nodes of the unchanged files, whose blobs must be on this host."""
+        try:
+            tree, below = self.images.tree(layer), self.images.tree(image)
+        except (NotFoundError, BlobError) as error:
+            raise _not_at_hand(files, error.text) from error
+        found = []
+        for directory, names in files.names.items():
+            parent = tree.lookup(below.resolve(os.fsencode(directory)))
+            children = {} if parent is None else parent.children
+            for name in names:
+                node = children.get(name.encode())
+                if node is None or not stat.S_ISREG(node.mode):
+                    raise _not_at_hand(files, f"it has no file {directory}/{name:.255}")
+                if not (node.digest is None or node.digest in whole or self.cas.has(node.digest)):
+                    raise _not_at_hand(files, f"this host lacks the content of {directory}/{name}")
+                found.append((f"{directory}/{name}", node))
+        return found
 
     def _own_entries(self, image: ImageId, job: NewJob) -> list[SourceEntry]:
         """Return what hostd adds to the files of every job."""
@@ -159,3 +145,10 @@ class JobLayers:
             return owner_ids(self.images.tree(image), user, self.images) if user else (0, 0)
         except Error:
             return 0, 0
+
+
+def _not_at_hand(files: UnchangedFiles, why: str) -> NotFoundError:
+    return NotFoundError(
+        f"the unchanged files cannot be taken from job {files.job_id}: {why}",
+        hint="upload them, and list them in source",
+    )

@@ -6,7 +6,7 @@ import difflib
 import os
 import posixpath
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 from hostd.errors import Error, NotFoundError
 from hostd.fs import Node, Tree
@@ -66,12 +66,18 @@ def _may_exist(tree: Tree, job: NewJob, place: str) -> bool:
     unknown += [each.path for each in job.source if each.kind == "symlink"]
     is_unknown = any(f"{path}/".startswith(f"{top}/") for path in paths for top in unknown)
     is_of_driver = bool(job.gpu) and posixpath.basename(place) in DRIVER_PROGRAMS
-    return is_unknown or is_of_driver or any(each.path in paths for each in job.source)
+    return is_unknown or is_of_driver or any(_is_sent(job, path) for path in paths)
+
+
+def _is_sent(job: NewJob, path: str, kinds: Sequence[str] = ("file", "dir", "symlink")) -> bool:
+    """Return whether the job's own files have an entry of one of these kinds at a path."""
+    if job.unchanged is not None and job.unchanged.has(path):
+        return True
+    return any(each.path == path and each.kind in kinds for each in job.source)
 
 
 def _hint(tree: Tree, job: NewJob, folders: list[str]) -> str:
     program, name = job.command[0], posixpath.basename(job.command[0])
-    own = {each.path for each in job.source if each.kind == "file"}
     if program in ("sbatch", "srun"):
         return "hostctl submit --slurm SCRIPT runs a script that was written for Slurm"
     if program in ("sudo", "nohup", "screen", "tmux"):
@@ -81,7 +87,7 @@ def _hint(tree: Tree, job: NewJob, folders: list[str]) -> str:
     if re.fullmatch(r"(?i)hours?|h|min(?:utes?)?|days?|[MG]i?B?", program):
         return "write an option's unit without a space before it: --time 2h, --memory 16G"
     for meant in (f"{program}.py", f"{program}.sh", f"./{program}"):
-        if posixpath.normpath(posixpath.join(job.directory, meant)) in own:
+        if _is_sent(job, posixpath.normpath(posixpath.join(job.directory, meant)), ("file",)):
             return f"did you mean {meant}?"
     if name in PACKAGES:
         return f"--pip {PACKAGES[name]} installs it"

@@ -103,7 +103,8 @@ class Jobs:
         row = JobRow(
             0, *fixed, command.terms, command.program, (), command.dependency, command.status
         )
-        return replace(await self.job_views.details_of(Found(row), forecasts=False), notes=notes)
+        details = await self.job_views.details_of(Found(row), forecasts=False)
+        return replace(details, notes=notes, code_id="" if is_dry else command.layers[0])
 
     async def _layers(self, wanted: NewJob, owner: str, *, is_as_user: bool) -> tuple[ImageId, ...]:
         """Of a job's root, top first, and on enough hosts."""

@@ -22,7 +22,7 @@ from hostd.errors import (
     ResourceExhaustedError,
 )
 from hostd.ids import new_id
-from hostd.sdk import digests, upload, volume_download, volume_upload
+from hostd.sdk import digests, job_submit, upload, volume_download, volume_upload
 from hostd.sdk.output import PlainOutput
 from hostd.sdk.source import Entry
 from hostd.sdk.volume_download import download
@@ -382,3 +382,49 @@ def test_a_submission_sends_files_whose_digests_it_knows_if_the_host_lacks_them(
     name = blake3(content.encode()).hexdigest()
     (daemon.data_dir / "cas/objects" / name[:2] / name[2:]).unlink()  # Its upload stays recorded.
     assert hostd.Job.submit("grep", "-q", content, "data").wait()["state"] == "succeeded"
+
+
+def test_a_submission_describes_only_what_has_changed_and_the_job_gets_the_directory_as_it_is(
+    daemon, tmp_path, monkeypatch
+):
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
+    monkeypatch.setattr(digests, "SAVED_FROM_BYTES", 4 * digests.FILE_COST_BYTES)
+    monkeypatch.setattr(digests, "_is_settled", lambda *_: True)
+    files = {"a": b"a", "b": b"b", "d/c": b"c", "d/gone": b"-", "tool": b"#!/bin/sh\ncat a b d/*"}
+    monkeypatch.chdir(top := write(tmp_path / "project", files))
+    (top / "tool").chmod(0o755)
+    described, post = [], job_submit._post
+
+    def noting(client, job, query, request, timeout_s):
+        if "source" in request:
+            sent = (each["path"] for each in request["source"] if each["kind"] == "file")
+            described.append(sorted(path.removeprefix("/root/job/") for path in sent))
+        return post(client, job, query, request, timeout_s)
+
+    def run(**options):
+        described.clear()
+        job = hostd.Job.submit("sh", "-c", "./tool", **options)
+        if not options:
+            assert job.wait()["state"] == "succeeded"
+        return job
+
+    def output(job):
+        return "".join(each.text.strip() for each in job.logs.fetch())
+
+    monkeypatch.setattr(job_submit, "_post", noting)
+    first = run(hold=True)
+    assert described == [sorted(files)]
+    (top / "a").write_text("AA")
+    (top / "d/gone").unlink()
+    assert (output(run()), described) == ("AAbc", [["a"]])
+    (top / "d/new").write_text("n")
+    assert (output(run()), described) == ("AAbcn", [["a", "d/new"]])
+
+    # The job of the receipt gets other code, so its files are no longer those that were sent.
+    other = write(tmp_path / "other", {**files, "b": b"wrong"})
+    env = {"XDG_CACHE_HOME": str(tmp_path / "other-cache")}
+    daemon.hostctl("job", "update", first.object_id, "--code", cwd=other, env=env, check=True)
+    assert output(run()) == "AAbcn"
+    assert described == [["a", "d/new"], ["a", "b", "d/c", "d/new", "tool"]]
+    assert (output(run()), described) == ("AAbcn", [[]])
+    first.cancel()

@@ -1,4 +1,4 @@
-"""A layer that reuses the files of a user's last submission equals one that is made from nothing."""
+"""A layer that takes unchanged files from an earlier job equals one that is made from nothing."""
 
 import random
 from types import SimpleNamespace
@@ -7,12 +7,12 @@ from unittest.mock import AsyncMock
 import pytest
 
 from hostd.control.objects.values import Uploads
-from hostd.control.work import job_layer
 from hostd.control.work.job_layer import JobLayers
 from hostd.errors import NotFoundError
 from hostd.fs import CAS, ImageStore, Tree
+from hostd.fs.tree import directory, symlink
 from hostd.model import ImageConfig, SourceFile
-from hostd.model.jobs import NewJob
+from hostd.model.jobs import NewJob, UnchangedFiles
 
 pytestmark = pytest.mark.anyio
 
@@ -24,27 +24,43 @@ def images(tmp_path, monkeypatch):
     return ImageStore(CAS(tmp_path / "cas"), tmp_path / "images")
 
 
-def layers_of(images):
-    """Files are named by their blobs, so the state has no uploads to look up."""
+def layers_of(images, earlier=None, workdir="/job"):
+    """Files are named by their blobs. Ada's job "fc-1" has the ``earlier`` layers."""
     fs = SimpleNamespace(prepare_image=AsyncMock(), whole_blobs=frozenset)
-    store = SimpleNamespace(images=SimpleNamespace(uploads=AsyncMock(return_value={})))
+    row = SimpleNamespace(owner="ada", layers=earlier, program=SimpleNamespace(directory=workdir))
+    store = SimpleNamespace(
+        images=SimpleNamespace(uploads=AsyncMock(return_value={})),
+        jobs=SimpleNamespace(get=AsyncMock(side_effect={"fc-1": row}.get)),
+    )
     uploads = Uploads(store, None, SimpleNamespace(peers=None), images.cas, fs, None, None)
-    return JobLayers(images.cas, images, fs, uploads)
+    return JobLayers(images.cas, images, fs, uploads, store)
 
 
-def job_with(files, times_ns=None, directory="/job"):
-    given = {"name": "j", "image_id": "", "command": ["true"], "directory": directory}
-    return NewJob(**given, source=list(files), times_ns=times_ns or {})
+def job_with(files, times_ns=None, unchanged=None):
+    given = {"name": "j", "image_id": "", "command": ["true"], "directory": "/job"}
+    return NewJob(**given, source=list(files), times_ns=times_ns or {}, unchanged=unchanged)
 
 
-async def test_any_series_of_changes_gives_the_layers_of_a_first_submission(images):
-    dice, reusing = random.Random(1), layers_of(images)
-    bases = [images.save(Tree(), ImageConfig(user=user)) for user in ("", "7:8")]
-    blobs = [images.cas.put_bytes(bytes([n]) * size) for n in range(3) for size in (10, 2_000)]
-    paths = [f"/job/{folder}/{name}" for folder in ("a", "a/b", "c") for name in range(4)]
-    files, times_ns, base, directory, seen = {}, {}, bases[0], "/job", set()
+def named(code_id, *paths, job_id="fc-1"):
+    names = {}
+    for parent, _, name in (path.rpartition("/") for path in paths):
+        names.setdefault(parent, []).append(name)
+    return UnchangedFiles(job_id=job_id, code_id=code_id, names=names)
+
+
+@pytest.mark.parametrize(("user", "is_read_again"), [("", False), ("7:8", True)])
+async def test_any_series_of_changes_gives_the_layers_of_a_first_submission(
+    images, user, is_read_again
+):
+    dice = random.Random(1)
+    tree = Tree(directory(children={b"job": symlink(b"/opt"), b"opt": directory(0o700)}))
+    base = images.save(tree, ImageConfig(user=user))
+    blobs = [images.cas.put_bytes(bytes([n]) * size) for n in range(3) for size in (0, 10, 2_000)]
+    paths = [f"/job/{folder}/{name}" for folder in ("a", "a/b", "ü") for name in range(4)]
+    files, times_ns, seen = {}, {}, set()
+    earlier = await layers_of(images).job_layers(base, job_with([]), "ada")
     for _ in range(150):
-        path, change = dice.choice(paths), dice.randrange(12)
+        path, change = dice.choice(paths), dice.randrange(9)
         if change < 5:
             mode = dice.choice((0o644, 0o755))
             files[path] = SourceFile(path=path, digest=dice.choice(blobs), mode=mode)
@@ -52,39 +68,38 @@ async def test_any_series_of_changes_gives_the_layers_of_a_first_submission(imag
             files[path] = SourceFile(path=path, kind="symlink", target=dice.choice(paths))
         elif change == 6:
             files.pop(path, None)
-        elif change < 9:
-            times_ns[path] = dice.randrange(10**18)
-        elif change < 11:
-            base = dice.choice(bases)
         else:
-            directory = dice.choice(("/job", "/job/a"))
-        job = job_with(files.values(), times_ns, directory)
-        layers = await reusing.job_layers(base, job, "ada")
-        assert layers == await layers_of(images).job_layers(base, job, "ada")
-        seen.add(layers)
+            times_ns[path] = dice.randrange(10**18)
+        kept = [each.path for each in files.values() if each.kind == "file" and each.path != path]
+        rest = [each for each in files.values() if each.path not in kept]
+        job = job_with(rest, times_ns, named(earlier[0], *kept))
+        leader = ImageStore(images.cas, images.root) if is_read_again else images
+        earlier = await layers_of(leader, earlier).job_layers(base, job, "ada")
+        whole = job_with(files.values(), times_ns)
+        assert earlier == await layers_of(images).job_layers(base, whole, "ada")
+        seen.add(earlier)
     assert len(seen) > 80
 
 
-async def test_only_changed_files_are_read_and_a_blob_that_has_gone_is_missed(images, monkeypatch):
-    layers, base = layers_of(images), images.save(Tree(), ImageConfig())
-    old, new = (
-        SourceFile(path=f"/job/{n}", digest=images.cas.put_bytes(bytes([n]) * 2_000))
-        for n in (1, 2)
-    )
-    await layers.job_layers(base, job_with([old]), "ada")
-    asked, size = [], images.cas.size
-    monkeypatch.setattr(images.cas, "size", lambda blob: asked.append(blob) or size(blob))
-    await layers.job_layers(base, job_with([old, new]), "ada")
-    assert (old.digest in asked, new.digest in asked) == (False, True)
-    images.cas.delete(old.digest)
-    with pytest.raises(NotFoundError, match=r"/job/1 .* was not uploaded"):
-        await layers.job_layers(base, job_with([old, new]), "ada")
+async def test_only_files_that_the_owners_job_still_has_can_be_named(images):
+    base, other = (images.save(Tree(), ImageConfig(user=user)) for user in ("", "7"))
+    file = SourceFile(path="/job/d/f", digest=images.cas.put_bytes(bytes(2_000)))
+    earlier = code, _ = await layers_of(images).job_layers(base, job_with([file]), "ada")
 
+    async def take(files, *, image=base, owner="ada", row=(earlier, "/job")):
+        return await layers_of(images, *row).job_layers(image, job_with([], None, files), owner)
 
-async def test_the_files_of_the_user_who_submitted_longest_ago_are_forgotten(images, monkeypatch):
-    monkeypatch.setattr(job_layer, "REMEMBERED_FILES_MAX", 2)
-    layers, base = layers_of(images), images.save(Tree(), ImageConfig())
-    job = job_with([SourceFile(path="/job/a", digest=images.cas.put_bytes(b"a"))])
-    for owner in ("ada", "bob", "ada", "cy"):
-        await layers.job_layers(base, job, owner)
-    assert list(layers._latest) == ["ada", "cy"]
+    right = named(code, "/job/d/f")
+    assert await take(right) == earlier
+    for wrong in ({"owner": "bob"}, {"image": other}, {"row": (earlier, "/")}):
+        with pytest.raises(NotFoundError, match="you have no job with"):
+            await take(right, **wrong)
+    for files in (named(other, "/job/d/f"), named(code, "/job/d/f", job_id="fc-2")):
+        with pytest.raises(NotFoundError, match="you have no job with"):
+            await take(files)
+    for path in ("/job/d", "/job/d/g", "/job/e/f", "/job/d/f/f", "/job/d/.."):
+        with pytest.raises(NotFoundError, match="it has no file"):
+            await take(named(code, path))
+    images.cas.delete(file.digest)
+    with pytest.raises(NotFoundError, match="lacks the content of /job/d/f"):
+        await take(right)
