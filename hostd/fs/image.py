@@ -442,7 +442,8 @@ class ImageStore:
         """Store a layer with these nodes at their paths.
 
         Args:
-            nodes: in any order; directories on the way need not be listed.
+            nodes: in any order; directories on the way need not be listed. A directory that has
+                children must come before all else in it.
             base: the image below. Links in its directories are followed, and directories that it
                 has keep their attributes; without it they become 0755 and root's, which
                 would hide, say, the permissions of ``/tmp``.

@@ -202,7 +202,7 @@ class Upload:
 
     def _started(self) -> Sender:
         if self._sender is None:
-            from hostd.sdk.upload_streams import Sender  # 9 ms that only an upload needs
+            from hostd.sdk.upload_streams import Sender  # Only an upload needs it.
 
             self._sender = Sender(self._client, self._transfer)
             self._observer.transferring(self._transfer)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import io
 import threading
-from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, NamedTuple, Union
 
@@ -24,6 +23,7 @@ from hostd.sdk.upload import GROUP_BYTES, GROUP_FILES
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
+    from concurrent.futures import Future, ThreadPoolExecutor
     from typing import Any, BinaryIO
 
     from hostd.sdk.client import Client
@@ -57,12 +57,16 @@ class Sender:
 
     def __init__(self, client: Client, transfer: Transfer) -> None:
         self._requests = _Requests(client, transfer)
-        self._pool = ThreadPoolExecutor(REQUESTS_AT_ONCE)
+        self._pool: ThreadPoolExecutor | None = None
         self._under_way: set[Future[None]] = set()
 
     def send(self, items: Sequence[Item]) -> None:
         """Begin to upload content that the host lacks."""
-        self._under_way.update(map(self._pool.submit, self._requests.steps_for(items)))
+        steps = self._requests.steps_for(items)
+        if len(items) == 1 and Source(*items[0]).size_bytes <= SMALL_BYTES:
+            steps.pop()()  # As after most edits. The pool's imports would take longer than this.
+        for step in steps:
+            self._begin(step)
 
     def send_missing(
         self, items: Sequence[Item], missing: Callable[[Sequence[Item]], Sequence[Item]]
@@ -77,11 +81,13 @@ class Sender:
                 step()
 
         self.wait(left=REQUESTS_AT_ONCE)
-        self._under_way.add(self._pool.submit(ask_and_send))
+        self._begin(ask_and_send)
 
     def wait(self, left: int = 0) -> None:
         """Wait until at most so many requests are under way."""
         while len(self._under_way) > left:
+            from concurrent.futures import FIRST_COMPLETED, wait
+
             done, self._under_way = wait(self._under_way, return_when=FIRST_COMPLETED)
             for each in done:
                 each.result()
@@ -89,7 +95,14 @@ class Sender:
     def close(self) -> None:
         """End all requests at once."""
         self._requests.is_stopped.set()
-        self._pool.shutdown(cancel_futures=True)
+        if self._pool is not None:
+            self._pool.shutdown(cancel_futures=True)
+
+    def _begin(self, step: Callable[[], None]) -> None:
+        from concurrent.futures import ThreadPoolExecutor
+
+        self._pool = self._pool or ThreadPoolExecutor(REQUESTS_AT_ONCE)
+        self._under_way.add(self._pool.submit(step))
 
 
 def _groups(sources: Sequence[Source]) -> Iterator[Sequence[Source]]:

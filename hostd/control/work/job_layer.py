@@ -18,6 +18,7 @@ from hostd.control.work.job_program import check_program
 from hostd.errors import BlobError, Error, NotFoundError
 from hostd.fs import CAS, FileSystem, ImageStore, Node
 from hostd.fs.image import SourceEntry
+from hostd.fs.tree import directory
 from hostd.ids import Digest, ImageId
 from hostd.jobs.container_spec import PATH_FILE, PATH_FILE_TEXT
 from hostd.model.jobs import NewJob, UnchangedFiles
@@ -48,14 +49,14 @@ class JobLayers:
         if job.unchanged is not None:
             earlier = await self._earlier_layer(image, job.directory, job.unchanged, owner)
             unchanged = await asyncio.to_thread(
-                self._nodes_in, earlier, image, job.unchanged, self.fs.whole_blobs()
+                self._directories_with, job.unchanged, earlier, image, self.fs.whole_blobs()
             )
 
         def make(entries: list[SourceEntry]) -> ImageId:
             own = self._own_entries(image, job)
             paths = (path for path, *_ in own + entries)
             nodes = list(zip(paths, self._nodes(image, job, own + entries), strict=True))
-            return self.images.save_source(nodes + unchanged, base=image, earlier=earlier)
+            return self.images.save_source(unchanged + nodes, base=image, earlier=earlier)
 
         return await self.uploads.with_entries(job.source, make), image
 
@@ -65,35 +66,40 @@ class JobLayers:
         await asyncio.to_thread(check_program, self.images.tree(image), config.env, job)
 
     async def _earlier_layer(
-        self, image: ImageId, directory: str, files: UnchangedFiles, owner: str
+        self, image: ImageId, workdir: str, files: UnchangedFiles, owner: str
     ) -> ImageId:
         """Return the layer that has the unchanged files. Nobody may name another's job."""
         layer, row = ImageId(files.code_id), await self.store.jobs.get(files.job_id)
         found = row and (row.owner, tuple(row.layers), row.program.directory)
-        if found != (owner, (layer, image), directory):
+        if found != (owner, (layer, image), workdir):
             raise _not_at_hand(files, "you have no job with that code, image and directory")
         return layer
 
-    def _nodes_in(
-        self, layer: ImageId, image: ImageId, files: UnchangedFiles, whole: Container[Digest]
+    def _directories_with(
+        self, files: UnchangedFiles, layer: ImageId, image: ImageId, whole: Container[Digest]
     ) -> list[tuple[str, Node]]:
-        """Return the paths and nodes of the unchanged files, whose blobs must be on this host."""
+        """Return implicit directories that hold the unchanged files, each before those inside it.
+
+        The files' blobs must be on this host.
+        """
         try:
             tree, below = self.images.tree(layer), self.images.tree(image)
         except (NotFoundError, BlobError) as error:
             raise _not_at_hand(files, error.text) from error
-        found = []
-        for directory, names in files.names.items():
-            parent = tree.lookup(below.resolve(os.fsencode(directory)))
-            children = {} if parent is None else parent.children
+        found: dict[bytes, Node] = {}
+        for path, names in files.names.items():
+            real = below.resolve(os.fsencode(path))
+            parent = None if real == b"/" else tree.lookup(real)
+            there = {} if parent is None else parent.children
+            taken = found.setdefault(real, directory(implicit=True)).children
             for name in names:
-                node = children.get(name.encode())
+                node = there.get(key := name.encode())
                 if node is None or not stat.S_ISREG(node.mode):
-                    raise _not_at_hand(files, f"it has no file {directory}/{name:.255}")
+                    raise _not_at_hand(files, f"it has no file {path}/{name:.255}")
                 if not (node.digest is None or node.digest in whole or self.cas.has(node.digest)):
-                    raise _not_at_hand(files, f"this host lacks the content of {directory}/{name}")
-                found.append((f"{directory}/{name}", node))
-        return found
+                    raise _not_at_hand(files, f"this host lacks the content of {path}/{name}")
+                taken[key] = node
+        return [(os.fsdecode(real), found[real]) for real in sorted(found) if found[real].children]
 
     def _own_entries(self, image: ImageId, job: NewJob) -> list[SourceEntry]:
         """Return what hostd adds to the files of every job."""
