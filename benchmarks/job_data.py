@@ -12,6 +12,7 @@ import argparse
 import asyncio
 import json
 import os
+import shutil
 import statistics
 import subprocess
 import tempfile
@@ -57,6 +58,8 @@ for _ in range(2):
     seconds.append(time.perf_counter() - begin)
 print([len(paths), *seconds])
 """
+BARE_OVERLAY = 'mkdir "$0-empty" && mount -t overlay overlay -o "lowerdir=$0:$0-empty" "$0"'
+"""The simplest overlay of a directory, without hostd and without a container."""
 
 Pairs = dict[str, tuple[float, float]]
 """By row, the seconds with hostd and those without."""
@@ -106,9 +109,23 @@ class Round:
         job = ("submit", "--wait", "--no-files", "--volume", f"{name}:/data:ro")
         ours = json.loads(self.hostctl(*job, "python", "-c", EPOCHS, "/data").splitlines()[-1])
         self.hostctl("--yes", "volume", "delete", name)
-        plain = json.loads(subprocess.check_output([PYTHON, "-c", EPOCHS, data]))
-        assert ours[0] == plain[0] == self.files
-        return {"first_epoch": (ours[1], plain[1]), "second_epoch": (ours[2], plain[2])}
+        plain = self.epochs_in_copy(data, "plain", "true")
+        bare = self.epochs_in_copy(data, "bare", BARE_OVERLAY)
+        assert ours[0] == plain[0] == bare[0] == self.files
+        return {
+            "first_epoch": (ours[1], plain[1]),
+            "second_epoch": (ours[2], plain[2]),
+            "first_epoch_of_a_bare_overlay": (bare[1], plain[1]),
+            "second_epoch_of_a_bare_overlay": (bare[2], plain[2]),
+        }
+
+    def epochs_in_copy(self, data: Path, name: str, mount: str) -> list[float]:
+        """The kernel reads a page faster from its third time on, so each reader has new files."""
+        copy = shutil.copytree(data, self.top / name)
+        self.settle(self.files * FILE_BYTES)
+        script = f'{mount} && exec "$@" "$0"'
+        command = ["unshare", "--mount", "sh", "-c", script, copy, PYTHON, "-c", EPOCHS]
+        return list(json.loads(subprocess.check_output(command)))
 
 
 ROWS: dict[str, Callable[[Round], Pairs]] = {
