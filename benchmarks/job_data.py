@@ -124,7 +124,7 @@ class Round:
         copy = shutil.copytree(data, self.top / name)
         self.settle(self.files * FILE_BYTES)
         script = f'{mount} && exec "$@" "$0"'
-        command = ["unshare", "--mount", "sh", "-c", script, copy, PYTHON, "-c", EPOCHS]
+        command = ["unshare", "--mount", "sh", "-c", script, str(copy), PYTHON, "-c", EPOCHS]
         return list(json.loads(subprocess.check_output(command)))
 
 
