@@ -31,6 +31,8 @@ NAMES_MAX = 400_000
 """Directory entries kept parsed by one reader, about 170 bytes each; the oldest go first."""
 RESIDENT_NAMES_MAX = 50_000
 """After so many names a reader unmaps the pages that it has touched. They stay cached."""
+NAMES_PER_FAULT = 10_000
+"""The inodes of directories lie far apart, and one read can map 2 MiB, which hold so many names."""
 _TYPES = {number: kind for kind, number in erofs.FILE_TYPES.items()}
 _HEAD = struct.Struct("<HHHHQI")
 _DOTS = (b".", b"..")
@@ -290,11 +292,15 @@ class IndexReader:
         names: dict[bytes, tuple[int, int]] = {}
         for start in range(0, len(data), erofs.BLOCK):
             names.update(_parse_block(data[start : start + erofs.BLOCK]))
-        self._names_read += len(names)
+        self._note_read(len(names))
+        return names
+
+    def _note_read(self, names: int) -> None:
+        """Give the mapped pages back to the page cache after so many names' worth of reading."""
+        self._names_read += names
         if self._names_read > RESIDENT_NAMES_MAX:
             self._names_read = 0
             self._map.madvise(mmap.MADV_DONTNEED)
-        return names
 
     def node(self, nid: int) -> Node:
         """An inode with all that it has but the names in a directory."""
@@ -311,6 +317,8 @@ class IndexReader:
             size = len(target)
         elif kind in (stat.S_IFCHR, stat.S_IFBLK):
             rdev = fields[5]
+        elif kind == stat.S_IFDIR and self.inodes > 4 * RESIDENT_NAMES_MAX:
+            self._note_read(NAMES_PER_FAULT)
         has_own = fields[1] > (erofs.BLOB_XATTR_COUNT if digest is not None else 0)
         return Node(
             mode=mode,
