@@ -34,12 +34,13 @@ import shutil
 import stat
 from collections.abc import Callable, Collection
 from struct import Struct
-from typing import BinaryIO, Final
+from typing import BinaryIO, Final, Self
 
 import msgspec
 
 from hostd.errors import InvalidError
 from hostd.fs.erofs_format import (
+    BLOB_RECORD,
     BLOCK,
     BLOCK_BITS,
     DIRENT,
@@ -58,6 +59,7 @@ from hostd.fs.erofs_format import (
     SUPER,
     SUPER_OFFSET,
     UNION_OFFSET,
+    BlobFiles,
     inode_bytes,
     record_of,
     xattr_area,
@@ -82,15 +84,21 @@ def write_index(tree: Tree) -> bytes:
 
 
 def stream_index(
-    tree: Tree, out: BinaryIO, spare: BinaryIO, count: Callable[[Collection[Node]], object]
+    tree: Tree,
+    out: BinaryIO,
+    spare: BinaryIO,
+    count: Callable[[Collection[Node]], object],
+    copied: Callable[[Node], BlobFiles | None],
 ) -> None:
     """Write what ``write_index`` returns to an empty file, for a tree without hard links.
 
     Args:
         spare: another empty file, for the blocks that belong at the end of the index.
         count: is given the nodes of each directory once. They are not kept.
+        copied: may return a directory's files as another index has them. Their records are then
+            taken over unchecked, and ``count`` does not see them.
     """
-    _StreamingWriter(out, spare, count).write(tree.root)
+    _StreamingWriter(out, spare, count, copied).write(tree.root)
 
 
 class _Listing:
@@ -131,6 +139,16 @@ class _Listing:
         self.file_ids = [id(self.nodes[at]) for at in self.file_at]
         self.has_twins = len(set(self.file_ids)) < len(self.file_ids)
         self._make_table(kinds)
+
+    @classmethod
+    def of_blob_files(cls, files: BlobFiles) -> Self:
+        """Return the listing of files whose records exist. It has no nodes."""
+        listing, count, step = cls({}), len(files.names), BLOB_RECORD.size // SLOT
+        listing.names, listing.free = files.names, files.records
+        listing.free_slots = list(range(0, (count + 1) * step, step))
+        listing.file_at = list(range(count))
+        listing._make_table([FILE_TYPES[stat.S_IFREG]] * count)
+        return listing
 
     def _make_table(self, kinds: list[int]) -> None:
         """Everything of the directory's content except nids."""
@@ -174,7 +192,7 @@ class _Directory:
         self.xattrs = xattr_area(node) if node.xattrs else b""
         first, last, _, _, text = listing.blocks[-1]
         self.tail = DIRENT.size * (last - first) + len(text)
-        self.nids = [0] * len(listing.nodes)
+        self.nids = [0] * len(listing.names)
         self.offset = 0
         self.parent_nid = 0
         self.first_block = 0
@@ -359,12 +377,18 @@ class _StreamingWriter(_Writer):
     """Keeps no node, and so cannot tell whether two names are of one file."""
 
     def __init__(
-        self, out: BinaryIO, spare: BinaryIO, count: Callable[[Collection[Node]], object]
+        self,
+        out: BinaryIO,
+        spare: BinaryIO,
+        count: Callable[[Collection[Node]], object],
+        copied: Callable[[Node], BlobFiles | None],
     ) -> None:
         super().__init__(out, spare)
-        self._count = count
+        self._count, self._copied = count, copied
 
     def _listing_of(self, node: Node) -> _Listing:
+        if (files := self._copied(node)) is not None:
+            return _Listing.of_blob_files(files)
         listing = _Listing(dict(node.children.items()))
         self._count(listing.nodes)
         return listing

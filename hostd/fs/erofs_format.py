@@ -8,10 +8,11 @@ from __future__ import annotations
 import stat
 from collections.abc import Mapping
 from struct import Struct
-from typing import Final
+from typing import Final, NamedTuple
 
 from hostd.errors import InvalidError
 from hostd.fs.tree import Node
+from hostd.ids import Digest
 
 BLOCK: Final = 4096
 BLOCK_BITS: Final = 12
@@ -104,6 +105,20 @@ _BLOB_SUFFIX: Final = bytes(-(len(BLOB_PREFIX) + REDIRECT_BYTES) % 4)
 BLOB_XATTR_COUNT: Final = (len(BLOB_PREFIX) + REDIRECT_BYTES + len(_BLOB_SUFFIX)) // 4 - 2
 """``i_xattr_icount`` of a file with a blob and no attributes of its own."""
 REDIRECT_OFFSET: Final = INODE_BYTES + len(BLOB_PREFIX)
+_BLOB_END: Final = REDIRECT_OFFSET + REDIRECT_BYTES + len(_BLOB_SUFFIX + HOLE)
+_BLOB_TAIL_BYTES: Final = len(_BLOB_SUFFIX + HOLE) + -_BLOB_END % SLOT
+BLOB_RECORD = Struct(f"<HH4xQ{REDIRECT_OFFSET - 16}xx2sx62s{_BLOB_TAIL_BYTES}x")
+"""Of such a file with one chunk: format, xattr count, size, and both parts of its blob's hash."""
+
+
+class BlobFiles(NamedTuple):
+    """A directory that holds only such files, as an index has it."""
+
+    names: list[bytes]
+    """Sorted."""
+    records: bytes
+    blobs: list[tuple[Digest, int]]
+    """The digest and size of each file."""
 
 
 def _xattrs(node: Node) -> bytes:

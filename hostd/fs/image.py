@@ -33,13 +33,13 @@ from hostd.fs.census import Census
 from hostd.fs.chunks import ChunkList, ChunkStore
 from hostd.fs.durable import storage_errors, sync_directory
 from hostd.fs.erofs import stream_index, write_index
-from hostd.fs.erofs_format import INLINE_MAX, SUPER_OFFSET
+from hostd.fs.erofs_format import INLINE_MAX, SUPER_OFFSET, BlobFiles
 from hostd.fs.index import IndexReader
 from hostd.fs.ownership import Owner
 from hostd.fs.patches import Patches, PatchStore
 from hostd.fs.summary import Summary
 from hostd.fs.tree import Node, Tree, blob_file, directory, place, small_file, symlink
-from hostd.fs.view import View
+from hostd.fs.view import View, unchanged_blob_files
 from hostd.ids import Digest, ImageId, hex_of, image_id
 from hostd.model import ImageConfig
 
@@ -180,7 +180,13 @@ class ImageStore:
         The memory that this needs depends on the largest directory, and little on the rest.
         """
         summary = Summary(tree.root)
-        with self._streamed(tree, summary.add) as file, self.cas.writer(sync=sync) as blob:
+
+        def copied(directory: Node) -> BlobFiles | None:
+            if (files := unchanged_blob_files(directory)) is not None:
+                summary.add_blob_files(files.blobs)
+            return files
+
+        with self._streamed(tree, summary.add, copied) as file, self.cas.writer(sync=sync) as blob:
             file.seek(_LABEL_OFFSET)
             file.write(label)
             file.seek(0)
@@ -193,13 +199,16 @@ class ImageStore:
 
     @contextmanager
     def _streamed(
-        self, tree: Tree, count: Callable[[Collection[Node]], object]
+        self,
+        tree: Tree,
+        count: Callable[[Collection[Node]], object],
+        copied: Callable[[Node], BlobFiles | None] = lambda _: None,
     ) -> Iterator[BinaryIO]:
         """Yield a temporary file with the tree's index."""
         scratch = os.path.dirname(self.cas.scratch_name())
         with storage_errors(), TemporaryFile(dir=scratch) as file:
             with TemporaryFile(dir=scratch) as spare:
-                stream_index(tree, file, spare, count)
+                stream_index(tree, file, spare, count, copied)
             file.flush()
             yield file
 

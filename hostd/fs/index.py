@@ -139,6 +139,25 @@ class IndexReader:
             if name not in _DOTS:
                 yield name, child, _TYPES[kind]
 
+    def blob_files(self, nid: int) -> erofs.BlobFiles | None:
+        """Return a directory's files without making nodes of them; None if it holds others, too."""
+        names, nids = [], []
+        for name, child, kind in self.readdir(nid):
+            if kind != stat.S_IFREG or self._layout(child) != erofs.LAYOUT_CHUNKS:
+                return None
+            names.append(name)
+            nids.append(child)
+        step = erofs.BLOB_RECORD.size // erofs.SLOT
+        if not nids or nids != list(range(nids[0], nids[0] + len(nids) * step, step)):
+            return None
+        records = self._map[nids[0] * erofs.SLOT : (nids[-1] + step) * erofs.SLOT]
+        blobs = [
+            (Digest("blake3:" + (first + rest).decode("ascii")), size)
+            for _, count, size, first, rest in erofs.BLOB_RECORD.iter_unpack(records)
+            if count == erofs.BLOB_XATTR_COUNT and size <= 1 << erofs.CHUNK_BITS_MAX
+        ]
+        return erofs.BlobFiles(names, records, blobs) if len(blobs) == len(names) else None
+
     def readlink(self, nid: int) -> bytes:
         """The target of a symbolic link."""
         return self._data(nid)

@@ -4,16 +4,17 @@ from __future__ import annotations
 
 import stat
 from collections.abc import Collection
+from struct import Struct
 from typing import Final, Self
 
 from hostd.fs.chunks import BIG_BLOB_MIN
 from hostd.fs.erofs_format import is_file_with_blob
-from hostd.fs.hash_table import HashTable
 from hostd.fs.tree import Node, Tree
 from hostd.ids import Digest
 
 KEY_BYTES: Final = 12
 """So much of a digest is enough to count different blobs."""
+_KEY: Final = Struct(f"{KEY_BYTES}s")
 
 
 class Summary:
@@ -22,9 +23,8 @@ class Summary:
     def __init__(self, root: Node) -> None:
         self.entries = self.size_bytes = 0
         self.has_xattrs = bool(root.xattrs)
-        self._earlier_blobs = HashTable(KEY_BYTES, 0)
-        self._latest_blobs: Collection[Digest] = ()
-        """Those of the last ``add``. A tree that is added at once need not be packed."""
+        self._keys = [bytearray() for _ in range(256)]
+        """The keys of the blobs, by their first byte. A set of a million would take 100 MB."""
         self.big_blobs: dict[Digest, int] = {}
         """The sizes of those that are worth fetching in pieces."""
 
@@ -44,7 +44,6 @@ class Summary:
     def add(self, nodes: Collection[Node]) -> None:
         """Count nodes that were not counted before."""
         self.entries += len(nodes)
-        self._pack_latest_blobs()
         sizes = {}
         for each in nodes:
             if each.xattrs:
@@ -53,15 +52,21 @@ class Summary:
                 self.size_bytes += each.size
                 if each.digest and is_file_with_blob(each):
                     sizes[each.digest] = each.size
-        self._latest_blobs = sizes
-        self.big_blobs.update((name, size) for name, size in sizes.items() if size >= BIG_BLOB_MIN)
+        self._add_blobs(sizes)
+
+    def add_blob_files(self, blobs: Collection[tuple[Digest, int]]) -> None:
+        """Count files without extended attributes, given the digest and size of each."""
+        self.entries += len(blobs)
+        self.size_bytes += sum(size for _, size in blobs)
+        self._add_blobs(dict(blobs))
 
     def count_blobs(self) -> int:
         """Return how many different blobs the files have."""
-        if len(self._earlier_blobs):
-            self._pack_latest_blobs()
-        return len(self._earlier_blobs) + len(self._latest_blobs)
+        return sum(len(set(_KEY.iter_unpack(each))) for each in self._keys)
 
-    def _pack_latest_blobs(self) -> None:
-        names, self._latest_blobs = self._latest_blobs, ()
-        self._earlier_blobs.update((bytes.fromhex(name[-2 * KEY_BYTES :]), b"") for name in names)
+    def _add_blobs(self, sizes: dict[Digest, int]) -> None:
+        for name, size in sizes.items():
+            key = bytes.fromhex(name[-2 * KEY_BYTES :])
+            self._keys[key[0]] += key
+            if size >= BIG_BLOB_MIN:
+                self.big_blobs[name] = size

@@ -9,6 +9,7 @@ from typing import Final, cast
 
 import msgspec
 
+from hostd.fs.erofs_format import BlobFiles
 from hostd.fs.index import IndexReader
 from hostd.fs.tree import Node, Tree
 
@@ -29,6 +30,12 @@ class View:
     def saw_hard_link(self) -> bool:
         """Whether a file that was asked for has several names."""
         return self._shared.saw_hard_link
+
+
+def unchanged_blob_files(directory: Node) -> BlobFiles | None:
+    """Return ``IndexReader.blob_files`` of a view's directory, unless a patch has changed it."""
+    children: object = directory.children
+    return children.blob_files() if isinstance(children, _Children) else None
 
 
 @dataclass(slots=True)
@@ -102,6 +109,11 @@ class _Children(Mapping[bytes, Node]):
             if (node := self._find(name, nids.get)) is not None:
                 found[name] = node
         return found.items()
+
+    def blob_files(self) -> BlobFiles | None:
+        if self._layers or self._nid is None:
+            return None
+        return self._view.index.blob_files(self._nid)
 
     def __iter__(self) -> Iterator[bytes]:
         is_there: dict[bytes, bool] = {}

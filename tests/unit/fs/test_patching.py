@@ -131,6 +131,43 @@ def test_a_large_image_is_rewritten_without_its_tree_and_gets_the_same_id(images
         images.check_index(image)
 
 
+@pytest.mark.parametrize("place_of_the_odd", [b"0", b"200", b"z"])
+def test_unchanged_directories_of_blobs_are_copied_into_the_same_index(
+    images, monkeypatch, place_of_the_odd
+):
+    monkeypatch.setattr("hostd.fs.image.TREE_ENTRIES_MAX", 1)
+    monkeypatch.setattr("hostd.fs.summary.BIG_BLOB_MIN", 1 << 60)
+    blobs = [(images.cas.put_bytes(bytes([n]) * (2_000 + n)), 2_000 + n) for n in range(9)]
+
+    def data_set(odd=None):
+        files = {
+            b"%d" % n: blob_file(*blobs[n % 9], 0o600 + n % 8, uid=n, mtime_ns=n)
+            for n in range(1, 400)
+        }
+        return directory(children=files | ({} if odd is None else {place_of_the_odd: odd}))
+
+    odd_ones = [
+        small_file(b"label"),
+        small_file(b""),
+        symlink(b"1"),
+        data_set(),
+        blob_file(*blobs[0], xattrs={b"user.a": b""}),
+        blob_file(blobs[0][0], 1 << 44),
+    ]
+    children = {b"%d" % n: data_set(odd) for n, odd in enumerate(odd_ones)}
+    children |= {b"plain": data_set(), b"patched": data_set(), b"empty": directory()}
+    tree = Tree(directory(children=children))
+    layer = layer_of(**{"patched/7": whiteout(), "a-first": small_file(b"moves all that follows")})
+    image = commit(images, images.save(tree, ImageConfig()), layer)
+    made = []
+    node = IndexReader.node
+    monkeypatch.setattr(IndexReader, "node", lambda *given: made.append(1) or node(*given))
+    saving = {"sync": False, "volume": "vo-1"}
+    plain = save_plain(images, image, patching.Change(), ImageConfig(), **saving)
+    assert len(made) // 399 == len(odd_ones) + 1  # Not "plain", nor the directory inside another.
+    assert plain == images.save(merge_layer(tree, Tree(layer)), ImageConfig(), **saving)
+
+
 def test_a_large_index_that_is_not_in_our_form_is_refused(images, monkeypatch):
     monkeypatch.setattr("hostd.fs.image.TREE_ENTRIES_MAX", 1)
     tree = merge_layer(Tree(), Tree(layer_of(a=small_file(b"1"), b=small_file(b"2"))))
