@@ -108,11 +108,11 @@ REDIRECT_OFFSET: Final = INODE_BYTES + len(BLOB_PREFIX)
 _BLOB_END: Final = REDIRECT_OFFSET + REDIRECT_BYTES + len(_BLOB_SUFFIX + HOLE)
 _BLOB_TAIL_BYTES: Final = len(_BLOB_SUFFIX + HOLE) + -_BLOB_END % SLOT
 BLOB_RECORD = Struct(f"<HH4xQ{REDIRECT_OFFSET - 16}xx2sx62s{_BLOB_TAIL_BYTES}x")
-"""Of such a file with one chunk: format, xattr count, size, and both parts of its blob's hash."""
+"""This reads a blob file's record as its format, xattr count, size, and two parts of its hash."""
 
 
 class BlobFiles(NamedTuple):
-    """A directory that holds only such files, as an index has it."""
+    """The stored form of a directory whose files all have a blob and no attributes of their own."""
 
     names: list[bytes]
     """Sorted."""

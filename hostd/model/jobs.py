@@ -70,7 +70,7 @@ class UnchangedFiles(Record, frozen=True, kw_only=True):
 
     job_id: _Short
     code_id: _Short
-    """From the answer to that job's submission."""
+    """The host has given this id in its answer to the earlier job's submission."""
     names: dict[AbsolutePath, list[str]]
     """The names of the files in each directory."""
 
@@ -93,7 +93,7 @@ class NewJob(Record, frozen=True, kw_only=True):
     times_ns: dict[str, int] = {}
     """When they were changed, by path."""
     unchanged: UnchangedFiles | None = None
-    """More such files, which need not be described again."""
+    """The job also gets these files of an earlier job, which ``source`` leaves out."""
     git: GitState | None = None
     command: Annotated[list[str], Meta(min_length=1, max_length=100_000)]
     directory: AbsolutePath = "/root"
@@ -311,7 +311,7 @@ class JobDetails(JobInfo, frozen=True, kw_only=True):
     notes: list[str] = []
     """In the answer to a submission: what its owner should know."""
     code_id: str = ""
-    """In the answer to a submission: names its files, for ``UnchangedFiles``."""
+    """Only the answer to a submission has this id of its files, which ``UnchangedFiles`` takes."""
 
 
 class JobList(Reply, frozen=True, kw_only=True):

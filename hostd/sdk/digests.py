@@ -35,7 +35,7 @@ SAVED_FROM_BYTES, FILE_COST_BYTES = 32 << 20, 32 << 10
 PLACES_MAX = 200
 """The digests of the directories that were sent least recently are deleted."""
 _RECEIPT = "receipt"
-"""In a cache file, this key lies among those of the files."""
+"""A cache file holds its receipt under this key, which no file can have."""
 
 
 class Hashed(NamedTuple):
@@ -58,9 +58,9 @@ class Digests:
         self.used: dict[str, str] = {} if known is not None else self.known
         self.hashed_bytes = 0
         self.known_receipt = self.known.pop(_RECEIPT, "")
-        """What the host has answered when it was sent exactly the known files."""
+        """This receipt names the job that got exactly the known files (``job_source.py``)."""
         self.receipt = ""
-        """The same for the used files. It is saved with their digests."""
+        """This receipt names the job that got the used files, and is saved with their digests."""
 
     def use_known(self, path: str, status: os.stat_result) -> bool:
         """Return whether a file is known with this status, and if so count it as used."""

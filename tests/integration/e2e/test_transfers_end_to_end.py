@@ -427,4 +427,12 @@ def test_a_submission_describes_only_what_has_changed_and_the_job_gets_the_direc
     assert output(run()) == "AAbcn"
     assert described == [["a", "d/new"], ["a", "b", "d/c", "d/new", "tool"]]
     assert (output(run()), described) == ("AAbcn", [[]])
+
+    def as_0_2_0(client, job, query, request, timeout_s):
+        assert "unchanged" not in request  # It would refuse the field.
+        answer = noting(client, job, query, request, timeout_s)
+        return {key: value for key, value in answer.items() if key != "code_id"}
+
+    monkeypatch.setattr(job_submit, "_post", as_0_2_0)
+    assert (output(run()), described) == ("AAbcn", [["a", "b", "d/c", "d/new", "tool"]])
     first.cancel()
