@@ -29,8 +29,9 @@ TIMEOUT_S = 20.0
 """For the shim to answer or to end; it waits for nothing."""
 SEND_TIMEOUT_S = 2.0
 """The event loop waits so long, once, for a shim that is hundreds of messages behind."""
-_WITHOUT_MOUNT = ("unshare", "-m", "--propagation=slave", "sh", "-c", 'umount -l "$0" && exec "$@"')
-"""For a shim that may be too old to hide a mount itself: the mount and the program follow."""
+_HIDE = 'mount -t tmpfs none "$0" && exec "$@"'
+HIDING = ("unshare", "-m", "--propagation=slave", "sh", "-c", _HIDE)
+"""``shim_program.hiding`` as a command. The path and the program follow."""
 HELD_CONTAINERS = "container/"
 """With its id, the name of a container that has ``ContainerSpec.is_held``."""
 HELD_FOR_HOST = "host/"
@@ -109,8 +110,8 @@ class Shim:
         Raises:
             OSError: it cannot be executed, or the shim does not answer.
         """
-        if hidden and self._socket is not None and not self._is_ours:
-            args, hidden = [*_WITHOUT_MOUNT, hidden, *args], ""
+        if hidden and self._socket is not None and not self._is_ours:  # It may be too old for that.
+            args, hidden = [*HIDING, hidden, *args], ""
         ours, theirs = os.pipe2(os.O_CLOEXEC)
         try:
             more = [hidden] if hidden else []

@@ -11,7 +11,7 @@ never change their meaning.
 
     ["spawn", name, args, env]   three standard streams and a pipe, which gets the pid or -errno;
                                  no new zombie is reaped until "hold" or "drop" of that name
-    ["spawn", name, args, env, mount]   the same, in a mount namespace without this mount; the
+    ["spawn", name, args, env, mount]   the same, in a mount namespace that hides this mount; the
                                  shim of hostd 0.1.0 does not know it
     ["hold", name, pid]          keep these descriptors, and the zombie of this pid (0: none)
     ["drop", name]               undo it, also for all names that begin with "name/"
@@ -39,7 +39,7 @@ from hostd import libc
 MESSAGE_BYTES_MAX = 65_536
 DESCRIPTORS_MAX = 8
 PR_SET_CHILD_SUBREAPER = 36
-CLONE_NEWNS, MS_REC, MS_SLAVE, MNT_DETACH = 0x20000, 0x4000, 0x80000, 2
+CLONE_NEWNS, MS_REC, MS_SLAVE = 0x20000, 0x4000, 0x80000
 
 
 def receive(connection: socket.socket) -> tuple[bytes, list[int]]:
@@ -117,7 +117,7 @@ class Holdings:
 def _spawn(args: list[str], env: dict[str, str], stdio: list[int], hidden: str = "") -> int:
     ignored = (signal.SIGPIPE, signal.SIGXFSZ)
     try:
-        with _without_mount(hidden) if hidden else contextlib.nullcontext():
+        with hiding(hidden) if hidden else contextlib.nullcontext():
             return libc.spawn_in_session(
                 args[0], args, env=env, stdio=stdio, default_signals=ignored
             )
@@ -126,14 +126,19 @@ def _spawn(args: list[str], env: dict[str, str], stdio: list[int], hidden: str =
 
 
 @contextlib.contextmanager
-def _without_mount(path: str) -> Iterator[None]:
-    """Inside the block this process is in a mount namespace of its own that lacks one mount."""
-    with open("/proc/self/ns/mnt", "rb", 0) as home:
+def hiding(path: str) -> Iterator[None]:
+    """Inside the block, this thread sees an empty tmpfs at a path.
+
+    crun insists on making a directory for each container where the hidden control groups were. The
+    tmpfs takes those along when crun ends. Underneath the mount nobody could remove them, and
+    systemd makes that place read-only.
+    """
+    with open("/proc/thread-self/ns/mnt", "rb", 0) as home:
         try:
             if (
                 libc.c.unshare(CLONE_NEWNS)
                 or libc.c.mount(b"none", b"/", None, ctypes.c_ulong(MS_REC | MS_SLAVE), None)
-                or libc.c.umount2(os.fsencode(path), MNT_DETACH)
+                or libc.c.mount(b"none", os.fsencode(path), b"tmpfs", ctypes.c_ulong(0), None)
             ):
                 raise OSError(ctypes.get_errno(), path)
             yield

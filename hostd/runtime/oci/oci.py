@@ -24,9 +24,11 @@ from pathlib import Path
 
 from hostd.errors import ConfigError, ContainerStartError
 from hostd.log import get_logger
-from hostd.runtime import small_files, syscalls
+from hostd.runtime import small_files
 from hostd.runtime.cgroup import CgroupTree
 from hostd.runtime.oci.crun import CrunShortcuts
+from hostd.runtime.shim import HIDING
+from hostd.runtime.shim_program import hiding
 from hostd.runtime.spawn import Process, Stdio, end_group, spawn
 from hostd.runtime.streams import wait_readable
 
@@ -51,8 +53,7 @@ _GO_ENVIRONMENT = {"GOMAXPROCS": "2"}
 """runc is one sequence of steps with a helper or two: with one thread it takes 2-3 ms longer, and
 the threads of a machine with many cores would find nothing to do."""
 
-_HIDE = 'mount -t tmpfs -o ro none "$0" && exec "$@"'
-_WITHOUT_NET_SETTINGS = ("unshare", "-m", "--propagation=slave", "sh", "-c", _HIDE, "/proc/sys/net")
+_WITHOUT_NET_SETTINGS = (*HIDING, "/proc/sys/net")
 """For gVisor while it takes over a container's network. Its releases until 2024 mistake a namespace
 with net.core.rmem_default for the host's own; newer kernels show that setting in every one."""
 _DISCONNECT = "--net-disconnect-ok"
@@ -409,15 +410,6 @@ def _open_crun_gate(fifo: Path) -> None:
 
 
 def _spawn_without(hidden: str, start: functools.partial[Process]) -> Process:
-    """Start a process in a mount namespace that lacks one mount (in a thread of its own)."""
-    home = os.open("/proc/thread-self/ns/mnt", os.O_RDONLY | os.O_CLOEXEC)
-    try:
-        syscalls.unshare(syscalls.CLONE_NEWNS | syscalls.CLONE_FS)
-        try:
-            syscalls.mount("none", "/", flags=syscalls.MS_REC | syscalls.MS_SLAVE)
-            syscalls.unmount(hidden)
-            return start()
-        finally:
-            syscalls.setns(home, syscalls.CLONE_NEWNS)
-    finally:
-        os.close(home)
+    """Start a process that does not see one mount. Call this in a thread of its own."""
+    with hiding(hidden):
+        return start()
