@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from hostd.agent.functions.function_spec import API_TARGET, IO_TARGET, LIB_TARGET, OUTPUT_TARGET
 from hostd.build import Builder
+from hostd.caches.scopes import COMPILED_TARGET, MODELS_TARGET
 from hostd.control.images.images import image_row
 from hostd.control.objects.values import Uploads
 from hostd.errors import InvalidError, NotFoundError
@@ -153,7 +154,7 @@ async def readable_image(store: Store, fs: FileSystem, ref: str) -> ImageId:
 def mount_points(cas: CAS) -> list[SourceEntry]:
     """What every container has mounted over: made once here, not in each container's own layer."""
     empty = cas.put_bytes(b"")
-    targets = (LIB_TARGET, IO_TARGET, API_TARGET)
+    targets = (LIB_TARGET, IO_TARGET, API_TARGET, MODELS_TARGET, COMPILED_TARGET)
     rows: list[SourceEntry] = [(path, None, 0o755, "dir", None) for path in targets]
     rows.append((OUTPUT_TARGET, None, 0o777, "dir", None))
     return [*rows, (INIT_TARGET, empty, 0o755, "file", None)]

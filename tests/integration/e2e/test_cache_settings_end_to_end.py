@@ -55,9 +55,22 @@ def load(daemon, code):
 
 def test_a_host_with_the_caches_off_gives_containers_nothing():
     with DaemonProcess(shared_data_dir(), **{"cache.models": "false", "cache.compiled": 0}) as host:
-        said = submit(host, "sh", "-c", "env; ls /run/hostd").stdout
+        said = submit(host, "sh", "-c", "env; grep /run/hostd /proc/mounts | cut -d' ' -f2").stdout
     assert "HOSTD_JOB_ID" in said
+    assert "/run/hostd/api" in said.split()
     assert [word for word in ("HF_ENDPOINT", "TRITON", "models", "compiled") if word in said] == []
+
+
+def test_the_mount_points_of_the_caches_cost_a_job_no_files_in_its_writable_layer():
+    script = "ls /run/hostd; echo ready; sleep 600"
+    with DaemonProcess(shared_data_dir()) as host:
+        job = host.hostctl("-q", "submit", "--no-files", "sh", "-c", script).stdout.strip()
+        wait_for("the job runs", lambda: "ready" in host.hostctl("logs", job).stdout)
+        written = [list(each.iterdir()) for each in host.data_dir.glob("rootfs/ct-*/upper")]
+        seen = host.hostctl("logs", job).stdout.split()
+        host.hostctl("job", "cancel", job, check=True)
+    assert {"models", "compiled"} <= set(seen)
+    assert written == [[]]
 
 
 def test_the_daemon_reaches_the_hub_through_the_site_s_proxy():
