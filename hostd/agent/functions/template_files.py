@@ -166,37 +166,45 @@ def stamps_in(
     sources: Mapping[str, Path], paths: Collection[str], listed: Collection[str]
 ) -> dict[str, Stamp]:
     """Return the stamps of those paths that lie in mounts. Names count in ``listed`` alone."""
+    by_directory = defaultdict(list)
+    for path in paths:
+        is_opened = path in listed or path in sources
+        by_directory[path if is_opened else path.rpartition("/")[0]].append(path)
     found: dict[str, Stamp] = {}
     for target in sorted(sources, reverse=True):  # A mount in a mount comes first.
-        prefix, by_parent = f"{target}/", defaultdict(list)
-        for path in paths:
-            if (path.startswith(prefix) or path == target) and path not in found:
-                by_parent[path[len(target) :].rpartition("/")[0]].append(path)
-        if not (by_parent and sources[target].is_dir()):
+        directories = [each for each in by_directory if f"{each}/".startswith(f"{target}/")]
+        if not (directories and sources[target].is_dir()):
             continue
         with rootfs.opened(sources[target]) as top:
-            for parent, inside in by_parent.items():
-                files = _stamps_of_files(top, parent or "/", set(inside) - {target})
-                for path in inside:
-                    inner = path[len(target) :] or "/"
-                    found[path] = files.get(path) or _stamp(top, inner, lists=path in listed)
+            for directory in directories:
+                inside = by_directory.pop(directory)
+                usual = _usual_stamps(top, target, directory, inside, lists=directory in listed)
+                found |= usual
+                for path in set(inside).difference(usual):
+                    found[path] = _stamp(top, path[len(target) :] or "/", lists=path in listed)
     return found
 
 
-def _stamps_of_files(root_fd: int, directory: str, paths: Collection[str]) -> dict[str, Stamp]:
-    """Stamp the regular files among the paths of one directory, with one system call each.
+def _usual_stamps(
+    top: int, target: str, directory: str, paths: Sequence[str], *, lists: bool
+) -> dict[str, Stamp]:
+    """Stamp a directory and its regular files among these paths, with one system call for a file.
 
     PyTorch in a host directory has thousands, which are compared at each start.
     """
-    found: dict[str, Stamp] = {}
+    flags = os.O_DIRECTORY | (os.O_RDONLY if lists else os.O_PATH)
     try:
-        parent = syscalls.open_in_root(root_fd, directory, os.O_PATH | os.O_DIRECTORY)
+        parent = syscalls.open_in_root(top, directory[len(target) :] or "/", flags)
     except OSError:
-        return found
+        return {}
+    found: dict[str, Stamp] = {}
     try:
         for path in paths:
             try:
-                status = os.lstat(path.rpartition("/")[2], dir_fd=parent)
+                if path == directory:
+                    found[path] = frozenset(os.listdir(parent)) if lists else "directory"
+                    continue
+                status = os.lstat(path[len(directory) + 1 :], dir_fd=parent)
             except OSError:
                 continue
             if stat.S_ISREG(status.st_mode):

@@ -237,6 +237,8 @@ class _Copy(Workload):
     allocation: Allocation
     inner: Workload
     fork: Fork | None = None
+    change: asyncio.Task[str | None] | None = None
+    """Gives what differs from that which the template has read."""
 
     def __post_init__(self) -> None:
         self.output = self.inner.output
@@ -249,8 +251,13 @@ class _Copy(Workload):
 
     async def make_spec(self, root: RootFS, attached: Attached) -> ContainerSpec:
         await self.blueprint.check_copy(self.template.blueprint, root, attached)
-        if changed := await self.template.change_since(attached):
-            raise _OutdatedError(f"{changed} has changed since its template was made")
+        # The files in mounts are compared while the container is made. The mounts stay until then.
+        change = self.change = asyncio.create_task(  # noqa: TID251 - the allocation waits for it
+            self.template.change_since(attached)
+        )
+        self.allocation.stack.push_async_callback(
+            lambda: asyncio.gather(change, return_exceptions=True)
+        )
         fork = self.fork = self.template.fork()
         self.allocation.stack.callback(fork.close)
         spec = await self.inner.make_spec(root, attached)
@@ -259,11 +266,21 @@ class _Copy(Workload):
     async def run(self, container: Container) -> None:
         assert self.fork is not None, container.id
         before = self.template.container.spec.env
-        await self.fork.enter(container, before, self.blueprint.arguments)
+        try:
+            await self.fork.enter(container, before, self.blueprint.arguments)
+        except (Error, OSError):
+            await self._refuse_outdated()  # A file that the template has open may be gone.
+            raise
+        await self._refuse_outdated()
         self.blueprint.on_forked(self.template.blueprint, self.template.keepsake)
         self.inner.on_created(container)
         await self.inner.run(container)
         self.fork.go()
+
+    async def _refuse_outdated(self) -> None:
+        assert self.change is not None, self.allocation.id
+        if changed := await self.change:
+            raise _OutdatedError(f"{changed} has changed since its template was made")
 
 
 def _gist(error: Exception) -> str:
