@@ -49,6 +49,7 @@ def main() -> None:
     given = parser.parse_args()
     libraries = str(ml_libraries())
     with daemon(**{"runtime.host_directories": f"{CACHE / 'kept'}:ro"}) as process:
+        process.hostctl("cas", "verify", check=True)  # Else the check after a boot runs meanwhile.
         options = ["--host-dir", f"{libraries}:/ml:ro", "--env", "PYTHONPATH=/ml/lib"]
         if given.in_image:
             image = hostd.Image.debian_slim().run_commands(
