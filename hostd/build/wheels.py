@@ -46,6 +46,8 @@ _VERSION = 1
 """Of what is kept for a wheel; after a change each is unpacked again."""
 _COMPILERS_MAX = min(8, os.cpu_count() or 1)
 _REQUEST_BYTES_MAX = 1 << 20
+_SDK_SCRIPT = re.compile(r"(#: .*\n)?set -e\ntag=")
+"""How a script of ``sdk/installers.py`` begins. Earlier releases send it without a title."""
 _UV = re.compile(
     r'^(?="\$tool/bin/uv" pip install --system --break-system-packages --compile-bytecode )',
     re.MULTILINE,
@@ -71,7 +73,7 @@ def installer_args(order: StepOrder) -> tuple[str, ...] | None:
         return None
     if args[:4] == ("python3", "-m", "pip", "install"):
         return ("python3", program, "pip", *args[3:])
-    if args[-1].startswith("set -e\ntag=") and _UV.search(args[-1]):
+    if _SDK_SCRIPT.match(args[-1]) and _UV.search(args[-1]):
         return (*args[:-1], _UV.sub(f"python3 -B {program} uv ", args[-1], count=1))
     return None
 

@@ -1,0 +1,53 @@
+"""The daemon recognizes the SDK's steps of pip and uv, which it serves from the wheel store."""
+
+from types import SimpleNamespace
+
+import msgspec
+import pytest
+
+import hostd
+from hostd import model
+from hostd.build.wheels import installer_args
+from hostd.sdk.recipe import build_request
+from hostd.sdk.upload import Contents
+
+SLIM = hostd.Image.debian_slim()
+
+
+def last_step(image):
+    request = msgspec.convert(build_request(image, Contents()), model.BuildRequest)
+    step = request.recipe.steps[-1]
+    return tuple(step.args or ("/bin/sh", "-c", step.command))
+
+
+def uses_store(args):
+    changed = installer_args(SimpleNamespace(args=args, stdin=None))
+    return changed is not None and "wheel_step.py" in " ".join(changed)
+
+
+@pytest.mark.parametrize(
+    "image",
+    [
+        SLIM.pip_install("a"),
+        SLIM.uv_pip_install("a"),
+        SLIM.uv_pip_install("a", uv_version="0.8.22"),
+    ],
+    ids=["pip", "uv", "a version of uv"],
+)
+def test_an_installer_s_step_uses_the_store(image):
+    assert uses_store(last_step(image))
+
+
+def test_a_step_of_uv_without_a_title_uses_the_store():
+    *shell, script = last_step(SLIM.uv_pip_install("a"))
+    title, _, rest = script.partition("\n")
+
+    assert title.startswith("#: uv pip install")
+    assert uses_store((*shell, rest))
+
+
+def test_a_user_s_own_command_does_not():
+    *shell, script = last_step(SLIM.uv_pip_install("a"))
+
+    assert not uses_store((*shell, f"true\n{script}"))
+    assert not uses_store(last_step(SLIM.run_commands("uv pip install a")))
