@@ -14,10 +14,12 @@ pytestmark = [pytest.mark.cluster, pytest.mark.root, pytest.mark.long]
 TRAINS = """
 if [ -e step ]; then echo "goes on from $(cat step) with $(wc -c < /v/weights) bytes"; exit; fi
 trap 'echo the last step > step; head -c 99999 /dev/urandom > /v/weights; exit 143' TERM
-echo early > /v/weights
+echo early | head -c 99 > /v/weights
+sleep 0
 echo trains
 while sleep 0.2; do :; done
 """
+"""It uses each program before it says "trains": the image may still be arriving from other hosts."""
 
 
 @pytest.mark.parametrize("last_leads", [True, False])
