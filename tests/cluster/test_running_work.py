@@ -297,7 +297,8 @@ def test_a_host_that_has_rebooted_needs_no_patience(lab, tmp_path):
     asked = lab.leader()
     host = next(each for each in lab.hosts if each is not asked)
     work = jobs.submit(lab, host)
-    wait_for("the record of its start", lambda: work.is_followed(asked))
+    # Until the state has the end of this phase, a rebooted host starts the same attempt again.
+    wait_for("the record of its start", lambda: "place" in work.shown(asked)["phases_us"])
     host.kill9()
     psutil.Process(work.pid).parent().kill()  # Its runner: the container ends.
     boot_id = tmp_path / "boot_id"
