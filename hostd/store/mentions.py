@@ -23,6 +23,7 @@ _APART: Final = ("layers", "uploads", "traces", "log", "answers", "backups", "jo
 name what is long gone."""
 WHEEL_KEYS: Final = "wheel-"
 """Begins the keys of ``layers`` that are entries of the wheel store; they count for some days."""
+_PREFIXES: Final = ("blake3:", "sha256:", "im-")
 _NAME = re.compile(r"(?:blake3|sha256):[0-9a-f]{64}|im-[0-9a-z]{26}")
 
 
@@ -91,11 +92,11 @@ class Mentions:
         found: set[str] = set()
         for (column,) in columns:
             # Names of tables and columns are the schema's own.
-            text = f'CAST("{column}" AS TEXT)'
+            value = f'CAST("{column}" AS BLOB)'
+            # LIKE would stop at the first NUL byte, and a pickle has some in its header.
+            has_name = " OR ".join(f"instr({value}, CAST('{each}' AS BLOB))" for each in _PREFIXES)
             rows = await self._reader.rows(
-                f'SELECT DISTINCT CAST({text} AS BLOB) FROM "{table}"'  # noqa: S608
-                f" WHERE {text} LIKE '%blake3:%' OR {text} LIKE '%sha256:%'"
-                f" OR {text} LIKE '%im-%'"
+                f'SELECT DISTINCT {value} FROM "{table}" WHERE {has_name}'  # noqa: S608
             )
             if rows:  # Megabytes, during which a leader on the loop would lose its place.
                 found |= await asyncio.to_thread(_names_of, rows)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pickle
 import threading
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -99,8 +100,11 @@ async def test_the_text_of_the_state_is_not_searched_on_the_loop(store, monkeypa
     assert threading.get_ident() not in threads
 
 
-async def test_names_are_found_in_payloads_that_are_not_text(store: Store) -> None:
-    inputs = NewInputs("fc-1", 0, (Payload(f"ValueError: {A}".encode() + b"\x80\x05"),))
+@pytest.mark.parametrize(
+    "payload", [f"ValueError: {A}".encode() + b"\x80\x05", pickle.dumps({"snapshot": A})]
+)
+async def test_names_are_found_in_payloads_that_are_not_text(store: Store, payload: bytes) -> None:
+    inputs = NewInputs("fc-1", 0, (Payload(payload),))
     call = NewCall("fc-1", "ap-1", "fu-1", "f")
     await store.propose(ChangeCalls(at_us=1, calls=(call,), inputs=(inputs,)))
     assert (await store.mentions.all(uploads_since_us=0)).images == {A}
