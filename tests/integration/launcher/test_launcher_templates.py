@@ -17,7 +17,15 @@ from typing import Any
 import pytest
 
 from hostd.agent.functions import templates
-from hostd.errors import ContainerExitedError, FunctionImportError, OutOfMemoryError, TimeoutError
+from hostd.agent.functions.fork import Fork
+from hostd.agent.functions.template import Template
+from hostd.errors import (
+    ContainerExitedError,
+    ContainerStartError,
+    FunctionImportError,
+    OutOfMemoryError,
+    TimeoutError,
+)
 from hostd.model import RunnerInput
 from hostd.model.apps import MEMORY_SNAPSHOT
 from tests.fakes.nvidia_host import gpu_uuid
@@ -287,6 +295,30 @@ async def test_without_a_template_it_starts_the_ordinary_way_and_says_why(
         assert REFUSED[text] in box.notes
     assert host.runtime.statistics().created == created + 1, "the refusal is remembered"
     await host.until(lambda: not template_ids(host))
+
+
+@pytest.mark.parametrize("change", ["/site/libgone.so", None])
+async def test_a_copy_that_cannot_enter_gets_a_new_template_only_if_its_own_is_outdated(
+    host: Any, monkeypatch: pytest.MonkeyPatch, change: str | None
+) -> None:
+    function = defined(host)
+    await copy_of(host, function)
+    (old,) = template_ids(host)
+    enter = Fork.enter
+
+    async def enter_unless_old(fork: Fork, *arguments: Any) -> None:
+        if fork._template.id == old:
+            raise ContainerStartError("an open file is gone")
+        await enter(fork, *arguments)
+
+    async def change_since(template: Template, _: object) -> str | None:
+        return change if template.id == old else None
+
+    monkeypatch.setattr(Fork, "enter", enter_unless_old)
+    monkeypatch.setattr(Template, "change_since", change_since)
+    box = Box(host, function)
+    assert await box.is_copy() == bool(change), box.notes
+    assert ("the ordinary way: an open file is gone" in box.notes) == (not change)
 
 
 async def test_the_admin_turns_them_off(host: Any) -> None:
