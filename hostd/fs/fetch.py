@@ -251,7 +251,10 @@ class Fetcher:
                 raise BlobCorruptError(f"{source.name} has another manifest for image {image}")
             found = text
 
-        missing = BlobMissingError(f"image {image} is not on this host and no source has it")
+        missing = BlobMissingError(
+            f"image {image} is not on this host and no source has it",
+            hint="a host that has it may be down; hostctl cluster check names what is affected",
+        )
         async with self._limited(f"manifest of image {image}"):
             await self._ask_all(ask, missing)
         return found
