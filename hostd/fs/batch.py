@@ -28,6 +28,8 @@ from blake3 import blake3
 from hostd import libc
 from hostd.fs.cas import CAS, hash_fd
 from hostd.fs.durable import changed, storage_errors, sync_directory
+from hostd.fs.link_ahead import LinkAhead, blob_time_ns
+from hostd.fs.linking_program import has_spare_blocks, make_plain, prepare_link
 from hostd.fs.stamps import stamp_of
 from hostd.fs.writer import BLOB_MODE
 from hostd.ids import Digest, digest
@@ -38,8 +40,8 @@ FILES_MAX: Final = 8
 """Up to so many files are synced one by one: syncfs waits for whatever others wrote, too."""
 DIRECTORIES_MAX: Final = FILES_MAX
 """The same for directories that got names."""
-SPARE_BYTES_MAX: Final = 16 << 10
-"""A linked file that takes so much more space than its size has blocks allocated beyond its end."""
+TRUSTED_S: Final = 30.0
+"""No garbage collection deletes a blob that is younger than twice this time (``GRACE_MIN_S``)."""
 _O_TMP: Final = os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
 
 
@@ -67,7 +69,10 @@ class Batch:
         self._pending: dict[Digest, _Pending] = {}
         self._placed: list[Digest] = []
         self._linked_bytes = 0
-        self._is_syncing = False
+        self._syncing: Future[None] | None = None
+        """The sync of the whole file system that many links have begun."""
+        self._for_ahead: list[Digest] = []
+        self._ahead: LinkAhead | None = None
         self._disk: ThreadPoolExecutor | None = None
         self._writes: list[Future[None]] = []
         self.bytes_seen = 0
@@ -81,6 +86,8 @@ class Batch:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
+        if self._ahead is not None:
+            self._ahead.abandon()
         for pending in self._pending.values():
             if pending.is_copy:
                 with suppress(FileNotFoundError):
@@ -111,7 +118,7 @@ class Batch:
         if name in self._pending or self._cas.is_verified(name):
             return name
         if self._move:
-            _make_plain(fd, status, has_xattrs=has_xattrs)
+            make_plain(fd, status, has_xattrs=has_xattrs)
             self._pending[name] = _Pending(path, _facts(status), is_copy=False)
             return name
         with storage_errors():
@@ -147,7 +154,7 @@ class Batch:
 
     def write_back(self, fd: int, status: os.stat_result) -> None:
         """Begin to put a large file on disk, so that the disk works while the caller hashes it."""
-        if status.st_size > SMALL_MAX and len(self._writes) < FILES_MAX and not self._is_syncing:
+        if status.st_size > SMALL_MAX and len(self._writes) < FILES_MAX and not self._syncing:
             self._in_background(partial(_sync_and_close, os.dup(fd)))
 
     def add_link(
@@ -166,18 +173,39 @@ class Batch:
             return
         self._linked_bytes += status.st_size
         needs_cleaning = (
-            has_xattrs or _has_spare_blocks(status) or bool(status.st_uid or status.st_gid)
+            has_xattrs or has_spare_blocks(status) or bool(status.st_uid or status.st_gid)
         )
         self._pending[name] = _Pending(
             path, _facts(status), is_copy=False, is_link=True, needs_cleaning=needs_cleaning
         )
-        if len(self._pending) > FILES_MAX and not self._is_syncing:
-            self._is_syncing = True
-            self._in_background(self._cas.sync)
+        if status.st_nlink == 1:  # The caller may yet read a file under another name.
+            self._for_ahead.append(name)
+        if len(self._pending) > FILES_MAX and not self._syncing:
+            self._syncing = self._in_background(self._cas.sync)
 
-    def _in_background(self, sync: Callable[[], None]) -> None:
+    def link_ahead(self) -> None:
+        """Let the files that ``add_link`` has got so far become blobs before ``commit``.
+
+        Raises:
+            StorageFullError: linked files would keep the disk's reserve.
+        """
+        if self._syncing is None:
+            return
+        self._cas.check_room(0, so_far=self._linked_bytes)
+        self._ahead = self._ahead or LinkAhead(self._syncing)
+        files = ((name, self._pending[name]) for name in self._for_ahead)
+        self._ahead.add(
+            [
+                (name, (each.path, self._target(name), *each.facts[:2], each.needs_cleaning))
+                for name, each in files
+            ]
+        )
+        self._for_ahead = []
+
+    def _in_background(self, sync: Callable[[], None]) -> Future[None]:
         self._disk = self._disk or ThreadPoolExecutor(1, "hostd-write-back")
         self._writes.append(self._disk.submit(sync))
+        return self._writes[-1]
 
     def commit(self) -> None:
         """Put every blob in its place; on disk when this returns (with ``sync``).
@@ -189,36 +217,50 @@ class Batch:
         if not self._pending:
             return
         with storage_errors():
+            stamps = self._take_linked()
             if self._move and not self._can_move():
                 self._copy_all()
             if self._linked_bytes:
                 self._prepare_links()
             if self._sync:
                 self._sync_bytes()
-            stamps = [self._place(name) for name in list(self._pending)]
+            stamps += [self._place(name) for name in list(self._pending)]
             if self._sync:
                 self._sync_names({self._cas.directory_of(name) for name in self._placed})
         self._cas.record(stamps, persist=self._sync)
 
+    def _take_linked(self) -> list[tuple[bytes, bytes]]:
+        """Wait for the files that were linked ahead, and return their stamps."""
+        if self._ahead is None:
+            return []
+        stamps = self._ahead.finish()
+        if time.monotonic() - self._ahead.begun_s > TRUSTED_S:
+            # Nothing names these blobs yet. Asking for one protects it, or shows that it is gone.
+            self._cas.record(((_key(name), each) for name, each in stamps.items()), persist=False)
+            stamps = {name: each for name, each in stamps.items() if self._cas.is_verified(name)}
+        linked = [self._pending.pop(name) for name in stamps]
+        self._cas.count_written(len(linked), sum(each.facts[1] for each in linked))
+        self._placed += stamps
+        return [(_key(name), stamp) for name, stamp in stamps.items()]
+
     def _prepare_links(self) -> None:
         """Give the files that will be linked the attributes of blobs, while the disk writes."""
         self._cas.check_room(0, so_far=self._linked_bytes)
-        # Eviction spares blobs that have come in lately. Some file systems keep only seconds.
-        now_ns = time.time_ns() // 10**9 * 10**9
+        now_ns = blob_time_ns()
         for pending in self._pending.values():
             if pending.is_link:
                 inode, size, _ = pending.facts
-                if pending.needs_cleaning:
-                    _clean(pending.path)
-                os.chmod(pending.path, BLOB_MODE)
-                os.utime(pending.path, ns=(now_ns, now_ns))
+                prepare_link(pending.path, now_ns, needs_cleaning=pending.needs_cleaning)
                 pending.facts = inode, size, now_ns
         for write in self._writes:
             write.result()  # The kernel reports a failed write only once.
 
+    def _target(self, name: Digest) -> str:
+        return f"{self._cas.directory_of(name)}/{name[9:]}"
+
     def _link(self, name: Digest, source: bytes) -> os.stat_result:
         """As ``CAS.adopt``, but the file keeps its name."""
-        target = f"{self._cas.directory_of(name)}/{name[9:]}"
+        target = self._target(name)
         try:
             os.link(source, target, follow_symlinks=False)
         except FileExistsError:  # It has no valid stamp, or it has just come.
@@ -237,7 +279,7 @@ class Batch:
             self._cas.quarantine(name)
             raise changed(pending.path)
         self._placed.append(name)
-        return bytes.fromhex(name[7:]), stamp_of(status)
+        return _key(name), stamp_of(status)
 
     def _sync_bytes(self) -> None:
         if len(self._pending) > FILES_MAX:
@@ -344,35 +386,12 @@ def _sync_and_close(fd: int) -> None:
         os.close(fd)
 
 
+def _key(name: Digest) -> bytes:
+    return bytes.fromhex(name[7:])
+
+
 def _facts(status: os.stat_result) -> tuple[int, int, int]:
     return status.st_ino, status.st_size, status.st_mtime_ns
-
-
-def _make_plain(fd: int, status: os.stat_result, *, has_xattrs: bool) -> None:
-    """Take owner, permissions and attributes from a file that becomes a blob."""
-    if status.st_uid or status.st_gid:
-        os.fchown(fd, 0, 0)
-    if status.st_mode & 0o7777 != BLOB_MODE:
-        os.fchmod(fd, BLOB_MODE)
-    for name in os.listxattr(fd) if has_xattrs else ():
-        with suppress(OSError):
-            os.removexattr(fd, name)
-
-
-def _has_spare_blocks(status: os.stat_result) -> bool:
-    return status.st_blocks * 512 > status.st_size + SPARE_BYTES_MAX
-
-
-def _clean(path: bytes) -> None:
-    """Make a file plain, and free the blocks that were allocated beyond its end."""
-    fd = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC)
-    try:
-        status = os.fstat(fd)
-        _make_plain(fd, status, has_xattrs=True)
-        if _has_spare_blocks(status):
-            os.truncate(path, status.st_size)
-    finally:
-        os.close(fd)
 
 
 def _read_exactly(fd: int, size: int, path: bytes) -> bytes:

@@ -1,7 +1,8 @@
 """Stores the files of an ended container without copying: each is hashed and linked where it lies.
 
     <layer>/upper    keeps all of its names, so a save that fails or is killed can be repeated
-    <layer>/linked   the attributes that linked files had, by inode number
+    <layer>/linked   the attributes that linked files had, by inode number; a run of
+                     MessagePack maps, each after its length
 
 Nothing may write to a file that has become a blob. So the overlay is made read-only first, which
 also stops a process that was handed a descriptor from inside the container. A file that somebody
@@ -20,6 +21,7 @@ import fcntl
 import os
 import signal
 import stat
+import struct
 from collections.abc import Collection, Iterator
 from pathlib import Path
 from typing import Final
@@ -44,8 +46,11 @@ log = get_logger(__name__)
 NOTE: Final = "linked"
 LINKS_MAX: Final = 1_000
 """A file with more names is copied, since file systems limit their number (ext4 to 65,000)."""
+NOTED_AT_ONCE: Final = 1_000
+"""So many files are noted together, and then linked while the reading goes on."""
 STAMPS_AT_ONCE: Final = 64
 """While a layer is deleted, at most so many of its blobs lack a valid stamp."""
+_LENGTH: Final = struct.Struct("<Q")
 
 
 class _Original(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -67,7 +72,9 @@ class Linker:
         self._root, self._upper, self._cas = root, upper, cas
         self._top = os.fsencode(upper)
         self._originals: dict[int, _Original] | None = None
-        self._is_noted = True
+        self._unnoted: dict[int, _Original] = {}
+        self._can_append = False
+        """The note is known to end with a whole part."""
         self._has_ended = False
         self._can_link: bool | None = None
         self._hard_links: dict[int, Node] = {}
@@ -87,8 +94,7 @@ class Linker:
         self._hard_links, self._can_link = {}, None
         with Batch(self._cas, move=False) as batch:
             yield batch
-            if not self._is_noted:
-                self._write_note()
+            self._write_note()
             batch.commit()
 
     def stored(
@@ -131,7 +137,11 @@ class Linker:
             batch.add_link(name, status, place, has_xattrs=has_xattrs)
             original = _Original(name, node.mode, node.uid, node.gid, node.mtime_ns, node.xattrs)
             self._originals[status.st_ino] = original
-            self._is_noted &= original == was
+            if original != was:
+                self._unnoted[status.st_ino] = original
+            if len(self._unnoted) >= NOTED_AT_ONCE:
+                self._write_note()
+                batch.link_ahead()
             node = node.replace(digest=name, size=status.st_size)
         if self._has_ended and status.st_nlink > 1:
             self._hard_links[status.st_ino] = node
@@ -175,11 +185,17 @@ class Linker:
         return name
 
     def _write_note(self) -> None:
-        fresh = self._upper.with_name(f"{NOTE}.new")
+        if not self._unnoted:
+            return
+        note, fresh = self._upper.with_name(NOTE), self._upper.with_name(f"{NOTE}.new")
+        can_append, self._can_append = self._can_append, False
+        part = msgspec.msgpack.encode(self._unnoted if can_append else self._originals)
         with storage_errors():
-            fresh.write_bytes(msgspec.msgpack.encode(self._originals))
-            fresh.replace(self._upper.with_name(NOTE))
-        self._is_noted = True
+            with note.open("ab") if can_append else fresh.open("wb") as file:
+                file.write(_LENGTH.pack(len(part)) + part)
+            if not can_append:
+                fresh.replace(note)
+        self._unnoted, self._can_append = {}, True
 
 
 def has_writer(fd: int) -> bool:
@@ -197,11 +213,15 @@ def has_writer(fd: int) -> bool:
 
 
 def _read_note(upper: Path) -> dict[int, _Original]:
-    try:
-        data = upper.with_name(NOTE).read_bytes()
-        return msgspec.msgpack.decode(data, type=dict[int, _Original])
-    except (FileNotFoundError, NotADirectoryError, msgspec.DecodeError):  # A power cut tears it.
-        return {}
+    """Return the whole parts of a note. A full disk, a kill or a power cut may tear the last."""
+    originals: dict[int, _Original] = {}
+    with contextlib.suppress(FileNotFoundError, NotADirectoryError, msgspec.DecodeError):
+        rest = memoryview(upper.with_name(NOTE).read_bytes())
+        while len(rest) > _LENGTH.size:
+            end = _LENGTH.size + _LENGTH.unpack_from(rest)[0]
+            originals |= msgspec.msgpack.decode(rest[_LENGTH.size : end], type=dict[int, _Original])
+            rest = rest[end:]
+    return originals
 
 
 def linked_inodes(upper: Path) -> Collection[int]:

@@ -17,16 +17,20 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
+from blake3 import blake3
 
 from hostd import libc
 from hostd.errors import StorageFullError
-from hostd.fs import CAS, Node, Tree, directory, mounting
+from hostd.fs import CAS, Node, Tree, batch, directory, link_ahead, linking, mounting
 from hostd.fs.changes import ChangeReader
 from hostd.fs.chunks import BIG_BLOB_MIN, ChunkStore
+from hostd.fs.garbage import GRACE_MIN_S
 from hostd.fs.linking import Linker, separate, unlink_blobs
+from hostd.fs.linking_program import link_files
 from hostd.fs.shedding import shed
 from hostd.fs.tree import facts_of
 from hostd.fs.writable import LayerReader
+from hostd.ids import digest
 from hostd.runtime.disk_use import layer_bytes
 
 pytestmark = pytest.mark.root
@@ -231,6 +235,122 @@ def test_space_that_a_file_has_reserved_beyond_its_end_is_freed(layer):
     with (layer.root / "work/file").open("r+b") as file:
         libc.allocate_ahead(file.fileno(), 50 << 20)
     assert layer.cas.path(layer.read()["file"].digest).stat().st_blocks * 512 < 1 << 20
+
+
+@pytest.fixture
+def many(layer, monkeypatch):
+    """The content of so many files that the first 30 are linked by another process."""
+    monkeypatch.setattr(linking, "NOTED_AT_ONCE", 10)
+    return {str(n): layer.write(str(n)) for n in range(35)}
+
+
+@pytest.fixture
+def linked_here(monkeypatch):
+    """The blobs that the saving process links itself."""
+    names, link = [], batch.Batch._link
+    monkeypatch.setattr(batch.Batch, "_link", lambda *a: names.append(a[1]) or link(*a))
+    return names
+
+
+def assert_saved(layer, files, written):
+    next_daemons = CAS(layer.cas.root)
+    assert all(next_daemons.is_verified(node.digest) for node in files.values())
+    assert {name: layer.cas.read(node.digest) for name, node in files.items()} == written
+    for name, node in files.items():
+        assert layer.is_linked(name, node)
+        assert (node.mode, node.uid, node.gid, node.mtime_ns) == (0o104750, 1_000, 100, OLD_NS)
+        assert attributes(layer.cas.path(node.digest)) == (0o444, 0, 0, [])
+
+
+def test_another_process_links_the_first_files_of_many(layer, many, linked_here):
+    files = layer.read()
+    assert_saved(layer, files, many)
+    assert (len(linked_here), layer.cas.statistics().blobs_written) == (5, 35)
+    assert facts(layer.read()) == facts(files)
+
+
+def test_that_process_leaves_files_with_several_names_alone(layer, many, linked_here):
+    for name in list(many):
+        os.link(layer.root / "work" / name, layer.root / "work" / f"{name}-too")
+        many[f"{name}-too"] = many[name]
+    assert_saved(layer, layer.read(), many)
+    assert len(linked_here) == 35
+
+
+def test_damaged_blobs_in_the_way_of_that_process_are_replaced(layer, many):
+    for content in many.values():
+        layer.cas.path(digest(blake3(content).hexdigest())).write_bytes(b"damaged")
+    assert_saved(layer, layer.read(), many)
+
+
+@pytest.mark.parametrize("program", ["/bin/false", "/no/such/python"])
+def test_the_daemon_links_all_files_if_that_process_fails(layer, many, monkeypatch, program):
+    monkeypatch.setattr(sys, "executable", program)
+    assert_saved(layer, layer.read(), many)
+
+
+def test_that_process_links_nothing_whose_bytes_are_not_on_disk(layer, many, monkeypatch):
+    def fail():
+        raise OSError(errno.EIO, "the disk has failed")
+
+    monkeypatch.setattr(layer.cas, "sync", fail)
+    with pytest.raises(OSError, match="has failed"):
+        layer.read()
+    assert list(layer.cas) == []
+
+
+def test_that_process_links_nothing_into_the_reserve_of_the_disk(layer, many):
+    layer.cas.reserve_bytes = 4 * shutil.disk_usage(layer.top).total
+    with pytest.raises(StorageFullError, match="keeps the last"):
+        layer.read()
+    assert list(layer.cas) == []
+
+
+def test_that_process_stops_when_its_daemon_has_gone(tmp_path):
+    (file := tmp_path / "file").write_bytes(b"x")
+    link = (bytes(file), str(tmp_path / "blob"), file.stat().st_ino, 1, False)
+    with pytest.raises(SystemExit):
+        link_files([link], OLD_NS, daemon_pid=-1)
+    assert list(tmp_path.iterdir()) == [file]
+
+
+def test_a_file_that_was_cut_after_its_hash_gets_no_name_from_that_process(tmp_path):
+    (file := tmp_path / "file").touch()
+    link = (bytes(file), str(tmp_path / "blob"), file.stat().st_ino, 5_000, False)
+    assert link_files([link], OLD_NS, os.getppid()) == [None]
+    assert list(tmp_path.iterdir()) == [file]
+
+
+def test_blobs_that_were_collected_during_a_long_save_are_linked_again(layer, many, monkeypatch):
+    assert 2 * batch.TRUSTED_S <= GRACE_MIN_S
+    finish = link_ahead.LinkAhead.finish
+
+    def finish_and_collect(ahead):
+        stamps = finish(ahead)
+        for name in list(stamps)[:7]:
+            layer.cas.delete(name)
+        return stamps
+
+    monkeypatch.setattr(link_ahead.LinkAhead, "finish", finish_and_collect)
+    monkeypatch.setattr(batch, "TRUSTED_S", 0)
+    files = layer.read()
+    assert sum(layer.cas.was_wanted(node.digest) for node in files.values()) == 30
+    assert_saved(layer, files, many)
+
+
+def test_a_note_whose_last_part_is_torn_keeps_the_earlier_ones(layer, many, monkeypatch):
+    def fail(_):
+        raise OSError(errno.EIO, "the save ends here")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(batch.Batch, "_prepare_links", fail)
+        with pytest.raises(OSError, match="ends here"):
+            layer.read()
+    note = layer.upper.with_name(linking.NOTE)
+    os.truncate(note, note.stat().st_size - 20)
+    assert len(linking.linked_inodes(layer.upper)) == 30
+    assert_saved(layer, layer.read(), many)
+    assert len(linking.linked_inodes(layer.upper)) == 35
 
 
 KILLED_SAVE = """

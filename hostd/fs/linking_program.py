@@ -1,0 +1,91 @@
+"""Gives files the attributes of blobs. As a program, it also links them into the store.
+
+``batch.py`` runs the program beside its own hashing, because linking takes a third of the time of
+a small file, and a thread would wait for the interpreter's lock after each system call. The module
+imports little, so that the program starts at once.
+
+Standard input has the arguments of ``link_files``, and standard output gets its result.
+"""
+
+from __future__ import annotations
+
+import marshal
+import os
+import sys
+from contextlib import suppress
+
+_BLOB_MODE = 0o444
+"""That of ``writer.py``, whose import would load the whole package."""
+SPARE_BYTES_MAX = 16 << 10
+"""A file that takes so much more space than its size has blocks allocated beyond its end."""
+
+Link = tuple[bytes, str, int, int, bool]
+"""A file's path, its path in the store, its inode, its size, and whether it needs cleaning."""
+Stamp = tuple[int, int, int, int]
+"""A blob's inode, size, mtime and ctime."""
+
+
+def make_plain(fd: int, status: os.stat_result, *, has_xattrs: bool) -> None:
+    """Take owner, permissions and extended attributes from a file that becomes a blob."""
+    if status.st_uid or status.st_gid:
+        os.fchown(fd, 0, 0)
+    if status.st_mode & 0o7777 != _BLOB_MODE:
+        os.fchmod(fd, _BLOB_MODE)
+    for name in os.listxattr(fd) if has_xattrs else ():
+        with suppress(OSError):
+            os.removexattr(fd, name)
+
+
+def has_spare_blocks(status: os.stat_result) -> bool:
+    """Return whether a file has blocks allocated beyond its end."""
+    return status.st_blocks * 512 > status.st_size + SPARE_BYTES_MAX
+
+
+def prepare_link(path: bytes, now_ns: int, *, needs_cleaning: bool) -> None:
+    """Give a file a blob's mode and time.
+
+    Args:
+        needs_cleaning: it also has an owner, extended attributes or spare blocks to lose.
+    """
+    if needs_cleaning:
+        fd = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC)
+        try:
+            status = os.fstat(fd)
+            make_plain(fd, status, has_xattrs=True)
+            if has_spare_blocks(status):
+                os.truncate(path, status.st_size)
+        finally:
+            os.close(fd)
+    os.chmod(path, _BLOB_MODE)
+    os.utime(path, ns=(now_ns, now_ns))
+
+
+def link_files(links: list[Link], now_ns: int, daemon_pid: int) -> list[Stamp | None]:
+    """Link files into the store, and return their stamps.
+
+    A file that meets any obstacle gets None. The daemon then treats it itself, and names the error.
+    """
+    stamps = []
+    for link in links:
+        if os.getppid() != daemon_pid:  # The next daemon may be saving the same files already.
+            sys.exit(1)
+        try:
+            stamps.append(_link_file(link, now_ns))
+        except OSError:
+            stamps.append(None)
+    return stamps
+
+
+def _link_file(link: Link, now_ns: int) -> Stamp | None:
+    path, target, inode, size, needs_cleaning = link
+    prepare_link(path, now_ns, needs_cleaning=needs_cleaning)
+    os.link(path, target, follow_symlinks=False)
+    status = os.stat(target)
+    if (status.st_ino, status.st_size, status.st_mtime_ns) != (inode, size, now_ns):
+        os.unlink(target)
+        return None
+    return inode, size, now_ns, status.st_ctime_ns
+
+
+if __name__ == "__main__":
+    sys.stdout.buffer.write(marshal.dumps(link_files(*marshal.loads(sys.stdin.buffer.read()))))
