@@ -232,6 +232,16 @@ class LogStore:
         source = self._sources.get(container_id)
         return 0 if source is None else source.size
 
+    def is_cut(self, container_id: str) -> bool:
+        """Return whether an earlier daemon's file lacks its end, whatever its size is.
+
+        After a power cut, a file may have its full size and end in zeros.
+        """
+        if (source := self._sources.get(container_id)) is None:
+            return False
+        source.may_be_cut = source.may_be_cut and not _ends_line(source.path)
+        return source.may_be_cut
+
     def has_writer(self, container_id: str) -> bool:
         """Whether a container has begun here and not ended."""
         return container_id in self._live

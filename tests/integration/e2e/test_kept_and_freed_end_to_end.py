@@ -19,6 +19,7 @@ import pytest
 
 import hostd
 from hostd.fs import mounting
+from hostd.fs.linking import NOTED_AT_ONCE
 from hostd.runtime.disk_guard import reserve_of
 from hostd.sdk.building import build_whole
 from tests.cluster.lab import give_base_image, wait_for
@@ -73,6 +74,18 @@ def test_logs_of_every_size_outlive_the_hosts_log_files(daemon):
     assert log_of(daemon, jobs[4], "tail=2") == before[4][-2:]
     assert len(log_of(daemon, f"{jobs[4]}_2")) == 1
     assert daemon.hostctl("attach", jobs[1]).stdout == "one\n"
+
+
+def test_the_saved_log_mends_a_file_that_ends_in_zeros_after_a_power_cut(daemon):
+    """ext4 may write down a file's new size, and not the bytes that were appended."""
+    job = ended_job(daemon, RANDOM_LINES.format(300))
+    before = log_of(daemon, job)
+    daemon.stop()
+    path = next(daemon.data_dir.glob(f"logs/ap{job[2:]}/*.jsonl"))
+    path.write_bytes(path.read_bytes()[:-300] + bytes(300))
+    daemon.start()
+    assert log_of(daemon, job) == before
+    assert daemon.hostctl("attach", job).stdout.splitlines() == before
 
 
 def test_logs_says_where_lines_are_gone_and_an_older_releases_files_are_saved(daemon):
@@ -195,12 +208,14 @@ def assert_whole(daemon, job, directory, place):
 @pytest.mark.long
 def test_the_linked_files_of_ended_jobs_survive_power_cuts(tmp_path):
     few, many = [5_000, 20_000_000], range(30_000, 30_040)  # Synced one by one, and together.
+    very_many = range(2_000, 2_000 + NOTED_AT_ONCE + 3)  # All but 3 are linked by another process.
     with daemon_on_own_disk() as (daemon, power_cycle):
         assert daemon.hostctl("volume", "create", "kept").returncode == 0
-        for directory, sizes in itertools.product([".", "/kept"], [few, many]):
+        for directory, sizes in itertools.product([".", "/kept"], [few, many, very_many]):
             job = written_by_job(daemon, directory, sizes)
             power_cycle()
             assert_whole(daemon, job, directory, tmp_path / job)
+            assert len(log_of(daemon, job)) == len(sizes)
 
 
 @pytest.mark.long
