@@ -275,7 +275,14 @@ class Control:
             store, clock, state.identities, work.placer, work.single_attempts, self.registration
         )
         attempt_logs = AttemptLogs(
-            config, store, clock, state.logs, content.cas, content.fetcher, work.job_log_copies
+            config,
+            store,
+            clock,
+            state.logs,
+            content.cas,
+            content.fetcher,
+            work.job_log_copies,
+            work.jobs,
         )
         self.log_reader = LogReader(
             store, cluster, state.logs, work.dispatcher, work.builder, attempt_logs

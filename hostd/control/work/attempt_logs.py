@@ -19,6 +19,7 @@ from hostd.control.work.job_views import resolve_job
 from hostd.control.work.sandboxes import row_of
 from hostd.errors import Error, NotFoundError
 from hostd.fs import CAS, Fetcher
+from hostd.jobs.controller import JobController
 from hostd.model import LogLine
 from hostd.runtime.logs.logread import Cursor, Lines
 from hostd.runtime.logs.logstore import LogStore
@@ -27,7 +28,8 @@ from hostd.store.job_logs import EndedLog
 
 LOST_LINES = "this attempt was lost with its host, so its last lines may be missing"
 LOOK_S_MIN, LOOK_S_MAX = 0.02, 1.0
-"""Between looks at whether a silent job has ended: a tenth of its silence, within these."""
+"""Between looks at whether silent work has ended: a tenth of its silence, within these. The leader
+hears of a job's end at once, so these looks are for sandboxes and shells, and for other hosts."""
 PAGE_LINES = 100
 """A follower that got fewer at once lets more gather."""
 ATTEMPTS_MAX = 100_000
@@ -75,6 +77,7 @@ class AttemptLogs:
     cas: CAS
     fetcher: Fetcher
     job_log_copies: LogCopies
+    job_controller: JobController
 
     async def find_log(self, ref: str) -> WorkLog | None:
         """What an id or its beginning names; None: no work that has attempts of its own.
@@ -155,12 +158,13 @@ class AttemptLogs:
                 continue
             if is_over:
                 return
-            is_over = await self._has_ended(log)
-            if is_over:
-                await self.job_log_copies.catch_up(log.work_id)
-            else:
-                pause_s = min(max((time.monotonic() - heard_s) / 10, LOOK_S_MIN), LOOK_S_MAX)
-                await self.logs.wait_line(log.work_id, timeout_s=pause_s)
+            with self.job_controller.watch([log.work_id]) as news:
+                is_over = await self._has_ended(log)
+                if is_over:
+                    await self.job_log_copies.catch_up(log.work_id)
+                else:
+                    pause_s = min(max((time.monotonic() - heard_s) / 10, LOOK_S_MIN), LOOK_S_MAX)
+                    await self.logs.wait_line(log.work_id, news, timeout_s=pause_s)
 
     async def _ended(self, log: WorkLog) -> list[EndedLog]:
         return await self.store.job_logs.of_job(

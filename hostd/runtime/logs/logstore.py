@@ -578,9 +578,9 @@ class LogStore:
         await self._flushed()
         return await asyncio.to_thread(next_lines, part, held, cursor)
 
-    async def wait_line(self, ident: str, *, timeout_s: float) -> None:
-        """Wait for the next line of an app, container or call, or for so long."""
-        follower = _Follower(ident)
+    async def wait_line(self, ident: str, news: asyncio.Event, *, timeout_s: float) -> None:
+        """Wait for the next line of an app, container or call, for other news, or for so long."""
+        follower = _Follower(ident, filled=news)
         self._followers.setdefault(ident, []).append(follower)
         try:
             with contextlib.suppress(TimeoutError):
