@@ -5,7 +5,7 @@ from pathlib import Path
 
 from tests.daemon_process import ROOT
 
-COMMITS = {"0.1.0": "4e35cd1", "0.2.0": "0b5babb"}
+COMMITS = {"0.1.0": "4e35cd1", "0.2.0": "0b5babb", "0.3.0": "8f7409b"}
 
 
 def unpack_release(version: str, directory: Path, *paths: str) -> Path:

@@ -10,6 +10,7 @@ table is STRICT. Times are microseconds since the Unix epoch and come from insid
     3  the domains with ``since=3``. A file gets their tables when it is opened, and the number when
        all hosts know it (``versions.RaiseSchema``): until then the version before can read it.
     4  the domains with ``since=4``, in the same way
+    5  the domains with ``since=5``, in the same way
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from hostd.store import domains
 from hostd.store.raft import Membership
 from hostd.store.versions import version_of
 
-SCHEMA_VERSION = 4
+SCHEMA_VERSION = 5
 
 TABLES = """
 CREATE TABLE log (
@@ -59,9 +60,9 @@ MIGRATIONS: dict[int, str] = {0: TABLES + domains.tables_new_in(1), 1: domains.t
 ADDED_TABLES = re.sub(
     r"CREATE (TABLE|TRIGGER|(UNIQUE )?INDEX) ",
     r"\g<0>IF NOT EXISTS ",
-    domains.tables_new_in(3) + domains.tables_new_in(4),
+    "".join(map(domains.tables_new_in, range(3, SCHEMA_VERSION + 1))),
 )
-"""Statements that add the tables of schemas 3 and 4 to a file, which may have them already."""
+"""Statements that add the tables of schema 3 and later to a file, which may have them already."""
 DROPPED_INDEXES = "DROP INDEX IF EXISTS uploads_by_digest;"
 """Each uploaded file would cost a random page of this index, and no frequent query reads it."""
 
