@@ -11,6 +11,8 @@ from hostd.sdk.web import web_server
 
 PORT = 8000
 COMMAND, HEALTH_PATH = "HOSTD_MODEL_COMMAND", "HOSTD_MODEL_HEALTH_PATH"
+STARTUP_TIMEOUT = "HOSTD_SERVER_STARTUP_TIMEOUT_S"
+"""The daemon sets this from the deployed function, whichever release has deployed it."""
 
 
 def serve() -> None:
@@ -18,5 +20,11 @@ def serve() -> None:
     subprocess.Popen(json.loads(os.environ[COMMAND]), stdin=subprocess.DEVNULL)
 
 
-if not is_local() and COMMAND in os.environ:  # A client decorates it with the model's options.
-    web_server(PORT, health_path=os.environ[HEALTH_PATH])(serve)
+# A client decorates its own copy. The runner needs only these three options; the daemon applies
+# all others.
+if not is_local() and COMMAND in os.environ and STARTUP_TIMEOUT in os.environ:
+    web_server(
+        PORT,
+        startup_timeout=float(os.environ[STARTUP_TIMEOUT]),
+        health_path=os.environ[HEALTH_PATH],
+    )(serve)

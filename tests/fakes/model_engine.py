@@ -2,6 +2,7 @@
 
 It answers with its word. The last message steers it: ``hold`` streams one token and then waits
 until somebody sends ``release``, ``die`` ends the process after one token, and ``die on HOST`` before it.
+It loads for ``$LOAD_S`` seconds: with its port closed, or answering 503 if ``$LISTENS_EARLY`` is set.
 """
 
 import json
@@ -9,10 +10,12 @@ import os
 import select
 import sys
 import threading
+import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 WORD = sys.argv[1] if len(sys.argv) > 1 else "hello"
 USAGE = {"prompt_tokens": 5, "completion_tokens": 2, "total_tokens": 7}
+READY_AT = time.monotonic() + float(os.environ.get("LOAD_S", "0"))
 released = threading.Event()
 
 
@@ -35,7 +38,7 @@ class Engine(BaseHTTPRequestHandler):
         self.wfile.write(b"%x\r\n%b\r\n" % (len(text), text))
 
     def do_GET(self):
-        self._whole(200, {})
+        self._whole(200 if time.monotonic() >= READY_AT else 503, {})
 
     def do_POST(self):
         asked = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
@@ -79,5 +82,7 @@ class Engine(BaseHTTPRequestHandler):
 
 
 if __name__ == "__main__":
+    if "LISTENS_EARLY" not in os.environ:
+        time.sleep(max(READY_AT - time.monotonic(), 0))
     ThreadingHTTPServer.request_queue_size = 128
     ThreadingHTTPServer(("127.0.0.1", int(os.environ["PORT"])), Engine).serve_forever()

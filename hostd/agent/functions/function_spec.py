@@ -124,6 +124,8 @@ def container_spec(
         "HOSTD_FUNCTION": spec.name,
         "HOSTD_OUTPUT": OUTPUT_TARGET,
     }
+    if spec.web is not None and spec.web.kind == "server":
+        own["HOSTD_SERVER_STARTUP_TIMEOUT_S"] = str(spec.web.startup_timeout_s)
     if is_modal(function):
         own |= {modal: own[ours] for modal, ours in MODAL_NAMES.items()}
     mounts = [

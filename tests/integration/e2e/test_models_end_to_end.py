@@ -16,6 +16,7 @@ from tests.daemon_process import DaemonProcess, free_port, shared_data_dir
 from tests.fakes import model_engine
 from tests.fakes.model_hub import ModelHub
 from tests.model_lab import chat, client_of, serve, states, under_load
+from tests.releases import unpack_release
 from tests.unix_accounts import person
 
 ENGINE = Path(model_engine.__file__)
@@ -77,6 +78,25 @@ def test_requests_go_to_their_model_and_a_listing_wakes_none(lab, served):
     lab.ada.run("model", "stop", first).check_returncode()
     with pytest.raises(openai.NotFoundError, match=f"there are: {second}"):
         chat(lab.client, first)
+
+
+def test_an_engine_has_its_whole_startup_timeout_to_load(lab, served, tmp_path):
+    slow = ("--env", "LOAD_S=7", "--startup-timeout", "10m")
+    models = [served(*slow), served(*slow, "--env", "LISTENS_EARLY=1"), "of-0.3.0"]
+    lab.ada.run(
+        *("model", "serve", "volume:engines/engine.py", "--name", models[-1], *slow),
+        *("--engine", "command", "--", 'exec python "$MODEL_PATH"'),
+        cwd=unpack_release("0.3.0", tmp_path, "hostd"),
+    ).check_returncode()
+    with ThreadPoolExecutor() as pool:
+        assert list(pool.map(lambda each: facts(lab.client, each)["word"], models)) == ["hello"] * 3
+
+
+def test_an_engine_that_loads_for_longer_than_its_startup_timeout_fails(lab, served):
+    model = served("--env", "LOAD_S=600", "--startup-timeout", "1s")
+    with pytest.raises(openai.APIStatusError):
+        chat(lab.client, model)
+    wait_for("the reason", lambda: "after 1 s" in lab.ada.run("model", "logs", model).stdout)
 
 
 def test_a_stream_is_not_buffered_and_a_client_that_leaves_stops_it(lab, served):
