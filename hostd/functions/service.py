@@ -539,6 +539,16 @@ class Scheduler:
         if call is not None:
             self._engine.end_call(call, CancelledError(f"call {call_id} was cancelled: {reason}"))
 
+    def cancel_queued(self, reference: str, call_id: str = "") -> None:
+        """Cancel a function's queued inputs, or those of one call. Running inputs go on."""
+        pool = self._variants.find(reference)[0]
+        error = CancelledError("the input was cancelled before it started")
+        for entry in list(pool.line):
+            if call_id in ("", entry.call.id, entry.call.origin) and entry.call.is_open:
+                pool.line.remove(entry)
+                self._engine.answers.refuse(entry, error)
+        self._engine.fleet.scale_soon(pool)
+
     def owners_of_call(self, call_id: str) -> set[str]:
         """The owners of the open calls that have this id, or go on with the call that had it."""
         calls = self._engine.answers.calls.values()

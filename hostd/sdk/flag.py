@@ -42,9 +42,9 @@ class ThreadFlag:
         """Forget earlier raises."""
         self._lowered.acquire(blocking=False)
 
-    def wait(self) -> None:
+    def wait(self, timeout_s: float = WAIT_S) -> None:
         """Wait until raised, at most ``WAIT_S``; it is lowered then."""
-        self._lowered.acquire(timeout=WAIT_S)
+        self._lowered.acquire(timeout=min(timeout_s, WAIT_S))
 
 
 class LoopFlag:

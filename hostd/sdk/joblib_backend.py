@@ -61,7 +61,7 @@ def register_joblib(**options: Any) -> None:
             self._executor.shutdown()
 
         def abort_everything(self, ensure_ready: bool = True) -> None:
-            self._executor.shutdown(wait=False, cancel_futures=True)
+            self._executor.terminate_workers()
             if ensure_ready:
                 self.configure(self.parallel.n_jobs, self.parallel)
 

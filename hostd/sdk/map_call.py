@@ -156,6 +156,10 @@ class MapCall:
             self._pump.raise_()
         return taken
 
+    def has_news(self) -> bool:
+        """Return whether results or an error have arrived since the last ``take``."""
+        return bool(self._arrived) or self.error is not None
+
     def is_over(self, given: int, items: list[Item]) -> bool:
         """Whether all values were given.
 

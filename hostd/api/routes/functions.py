@@ -48,3 +48,15 @@ async def update_autoscaler(
     reference = _reference(dispatcher, request)
     dispatcher.update_autoscaler(reference, update)
     return dispatcher.function_stats(reference)
+
+
+@route(
+    "POST /functions/{id}/cancel-queued",
+    query=(("call", "the id of the only call whose inputs are meant"),),
+    rule=owner_rules.function_owner,
+)
+async def cancel_queued_inputs(dispatcher: Scheduler, request: web.Request) -> FunctionStats:
+    """Cancel the inputs that wait for a container, and let the running ones finish."""
+    reference = _reference(dispatcher, request)
+    dispatcher.cancel_queued(reference, request.query.get("call", ""))
+    return dispatcher.function_stats(reference)

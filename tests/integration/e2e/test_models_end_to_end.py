@@ -93,10 +93,10 @@ def test_an_engine_has_its_whole_startup_timeout_to_load(lab, served, tmp_path):
 
 
 def test_an_engine_that_loads_for_longer_than_its_startup_timeout_fails(lab, served):
-    model = served("--env", "LOAD_S=600", "--startup-timeout", "1s")
+    model = served("--env", "LOAD_S=600", "--startup-timeout", "2s")
     with pytest.raises(openai.APIStatusError):
         chat(lab.client, model)
-    wait_for("the reason", lambda: "after 1 s" in lab.ada.run("model", "logs", model).stdout)
+    wait_for("the reason", lambda: "after 2 s" in lab.ada.run("model", "logs", model).stdout)
 
 
 def test_a_stream_is_not_buffered_and_a_client_that_leaves_stops_it(lab, served):
