@@ -94,7 +94,9 @@ def create_token(settings: Settings, environments: tuple[str, ...], name: str) -
     """Make a proxy auth token. Its secret is shown once."""
     record = settings.client().request("POST", TOKENS, {"environments": environments, "name": name})
     lines = [("Modal-Key", record["id"]), ("Modal-Secret", record["secret"])]
-    if ends_at_us := record.get("expires_at_us"):
+    if record.get("workspace"):
+        lines.append(("ends", "when this workspace stops"))
+    elif ends_at_us := record.get("expires_at_us"):
         lines.append(("ends", f"{moment(ends_at_us)}, with your own token"))
     print_record(settings, record, [*lines, ("environments", ", ".join(record["environments"]))])
 

@@ -259,3 +259,5 @@ def key(settings: Settings, environment: str | None) -> None:
         print_record(settings, {**record, "api_key": text}, ())
     if not settings.quiet:
         print(f"hint: hostctl endpoint token revoke {record['id']} ends it", file=sys.stderr)
+        if record.get("workspace"):
+            print("note: the key ends when this workspace stops", file=sys.stderr)

@@ -63,7 +63,8 @@ def create(settings: Settings, user: str, name: str, days: float, renew: bool) -
         wanted["is_renewed"] = True
     record = settings.client().request("POST", "/api/v1/tokens", wanted)
     lines = [("token", record["token"]), ("user", record["user"]), ("id", record["id"])]
-    lines.append(("ends", _end(record["expires_at_us"])))
+    sooner = ", or when this workspace stops" if record.get("workspace") else ""
+    lines.append(("ends", _end(record["expires_at_us"]) + sooner))
     try:
         client = settings.request("GET", "/api/v1/client")
     except Error as error:  # The token is shown whatever happens: it cannot be asked for again.

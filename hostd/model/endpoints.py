@@ -50,3 +50,5 @@ class ProxyTokenInfo(Reply, frozen=True, kw_only=True):
     """With the token or session that made it; 0: never."""
     secret: str = ""
     """For the header Modal-Secret; told once, when it is made."""
+    workspace: str = ""
+    """The container of the workspace in which it was made, and with which it ends."""

@@ -113,6 +113,8 @@ class TokenInfo(Reply, frozen=True, kw_only=True):
     """Told once, when it is made: the state has its hash only."""
     is_renewed: bool = False
     """Whether using it moves its end."""
+    workspace: str = ""
+    """The container of the workspace in which it was made, and with which it ends."""
 
 
 class Identity(Reply, frozen=True, kw_only=True):
@@ -129,3 +131,5 @@ class Identity(Reply, frozen=True, kw_only=True):
     """Ids of the tokens and users that it came from, each with the least role that they need."""
     unix: UnixUser | None = None
     """On the socket for Slurm's commands."""
+    workspace: str = ""
+    """The container of the workspace whose token this is, or with whose token it was made."""

@@ -60,6 +60,7 @@ from hostd.store import (
     volumes,
     workspaces,
 )
+from hostd.store.access import workspace_ties
 from hostd.store.change import Apply, Change, Domain
 
 DOMAINS: tuple[Domain, ...] = (
@@ -106,6 +107,7 @@ DOMAINS: tuple[Domain, ...] = (
     attempt_orders.DOMAIN,
     owners.PROTECTION_DOMAIN,
     workspaces.DOMAIN,
+    workspace_ties.DOMAIN,
     job_volumes.DOMAIN,
     job_import_times.DOMAIN,
     job_replays.DOMAIN,

@@ -82,7 +82,8 @@ class ProxyTokens:
         """Newest first."""
         rows = await self._reader.rows(
             "SELECT t.id, t.name, group_concat(t.environment), u.name, t.created_at_us,"
-            " (SELECT max(ends_at_us) FROM lineage l WHERE l.id = t.id)"
+            " (SELECT max(ends_at_us) FROM lineage l WHERE l.id = t.id),"
+            " (SELECT run FROM workspace_ties w WHERE w.id = t.id)"
             " FROM proxy_tokens t LEFT JOIN users u ON u.id = t.user_id"
             " GROUP BY t.id ORDER BY t.created_at_us DESC",
             (),
@@ -95,8 +96,9 @@ class ProxyTokens:
                 user=user or "",
                 created_at_us=at_us,
                 expires_at_us=ends_at_us or 0,
+                workspace=run or "",
             )
-            for key, name, environments, user, at_us, ends_at_us in rows
+            for key, name, environments, user, at_us, ends_at_us, run in rows
         ]
 
     async def find(self, key: str) -> ProxyTokenInfo:

@@ -169,11 +169,14 @@ class UserTokenRow:
     name: str
     created_at_us: int
     expires_at_us: int
+    workspace: str = ""
+    """The container of the workspace with which it ends."""
 
 
 _USER = "SELECT u.id, u.name, u.role, u.is_disabled, u.created_at_us FROM users u "
 _USABLE = """
-SELECT t.id, t.user_id, u.name, t.name, t.created_at_us, t.expires_at_us
+SELECT t.id, t.user_id, u.name, t.name, t.created_at_us, t.expires_at_us,
+    coalesce((SELECT run FROM workspace_ties w WHERE w.id = t.id), '')
 FROM user_tokens t JOIN users u ON u.id = t.user_id
 WHERE (t.expires_at_us = 0 OR t.expires_at_us > ?)
 """

@@ -16,7 +16,8 @@ def test_phases_have_the_same_names_in_hostctl_and_the_web_ui():
 
 
 UNNOTED = ("/blobs", "/call/", "/dicts/", "/queues/", "/results", "/objects/heartbeat")
-"""Paths below /api/v1 that carry data or keep something alive."""
+UNNOTED += ("/functions/{id}/cancel-queued",)
+"""Paths below /api/v1 that carry data, keep something alive, or are sent again and again."""
 
 
 def test_every_change_has_its_words_for_the_list_of_events():

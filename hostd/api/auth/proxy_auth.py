@@ -14,7 +14,7 @@ from hostd.agent.functions.credentials import ContainerCredentials
 from hostd.api.auth.admission import RequestId, Who
 from hostd.api.route import route
 from hostd.clock import scaled
-from hostd.control.access.identities import Identities
+from hostd.control.access.identities import WORKSPACE_PREFIX, Identities
 from hostd.control.access.users import TOKEN_PREFIX, Users
 from hostd.errors import AuthError
 from hostd.model import ProxyTokenInfo, ProxyTokenRequest, may
@@ -85,7 +85,7 @@ def drop_tokens(
 def _is_ours(identities: Identities, credentials: ContainerCredentials, token: str) -> bool:
     # By form where there is one: a token that opens nothing here may do so elsewhere, or later.
     return token.isascii() and (
-        token.startswith(TOKEN_PREFIX)
+        token.startswith((TOKEN_PREFIX, f"{WORKSPACE_PREFIX}ct-"))
         or PROXY_TOKEN.fullmatch(token) is not None
         or hmac.compare_digest(token.encode(), identities.host_token.encode())
         or credentials.container_of(token) is not None

@@ -113,7 +113,7 @@ async def identity_in(
     if not await session.standing.holds(identities):
         return None
     role, user_id, now_us = session.role, "", clock.wall_us()
-    makers = dict(session.standing.makers)
+    makers = session.standing.users_and_tokens
     if session.behind:
         user = await store.users.behind(session.behind, now_us)
         if user is None:
@@ -127,6 +127,7 @@ async def identity_in(
         user_id=user_id,
         ends_at_us=session.ends_at_s * 1_000_000,
         makers=makers,
+        workspace=session.standing.workspace,
     )
 
 

@@ -77,7 +77,7 @@ async def session_for(
     """The session that a token or the code of a link begins; AuthError."""
     now_s = _now_s(clock)
     if (shown := await identities.with_token(code)) is not None:
-        standing, behind = Standing.of(shown, "viewer"), next(iter(shown.makers), "")
+        standing, behind = Standing.of(shown, "viewer"), next(iter(shown.makers), shown.user_id)
         link = Statement("link", shown.role, now_s, "", shown.name, behind, standing)
     else:
         link = request.app[SESSIONS].redeem(code, now_s)

@@ -12,6 +12,7 @@ from aiohttp import web
 from hostd import __version__
 from hostd.api.route import reply, route
 from hostd.config import Config
+from hostd.control.access.users import Users
 from hostd.control.gpus import gpu_alerts
 from hostd.control.hosts import policy
 from hostd.control.hosts.doctor import all_checks
@@ -87,10 +88,12 @@ async def doctor(
     allocator: Allocator,
     monitor: HostMonitor,
     backups: Backups,
+    users: Users,
 ) -> list[DoctorCheck]:
     """What the host can and lacks."""
     checks = await asyncio.to_thread(all_checks, config)
     checks += await backups.lab_findings()
+    checks += [] if cluster.is_guest else await users.findings()
     checks += gpu_alerts.findings(allocator, monitor)
     checks += _clock_findings(host_id, cluster)
     return [*checks, *policy.findings(store.policy)]

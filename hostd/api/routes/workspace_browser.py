@@ -70,6 +70,7 @@ async def make_browser_link(
             hint=f"run hostctl workspace open {workspace.name}; or {NEEDS_WILDCARD}",
         )
     code, ends_at_us = gate.passes.link(who, workspace, name)
+    await workspaces.note_connection(who, workspace)
     # What follows the "#" is not sent to servers or noted in their logs.
     query = f"?tool={wanted.tool}" if wanted.tool else ""
     return BrowserLink(url=f"{site}enter{query}#{code}", ends_at_us=ends_at_us)

@@ -54,11 +54,12 @@ async def start_workspace(
 ) -> WorkspaceInfo:
     """Start a workspace unless it runs, and answer when it does."""
     row = await workspaces.find(who, ref)
+    await workspaces.note_connection(who, row)
     if (found := await workspaces.info_of(row.id)).state == "running":
         return found
     # What was shared with its owner may be private by now.
     await check_objects(request, row.request.secrets, row.request.mounts)
-    return await workspaces.start(row.id)
+    return await workspaces.start(row.id, who.workspace)
 
 
 @route("POST /workspaces/{id}/stop", event="stopped workspace {}")

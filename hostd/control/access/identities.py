@@ -37,7 +37,13 @@ class Identities:
             user = await self.store.users.behind(row.user_id, self.clock.wall_us())
             if user is None or not may(user.role, "user"):
                 return None
-        return Identity(name=row.owner, role="user", via="token", user_id=row.user_id)
+        return Identity(
+            name=row.owner,
+            role="user",
+            via="token",
+            user_id=row.user_id,
+            workspace=row.container_id,
+        )
 
     async def _with_workspace_token(self, token: str) -> Identity | None:
         container_id = token.split("_")[1]
@@ -46,7 +52,9 @@ class Identities:
         ):
             return None
         row = await self.store.workspaces.running_in(container_id)
-        return None if row is None else await self.of_workspace(row)
+        if row is None or not await self.store.workspace_ties.is_live(container_id):
+            return None
+        return await self.of_workspace(row)
 
     async def with_token(self, token: str) -> Identity | None:
         """Return whose token this is: a person's, or the host's own. None means nobody's."""
@@ -60,9 +68,10 @@ class Identities:
         row, user = found
         return Identity(
             name=user.name,
-            role=user.role,
+            role="user" if row.workspace and may(user.role, "user") else user.role,
             via="token",
             user_id=user.id,
             ends_at_us=row.expires_at_us,
             makers={row.id: "viewer"},
+            workspace=row.workspace,
         )

@@ -8,9 +8,10 @@ import msgspec
 
 from hostd.clock import Clock
 from hostd.control.access.identities import Identities
-from hostd.errors import AuthError
+from hostd.errors import AuthError, VersionMismatchError
 from hostd.model import Identity, Role, may
 from hostd.store import Store
+from hostd.store.access import workspace_ties
 from hostd.store.lineage import Derive
 
 
@@ -18,7 +19,7 @@ class Standing(msgspec.Struct, frozen=True, array_like=True):
     """What must hold for something that an identity has opened or made."""
 
     makers: tuple[tuple[str, Role], ...] = ()
-    """Ids of users and tokens, each with the least role that its user must have."""
+    """Ids of users, tokens and workspaces' containers, with the least role of each one's user."""
     ends_at_us: int = 0
 
     @classmethod
@@ -29,6 +30,8 @@ class Standing(msgspec.Struct, frozen=True, array_like=True):
             makers[who.user_id] = role
         elif who.user_id:
             makers.setdefault(who.user_id, "viewer")
+        if who.workspace:
+            makers[who.workspace] = "viewer"
         return cls(tuple(makers.items()), who.ends_at_us)
 
     @classmethod
@@ -43,6 +46,16 @@ class Standing(msgspec.Struct, frozen=True, array_like=True):
         return not self.makers and not self.ends_at_us
 
     @property
+    def workspace(self) -> str:
+        """Return the container of the workspace that must go on running; empty if there is none."""
+        return next((maker for maker, _ in self.makers if maker.startswith("ct-")), "")
+
+    @property
+    def users_and_tokens(self) -> dict[str, Role]:
+        """Return the makers without the workspace."""
+        return {maker: role for maker, role in self.makers if maker != self.workspace}
+
+    @property
     def text(self) -> str:
         """For an address or a header; empty when nothing can end it."""
         data = b"" if self.is_lasting else msgspec.json.encode(self)
@@ -53,7 +66,9 @@ class Standing(msgspec.Struct, frozen=True, array_like=True):
         now_us = identities.clock.wall_us()
         if 0 < self.ends_at_us <= now_us:
             return False
-        for maker, least in self.makers:
+        if self.workspace and not await identities.store.workspace_ties.is_live(self.workspace):
+            return False
+        for maker, least in self.users_and_tokens.items():
             user = await identities.store.users.behind(maker, now_us)
             if user is None or not may(user.role, least):
                 return False
@@ -78,14 +93,41 @@ async def derive(store: Store, clock: Clock, who: Identity, credential: str, rol
     Raises:
         AuthError: their access has ended meanwhile; the credential is deleted.
     """
+    await tie_to_workspace(store, clock, who.workspace, credential)
     standing = Standing.of(who, role)
     if standing.is_lasting or not store.all_hosts_know(3):
         return
     command = Derive(
         at_us=clock.wall_us(),
         id=credential,
-        makers=dict(standing.makers),
+        makers=standing.users_and_tokens,
         ends_at_us=standing.ends_at_us,
     )
     if not await store.propose(command):
         raise AuthError(f"the access of {who.name} has ended")
+
+
+def check_can_tie(store: Store, run: str) -> None:
+    """Refuse what must end with a workspace's run, while older hosts could not record that."""
+    if run and not store.all_hosts_know(workspace_ties.SCHEMA):
+        raise VersionMismatchError(
+            "a workspace can make tokens and start workspaces only when all hosts have hostd 0.4.0",
+            hint="do it outside of the workspace, or wait for the upgrade: hostctl upgrade status",
+        )
+
+
+async def tie_to_workspace(store: Store, clock: Clock, run: str, made_id: str) -> None:
+    """Let a credential or a workspace's run end with the run that asks for it, if one does.
+
+    Raises:
+        AuthError: that run has ended meanwhile.
+    """
+    command = workspace_ties.TieToWorkspace(at_us=clock.wall_us(), id=made_id, run=run)
+    if run and not await store.propose(command):
+        raise AuthError("the workspace whose token was shown has stopped")
+
+
+async def untie_from_workspace(store: Store, clock: Clock, made_id: str) -> None:
+    """Let a credential or a workspace's run outlast the workspace that has asked for it."""
+    if await store.workspace_ties.run_behind(made_id):
+        await store.propose(workspace_ties.UntieFromWorkspace(at_us=clock.wall_us(), id=made_id))

@@ -9,12 +9,19 @@ from msgspec.structs import replace
 
 from hostd.clock import Clock
 from hostd.control.access.renewal import limit_of
-from hostd.control.access.standing import Standing, derive, end_within
+from hostd.control.access.standing import (
+    Standing,
+    check_can_tie,
+    derive,
+    end_within,
+    untie_from_workspace,
+)
 from hostd.control.hosts.host_directories import HostDirectories
 from hostd.control.objects.repeats import repeatable
 from hostd.errors import ConflictError, InvalidError, NotFoundError, PermissionDeniedError
 from hostd.ids import new_id
 from hostd.model import (
+    DoctorCheck,
     Identity,
     ProxyTokenInfo,
     ProxyTokenRequest,
@@ -161,6 +168,7 @@ class Users:
             raise InvalidError("a token that never expires needs no renewal")
         if wanted.is_renewed and not self.store.all_hosts_know(4):
             raise ConflictError("tokens are renewed only when every host has hostd 0.3.0 or newer")
+        check_can_tie(self.store, who.workspace)
         token, token_id = new_token(), new_id("tk")
         now_us = self.clock.wall_us()
         expires_at_us = end_within(
@@ -179,7 +187,9 @@ class Users:
         await derive(
             self.store, self.clock, who, token_id, "viewer" if user.id == who.user_id else "admin"
         )
-        row = UserTokenRow(token_id, user.id, user.name, wanted.name, now_us, expires_at_us)
+        row = UserTokenRow(
+            token_id, user.id, user.name, wanted.name, now_us, expires_at_us, who.workspace
+        )
         if wanted.is_renewed and wanted.valid_s:
             period_us = round(wanted.valid_s * 1e6)
             await self.store.propose(
@@ -198,6 +208,7 @@ class Users:
         await self.store.propose(
             AllowRenewal(at_us=now_us, id=token_id, period_us=period_us, is_independent=True)
         )
+        await untie_from_workspace(self.store, self.clock, token_id)
         if (row := await self.store.users.token(token_id, now_us)) is None:
             raise NotFoundError(f"token {token_id} was revoked meanwhile")
         return replace(token_info(row), is_renewed=True)
@@ -218,6 +229,7 @@ class Users:
         """Make a token for the web endpoints of some environments."""
         for environment in wanted.environments:
             await self.store.apps.check_environment(environment)
+        check_can_tie(self.store, who.workspace)
         key, secret = new_id("wk"), "ws-" + secrets.token_urlsafe(32)
         await self.store.propose(
             AddProxyToken(
@@ -242,6 +254,20 @@ class Users:
         await self.store.propose_once(command, request_id, token)
         return token
 
+    async def findings(self) -> list[DoctorCheck]:
+        """Return a warning for ``doctor`` if credentials from workspaces of 0.3.0 are valid."""
+        if not (ids := await self.store.workspace_ties.untied_credentials(self.clock.wall_us())):
+            return []
+        return [
+            DoctorCheck(
+                id="workspace-tokens",
+                status="warn",
+                found=f"made in workspaces of hostd 0.3.0: {', '.join(ids)}",
+                why="they outlast the workspace, and the token with which it was started",
+                fix="hostctl token revoke tk-…, or hostctl endpoint token revoke wk-…",
+            )
+        ]
+
 
 def token_info(row: UserTokenRow, token: str = "") -> TokenInfo:
     """A token as the API shows it; its secret only when it is new."""
@@ -252,6 +278,7 @@ def token_info(row: UserTokenRow, token: str = "") -> TokenInfo:
         created_at_us=row.created_at_us,
         expires_at_us=row.expires_at_us,
         token=token,
+        workspace=row.workspace,
     )
 
 

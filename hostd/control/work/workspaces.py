@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from hostd.allocations.single_attempts import SingleAttempts
 from hostd.clock import Clock, scaled
 from hostd.control.access.identities import Identities
+from hostd.control.access.standing import check_can_tie, tie_to_workspace, untie_from_workspace
 from hostd.control.apps.registration import Registration
 from hostd.control.work.placer import Placer
 from hostd.errors import (
@@ -128,8 +129,18 @@ class WorkspaceControl:
         await self.store.propose(command)
         return await self.info_of(command.id)
 
-    async def start(self, workspace_id: str) -> WorkspaceInfo:
-        """Start a workspace unless it runs, and return when it does."""
+    async def note_connection(self, who: Identity, row: WorkspaceRow) -> None:
+        """Let a run outlast the workspace that started it, once its owner connects from outside."""
+        if who.name == row.owner and not who.workspace:
+            await untie_from_workspace(self.store, self.clock, row.container_id)
+
+    async def start(self, workspace_id: str, started_from: str = "") -> WorkspaceInfo:
+        """Start a workspace unless it runs, and return when it does.
+
+        Args:
+            started_from: the container of the workspace that asks. The new run ends with it,
+                because two workspaces could otherwise keep a revoked access alive in turns.
+        """
         async with self._starts[workspace_id]:
             row = await self._row(workspace_id)
             attempt = await self._attempt(row)
@@ -137,7 +148,7 @@ class WorkspaceControl:
             if attempt is not None and attempt.stop is not None:
                 attempt = await self._wait(row, attempt.container_id, until_end=True)
             if attempt is None or attempt.ended_at_us:
-                attempt = await self._place(await self._row(workspace_id))
+                attempt = await self._place(await self._row(workspace_id), started_from)
             else:
                 attempt = await self._wait(row, attempt.container_id)
         if attempt is None or attempt.ended_at_us:
@@ -203,6 +214,9 @@ class WorkspaceControl:
                 await self.attempts.stop(attempt, "cancelled", "it was deleted")
             elif await self.identities.of_workspace(row) is None:
                 await self.attempts.stop(attempt, "cancelled", "its owner's access has ended")
+            elif not await self.store.workspace_ties.is_live(row.container_id):
+                reason = "the workspace from which it was started has stopped"
+                await self.attempts.stop(attempt, "cancelled", reason)
 
     async def _row(self, workspace_id: str) -> WorkspaceRow:
         if (row := await self.store.workspaces.get(workspace_id)) is None:
@@ -248,8 +262,9 @@ class WorkspaceControl:
             " with --force, the move gives up all later changes",
         )
 
-    async def _place(self, row: WorkspaceRow) -> JobAttemptRow | None:
+    async def _place(self, row: WorkspaceRow, started_from: str) -> JobAttemptRow | None:
         """Wait in the queue, write the attempt, and return it when it runs or has ended."""
+        check_can_tie(self.store, started_from)
         request = row.request
 
         def on_wait(reason: str) -> None:
@@ -259,6 +274,7 @@ class WorkspaceControl:
         try:
             async with self.placer.workspace(row.owner, request, row.host_id, on_wait) as placed:
                 held, host_id = placed.held, placed.host_id
+                await tie_to_workspace(self.store, self.clock, started_from, held.id)
                 await self.store.propose(
                     workspaces.RunWorkspace(
                         at_us=self.clock.wall_us(), id=row.id, container_id=held.id, host_id=host_id
