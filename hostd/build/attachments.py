@@ -74,6 +74,7 @@ class Attachments:
         self,
         order: StepOrder,
         *,
+        person: str,
         site: Site,
         agents: Agents | None,
         stack: contextlib.AsyncExitStack,
@@ -86,7 +87,7 @@ class Attachments:
         name = order.held.id
         sharing = "shared" if order.shares_packages else "never"
         # Each user has one: a step can write there what the next one installs, and uv itself.
-        cache = self._caches.use(f"packages of {order.held.owner}", sharing=sharing, mode=0o1777)
+        cache = self._caches.use(f"packages of {person}", sharing=sharing, mode=0o1777)
         packages = await stack.enter_async_context(cache)
         mounts = [BindMount(source=packages, target=PACKAGES_DIR, read_only=False)]
         staged = await asyncio.to_thread(site_settings.stage, site, self._site_dir)

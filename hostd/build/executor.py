@@ -243,8 +243,9 @@ class Executor:
         order: StepOrder,
         more: Sequence[BindMount],
     ) -> Tree:
+        person = await self._layers.cache_key_of(order.held.owner)
         mounts, env = await self._attachments.make(
-            order, site=site, agents=agents, stack=allocation.stack
+            order, person=person, site=site, agents=agents, stack=allocation.stack
         )
         has_default = _has_default_sources(self._images.open_index(order.parent))
         below = {**_STEP_ENV, **site.step_env(has_default_sources=has_default)}

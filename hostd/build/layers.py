@@ -82,6 +82,10 @@ class Layers:
         await self.forget(image)
         return None
 
+    async def cache_key_of(self, owner: str) -> str:
+        """Return the name of a person's package cache."""
+        return await self._store.user_names.cache_key(owner)
+
     async def note_use(self, image: ImageId, owner: str) -> None:
         """Record that a user has built or run an image, which keeps it from expiring."""
         key = use_key(image, owner)

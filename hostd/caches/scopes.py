@@ -38,11 +38,11 @@ class Scopes:
         """Return the directory of each scope."""
         return list(self._directory.glob("*"))
 
-    def prepare(self, held: HeldAllocation, setup: Setup, name: str, uid: int = 0) -> Path:
+    def prepare(
+        self, held: HeldAllocation, setup: Setup, person: str, name: str, uid: int = 0
+    ) -> Path:
         """Return a directory of a container's scope, and note its use. Raises OSError."""
         function = held.name if held.kind == "function" else ""
-        # A function's container is held for its caller, and runs its author's code.
-        person = held.owner if setup.author is None else setup.author
         words = "\0".join((setup.environment, person, function)).encode(errors="replace")
         path = self._directory / hashlib.sha256(words).hexdigest()[:32] / name
         try:

@@ -72,6 +72,7 @@ class Caches:
         certificates: Callable[[], bytes],
     ) -> None:
         self._config = config
+        self._user_names = store.user_names
         self._directory = directory
         self._allocations = allocations
         self._runtime = allocations.runtime
@@ -161,7 +162,12 @@ class Caches:
             )
         if allocation.held.kind == "sandbox":
             return spec
-        prepare = partial(self._with_directories, allocation, setup, spec, has_mirror=has_mirror)
+        # A function's container is held for its caller, and runs its author's code.
+        author = allocation.held.owner if setup.author is None else setup.author
+        person = await self._user_names.cache_key(author)
+        prepare = partial(
+            self._with_directories, allocation, setup, spec, person, has_mirror=has_mirror
+        )
         try:
             # The default user needs no look into the image, which alone can take long.
             return await finish_in_thread(prepare) if spec.user else prepare()
@@ -170,9 +176,15 @@ class Caches:
             return spec
 
     def _with_directories(
-        self, allocation: Allocation, setup: Setup, spec: ContainerSpec, *, has_mirror: bool
+        self,
+        allocation: Allocation,
+        setup: Setup,
+        spec: ContainerSpec,
+        person: str,
+        *,
+        has_mirror: bool,
     ) -> ContainerSpec:
-        prepare = partial(self._scopes.prepare, allocation.held, setup)
+        prepare = partial(self._scopes.prepare, allocation.held, setup, person)
         env, mounts = spec.env, list(spec.mounts)
         if has_mirror:
             mounts.append(BindMount(source=prepare(MODELS), target=MODELS_TARGET))

@@ -53,12 +53,19 @@ def list_users(settings: Settings) -> None:
 @click.option(
     "--role", type=click.Choice(ROLES), default="user", show_default=True, help="The user's role."
 )
+@click.option(
+    "--inherit",
+    is_flag=True,
+    help="Give the user all that a deleted user of this name has left, private things too.",
+)
 @click.pass_obj
-def add(settings: Settings, name: str, role: str) -> None:
+def add(settings: Settings, name: str, role: str, inherit: bool) -> None:
     """Add a user without inviting them, such as one for a service."""
-    wanted = {"name": name, "role": role}
+    wanted = {"name": name, "role": role, **({"inherits": True} if inherit else {})}
     record = settings.change("POST", "/api/v1/users", wanted)
     print_record(settings, record, [(title, record[field]) for title, field in LINES])
+    for note in record.get("notes", ()):
+        print(f"warning: {note}", file=sys.stderr)
 
 
 @command.command("change")

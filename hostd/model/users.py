@@ -49,6 +49,8 @@ class UserRequest(Record, frozen=True, kw_only=True):
 
     name: UserName
     role: Role = "user"
+    inherits: bool = False
+    """The user gets all that an earlier holder of the name has left, private things too."""
 
 
 class UserChange(Record, frozen=True, kw_only=True):

@@ -60,7 +60,7 @@ from hostd.store import (
     volumes,
     workspaces,
 )
-from hostd.store.access import workspace_ties
+from hostd.store.access import user_names, workspace_ties
 from hostd.store.change import Apply, Change, Domain
 
 DOMAINS: tuple[Domain, ...] = (
@@ -108,6 +108,7 @@ DOMAINS: tuple[Domain, ...] = (
     owners.PROTECTION_DOMAIN,
     workspaces.DOMAIN,
     workspace_ties.DOMAIN,
+    user_names.DOMAIN,
     job_volumes.DOMAIN,
     job_import_times.DOMAIN,
     job_replays.DOMAIN,

@@ -175,9 +175,16 @@ async def call_owner(
             return
         raise
     author = dispatcher.owner_of_app(AppId(call.app_id))
-    if author and acts_for(request, author):
+    if author and acts_for(request, await _holder_at(store, author, call.created_at_us)):
         return
-    check_owner(request, call.owner, f"call {call.id} of {call.function}")
+    owner = await _holder_at(store, call.owner, call.created_at_us)
+    check_owner(request, owner, f"call {call.id} of {call.function}")
+
+
+async def _holder_at(store: Store, name: str, at_us: int) -> str:
+    """Return who had a name at a time. A host's history has calls of users who are long gone."""
+    is_former = at_us < await store.user_names.since_us(name)
+    return f"an earlier user named {name}" if is_former else name
 
 
 async def _check_container(

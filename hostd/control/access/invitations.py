@@ -6,6 +6,7 @@ import secrets
 from collections import Counter
 
 from hostd.clock import Clock
+from hostd.control.access.new_names import giving_names
 from hostd.control.access.renewal import PERIOD_US, limit_of
 from hostd.control.access.standing import Standing, end_within
 from hostd.control.access.users import check_name, new_token
@@ -64,7 +65,9 @@ async def invite(
         limit_us=limit_of(who),
         makers=dict(Standing.of(who, "admin").makers),
     )
-    if not await store.propose(command):
+    async with giving_names(store, clock, [each.name for each in people]):
+        is_invited = await store.propose(command)
+    if not is_invited:
         raise AuthError(f"the access of {who.name} has ended")
     return made
 

@@ -12,6 +12,7 @@ import re
 from dataclasses import dataclass
 
 from hostd.clock import Clock
+from hostd.control.access.new_names import giving_names
 from hostd.control.access.renewal import PERIOD_US
 from hostd.control.access.users import Users, check_name, new_token
 from hostd.errors import InvalidError, PermissionDeniedError
@@ -109,6 +110,7 @@ async def _add_member(store: Store, clock: Clock, account: Account, role: Role) 
         new_name=account.user_name,
         new_role=role,
     )
+    # Only this same account can have had the name before, so it may inherit.
     await store.propose(command)
     return await store.users.find(command.user_id)
 
@@ -151,18 +153,19 @@ async def approve(users: Users, request_id: str, wanted: Approval) -> UserInfo:
         check_name(wanted.name, wanted.role or "user")
         user_id = new_id("us")
     before = await store.joining.account(request.issuer, request.subject)
-    await store.propose(
-        LinkProviderAccount(
-            at_us=users.clock.wall_us(),
-            issuer=request.issuer,
-            subject=request.subject,
-            request_id=request.id,
-            user_id=user_id,
-            is_by_groups=False,
-            new_name="" if wanted.is_existing else wanted.name,
-            new_role=wanted.role or "user",
+    async with giving_names(store, users.clock, [wanted.name]):
+        await store.propose(
+            LinkProviderAccount(
+                at_us=users.clock.wall_us(),
+                issuer=request.issuer,
+                subject=request.subject,
+                request_id=request.id,
+                user_id=user_id,
+                is_by_groups=False,
+                new_name="" if wanted.is_existing else wanted.name,
+                new_role=wanted.role or "user",
+            )
         )
-    )
     has_left_groups = before == (user_id, True)  # That is what disabled them.
     change = UserChange(unix=wanted.unix, is_disabled=False if has_left_groups else None)
     return await users.change(user_id, change)

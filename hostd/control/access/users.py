@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from msgspec.structs import replace
 
 from hostd.clock import Clock
+from hostd.control.access.new_names import giving_names, note_departure
 from hostd.control.access.renewal import limit_of
 from hostd.control.access.standing import (
     Standing,
@@ -98,7 +99,20 @@ class Users:
             unix=name,
         )
         command = AddUser(at_us=at_us, id=user_id, name=name, role=role)
-        await self.store.propose_once(command, request_id, info)
+        names = [] if wanted.inherits else [name]
+        link = (await self.store.unix_accounts.links()).get(name) if wanted.inherits else None
+        async with giving_names(self.store, self.clock, names) as without_account:
+            if without_account:
+                note = (
+                    f"{name} has no Unix account, because an earlier user had this name;"
+                    f" hostctl user change {name} --unix ACCOUNT links one"
+                )
+                info = replace(info, unix="", notes=[note])
+            elif link is not None:
+                info = replace(info, unix=link)
+            await self.store.propose_once(command, request_id, info)
+        if link is not None:
+            await self.store.propose(LinkUnixAccount(at_us=at_us, user_name=name, account=link))
         return info
 
     async def change(self, ref: str, wanted: UserChange) -> UserInfo:
@@ -144,6 +158,7 @@ class Users:
     async def delete(self, request_id: str, ref: str) -> UserInfo:
         """Remove a user with all their tokens; what they made stays."""
         info = await self.find(ref)
+        await note_departure(self.store, self.clock, info.name, info.unix)
         command = DeleteUser(at_us=self.clock.wall_us(), id=info.id)
         await self.store.propose_once(command, request_id, info)
         return info
