@@ -272,7 +272,7 @@ class Work:
             parts,
             {
                 "sandbox": self.sandboxes,
-                "workspace": Workspaces(parts, self.homes, content.images),
+                "workspace": Workspaces(parts, self.homes, content.images, state.store),
                 "shell": Shells(parts, partial(make_shell, find_workspace)),
                 "job": jobs,
             },

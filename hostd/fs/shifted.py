@@ -17,6 +17,7 @@ import os
 import struct
 import subprocess
 from collections.abc import Iterator, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -26,6 +27,11 @@ from hostd.fs import mounting
 FIRST_ID: Final = 0x7000_0000
 """Above what systemd gives to its containers and /etc/subuid to people (systemd's UIDS-GIDS.md)."""
 IDS: Final = 65_536
+WORKSPACE_IDS: Final = range(0x7740_0000, 0x7FFE_0000)
+"""Each account's workspaces get one block of ``IDS`` of these for the users that packages add.
+
+They lie above the ids that SSSD maps by default, and below systemd's foreign range.
+"""
 
 _MAP: Final = f"0 {FIRST_ID} {IDS}\n{IDS} 0 1\n"
 _LAST_ID: Final = 2**32 - 2
@@ -36,6 +42,7 @@ _MOVE_MOUNT: Final = 429
 _MOUNT_SETATTR: Final = 442
 _AT_FDCWD: Final = -100
 _AT_EMPTY_PATH: Final = 0x1000
+_AT_RECURSIVE: Final = 0x8000
 _OPEN_TREE_CLONE: Final = 1
 _MOVE_MOUNT_F_EMPTY_PATH: Final = 4
 _MOUNT_ATTR_IDMAP: Final = 0x0010_0000
@@ -50,6 +57,11 @@ def exchanged(one: int, other: int) -> str:
     parts = [(low, high, 1), (high, low, 1), (0, 0, low), (low + 1, low + 1, high - low - 1)]
     parts.append((high + 1, high + 1, _LAST_ID - high))
     return "".join(f"{stored} {shown} {count}\n" for stored, shown, count in parts if count)
+
+
+def without(hidden: range) -> str:
+    """Return an id map that changes no id, and under which no file can get one of these."""
+    return f"0 0 {hidden.start}\n{hidden.stop} {hidden.stop} {_LAST_ID + 1 - hidden.stop}\n"
 
 
 class Shift:
@@ -103,20 +115,25 @@ class Shift:
                 view.rmdir()
             place.rmdir()
 
-    def mount(self, source: Path, target: Path) -> None:
-        """Show a directory, without what is mounted below it, at another place.
+    def mount(self, source: Path, target: Path, *, with_submounts: bool = False) -> None:
+        """Show a directory at another place.
+
+        Args:
+            with_submounts: bring what is mounted below it along. That is translated too, unless
+                one of those file systems cannot do it.
 
         Raises:
             OSError: its file system cannot do it.
         """
-        flags = _OPEN_TREE_CLONE | os.O_CLOEXEC
+        flags = _OPEN_TREE_CLONE | os.O_CLOEXEC | (_AT_RECURSIVE if with_submounts else 0)
         tree = libc.syscall(_OPEN_TREE, _AT_FDCWD, os.fsencode(source), flags, what=str(source))
         try:
             attributes = struct.pack("QQQQ", _MOUNT_ATTR_IDMAP, 0, 0, self._fd)
-            size = len(attributes)
-            libc.syscall(
-                _MOUNT_SETATTR, tree, b"", _AT_EMPTY_PATH, attributes, size, what=str(source)
-            )
+            translate = partial(libc.syscall, _MOUNT_SETATTR, tree, b"", what=str(source))
+            try:
+                translate(_AT_EMPTY_PATH | _AT_RECURSIVE, attributes, len(attributes))
+            except OSError:
+                translate(_AT_EMPTY_PATH, attributes, len(attributes))
             flags = _MOVE_MOUNT_F_EMPTY_PATH
             libc.syscall(
                 _MOVE_MOUNT, tree, b"", _AT_FDCWD, os.fsencode(target), flags, what=str(target)

@@ -18,7 +18,7 @@ from pathlib import Path
 
 from hostd.clock import scaled
 from hostd.errors import ConnectionError
-from hostd.fs.shifted import FIRST_ID, IDS
+from hostd.fs.shifted import FIRST_ID, IDS, WORKSPACE_IDS
 from hostd.runtime import syscalls
 
 LOOKUP_TIMEOUT_S = 20.0
@@ -28,7 +28,12 @@ CACHE_ENTRIES_MAX = 4_096
 LOGIN_DEFS = Path("/etc/login.defs")
 UID_MIN_DEFAULT = 1_000
 NOBODY_ID = 65_534
-RESERVED_UIDS = (range(61_184, 65_520), range(NOBODY_ID, 65_536), range(FIRST_ID, FIRST_ID + IDS))
+RESERVED_UIDS = (
+    range(61_184, 65_520),
+    range(NOBODY_ID, 65_536),
+    range(FIRST_ID, FIRST_ID + IDS),
+    WORKSPACE_IDS,
+)
 """These belong to systemd's dynamic users, to nobody, and to our containers' user namespaces."""
 _NOT_FOUND = 2
 """The exit status of getent(1) when a key does not exist."""

@@ -32,6 +32,7 @@ from hostd.ids import ContainerId
 from hostd.log import get_logger
 from hostd.model import BucketMount, FunctionDefinition, HostMount, Mount, VolumeMount
 from hostd.model.users import Mounter
+from hostd.model.workspaces import has_workspace_files
 from hostd.runtime.accounts import Account
 from hostd.runtime.notes import read_notes, write_note
 from hostd.runtime.spec import BindMount
@@ -422,7 +423,13 @@ class Attachments:
             held.directories.append(place)
             mounter, account = held.access.mounter, held.access.identity.account
             return await asyncio.to_thread(
-                bind_directory, mount, self._allowed, place, mounter=mounter, account=account
+                bind_directory,
+                mount,
+                self._allowed,
+                place,
+                mounter=mounter,
+                account=account,
+                is_for_workspace=has_workspace_files(container_id),
             )
         if isinstance(mount, BucketMount):
             return await self._mount_bucket(held, mount, environment)

@@ -81,6 +81,8 @@ class ContainerSpec:
             ``Runtime.create`` sets this for an account wherever the host can do it.
         account_is_root: a confined container shows the account as its root, and has further ids
             for the users that packages bring. They are nobody's on the host.
+        subordinate_id: the host's id at which those further ids begin. It is 0 in a container that
+            hostd 0.3.0 has started, whose ids begin at ``FIRST_ID``.
         has_driver: the files of the GPUs' driver are among its mounts and in its root already.
         has_host_system: its ``/usr`` is the host's, which has the GPUs' driver already.
         mounts: in the order given; targets are absolute and made when absent.
@@ -129,6 +131,7 @@ class ContainerSpec:
     account: str = ""
     is_confined: bool = False
     account_is_root: bool = False
+    subordinate_id: int = 0
     has_driver: bool = False
     has_host_system: bool = False
     hostname: str = ""

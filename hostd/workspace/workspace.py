@@ -46,6 +46,7 @@ from hostd.runtime.oci.bundle import INIT_TARGET, LOGIN_SCRIPT, mount_targets
 from hostd.runtime.oci.threads import with_thread_counts
 from hostd.runtime.patience import boot_id
 from hostd.runtime.volumes.directory_mounts import unbind_directory
+from hostd.store import Store
 from hostd.store.job_records import JobAttemptRow
 from hostd.store.workspaces import SavedFiles
 from hostd.units import MIB, spell_duration
@@ -53,6 +54,7 @@ from hostd.workspace import furnishing
 from hostd.workspace.homes import Homes
 from hostd.workspace.idleness import Activity
 from hostd.workspace.saving import WorkspaceSaver
+from hostd.workspace.subordinate_ids import first_id_of, move_into_block
 
 LOOK_EVERY_S, WARNING_S = 30.0, 600.0
 """How often idleness is checked, and how long before the stop the warning comes, at most."""
@@ -86,6 +88,7 @@ class Workspaces:
     parts: HostParts
     homes: Homes
     images: ImageStore
+    store: Store
 
     async def attempts(self, rows: Sequence[JobAttemptRow]) -> list[Attempt]:
         """Return a workspace for each row whose order is still there."""
@@ -170,21 +173,26 @@ class Workspace(InteractiveAttempt, Workload):
             placed=[LOGIN_SCRIPT],
             outlives=True,
         )
-        spec = self._as_root(spec, attached)
+        spec = await self._as_root(spec, attached)
         if self.allocation.held.gpus:
             return spec
         return await finish_in_thread(partial(parts.allocations.gpus.with_driver_only, spec))
 
-    def _as_root(self, spec: ContainerSpec, attached: Attached) -> ContainerSpec:
+    async def _as_root(self, spec: ContainerSpec, attached: Attached) -> ContainerSpec:
         """With host directories, the workspace's root is the owner's account on the host."""
         if (account := attached.account) is not None:
             if problem := why_not_confined(self._parts.allocations.runtime.program):
                 self.say(f"you are {account.name} here, and cannot become root: {problem}")
                 return spec
+            first_id = await first_id_of(self._kind.store, account.uid)
+            await finish_in_thread(partial(move_into_block, self._home.path, first_id))
             spec = replace(
                 spec,
                 account=account.name,
                 account_is_root=True,
+                subordinate_id=first_id,
+                # As root, tar would try to give files away, which host directories refuse.
+                env={"TAR_OPTIONS": "--no-same-owner", **spec.env},
                 user=f"{account.uid}:{account.gid}",
                 groups=account.groups,
                 follows=any(each.follows for each in spec.mounts),

@@ -339,10 +339,11 @@ def _namespaces(spec: ContainerSpec, netns: Path | None) -> list[dict[str, str]]
 
 def _id_mappings(spec: ContainerSpec, user: User) -> dict[str, Any]:
     if user.is_root_inside:
+        base = spec.subordinate_id or FIRST_ID
         return {
-            "uidMappings": _mappings((0, user.uid, 1), *_unused_ids(())),
+            "uidMappings": _mappings((0, user.uid, 1), *_unused_ids(base, ())),
             "gidMappings": _mappings(
-                (0, user.gid, 1), *((e, e, 1) for e in user.groups), *_unused_ids(user.groups)
+                (0, user.gid, 1), *((e, e, 1) for e in user.groups), *_unused_ids(base, user.groups)
             ),
         }
     if spec.is_confined:
@@ -361,11 +362,11 @@ def _id_mappings(spec: ContainerSpec, user: User) -> dict[str, Any]:
     return {"uidMappings": mapping, "gidMappings": mapping}
 
 
-def _unused_ids(taken: Sequence[int]) -> list[tuple[int, int, int]]:
+def _unused_ids(base: int, taken: Sequence[int]) -> list[tuple[int, int, int]]:
     """Return ranges that map the ids from 1 on, but for the taken ones, to ids of nobody."""
     borders = [0, *sorted(each for each in taken if each < IDS), IDS]
     gaps = ((low + 1, high - low - 1) for low, high in itertools.pairwise(borders))
-    return [(first, FIRST_ID + first, size) for first, size in gaps if size]
+    return [(first, base + first, size) for first, size in gaps if size]
 
 
 def _mappings(*ranges: tuple[int, int, int]) -> list[dict[str, int]]:

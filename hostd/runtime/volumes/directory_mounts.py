@@ -16,7 +16,7 @@ from pathlib import Path, PurePosixPath
 
 from hostd.errors import ConfigError, ContainerStartError, NotFoundError, PermissionDeniedError
 from hostd.fs import mounting
-from hostd.fs.shifted import Shift, exchanged
+from hostd.fs.shifted import WORKSPACE_IDS, Shift, exchanged, without
 from hostd.model import HostMount
 from hostd.model.users import Mounter
 from hostd.runtime import syscalls
@@ -39,6 +39,7 @@ def bind_directory(
     *,
     mounter: Mounter,
     account: Account | None,
+    is_for_workspace: bool = False,
 ) -> BindMount:
     """Bind a directory to ``place``; ``unbind_directory`` must follow, also after an error.
 
@@ -51,7 +52,8 @@ def bind_directory(
     place.mkdir(0o711)
     try:
         with _opened(Path(entry.path), wanted.relative_to(entry.path), account) as source:
-            _bind(source, place, _shift_for(entry, account), entry)
+            guards_owners = is_for_workspace and account is not None and not mount.read_only
+            _bind(source, place, _shift_for(entry, account), entry, guards_owners=guards_owners)
         if mount.read_only:
             _make_read_only(place)
         else:
@@ -103,9 +105,12 @@ def _rights_of(account: Account | None) -> contextlib.AbstractContextManager[Non
     return file_rights_of(account.uid, account.gid, account.groups)
 
 
-def _bind(source: Path, place: Path, shift: Shift | None, entry: AllowedDirectory) -> None:
+def _bind(
+    source: Path, place: Path, shift: Shift | None, entry: AllowedDirectory, *, guards_owners: bool
+) -> None:
     if shift is None:
-        syscalls.mount(str(source), place, flags=syscalls.MS_BIND | syscalls.MS_REC)
+        if not (guards_owners and _bind_without_workspace_ids(source, place)):
+            syscalls.mount(str(source), place, flags=syscalls.MS_BIND | syscalls.MS_REC)
     else:
         try:
             shift.mount(source, place)
@@ -117,6 +122,24 @@ def _bind(source: Path, place: Path, shift: Shift | None, entry: AllowedDirector
     # A bind of a shared mount is its peer: what we mount or unmount below it would happen to the
     # host's own directory too (mount_namespaces(7)).
     syscalls.mount("none", place, flags=syscalls.MS_SLAVE | syscalls.MS_REC)
+
+
+def _bind_without_workspace_ids(source: Path, place: Path) -> bool:
+    """Bind a directory so that a workspace's root cannot give files to the workspace's other users.
+
+    Returns False if the file system has no idmapped mounts. NFS is one, and its server refuses to
+    give files away by itself. On the others, a file may get an id of its account's own block.
+    """
+    try:
+        _workspace_ids_hidden().mount(source, place, with_submounts=True)
+    except OSError:
+        return False
+    return True
+
+
+@functools.cache
+def _workspace_ids_hidden() -> Shift:
+    return Shift(users=without(WORKSPACE_IDS), groups=without(WORKSPACE_IDS))
 
 
 def _protect(place: Path, inside: PurePosixPath, account: Account | None) -> None:

@@ -257,6 +257,33 @@ def test_root_in_a_workspace_has_only_its_owners_rights_in_a_host_directory(lab)
         assert (lab.homes / name).stat().st_uid == ADA
 
 
+@pytest.mark.parametrize("prefix", ["", "hostctl gpu run"])
+def test_files_in_a_host_directory_cannot_be_given_away(lab, prefix):
+    top = lab.homes / "ada" / f"given-{len(prefix)}"
+    with created(lab, lab.ada, "giver", "--host-dir", f"{lab.homes}/ada:/h") as made:
+        made.sh("mkdir study; echo 1 > study/notes; chown -R 1000:1000 study; tar cf s.tar study")
+        made.sh(f"mkdir -m 777 /h/{top.name}; {prefix} tar xf s.tar -C /h/{top.name}")
+        tries = (
+            "cp -a ~/study copy; python -m tarfile -e ~/s.tar unpacked; chown -R 33:33 study;"
+            " setpriv --reuid 1000 touch as-user; setpriv --regid 50 --clear-groups touch as-group"
+        )
+        made.run(f"cd /h/{top.name}; {prefix} sh -c '{tries}'")
+    assert [each.read_text() for each in top.rglob("notes")] == ["1\n"] * 3
+    assert {(each.stat().st_uid, each.stat().st_gid) for each in top.rglob("*")} == {(ADA, ADA)}
+
+
+def test_colleagues_share_no_ids_on_a_file_system_without_idmapped_mounts(lab):
+    (disk := lab.homes / "ramfs").mkdir()
+    on_host, option = lab.host.prefix[:3], ("--host-dir", f"{disk}:/h")
+    subprocess.run([*on_host, "mount", "-t", "ramfs", "-o", "mode=1777", "none", disk], check=True)
+    with created(lab, lab.ada, "a", *option) as hers, created(lab, lab.bob, "b", *option) as his:
+        hers.sh("umask 077; echo private > /h/notes; chown 1000:1000 /h/notes")
+        tries = "cat /h/notes; setpriv --reuid 1000 cat /h/notes; rm -f /h/notes"
+        assert his.run(tries).stdout == ""
+        assert hers.sh("hostctl gpu run cat /h/notes") == "private"
+    subprocess.run([*on_host, "umount", disk], check=True)
+
+
 def test_a_deleted_workspace_can_be_restored_unless_its_name_is_taken(lab):
     with created(lab, lab.bob, "dev") as made:
         made.sh("echo his > note")
