@@ -14,7 +14,7 @@ from tests import ssh_site
 from tests.cluster.jobs import host_id_of
 from tests.cluster.lab import Lab, installed, wait_for
 from tests.daemon_process import ROOT
-from tests.integration.e2e.test_data_of_0_2_0 import back_up, restored
+from tests.support.backups import back_up, restored
 
 pytestmark = [pytest.mark.cluster, pytest.mark.root, pytest.mark.long]
 HOSTCTL = (sys.executable, "-m", "hostd.cli")

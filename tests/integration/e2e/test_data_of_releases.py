@@ -1,0 +1,232 @@
+"""What a release has stored, with its own daemon and client, opens whole in this version."""
+
+import json
+import shutil
+import sqlite3
+import subprocess
+import sys
+import tempfile
+from contextlib import closing
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+import hostd
+from hostd.store import SCHEMA_VERSION
+from tests.base_image import copy_base_image
+from tests.cluster.jobs import host_id_of
+from tests.cluster.lab import wait_for
+from tests.daemon_process import CACHE, DaemonProcess
+from tests.releases import SCHEMAS, unpack_release
+from tests.support.backups import back_up, restored
+
+FILL = """
+import io, hostd
+volume = hostd.Volume.from_name("data", create_if_missing=True)
+with volume.batch_upload() as batch:
+    for number in range(300):
+        batch.put_file(io.BytesIO(b"%d" % number * 400), f"many/{number}")
+for name in ("second", "third"):
+    with volume.batch_upload() as batch:
+        batch.put_file(io.BytesIO(name.encode() * 1000), name)
+volume.remove_file("many/7")
+hostd.Secret.objects.create("keys", {"KEY": "sesame"})
+hostd.Dict.from_name("scores", create_if_missing=True)["ada"] = 3
+image = hostd.Image.debian_slim().run_commands("echo built > /built").build()
+script = "head -c 3000 /dev/urandom | base64; echo done; cp /built $HOSTD_OUTPUT/result"
+job = hostd.Job.submit("sh", "-c", script, image=image, no_files=True)
+job.wait()
+print(job.object_id, image.object_id)
+"""
+FURNISH = """
+set -e; cd; mkdir -p kept/empty kept/many /opt/tool
+for n in $(seq 300); do seq $n 900 > kept/many/$n; done
+head -c 3000000 /dev/urandom > kept/weights; touch -d 2020-01-02 kept/weights
+echo thesis > kept/note; chmod 600 kept/note; ln -s note kept/link
+echo 'echo tool' > /opt/tool/run; chmod 755 /opt/tool/run; rm /etc/issue
+echo workspace > /results/from-workspace
+"""
+DESCRIBE = """
+set -e; cd; find kept /opt/tool -printf '%p %y %m %U %l\\n' | sort
+find kept /opt/tool -type f -printf '%p %Ts\\n' -exec cksum {} + | sort
+ls /etc/issue*; cat /results/from-workspace
+"""
+TRAIN = "cat /results/rows /results/rows | tee model > /results/model"
+PASSPHRASE = "a passphrase of the lab"
+
+
+@pytest.fixture(autouse=True)
+def _leaves_nothing():
+    """Each test starts and ends its own daemons."""
+
+
+@pytest.fixture(scope="module", params=["0.3.0", "0.2.0"])
+def release(request):
+    version = request.param
+    with tempfile.TemporaryDirectory(dir=CACHE) as name:
+        top = Path(name)
+        source = unpack_release(version, top / "source")
+        (top / "passphrase").write_text(PASSPHRASE)
+        python = ["env", "-C", str(source), f"PYTHONPATH={source}", sys.executable]
+        record = (
+            "import asyncio, sys; from pathlib import Path; import tests.daemon_process as d;"
+            " asyncio.run(d.record_layers(Path(sys.argv[1]), {sys.argv[2]: sys.argv[3]}))"
+        )
+        key, image = copy_base_image(top / "data")
+        subprocess.run([*python, "-c", record, top / "data", key, image], check=True)
+        daemon = DaemonProcess(top / "data")
+        daemon.program = [*python, "-m", "hostd.daemon"]
+        with daemon:
+            said = subprocess.check_output([*python, "-c", FILL], env=daemon.environ, text=True)
+            assert daemon.client().request("GET", "/api/v1/status")["version"] == version
+            job, image = said.split()[-2:]
+            since_0_3 = (
+                fill_since_0_3(daemon, python, top, image) if SCHEMAS[version] >= 4 else None
+            )
+            back_up(daemon, top, "old-backup")
+        assert read(top / "data", "PRAGMA user_version") == SCHEMAS[version]
+        yield SimpleNamespace(top=top, job=job, image=image, since_0_3=since_0_3)
+
+
+def fill_since_0_3(daemon, python, top, image):
+    """Add a stopped workspace, and a kept job whose version of a volume has been pruned."""
+
+    def old(*words):
+        command = [*python, "-m", "hostd.cli", "-qy", *map(str, words)]
+        return subprocess.check_output(
+            command, env=daemon.environ, stdin=subprocess.DEVNULL, text=True, timeout=300
+        )
+
+    def put_rows(text):
+        (top / "rows").write_text(text)
+        old("volume", "put", "-f", "results", top / "rows", "/rows")
+
+    def train():
+        job = old("submit", "--no-files", *mount, "sh", "-c", TRAIN).strip()
+        old("attach", job)
+        return job
+
+    mount = ("--volume", "results:/results")
+    old("volume", "create", "results")
+    put_rows("first\n" * 500)
+    kept = train()
+    old("job", "keep", kept)
+    put_rows("second\n" * 500)
+    old("volume", "prune", "results")
+    recorded = train()
+    replay = old("job", "replay", kept).strip()
+    old("attach", replay)
+    put_rows("third\n")
+    old("workspace", "create", "dev", "--image", image, *mount)
+    old("ssh", "dev", FURNISH)
+    files = old("ssh", "dev", DESCRIBE)
+    old("workspace", "stop", "dev")
+    wait_for("the saved log", lambda: read(top / "data", "SELECT count(blob) FROM job_logs"))
+    versions = json.loads(old("--json", "volume", "versions", "results"))["items"]
+    jobs = {kept: (1, "first\n"), recorded: (3, "second\n"), replay: (1, "first\n")}
+    return SimpleNamespace(files=files, jobs=jobs, kept=kept, versions=versions)
+
+
+def read(data_dir, sql):
+    with closing(sqlite3.connect(f"file:{data_dir}/state.db?mode=ro", uri=True)) as db:
+        return db.execute(sql).fetchone()[0]
+
+
+def assert_whole(daemon, release):
+    client = daemon.client()
+    volume = hostd.Volume.from_name("data", client=client)
+    assert len(volume.listdir("many")) == 299
+    assert b"".join(volume.read_file("third")) == b"third" * 1000
+    assert hostd.Dict.from_name("scores", client=client)["ada"] == 3
+    with tempfile.TemporaryDirectory() as place:
+        assert daemon.hostctl("job", "get", release.job, "--to", place).returncode == 0
+        assert [each.read_text() for each in Path(place).rglob("result")] == ["built\n"]
+    options = ("--image", release.image, "--secret", "keys", "--volume", "data:/data")
+    script = "cat /built; echo $KEY; head -c 6 /data/second"
+    done = daemon.hostctl("-q", "submit", "--no-files", "--wait", *options, "sh", "-c", script)
+    assert done.stdout.split() == ["built", "sesame", "second"], done.stderr
+
+
+def output(daemon, *words):
+    done = daemon.hostctl("-qy", *words, stdin=subprocess.DEVNULL)
+    assert done.returncode == 0, done.stderr
+    return done.stdout
+
+
+def assert_jobs_are_replayed(daemon, made):
+    versions = json.loads(output(daemon, "--json", "volume", "versions", "results"))["items"]
+    assert [each["version"] for each in versions] == [each["version"] for each in made.versions]
+    assert output(daemon, "-o", "id", "job", "keep").split() == [made.kept]
+    for job_id, (version, row) in made.jobs.items():
+        job = hostd.Job.from_id(job_id, daemon.client())
+        assert [each["version"] for each in job.provenance()["volumes"]] == [version]
+        replay = hostd.Job.from_id(output(daemon, "job", "replay", job_id).strip(), daemon.client())
+        assert replay.wait(120)["state"] == "succeeded"
+        with tempfile.TemporaryDirectory() as place:
+            replay.download(place, "model")
+            assert Path(place, "model").read_text() == row * 1000
+            origins = hostd.Job.origins(Path(place, "model"), client=daemon.client())
+        assert job_id in [each.object_id for each in origins]
+
+
+def copy_of_data(release, name):
+    """Return a data directory as the release has left it."""
+    subprocess.run(["cp", "-a", release.top / "data", release.top / name], check=True)
+    return release.top / name
+
+
+def last_line(daemon, release):
+    return daemon.hostctl("logs", release.job).stdout.splitlines()[-1]
+
+
+@pytest.mark.long
+def test_its_full_backup_is_restored(release):
+    with restored(release.top, "old-backup") as daemon:
+        assert_whole(daemon, release)
+        if release.since_0_3:
+            assert last_line(daemon, release) == "done"
+            assert_jobs_are_replayed(daemon, release.since_0_3)
+            output(daemon, "workspace", "move", "dev", host_id_of(daemon))
+            assert output(daemon, "ssh", "dev", DESCRIBE) == release.since_0_3.files
+
+
+def test_its_data_directory_opens_and_its_jobs_logs_are_saved(release):
+    data = copy_of_data(release, "opened")
+    with DaemonProcess(data) as daemon:
+        wait_for("the new schema", lambda: read(data, "PRAGMA user_version") == SCHEMA_VERSION)
+        wait_for("the saved log", lambda: read(data, "SELECT count(blob) FROM job_logs"))
+        assert_whole(daemon, release)
+        if release.since_0_3:
+            assert_jobs_are_replayed(daemon, release.since_0_3)
+    shutil.rmtree(data / "logs")
+    with DaemonProcess(data) as daemon:
+        assert last_line(daemon, release) == "done"
+
+
+@pytest.mark.long
+def test_a_backup_after_the_upgrade_has_its_jobs_logs(release):
+    data = copy_of_data(release, "backed-up")
+    with DaemonProcess(data) as daemon:
+        wait_for("the saved log", lambda: read(data, "SELECT count(blob) FROM job_logs"))
+        back_up(daemon, release.top, "new-backup")
+    with restored(release.top, "new-backup") as daemon:
+        assert last_line(daemon, release) == "done"
+
+
+@pytest.mark.parametrize("release", ["0.3.0"], indirect=True)
+@pytest.mark.parametrize("source", [pytest.param("home", marks=pytest.mark.long), "saved-copy"])
+def test_its_workspace_starts_and_is_saved_again(release, source):
+    data = copy_of_data(release, source)
+    if source == "saved-copy":
+        shutil.rmtree(data / "workspaces")
+    with DaemonProcess(data) as daemon:
+        assert output(daemon, "ssh", "dev", DESCRIBE) == release.since_0_3.files
+        output(
+            daemon, "ssh", "dev", "echo more | tee -a ~/kept/note /opt/tool/new; rm ~/kept/many/7"
+        )
+        changed = output(daemon, "ssh", "dev", DESCRIBE)
+        output(daemon, "workspace", "stop", "dev")
+    shutil.rmtree(data / "workspaces")
+    with DaemonProcess(data) as daemon:
+        assert output(daemon, "ssh", "dev", DESCRIBE) == changed
