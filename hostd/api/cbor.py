@@ -13,6 +13,7 @@ from typing import Any, NoReturn
 import cbor2
 import msgspec
 
+from hostd.api.bodies.sizes import UNCHECKED_BYTES, VALUES_MAX, check_counts
 from hostd.errors import InvalidError
 from hostd.model import JSONResult, Schema
 
@@ -24,6 +25,8 @@ has no use for and which take long to read."""
 
 def as_json(data: bytes) -> bytes:
     """A document as JSON has it; InvalidError."""
+    if len(data) > UNCHECKED_BYTES:
+        check_counts(*_count(data))
     try:
         value = cbor2.loads(data, semantic_decoders=dict.fromkeys(_REFUSED_TAGS, _refuse))
         _check_finite(value)
@@ -33,6 +36,20 @@ def as_json(data: bytes) -> bytes:
             f"request: {str(error)[:200]}",
             hint="send CBOR of finite numbers, texts, bytes, times, arrays and maps",
         ) from None
+
+
+def _count(data: bytes) -> tuple[int, int]:
+    """Count all items, and the arrays, maps and tags, by their heads (RFC 8949, 3)."""
+    at = values = containers = 0
+    while at < len(data) and values <= VALUES_MAX:
+        major, short = divmod(data[at], 32)
+        width = 1 << (short - 24) if 24 <= short < 28 else 0
+        at += 1 + width
+        if major in (2, 3) and short < 28:
+            at += int.from_bytes(data[at - width : at]) if width else short
+        values += 1
+        containers += major in (4, 5, 6)
+    return values, containers
 
 
 def _refuse(*_: object) -> NoReturn:

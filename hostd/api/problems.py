@@ -26,6 +26,8 @@ log = get_logger(__name__)
 PROBLEM = "Hostd-Problem"
 """The document again, with a refused WebSocket: a host that passes it on gets no body."""
 PROBLEM_CHARS_MAX = 4_000
+TEXT_CHARS_MAX, KEPT_CHARS = 6_000, 300
+"""A longer text of a refusal repeats a huge input, so only its beginning and its end are kept."""
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
@@ -41,6 +43,26 @@ def problem_response(error: Error) -> web.Response:
 
 def problem_of(error: BaseException) -> Error:
     """The expected error that an exception stands for; a bug of ours is logged under a trace id."""
+    problem = _expected(error)
+    if problem.http_status == 500 and problem is error:  # It may hold the output of failed work.
+        return problem
+    problem.text, problem.hint = shortened(problem.text), problem.hint and shortened(problem.hint)
+    problem.fields = {
+        name: shortened(value) if isinstance(value, str) and name != "traceback" else value
+        for name, value in problem.fields.items()
+    }
+    return problem
+
+
+def shortened(text: str) -> str:
+    """Return the text of an error without the middle, if it is too long to be read."""
+    if len(text) <= TEXT_CHARS_MAX:
+        return text
+    left_out = len(text) - 2 * KEPT_CHARS
+    return f"{text[:KEPT_CHARS]}[{left_out:,} more characters]{text[-KEPT_CHARS:]}"
+
+
+def _expected(error: BaseException) -> Error:
     if isinstance(error, Error):
         return error
     if isinstance(error, msgspec.ValidationError | msgspec.DecodeError):

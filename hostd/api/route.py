@@ -15,6 +15,7 @@ import msgspec
 from aiohttp import web
 
 from hostd.api.binding import Parts, annotations_of, bind, is_record, parts_named_by
+from hostd.api.bodies.sizes import UNCHECKED_BYTES, check_size
 from hostd.errors import InvalidError
 from hostd.model import Record, Role
 
@@ -178,6 +179,9 @@ class Endpoint:
 
 ENDPOINTS: web.AppKey[Mapping[tuple[str, str], Endpoint]] = web.AppKey("endpoints", dict)
 """The endpoints of an application, by method and path."""
+BODY_CHECK: web.AppKey[Callable[[web.Request, Record, bytes], Awaitable[None]]] = web.AppKey("body")
+"""Refuses a decoded body for what only the state can tell (``bodies/checks.py``)."""
+_BODY: web.RequestKey[Any] = web.RequestKey("body", Record)
 
 
 def endpoint_of(request: web.Request) -> Endpoint | None:
@@ -200,13 +204,22 @@ def reply_list(records: list[Any], next_cursor: str | None = None) -> web.Respon
 
 async def body_of(request: web.Request, record: type[R]) -> R:
     """The request's body as a record; what does not fit is refused with its place."""
-    body = await request.read()
+    if not isinstance(wanted := request.get(_BODY), record):  # A rule may have asked before.
+        request[_BODY] = wanted = await decode_body(request, await request.read(), record)
+    return wanted
+
+
+async def decode_body(request: web.Request, body: bytes, record: type[R]) -> R:
+    """Decode and check the JSON that a client has sent, in a request's body or in a message."""
     try:
+        if len(body) > UNCHECKED_BYTES:
+            await asyncio.to_thread(check_size, body, record)
         wanted = msgspec.json.decode(body, type=record)
     except (UnicodeError, RecursionError) as error:
         raise InvalidError(f"request: this is no JSON that can be read: {error}") from None
     if _LONG_NUMBER.search(body, 0, SEARCHED_BYTES_MAX):
         _check_integers(wanted, "$")
+    await request.app[BODY_CHECK](request, wanted, body)
     return wanted
 
 

@@ -18,9 +18,11 @@ from hostd.api.auth.open_access import OpenAccess
 from hostd.api.auth.openid import OPENID, OpenID
 from hostd.api.auth.parts import AUTH_PARTS, AuthParts
 from hostd.api.binding import Parts, bind, part_of
+from hostd.api.bodies.checks import check_body
 from hostd.api.forwarding import pass_on
 from hostd.api.problems import answer_problems
 from hostd.api.route import (
+    BODY_CHECK,
     DECLARED,
     ENDPOINTS,
     JSON_BODY_BYTES_MAX,
@@ -77,6 +79,7 @@ def application(parts: Parts) -> web.Application:
         client_max_size=JSON_BODY_BYTES_MAX,
     )
     app[ENDPOINTS] = {(each.method, each.path): Endpoint(each, parts) for each in ROUTES}
+    app[BODY_CHECK] = bind(check_body, parts)
     app[AUTH_PARTS] = part_of(parts, AuthParts)
     identities = part_of(parts, Identities)
     app[OPEN_ACCESS] = OpenAccess(identities)

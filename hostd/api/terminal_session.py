@@ -26,6 +26,7 @@ from hostd.api.auth.open_access import IS_ENDED
 from hostd.api.forwarding import RELAYED
 from hostd.api.problems import problem_of
 from hostd.api.remote_shell import CHANNELS, STDIN
+from hostd.api.route import decode_body
 from hostd.control.hosts.host_client import HERE
 from hostd.errors import InvalidError, to_problem
 from hostd.model import ExecRequest, Record, ShellRequest
@@ -63,7 +64,7 @@ async def converse(
             first = await socket.receive()
         if first.type is not WSMsgType.TEXT:
             raise InvalidError(f"the first message must be a {record.__name__} as text")
-        wanted = msgspec.json.decode(first.data, type=record)
+        wanted = await decode_body(request, first.data.encode(), record)
         async with asyncio.TaskGroup() as tasks:
             client = Client(request, socket, tasks, has_terminal=wanted.tty)
             running = tasks.create_task(client.run(start(wanted, client)))

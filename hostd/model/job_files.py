@@ -43,4 +43,4 @@ class JobFileList(Reply, frozen=True, kw_only=True):
 class JobFileSelection(Record, frozen=True, kw_only=True):
     """Files to download at once."""
 
-    paths: Annotated[list[str], Meta(max_length=100_000)]
+    paths: Annotated[list[Annotated[str, Meta(max_length=65_536)]], Meta(max_length=100_000)]

@@ -231,6 +231,14 @@ class Objects:
         where = "WHERE kind = ? AND environment = ? AND name = ?"
         return _one(await self._reader.rows(_SELECT + where, (kind, environment, name)))
 
+    async def names_with_line_break(self) -> set[str]:
+        """Return the names of objects, environments and apps that end with a line break."""
+        rows = await self._reader.rows(
+            "SELECT name FROM (SELECT name FROM objects UNION ALL SELECT name FROM environments"
+            " UNION ALL SELECT name FROM apps) WHERE substr(name, -1) = char(10)"
+        )
+        return {row[0] for row in rows}
+
     async def all(self, kind: ObjectKind, environment: str | None = None) -> list[ObjectRow]:
         """All objects of a kind, ephemeral ones as well, by name."""
         where = "WHERE kind = ?1 AND (?2 IS NULL OR environment = ?2) ORDER BY environment, name"

@@ -19,13 +19,15 @@ from multidict import CIMultiDict
 
 from hostd.api.auth.open_access import OpenAccess
 from hostd.api.auth.proxy_auth import PROXY_TOKEN, Shown, check_proxy_auth
+from hostd.api.bodies.sizes import check_size
 from hostd.api.gateway.model_tokens import TokenCount
 from hostd.api.gateway.web_exchange import Exchange, SmallResponse, WebClient, session_of
 from hostd.api.gateway.web_relay import relayed_from
+from hostd.api.problems import shortened
 from hostd.control.access.identities import Identities
 from hostd.control.apps.served_models import BY_ENVIRONMENT, ServedModels
 from hostd.control.usage.model_usage import ModelUsage
-from hostd.errors import AuthError, Error
+from hostd.errors import AuthError, Error, InvalidError
 from hostd.functions.endpoints import Endpoint
 from hostd.log import get_logger
 from hostd.peer.listener import welcome
@@ -58,7 +60,7 @@ class _RefusedError(Exception):
     """Becomes an error in the form that OpenAI's clients know."""
 
     def __init__(self, status: int, code: str, message: str) -> None:
-        super().__init__(message)
+        super().__init__(shortened(message))
         self.status, self.code = status, code
 
     def response(self) -> web.Response:
@@ -229,12 +231,13 @@ async def _read(content: aiohttp.StreamReader) -> bytes | None:
 def _prepared(body: bytes, route: str) -> tuple[_Asked, bytes, bool]:
     """Return a request, its body for the engine, and whether only the gate wants its counts."""
     try:
+        check_size(body, object)
         asked = msgspec.json.decode(body, type=_Asked)
         options = asked.stream_options or {}
         if not asked.stream or route not in COMPLETIONS or options.get("include_usage"):
             return asked, body, False
         fields = msgspec.json.decode(body, type=_Fields)
-    except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
+    except (InvalidError, msgspec.DecodeError, UnicodeError, RecursionError) as error:
         text = f"the body must be a JSON object with a model: {error}"
         raise _RefusedError(400, "invalid_request", text) from None
     with_counts = {**fields, "stream_options": {**options, "include_usage": True}}

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from hostd.api import cbor
 from hostd.api.auth.admission import RequestId, owner_of
-from hostd.api.route import V1, reply, route
+from hostd.api.route import V1, decode_body, reply, route
 from hostd.api.routes.calls import number_of
 from hostd.control.apps.json_calls import JSONCalls
 from hostd.errors import InvalidError
@@ -49,7 +49,7 @@ async def _call_of(request: web.Request) -> JSONCall:
     body = await request.read()
     if body and request.content_type == cbor.MEDIA:
         body = await asyncio.to_thread(cbor.as_json, body)
-    return msgspec.json.decode(body, type=JSONCall) if body else JSONCall()
+    return await decode_body(request, body, JSONCall) if body else JSONCall()
 
 
 @route(

@@ -32,6 +32,8 @@ from hostd.api.auth.border import check_apps, unguarded
 from hostd.api.auth.open_access import IS_ENDED
 from hostd.api.auth.ownership import check_callee, check_owner, check_variant, is_exempt
 from hostd.api.auth.unix_identity import is_admin
+from hostd.api.bodies.patterns import check_line_breaks, may_have_final_line_break
+from hostd.api.bodies.sizes import check_size
 from hostd.api.forwarding import RELAYED
 from hostd.api.problems import problem_of
 from hostd.api.route import route
@@ -90,7 +92,12 @@ def split_message(data: Buffer) -> tuple[ClientMessage, memoryview]:
     (length,) = struct.unpack_from(">I", data)
     if 4 + length > len(data):
         raise InvalidError(f"stream header is {length} bytes, the message has {len(data) - 4}")
-    return _decoder.decode(memoryview(data)[4 : 4 + length]), memoryview(data)[4 + length :]
+    text = memoryview(data)[4 : 4 + length]
+    check_size(text, ClientMessage)
+    header = _decoder.decode(text)
+    if may_have_final_line_break(text):
+        check_line_breaks(header)
+    return header, memoryview(data)[4 + length :]
 
 
 def split_body(body: memoryview, sizes: Sequence[int]) -> list[bytes]:
@@ -333,7 +340,7 @@ class ClientStream:
                 owner=self._owner_now(),
             )
         except Error as error:
-            self._outbox.message(CallDone(call=call_id, problem=to_problem(error)))
+            self._outbox.message(CallDone(call=call_id, problem=to_problem(problem_of(error))))
             return
         self._calls.add(call_id)
         if payloads or header.last:
@@ -389,7 +396,7 @@ class ClientStream:
                 await durable.add_inputs(call_id, header.first, payloads, last=header.last)
                 known = call_id
         except Error as error:
-            self._outbox.message(CallDone(call=call_id, problem=to_problem(error)))
+            self._outbox.message(CallDone(call=call_id, problem=to_problem(problem_of(error))))
             return
         if known != call_id:
             self._outbox.output(call_id, 0, "ok", [known.encode()])

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from dataclasses import replace
 from typing import Annotated
 
@@ -10,7 +11,7 @@ from aiohttp import web
 from aiohttp.test_utils import TestClient, TestServer
 
 from hostd.api.problems import answer_problems
-from hostd.api.route import Endpoint, route
+from hostd.api.route import BODY_CHECK, Endpoint, route
 from hostd.api.server import ROUTES
 from hostd.model import Done, RenameRequest
 
@@ -51,6 +52,7 @@ def test_summary_and_records_come_from_the_handler(declared):
 
 async def test_a_handler_gets_its_parts_the_path_and_the_body(declared):
     app = web.Application()
+    app[BODY_CHECK] = lambda *_: asyncio.sleep(0)
     for each in declared:
         app.router.add_route(each.method, each.path, Endpoint(each, {Counter: Counter()}).handle)
     async with TestClient(TestServer(app)) as client:
@@ -76,6 +78,7 @@ async def test_another_host_answers_before_the_body_is_decoded(declared):
 
     far = replace(declared[0], on_host=elsewhere)
     app = web.Application(middlewares=[answer_problems])
+    app[BODY_CHECK] = lambda *_: asyncio.sleep(0)
     app.router.add_route(far.method, far.path, Endpoint(far, {Counter: Counter()}).handle)
     async with TestClient(TestServer(app)) as client:
         assert await (await client.post("/api/v1/a/x/b/yy?far", data="no JSON")).text() == "7"

@@ -1,0 +1,80 @@
+"""Finds the texts of a decoded request whose types have a pattern.
+
+The ``$`` of a pattern also matches before a final line break. The patterns themselves must stay as
+they are, because stored rows and the replicated log are decoded with the same types, and earlier
+releases have stored such names. So line breaks are refused here, where a request comes in.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterator
+from typing import Any, get_args
+
+import msgspec
+from msgspec import inspect
+
+from hostd.api.bodies.sizes import type_info
+from hostd.errors import InvalidError
+from hostd.model.base import DigestText, Name
+
+_DIGEST, _NAME = (get_args(each)[1].pattern for each in (DigestText, Name))
+_FINAL_LINE_BREAK = re.compile(rb'\\(?:n|u000[aA])"')
+
+
+def may_have_final_line_break(body: bytes | memoryview) -> bool:
+    """Return whether ``check_line_breaks`` could find anything in the record of this JSON."""
+    return _FINAL_LINE_BREAK.search(body) is not None
+
+
+def check_line_breaks(record: msgspec.Struct, stored_names: Collection[str] = ()) -> None:
+    """Refuse a text that matches its pattern only without its final line break; InvalidError.
+
+    Args:
+        stored_names: names that exist with a line break, and must be found to be deleted.
+    """
+    for field, pattern, texts in _patterned([record], type_info(type(record)), ""):
+        strict = re.compile(re.sub(r"\$(?=$|[|)])", r"\\Z", pattern))
+        for text in texts:
+            is_stored = pattern == _NAME and text in stored_names
+            if text.endswith("\n") and not is_stored and not strict.search(text):
+                raise InvalidError(
+                    f"{field} must not end with a line break: {text[-80:]!r}",
+                    hint="strip a value that was read from a file or from a command's output",
+                )
+
+
+def digests_in(record: msgspec.Struct) -> set[str]:
+    """Return the checksums by which a request names content, wherever they are in it."""
+    found = _patterned([record], type_info(type(record)), "")
+    return {text for _, pattern, texts in found if pattern == _DIGEST for text in texts}
+
+
+def _patterned(
+    values: list[Any], kind: inspect.Type, field: str
+) -> Iterator[tuple[str, str, list[str]]]:
+    """Yield a field, its pattern and its texts, for all values of one type at a time."""
+    if not values:
+        return
+    match kind:
+        case inspect.StrType(pattern=str(pattern)):
+            yield field, pattern, [each for each in values if isinstance(each, str)]
+        case inspect.UnionType():
+            for member in kind.types:
+                yield from _patterned(values, member, field)
+        case inspect.StructType():
+            records = [each for each in values if isinstance(each, kind.cls)]
+            for one in kind.fields:
+                yield from _patterned([getattr(e, one.name) for e in records], one.type, one.name)
+        case inspect.CollectionType():
+            lists = (each for each in values if isinstance(each, list | tuple | set | frozenset))
+            yield from _patterned([item for each in lists for item in each], kind.item_type, field)
+        case inspect.TupleType():
+            for at, item in enumerate(kind.item_types):
+                yield from _patterned([e[at] for e in values if isinstance(e, tuple)], item, field)
+        case inspect.DictType():
+            maps = [each for each in values if isinstance(each, dict)]
+            yield from _patterned([key for each in maps for key in each], kind.key_type, field)
+            yield from _patterned([v for e in maps for v in e.values()], kind.value_type, field)
+        case _:
+            pass
