@@ -9,6 +9,7 @@ from hostd.agent.entry.ssh import SshServers
 from hostd.agent.entry.ssh_kit import SshKit
 from hostd.agent.functions.credentials import ContainerCredentials
 from hostd.agent.functions.launcher import Launcher
+from hostd.api.auth.content_access import ContentAccess
 from hostd.api.auth.parts import AuthParts
 from hostd.api.auth.workspace_passes import WorkspacePasses
 from hostd.api.binding import Parts, part_of
@@ -26,6 +27,7 @@ from hostd.clock import Clock
 from hostd.config import Config
 from hostd.control.access.guest_grants import GuestGrants
 from hostd.control.access.identities import Identities
+from hostd.control.access.tree_search import TreeSearch
 from hostd.control.lifecycle import Lifecycle
 from hostd.control.usage.metrics import Metrics
 from hostd.fs import CAS, FileSystem, ImageStore, StoreKeeper
@@ -91,6 +93,9 @@ def api_parts(daemon: Assembly) -> Parts:
         ),
         FailedSignIns(state.clock, lambda event: state.history.record_event(event)),
         CallFiles(state.store, content.cas, content.fs, control.job_files, control.calls),
+        ContentAccess(
+            state.store, state.clock, work.dispatcher, TreeSearch(content.images, content.fetcher)
+        ),
         AuthParts(
             state.config,
             state.store,

@@ -60,7 +60,7 @@ from hostd.store import (
     volumes,
     workspaces,
 )
-from hostd.store.access import id_blocks, user_names, workspace_ties
+from hostd.store.access import id_blocks, uploaders, user_names, workspace_ties
 from hostd.store.change import Apply, Change, Domain
 
 DOMAINS: tuple[Domain, ...] = (
@@ -108,6 +108,7 @@ DOMAINS: tuple[Domain, ...] = (
     owners.PROTECTION_DOMAIN,
     workspaces.DOMAIN,
     workspace_ties.DOMAIN,
+    uploaders.DOMAIN,
     id_blocks.DOMAIN,
     user_names.DOMAIN,
     job_volumes.DOMAIN,

@@ -239,6 +239,7 @@ def _record_uploads(db: sqlite3.Connection, _index: int, command: RecordUploads)
 def _forget_uploads(db: sqlite3.Connection, _index: int, command: ForgetUploads) -> object:
     digests = msgspec.json.encode(command.digests).decode()
     db.execute("DELETE FROM uploads WHERE digest IN (SELECT value FROM json_each(?))", (digests,))
+    db.execute("DELETE FROM upload_requests WHERE at_us NOT IN (SELECT at_us FROM uploads)")
     return None
 
 

@@ -2,14 +2,31 @@
 
 from __future__ import annotations
 
+import asyncio
+
 from aiohttp import web
 
-from hostd.api.bodies.patterns import check_line_breaks, may_have_final_line_break
-from hostd.model import Record
+from hostd.api.auth.content_access import ContentAccess
+from hostd.api.bodies.patterns import (
+    check_line_breaks,
+    digests_in,
+    may_have_digests,
+    may_have_final_line_break,
+)
+from hostd.api.bodies.sizes import UNCHECKED_BYTES
+from hostd.model import ClientAppRequest, MissingRequest, Record
 from hostd.store import Store
 
 
-async def check_body(store: Store, request: web.Request, wanted: Record, body: bytes) -> None:
+async def check_body(
+    store: Store, content: ContentAccess, request: web.Request, wanted: Record, body: bytes
+) -> None:
     """Refuse a record before any rule or handler sees it. ``body`` is its JSON."""
     if may_have_final_line_break(body):
         check_line_breaks(wanted, await store.objects.names_with_line_break())
+    if isinstance(wanted, MissingRequest) or not may_have_digests(body):
+        return
+    is_large = len(body) > UNCHECKED_BYTES
+    if names := await asyncio.to_thread(digests_in, wanted) if is_large else digests_in(wanted):
+        resumes_app = isinstance(wanted, ClientAppRequest) and bool(wanted.id)
+        await content.check(request, names, resumes_app=resumes_app)

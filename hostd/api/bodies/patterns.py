@@ -44,6 +44,11 @@ def check_line_breaks(record: msgspec.Struct, stored_names: Collection[str] = ()
                 )
 
 
+def may_have_digests(body: bytes) -> bool:
+    """Return whether ``digests_in`` could find anything. Any letter may be written as an escape."""
+    return b"sha256:" in body or b"blake3:" in body or b"\\u" in body
+
+
 def digests_in(record: msgspec.Struct) -> set[str]:
     """Return the checksums by which a request names content, wherever they are in it."""
     found = _patterned([record], type_info(type(record)), "")

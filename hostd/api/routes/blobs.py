@@ -5,40 +5,46 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import AsyncIterator
+from typing import Annotated
 
 from aiohttp import web
 
-from hostd.api.auth.admission import Owner
 from hostd.api.auth.border import unguarded
+from hostd.api.auth.content_access import ContentAccess
+from hostd.api.auth.unix_identity import author_of
 from hostd.api.route import route, whole_number
 from hostd.control.objects.values import Uploads
-from hostd.errors import InvalidError
+from hostd.errors import BlobMissingError, InvalidError
 from hostd.fs import CAS, FileSystem
 from hostd.ids import Digest, is_digest
 from hostd.model import BlobReply, MissingReply, MissingRequest
 from hostd.model.files import GroupReply, UnfinishedUpload
 
 READ_BYTES = 1 << 20
+Uploader = Annotated[str, author_of]
 
 
 @route("POST /blobs/missing", containers=unguarded)
-async def list_missing(uploads: Uploads, wanted: MissingRequest) -> MissingReply:
+async def list_missing(
+    uploads: Uploads, content: ContentAccess, request: web.Request, wanted: MissingRequest
+) -> MissingReply:
     """Which content must be uploaded."""
-    have = await uploads.digests_of(wanted.digests)
+    hidden = await content.hidden(request, wanted.digests, can_be_sent=True)
+    have = await uploads.digests_of(set(wanted.digests) - hidden)
     return MissingReply(missing=[name for name in wanted.digests if name not in have])
 
 
 @route("POST /blobs", containers=unguarded)
-async def put_blobs(uploads: Uploads, request: web.Request) -> GroupReply:
+async def put_blobs(uploads: Uploads, owner: Uploader, request: web.Request) -> GroupReply:
     """Upload many files of up to 1 MiB each.
 
     Each is a line of JSON with its ``digest`` (SHA-256) and ``size_bytes``, and then its bytes.
     """
-    return GroupReply(files=await uploads.store_group(_batches_of_pieces(request)))
+    return GroupReply(files=await uploads.store_group(owner, _batches_of_pieces(request)))
 
 
 @route("GET /blobs/{digest}/unfinished", role="user", containers=unguarded)
-async def get_unfinished_upload(uploads: Uploads, owner: Owner, name: str) -> UnfinishedUpload:
+async def get_unfinished_upload(uploads: Uploads, owner: Uploader, name: str) -> UnfinishedUpload:
     """Show where your upload that broke off can go on."""
     return UnfinishedUpload(size_bytes=uploads.unfinished.size_of(owner, name))
 
@@ -48,7 +54,7 @@ async def get_unfinished_upload(uploads: Uploads, owner: Owner, name: str) -> Un
     query=(("offset", "the body begins at this byte; what arrives is kept for an hour"),),
     containers=unguarded,
 )
-async def put_blob(uploads: Uploads, owner: Owner, request: web.Request, name: str) -> BlobReply:
+async def put_blob(uploads: Uploads, owner: Uploader, request: web.Request, name: str) -> BlobReply:
     """Upload content by its SHA-256.
 
     The body is streamed into the store, and kept only if it hashes to its name.
@@ -71,10 +77,16 @@ async def _batches_of_pieces(request: web.Request) -> AsyncIterator[list[bytes]]
 
 
 @route("GET /blobs/{digest}", media="application/octet-stream", containers=unguarded)
-async def get_blob(cas: CAS, fs: FileSystem, request: web.Request, name: str) -> web.StreamResponse:
+async def get_blob(
+    content: ContentAccess, cas: CAS, fs: FileSystem, request: web.Request, name: str
+) -> web.StreamResponse:
     """Download a blob."""
     if not is_digest(name):
         raise InvalidError(f"blob name {name[:80]!r} is not blake3: and 64 hexadecimal digits")
+    if await content.hidden(request, [name]):
+        raise BlobMissingError(
+            f"blob {name} is not among the content that you may read", digest=name
+        )
     return await send_blob(cas, fs, request, Digest(name), {})
 
 

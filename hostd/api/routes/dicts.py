@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from hostd.api.auth.admission import RequestId
 from hostd.api.auth.border import own_object
+from hostd.api.auth.content_access import ContentAccess
 from hostd.api.route import route
 from hostd.clock import Clock
 from hostd.control.objects.dicts import Dicts
@@ -13,9 +14,13 @@ from hostd.store import Store
 
 
 @route("POST /dicts/{id}/get", containers=own_object, role="viewer", state_only=True)
-async def get_entry(dicts: Dicts, dict_id: str, wanted: DictLookup) -> DictFound:
+async def get_entry(
+    dicts: Dicts, content: ContentAccess, dict_id: str, wanted: DictLookup
+) -> DictFound:
     """Read an entry of a dict."""
-    return await dicts.get(dict_id, wanted)
+    found = await dicts.get(dict_id, wanted)
+    content.note_shown([found.value])
+    return found
 
 
 @route("POST /dicts/{id}/put", containers=own_object, state_only=True)
@@ -25,17 +30,25 @@ async def put_entries(dicts: Dicts, dict_id: str, wanted: DictPut) -> Done:
 
 
 @route("POST /dicts/{id}/pop", containers=own_object, state_only=True)
-async def pop_entry(dicts: Dicts, dict_id: str, wanted: DictPop) -> DictFound:
+async def pop_entry(
+    dicts: Dicts, content: ContentAccess, dict_id: str, wanted: DictPop
+) -> DictFound:
     """Take an entry out of a dict."""
-    return await dicts.pop(dict_id, wanted)
+    found = await dicts.pop(dict_id, wanted)
+    content.note_shown([found.value])
+    return found
 
 
 @route("POST /dicts/{id}/entries", containers=own_object, role="viewer", state_only=True)
-async def scan_dict(store: Store, clock: Clock, dict_id: str, wanted: DictScan) -> DictPage:
+async def scan_dict(
+    store: Store, content: ContentAccess, clock: Clock, dict_id: str, wanted: DictScan
+) -> DictPage:
     """Read the entries of a dict in pages."""
     row = await required(store, dict_id, "dict")
     now_us = clock.wall_us()
-    return await store.dicts.page(row.id, after=wanted.after, values=wanted.values, now_us=now_us)
+    page = await store.dicts.page(row.id, after=wanted.after, values=wanted.values, now_us=now_us)
+    content.note_shown(each.value for each in page.entries)
+    return page
 
 
 @route("GET /dicts/{id}/count", containers=own_object, state_only=True)

@@ -6,6 +6,7 @@ from aiohttp import web
 
 from hostd.api.auth.admission import RequestId
 from hostd.api.auth.border import own_object
+from hostd.api.auth.content_access import ContentAccess
 from hostd.api.route import route
 from hostd.clock import Clock
 from hostd.control.objects.objects import required
@@ -31,9 +32,13 @@ async def put_items(queues: Queues, queue_id: str, wanted: QueuePut) -> Done:
 
 
 @route("POST /queues/{id}/take", containers=own_object, state_only=True)
-async def take_items(queues: Queues, queue_id: str, wanted: QueueTake) -> QueueItems:
+async def take_items(
+    queues: Queues, content: ContentAccess, queue_id: str, wanted: QueueTake
+) -> QueueItems:
     """Take items from a queue, or wait for one."""
-    return await queues.take(queue_id, wanted)
+    found = await queues.take(queue_id, wanted)
+    content.note_shown(found.items)
+    return found
 
 
 @route("POST /queues/{id}/return", containers=own_object, state_only=True)
@@ -43,9 +48,13 @@ async def return_items(queues: Queues, queue_id: str, wanted: QueueReturn) -> Do
 
 
 @route("POST /queues/{id}/items", containers=own_object, role="viewer", state_only=True)
-async def scan_queue(queues: Queues, queue_id: str, wanted: QueueScan) -> QueueItems:
+async def scan_queue(
+    queues: Queues, content: ContentAccess, queue_id: str, wanted: QueueScan
+) -> QueueItems:
     """Read items of a queue, which stay there."""
-    return await queues.scan(queue_id, wanted)
+    found = await queues.scan(queue_id, wanted)
+    content.note_shown(found.items)
+    return found
 
 
 @route("GET /queues/{id}/count", query=OF_PARTITION, containers=own_object, state_only=True)

@@ -21,6 +21,7 @@ from hostd.model import BlobReply, SourceFile, Value
 from hostd.peer import Cluster
 from hostd.peer.copies import Copies
 from hostd.store import RecordUploads, Store, Upload
+from hostd.store.access import uploaders
 
 _SHA256 = re.compile(r"sha256:[0-9a-f]{64}")
 LOOKS_ON_LOOP = 100
@@ -53,19 +54,26 @@ class Uploads:
                 f"upload name {name[:80]!r} is not sha256: and 64 hexadecimal digits"
             )
         digest, size = await self.unfinished.receive(owner, name, chunks, offset)
-        await self._record((Upload(name, digest, size),))
+        await self._record(owner, (Upload(name, digest, size),))
         return BlobReply(digest=digest, size_bytes=size)
 
-    async def store_group(self, body: AsyncIterable[Sequence[bytes]]) -> int:
+    async def store_group(self, owner: str, body: AsyncIterable[Sequence[bytes]]) -> int:
         """Store the small files of one request together, all or none, and return their number."""
         uploads = await self._groups.store(body)
         if uploads:
-            await self._record(uploads)
+            await self._record(owner, uploads)
         return len(uploads)
 
-    async def _record(self, uploads: tuple[Upload, ...]) -> None:
+    async def _record(self, owner: str, uploads: tuple[Upload, ...]) -> None:
         await self.copies.secure(blobs=[each.digest for each in uploads])
-        await self.store.propose(RecordUploads(uploads=uploads, at_us=self.clock.wall_us()))
+        at_us = self.clock.wall_us()
+        if self.store.all_hosts_know(uploaders.SCHEMA):
+            key = await self.store.user_names.cache_key(owner)
+            await self.store.propose(
+                uploaders.RecordUploadsOf(uploader=key, uploads=uploads, at_us=at_us)
+            )
+        else:
+            await self.store.propose(RecordUploads(uploads=uploads, at_us=at_us))
 
     async def with_entries(
         self, files: Sequence[SourceFile], make: Callable[[list[SourceEntry]], T]

@@ -67,6 +67,6 @@ class UserNames:
         return int(rows[0][0]) if rows else 0
 
     async def cache_key(self, name: str) -> str:
-        """Return the name of a person's caches on the hosts, which no namesake shares."""
+        """Return the key of a person's caches and uploads, which no namesake shares."""
         since_us = await self.since_us(name)
         return f"{name} {since_us}" if since_us else name

@@ -1,0 +1,138 @@
+"""Decides who may name content by its checksum. Knowing a checksum gives no right to the bytes.
+
+A person may name what they have uploaded, and what they could read anyway. For them, all other
+content is absent: their client sends it, and the store keeps it once as always.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import OrderedDict
+from collections.abc import Collection, Iterable
+from dataclasses import dataclass, field
+
+from aiohttp import web
+
+from hostd.api.auth.admission import caller_of
+from hostd.api.auth.ownership import is_exempt, may_use
+from hostd.api.auth.unix_identity import author_of, is_admin
+from hostd.clock import Clock
+from hostd.control.access.tree_search import TreeSearch
+from hostd.errors import NotFoundError
+from hostd.functions import Scheduler
+from hostd.ids import ImageId
+from hostd.model import Value
+from hostd.store import Store
+from hostd.store.access import uploaders
+
+SHOWN_MAX = 20_000
+ENTRIES_MIN, ENTRIES_MAX, BYTES_PER_ENTRY = 5_000, 2_000_000, 16
+"""A search that only saves an upload reads more entries of trees the more bytes it can save."""
+ENTRIES_OF_JOB = 500
+"""The state does not count the files of jobs, so this stands for each of their layers."""
+
+
+@dataclass(frozen=True)
+class ContentAccess:
+    """Applies that rule, from the moment when all hosts can record uploaders."""
+
+    store: Store
+    clock: Clock
+    dispatcher: Scheduler
+    search: TreeSearch
+    _shown: OrderedDict[str, None] = field(default_factory=OrderedDict)
+
+    def note_shown(self, values: Iterable[Value | None]) -> None:
+        """Let clients fetch these values of a dict or queue, even if they are replaced first."""
+        for blob in (each.blob for each in values if each is not None and each.blob):
+            self._shown[blob] = None
+            self._shown.move_to_end(blob)
+        while len(self._shown) > SHOWN_MAX:
+            self._shown.popitem(last=False)
+
+    async def check(
+        self, request: web.Request, names: Collection[str], *, resumes_app: bool = False
+    ) -> None:
+        """Raise the same NotFoundError for hidden and for absent content."""
+        hidden = await self.hidden(request, names)
+        if hidden and resumes_app:
+            hidden -= await self._unclaimed(hidden)
+        if hidden:
+            raise NotFoundError(
+                f"content {min(hidden)} was not uploaded",
+                hint="PUT /api/v1/blobs/{digest} what POST /api/v1/blobs/missing names",
+            )
+
+    async def hidden(
+        self, request: web.Request, names: Collection[str], *, can_be_sent: bool = False
+    ) -> set[str]:
+        """Return the names that must count as absent for who asks.
+
+        Args:
+            can_be_sent: the client has the bytes, so a long search for small files is not worth it.
+        """
+        if is_admin(request) or not self.store.all_hosts_know(uploaders.SCHEMA):
+            return set()
+        blobs = {each for each in names if each.startswith("blake3:") and each not in self._shown}
+        # Operators may read all that was uploaded, but not the homes, which have only BLAKE3 names.
+        sha256s = [] if is_exempt(request) else [e for e in names if e.startswith("sha256:")]
+        if not (blobs or sha256s):
+            return set()
+        uploader = await self.store.user_names.cache_key(author_of(request))
+        if blobs:
+            blobs -= await self.store.uploaders.sent_or_stored(uploader, blobs)
+        others = await self.store.uploaders.not_sent_by(uploader, sha256s)
+        hidden = blobs.union(others)
+        sought = {name: str(each.digest) for name, each in others.items() if each is not None}
+        sought |= {blob: blob for blob in blobs}
+        if not sought:
+            return hidden
+        entries = ENTRIES_MAX
+        if can_be_sent:
+            size_bytes = sum(each.size_bytes for each in others.values() if each is not None)
+            entries = min(entries, ENTRIES_MIN + size_bytes // BYTES_PER_ENTRY)
+        found = await self._code_of_apps(author_of(request))
+        rest = set(sought.values()) - found
+        found |= await self.search.find(rest, await self._readable(request), entries)
+        return {name for name in hidden if sought.get(name) not in found}
+
+    async def _code_of_apps(self, owner: str) -> set[str]:
+        """Return the blobs of a person's deployed and detached apps."""
+        blobs = set()
+        for row in await self.store.apps.live():
+            if row.owner == owner:
+                code = await self.store.apps.definition(row.id, row.version)
+                blobs |= {file.digest for files in code.sources for file in files if file.digest}
+                blobs |= {each.serialized for each in code.functions if each.serialized}
+        return blobs
+
+    async def _readable(self, request: web.Request) -> dict[ImageId, int]:
+        """Return trees that who asks may read, with their sizes. Their own come first."""
+        person, caller = author_of(request), caller_of(request)
+        environment = self.dispatcher.function_of(caller).environment if caller else None
+        newest = await self.store.uploaders.newest_versions()
+        rows = await self.store.objects.all("volume", environment)
+        volumes = [row for row in rows if row.id in newest and may_use(request, row)]
+        layers = await self.store.uploaders.job_layers(person)
+        return {
+            **dict(newest[row.id] for row in volumes if row.owner_name == person),
+            **dict.fromkeys(layers, ENTRIES_OF_JOB),
+            **dict(newest[row.id] for row in volumes),
+            **{row.id: row.entries for row in await self.store.images.all()},
+        }
+
+    async def _unclaimed(self, names: Collection[str]) -> set[str]:
+        """Return the uploads of earlier releases that no volume, job, app or home has.
+
+        A ``hostctl run`` that lives through the upgrade registers its app again without sending its
+        code again, and nothing has recorded whose code that is.
+        """
+        found = await self.store.uploaders.not_sent_by("", names)
+        old = {name: e.digest for name, e in found.items() if e is not None and not e.has_uploader}
+        if not old:
+            return set()
+        named = await self.store.mentions.all(uploads_since_us=self.clock.wall_us())
+        public = {row.id for row in await self.store.images.all()}
+        trees = dict.fromkeys(named.images - public, 0)
+        claimed = await self.search.find(old.values(), trees, math.inf, may_skip_slow=False)
+        return {name for name, e in old.items() if e not in claimed and e not in named.blobs}
